@@ -7,8 +7,7 @@ import os
 import shlex
 import sys
 import time
-from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -23,31 +22,21 @@ from swarm.cli.base import (
     complain,
     is_logged_in,
 )
-from swarm.cli.extraction import extraction_options, fitting, say_broken, task_spec
+from swarm.cli.crawl_summary import Tally, print_summary
+from swarm.cli.extraction import extraction_options, task_spec
 from swarm.cli.fields import on_drop_option, say_warnings
 from swarm.cli.local import local_options, open_swarm
 from swarm.cli.requests import check_one_site, request_options
-from swarm.cli.results import rows_of, write_rows
+from swarm.cli.results import write_rows
 from swarm.cli.rules import DEFAULTS, rules_options
-from swarm.cli.saving import output_options, target_of, without_ids
+from swarm.cli.saving import output_options, target_of
 from swarm.cli.sources import is_file
 from swarm.errors import ConfigurationError, JobPaused, MalformedInput
 
 if TYPE_CHECKING:
-    from swarm.client import Result
-    from swarm.wire import AcceptedBy, CrawlRules, JobView, OnDrop, RequestOptions
+    from swarm.wire import AcceptedBy, CrawlRules, OnDrop, RequestOptions
 
 MAX_TIME: Final = "7d"
-#: What is said of the links that weren't followed, by the reason that the ledger keeps.
-LEFT_OUT: Final = {
-    "scope": "beyond --scope",
-    "excluded": "excluded",
-    "no_page": "to pictures, archives and the like",
-    "depth": "deeper than --depth",
-    "max_pages": "beyond --max-pages",
-    "trap": "in patterns that never end",
-    "budget": "beyond the budget",
-}
 
 
 @click.command(
@@ -147,7 +136,7 @@ def crawl(
             begun.keep(job)
         else:
             click.echo("going on where it was paused", err=True)
-        started, tally = time.monotonic(), _Tally(no_ids=no_ids)
+        started, tally = time.monotonic(), Tally(no_ids=no_ids)
         was_there = target is not None and target.is_there
         try:
             to_terminal = target is None and sys.stdout.isatty()
@@ -174,7 +163,7 @@ def crawl(
         # After a pause it isn't all: rows that were written then aren't read again.
         if written and tally.changes.total() == written:
             click.echo(", ".join(f"{count} {change}" for change, count in tally.changes.most_common()), err=True)
-        _say_rest(client.job(job), tally, written=written)
+        print_summary(client.job(job), tally, written=written)
         if target and was_there and tally.failed and not (tally.pages or tally.duplicates):
             click.echo(f"{target.name} stays as it was", err=True)
         if extract and not written and tally.pages and not tally.broken:
@@ -209,74 +198,3 @@ def _seconds(max_time: str) -> float:
         return duration_s(max_time)
     except ValueError as fault:
         raise ConfigurationError(f"--max-time {max_time} isn't {fault}") from fault
-
-
-class _Tally:
-    """Counts what results came to while their rows are written."""
-
-    def __init__(self, *, no_ids: bool) -> None:
-        self._no_ids = no_ids
-        self.changes: Counter[str] = Counter()
-        self.pages = 0
-        self.duplicates = 0
-        self.failed: dict[str, Result] = {}
-        self.problems: list[str] = []
-        self.broken: list[str] = []
-
-    def rows(self, results: Iterable[Result]) -> Iterator[dict[str, Any]]:
-        """The rows of all pages that gave some."""
-        for result in results:
-            self.note(result)
-            if result.manifest is not None:
-                yield from self.rows_in(result)
-
-    def rows_in(self, result: Result) -> Iterator[dict[str, Any]]:
-        """The rows of one."""
-        for row in without_ids(fitting(rows_of(result), self.broken), self._no_ids):
-            if "_change" in row:
-                self.changes[row["_change"]] += 1
-            yield row
-
-    def note(self, result: Result) -> None:
-        """Count one."""
-        from swarm.model import DUPLICATE
-        from swarm.wire import AGAIN
-
-        self.failed.pop(result.task, None)  # somebody had it tried again
-        if result.problem is not None:
-            self.problems.append(f"{result.urls[0]}: {result.problem}")
-        elif AGAIN in result.meta:
-            return  # a page that was looked at once more, and has its row
-        elif result.reason == DUPLICATE:
-            self.duplicates += 1
-        elif result.cid is not None:
-            self.pages += 1
-        else:
-            self.failed[result.task] = result
-
-
-def _say_rest(view: JobView, tally: _Tally, *, written: int) -> None:
-    """What gave nothing, and why; and the next useful command."""
-    from swarm.cli.output import failure_text, number_of
-    from swarm.model import Reason
-
-    for problem in tally.problems:
-        click.echo(f"error: {problem}", err=True)
-    say_broken(tally.broken, f"; swarm results {view.id} --failed shows all")
-    if tally.duplicates:
-        click.echo(f"{number_of(tally.duplicates, 'URL')} more led to the same pages", err=True)
-    first = {result.reason or result.status: result for result in reversed(tally.failed.values())}
-    counts = Counter(result.reason or result.status for result in tally.failed.values())
-    for reason, count in sorted(counts.items()):
-        url, detail = first[reason].urls[0], first[reason].detail
-        if reason == Reason.ROBOTS:
-            click.echo(f"{number_of(count, 'page')} left out by the site's robots.txt, such as {url}", err=True)
-        else:
-            click.echo(f"{number_of(count, 'page')} failed: {failure_text(reason, url, detail)}", err=True)
-    left_out = view.crawl.left_out if view.crawl else {}
-    for reason, links in left_out.items():
-        click.echo(f"{number_of(links, 'link')} not followed: {LEFT_OUT.get(reason, reason)}", err=True)
-    if written:
-        click.echo(f"swarm results {view.id} prints the rows again, swarm why URL what became of a page", err=True)
-    else:
-        click.echo("swarm why URL says what became of a page", err=True)
