@@ -51,13 +51,14 @@ Record = dict[str, Any]
 
 
 def extract(
-    page: bytes,
-    charset: str | None,
-    selectors: Mapping[str, str],
+    page: bytes | None = None,
+    charset: str | None = None,
+    selectors: Mapping[str, str] | None = None,
     *,
     base_url: str,
     each: str | None = None,
     content_type: str | None = None,
+    html: bytes | None = None,
 ) -> list[Record]:
     """Run selectors over a page.
 
@@ -68,11 +69,15 @@ def extract(
         base_url: where the page came from, for relative addresses; a ``<base>`` in it counts too.
         each: one record for each match, its selectors relative to it; None: one record, of the whole page.
         content_type: of the answer; tells XML from HTML where the page itself doesn't.
+        html: the former name of ``page``.
 
     Raises:
         MalformedInput: a selector can't be read (the message names it), or page or records break a cap.
     """
-    tree, text = open_page(page, charset, content_type)
+    body = page if html is None else html
+    if body is None or selectors is None:
+        raise TypeError("extract() requires a page and selectors")
+    tree, text = open_page(body, charset, content_type)
     return records_of(tree, PageData(tree, text, base_url), selectors, each=each)
 
 
