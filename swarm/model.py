@@ -191,7 +191,7 @@ class Reason(enum.StrEnum):
     HTTP_408 = "http_408"
     #: The lease ran out: the worker died, or was cut off.
     WORKER_LOST = "worker_lost"
-    #: The site said stop: 403, 429 or a challenge page. Retried after cooling off.
+    #: The site rate-limits the worker, shows a challenge or refuses every page. Retried after a wait.
     BLOCKED = "blocked"
     HTTP_4XX = "http_4xx"
     TLS = "tls"
@@ -217,6 +217,8 @@ class Reason(enum.StrEnum):
     #: What its workers gave isn't what the page says that they stored.
     REFUTED = "refuted"
     BY_HAND = "by_hand"
+    #: A 403 response for this page. Other pages of the site are still fetched.
+    FORBIDDEN = "forbidden"
 
 
 #: Of a completed task: another one of its crawl has the same page, so that its rows aren't shown twice.

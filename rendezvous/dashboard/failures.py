@@ -29,6 +29,7 @@ MEANING: Final[Mapping[str, str]] = {
     Reason.HTTP_408: "The site gave up waiting each time. Try again later.",
     Reason.HTTP_4XX: "The site says that there is no such page, or not for you. Trying again seldom helps.",
     Reason.WORKER_LOST: "Workers died while they had these tasks. Look at one before you try them again.",
+    Reason.FORBIDDEN: "The site denies access to these pages. They may need a login.",
     Reason.BLOCKED: "The site said stop. Ask it more slowly, or ask its owner, before you try again.",
     Reason.TLS: "The site's certificate isn't valid.",
     Reason.ROBOTS: "The site's robots.txt keeps programs out of these pages: they are left alone.",

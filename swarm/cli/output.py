@@ -52,7 +52,8 @@ SHOWN_ORDER: Final = (
 #: What to do about a failure, where that isn't plain.
 ADVICE: Final = {
     "address_refused": "--allow-private on lets it reach this machine and its networks",
-    "blocked": "the site says stop; a worker would leave it alone for a while",
+    "blocked": "the site is blocking or rate-limiting the crawler",
+    "forbidden": "if the page needs a login, pass --cookie or --header",
     "robots": "no worker fetches it",
 }
 #: Wider than any row: what isn't a terminal gets no line breaks inside a row.

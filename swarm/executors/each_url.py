@@ -62,25 +62,26 @@ async def each_url(task: TaskBody, tools: Tools, keep: Keep) -> Execution:
 
 
 def check_status(capture: Capture, ok_status: Collection[int]) -> None:
-    """Refuse an answer whose status isn't data.
+    """Reject a response whose status is not in ``ok_status``.
 
     Raises:
-        TaskFailed: ``blocked`` for 403, ``http_408``, ``http_5xx``, ``http_4xx``, else ``unexpected_status``; with the
-            site's ``Retry-After``.
+        TaskFailed: ``forbidden``, ``http_408``, ``http_5xx``, ``http_4xx`` or ``unexpected_status``. A 403 with
+            ``Retry-After`` is how some APIs signal a rate limit, so it is ``blocked``.
     """
     status = capture.status
     if status in ok_status:
         return
     reason: str = UNEXPECTED_STATUS
+    # Retry-After pauses the whole host, so it is ignored on errors that concern one page.
+    wait_s = retry_after(capture.headers, now=time.time()) if status in (403, 429) or status >= 500 else None
     if status == 403:
-        reason = Reason.BLOCKED
+        reason = Reason.FORBIDDEN if wait_s is None else Reason.BLOCKED
     elif status == 408:
         reason = Reason.HTTP_408
     elif status >= 500:
         reason = Reason.HTTP_5XX
     elif status >= 400:
         reason = Reason.HTTP_4XX
-    wait_s = retry_after(capture.headers, now=time.time())
     raise TaskFailed(reason, f"{capture.final_url[:300]} answered {status}", retryable=False, retry_after_s=wait_s)
 
 

@@ -25,6 +25,7 @@ REACHED_REASONS: Final = frozenset(
         Reason.HTTP_408,
         Reason.HTTP_5XX,
         Reason.BLOCKED,
+        Reason.FORBIDDEN,
         Reason.TOO_LARGE,
         Reason.TOO_MANY_REDIRECTS,
         Reason.SELECTOR_MISSING,

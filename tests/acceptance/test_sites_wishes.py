@@ -120,7 +120,7 @@ def test_an_endless_retry_after_binds_only_the_worker_that_was_told_and_only_for
         "/status/429?retry_after=1000000000": "blocked",
         "/status/429?retry_after=Fri,%2031%20Dec%209999%2023:59:59%20GMT": "blocked",
         "/status/503?retry_after=1e999": "http_5xx",
-        "/status/403?retry_after=-1%20soon": "blocked",
+        "/status/403?retry_after=-1%20soon": "forbidden",
     }
     job = root.door.submit([page(f"{site}{path}", max_attempts=1) for path in said])["job"]
     assert root.door.wait_done(job, guard=[alice.process])["counts"] == {"failed": len(said)}

@@ -155,8 +155,14 @@ async def test_scrape_fails_with_the_reason_of_the_status(status: int, reason: s
     failure = await failing(Scrape(), {"/": answer}, ["/"], {"extract": {"a": "h1::text"}})
 
     assert failure.reason == reason
-    assert failure.retry_after_s == 7
+    assert failure.retry_after_s == (7 if reason in ("blocked", "http_5xx") else None)
     assert is_retryable(failure.reason, failure.retryable) is retryable
+
+
+async def test_a_403_without_retry_after_fails_only_that_page() -> None:
+    execution, _, _ = await run(Fetch(), {"/members": reply(status=403), "/item": ITEM}, ["/members", "/item"], {})
+
+    assert [outcome.reason for outcome in execution.outcomes] == ["forbidden", None]
 
 
 # ── scrape ────────────────────────────────────────────────────────────────────────────────────────────────────────
