@@ -10,7 +10,9 @@ nothing. The origin comes from anybody's task, so the worker's guard holds here 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import math
+import secrets
 import ssl
 import time
 from collections import OrderedDict
@@ -48,6 +50,7 @@ ANSWER_WITHIN_S: Final = 3.0
 MAX_ORIGINS: Final = 10_000
 #: Fetches under way at once; each may hold half a megabyte.
 MAX_FETCHES: Final = 64
+_PROXY_SALT: Final = secrets.token_bytes(16)
 
 log = structlog.get_logger()
 
@@ -56,6 +59,7 @@ log = structlog.get_logger()
 class _Origin:
     """What is known of one origin: an answer or a refusal, and until when (the cache's clock)."""
 
+    proxy: str | None = attrs.field(default=None, repr=False)
     fetch: asyncio.Task[None] | None = None
     #: When that began (the cache's clock).
     asked_at: float = 0.0
@@ -115,11 +119,12 @@ class RobotsCache:
         self._origins: OrderedDict[str, _Origin] = OrderedDict()
         self._fetches = asyncio.Semaphore(MAX_FETCHES)
 
-    async def rules(self, origin: str) -> RobotsAnswer | Refusal:
+    async def rules(self, origin: str, *, proxy: str | None = None) -> RobotsAnswer | Refusal:
         """The rules of an origin for our agent.
 
         Args:
             origin: ``scheme://host[:port]``.
+            proxy: the URL of a proxy to fetch through. The result is cached for that proxy only.
 
         Returns:
             The rules and how long they hold; or a refusal: ``bad_url`` where that is no origin, ``robots_unavailable``
@@ -130,7 +135,7 @@ class RobotsCache:
             name = origin_of(canonical_or_refused(origin))
         except TaskFailed as failure:
             return Refusal(RefusalCode.BAD_URL, f"no origin of a site: {failure.detail}")
-        known = self._known(name)
+        known = self._known(name, proxy)
         if known.fetch is None and self._clock() >= known.until:
             known.asked_at = self._clock()
             known.fetch = asyncio.create_task(self._refresh(name, known))
@@ -178,6 +183,7 @@ class RobotsCache:
                 tls=self._tls,
                 timeout_s=self._timeout_s,
                 signer=self._signer,
+                proxy=known.proxy,
             )
             if hop is not None and asks_to_wait(hop):
                 asked_s = retry_after(hop.headers, now=self._wall_clock())
@@ -188,14 +194,16 @@ class RobotsCache:
             return
         # a hostile file of half a megabyte takes a second to parse: not on the door's loop
         rules, known.crawl_delay_s = await asyncio.to_thread(_read_rules, b"" if hop is None else hop.body)
-        await asyncio.to_thread(self._outages.over, name)
+        await asyncio.to_thread(self._outages.over, _cache_key(name, known.proxy))
         known.rules, known.refusal = rules, None
         known.until = self._clock() + FRESH_S
         log.info("robots_read", origin=name, status=hop.status if hop else None, rules_chars=len(rules))
 
     async def _wait(self, name: str, known: _Origin, failure: TaskFailed, asked_s: float | None) -> None:
         now = self._wall_clock()
-        outage = await asyncio.to_thread(self._outages.failed, name, now=now, rules=known.rules)
+        outage = await asyncio.to_thread(
+            self._outages.failed, _cache_key(name, known.proxy), now=now, rules=known.rules
+        )
         growing_s = min(FIRST_RETRY_S * 2.0 ** min(outage.failures - 1, 16), LONGEST_RETRY_S)
         is_there = not isinstance(failure, OutOfReach)
         known.until = self._clock() + (max(growing_s, asked_s or 0.0) if is_there else OUT_OF_REACH_S)
@@ -220,9 +228,10 @@ class RobotsCache:
             failures=outage.failures,
         )
 
-    def _known(self, name: str) -> _Origin:
-        known = self._origins.setdefault(name, _Origin())
-        self._origins.move_to_end(name)
+    def _known(self, name: str, proxy: str | None) -> _Origin:
+        key = _cache_key(name, proxy)
+        known = self._origins.setdefault(key, _Origin(proxy=proxy))
+        self._origins.move_to_end(key)
         self._forget_oldest()
         return known
 
@@ -232,6 +241,11 @@ class RobotsCache:
             if self._origins[oldest].fetch is not None:
                 return  # it is being asked; the end of that tries again
             del self._origins[oldest]
+
+
+def _cache_key(origin: str, proxy: str | None) -> str:
+    """Build a key that is safe to write to disk: a proxy URL may contain a password."""
+    return origin if proxy is None else f"{origin} {hashlib.blake2b(proxy.encode(), key=_PROXY_SALT).hexdigest()}"
 
 
 def _read_rules(body: bytes) -> tuple[str, float | None]:

@@ -673,6 +673,16 @@ class SigningKey(Request, frozen=True):
     signature: Annotated[bytes, Meta(min_length=64, max_length=64)]
 
 
+class ProxiedRobotsRequest(Request, frozen=True):
+    """A worker's request for an origin's robots.txt, to be fetched through the proxy of one of its tasks."""
+
+    origin: Url
+    proxy: Url
+
+    def __repr__(self) -> str:
+        return f"ProxiedRobotsRequest({self.origin!r}, …)"
+
+
 class RobotsAnswer(Answer, frozen=True):
     """The rules of one origin's robots.txt for our agent; ``rules`` is a robots.txt of that group alone."""
 

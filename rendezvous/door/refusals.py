@@ -71,6 +71,7 @@ _OWN: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "fail": _NOT_HELD,
     "keep": frozenset({_C.NOT_FOUND, _C.SIGNATURE_INVALID}),
     "pause": frozenset({_C.NOT_FOUND, _C.WRONG_STATUS}),
+    "proxied_robots": frozenset({_C.HOST_BUSY, _C.ROBOTS_UNAVAILABLE}),
     "put_rule": frozenset({_C.NOT_FOUND, _C.WRONG_STATUS}),
     "put_part": _SUBMISSION,
     "quarantine": frozenset({_C.NOT_FOUND}),

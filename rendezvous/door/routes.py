@@ -195,6 +195,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         who=_WORKER,
         queries=(Query(name="origin", help="Such as https://example.com.", required=True, format="uri"),),
     ),
+    Route("POST", "/v1/robots", robots.proxied_robots, who=_WORKER),
     Route("GET", "/v1/standing", standing.standing, who=_WORKER),
     Route("PUT", "/v1/signing-key", signing_keys.keep, who=_WORKER),
     # ── for operators ───────────────────────────────────────────────────────────────────────────────────────────

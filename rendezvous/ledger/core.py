@@ -23,6 +23,7 @@ from rendezvous.ledger.hooks import load_money
 from rendezvous.ledger.live import Fleet
 from rendezvous.ledger.ops import LedgerEvent, Op
 from rendezvous.ledger.pace import Hosts
+from rendezvous.ledger.requests import HoldsProxy, holds_proxy
 from rendezvous.ledger.rules import Book
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.shared_pace import SharedPace, Tokens, TokensWanted
@@ -75,6 +76,7 @@ EACH: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     admin_ops.Enrol: accounts.enrol,
     ops.SeeWorkers: accounts.see_workers,
     ops.KeepSigningKey: accounts.keep_signing_key,
+    HoldsProxy: holds_proxy,
     ops.SetHostPace: _set_pace,
     ops.ReturnTokens: lambda tx, op: tx.hosts.return_tokens(op.grants),
     ops.HoldHost: lambda tx, op: tx.hosts.hold(op.host, for_s=op.for_s, why=op.why),

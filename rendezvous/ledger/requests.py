@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from rendezvous.ledger.transaction import Transaction
+from rendezvous.ledger.values import Operation, WorkerRef
 from rendezvous.ledger.writer import Sql
 from swarm.wire import REQUEST, RequestOptions
 
@@ -34,6 +35,25 @@ FORGET_REQUESTS: Final = Sql("""
         AND status IN ('pending', 'waiting', 'active'))
     AND job NOT IN (SELECT job FROM crawls WHERE asked_to IS NOT NULL)
 """)
+_HELD_REQUESTS: Final = Sql("""
+    SELECT options FROM job_requests WHERE job IN (SELECT job FROM tasks WHERE worker = :worker AND status = 'active')
+""")
+
+
+class HoldsProxy(Operation[bool], frozen=True, kw_only=True):
+    """A check that a worker holds a task of a job that uses this proxy. Only the writer can decrypt the options."""
+
+    worker: WorkerRef
+    proxy: str
+
+
+def holds_proxy(tx: Transaction, op: HoldsProxy) -> bool:
+    """Look for the proxy in the request options of the jobs that the worker is running."""
+    (worker,) = tx.workers([op.worker])
+    return any(
+        msgspec.json.decode(decrypted(tx, options), type=RequestOptions).proxy == op.proxy
+        for (options,) in tx.db.rows(_HELD_REQUESTS, worker=worker.n)
+    )
 
 
 def kept_request(tx: Transaction, job: int, digest: str, options: str) -> tuple[int, str, str]:

@@ -29,7 +29,7 @@ from swarm.identity import Identity
 from swarm.model import TURNS_AWAY, Address, Cid
 from swarm.signing import JoinLink
 from swarm.turn_wire import Nudge, Turn, TurnAnswer, TurnRefused
-from swarm.wire import Announcement, ErrorBody, Hello, RobotsAnswer, SigningKey, encode
+from swarm.wire import Announcement, ErrorBody, Hello, ProxiedRobotsRequest, RobotsAnswer, SigningKey, encode
 
 __all__ = ["DoorClient", "open_door"]
 
@@ -165,6 +165,14 @@ class DoorClient(DoorMember):
             api_key=self.api_key,
             params={"origin": origin},
             timeout_s=ROBOTS_S,
+        )
+        return self._read(body, RobotsAnswer)
+
+    async def proxied_robots(self, origin: str, proxy: str) -> RobotsAnswer:
+        """Get an origin's rules like ``robots``, fetched through a job's proxy."""
+        request = encode(ProxiedRobotsRequest(origin=origin, proxy=proxy))
+        body = await call(
+            self._http, "POST", f"{self.url}/v1/robots", api_key=self.api_key, body=request, timeout_s=ROBOTS_S
         )
         return self._read(body, RobotsAnswer)
 

@@ -1,8 +1,8 @@
-"""Get a page as a guest would: at the address that was checked, where robots.txt lets us, within limits, by name.
+"""The HTTP client of a worker: redirects, robots.txt, crawl delays, and size and time limits.
 
-One ``Fetcher`` a worker. For each hop of a redirect chain: canonical URL → addresses vetted → robots.txt of its origin
-asked → crawl-delay waited for → GET. The rules come from the root (``robots``), since only the root fetches
-robots.txt. It knows nothing of tasks, leases and executors beyond the two exceptions that they understand.
+For each hop of a redirect chain it canonicalizes the URL, checks the host's addresses and the origin's robots.txt,
+waits for the crawl delay and sends the request. The rules come from the root. They are cached per origin and proxy,
+because a proxy controls what is read through it.
 """
 
 from __future__ import annotations
@@ -33,8 +33,9 @@ from swarm.web.guard import Guard, Resolve, resolve_name
 from swarm.web.own_request import PLAIN, OwnRequest, proxy_of
 from swarm.web.refresh import refresh_of
 from swarm.web.robots import LONG_RULES_CHARS, Rules
+from swarm.web.robots_file import fetch_robots, read_rules
 from swarm.web.signature import RequestSigner
-from swarm.web.transfer import Caps, Hop, Proxy, canonical_or_refused, get_once, host_and_port, origin_of
+from swarm.web.transfer import Caps, Hop, canonical_or_refused, get_once, origin_of, resolve_route
 from swarm.wire import RequestOptions, RobotsAnswer
 
 #: The door asks the site for at most some ten seconds, and has other work; longer means that it is stuck.
@@ -48,11 +49,14 @@ MAX_ORIGINS: Final = 1_000
 #: A header is evidence, not a place to keep things.
 MAX_KEPT_HEADER_CHARS: Final = 1_024
 
+#: How long rules that the worker downloaded itself are used before it tries the root again.
+_OWN_RULES_FRESH_S: Final = 600.0
 _PERMANENT_OF_ORIGIN: Final = frozenset({Reason.DNS, Reason.CONNECT, Reason.TLS, Reason.ADDRESS_REFUSED})
 
 _NO_CONDITIONS: Final[Mapping[str, Mapping[str, str]]] = {}
 
 AskRobots = Callable[[str], Awaitable[RobotsAnswer]]
+_ProxiedRobots = Callable[[str, str], Awaitable[RobotsAnswer]]
 
 
 @attrs.frozen(kw_only=True)
@@ -88,6 +92,7 @@ async def open_fetcher(
     tls: ssl.SSLContext | None = None,
     clock: Callable[[], float] = time.time,
     signer: Callable[[], RequestSigner | None] = lambda: None,
+    proxied_robots: _ProxiedRobots | None = None,
 ) -> AsyncIterator[Fetcher]:
     """A fetcher for one worker.
 
@@ -99,6 +104,7 @@ async def open_fetcher(
         tls: checks certificates; by default against the CAs that come with certifi, whatever the environment says.
         clock: Unix seconds, for ``Retry-After`` dates.
         signer: who signs the next request; None leaves it unsigned.
+        proxied_robots: like ``robots``, given an origin and the URL of the proxy to use.
 
     *Resource handling*: it keeps no connection; leaving the block forgets the rules that it learned.
     """
@@ -110,6 +116,7 @@ async def open_fetcher(
         tls=tls or trusted_cas(),
         clock=clock,
         signer=signer,
+        proxied_robots=proxied_robots,
     )
     yield fetcher
 
@@ -139,15 +146,17 @@ class Fetcher:
         tls: ssl.SSLContext,
         clock: Callable[[], float],
         signer: Callable[[], RequestSigner | None] = lambda: None,
+        proxied_robots: _ProxiedRobots | None = None,
     ) -> None:
         self._settings = settings
         self._robots = robots
+        self._proxied_robots = proxied_robots
         self._agent = agent
         self._guard = guard
         self._tls = tls
         self._clock = clock
         self._signer = signer
-        self._origins: OrderedDict[str, _Origin] = OrderedDict()
+        self._origins: OrderedDict[tuple[str, str | None], _Origin] = OrderedDict()
 
     def learn(self, url: str, rules: str, *, fresh_s: float) -> None:
         """Take the rules that came with a grant, so that the door needn't be asked.
@@ -158,7 +167,7 @@ class Fetcher:
             fresh_s: how long they hold, seconds.
         """
         with contextlib.suppress(TaskFailed):
-            origin = self._origin(origin_of(canonical_or_refused(url)))
+            origin = self._origin(origin_of(canonical_or_refused(url)), None)
             known = origin.rules
             if known is None or known.text != rules:  # each grant of a site brings them; reading them costs 0.4 ms
                 known = Rules(rules)
@@ -195,12 +204,11 @@ class Fetcher:
         next_url = canonical_or_refused(url)
         own = OwnRequest(options, next_url, cookies)
         with trio.move_on_after(settings.timeout_s) as limit:
-            proxy = await self._proxy(options.proxy)
             for _ in range(settings.max_redirects + 1):
                 try:
                     sent = own.of(next_url, conditions.get(next_url, {}))
-                    ask = partial(get_once, caps=caps, cookies=cookies, sent=sent, proxy=proxy)
-                    hop = await self._hop(next_url, ask, limit)
+                    ask = partial(get_once, caps=caps, cookies=cookies, sent=sent)
+                    hop = await self._hop(next_url, ask, limit, options.proxy)
                 except TaskDeferred as deferral:
                     if not deferral.site_held or host_of(next_url) == host_of(url):
                         raise
@@ -217,18 +225,14 @@ class Fetcher:
             )
         raise TaskFailed(Reason.TIMEOUT, f"no whole answer within {settings.timeout_s:g} s")
 
-    async def _proxy(self, url: str | None) -> Proxy | None:
-        if url is None:
-            return None
-        proxy = proxy_of(url)
-        return attrs.evolve(proxy, addresses=await self._guard.vet(proxy.host, proxy.port))
-
-    async def _hop(self, url: str, asked: Callable[..., Awaitable[Hop]], limit: trio.CancelScope) -> Hop:
-        ask = partial(asked, user_agent=self._agent, tls=self._tls, signer=self._signer())
-        addresses = await self._guard.vet(*host_and_port(url))
-        with self._using(origin_of(url)) as origin:
+    async def _hop(
+        self, url: str, send: Callable[..., Awaitable[Hop]], limit: trio.CancelScope, proxy: str | None
+    ) -> Hop:
+        addresses, via = await resolve_route(self._guard, url, proxy_of(proxy) if proxy else None)
+        ask = partial(send, user_agent=self._agent, tls=self._tls, signer=self._signer(), proxy=via)
+        with self._using(origin_of(url), proxy) as origin:
             with _uncounted(limit):
-                rules = await self._rules(origin_of(url), origin)
+                rules = await self._rules(origin_of(url), origin, proxy)
             if not rules.allowed(url):
                 raise TaskFailed(Reason.ROBOTS, f"robots.txt of {origin_of(url)} disallows {url[:200]} for {AGENT}")
             if not origin.crawl_delay_s:
@@ -243,32 +247,60 @@ class Fetcher:
                 origin.free_at = trio.current_time() + origin.crawl_delay_s
                 origin.turn.release()
 
-    async def sitemaps(self, url: str) -> tuple[str, ...]:
+    async def sitemaps(self, url: str, *, options: RequestOptions = PLAIN) -> tuple[str, ...]:
         """The sitemaps that robots.txt of a URL's site names; none where it can't be read."""
         name = origin_of(url)
         try:
-            with self._using(name) as origin:
-                return (await self._rules(name, origin)).sitemaps
+            with self._using(name, options.proxy) as origin:
+                return (await self._rules(name, origin, options.proxy)).sitemaps
         except (TaskFailed, TaskDeferred):
             return ()
 
-    async def _rules(self, name: str, origin: _Origin) -> Rules:
+    async def _rules(self, name: str, origin: _Origin, proxy: str | None) -> Rules:
         """The rules of an origin; many that want them at once ask the door once."""
         if origin.rules is not None and trio.current_time() < origin.fresh_until:
             return origin.rules
         async with origin.turn:
             if origin.rules is None or trio.current_time() >= origin.fresh_until:
-                answer = await self._ask_door(name)
+                answer = await (
+                    self._load_proxied_rules(name, proxy) if proxy else self._query_root(name, self._robots)
+                )
                 is_long = len(answer.rules) > LONG_RULES_CHARS
                 rules = await anyio.to_thread.run_sync(Rules, answer.rules) if is_long else Rules(answer.rules)
                 self._learn(origin, rules, answer.crawl_delay_s, answer.fresh_s)
                 return rules
             return origin.rules
 
-    async def _ask_door(self, name: str) -> RobotsAnswer:
+    async def _load_proxied_rules(self, name: str, proxy: str) -> RobotsAnswer:
+        """Get an origin's rules through a proxy: from the root if possible, otherwise by downloading them.
+
+        The proxy may accept only workers, and an older root cannot use one.
+        """
+        if (query := self._proxied_robots) is not None:
+            try:
+                return await self._query_root(name, lambda origin: query(origin, proxy))
+            except (TaskFailed, TaskDeferred) as exc:
+                if isinstance(exc, TaskDeferred) and exc.site_held:
+                    raise
+        download = fetch_robots(
+            name,
+            agent=self._agent,
+            guard=self._guard,
+            tls=self._tls,
+            timeout_s=ROBOTS_TIMEOUT_S,
+            signer=self._signer(),
+            proxy=proxy,
+        )
+        try:
+            return RobotsAnswer(origin=name, rules=await read_rules(name, download), fresh_s=_OWN_RULES_FRESH_S)
+        except TaskDeferred as exc:
+            # The root has not paused the host, so it would grant a deferred task again immediately.
+            raise TaskFailed(ROBOTS_UNREAD, f"through the proxy, {exc.detail}", retryable=True) from exc
+
+    async def _query_root(self, name: str, query: AskRobots) -> RobotsAnswer:
         try:
             with trio.fail_after(ROBOTS_TIMEOUT_S):
-                return await self._robots(name)
+                return await query(name)
         except DoorRefused as refused:
             reason = refused.details.get("reason")
             if isinstance(reason, str) and reason in _PERMANENT_OF_ORIGIN:
@@ -290,16 +322,16 @@ class Fetcher:
         origin.crawl_delay_s = crawl_delay_s or rules.crawl_delay_s or 0.0
         origin.fresh_until = trio.current_time() + fresh_s
 
-    def _origin(self, name: str) -> _Origin:
-        origin = self._origins.setdefault(name, _Origin())
-        self._origins.move_to_end(name)
+    def _origin(self, name: str, proxy: str | None) -> _Origin:
+        origin = self._origins.setdefault((name, proxy), _Origin())
+        self._origins.move_to_end((name, proxy))
         self._forget_oldest()
         return origin
 
     @contextlib.contextmanager
-    def _using(self, name: str) -> Iterator[_Origin]:
+    def _using(self, name: str, proxy: str | None) -> Iterator[_Origin]:
         """An origin that isn't forgotten meanwhile: a second one of that name wouldn't keep the crawl-delay of both."""
-        origin = self._origin(name)
+        origin = self._origin(name, proxy)
         origin.users += 1
         try:
             yield origin

@@ -1,7 +1,4 @@
-"""A connection by way of a SOCKS5 proxy (RFC 1928, with the login of RFC 1929), over a stream that leads to it.
-
-It is told an address, never a name: who has vetted the address knows where the connection leads.
-"""
+"""SOCKS5 client handshake (RFC 1928), with username and password authentication (RFC 1929)."""
 
 from __future__ import annotations
 
@@ -11,7 +8,7 @@ from typing import Final
 from anyio.abc import ByteStream
 
 from swarm.model import Reason
-from swarm.web.capture import TaskFailed
+from swarm.web.capture import OutOfReach
 
 __all__ = ["connect_by"]
 
@@ -35,31 +32,37 @@ async def connect_by(stream: ByteStream, address: str, port: int, *, user: str, 
 
     Args:
         stream: to the proxy, fresh.
-        address: of IPv4 or IPv6.
+        address: an IP address, or a host name for the proxy to resolve.
         port: of the site.
         user: whom the proxy knows; empty where it asks for nobody.
         password: of the user.
 
     Raises:
-        TaskFailed: ``connect``: the proxy doesn't do it.
+        OutOfReach: ``connect``: the proxy doesn't do it.
     """
     method = _LOGIN if user else _NO_LOGIN
     await stream.send(bytes((_VERSION, 1, method)))
     if await _read(stream, 2) != bytes((_VERSION, method)):
-        raise TaskFailed(Reason.CONNECT, "the proxy speaks no SOCKS5, or wants another login")
+        raise OutOfReach(Reason.CONNECT, "the proxy speaks no SOCKS5, or wants another login")
     if user:
         known = [text.encode() for text in (user, password)]
         await stream.send(b"\1" + b"".join(bytes((len(text),)) + text for text in known))
         if (await _read(stream, 2))[1]:
-            raise TaskFailed(Reason.CONNECT, "the proxy doesn't take the user and password")
-    ip = ip_address(address)
-    kind = _IPV4 if ip.version == 4 else _IPV6
-    await stream.send(bytes((_VERSION, _CONNECT, 0, kind)) + ip.packed + port.to_bytes(2))
+            raise OutOfReach(Reason.CONNECT, "the proxy doesn't take the user and password")
+    await stream.send(bytes((_VERSION, _CONNECT, 0)) + _encode_address(address) + port.to_bytes(2))
     _, refusal, _, kind = await _read(stream, 4)
     if refusal:
-        raise TaskFailed(Reason.CONNECT, f"the proxy didn't connect: {_REFUSALS.get(refusal, 'it failed')}")
+        raise OutOfReach(Reason.CONNECT, f"the proxy didn't connect: {_REFUSALS.get(refusal, 'it failed')}")
     # where the proxy connected from, which nobody asks
     await _read(stream, ((await _read(stream, 1))[0] if kind == _NAME else _ADDRESS_BYTES.get(kind, 0)) + 2)
+
+
+def _encode_address(address: str) -> bytes:
+    try:
+        ip = ip_address(address)
+    except ValueError:
+        return bytes((_NAME, len(address))) + address.encode()
+    return bytes((_IPV4 if ip.version == 4 else _IPV6,)) + ip.packed
 
 
 async def _read(stream: ByteStream, size_bytes: int) -> bytes:

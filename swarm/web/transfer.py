@@ -8,9 +8,10 @@ below trio and asyncio alike, and knows nothing of redirects being followed or o
 
 from __future__ import annotations
 
+import contextlib
 import re
 import ssl
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -26,7 +27,7 @@ from swarm.errors import MalformedInput
 from swarm.model import Reason
 from swarm.web.capture import OutOfReach, TaskFailed
 from swarm.web.cookies import Cookies
-from swarm.web.guard import dial
+from swarm.web.guard import Guard, dial
 from swarm.web.head import END_OF_HEAD, mended
 from swarm.web.inflate import ACCEPT_ENCODING, Inflater
 from swarm.web.signature import HEADERS, RequestSigner
@@ -36,12 +37,15 @@ from swarm.web.socks import connect_by
 MAX_HEADER_BYTES: Final = 64 * 1024
 #: How long connecting may take, and the TLS handshake again, seconds.
 CONNECT_TIMEOUT_S: Final = 10.0
+#: Time limit for the local DNS lookup of a proxied host. Networks that require a proxy often drop DNS queries.
+_PROXIED_LOOKUP_S: Final = 2.0
 #: HTTP's own are below 40.
 MAX_PHRASE_BYTES: Final = 100
 _READ_BYTES: Final = 64 * 1024
 _REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _SWITCHING_PROTOCOLS: Final = 101
+_PROXY_AUTHENTICATION_REQUIRED: Final = 407
 #: Any status that HTTP has.
 _ANY_STATUS: Final = range(100, 1000)
 _BEYOND_ASCII: Final = re.compile(rb"[\x80-\xff]")
@@ -151,6 +155,42 @@ def origin_of(url: str) -> str:
     return url[: url.index("/", len("https://"))]
 
 
+async def resolve_route(guard: Guard, url: str, proxy: Proxy | None) -> tuple[Sequence[str], Proxy | None]:
+    """Resolve and check the addresses of a URL's host and of the proxy.
+
+    Returns:
+        The host's addresses, and the proxy with its own. A name that does not resolve locally is left to the proxy.
+
+    Raises:
+        OutOfReach: ``dns`` or ``address_refused``.
+    """
+    host, port = host_and_port(url)
+    if proxy is None:
+        return await guard.vet(host, port), None
+    with _blame_proxy():
+        proxy = attrs.evolve(proxy, addresses=await guard.vet(proxy.host, proxy.port))
+    try:
+        with anyio.move_on_after(_PROXIED_LOOKUP_S):
+            return await guard.vet(host, port), proxy
+    except OutOfReach as exc:
+        if exc.reason != Reason.DNS:
+            raise
+    return (host,), proxy
+
+
+@contextlib.contextmanager
+def _blame_proxy() -> Iterator[None]:
+    try:
+        yield
+    except TaskFailed as exc:
+        raise type(exc)(exc.reason, f"cannot reach the proxy: {exc.detail}") from exc
+
+
+def _proxy_error(status: int) -> OutOfReach:
+    hint = "; check the user and password in --proxy" if status == _PROXY_AUTHENTICATION_REQUIRED else ""
+    return OutOfReach(Reason.CONNECT, f"the proxy answered {status}{hint}")
+
+
 GET: Final = Sent()
 
 
@@ -186,7 +226,8 @@ async def get_once(
     """
     host, port = host_and_port(url)
     where = (addresses, port) if proxy is None else (proxy.addresses, proxy.port)
-    stream: ByteStream = await dial(*where, timeout_s=CONNECT_TIMEOUT_S)
+    with contextlib.nullcontext() if proxy is None else _blame_proxy():
+        stream: ByteStream = await dial(*where, timeout_s=CONNECT_TIMEOUT_S)
     try:
         if proxy is not None and proxy.socks is not None:
             await _through_socks(stream, addresses, port, *proxy.socks)
@@ -251,7 +292,7 @@ async def _pass_through(stream: ByteStream, target: str, proxy: Proxy, caps: Cap
     with anyio.move_on_after(CONNECT_TIMEOUT_S):
         answer = await _head(stream, http, caps)
         if not 200 <= answer.status_code < 300:
-            raise TaskFailed(Reason.CONNECT, f"the proxy answered {answer.status_code}")
+            raise _proxy_error(answer.status_code)
         return
     raise TaskFailed(Reason.TIMEOUT, f"no answer of the proxy within {CONNECT_TIMEOUT_S:.0f} s")
 
@@ -291,6 +332,8 @@ async def _exchange(
     )
     await stream.send(http.send(request) + (http.send(h11.Data(data=sent.body)) or b"") + http.send(h11.EndOfMessage()))
     answer = await _head(stream, http, caps)
+    if proxy is not None and answer.status_code == _PROXY_AUTHENTICATION_REQUIRED:
+        raise _proxy_error(answer.status_code)
     headers = _headers(answer)
     cookies.learn(url, [value.decode("latin-1") for name, value in answer.headers if name == b"set-cookie"])
     location = _location(url, answer)

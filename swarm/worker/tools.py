@@ -41,7 +41,11 @@ def fetcher_for(settings: WorkerSettings, identity: Identity, door: DoorClient) 
         contact=settings.contact,
     )
     return open_fetcher(
-        limits, robots=door.robots, worker=identity.address, signer=partial(request_signer, identity, door)
+        limits,
+        robots=door.robots,
+        proxied_robots=door.proxied_robots,
+        worker=identity.address,
+        signer=partial(request_signer, identity, door),
     )
 
 
@@ -61,7 +65,7 @@ def tools_for(
     worker: Address,
     max_bytes: int,
     may_ask: Callable[[int], None] = lambda _: None,
-    sitemaps: Callable[[str], Awaitable[tuple[str, ...]]] | None = None,
+    sitemaps: Callable[..., Awaitable[tuple[str, ...]]] | None = None,
 ) -> Callable[[Grant], Tools]:
     """Makes the tools of each grant.
 
@@ -105,16 +109,15 @@ def tools_for(
         if REQUEST in grant.task.spec:
             detail = "the headers, cookies and body for this job were deleted when it had ended; submit it anew"
             raise TaskFailed(REQUEST_GONE, detail, retryable=False)
-        asked = partial(fetch, grant.fence)
-        if grant.task.request is not None:
-            asked = partial(asked, options=grant.task.request)
+        options = {} if grant.task.request is None else {"options": grant.task.request}
+        asked = partial(fetch, grant.fence, **options)
         return Tools(
             fetch=asked,
             store=partial(store, grant.fence),
             store_all=partial(store_all, grant.fence),
             worker=worker,
             parser=parser,
-            sitemaps=sitemaps,
+            sitemaps=None if sitemaps is None else partial(sitemaps, **options),
             refetch=asked,
         )
 

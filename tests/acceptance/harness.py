@@ -233,7 +233,7 @@ class Door:
         except httpx.TransportError:
             return False
 
-    def submit(self, tasks: Sequence[dict[str, Any]], *, key: str | None = None, **more: str | None) -> Any:
+    def submit(self, tasks: Sequence[dict[str, Any]], *, key: str | None = None, **more: object) -> Any:
         """Submit tasks; returns ``Submitted`` as a dict."""
         body = {"tasks": list(tasks)} | {name: value for name, value in more.items() if value}
         return self.call("POST", "/v1/tasks", body, headers={"Idempotency-Key": key or uuid.uuid4().hex}).ok()

@@ -9,10 +9,12 @@ import pytest
 import uuid_utils
 
 from rendezvous.ledger.ops import LeaseRef, Submit
+from rendezvous.ledger.requests import HoldsProxy
 from swarm.wire import REQUEST, RequestOptions, TaskBody
 from tests.rendezvous.ledger_world import ALICE, World, check_consistency, new_task
 
-OPTIONS = RequestOptions(headers={"Authorization": "s3cret"})
+PROXY = "http://proxy.example"
+OPTIONS = RequestOptions(proxy=PROXY, headers={"Authorization": "s3cret"})
 
 
 @pytest.fixture
@@ -70,3 +72,11 @@ def test_another_job_has_its_own(world: World) -> None:
     assert requests.pop(foreign.id) is None
     assert list(requests.values()) == [OPTIONS]
     assert "s3cret" not in str(world.task(foreign.id))
+
+
+def test_worker_can_use_only_the_proxy_of_a_task_that_it_holds(world: World) -> None:
+    submit(world, str(uuid_utils.uuid7()))
+    assert not world.do(HoldsProxy(worker=ALICE, proxy=PROXY))
+    granted(world)
+    assert world.do(HoldsProxy(worker=ALICE, proxy=PROXY))
+    assert not world.do(HoldsProxy(worker=ALICE, proxy="http://other.example"))

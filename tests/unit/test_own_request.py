@@ -139,7 +139,32 @@ def test_a_proxy_asks_for_us(site: Site, capsys: pytest.CaptureFixture[str]) -> 
 
     assert json.loads(out)["h"] == "by proxy"
     assert proxy.asked[0].headers["proxy-authorization"] == "Basic YW5uOnMzY3JldA=="
-    assert not pages(site)
+    assert proxy.paths == [f"{site.url}/robots.txt", f"{site.url}/"]
+    assert not site.asked
+
+
+def test_407_from_a_proxy_is_a_failure(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    with open_site({f"{site.url}/": reply(b"<h1>Log in</h1>", 407)}) as proxy:
+        code, out, err = tried(capsys, f"{site.url}/", "--proxy", proxy.url)
+
+    assert (code, out) == (1, "")
+    assert "connect: the proxy answered 407; check the user and password" in err
+
+
+async def test_proxy_resolves_names_that_are_unknown_locally(site: Site) -> None:
+    async def resolve(host: str, port: int) -> list[str]:
+        return [host] if host == "127.0.0.1" else []
+
+    async def robots(origin: str) -> RobotsAnswer:
+        pytest.fail("robots.txt bypassed the proxy")
+
+    url = f"http://intranet.example:{site.port}/"
+    with open_site({url: reply(b"<h1>here</h1>")}) as http, serving(Socks) as socks:
+        async with open_fetcher(
+            FetchSettings(allow_private=True), robots=robots, worker="0x0", resolve=resolve
+        ) as fetcher:
+            for proxy in (http.url, f"socks5://ann:s3cret@{socks}"):
+                assert (await fetcher.get(url, options=read_options({"proxy": proxy}))).body == b"<h1>here</h1>"
 
 
 @contextlib.contextmanager
@@ -200,8 +225,11 @@ class Socks(socketserver.StreamRequestHandler):
             self.wfile.write(b"\1\1")
             return
         self.wfile.write(b"\1\0")
-        assert self.rfile.read(4) == b"\5\1\0\1"
-        address, port = socket.inet_ntoa(self.rfile.read(4)), int.from_bytes(self.rfile.read(2))
+        if self.rfile.read(4) == b"\5\1\0\1":
+            address = socket.inet_ntoa(self.rfile.read(4))
+        else:
+            address = {b"intranet.example": "127.0.0.1"}[self.rfile.read(self.rfile.read(1)[0])]
+        port = int.from_bytes(self.rfile.read(2))
         if user != b"ann":
             self.wfile.write(b"\5\2\0\1" + bytes(6))
             return
@@ -241,9 +269,9 @@ async def test_a_proxy_reads_nothing_of_what_is_encrypted(tmp_path: Path) -> Non
             with tunnel(site.port, 407) as (proxy, _), pytest.raises(TaskFailed, match="the proxy answered 407"):
                 await fetcher.get(url, options=read_options({"proxy": proxy}))
 
-    assert site.asked[0].headers["cookie"] == "session=4f2a"
+    assert pages(site)[0].headers["cookie"] == "session=4f2a"
     assert "proxy-authorization" not in site.asked[0].headers
-    (asked,) = heard
+    _robots, asked = heard
     assert asked.startswith(b"CONNECT shop.example:")
     assert b"4f2a" not in asked
 
