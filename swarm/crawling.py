@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterat
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from swarm.begun import Begun
+from swarm.begun import Begun, rules_key
 from swarm.errors import MalformedInput, SwarmError
 from swarm.model import DUPLICATE
 
@@ -112,7 +112,7 @@ def crawl(
         return open_local(settings, os.environ) if client is None else nullcontext(client)
 
     spec = {name: value for name, value in spec.items() if value}
-    begun = Begun.of(("crawl()", repr(told), repr(spec), repr(request)), os.environ) if resumable else None
+    begun = Begun.of(("crawl()", rules_key(told), repr(spec), repr(request)), os.environ) if resumable else None
     return Rows(_looks(open_swarm, told, spec, max_time_s=max_time_s, request=options, begun=begun))
 
 

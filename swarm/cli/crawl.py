@@ -101,7 +101,7 @@ def crawl(
     Where you aren't logged in to a swarm, one runs here for as long as the command does. --rate, --allow-private,
     --contact and --share are for that one; in others the operator decides.
     """
-    from swarm.begun import Begun
+    from swarm.begun import Begun, rules_key
     from swarm.cli.output import number_of
     from swarm.cli.submission_recorder import active_recorder
     from swarm.cli.watch import progress_shown, show_progress
@@ -117,7 +117,7 @@ def crawl(
         recorder.refuse(output=output, format=shape, no_ids=no_ids)
     target = target_of(output, shape, table, no_ids=no_ids)
     check_one_site(request, told.start)
-    begun = Begun.of((repr(told), repr(spec), *([] if request is None else [encode(request)])), os.environ)
+    begun = Begun.of((rules_key(told), repr(spec), *([] if request is None else [encode(request)])), os.environ)
     of_job: dict[str, Any] = {"request": request, "on_drop": on_drop, "acceptance": acceptance}
     with open_swarm(own) as client:
         if recorder is not None:

@@ -80,7 +80,7 @@ def _check_tasks(told: Told, reader: LedgerReader) -> None:
             changed = {
                 name: (said, task.get(name))
                 for name, said in before.items()
-                if name not in ignored and task.get(name) != said
+                if name not in ignored and without_new_fields(task.get(name), said) != said
             }
             assert not changed, (task["id"], changed)
         cursor = page.next
@@ -108,7 +108,7 @@ def _check_things(told: Told, reader: LedgerReader) -> None:
         "channels": reader.channels(payer),
     }
     for name, found in now.items():
-        assert plain(found) == told.things[name], name
+        assert without_new_fields(plain(found), told.things[name]) == told.things[name], name
     jobs = {job.id: job for job in reader.jobs(limit=1_000).items}
     assert {job: found.total for job, found in jobs.items()} == {job["id"]: job["total"] for job in told.things["jobs"]}
 
@@ -116,3 +116,12 @@ def _check_things(told: Told, reader: LedgerReader) -> None:
 def plain(value: Any) -> Any:
     """A value as its JSON reads."""
     return msgspec.json.decode(msgspec.json.encode(value))
+
+
+def without_new_fields(current: Any, recorded: Any) -> Any:
+    """Remove from a JSON value, at any depth, the fields that its recorded counterpart lacks."""
+    if isinstance(current, dict) and isinstance(recorded, dict):
+        return {name: without_new_fields(value, recorded[name]) for name, value in current.items() if name in recorded}
+    if isinstance(current, list) and isinstance(recorded, list) and len(current) == len(recorded):
+        return list(map(without_new_fields, current, recorded))
+    return current
