@@ -128,7 +128,7 @@ class RootSettings:
     )
     name: str | None = setting("what the swarm is called", default=None, parse=_name)
     admission: Admission | None = setting(
-        "who may enrol; by default invite, and open where the door listens on loopback only",
+        "who may enrol; by default invite, or open on a loopback --bind without --public-url and --trusted-proxy",
         default=None,
         parse=choice("invite", "allowlist", "open"),
     )
@@ -319,9 +319,14 @@ class RootSettings:
         return dict(self.tier) or TIER_SHARES
 
     @property
+    def _is_local_only(self) -> bool:
+        """Whether only this machine can reach the API. A reverse proxy exposes even a loopback address."""
+        return self.bind.is_loopback and self.public_url is None and not self.trusted_proxy
+
+    @property
     def effective_admission(self) -> Admission:
         """Who may enrol."""
-        return self.admission or ("open" if self.bind.is_loopback else "invite")
+        return self.admission or ("open" if self._is_local_only else "invite")
 
     @property
     def url(self) -> str:

@@ -80,6 +80,7 @@ def check_door(
             yield _check_certificate(expires_at - time.time())
         yield _check_version(settings.swarm.versions.get("root", ""))
         yield from _check_ready(door)
+    yield from _check_admission(url, settings)
     others = [one for one in settings.swarm.doors if not is_same(one, url)]
     for other in others[:MAX_DOORS]:
         yield _check_other(other, settings, ca_file)
@@ -126,6 +127,17 @@ def _check_version(theirs: str) -> Finding:
     if theirs.split(".")[:2] == __version__.split(".")[:2]:
         return ok("version", said)
     return warning("version", said, "upgrade the older one: releases next to each other work together, others don't")
+
+
+def _check_admission(url: str, settings: Settings) -> Iterator[Finding]:
+    """Warn if other machines can reach a root that admits any worker."""
+    public = [one for one in (url, *settings.swarm.doors) if not is_this_machine(urlsplit(one).hostname or "")]
+    if public and settings.swarm.admission == "open":
+        yield warning(
+            "admission",
+            f"anyone who can reach {public[0]} can join as a worker and receive the cookies and headers of jobs",
+            "restart the root with --admission invite",
+        )
 
 
 def _check_ready(door: DoorHttp) -> Iterator[Finding]:

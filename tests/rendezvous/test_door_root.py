@@ -14,6 +14,7 @@ import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Any
 
@@ -266,6 +267,12 @@ async def test_a_door_open_to_others_without_tls_warns_and_admits_by_invite(tmp_
     assert "--bind" in ran.err  # this machine doesn't have that address
     assert RootSettings(bind=Bind(host="192.0.2.1", port=8765)).effective_admission == "invite"
     assert RootSettings(bind=Bind(host="::1", port=8765)).effective_admission == "open"
+
+
+def test_a_root_behind_a_local_reverse_proxy_requires_an_invite_by_default() -> None:
+    assert RootSettings(public_url="http://root.test:8080").effective_admission == "invite"
+    assert RootSettings(trusted_proxy=(ip_network("127.0.0.1"),)).effective_admission == "invite"
+    assert RootSettings(public_url="http://root.test:8080", admission="open").effective_admission == "open"
 
 
 @pytest.mark.parametrize(

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from threading import Thread
+from urllib.parse import urlsplit
 
 import msgspec
 import pytest
@@ -51,8 +52,9 @@ def _served(
             return date or super().date_time_string(timestamp)
 
         def do_GET(self) -> None:
-            data = (says or {}).get(self.path.partition("?")[0], {"status": "ready"})
-            self._answer(body if self.path == "/settings" else json.dumps({"data": data}).encode())
+            path = urlsplit(self.path).path
+            data = (says or {}).get(path, {"status": "ready"})
+            self._answer(body if path == "/settings" else json.dumps({"data": data}).encode())
 
         def do_POST(self) -> None:
             asked = json.loads(self.rfile.read(int(self.headers["content-length"])))
@@ -125,6 +127,16 @@ def test_an_older_root_is_a_warning_alone(doctor: Doctor) -> None:
     assert code == 0
     assert _line(lines, "version").startswith("! warning")
     assert "the root runs 0.0.7" in _line(lines, "version")
+
+
+def test_open_admission_is_a_warning_only_on_a_public_url(doctor: Doctor, monkeypatch: pytest.MonkeyPatch) -> None:
+    with _served(_settings()) as url:
+        assert not [line for line in doctor(url)[1] if "admission" in line]
+        monkeypatch.setenv("http_proxy", url)  # gives the server a public name without DNS
+        code, lines = doctor("http://root.test")
+    assert code == 0
+    assert _line(lines, "admission").startswith("! warning")
+    assert "anyone who can reach http://root.test can join" in _line(lines, "admission")
 
 
 def test_a_public_door_that_is_shut_or_anothers_is_wrong(doctor: Doctor) -> None:
