@@ -68,6 +68,8 @@ class PageParser:
                 answer = await self._ask(orjson.dumps(asked), page)
         except (TimeoutError, OSError, asyncio.IncompleteReadError) as fault:
             log.warning("page_not_parsed", page_bytes=len(page), reason=type(fault).__name__)
+            if not isinstance(fault, TimeoutError):
+                await _log_startup_error()
         finally:
             if answer is None or self._pages >= PAGES_A_PROCESS or len(page) > BIG_PAGE_BYTES:
                 self._end()
@@ -98,14 +100,26 @@ class PageParser:
                 process.kill()
 
 
-async def _start() -> asyncio.subprocess.Process:
+async def _log_startup_error() -> None:
+    """Run a parser without input, and log its stderr if even that fails."""
+    with contextlib.suppress(OSError):  # includes the timeout; the caller has logged the original error
+        process = await _start(stderr=asyncio.subprocess.PIPE)
+        assert process.stdin is not None  # noqa: S101 -- it is started with a pipe
+        process.stdin.close()
+        _, stderr = await asyncio.wait_for(process.communicate(), PATIENCE_S)
+        if process.returncode:
+            log.error("parser_start_failed", stderr=stderr.decode(errors="replace").strip())
+
+
+async def _start(*, stderr: int = asyncio.subprocess.DEVNULL) -> asyncio.subprocess.Process:
     process = await asyncio.create_subprocess_exec(
         sys.executable,
+        "-P",  # keeps the current directory off sys.path
         "-m",
         "swarm.executors.parser_process",
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.DEVNULL,
+        stderr=stderr,
         env={"PYTHONPATH": str(Path(swarm.__file__).parent.parent)},
         start_new_session=True,
     )

@@ -27,7 +27,8 @@ AT_ONCE: Final = 2
 TIMEOUT_S: Final = 60.0
 #: What is read of rows and of remarks, bytes.
 MOST_BYTES: Final = 4 * 1024 * 1024
-COMMAND: Final = (sys.executable, "-c", "from swarm.cli.swarm import main; main()", "try", "--format=jsonl")
+#: -P keeps the current directory off ``sys.path``.
+COMMAND: Final = (sys.executable, "-P", "-c", "from swarm.cli.swarm import main; main()", "try", "--format=jsonl")
 
 
 @attrs.frozen(kw_only=True)

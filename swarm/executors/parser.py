@@ -40,6 +40,14 @@ PARSE_TOO_LONG: Final = "parse_too_long"
 #: Our own word for a task that another worker can do: the extra isn't installed here.
 NO_MARKDOWN: Final = "no_markdown"
 
+#: The failure reason when the parser process cannot start on this machine. Another worker may succeed.
+_PARSER_UNAVAILABLE: Final = "parser_unavailable"
+
+#: -P keeps the current directory off ``sys.path``, where a user's ``html.py`` would shadow the standard library.
+_COMMAND: Final = (sys.executable, "-P", "-m", "swarm.executors.parser_process")
+#: Nothing is inherited, so the parser sees none of the worker's secrets.
+_ENVIRONMENT: Final = {"PYTHONPATH": str(Path(swarm.__file__).parent.parent)}
+
 #: What is seen of a process that died.
 _DEATHS: Final = (trio.BrokenResourceError, EOFError)
 
@@ -109,7 +117,8 @@ class Parser:
 
         Raises:
             TaskFailed: ``too_large`` where page or records break a cap, ``parse_too_long`` past the deadline,
-                ``no_markdown`` where that is asked for and isn't installed.
+                ``no_markdown`` where that is asked for and isn't installed, ``parser_unavailable`` if the
+                process cannot start.
         """
         if wants_markdown(selectors.values()) and not has_markdown():
             detail = "this machine's task-swarm is installed without its extra markdown"
@@ -132,6 +141,7 @@ class Parser:
             detail = f"{page.final_url[:300]} isn't parsed within {self._deadline_s:g} s"
             raise TaskFailed(PARSE_TOO_LONG, detail, retryable=False) from fault
         except _DEATHS as fault:
+            await _check_startup(self._deadline_s)
             raise TaskFailed(Reason.TOO_LARGE, f"{page.final_url[:300]} broke the parser") from fault
         said = orjson.loads(head)
         if "error" in said:
@@ -222,14 +232,27 @@ class _Process:
             await self.stdout.aclose()
 
 
+async def _check_startup(timeout_s: float) -> None:
+    """Run a parser without input, so that a broken installation is not blamed on a page.
+
+    Raises:
+        TaskFailed: it exits with an error.
+    """
+    with trio.move_on_after(timeout_s):
+        result = await trio.run_process(_COMMAND, env=_ENVIRONMENT, capture_stderr=True, check=False)
+        if result.returncode:
+            stderr = result.stderr.decode(errors="replace").strip() or f"exit code {result.returncode}"
+            log.error("parser_start_failed", stderr=stderr)
+            raise TaskFailed(_PARSER_UNAVAILABLE, f"the parser cannot start: {stderr.splitlines()[-1]}", retryable=True)
+
+
 async def _start() -> _Process:
-    # -I would keep the source tree out; so the environment is emptied instead, which keeps secrets out as well
     process = await trio.lowlevel.open_process(
-        [sys.executable, "-m", "swarm.executors.parser_process"],
+        _COMMAND,
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
-        env={"PYTHONPATH": str(Path(swarm.__file__).parent.parent)},
+        env=_ENVIRONMENT,
         start_new_session=True,  # a Ctrl-C is the worker's, which drains first
     )
     if process.stdin is None or process.stdout is None:
