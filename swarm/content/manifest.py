@@ -8,7 +8,7 @@ never enter it: ``UrlOutcome.headers`` holds only what ``KEPT_HEADERS`` names, `
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final, Literal, get_args
 
 import msgspec
 import orjson
@@ -41,6 +41,7 @@ MAX_HEADS_CHARS: Final = 8 * 1024
 
 
 Change = Literal["new", "changed", "unchanged", "gone"]
+_CHANGES: Final = (None, *get_args(Change))
 
 
 class ContentRef(Answer, frozen=True):
@@ -78,6 +79,23 @@ class UrlOutcome(Answer, frozen=True):
     reason: ReasonText | None = None
     detail: Sentence = ""
     took_s: Seconds = 0.0
+
+    def __post_init__(self) -> None:
+        """Accept the first release's positional order, too: ``..., record_count, reason, detail, took_s``.
+
+        The second release put other fields in these three positions. Their types tell the two orders apart.
+        """
+        reason: object = self.links
+        took_s: object = self.taken_over
+        if isinstance(reason, str) or self.change not in _CHANGES or isinstance(took_s, (int, float)):
+            for source, target, default in (
+                ("links", "reason", None),
+                ("change", "detail", None),
+                ("taken_over", "took_s", ()),
+            ):
+                if (value := getattr(self, source)) != default:
+                    msgspec.structs.force_setattr(self, target, value)
+                    msgspec.structs.force_setattr(self, source, default)
 
 
 class Manifest(Answer, frozen=True, kw_only=True):

@@ -5,9 +5,11 @@ from __future__ import annotations
 import subprocess
 import sys
 from importlib import import_module
+from typing import Any
 
 import pytest
 
+from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.moved import MOVED, RENAMED
 
 
@@ -55,3 +57,21 @@ def test_what_a_worker_reports_is_named_by_its_task_first() -> None:
     assert Done("a task", 3, "a CID") == Done(task="a task", fence=3, cid="a CID")
     assert Failed("a task", 3, "timeout") == Failed(task="a task", fence=3, reason="timeout")
     assert Released("a task", 3) == Released(task="a task", fence=3)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"reason": "timeout"},
+        {"reason": "http_4xx", "detail": "gone"},
+        {"reason": None, "detail": "cached"},
+        {"reason": None, "detail": "", "took_s": 0},
+        {"reason": "timeout", "detail": "no response", "took_s": 1.5},
+        {"links": ContentRef("cid", 1)},
+        {"links": None, "change": "gone"},
+        {"links": None, "change": None, "taken_over": ("cid",), "answers": (), "reason": "timeout", "detail": "slow"},
+    ],
+)
+def test_url_outcome_accepts_the_positional_order_of_both_releases(fields: dict[str, Any]) -> None:
+    common: tuple[Any, ...] = ("https://shop.example/", None, 200, {}, None, None, None)
+    assert UrlOutcome(*common, *fields.values()) == UrlOutcome(*common, **fields)
