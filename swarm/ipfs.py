@@ -10,6 +10,7 @@ from __future__ import annotations
 import io
 import ipaddress
 import secrets
+import socket
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from types import TracebackType
@@ -21,6 +22,7 @@ from swarm.content.walk import FileWalk
 from swarm.errors import BlockNotFound, ConfigurationError, ContentMismatch, IpfsUnreachable
 from swarm.model import Cid
 from swarm.reasons import reason_of
+from swarm.web.environment import find_proxy
 
 __all__ = ["CODEC_NAMES", "NOT_FOUND", "IpfsUploader", "rpc_url"]
 
@@ -68,12 +70,17 @@ class IpfsUploader:
         self._part_head = (
             f"--{self._boundary}\r\nContent-Disposition: form-data\r\nContent-Type: {CAR_TYPE}\r\n\r\n".encode()
         )
-        rpc_url(multiaddr)
+        url = rpc_url(multiaddr)
         headers = {} if api_key is None else {"Authorization": f"Bearer {api_key}"}
         self._client = ipfshttpclient.Client(
             multiaddr, session=True, headers=headers, timeout=timeout_s, chunk_size=CHUNK_BYTES
         )
-        for adapter in self._client._client._session.adapters.values():
+        session = self._client._client._session
+        if find_proxy(url):
+            session.family = socket.AF_UNSPEC  # otherwise the scheme becomes "http+ip4", which matches no proxy
+        elif url.startswith("http:"):
+            session.trust_env = False  # requests would use a proxy even for localhost
+        for adapter in session.adapters.values():
             # ipfshttpclient 0.7.0 passes on what urllib3 2 warns of and urllib3 3 refuses.
             adapter.poolmanager.connection_pool_kw.pop("strict", None)
 

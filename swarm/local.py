@@ -27,6 +27,7 @@ import orjson
 from swarm.client import Client
 from swarm.errors import ConfigurationError, DoorRefused, SwarmError
 from swarm.model import JobId
+from swarm.web.environment import list_proxy_variables
 from swarm.wire import JobView
 
 __all__ = ["LocalClient", "LocalSettings", "is_there", "open_local"]
@@ -188,6 +189,8 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
         return LocalClient(running["door"], _key(running), Programs(), None)
     ready.unlink(missing_ok=True)
     kept = {name: value for name, value in environment.items() if not name.startswith("SWARM_")}
+    for name in list_proxy_variables(kept):  # with --share, the worker would reach the root through the proxy
+        del kept[name]
     kept["SWARM_PROFILE"] = str(directory / "root" / "profile.json")  # nobody is logged in by it
     programs = Programs()
     try:

@@ -45,9 +45,9 @@ ALLOWED_SETTINGS = frozenset({"SWARM_KUBO"})
 
 @pytest.fixture(autouse=True)
 def _clean_environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No test sees the SWARM_* settings of whoever runs it."""
+    """No test sees the SWARM_* and proxy settings of whoever runs it."""
     for name in list(os.environ):
-        if name.startswith("SWARM_") and name not in ALLOWED_SETTINGS:
+        if (name.startswith("SWARM_") and name not in ALLOWED_SETTINGS) or name.lower().endswith("_proxy"):
             monkeypatch.delenv(name)
 
 

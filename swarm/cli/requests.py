@@ -6,6 +6,7 @@ Each value may be ``@FILE``: what stands in a command line can be read by others
 from __future__ import annotations
 
 import functools
+import os
 import re
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
@@ -63,6 +64,8 @@ def request_options(*, has_body: bool) -> Callable[[Decorated], Callable[..., An
             body: str | None = None,
             **given: Any,
         ) -> Any:
+            if not proxy:
+                _report_unused_proxy()
             return command(request=_options(headers, cookies, proxy, method, body), **given)
 
         decorated: Callable[..., Any] = with_request
@@ -91,6 +94,13 @@ def check_one_site(request: RequestOptions | None, urls: Iterable[str]) -> None:
             + (", …" if len(sites) > 2 else ""),
             hint="nothing was sent; give those of each site in a command of its own",
         )
+
+
+def _report_unused_proxy() -> None:
+    from swarm.web.environment import list_proxy_variables
+
+    if names := list_proxy_variables(os.environ):
+        click.echo(f'{names[0]} is not used for requests to sites; to use it, add --proxy "${names[0]}"', err=True)
 
 
 def _options(

@@ -129,7 +129,7 @@ def check_worker(home: Home) -> Iterator[Finding]:
         return
     standing = None
     try:
-        with DoorHttp(home.url, home.key, timeout_s=ANSWER_S, proxies=False, ca_file=home.ca_file) as door:
+        with DoorHttp(home.url, home.key, timeout_s=ANSWER_S, ca_file=home.ca_file) as door:
             standing = data_of(door.send("GET", "/v1/standing"), Standing)
     except DoorUnreachable:
         return  # the check of the door says so

@@ -56,7 +56,7 @@ def check_door(
     Args:
         url: where it is.
         key_id: the swarm's key, where it is known.
-        proxies: whether those of the environment are used; workers use none.
+        proxies: whether those of the environment are used.
         ca_file: certificates to trust it by, beside the usual.
     """
     with DoorHttp(url, None, timeout_s=ANSWER_S, proxies=proxies, ca_file=ca_file) as door:
@@ -174,7 +174,7 @@ def _check_clock(date: str) -> Finding:
 def _check_other(url: str, settings: Settings, ca_file: Path | None) -> Finding:
     """Whether another of the swarm's doors is open to here, as it has to be for workers; they use no proxy."""
     try:
-        with DoorHttp(url, None, timeout_s=ANSWER_S, proxies=False, ca_file=ca_file) as door:
+        with DoorHttp(url, None, timeout_s=ANSWER_S, ca_file=ca_file) as door:
             found, _ = verify_settings(door.send("GET", "/settings"), key_id=None)
     except SwarmError as fault:
         return wrong(

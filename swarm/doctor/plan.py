@@ -77,7 +77,7 @@ def plan(
         if not home.is_root:
             for door in doors:
                 if home.url is not None and is_same(home.url, door):  # as the worker sees it
-                    doors[door] = {"key_id": home.key_id, "proxies": False, "ca_file": home.ca_file}
+                    doors[door] = {"key_id": home.key_id, "ca_file": home.ca_file}
     checks: dict[str, Check] = {}
     if url is None and login is not None and logged_in_at is not None and login != logged_in_at:
         said = f"it is for {logged_in_at[0]}, and the root has moved to {login[0]}; your key stays good"

@@ -14,6 +14,7 @@ import trio
 from swarm.door.http import data_of, refused_by, unreachable
 from swarm.errors import DoorUnreachable
 from swarm.reasons import is_untrusted
+from swarm.web.environment import find_proxy
 from swarm.wire import MAX_TURN_BYTES
 
 __all__ = ["CALL_S", "call", "data_of"]
@@ -56,13 +57,17 @@ async def call(
                 answer = await _read(response, url)
     except (httpx.HTTPError, httpx.InvalidURL, trio.TooSlowError, ssl.SSLError) as fault:
         untrusted = "name its certificate with --ca-file, if it is yours" if is_untrusted(fault) else None
-        raise unreachable(url, fault, hint=untrusted) from fault
+        raise unreachable(url, fault, hint=untrusted or _proxy_hint(url)) from fault
     if response.is_success:
         return answer
     refused = refused_by(response.status_code, answer)
     if refused is not None:
         raise refused
-    raise DoorUnreachable(url, f"it answered {response.status_code}, and not as a door does")
+    raise DoorUnreachable(url, f"it answered {response.status_code}, and not as a door does", hint=_proxy_hint(url))
+
+
+def _proxy_hint(url: str) -> str | None:
+    return "the request used the proxy from the environment; NO_PROXY exempts a host" if find_proxy(url) else None
 
 
 async def _read(response: httpx.Response, url: str) -> bytes:

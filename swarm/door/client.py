@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import os
 import random
 import ssl
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -22,6 +23,7 @@ import trio
 from swarm.certificates import trust_certificates
 from swarm.door.calls import CALL_S, call
 from swarm.door.member import DoorMember, FindDoors, find_nowhere
+from swarm.door.proxy import ProxyTransport
 from swarm.door.session import NoWebSocket, Push, Session, run_session
 from swarm.errors import DoorRefused, DoorUnreachable, UntrustedSettings
 from swarm.groups import the_one_fault
@@ -29,6 +31,7 @@ from swarm.identity import Identity
 from swarm.model import TURNS_AWAY, Address, Cid
 from swarm.signing import JoinLink
 from swarm.turn_wire import Nudge, Turn, TurnAnswer, TurnRefused
+from swarm.web.environment import find_proxy, list_proxy_variables
 from swarm.wire import Announcement, ErrorBody, Hello, ProxiedRobotsRequest, RobotsAnswer, SigningKey, encode
 
 __all__ = ["DoorClient", "open_door"]
@@ -342,8 +345,11 @@ async def open_door(
     *Resource handling*: leaving the block says goodbye (a WebSocket close, 3 ms as a rule, 2 s at most).
     """
     context = trust_certificates() if tls is None else tls
-    # Proxies of the environment are left out: the session wouldn't go through them either.
-    async with httpx.AsyncClient(verify=context, trust_env=False, timeout=None) as http:  # noqa: S113 -- fail_after
+    if variables := list_proxy_variables(os.environ):
+        log.info(
+            "proxy_variables_found", names=variables, used_for_root=bool(find_proxy(link.url)), used_for_sites=False
+        )
+    async with httpx.AsyncClient(transport=ProxyTransport(context), timeout=None) as http:  # noqa: S113 -- fail_after
         door = DoorClient(
             link,
             identity,

@@ -21,10 +21,13 @@ from trio_websocket import ConnectionClosed, ConnectionRejected, WebSocketConnec
 
 from swarm.content.car import CAR_TYPE, encode_car
 from swarm.door.http import refused_by
+from swarm.door.proxy import request_tunnel
 from swarm.errors import DoorRefused, DoorUnreachable, MalformedInput
 from swarm.model import Cid, RefusalCode
 from swarm.reasons import reason_of
 from swarm.turn_wire import CLOSE_REVOKED, CancelPush, Frame, GrantPush, Nudge, PausePush, Turn, TurnAnswer, TurnRefused
+from swarm.web.environment import find_proxy
+from swarm.web.own_request import proxy_of
 from swarm.wire import MAX_TURN_BYTES, decode, encode
 
 __all__ = ["Push", "Session", "refused_by", "run_session"]
@@ -220,11 +223,15 @@ async def run_session(
 
 
 async def _connect(url: str, where: SplitResult, tls: ssl.SSLContext) -> trio.SocketStream | trio.SSLStream:
-    host = where.hostname or ""
+    host, port = where.hostname or "", where.port or (443 if where.scheme == "https" else 80)
+    proxy = proxy_of(proxy_url) if (proxy_url := find_proxy(url)) else None
     stream: trio.SocketStream | trio.SSLStream | None = None
     try:
         with trio.fail_after(CONNECT_S):
-            tcp = stream = await trio.open_tcp_stream(host, where.port or (443 if where.scheme == "https" else 80))
+            tcp = stream = await trio.open_tcp_stream(*((proxy.host, proxy.port) if proxy else (host, port)))
+            if proxy is not None and not await request_tunnel(tcp, proxy, host, port):
+                await trio.aclose_forcefully(tcp)
+                raise NoWebSocket(url, "the proxy refused to open a tunnel")
             if where.scheme == "https":
                 stream = trio.SSLStream(tcp, tls, server_hostname=host, https_compatible=True)
                 await stream.do_handshake()
