@@ -1,0 +1,1 @@
+"""The sites, crawlers and scoring of scripts/real_sites."""

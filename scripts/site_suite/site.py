@@ -1,0 +1,138 @@
+"""The base class of sites, and the nginx server that logs their requests."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import inspect
+import sys
+import tempfile
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+
+import attrs
+import parsel
+
+from . import content
+from .system import CACHE, SERVER_TIMEOUT_S, Command, SetupError, build_once, open_server, run
+
+ORIGIN = "http://127.0.0.1"
+BACKEND_PORT = 9000
+BACKEND = f"127.0.0.1:{BACKEND_PORT}"
+FASTCGI = f"include /etc/nginx/fastcgi.conf; fastcgi_pass {BACKEND};"
+NGINX_CONFIG = """
+daemon off; master_process off; user root; pid nginx.pid;
+events {{}}
+http {{
+    include /etc/nginx/mime.types;
+    default_type application/octet-stream;
+    client_body_temp_path body; fastcgi_temp_path fastcgi; proxy_temp_path proxy;
+    log_format requests '$status $request_method $request_uri $sent_http_content_type';
+    map $http_user_agent $is_crawler {{ health-check 0; default 1; }}
+    access_log "{log}" requests if=$is_crawler;
+    server {{ listen 127.0.0.1:80; {directives} }}
+}}
+"""
+
+
+class Site:
+    """A piece of web software and the items that a crawl of it must find.
+
+    `build` runs once and is cached. Each crawl gets a fresh copy of the result, so it must not contain its own path.
+    """
+
+    name: str
+    selector: str
+    start_path = "/"
+    debian_packages: tuple[str, ...] = ()
+    python_packages: tuple[str, ...] = ()
+    #: Directives of nginx's server block. Paths are relative to the site's directory.
+    nginx = f"location / {{ proxy_pass http://{BACKEND}; proxy_set_header Host $host; }}"
+    #: Text that the start page contains only for a logged-in user. If set, `build` writes a file named "cookie".
+    login_marker = ""
+    max_requests_per_item = float("inf")
+
+    def list_items(self) -> list[str]:
+        """Return the selector's expected value for each reachable item."""
+        raise NotImplementedError
+
+    def build(self, directory: Path) -> None:
+        """Write the configuration and content to an empty directory."""
+
+    def list_servers(self, directory: Path) -> dict[int, Command]:
+        """Return the commands of the servers behind nginx, by port."""
+        return {}
+
+    @property
+    def url(self) -> str:
+        return ORIGIN + self.start_path
+
+    @property
+    def venv(self) -> Path:
+        return CACHE / f"{self.name}-venv-{_digest(sys.version, *self.python_packages)}"
+
+    def install(self) -> None:
+        """Install the site's Python packages in a virtual environment of their own."""
+
+        def create(venv: Path) -> None:
+            run(sys.executable, "-m", "venv", venv)
+            run(venv / "bin/pip", "install", *self.python_packages)
+
+        if self.python_packages:
+            build_once(self.venv, create)
+
+    def extract_value(self, html: str) -> str:
+        """Apply the selector with parsel, independently of the crawler under test."""
+        page = parsel.Selector(text=html, type="html")
+        if self.selector.endswith(" text:"):
+            return page.css(self.selector.removesuffix(" text:")).xpath("string()").get("")
+        return page.css(self.selector).get("")
+
+
+@attrs.frozen(kw_only=True)
+class RunningSite:
+    site: Site
+    cookie: str
+    log: Path
+
+    def count_requests(self) -> int:
+        return self.log.read_bytes().count(b"\n")
+
+    def fetch_start_page(self) -> str:
+        opener = urllib.request.build_opener()
+        opener.addheaders = [("User-Agent", "health-check"), ("Cookie", self.cookie)]
+        try:
+            with opener.open(self.site.url, timeout=SERVER_TIMEOUT_S) as response:
+                return response.read().decode(errors="replace")
+        except OSError as exc:
+            raise SetupError(f"{self.site.name}: could not fetch the start page: {exc}") from exc
+
+    def is_logged_out(self) -> bool:
+        return bool(self.cookie) and self.site.login_marker not in self.fetch_start_page()
+
+
+@contextlib.contextmanager
+def open_site(site: Site, output: Path) -> Iterator[RunningSite]:
+    """Serve a fresh copy of a site, and log its requests in the output directory."""
+    cached = CACHE / f"{site.name}-{_digest(Path(inspect.getfile(type(site))).read_text(), inspect.getsource(content))}"
+    build_once(cached, site.build)
+    output.mkdir(parents=True, exist_ok=True)
+    log = output / "requests.log"
+    log.write_text("")
+    with contextlib.ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="real-site-")))
+        run("cp", "--archive", f"{cached}/.", directory)
+        (directory / "nginx.conf").write_text(NGINX_CONFIG.format(log=log, directives=site.nginx))
+        nginx = ["nginx", "-p", directory, "-c", "nginx.conf", "-e", "stderr"]
+        for port, command in (site.list_servers(directory) | {80: nginx}).items():
+            stack.enter_context(open_server(port, command, directory))
+        cookie = (directory / "cookie").read_text().strip() if site.login_marker else ""
+        running = RunningSite(site=site, cookie=cookie, log=log)
+        if site.login_marker not in running.fetch_start_page():
+            raise SetupError(f"{site.name} rejected the login cookie; delete {cached} to create a new one")
+        yield running
+
+
+def _digest(*parts: str) -> str:
+    return hashlib.sha256(repr(parts).encode()).hexdigest()[:8]
