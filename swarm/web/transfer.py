@@ -26,6 +26,7 @@ from swarm.content.urls import canonical, joined
 from swarm.errors import MalformedInput
 from swarm.model import Reason
 from swarm.web.capture import OutOfReach, TaskFailed
+from swarm.web.chunked import HEADERS_TOO_LARGE, ChunkedDecoder
 from swarm.web.cookies import Cookies
 from swarm.web.guard import Guard, dial
 from swarm.web.head import END_OF_HEAD, mended
@@ -49,7 +50,7 @@ _PROXY_AUTHENTICATION_REQUIRED: Final = 407
 #: Any status that HTTP has.
 _ANY_STATUS: Final = range(100, 1000)
 _BEYOND_ASCII: Final = re.compile(rb"[\x80-\xff]")
-_HEADERS_TOO_LARGE: Final = 431  # how h11 marks a line between chunks that passes its buffer
+_WITHOUT_BODY: Final = frozenset({204, 304})
 
 
 @attrs.frozen(kw_only=True)
@@ -252,7 +253,7 @@ async def get_once(
     except (anyio.BrokenResourceError, anyio.EndOfStream, OSError) as fault:
         raise TaskFailed(Reason.CONNECT, f"{host} cut the connection: {_root_cause(fault)}") from fault
     except h11.RemoteProtocolError as fault:
-        too_large = fault.error_status_hint == _HEADERS_TOO_LARGE
+        too_large = fault.error_status_hint == HEADERS_TOO_LARGE
         raise TaskFailed(Reason.TOO_LARGE if too_large else Reason.CONNECT, f"{host} broke HTTP: {fault}") from fault
     finally:
         await anyio.aclose_forcefully(stream)
@@ -337,7 +338,7 @@ async def _exchange(
     headers = _headers(answer)
     cookies.learn(url, [value.decode("latin-1") for name, value in answer.headers if name == b"set-cookie"])
     location = _location(url, answer)
-    has_body = location is None and answer.status_code in body_of
+    has_body = location is None and answer.status_code in body_of and answer.status_code not in _WITHOUT_BODY
     body = await _body(stream, http, headers, caps) if has_body else b""
     return Hop(
         url=url, status=answer.status_code, headers=headers, location=location, body=body, head=_kept_head(answer)
@@ -380,6 +381,9 @@ async def _body(stream: ByteStream, http: h11.Connection, headers: Mapping[str, 
         # h11 has checked that it is a number; asking it first spares the site sending what we would drop
         if not caps.truncate and int(headers.get("content-length", "0")) > caps.max_bytes:
             raise TaskFailed(Reason.TOO_LARGE, f"Content-Length is over {caps.max_bytes} bytes")
+        if "transfer-encoding" in headers:  # h11 has rejected every coding but "chunked"
+            await _read_chunks(stream, http.trailing_data[0], ChunkedDecoder(inflater.feed), caps)
+            return inflater.finish()
         while True:
             event = http.next_event()
             if event is h11.NEED_DATA:
@@ -396,6 +400,14 @@ async def _body(stream: ByteStream, http: h11.Connection, headers: Mapping[str, 
         if caps.truncate and failure.reason == Reason.TOO_LARGE:
             return inflater.so_far()
         raise
+
+
+async def _read_chunks(stream: ByteStream, data: bytes, decoder: ChunkedDecoder, caps: Caps) -> None:
+    try:
+        while not decoder.feed(data):
+            data = await _more(stream, caps)
+    except anyio.EndOfStream as exc:
+        raise h11.RemoteProtocolError("the connection closed before the last chunk") from exc
 
 
 async def _receive(stream: ByteStream, http: h11.Connection, caps: Caps) -> None:
