@@ -21,17 +21,13 @@ from swarm.model import AGENT
 MAX_ROBOTS_BYTES: Final = 512 * 1024
 #: Longer rules are worth a thread: a hostile file of half a megabyte takes a second to parse.
 LONG_RULES_CHARS: Final = 16 * 1024
-#: A site may name many; each is a line that travels with its tasks.
-MAX_SITEMAPS: Final = 20
-_SITEMAP: Final = re.compile(
-    r"^[ \t]*(Sitemap:[ \t]*(?:https?://|/)[\x21-\x7e]{1,500})[ \t]*\r?$", re.IGNORECASE | re.MULTILINE
-)
+_OTHER_SCHEME: Final = re.compile(r"(?!https?:)[a-z][a-z0-9+.-]*:", re.IGNORECASE)
 #: A longer delay than this between two requests is taken as this.
 MAX_CRAWL_DELAY_S: Final = 86_400.0
 
 #: The spellings that protego accepts, so that nothing it would obey is lost in the cutting.
 _DIRECTIVE: Final = re.compile(
-    r"(?P<agent>user[- ]?agent)|(?P<allow>allow)|(?P<delay>crawl[- ]delay)"
+    r"(?P<agent>user[- ]?agent)|(?P<allow>allow)|(?P<delay>crawl[- ]delay)|(?P<sitemap>site-?maps?)"
     r"|(?P<disallow>disallow|dissallow|dissalow|disalow|diasllow|disallaw)",
     re.IGNORECASE,
 )
@@ -67,7 +63,7 @@ class Rules:
     @property
     def sitemaps(self) -> tuple[str, ...]:
         """Where the site lists its pages."""
-        return tuple(self._parsed.sitemaps)
+        return tuple(find_sitemaps(self.text))
 
     @property
     def crawl_delay_s(self) -> float | None:
@@ -88,7 +84,17 @@ def cut(text: str) -> str:
             said.setdefault(agent, []).append(line)
     lines = [line for line in said.get(AGENT, said.get("*", [])) if line]
     group = (f"User-agent: {AGENT}", *lines) if lines or AGENT in said else ()
-    return "".join(f"{line}\n" for line in (*group, *list(dict.fromkeys(_SITEMAP.findall(text)))[:MAX_SITEMAPS]))
+    return "".join(f"{line}\n" for line in (*group, *(f"Sitemap: {url}" for url in find_sitemaps(text))))
+
+
+def find_sitemaps(text: str) -> list[str]:
+    """List the URLs in the ``Sitemap`` lines of a robots.txt, which may be relative."""
+    urls = (_escape(value) for kind, value in _directives(text) if kind == "sitemap")
+    return [url for url in dict.fromkeys(urls) if url and not _OTHER_SCHEME.match(url)]
+
+
+def _escape(value: str) -> str:
+    return _TO_ESCAPE.sub(lambda found: quote(found.group(), errors="surrogateescape"), value)
 
 
 def decode_robots(body: bytes) -> str:
@@ -118,6 +124,8 @@ def _lines(text: str) -> Iterator[tuple[set[str], str]]:
     delayed: set[str] = set()
     before, ruled = "", False
     for kind, value in _directives(text):
+        if kind == "sitemap":
+            continue
         if kind == "agent":
             agents = set() if ruled else agents
             delayed = delayed if before == kind else set()
@@ -127,8 +135,7 @@ def _lines(text: str) -> Iterator[tuple[set[str], str]]:
             yield agents, ""
         else:
             ruled = ruled or kind != "delay"
-            escaped = _TO_ESCAPE.sub(lambda found: quote(found.group(), errors="surrogateescape"), value)
-            yield delayed if kind == "delay" else agents, f"{_NAMES[kind]}: {escaped}"
+            yield delayed if kind == "delay" else agents, f"{_NAMES[kind]}: {_escape(value)}"
         before = kind
 
 

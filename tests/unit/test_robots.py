@@ -221,3 +221,20 @@ def test_the_sites_lists_travel_with_its_rules() -> None:
     assert Rules(cut(text)).sitemaps == ("https://shop.example/a.xml", "https://shop.example/b.xml")
     assert Rules(cut(text)).allowed("https://shop.example/x")
     assert Rules(cut("Sitemap: /relative.xml\nSitemap: javascript:x\n")).sitemaps == ("/relative.xml",)
+
+
+@pytest.mark.parametrize(
+    ("line", "url"),
+    [
+        ("Sitemap: https://shop.example/a.xml # products", "https://shop.example/a.xml"),
+        ("Sitemap : https://shop.example/a.xml", "https://shop.example/a.xml"),
+        ("Sitemap: https://shop.example/käse.xml", "https://shop.example/k%C3%A4se.xml"),
+        ("Allow: /\rSite-map: a%3F.xml\r", "a%3F.xml"),
+    ],
+)
+def test_sitemap_lines_are_parsed_like_other_lines(line: str, url: str) -> None:
+    assert Rules(cut(line)).sitemaps == (url,)
+
+
+def test_all_sitemap_lines_are_read() -> None:
+    assert len(Rules(cut("".join(f"Sitemap: /{number}.xml\n" for number in range(2_000)))).sitemaps) == 2_000
