@@ -33,6 +33,7 @@ class Tools:
         sitemaps: what robots.txt of a URL's site names as lists of its pages.
         store_all: as ``store``, several at once, which costs little more than one; returns them in their order.
         refetch: as ``fetch``, with headers by their URLs that ask whether the page has changed; it may answer 304.
+        download: as ``refetch``, with the keyword arguments ``skip_body`` and ``is_sitemap`` of ``Fetcher.get``.
     """
 
     fetch: Callable[[str], Awaitable[Capture]]
@@ -42,6 +43,7 @@ class Tools:
     sitemaps: Callable[[str], Awaitable[tuple[str, ...]]] | None = None
     refetch: Callable[[str, Conditions], Awaitable[Capture]] | None = None
     store_all: Callable[..., Awaitable[Sequence[ContentRef]]] = attrs.field()
+    download: Callable[..., Awaitable[Capture]] | None = None
 
     @store_all.default
     def _one_by_one(self) -> Callable[..., Awaitable[Sequence[ContentRef]]]:

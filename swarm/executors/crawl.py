@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
 from itertools import zip_longest
 from typing import Annotated, Any, Final
 from urllib.parse import urljoin
@@ -37,6 +38,10 @@ from swarm.wire import Count, TaskBody
 NOT_MODIFIED: Final = 304
 #: The next part of a list, as APIs name it beside their answers: ``Link: <https://…?page=2>; rel="next"``.
 _NEXT_PART: Final = re.compile(r'^link:.*<([^<>]+)>[^<\r\n]*;\s*rel="?next\b', re.IGNORECASE | re.MULTILINE)
+#: A gzip file may be a sitemap. The word boundaries exclude "openxmlformats", which are Office documents.
+_MARKUP_TYPE: Final = re.compile(r"html|\bxml\b|gzip")
+#: Text without markup, which is read only if it is a start URL.
+_TEXT_EXPORTS: Final = frozenset({"text/calendar", "text/css", "text/csv", "text/tab-separated-values", "text/vcard"})
 
 
 class CrawlSpec(ScrapeSpec, frozen=True):
@@ -83,7 +88,10 @@ class Crawl:
             return Execution(outcomes=(earlier.unchanged(task.urls[0]),))
         # a start also brings what the site lists now
         conditions = earlier.conditions if earlier is not None and not spec.sitemaps else {}
-        if conditions and (refetch := tools.refetch) is not None:
+        if (download := tools.download) is not None:
+            limits = {"skip_body": partial(_is_unreadable, spec), "is_sitemap": spec.is_sitemap}
+            tools = attrs.evolve(tools, fetch=lambda url: download(url, conditions, **limits))
+        elif conditions and (refetch := tools.refetch) is not None:
             tools = attrs.evolve(tools, fetch=lambda url: refetch(url, conditions))
         async with contextlib.AsyncExitStack() as stack:
             parser = tools.parser
@@ -120,8 +128,10 @@ class Crawl:
 
 
 async def _keep(capture: Capture, spec: CrawlSpec, tools: Tools, parser: Parser) -> UrlOutcome:
+    if _is_unreadable(spec, capture.headers.get("content-type", "")):
+        return outcome_of(capture, record_count=0, detail="not downloaded: the selectors cannot read this content type")
     if not (spec.is_sitemap or _is_text(capture) or (_is_json(capture) and _wants_json(spec))):
-        return outcome_of(capture, body=await tools.store(capture.body), record_count=0 if spec.extract else None)
+        return outcome_of(capture, body=await tools.store(capture.body))
     wanted = {"url": capture.final_url, "is_sitemap": spec.is_sitemap}
     parsed = await parser.extract(capture, spec.extract, each=spec.each, links=wanted, schema=spec.schema)
     found = parsed.links
@@ -142,6 +152,16 @@ async def _keep(capture: Capture, spec: CrawlSpec, tools: Tools, parser: Parser)
             contents["records"] = parsed.records
     refs = await tools.store_all(*contents.values())
     return outcome_of(capture, **kept, **dict(zip(contents, refs, strict=True)))
+
+
+def _is_unreadable(spec: CrawlSpec, content_type: str) -> bool:
+    """Return whether a crawl with selectors can get neither rows nor links from a response of this type."""
+    media_type = content_type.partition(";")[0].strip().lower()
+    if not spec.extract or spec.is_sitemap or not media_type:
+        return False
+    if media_type.startswith("text/"):
+        return spec.depth > 0 and media_type in _TEXT_EXPORTS
+    return not (_MARKUP_TYPE.search(media_type) or ("json" in media_type and _wants_json(spec)))
 
 
 def _is_text(capture: Capture) -> bool:
@@ -167,7 +187,7 @@ async def _with_sitemaps(url: str, found: bytes, tools: Tools, parser: Parser) -
         return msgspec.json.encode(msgspec.structs.replace(leads_to, sitemaps=(*leads_to.sitemaps, *named)))
     usual = urljoin(url, "/sitemap.xml")
     try:
-        capture = await tools.fetch(usual)
+        capture = await (tools.download(usual, is_sitemap=True) if tools.download else tools.fetch(usual))
         check_status(capture, DEFAULT_OK_STATUS)
         parsed = await parser.extract(capture, {}, links={"url": usual})
     except (TaskFailed, TaskDeferred):  # most small sites have none

@@ -51,6 +51,9 @@ MAX_KEPT_HEADER_CHARS: Final = 1_024
 
 #: How long rules that the worker downloaded itself are used before it tries the root again.
 _OWN_RULES_FRESH_S: Final = 600.0
+_DEFAULT_MAX_BYTES: Final = 16 * 1024 * 1024
+#: The 50 MiB that the sitemap protocol allows, plus room for headers and chunk framing.
+_MAX_SITEMAP_BYTES: Final = 52 * 1024 * 1024
 _PERMANENT_OF_ORIGIN: Final = frozenset({Reason.DNS, Reason.CONNECT, Reason.TLS, Reason.ADDRESS_REFUSED})
 
 _NO_CONDITIONS: Final[Mapping[str, Mapping[str, str]]] = {}
@@ -73,7 +76,7 @@ class FetchSettings:
         contact: where a site's owner can reach ours, a URL or e-mail address; goes into User-Agent.
     """
 
-    max_bytes: int = 16 * 1024 * 1024
+    max_bytes: int = _DEFAULT_MAX_BYTES
     max_decompressed_bytes: int = 64 * 1024 * 1024
     max_redirects: int = 20
     timeout_s: float = 60.0
@@ -179,6 +182,8 @@ class Fetcher:
         conditions: Mapping[str, Mapping[str, str]] = _NO_CONDITIONS,
         *,
         options: RequestOptions = PLAIN,
+        skip_body: Callable[[str], bool] | None = None,
+        is_sitemap: bool = False,
     ) -> Capture:
         """Ask for one URL and follow its redirects.
 
@@ -186,6 +191,8 @@ class Fetcher:
             url: of the page.
             conditions: headers that are sent with these URLs alone, such as ``If-None-Match``.
             options: what the job's requests carry of its own; checked.
+            skip_body: given the Content-Type of a 2xx response, returns whether to stop at the headers.
+            is_sitemap: allow the size of the largest valid sitemap.
 
         Returns:
             The answer, whatever its status; a block is the one answer that isn't returned.
@@ -196,7 +203,7 @@ class Fetcher:
                 another site whose robots.txt can't be read yet.
             TaskDeferred: robots.txt of its own site can't be read yet.
         """
-        settings = self._settings
+        settings = _extend_for_sitemap(self._settings) if is_sitemap else self._settings
         caps = Caps(max_bytes=settings.max_bytes, max_decompressed_bytes=settings.max_decompressed_bytes)
         cookies = Cookies()
         answers: list[SiteAnswer] = []
@@ -207,7 +214,7 @@ class Fetcher:
             for _ in range(settings.max_redirects + 1):
                 try:
                     sent = own.of(next_url, conditions.get(next_url, {}))
-                    ask = partial(get_once, caps=caps, cookies=cookies, sent=sent)
+                    ask = partial(get_once, caps=caps, cookies=cookies, sent=sent, skip_body=skip_body)
                     hop = await self._hop(next_url, ask, limit, options.proxy)
                 except TaskDeferred as deferral:
                     if not deferral.site_held or host_of(next_url) == host_of(url):
@@ -368,6 +375,14 @@ class Fetcher:
             took_s=took_s,
             answers=_fitting(answers),
         )
+
+
+def _extend_for_sitemap(settings: FetchSettings) -> FetchSettings:
+    """Raise the size limit, and the time limit in proportion, unless the owner has lowered the size limit."""
+    if not _DEFAULT_MAX_BYTES <= settings.max_bytes < _MAX_SITEMAP_BYTES:
+        return settings
+    timeout_s = settings.timeout_s * _MAX_SITEMAP_BYTES / settings.max_bytes
+    return attrs.evolve(settings, max_bytes=_MAX_SITEMAP_BYTES, timeout_s=timeout_s)
 
 
 def _fitting(answers: Sequence[SiteAnswer]) -> tuple[SiteAnswer, ...]:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import re
 import ssl
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -207,6 +207,7 @@ async def get_once(
     sent: Sent = GET,
     proxy: Proxy | None = None,
     signer: RequestSigner | None = None,
+    skip_body: Callable[[str], bool] | None = None,
 ) -> Hop:
     """Ask for a canonical URL.
 
@@ -221,6 +222,7 @@ async def get_once(
         sent: what else the request is.
         proxy: goes there for us.
         signer: proves who we are; what the request has of its own says no other.
+        skip_body: given the Content-Type of a 2xx response, returns whether to stop at the headers.
 
     Raises:
         TaskFailed: ``connect timeout tls too_large bad_encoding`` or ``bad_redirect``.
@@ -249,6 +251,7 @@ async def get_once(
             sent=sent,
             proxy=proxy,
             signer=signer,
+            skip_body=skip_body,
         )
     except (anyio.BrokenResourceError, anyio.EndOfStream, OSError) as fault:
         raise TaskFailed(Reason.CONNECT, f"{host} cut the connection: {_root_cause(fault)}") from fault
@@ -309,6 +312,7 @@ async def _exchange(
     sent: Sent,
     proxy: Proxy | None,
     signer: RequestSigner | None,
+    skip_body: Callable[[str], bool] | None,
 ) -> Hop:
     parts = urlsplit(url)
     http = h11.Connection(h11.CLIENT, max_incomplete_event_size=MAX_HEADER_BYTES)
@@ -339,6 +343,8 @@ async def _exchange(
     cookies.learn(url, [value.decode("latin-1") for name, value in answer.headers if name == b"set-cookie"])
     location = _location(url, answer)
     has_body = location is None and answer.status_code in body_of and answer.status_code not in _WITHOUT_BODY
+    if has_body and skip_body is not None and answer.status_code < 300:
+        has_body = not skip_body(headers.get("content-type", ""))
     body = await _body(stream, http, headers, caps) if has_body else b""
     return Hop(
         url=url, status=answer.status_code, headers=headers, location=location, body=body, head=_kept_head(answer)

@@ -59,7 +59,11 @@ class WorkerSettings:
         "how much results may take", option="max-disk", default=10 * 1000**3, parse=bytes_size, unit="bytes"
     )
     max_body_bytes: int = setting(
-        "how much one page may take", option="max-body", default=16 * 1024**2, parse=bytes_size, unit="bytes"
+        "size limit per page; unless it is lowered, a sitemap may have 50 MiB",
+        option="max-body",
+        default=16 * 1024**2,
+        parse=bytes_size,
+        unit="bytes",
     )
     fetch_timeout_s: float = setting(
         "how long one page may take", option="fetch-timeout", default=60.0, parse=duration_s, unit="seconds"

@@ -17,7 +17,7 @@ from swarm.identity import Identity
 from swarm.model import Address, Reason
 from swarm.turn_wire import Grant
 from swarm.web.fetcher import Fetcher, FetchSettings, open_fetcher
-from swarm.wire import REQUEST, RequestOptions
+from swarm.wire import REQUEST
 from swarm.worker.dispatch import Counters
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.signing_key import request_signer
@@ -82,7 +82,7 @@ def tools_for(
         sitemaps: what robots.txt of a URL's site names as lists of its pages.
     """
 
-    async def fetch(fence: int, url: str, *conditions: Conditions, **own: RequestOptions) -> Capture:
+    async def fetch(fence: int, url: str, *conditions: Conditions, **own: object) -> Capture:
         may_ask(fence)
         await trio.lowlevel.checkpoint_if_cancelled()
         counters.requests_sent += 1
@@ -119,6 +119,7 @@ def tools_for(
             parser=parser,
             sitemaps=None if sitemaps is None else partial(sitemaps, **options),
             refetch=asked,
+            download=asked,
         )
 
     return make

@@ -489,7 +489,7 @@ async def test_the_first_page_brings_the_sites_own_list() -> None:
 async def test_what_is_no_text_is_stored_and_leads_nowhere() -> None:
     picture = reply(b"\x89PNG<a href='/b'>", headers={"Content-Type": "image/png"})
 
-    execution, store, _ = await run(Crawl(), {"/": picture}, ["/"], {"extract": FIELDS})
+    execution, store, _ = await run(Crawl(), {"/": picture}, ["/"], {})
 
     assert execution.outcomes[0].links is None
     assert store.read(execution.outcomes[0].body).startswith(b"\x89PNG")
