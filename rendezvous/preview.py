@@ -11,6 +11,7 @@ import os
 import signal
 import sys
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any, Final
 
 import attrs
@@ -50,12 +51,16 @@ class Previews:
     Args:
         allow_private: whether pages on this machine and its networks may be had.
         contact: where a site's owner can reach the operator.
+        site_ca_file: a PEM file of additional CA certificates to trust for sites.
     """
 
-    def __init__(self, *, allow_private: bool = False, contact: str | None = None) -> None:
+    def __init__(
+        self, *, allow_private: bool = False, contact: str | None = None, site_ca_file: Path | None = None
+    ) -> None:
         self._given: Final = (
             f"--allow-private={'on' if allow_private else 'off'}",
             *([f"--contact={contact}"] if contact else []),
+            *([f"--site-ca-file={site_ca_file}"] if site_ca_file else []),
         )
         self._room: Final = asyncio.Semaphore(AT_ONCE)
 

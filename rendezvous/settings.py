@@ -215,6 +215,9 @@ class RootSettings:
     allow_private: bool = setting(
         "let the root read robots.txt on this machine and its networks", default=False, parse=switch
     )
+    site_ca_file: Path | None = setting(
+        "additional CA certificates to trust for robots.txt and previews, a PEM file", default=None, parse=directory
+    )
     contact: str | None = setting(
         "a URL or e-mail address for owners of sites, sent in the User-Agent", default=None, parse=text
     )

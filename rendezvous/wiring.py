@@ -146,7 +146,7 @@ async def build_door(
     fleet.load(await ledger.read(lambda reader: reader.workers(seen_since=ledger.now() - KEPT_S)))
     robots = RobotsCache(
         agent=user_agent(settings.contact, role="root"),
-        tls=trusted_cas(),
+        tls=trusted_cas(settings.site_ca_file),
         allow_private=settings.allow_private,
         answer_within_s=ANSWER_WITHIN_S,
         outages=Outages(directory.outages),
@@ -219,7 +219,9 @@ async def build_door(
         ),
         tiers=frozenset(settings.tier_shares),
         key_directory=None if charter.signer is None else KeyDirectory(charter.signer, ledger),
-        previews=Previews(allow_private=settings.allow_private, contact=settings.contact),
+        previews=Previews(
+            allow_private=settings.allow_private, contact=settings.contact, site_ca_file=settings.site_ca_file
+        ),
         checks=checks,
     )
 

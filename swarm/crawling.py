@@ -14,6 +14,7 @@ import os
 import warnings
 from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from swarm.begun import Begun, rules_key
@@ -45,6 +46,7 @@ def crawl(
     rules: Mapping[str, Any] | None = None,
     request: Mapping[str, Any] | None = None,
     resumable: bool = False,
+    site_ca_file: str | Path | None = None,
     **fields: str | bool,
 ) -> Rows:
     """Fetch all pages that some lead to; a row for each on which a selector finds something.
@@ -63,9 +65,10 @@ def crawl(
         rules: how far links are followed: ``scope``, ``include``, ``exclude``, ``depth``, ``max_pages``, as in
             ``swarm.wire.CrawlRules``; and ``since``, the crawl that it is compared with.
         request: what requests carry of your own, to the sites of ``urls`` alone: ``headers`` and ``cookies``, each a
-            dictionary, and ``proxy``.
+            dictionary, and ``proxy`` (``HTTP_PROXY`` is not used).
         resumable: where the iteration ends early, also by a crash, the same call goes on: it gives the rows so far
             again, from what was stored, and then the rest. Without it nobody wants the rest.
+        site_ca_file: a PEM file of additional CA certificates to trust for sites.
         fields: selectors by the names of fields; ``markdown=True``, ``jsonld=True`` and ``links=True`` need none.
 
     Raises:
@@ -106,7 +109,13 @@ def crawl(
         raise MalformedInput(f"rules has {unknown[0]}, and may have {', '.join(known)}")
     told = CrawlRules(start=starts_of(urls), **(rules or {}))
     options = read_options(request) if request else None
-    settings = LocalSettings(workers=1, rate_per_s=rate_per_s, allow_private=allow_private, contact=contact)
+    settings = LocalSettings(
+        workers=1,
+        rate_per_s=rate_per_s,
+        allow_private=allow_private,
+        contact=contact,
+        site_ca_file=Path(site_ca_file) if site_ca_file else None,
+    )
 
     def open_swarm() -> AbstractContextManager[Client]:
         return open_local(settings, os.environ) if client is None else nullcontext(client)

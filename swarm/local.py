@@ -27,6 +27,7 @@ import orjson
 from swarm.client import Client
 from swarm.errors import ConfigurationError, DoorRefused, SwarmError
 from swarm.model import JobId
+from swarm.web.agent import trusted_cas
 from swarm.web.environment import list_proxy_variables
 from swarm.wire import JobView
 
@@ -50,6 +51,7 @@ class LocalSettings:
         allow_private: reach this machine and its networks.
         contact: where a site's owner can reach one.
         share: let other machines join.
+        site_ca_file: a PEM file of additional CA certificates to trust for sites.
     """
 
     workers: int = 0
@@ -57,6 +59,7 @@ class LocalSettings:
     allow_private: bool = False
     contact: str | None = None
     share: bool = False
+    site_ca_file: Path | None = None
 
 
 class Programs:
@@ -176,6 +179,8 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
     Raises:
         SwarmError: it doesn't start, or another command runs it and this one needs workers of its own.
     """
+    if settings.site_ca_file is not None:
+        trusted_cas(settings.site_ca_file)  # report a bad file here instead of in a log
     directory = directory_of(environment)
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     ready = directory / "ready.json"
@@ -226,13 +231,18 @@ def _root(settings: LocalSettings, directory: Path, ready: Path) -> list[str]:
         command += ["--bind", f"0.0.0.0:{port}", "--public-url", f"http://{_own_address()}:{port}"]
     else:
         command += ["--bind", "127.0.0.1:0", "--p2p", "off"]
-    return command + (["--contact", settings.contact] if settings.contact else [])
+    return command + _site_options(settings)
 
 
 def _worker(settings: LocalSettings, directory: Path) -> list[str]:
     command = ["swarm-worker", "-", "--data", str(directory), "--allow-private", _on(settings.allow_private)]
     command += ["--p2p", "off"]  # the root is at hand
-    return command + (["--contact", settings.contact] if settings.contact else [])
+    return command + _site_options(settings)
+
+
+def _site_options(settings: LocalSettings) -> list[str]:
+    options = {"--contact": settings.contact, "--site-ca-file": settings.site_ca_file}
+    return [f"{name}={value}" for name, value in options.items() if value]
 
 
 def _on(is_on: bool) -> str:

@@ -9,6 +9,7 @@ import functools
 import os
 import shlex
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
@@ -23,6 +24,12 @@ __all__ = ["as_typed", "local_options", "open_swarm"]
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
+site_ca_option: Final = click.option(
+    "--site-ca-file",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Also trust the CAs in this PEM file for sites.",
+)
 OPTIONS: Final = (
     click.option(
         "--rate",
@@ -34,6 +41,7 @@ OPTIONS: Final = (
     click.option("--allow-private", type=click.BOOL, metavar="on|off", help="Reach this machine and its networks."),
     click.option("--contact", metavar="URL|MAIL", help="Where a site's owner can reach you; goes into User-Agent."),
     click.option("--share", is_flag=True, default=None, help="Let other machines join, and print how."),
+    site_ca_option,
 )
 
 
@@ -41,10 +49,8 @@ def local_options(command: Decorated) -> Callable[..., Any]:
     """The options; the command gets ``own``, those of ``swarm.local.LocalSettings`` that were given."""
 
     @functools.wraps(command)
-    def with_own(
-        *, rate_per_s: float | None, allow_private: bool | None, contact: str | None, share: bool | None, **others: Any
-    ) -> Any:
-        own = {"rate_per_s": rate_per_s, "allow_private": allow_private, "contact": contact, "share": share}
+    def with_own(**others: Any) -> Any:
+        own = {name: others.pop(name) for name in ("rate_per_s", "allow_private", "contact", "share", "site_ca_file")}
         return command(own={setting: value for setting, value in own.items() if value is not None}, **others)
 
     decorated: Callable[..., Any] = with_own

@@ -10,12 +10,14 @@ import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from itertools import islice
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from swarm.cli.base import EXIT_REFUSED, Command, complain, is_logged_in
 from swarm.cli.extraction import extraction_options, fitting, say_broken, task_spec
+from swarm.cli.local import site_ca_option
 from swarm.cli.requests import check_one_site, request_options
 from swarm.cli.sources import Reading, columns_option, encoding_option, is_file, open_urls, url_column_option
 from swarm.web.capture import TaskDeferred, TaskFailed
@@ -56,6 +58,7 @@ FORMATS: Final = ("jsonl", "csv", "tsv", "json")
 @encoding_option
 @click.option("--allow-private", type=click.BOOL, default=False, metavar="on|off", help="Reach private addresses.")
 @click.option("--contact", metavar="URL|MAIL", help="Where a site's owner can reach you; goes into User-Agent.")
+@site_ca_option
 def try_pages(
     *,
     sources: tuple[str, ...],
@@ -71,6 +74,7 @@ def try_pages(
     encoding: str | None,
     allow_private: bool,
     contact: str | None,
+    site_ca_file: Path | None,
 ) -> int:
     """Fetch the first URLs here, and show the rows that a swarm would give.
 
@@ -89,7 +93,7 @@ def try_pages(
     with open_urls(sources, reading) as urls:
         total, chosen = len(urls), list(islice(urls, pages))
     check_one_site(request, (url for url, _ in chosen))
-    limits = FetchSettings(allow_private=allow_private, contact=contact)
+    limits = FetchSettings(allow_private=allow_private, contact=contact, site_ca_file=site_ca_file)
     rows, failures = trio.run(partial(_try_all, chosen, spec, limits, request or PLAIN))
     broken: list[str] = []
     rows = [*fitting(rows, broken)]
@@ -107,6 +111,7 @@ def try_pages(
         given += ["--schema", "FILE"] if schema else []
         more = " and the same --header, --cookie, …" if request else ""  # which may be secret
         more += " --allow-private on" if allow_private and not is_logged_in() else ""
+        more += f" --site-ca-file {shlex.quote(str(site_ca_file))}" if site_ca_file and not is_logged_in() else ""
         click.echo(f"\nwith a swarm: swarm submit {shlex.join(given)}{more}", err=True)
         if not request and not any(map(is_file, sources)) and "-" not in sources:
             click.echo(f"all pages that it leads to: swarm crawl {shlex.join(given)}{more}", err=True)

@@ -31,7 +31,7 @@ async def open_direct_fetcher(settings: FetchSettings, *, role: str) -> AsyncIte
 
     *Resource handling*: it keeps no connection.
     """
-    agent, tls = user_agent(settings.contact, role=role), trusted_cas()
+    agent, tls = user_agent(settings.contact, role=role), trusted_cas(settings.site_ca_file)
     guard = Guard(allow_private=settings.allow_private, allow_networks=settings.allow_networks)
 
     async def robots(origin: str) -> RobotsAnswer:

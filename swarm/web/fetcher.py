@@ -14,6 +14,7 @@ import time
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 import anyio.to_thread
@@ -74,6 +75,7 @@ class FetchSettings:
         allow_private: the owner lets tasks reach this machine and all its networks.
         allow_networks: the owner lets tasks reach these networks ("10.1.0.0/16"), beside the public ones.
         contact: where a site's owner can reach ours, a URL or e-mail address; goes into User-Agent.
+        site_ca_file: a PEM file of additional CA certificates to trust for sites.
     """
 
     max_bytes: int = _DEFAULT_MAX_BYTES
@@ -83,6 +85,7 @@ class FetchSettings:
     allow_private: bool = False
     allow_networks: tuple[str, ...] = ()
     contact: str | None = None
+    site_ca_file: Path | None = None
 
 
 @contextlib.asynccontextmanager
@@ -116,7 +119,7 @@ async def open_fetcher(
         robots=robots,
         agent=user_agent(settings.contact, role=f"worker {worker[:10]}"),
         guard=Guard(allow_private=settings.allow_private, allow_networks=settings.allow_networks, resolve=resolve),
-        tls=tls or trusted_cas(),
+        tls=tls or trusted_cas(settings.site_ca_file),
         clock=clock,
         signer=signer,
         proxied_robots=proxied_robots,

@@ -21,6 +21,7 @@ import h11
 from anyio.abc import ByteStream
 from anyio.streams.tls import TLSStream
 
+from swarm.certificates import speaks_plain_http
 from swarm.content.manifest import SECRET_HEADERS
 from swarm.content.urls import canonical, joined
 from swarm.errors import MalformedInput
@@ -50,6 +51,8 @@ _PROXY_AUTHENTICATION_REQUIRED: Final = 407
 #: Any status that HTTP has.
 _ANY_STATUS: Final = range(100, 1000)
 _BEYOND_ASCII: Final = re.compile(rb"[\x80-\xff]")
+#: OpenSSL's X509_V_ERR codes for a self-signed certificate or a missing issuer.
+_UNKNOWN_ISSUER: Final = frozenset({2, 18, 19, 20, 21})
 _WITHOUT_BODY: Final = frozenset({204, 304})
 
 
@@ -271,7 +274,19 @@ async def _handshake(stream: ByteStream, host: str, tls: ssl.SSLContext) -> Byte
     except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
         raise  # cut, rather than refused: worth another try
     except (ssl.SSLError, ValueError) as fault:
-        raise OutOfReach(Reason.TLS, f"{host}: {fault}") from fault
+        raise OutOfReach(Reason.TLS, f"{host}: {_describe_tls_error(fault)}") from fault
+
+
+def _describe_tls_error(exc: Exception) -> str:
+    if isinstance(exc, ssl.SSLCertVerificationError):
+        hint = "; to trust its CA, use --site-ca-file" if exc.verify_code in _UNKNOWN_ISSUER else ""
+        return f"certificate verify failed: {exc.verify_message}{hint}"
+    if speaks_plain_http(exc):
+        return "the server uses plain HTTP on this port; try http://"
+    reason = getattr(exc, "reason", None) or ""
+    if reason.endswith(("HANDSHAKE_FAILURE", "PROTOCOL_VERSION", "UNSUPPORTED_PROTOCOL")):
+        return f"the server requires an obsolete TLS version or cipher, or a client certificate ({reason})"
+    return str(exc)
 
 
 async def _through_socks(stream: ByteStream, addresses: Sequence[str], port: int, user: str, password: str) -> None:

@@ -84,6 +84,9 @@ class WorkerSettings:
         unit="tasks",
     )
     ca_file: Path | None = setting("certificates to trust the door by, a PEM file", default=None, parse=directory)
+    site_ca_file: Path | None = setting(
+        "additional CA certificates to trust for sites, a PEM file", default=None, parse=directory
+    )
     grace_s: float = setting(
         "how long running tasks may go on after the first Ctrl-C",
         option="grace",

@@ -18,7 +18,7 @@ from swarm.groups import the_one_fault
 from swarm.identity import Identity, open_identity
 from swarm.signing import JoinLink, is_address, parse_join_link
 from swarm.supervisor import tell_ready
-from swarm.web.agent import user_agent
+from swarm.web.agent import trusted_cas, user_agent
 from swarm.worker.join import check_peer_options
 from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
@@ -61,6 +61,7 @@ def _check(settings: WorkerSettings) -> None:
     if settings.rpc is not None and not re.match(r"https?://[^/?#]", settings.rpc):
         raise ConfigurationError("--rpc isn't the URL of a node", hint="it looks like http://127.0.0.1:8545")
     user_agent(settings.contact, role="worker")
+    trusted_cas(settings.site_ca_file)
     check_peer_options(settings)
 
 

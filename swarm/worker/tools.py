@@ -39,6 +39,7 @@ def fetcher_for(settings: WorkerSettings, identity: Identity, door: DoorClient) 
         timeout_s=settings.fetch_timeout_s,
         allow_private=settings.allow_private,
         contact=settings.contact,
+        site_ca_file=settings.site_ca_file,
     )
     return open_fetcher(
         limits,
