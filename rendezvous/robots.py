@@ -3,8 +3,9 @@
 A thousand workers would else fetch one file a thousand times. Workers get the group that speaks to our agent
 (``swarm.web.robots.cut``). What the site answers decides (RFC 9309 §2.3.1): a file gives its rules; a 4xx with whatever
 body, or redirects without end, mean that there are none; a 429, a 5xx, an answer that breaks off or can't be decoded,
-or none at all means "wait", longer each time. After 30 days of that the file is lost: what it said before holds, or
-nothing. The origin comes from anybody's task, so the worker's guard holds here too.
+or none at all means "wait", longer each time. If that goes on, the site's tasks fail, so that their job can end. After
+30 days the file is lost: its previous rules apply, if any. The origin comes from anybody's task, so the worker's guard
+applies here too.
 """
 
 from __future__ import annotations
@@ -39,6 +40,10 @@ FRESH_S: Final = 86_400.0
 TIMEOUT_S: Final = 10.0
 FIRST_RETRY_S: Final = 60.0
 LONGEST_RETRY_S: Final = 3_600.0
+#: A site's tasks stop waiting after this many consecutive failures, which take three minutes …
+MAX_FAILURES: Final = 3
+#: … or an hour if its robots.txt was readable before: a crawl in progress should survive a maintenance window.
+MAX_FAILURES_IF_KNOWN: Final = 7
 #: A site that is out of reach fails its tasks one by one. Each of their attempts is to find out how it is by then: this
 #: is shorter than the wait between two of them.
 OUT_OF_REACH_S: Final = 1.0
@@ -130,6 +135,7 @@ class RobotsCache:
             The rules and how long they hold; or a refusal: ``bad_url`` where that is no origin, ``robots_unavailable``
             where the file can't be read now. Its ``details["reason"]`` says why: ``dns``, ``connect``, ``tls`` or
             ``address_refused`` where the site itself is out of reach, else what is wrong with its robots.txt alone.
+            ``details["final"]`` is set once tasks should fail instead of waiting.
         """
         try:
             name = origin_of(canonical_or_refused(origin))
@@ -189,6 +195,9 @@ class RobotsCache:
                 asked_s = retry_after(hop.headers, now=self._wall_clock())
                 reason = Reason.HTTP_5XX if hop.status >= 500 else Reason.BLOCKED
                 raise TaskFailed(reason, f"{hop.url} answered {hop.status}")
+        except OutOfReach as exc:
+            self._record_unreachable(name, known, exc)
+            return
         except TaskFailed as failure:
             await self._wait(name, known, failure, asked_s)
             return
@@ -199,27 +208,30 @@ class RobotsCache:
         known.until = self._clock() + FRESH_S
         log.info("robots_read", origin=name, status=hop.status if hop else None, rules_chars=len(rules))
 
+    def _record_unreachable(self, name: str, known: _Origin, failure: OutOfReach) -> None:
+        # After a slow failure the worker has released its task. The result must still be here when the task returns.
+        was_slow = self._clock() - known.asked_at >= self._answer_within_s
+        known.until = self._clock() + (FIRST_RETRY_S if was_slow else OUT_OF_REACH_S)
+        known.refusal = Refusal(RefusalCode.ROBOTS_UNAVAILABLE, failure.detail, details={"reason": str(failure.reason)})
+        log.warning("robots_unavailable", origin=name, reason=failure.reason, why=failure.detail)
+
     async def _wait(self, name: str, known: _Origin, failure: TaskFailed, asked_s: float | None) -> None:
         now = self._wall_clock()
         outage = await asyncio.to_thread(
             self._outages.failed, _cache_key(name, known.proxy), now=now, rules=known.rules
         )
         growing_s = min(FIRST_RETRY_S * 2.0 ** min(outage.failures - 1, 16), LONGEST_RETRY_S)
-        is_there = not isinstance(failure, OutOfReach)
-        known.until = self._clock() + (max(growing_s, asked_s or 0.0) if is_there else OUT_OF_REACH_S)
         is_lost = now - outage.since >= LOST_AFTER_S
+        is_final = outage.failures >= (MAX_FAILURES if outage.rules is None else MAX_FAILURES_IF_KNOWN)
+        # While tasks are failing, a recovery has to be noticed soon.
+        known.until = self._clock() + max(FIRST_RETRY_S if is_final and not is_lost else growing_s, asked_s or 0.0)
         if is_lost:
             known.rules = outage.rules or ""
             known.crawl_delay_s = (await asyncio.to_thread(Rules, known.rules)).crawl_delay_s
-        known.refusal = (
-            None
-            if is_lost
-            else Refusal(
-                RefusalCode.ROBOTS_UNAVAILABLE,
-                f"robots.txt of {name} can't be read ({failure})" if is_there else failure.detail,
-                details={"reason": str(failure.reason)},
-            )
-        )
+        # Older workers ignore "final", but fail a task for "connect".
+        details = {"reason": Reason.CONNECT.value, "final": True} if is_final else {"reason": str(failure.reason)}
+        message = f"robots.txt of {name} can't be read ({failure})"
+        known.refusal = None if is_lost else Refusal(RefusalCode.ROBOTS_UNAVAILABLE, message, details=details)
         log.warning(
             "robots_lost" if is_lost else "robots_unavailable",
             origin=name,

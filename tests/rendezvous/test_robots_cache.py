@@ -193,17 +193,24 @@ async def test_a_5xx_or_429_means_wait(site: Site, pages: dict[str, Page], statu
     assert str(status) in refusal.message
 
 
-async def test_the_wait_grows_up_to_an_hour_and_a_success_ends_it(site: Site, pages: dict[str, Page]) -> None:
-    pages["/robots.txt"] = reply(status=503)
+@pytest.mark.parametrize(("was_readable", "waits"), [(False, [60, 120]), (True, [60, 120, 240, 480, 960, 1920])])
+async def test_the_wait_grows_until_tasks_fail_and_a_success_resets_it(
+    site: Site, pages: dict[str, Page], was_readable: bool, waits: list[int]
+) -> None:
     clock = Clock()
     robots = cache(clock)
-    waits = []
-    for _ in range(9):
+    if was_readable:
+        await rules_of(robots, site.url)
+        clock.now += DAY_S
+    pages["/robots.txt"] = reply(status=503)
+    for wait_s in waits:
         refusal = await refusal_of(robots, site.url)
-        waits.append(refusal.retry_after_s)
-        clock.now += refusal.retry_after_s or 0
-    assert waits == [60, 120, 240, 480, 960, 1920, 3600, 3600, 3600]
+        assert (refusal.retry_after_s, refusal.details) == (wait_s, {"reason": "http_5xx"})
+        clock.now += wait_s
+    refusal = await refusal_of(robots, site.url)
+    assert (refusal.retry_after_s, refusal.details) == (60, {"reason": "connect", "final": True})
 
+    clock.now += 60
     pages["/robots.txt"] = reply(RULES)
     assert (await rules_of(robots, site.url)).crawl_delay_s == 2
     pages["/robots.txt"] = reply(status=503)
@@ -432,3 +439,16 @@ async def test_no_bytes_break_the_cache(answer: bytes) -> None:
         said = await ask(cache(), site.url)
 
     assert isinstance(said, RobotsAnswer) or said.code is RefusalCode.ROBOTS_UNAVAILABLE
+
+
+async def test_a_slow_connection_failure_is_cached_until_the_released_task_returns() -> None:
+    clock = Clock()
+
+    async def resolve_slowly(host: str, port: int) -> list[str]:
+        clock.now += PATIENCE_S
+        return []
+
+    robots = cache(clock, resolve=resolve_slowly, answer_within_s=PATIENCE_S)
+    refusal = await refusal_of(robots, "http://gone.test")
+
+    assert (refusal.retry_after_s, refusal.details) == (60, {"reason": "dns"})
