@@ -184,6 +184,9 @@ def _because(view: TaskView, refusals: list[Refusal | None], now: float, paused:
         return held.message  # true for every worker, whatever else one of them lacks
     if all(refusal is not None and refusal.code is RefusalCode.FUNDING_WAITS for refusal in refusals):
         return "it waits for funding: the money for what its workers did before isn't final on the chain yet"
+    blocks = [one for one in refusals if one and one.code in (RefusalCode.COOLING_OFF, RefusalCode.QUARANTINED)]
+    if blocks:
+        return min(blocks, key=lambda block: block.retry_after_s or 0.0).message
     codes = sorted({refusal.code.value for refusal in refusals if refusal is not None})
     return f"no live worker may have it now: {', '.join(codes)}"
 

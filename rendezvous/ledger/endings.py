@@ -13,6 +13,7 @@ from rendezvous.ledger.records import note_lost
 from rendezvous.ledger.rows import Loss, TaskRow
 from rendezvous.ledger.transaction import Transaction
 from rendezvous.ledger.writer import Sql
+from rendezvous.policy.order import rank
 from rendezvous.policy.retry import OUT_OF_REACH, PASSED_OVER_S, counts_restart, is_suspect, retry_delay_s
 from swarm.model import Actor, Move, Reason, Status
 
@@ -22,6 +23,10 @@ HAS_NO_PAGE: Final = Sql("""
     SELECT 1 FROM crawls WHERE job = :job AND NOT EXISTS (
         SELECT 1 FROM job_counts WHERE job_counts.job = crawls.job AND tasks > 0 AND status = 'completed')
 """)
+#: A retry queues like a new task, so that untried pages do not wait behind pages that keep failing.
+_MOVE_TO_BACK: Final = Sql("UPDATE tasks SET rank = :rank WHERE seq = :seq")
+#: An address that every worker refuses must not visit the whole of a large fleet.
+_MAX_HANDOVERS: Final = 16
 _STARTED_ANEW: Final = "the worker started anew"
 
 
@@ -35,6 +40,7 @@ def fail(
     said_retryable: bool | None = None,
     who: str | None = None,
     again: bool = False,
+    is_rate_limit: bool = False,
 ) -> None:
     """Count an attempt as failed: the task waits for the next one, or is a dead letter.
 
@@ -47,6 +53,7 @@ def fail(
         said_retryable: what the executor said of its own word.
         who: the operator's name.
         again: try it again while it has an attempt left, whatever the rules say of the reason.
+        is_rate_limit: the response had ``Retry-After``.
     """
     by_hand = Move.FAIL_BY_HAND if by is Actor.OPERATOR else None
     row.attempts += 1
@@ -60,11 +67,13 @@ def fail(
         rules=tx.settings.retry,
         rng=tx.rng,
         is_first_page=reason in OUT_OF_REACH and bool(tx.db.rows(HAS_NO_PAGE, job=row.job)),
+        is_rate_limit=is_rate_limit,
     )
     if delay_s is None:
         tx.move(row, by_hand or Move.FAIL, Status.FAILED, by, who=who, reason=reason, detail=row.detail)
     else:
         row.wake_at = tx.now + delay_s
+        tx.db.write(_MOVE_TO_BACK, [{"rank": rank(row.priority, row.wake_at), "seq": row.seq}])
         tx.move(row, by_hand or Move.RETRY, Status.WAITING, by, who=who, reason=reason, detail=row.detail)
 
 
@@ -72,6 +81,24 @@ def give_back(tx: Transaction, row: TaskRow, by: Actor, *, who: str | None = Non
     """Make an active task pending again; the attempt isn't counted."""
     row.lease_until = None
     tx.move(row, Move.RELEASE, Status.PENDING, by, who=who, detail=detail)
+
+
+def hand_over(tx: Transaction, row: TaskRow, worker: int, *, detail: str) -> bool:
+    """Requeue a task that a worker's own settings refuse, without counting the attempt.
+
+    Returns:
+        False if no other live worker is left to try it. The task is then unchanged.
+    """
+    tried = row.demand.passed_over | {worker}
+    if row.demand.has_context or len(tried) > _MAX_HANDOVERS:  # a profile or session is bound to its worker
+        return False
+    excluded = {tx.worker_by_number(number).ref for number in tried} | tx.book.kept_off
+    if not tx.fleet.meets(row.demand, but_not=excluded, now=tx.now):
+        return False
+    row.passed_until = row.passed_until or tx.now + PASSED_OVER_S
+    tx.hosts.place(row, passed_over=tried)
+    give_back(tx, row, Actor.ASSIGNEE, detail=detail)
+    return True
 
 
 def lose(tx: Transaction, row: TaskRow) -> None:

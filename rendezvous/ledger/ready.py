@@ -111,6 +111,11 @@ class _Asker:
         turned_away = {host for host, record in records.items() if check_record(record, "", now=tx.now) is not None}
         return frozenset(turned_away | {h for h, flag in flags.items() if check_egress(flag, "", prefix, now=tx.now)})
 
+    @property
+    def troubled(self) -> int:
+        """The number of hosts that block it, or 0 if most hosts do not: any long list has many that block crawlers."""
+        return len(self.barred) if 2 * len(self.barred) > self.tx.counter("host") else 0
+
     @cached_property
     def lines(self) -> list[tuple[int, Demand]]:
         """The host (its number) and demand of each task that it holds."""
@@ -200,7 +205,7 @@ class ReadyTasks:
                 facts=facts,
                 record=tx.book.record(turn.worker.n, number),
                 flag=tx.book.flags(facts.prefix).get(number),
-                troubled=len(asker.barred),
+                troubled=asker.troubled,
                 crowded=self._is_crowded(turn, number),
                 proven=bool(turn.worker.accepted),
                 held=asker.held,

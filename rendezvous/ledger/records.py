@@ -13,11 +13,13 @@ from rendezvous.ledger.transaction import Transaction
 from rendezvous.ledger.writer import Sql
 from rendezvous.policy import budget
 from rendezvous.policy.egress import FLAGGED_AFTER
+from rendezvous.policy.pacing import SLOWDOWN_S, slow_down
 from rendezvous.policy.records import (
     CAREFUL_S,
     CLEAN,
     Record,
     agreed_until,
+    has_recovered,
     is_due,
     quarantine_s,
     quarantined,
@@ -30,6 +32,8 @@ __all__ = ["Report", "note_accepted", "note_lost", "requeue_held", "take_report"
 
 #: Who the log names for what the count did.
 POLICY = "policy"
+#: An idle worker polls this often. It would oversleep a shorter wait, unless the host's reopening wakes it.
+_HEARTBEAT_S = 10.0
 
 WORKERS_ON_HOST = Sql("""
     SELECT count(DISTINCT tasks.worker) FROM tasks JOIN lanes ON lanes.n = tasks.lane
@@ -53,12 +57,14 @@ class Report:
         worker: who says so.
         why: its reason and details.
         retry_after_s: what it says that the host asked for, seconds.
+        is_retry: the task's previous attempt was blocked too.
     """
 
     row: TaskRow
     worker: WorkerRow
     why: str
     retry_after_s: float | None
+    is_retry: bool = False
 
 
 def requeue_held(
@@ -83,14 +89,16 @@ def requeue_held(
 def take_report(tx: Transaction, report: Report) -> None:
     """The worker waits there; others do where one of another network agrees."""
     row, worker, host = report.row, report.worker, report.row.host
+    previous = tx.book.records(worker.n).get(host, CLEAN)
     record = reported(
-        tx.book.records(worker.n).get(host, CLEAN),
+        previous,
         why=report.why,
         retry_after_s=report.retry_after_s,
         prefix=worker.prefix,
         granted_at=tx.now if row.granted_at is None else row.granted_at,
         careful=row.demand.careful,
         now=tx.now,
+        is_retry=report.is_retry,
     )
     found = tx.db.rows(RECORDS_OF_HOST, host=host, now=tx.now)
     others = [record_of(columns) for columns in found if columns[0] != worker.n]
@@ -103,6 +111,29 @@ def take_report(tx: Transaction, report: Report) -> None:
         _flag_egress(tx, worker, row, others)
     else:
         tx.book.keep_record(worker.n, host, record)
+    is_new_rate_limit = report.retry_after_s is not None and not previous.is_held(row.granted_at or tx.now)
+    if is_new_rate_limit and (until is not None or _is_unanimous(tx, row)):
+        _slow_host(tx, report, wait_s=(record.held_until or tx.now) - tx.now)
+
+
+def _is_unanimous(tx: Transaction, row: TaskRow) -> bool:
+    """Check whether the host has recently limited every live worker that could run the task."""
+    workers = tx.workers(tx.fleet.who_meet(row.demand, now=tx.now))
+    return all(tx.book.record(worker.n, row.host).is_held(tx.now - SLOWDOWN_S) for worker in workers)
+
+
+def _slow_host(tx: Transaction, report: Report, *, wait_s: float) -> None:
+    bucket = slow_down(tx.hosts.host(report.row.host).bucket, wait_s=wait_s, now=tx.now)
+    if wait_s < _HEARTBEAT_S and tx.now + wait_s > (bucket.held_until or 0.0):
+        bucket = attrs.evolve(bucket, held_until=tx.now + wait_s, held_why=report.why)
+    tx.hosts.write({report.row.host: bucket})
+
+
+def clear_strikes(tx: Transaction, worker: WorkerRow, row: TaskRow) -> None:
+    """Clear a worker's strikes on a host that has served it a page again."""
+    record = tx.book.records(worker.n).get(row.host)
+    if record is not None and has_recovered(record, granted_at=row.granted_at or tx.now):
+        tx.book.keep_record(worker.n, row.host, attrs.evolve(record, reports=()))
 
 
 def _quarantine(tx: Transaction, worker: WorkerRow, row: TaskRow, record: Record, *, agreed: bool) -> None:
@@ -112,7 +143,7 @@ def _quarantine(tx: Transaction, worker: WorkerRow, row: TaskRow, record: Record
     worker, which slows nobody else.
     """
     for_s = quarantine_s(record.quarantines)
-    why = f"it was turned away {len(record.reports)} times: {record.held_why}"
+    why = f"refused {len(record.reports)} times in a row ({record.held_why})"
     tx.next(QUARANTINE)
     if record.careful:
         tx.next(SECOND_ORDER)

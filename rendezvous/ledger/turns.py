@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 import orjson
 
-from rendezvous.ledger.endings import fail, give_back, lose_by_restart
+from rendezvous.ledger.endings import fail, give_back, hand_over, lose_by_restart
 from rendezvous.ledger.guards import (
     check_lease,
     is_live,
@@ -30,7 +30,7 @@ from rendezvous.ledger.ops import (
     SignedCompletion,
     TakeTurn,
 )
-from rendezvous.ledger.records import Report, note_accepted, take_report
+from rendezvous.ledger.records import Report, clear_strikes, note_accepted, take_report
 from rendezvous.ledger.refutations import credit, keep_first, note_right, refute
 from rendezvous.ledger.rows import TaskRow, WorkerRow
 from rendezvous.ledger.slow_hosts import look_at_leases, note_end
@@ -167,11 +167,12 @@ def _settle_one(tx: Transaction, turn: TurnWork, tasks: dict[TaskId, TaskRow]) -
         turn.ended.append(Ended(task=done.task, fence=done.fence, outcome=outcome))
     for failed in op.failed:
         row = tasks.get(failed.task)
+        is_retry = row is not None and row.reason == Reason.BLOCKED
         outcome, is_news = _failed(tx, turn, row, failed)
         turn.ended.append(Ended(task=failed.task, fence=failed.fence, outcome=outcome))
         if row is not None and is_news and (failed.reason == Reason.BLOCKED or failed.retry_after_s is not None):
             why = f"{failed.reason}: {failed.detail}" if failed.detail else failed.reason
-            yield Report(row=row, worker=worker, why=why, retry_after_s=failed.retry_after_s)
+            yield Report(row=row, worker=worker, why=why, retry_after_s=failed.retry_after_s, is_retry=is_retry)
     for released in op.released:
         outcome = _released(tx, worker, tasks.get(released.task), released)
         turn.ended.append(Ended(task=released.task, fence=released.fence, outcome=outcome))
@@ -238,6 +239,7 @@ def _complete(tx: Transaction, turn: TurnWork, row: TaskRow, worker: WorkerRow, 
     tx.move(row, Move.COMPLETE, Status.COMPLETED, Actor.ASSIGNEE)
     turn.earned = turn.earned or (row.on_channels and row.reward_wei != "0" and not row.is_unpaid)
     note_accepted(tx, worker)
+    clear_strikes(tx, worker, row)
     if row.demand.has_context:
         tx.book.note_profile(row.demand, accepted=True)
 
@@ -282,9 +284,23 @@ def _failed(tx: Transaction, turn: TurnWork, row: TaskRow | None, item: FailedIt
     known = repeated_failure(row, worker.n, item) or check_lease(row, worker.n, item.fence, now=tx.now)
     if known is not None:
         return known, False
+    detail = item.detail
+    if item.reason == Reason.ADDRESS_REFUSED:
+        detail = f"{detail} (worker {worker.ref.address})"
+        if hand_over(tx, row, worker.n, detail=detail):
+            return row.status, False
     _sample(tx, row, turn, done=False)
-    fail(tx, row, Actor.ASSIGNEE, reason=item.reason, detail=item.detail, said_retryable=item.retryable)
-    if row.demand.has_context and item.reason == Reason.BLOCKED:
+    is_rate_limit = item.retry_after_s is not None
+    fail(
+        tx,
+        row,
+        Actor.ASSIGNEE,
+        reason=item.reason,
+        detail=detail,
+        said_retryable=item.retryable,
+        is_rate_limit=is_rate_limit,
+    )
+    if row.demand.has_context and item.reason == Reason.BLOCKED and not is_rate_limit:
         tx.book.note_profile(row.demand, accepted=False)
     return row.status, True
 

@@ -1,7 +1,7 @@
 """Which of the ready tasks comes first? Within a tier by priority, and by age; between tiers by their shares.
 
 Priority and age are one number, the *rank*: a step of priority counts as much as ``AGEING_S`` of waiting. It is fixed
-when a task is submitted, and two tasks that both wait keep their order, so an index holds it and nothing has to be
+when a task is submitted or retried, and waiting tasks keep their order, so an index holds it and nothing has to be
 written while they age. A task of the lowest priority passes new ones of the highest after nine steps: nothing starves.
 
 Tiers share the grants that are contended by stride scheduling: each grant moves its tier on by the inverse of its

@@ -16,6 +16,12 @@ from swarm.model import Refusal, RefusalCode
 #: DESIGN §8: "1 request/s a host with a burst of 5".
 HOST_RATE_PER_S: Final = 1.0
 HOST_BURST: Final = 5.0
+#: Each rate-limit response multiplies the host's rate by this factor …
+SLOWDOWN: Final = 0.75
+#: … down to this rate …
+MIN_SLOWED_RATE_PER_S: Final = 0.1
+#: … until the host has served requests for this long without another one.
+SLOWDOWN_S: Final = 60.0
 #: When a host opens of which nobody knows when it does: a ledger time that isn't reached.
 FOREVER: Final = 1e12
 #: Refilling by small steps loses a few ulps; without this the fifth token of a full bucket could be missing.
@@ -95,6 +101,21 @@ def begun_and_finished(bucket: Bucket, *, begun: int, finished: int, now: float)
     if not finished:
         return attrs.evolve(bucket, unfinished=unfinished)
     return attrs.evolve(bucket, tokens=0.0, refilled_at=_not_back(bucket, now=now), unfinished=unfinished)
+
+
+def slow_down(bucket: Bucket, *, wait_s: float, now: float) -> Bucket:
+    """Lower a host's rate after a rate-limit response that asked for a wait of ``wait_s``."""
+    if bucket.unlimited:
+        return bucket
+    current = pace(bucket, now=now)
+    lowered = min(current, max(current * SLOWDOWN, MIN_SLOWED_RATE_PER_S))
+    return attrs.evolve(
+        bucket,
+        tokens=0.0,
+        refilled_at=_not_back(bucket, now=now),
+        share=lowered / bucket.rate_per_s,
+        share_until=max(bucket.share_until, now + wait_s + SLOWDOWN_S),
+    )
 
 
 def check_swarm(bucket: Bucket, *, now: float) -> Refusal | None:

@@ -1,8 +1,8 @@
-"""What is held against a worker on a host? Reports make it wait there; several within a window put it in quarantine.
+"""Waits and quarantine for a worker that a host has blocked or rate-limited.
 
-A record is of one worker and one host: a worker that a site turns away works on for every other site, and what it
-reports slows nobody else. Only when workers of different networks report the same does the host itself rest. What is
-under way when a report comes tells nothing new, so a burst counts once.
+Records are kept per (worker, host): the worker still serves other sites, and its reports slow no other worker unless
+they are confirmed. A report with ``Retry-After`` is a rate limit and only causes a wait. Any other report is a strike,
+and consecutive strikes on different pages lead to quarantine. Requests that were in flight together count once.
 """
 
 from __future__ import annotations
@@ -26,6 +26,8 @@ LONGEST_QUARANTINE_S: Final = 86_400.0
 TROUBLED_HOSTS: Final = 100
 #: Work from a quarantine is handled with care for so long at most: a fleet of newcomers must not be stuck for good.
 CAREFUL_S: Final = 3_600.0
+#: ``Retry-After: 0`` must not cause a tight loop.
+MIN_WAIT_S: Final = 1.0
 
 
 @attrs.frozen(kw_only=True)
@@ -93,29 +95,43 @@ def reported(
     granted_at: float,
     careful: bool,
     now: float,
+    is_retry: bool = False,
 ) -> Record:
-    """The record after a report that the host turned the worker away.
+    """Update a record with a report that the host blocked or rate-limited the worker.
 
     Args:
-        record: as it was.
-        why: a sentence for the operator.
-        retry_after_s: what the site asked for, seconds; it is heeded up to a cap.
-        prefix: the network that the worker came from.
-        granted_at: when the task was granted: what was under way at an earlier report isn't counted again.
-        careful: the task came from another's quarantine.
+        record: the current record.
+        why: an explanation for the user.
+        retry_after_s: the wait that the site requested. While the site keeps refusing, the worker waits at least as
+            long as that has lasted, which doubles the wait each time.
+        prefix: the worker's network.
+        granted_at: when the task was granted. A request in flight at the previous strike is not another strike.
+        careful: the task came from another worker's quarantine.
         now: ledger time, seconds.
+        is_retry: the task was blocked before, so it is no new evidence about the site.
     """
-    wait_s = min(max(retry_after_s or 0.0, COOL_OFF_S), RETRY_AFTER_CAP_S)
-    recent = tuple(at for at in record.reports if now - at < WINDOW_S)
-    news = not recent or granted_at > recent[-1]
+    strikes = tuple(at for at in record.reports if now - at < WINDOW_S)
+    if retry_after_s is None:
+        wait_s = COOL_OFF_S
+        if not strikes or (granted_at > strikes[-1] and not is_retry):
+            strikes = (*strikes, now)
+    else:
+        if not strikes or not record.is_held(now - COOL_OFF_S):
+            strikes = (now,)
+        wait_s = min(max(retry_after_s, MIN_WAIT_S, now - strikes[0]), RETRY_AFTER_CAP_S)
     return attrs.evolve(
         record,
         held_until=max(record.held_until or 0.0, now + wait_s),
         held_why=why,
         prefix=prefix,
-        reports=(*recent, now) if news else recent,
+        reports=strikes,
         careful=record.careful or careful,
     )
+
+
+def has_recovered(record: Record, *, granted_at: float) -> bool:
+    """Check whether a successful task clears the strikes: it must have been granted after the last wait."""
+    return bool(record.reports) and not record.is_held(granted_at)
 
 
 def is_due(record: Record, *, now: float) -> bool:
@@ -166,7 +182,7 @@ def check_record(record: Record, host: str, *, now: float) -> Refusal | None:
         left_s = (record.held_until or now) - now
         return Refusal(
             RefusalCode.COOLING_OFF,
-            f"this worker reported that {host} turned it away ({record.held_why}); it asks again in {left_s:.0f} s",
+            f"requests to {host} resume in {left_s:.0f} s ({record.held_why})",
             retry_after_s=left_s,
             details={"host": host},
         )

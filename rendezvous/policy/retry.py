@@ -27,7 +27,7 @@ BACKOFF_JITTER: Final = 0.25
 BACKOFF_CAP_S: Final = 3600.0
 #: A site may ask for an hour; asking for a year would park the task for good.
 RETRY_AFTER_CAP_S: Final = 3600.0
-#: After 403, 429 or a challenge page nothing is asked of the site for this task for at least so long.
+#: The minimum wait after a block that came without ``Retry-After``.
 COOL_OFF_S: Final = 60.0
 #: No connection to the site came about.
 OUT_OF_REACH: Final = frozenset({Reason.DNS, Reason.CONNECT})
@@ -70,6 +70,7 @@ def retry_delay_s(
     rules: RetryRules,
     rng: random.Random,
     is_first_page: bool = False,
+    is_rate_limit: bool = False,
 ) -> float | None:
     """How long to wait before the next attempt; None where there is none: the task is a dead letter.
 
@@ -81,6 +82,7 @@ def retry_delay_s(
         rules: the ledger's.
         rng: for the jitter.
         is_first_page: of a crawl that has none, and the site is out of reach.
+        is_rate_limit: the site named its own wait, which the worker observes instead of the cool-off.
     """
     if is_first_page:
         rules = attrs.evolve(rules, backoff_s=min(rules.backoff_s, FIRST_PAGE_BACKOFF_S))
@@ -88,7 +90,7 @@ def retry_delay_s(
     if not retryable or attempts >= max_attempts:
         return None
     delay_s = backoff_s(attempts, rules=rules, rng=rng)
-    if reason == Reason.BLOCKED:
+    if reason == Reason.BLOCKED and not is_rate_limit:
         delay_s = max(delay_s, rules.cool_off_s)
     return delay_s
 

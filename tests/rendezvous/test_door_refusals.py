@@ -54,10 +54,10 @@ class Cast:
     async def granted(self, worker: Worker, task: str) -> int:
         return int((await self.claim(worker, task)).data["fence"])
 
-    async def blocked(self, worker: Worker, task: str) -> None:
+    async def blocked(self, worker: Worker, task: str, retry_after_s: float | None = 1e7) -> None:
         """The site turns the worker away from this task."""
         fence = await self.granted(worker, task)
-        said = {"fence": fence, "reason": "blocked", "detail": "HTTP 429", "retry_after_s": 1e7}
+        said = {"fence": fence, "reason": "blocked", "detail": "HTTP 429", "retry_after_s": retry_after_s}
         assert (await worker.post(f"/v1/tasks/{task}/fail", said)).status == 200
 
     async def refusal(self, worker: Worker, task: str) -> Mapping[str, Any]:
@@ -116,7 +116,7 @@ async def test_a_profile_that_was_turned_away_often_is_retired(tmp_path: Path, m
         monkeypatch.setattr(contexts, "RETIRED_AFTER", 1)
         alice = await cast.worker("alice", labels=("profile:osaka",))
         first, second = await cast.tasks(2, requires={"profile": "osaka"})
-        await cast.blocked(alice, first)
+        await cast.blocked(alice, first, retry_after_s=None)
         assert await cast.code(alice, second) == "profile_retired"
 
 

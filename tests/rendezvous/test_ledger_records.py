@@ -11,7 +11,7 @@ import attrs
 import pytest
 
 from rendezvous.ledger.admin_ops import KeepApart, Quarantine
-from rendezvous.ledger.ops import DoneItem, FailedItem, HoldHost, LeaseRef, SetHostPace, TakeTurn
+from rendezvous.ledger.ops import FailedItem, HoldHost, LeaseRef, SetHostPace, TakeTurn
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.values import WorkerRef
 from rendezvous.policy.records import QUARANTINE_S
@@ -158,19 +158,19 @@ def test_the_count_puts_a_worker_in_quarantine_and_its_work_goes_back(fleet: Fle
 def test_what_a_turn_ends_beside_the_last_straw_ends_as_it_says_and_the_rest_goes_back(fleet: Fleet) -> None:
     fleet.world.submit(*(new_task(max_attempts=9) for _ in range(6)))
     fleet.turn_away(ALICE, times=2)
-    blocked, failed, done, kept = fleet.claim(ALICE, 4)
+    blocked, failed, released, kept = fleet.claim(ALICE, 4)
     turn = TakeTurn(
         worker=ALICE,
         boot=f"boot-of-{ALICE.instance}",
         facts=facts(prefix=HOME[ALICE]),
-        done=(DoneItem(task=done.task, fence=done.fence, cid=CID, size_bytes=1),),
+        released=(released,),
         failed=(
             FailedItem(task=blocked.task, fence=blocked.fence, reason="blocked"),
             FailedItem(task=failed.task, fence=failed.fence, reason="http_4xx"),
         ),
     )
     first, again = fleet.world.all(turn, turn)
-    outcomes = [Status.COMPLETED, Status.WAITING, Status.FAILED]
+    outcomes = [Status.WAITING, Status.FAILED, Status.PENDING]
     assert [ended.outcome for ended in first.ended] == outcomes
     assert [ended.outcome for ended in again.ended] == outcomes, "said twice within a group, answered alike"
     assert first.granted == again.granted == (), "what isn't held is sent again, but not what was just taken back"
@@ -235,7 +235,7 @@ def test_a_fleet_of_newcomers_isnt_stuck_for_good(fleet: Fleet) -> None:
 
 def test_quarantines_of_those_who_took_over_are_counted_apart(fleet: Fleet) -> None:
     fleet.prove(ALICE, BOB)
-    fleet.world.submit(*(new_task(max_attempts=9) for _ in range(2)))
+    fleet.world.submit(*(new_task(max_attempts=9) for _ in range(6)))
     fleet.turn_away(ALICE, times=2)
     leases = fleet.claim(ALICE, 2)
     fleet.fail(ALICE, leases[0])

@@ -208,7 +208,7 @@ def pause(scope: Scope, name: str) -> Pause:
         ({}, {"flag": Flag(until=NOW + 60.0, why="a test")}, "192.0.2.0/24 is kept off site.test for 60 s more"),
         ({}, {"flag": Flag(until=NOW, why="a test")}, None),
         ({}, {"record": QUARANTINE}, "this worker is in quarantine on site.test by olga for 60 s more: a test"),
-        ({}, {"record": WAITS}, "this worker reported that site.test turned it away (blocked); it asks again in 60 s"),
+        ({}, {"record": WAITS}, "requests to site.test resume in 60 s (blocked)"),
         ({}, {"crowded": True}, "another worker of the network 192.0.2.0/24 has a task of site.test"),
         ({"careful": True}, {"proven": False}, "none of this worker's work has been accepted yet"),
         ({"careful": True}, {}, None),

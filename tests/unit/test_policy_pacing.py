@@ -18,6 +18,7 @@ from rendezvous.policy.pacing import (
     opens_at,
     pace,
     refilled,
+    slow_down,
     tokens_now,
 )
 from swarm.model import RefusalCode
@@ -175,3 +176,18 @@ def test_a_pace_of_several_requests_is_told_as_such() -> None:
     refusal = check_host("site.test", bucket, now=NOW)
     assert refusal is not None
     assert refusal.message == "site.test gets at most 2 requests a second; the next turn is in 0.5 s"
+
+
+@pytest.mark.parametrize(("rate", "once", "twice"), [(16, 12, 9), (0.12, 0.1, 0.1), (0.05, 0.05, 0.05)])
+def test_rate_limits_lower_the_rate_for_a_minute_after_the_wait(rate: float, once: float, twice: float) -> None:
+    bucket = slow_down(new_bucket(rate_per_s=rate, burst=5, now=0.0), wait_s=30.0, now=100.0)
+    assert opens_at(bucket, now=100.0) == pytest.approx(100 + 1 / once)
+
+    bucket = slow_down(bucket, wait_s=2.0, now=110.0)
+    assert pace(bucket, now=189.5) == pytest.approx(twice)
+    assert pace(bucket, now=190.0) == rate
+
+
+def test_an_unlimited_host_has_no_rate_to_lower() -> None:
+    bucket = new_bucket(rate_per_s=0, burst=5, now=0.0)
+    assert slow_down(bucket, wait_s=2.0, now=1.0) == bucket

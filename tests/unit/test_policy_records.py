@@ -21,6 +21,7 @@ from rendezvous.policy.records import (
     check_careful,
     check_record,
     check_troubled,
+    has_recovered,
     is_due,
     lifted,
     quarantine_s,
@@ -42,7 +43,7 @@ def test_a_report_makes_the_worker_wait_there_as_long_as_it_was_told() -> None:
     refusal = check_record(record, "site.test", now=0.0)
     assert refusal is not None
     assert (refusal.code, refusal.retry_after_s) == (RefusalCode.COOLING_OFF, 300.0)
-    assert refusal.message == ("this worker reported that site.test turned it away (blocked); it asks again in 300 s")
+    assert refusal.message == "requests to site.test resume in 300 s (blocked)"
     assert refusal.details == {"host": "site.test"}
     assert check_record(record, "site.test", now=300.0) is None
 
@@ -50,7 +51,7 @@ def test_a_report_makes_the_worker_wait_there_as_long_as_it_was_told() -> None:
 @given(st.floats(0.0, 1e12))
 def test_what_a_report_asks_for_is_heeded_within_bounds(retry_after_s: float) -> None:
     held_s = turned_away(retry_after_s=retry_after_s).held_until or 0.0
-    assert COOL_OFF_S <= held_s <= RETRY_AFTER_CAP_S
+    assert 1.0 <= held_s <= RETRY_AFTER_CAP_S
 
 
 def test_three_reports_within_the_window_are_due_for_a_quarantine() -> None:
@@ -191,3 +192,26 @@ def test_a_record_that_was_careful_stays_so_until_the_quarantine() -> None:
     assert not turned_away(turned_away()).careful
     assert not quarantined(record, for_s=1.0, by=None, why="", now=0.0).careful
     assert attrs.evolve(record, careful=False) != record
+
+
+def test_repeated_rate_limits_double_the_wait_without_a_quarantine() -> None:
+    record, now, waits = CLEAN, 100.0, []
+    for _ in range(6):
+        record = turned_away(record, now, retry_after_s=0.0)
+        assert not is_due(record, now=now)
+        waits.append((record.held_until or 0.0) - now)
+        now += waits[-1]
+    assert waits == [1, 1, 2, 4, 8, 16]
+
+    now += COOL_OFF_S
+    assert turned_away(record, now, retry_after_s=2.0).held_until == now + 2
+
+
+def test_a_retry_is_not_another_strike() -> None:
+    assert turned_away(turned_away(), now=100.0, is_retry=True).reports == (0.0,)
+
+
+def test_only_a_page_requested_after_the_wait_shows_recovery() -> None:
+    assert has_recovered(turned_away(), granted_at=COOL_OFF_S)
+    assert not has_recovered(turned_away(), granted_at=0.0)
+    assert not has_recovered(CLEAN, granted_at=COOL_OFF_S)
