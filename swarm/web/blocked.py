@@ -1,8 +1,8 @@
-"""When does a site say "stop"?
+"""Detection of rate limits and challenge pages.
 
-A 429 and a challenge *instead of* the content are a block whatever was asked for; a 403 is one unless the requester
-counts it as data. That a protection service stands before a site isn't: it leaves its headers and scripts on ordinary
-pages too. A block is an answer: it is reported, the site is left alone for a while, and nobody tries to get round it.
+A 429, or a challenge in place of the content, concerns the whole site: it is reported, the worker waits, and nothing
+tries to get around it. Protection services also leave their headers and scripts on ordinary pages, which are no block.
+A plain 403 concerns one page, unless ``swarm.worker.site_check`` finds otherwise.
 """
 
 from __future__ import annotations
@@ -12,6 +12,9 @@ import math
 from collections.abc import Mapping
 from datetime import UTC
 from typing import Final
+
+from swarm.model import Reason
+from swarm.web.capture import TaskFailed
 
 #: What a site asks for is honoured up to a day; beyond that the root's own cooling off decides.
 MAX_RETRY_AFTER_S: Final = 86_400.0
@@ -41,6 +44,9 @@ _BARE_PAGE_BYTES: Final = 2 * 1024
 #: Challenge pages are short, and name themselves early.
 _LOOKED_AT_BYTES: Final = 64 * 1024
 _TOO_MANY_REQUESTS: Final = 429
+_RATE_LIMITED: Final = "429 Too Many Requests"
+#: The first wait after a 429 without ``Retry-After``, which is what nginx sends.
+_DEFAULT_WAIT_S: Final = 5.0
 
 
 def why_blocked(status: int, headers: Mapping[str, str], body: bytes) -> str | None:
@@ -51,8 +57,6 @@ def why_blocked(status: int, headers: Mapping[str, str], body: bytes) -> str | N
         headers: all of them, lower-case names.
         body: decoded.
     """
-    if status == _TOO_MANY_REQUESTS:
-        return "429 Too Many Requests"
     for name, values in _CHALLENGE_HEADERS.items():
         said = headers.get(name)
         if said is not None and (not values or said.strip().lower() in values):
@@ -62,7 +66,18 @@ def why_blocked(status: int, headers: Mapping[str, str], body: bytes) -> str | N
             return f"a challenge page ({mark.decode()})"
     if len(body) <= _BARE_PAGE_BYTES and _IMPERVA in body:
         return f"a challenge page ({_IMPERVA.decode()})"
-    return None
+    return _RATE_LIMITED if status == _TOO_MANY_REQUESTS else None
+
+
+def raise_if_blocked(url: str, status: int, headers: Mapping[str, str], body: bytes, *, now: float) -> None:
+    """Raise ``TaskFailed`` for a challenge or a rate limit. The root recognizes a rate limit by its wait."""
+    why = why_blocked(status, headers, body)
+    if why is None:
+        return
+    wait_s = retry_after(headers, now=now)
+    if wait_s is None and why == _RATE_LIMITED:
+        wait_s = _DEFAULT_WAIT_S
+    raise TaskFailed(Reason.BLOCKED, f"{url[:300]} answered with {why}", retry_after_s=wait_s)
 
 
 def retry_after(headers: Mapping[str, str], *, now: float) -> float | None:

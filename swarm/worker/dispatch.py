@@ -5,6 +5,7 @@ The one place that knows both the machine and the steps. It waits for nothing: w
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final
@@ -20,7 +21,7 @@ from swarm.worker.effects import Effect, Promised, Settled, Shelved, Start, Stop
 from swarm.worker.journal import Journal
 from swarm.worker.leases import Executions
 from swarm.worker.results import Broken, Deferred, Executed
-from swarm.worker.selfcheck import REACHED_REASONS, SelfCheck
+from swarm.worker.selfcheck import NETWORK_REASONS, REACHED_REASONS, SelfCheck
 from swarm.worker.turns import Turns
 from swarm.worker.upload import Hooks, Uploads
 from swarm.worker.wake import Wake
@@ -39,7 +40,7 @@ BUSY_SLOTS: Final = 8
 
 HOLD_ROOM: Final = "there is no room for more results"
 HOLD_DEFERRED: Final = "a task couldn't be run just now"
-HOLD_SELF_CHECK: Final = "unrelated hosts failed in a row, so this machine's own network is suspected"
+HOLD_SELF_CHECK: Final = "hosts known to work are unreachable, so this machine's own network is suspected"
 
 
 class Counters:
@@ -109,7 +110,8 @@ class Dispatch:
         self._leased = leased
         self._clock = clock
         self._nursery = nursery
-        self._check = SelfCheck()
+        self._check = SelfCheck(min_hosts=1)
+        self._suspected_until = -math.inf
         self._deferred_wait_s = DEFERRED_WAIT_S
         self._deferred_at = -DEFERRED_ROW_S
 
@@ -215,6 +217,12 @@ class Dispatch:
             succeeded=self._succeeded,
         )
 
+    def free_slot(self, fence: int) -> None:
+        """Request another task for a slot whose failure is not ready to be reported yet."""
+        if self._turns.executed(fence) and self._turns.uploading(fence):
+            self._turns.nudge()
+            self._wake.poke()
+
     def _uploading(self, fence: int) -> None:
         """A slot is free: the turn that reports the result asks for more, unless too few slots work until then."""
         if self._turns.uploading(fence) and self._turns.working <= min(self._turns.slots // 2, BUSY_SLOTS):
@@ -265,25 +273,28 @@ class Dispatch:
             self._reached()
 
     def _reached(self) -> None:
-        """A site answered, be it with a refusal: our own network works."""
+        """Resume normal work now that the network is known to be up."""
         if self._check.succeeded():
             log.info("self_check_passed")
+            self._suspected_until = -math.inf
+            self._turns.resume(HOLD_SELF_CHECK)
             self._turns.ask_limit = None
             self._turns.nudge()
 
     def _judge(self, broken: Broken) -> bool:
-        """Whether a failure is our own: then everything is given back, this task too."""
-        if broken.reason in REACHED_REASONS:
-            self._reached()
+        """Release a task that failed because the network is down, and back off. Return False for other failures."""
+        if not broken.network_down:
+            if broken.reason in REACHED_REASONS | NETWORK_REASONS:
+                self._reached()
             return False
-        host = urlsplit(next(iter(broken.grant.task.urls), "")).hostname or ""
-        wait_s = self._check.failed_at(host, broken.reason)
-        if wait_s is None:
-            return False
-        log.warning("own_network_suspected", hosts=self._check.failed, reason=broken.reason, wait_s=wait_s)
         now = self._clock()
-        self._turns.ask_limit = 1
-        self._turns.hold(HOLD_SELF_CHECK, until=now + wait_s)
+        host = urlsplit(broken.grant.task.urls[0]).hostname or ""
+        # Tasks that fail together extend the wait once.
+        if now >= self._suspected_until and (wait_s := self._check.failed_at(host, broken.reason)) is not None:
+            log.warning("own_network_suspected", hosts=self._check.failed, reason=broken.reason, wait_s=wait_s)
+            self._suspected_until = now + wait_s
+            self._turns.ask_limit = 1
+            self._turns.hold(HOLD_SELF_CHECK, until=self._suspected_until)
         self.apply(self._turns.give_back(broken.grant.fence, now))
         self.apply(self._turns.release_unfinished(now))
         return True

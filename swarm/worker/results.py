@@ -27,6 +27,8 @@ class Broken:
     retryable: bool | None = None
     retry_after_s: float | None = None
     ran_s: float = 0.0
+    #: Hosts known to work are unreachable too.
+    network_down: bool = False
 
 
 @attrs.frozen(kw_only=True)

@@ -1,4 +1,4 @@
-"""The worker: listen → choose → (turn) → execute → upload → (turn). Reading ``run`` is reading the flow.
+"""The worker: listen → choose → (turn) → execute → triage → upload → (turn). Reading ``run`` is reading the flow.
 
 A slot takes the next grant once its last result is in the journal: while the disk is full no slot is free, so nothing
 is asked for. The state machine (``turns``) decides what is asked, held, renewed and dropped; ``Dispatch`` carries out
@@ -35,6 +35,7 @@ from swarm.identity import Identity
 from swarm.model import Cid
 from swarm.signing import JoinLink
 from swarm.turn_wire import CancelPush, CompletionProof, Grant, GrantPush, Nudge, PausePush, Stats
+from swarm.web.guard import Guard
 from swarm.wire import MAX_LABELS, REQUESTS, Announcement, Hello, Settings
 from swarm.worker.block_sender import PutBlocks, SendBlocks, upload_all
 from swarm.worker.channel_watch import watch_channel
@@ -48,13 +49,16 @@ from swarm.worker.journal import Journal, open_journal
 from swarm.worker.leases import Executions, boottime
 from swarm.worker.leave import leave
 from swarm.worker.metrics import Heard, serve_metrics
+from swarm.worker.network_check import NetworkCheck, probe_host
 from swarm.worker.notices import log_idle, print_joined
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.sign import prove
 from swarm.worker.signing_key import keep_published
+from swarm.worker.site_check import SiteCheck
 from swarm.worker.storage import Storage
 from swarm.worker.talk import SaysTurns, take_pushes, talk, watch
 from swarm.worker.tools import fetcher_for, learn_rules, tools_for
+from swarm.worker.triage import Triage
 from swarm.worker.turns import Turns
 from swarm.worker.upload import Uploads, owed_roots
 from swarm.worker.voucher_book import VOUCHERS_FILE
@@ -108,6 +112,7 @@ class Means:
         send_blocks: sends the door what the next turn's results need; False where it has to be uploaded.
         sitemaps: what robots.txt of a URL's site names as lists of its pages.
         hear: called with the roots' gossip: it says where their doors are.
+        network: checks the worker's own network after a connection failure.
     """
 
     identity: Identity
@@ -123,6 +128,7 @@ class Means:
     send_blocks: SendBlocks = upload_all
     sitemaps: Callable[[str], Awaitable[tuple[str, ...]]] | None = None
     hear: Callable[[Announcement], None] = lambda _: None
+    network: NetworkCheck = attrs.field(factory=lambda: NetworkCheck(partial(probe_host, Guard())))
 
 
 async def run(
@@ -190,6 +196,7 @@ async def run(
             send_blocks=partial(_send_blocks, door),
             rng=rng,
             hear=door.hear,
+            network=NetworkCheck(partial(probe_host, Guard(allow_private=settings.allow_private)), door.robots),
         )
         await work(settings, means, stops=stops, say=say, started=started)
         notices.cancel_scope.cancel()  # it was stopped before a door was found
@@ -367,8 +374,9 @@ async def work(
             begin=turns.started,
             clock=clock,
         )
+        triage = Triage(turns, dispatch, means.network, SiteCheck(means.fetch), nursery)
         for _ in range(settings.slots):
-            nursery.start_soon(slot, grants.clone(), uploads.take)
+            nursery.start_soon(slot, grants.clone(), triage.take)
         nursery.start_soon(uploads.run)
         nursery.start_soon(partial(take_pushes, door.pushes, turns, apply, wake=wake, clock=clock))
         nursery.start_soon(

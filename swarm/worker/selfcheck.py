@@ -1,7 +1,7 @@
-"""Is it the sites, or is it us? Failures over three unrelated hosts in a row are our own (DESIGN §7).
+"""Backoff for a worker whose own network is down (``network_check`` decides that).
 
-Then this worker stops asking, gives everything back, and after a while is on probation: one task at a time, until one
-reaches its site. While it fails on, the wait doubles. Values and a clock; it knows no tasks.
+The worker releases its tasks, waits, and then runs one task at a time until the network works. Each further failure
+doubles the wait.
 """
 
 from __future__ import annotations
@@ -52,9 +52,10 @@ def relation(host: str) -> str:
 
 
 class SelfCheck:
-    """Counts failures in a row."""
+    """A counter of consecutive failures, which starts the backoff once ``min_hosts`` unrelated hosts have failed."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, min_hosts: int = UNRELATED_HOSTS) -> None:
+        self._min_hosts = min_hosts
         self.standing = Standing.GOOD
         self._failed: dict[str, None] = {}
         self._wait_s = FIRST_WAIT_S
@@ -77,7 +78,7 @@ class SelfCheck:
         if reason not in NETWORK_REASONS:
             return None
         self._failed[relation(host)] = None
-        if self.standing is Standing.GOOD and len(self._failed) < UNRELATED_HOSTS:
+        if self.standing is Standing.GOOD and len(self._failed) < self._min_hosts:
             return None
         wait_s = self._wait_s
         self._wait_s = min(self._wait_s * 2, LAST_WAIT_S)

@@ -305,6 +305,11 @@ class Turns:
         """Whether nothing is held, nothing is to be said and no answer is awaited."""
         return not self._leases and not self._reports and self._open is None
 
+    def has_fetched(self, fence: int) -> bool:
+        """Check whether a lease is still held and its execution has used the worker's HTTP client."""
+        lease = self._leases.get(fence)
+        return lease is not None and lease.asks_us
+
     def gossips(self, now: float) -> bool:
         """Whether gossip reaches this worker."""
         return now - self._announced_at < GOSSIP_SILENT_S

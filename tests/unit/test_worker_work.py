@@ -32,6 +32,7 @@ from swarm.worker.block_sender import SendBlocks, upload_all
 from swarm.worker.dispatch import DEFERRED_WAIT_S
 from swarm.worker.journal import Journal, open_journal
 from swarm.worker.leases import boottime
+from swarm.worker.network_check import NetworkCheck
 from swarm.worker.records import Record
 from swarm.worker.run import Means, work
 from swarm.worker.settings import WorkerSettings
@@ -114,6 +115,7 @@ async def alice_at(
     clock: Callable[[], float] = trio.current_time,
     fetched: Callable[[str], None] = lambda _: None,
     send_blocks: SendBlocks = upload_all,
+    is_online: Callable[[], bool] = lambda: True,
     **settings: Any,
 ) -> AsyncIterator[Alice]:
     """Run a worker while the block is open; leaving it kills the worker, as a power cut would."""
@@ -125,6 +127,9 @@ async def alice_at(
     async def fetch(url: str) -> Capture:
         fetched(url)
         raise TaskFailed("connect", url)
+
+    async def probe(host: str, port: int) -> bool:
+        return is_online()
 
     async def run() -> None:
         async with open_journal(path / "journal.db", clock=lambda: 0.0) as journal, open_parser() as parser:
@@ -140,6 +145,7 @@ async def alice_at(
                 open_uploader=lambda: ipfs,
                 send_blocks=send_blocks,
                 rng=random.Random(1),
+                network=NetworkCheck(probe),
             )
             chosen = WorkerSettings(**({"p2p": False, "slots": 3} | settings))
             await work(chosen, means, stops=stops, say=said.append, clock=clock)
@@ -608,48 +614,42 @@ async def test_while_the_root_holds_one_site_the_tasks_of_nine_others_run_withou
     assert all(door.tasks[task].failures == 0 for task in tasks)
 
 
-async def test_unrelated_hosts_that_fail_in_a_row_make_it_stop_and_give_back_everything(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryDoor, ipfs: MemoryIpfs
+async def fail_by_host(task: TaskBody, tools: Tools) -> None:
+    try:
+        await tools.fetch(task.urls[0])
+    except TaskFailed as exc:
+        raise TaskFailed("connect" if "dead" in task.urls[0] else "http_4xx") from exc
+
+
+@pytest.mark.parametrize("first", ["live", "dead"])
+async def test_dead_hosts_do_not_stop_the_worker(
+    tmp_path: Path, jumping_clock: MockClock, door: MemoryDoor, ipfs: MemoryIpfs, first: str
 ) -> None:
-    async def act(task: TaskBody, tools: Tools) -> None:
-        if broken:
-            raise TaskFailed("connect", "no route to host")
-        await tools.store(b"page")
-
-    broken = True
     async with alice_at(tmp_path, door, ipfs) as alice:
-        alice.played.act = act
+        alice.played.act = fail_by_host
         alice.played.cue.set()
-        tasks = [door.submit("played", url=f"http://{name}.test/") for name in ("one", "two", "three", "four")]
-        await door.until(lambda: any(turn.released for turn in door.turns))
-        released = next(turn for turn in door.turns if turn.released)
-        assert released.free == 0
-        assert sum(row.failures for row in door.tasks.values()) <= 3
-        await door.until(lambda: door.turns[-1].free == 1)  # on probation
-
-        broken = False
-        for task in tasks:
-            if door.tasks[task].status is Status.PENDING:
-                await door.until_status(task, Status.COMPLETED)
-
-
-async def test_a_refusal_of_a_site_shows_that_the_network_works_again(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryDoor, ipfs: MemoryIpfs
-) -> None:
-    async def act(task: TaskBody, tools: Tools) -> None:
-        raise TaskFailed(reason, "as the site or the network has it")
-
-    reason = "connect"
-    async with alice_at(tmp_path, door, ipfs) as alice:
-        alice.played.act = act
-        alice.played.cue.set()
-        for name in ("one", "two", "three", "four"):
+        for name in (first, *(f"dead{number}" for number in range(8))):
             door.submit("played", url=f"http://{name}.test/")
-        await door.until(lambda: any(turn.released for turn in door.turns))
-        await door.until(lambda: door.turns[-1].free == 1)  # on probation
+        await door.until(lambda: all(row.failures for row in door.tasks.values()))
 
-        reason = "http_4xx"
-        await door.until(lambda: door.turns[-1].free == 3)
+    assert not any(turn.released for turn in door.turns)
+
+
+async def test_a_worker_that_loses_its_network_uses_no_attempts_and_recovers_even_on_a_dead_host(
+    tmp_path: Path, jumping_clock: MockClock, door: MemoryDoor, ipfs: MemoryIpfs
+) -> None:
+    online = False
+    async with alice_at(tmp_path, door, ipfs, is_online=lambda: online) as alice:
+        alice.played.act = fail_by_host
+        alice.played.cue.set()
+        await door.until_status(door.submit("played", url="http://live.test/"), Status.FAILED)
+        tasks = [door.submit("played", url=f"http://dead{number}.test/") for number in range(4)]
+        await door.until(lambda: sum(len(turn.released) for turn in door.turns) > len(tasks))
+        assert door.turns[-1].free == 0
+        assert not any(door.tasks[task].failures for task in tasks)
+
+        online = True
+        await door.until(lambda: all(door.tasks[task].failures for task in tasks) and door.turns[-1].free == 3)
 
 
 async def test_a_pause_is_kept(tmp_path: Path, jumping_clock: MockClock, door: MemoryDoor, ipfs: MemoryIpfs) -> None:

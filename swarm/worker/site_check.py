@@ -1,0 +1,95 @@
+"""A check that tells forbidden pages from a site that refuses every request.
+
+Applications often link to long runs of pages that the user may not see, so no number of 403 responses proves a block.
+The worker requests a page that worked before, or the home page, and reports a block only if that is refused too.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from http import HTTPStatus
+from typing import Final
+
+import attrs
+import msgspec
+import trio
+
+from swarm.model import JobId, Reason
+from swarm.web.capture import Capture, TaskDeferred, TaskFailed
+from swarm.web.transfer import origin_of
+from swarm.wire import RequestOptions, TaskBody
+
+#: A site is checked after this many consecutive 403 responses, and at its first one if it has served pages before.
+CHECK_EVERY: Final = 10
+#: Requests that were in flight together share one check.
+BLOCK_CACHE_S: Final = 10.0
+MAX_SITES: Final = 1_000
+
+
+@attrs.define
+class _Site:
+    lock: trio.Lock = attrs.field(factory=trio.Lock)
+    working_url: str | None = None
+    streak: int = 0
+    has_forbidden_pages: bool = False
+    blocked_at: float = -math.inf
+
+
+class SiteCheck:
+    """The recent responses of each site, per job, because jobs differ in their credentials.
+
+    Args:
+        fetch: requests a URL like ``Fetcher.get``.
+    """
+
+    def __init__(self, fetch: Callable[..., Awaitable[Capture]]) -> None:
+        self._fetch = fetch
+        self._sites: OrderedDict[tuple[JobId, str], _Site] = OrderedDict()
+
+    def record_page(self, task: TaskBody, url: str) -> None:
+        """Record that the site served one of a task's URLs."""
+        site = self._get_site(task)
+        site.streak = 0
+        if task.request is None or task.request.method == "GET":
+            site.working_url = url
+
+    async def is_blocked(self, task: TaskBody) -> bool:
+        """Check whether a task's 403 response applies to the whole site."""
+        site = self._get_site(task)
+        async with site.lock:
+            if trio.current_time() < site.blocked_at + BLOCK_CACHE_S:
+                return True
+            site.streak += 1
+            if site.streak < CHECK_EVERY and (site.has_forbidden_pages or site.working_url is None):
+                return False
+            if await self._refuses_everything(task, site.working_url):
+                site.blocked_at = trio.current_time()
+                return True
+            site.streak, site.has_forbidden_pages = 0, True
+            return False
+
+    async def _refuses_everything(self, task: TaskBody, working_url: str | None) -> bool:
+        home = f"{origin_of(task.urls[0])}/"
+        options = msgspec.structs.replace(task.request or RequestOptions(), method="GET", body=b"")
+        if not await self._is_refused(working_url or home, options):
+            return False
+        # An expired login is not a block: waiting would not help, and would delay a run with new credentials.
+        has_credentials = bool(options.cookies or options.headers)
+        return not has_credentials or await self._is_refused(home, RequestOptions(proxy=options.proxy))
+
+    async def _is_refused(self, url: str, options: RequestOptions) -> bool:
+        try:
+            return (await self._fetch(url, options=options)).status == HTTPStatus.FORBIDDEN
+        except TaskFailed as exc:
+            return exc.reason == Reason.BLOCKED and exc.retry_after_s is None
+        except TaskDeferred:
+            return False
+
+    def _get_site(self, task: TaskBody) -> _Site:
+        key = (task.job, origin_of(task.urls[0]))
+        site = self._sites[key] = self._sites.pop(key, None) or _Site()
+        if len(self._sites) > MAX_SITES:
+            self._sites.popitem(last=False)
+        return site
