@@ -1,25 +1,22 @@
-"""Modules by the names that they once had: ``import swarm.door_client`` gives ``swarm.door.client``, the very same one.
+"""Aliases that keep released names working after a module moves or a name changes.
 
-Programs written against an earlier release go on working. Nothing here is imported before somebody asks for an old
-name.
+``import swarm.door_client`` returns the ``swarm.door.client`` module itself. An import hook applies the two tables
+below. An alias imports nothing until it is used.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import reduce, wraps
 from importlib import import_module
 from importlib.machinery import ModuleSpec
-from importlib.util import spec_from_loader
 from types import ModuleType
-from typing import TYPE_CHECKING, Final, cast
-
-if TYPE_CHECKING:  # it brings importlib.resources, a quarter of what ``import swarm`` takes
-    from importlib.abc import Loader
+from typing import Any, Final
 
 __all__ = ["MOVED", "RENAMED", "find_moved_modules"]
 
-#: Old name → new name.
+#: Old module → new module. Never reuse an old path for something else.
 MOVED: Final = {
     "rendezvous.chain.compare": "rendezvous.chain.audit",
     "rendezvous.chain.logs": "rendezvous.chain.contract",
@@ -72,40 +69,127 @@ MOVED: Final = {
     "swarm.worker.hear": "swarm.worker.listen",
     "swarm.worker.tell": "swarm.worker.notices",
 }
-#: Of modules by their old names, what has another name in them by now: old → new.
-RENAMED: Final[dict[str, dict[str, str]]] = {
-    "rendezvous.door.strangers": {"quieten_strangers": "quieten_client_faults"},
-    "rendezvous.ledger.act_ops": {"ActView": "OperationView"},
-    "rendezvous.ledger.slowness": {"BELIEVED_S": "OTHER_WORK_TTL_S"},
-    "rendezvous.ledger.telling": {"Telling": "EventDelivery"},
-    "rendezvous.room": {"make_room": "free_when_full"},
-    "rendezvous.store.room": {"make_room": "free_when_full"},
-    "swarm.worker.hear": {"hear": "listen"},
-    "swarm.worker.tell": {"tell_idle": "log_idle", "tell_joined": "print_joined"},
+#: Old name → new name, in one of three forms:
+#:
+#: - ``"module:name": "module:name"`` for a function, class or constant;
+#: - ``"module:Class.member": "member"`` for a method or attribute;
+#: - ``"module:function(keyword)": "keyword"`` for a parameter, also of ``Class.method`` or ``Class.__init__``.
+RENAMED: Final = {
+    "rendezvous.door.strangers:quieten_strangers": "rendezvous.door.client_faults:quieten_client_faults",
+    "rendezvous.ledger.act_ops:ActView": "rendezvous.ledger.admin_ops:OperationView",
+    "rendezvous.ledger.slowness:BELIEVED_S": "rendezvous.ledger.slow_hosts:OTHER_WORK_TTL_S",
+    "rendezvous.ledger.telling:Telling": "rendezvous.ledger.event_delivery:EventDelivery",
+    "rendezvous.room:make_room": "rendezvous.store.when_full:free_when_full",
+    "swarm.worker.hear:hear": "swarm.worker.listen:listen",
+    "swarm.worker.tell:tell_idle": "swarm.worker.notices:log_idle",
+    "swarm.worker.tell:tell_joined": "swarm.worker.notices:print_joined",
 }
 
 
+def find_moved_modules() -> None:
+    """Install the import hook, once.
+
+    It goes first: otherwise the standard finder would load the submodules of a moved package a second time.
+    """
+    if not any(isinstance(finder, _Finder) for finder in sys.meta_path):
+        sys.meta_path.insert(0, _Finder(MOVED, RENAMED))
+
+
 class _Finder:
-    """Answers an import of an old name with the module of the new one."""
+    """The import hook for moved modules and for modules that have aliases."""
+
+    def __init__(self, moved: dict[str, str], renamed: dict[str, str]) -> None:
+        self._moved = moved
+        self._aliases: dict[str, dict[str, str]] = {}
+        for old, new in renamed.items():
+            module, _, name = old.partition(":")
+            self._aliases.setdefault(moved.get(module, module), {})[name] = new
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        return spec_from_loader(fullname, cast("Loader", self)) if fullname in MOVED else None
+        loader: Any
+        if fullname in self._moved:
+            loader = _MovedLoader(self._moved[fullname])
+            return ModuleSpec(fullname, loader)
+        if fullname in self._aliases:
+            for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
+                if (spec := finder.find_spec(fullname, path, target)) is not None:
+                    loader = _AliasLoader(spec.loader, self._aliases[fullname])
+                    spec.loader = loader
+                    return spec
+        return None
 
-    def create_module(self, spec: ModuleSpec) -> ModuleType:
-        module = import_module(MOVED[spec.name])
-        for old, new in RENAMED.get(spec.name, {}).items():
-            setattr(module, old, getattr(module, new))
-        spec.loader_state = module.__spec__  # the import system is about to write this spec over it
-        return module
+
+class _MovedLoader:
+    """A loader that substitutes a module's successor."""
+
+    def __init__(self, successor: str) -> None:
+        self._successor = successor
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
 
     def exec_module(self, module: ModuleType) -> None:
-        if module.__spec__ is not None:
-            module.__spec__ = module.__spec__.loader_state
+        sys.modules[module.__name__] = import_module(self._successor)
 
 
-def find_moved_modules() -> None:
-    """Let old names be imported from here on; called again it does nothing more."""
-    if not any(isinstance(finder, _Finder) for finder in sys.meta_path):
-        sys.meta_path.append(_Finder())
+class _AliasLoader:
+    """A wrapper of a module's real loader that adds the aliases after the module has run."""
+
+    def __init__(self, loader: Any, aliases: dict[str, str]) -> None:
+        self._loader = loader
+        self._aliases = aliases
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        self._loader.exec_module(module)
+        names = {}
+        for old, new in self._aliases.items():
+            path, _, keyword = old.removesuffix(")").partition("(")
+            *parents, name = path.split(".")
+            owner = reduce(getattr, parents, module)
+            if keyword:
+                setattr(owner, name, _alias_keyword(getattr(owner, name), keyword, new))
+            elif parents:
+                setattr(owner, name, _MemberAlias(new))
+            else:
+                names[name] = new
+        _alias_names(module, names)
+
+
+class _MemberAlias:
+    """A descriptor that reads another member, including a subclass's override of it."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __get__(self, instance: object, owner: type) -> Any:
+        return getattr(owner if instance is None else instance, self._name)
+
+
+def _alias_names(module: ModuleType, names: dict[str, str]) -> None:
+    fallback = vars(module).get("__getattr__")
+
+    def resolve(name: str) -> Any:
+        if name in names:
+            from pkgutil import resolve_name
+
+            return resolve_name(names[name])
+        if fallback is not None:
+            return fallback(name)
+        raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+
+    vars(module)["__getattr__"] = resolve
+
+
+def _alias_keyword(function: Callable[..., Any], old: str, new: str) -> Callable[..., Any]:
+    @wraps(function)
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        renamed = {new: kwargs.pop(old)} if old in kwargs else {}
+        return function(*args, **kwargs, **renamed)
+
+    vars(wrapper)["renamed_keywords"] = {**getattr(function, "renamed_keywords", {}), old: new}
+    return wrapper

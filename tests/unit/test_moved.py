@@ -5,12 +5,15 @@ from __future__ import annotations
 import subprocess
 import sys
 from importlib import import_module
+from importlib.machinery import PathFinder
+from pathlib import Path
+from pkgutil import resolve_name
 from typing import Any
 
 import pytest
 
 from swarm.content.manifest import ContentRef, UrlOutcome
-from swarm.moved import MOVED, RENAMED
+from swarm.moved import MOVED, RENAMED, _Finder
 
 
 @pytest.mark.parametrize(("old", "new"), MOVED.items())
@@ -22,11 +25,36 @@ def test_an_old_name_gives_the_module_of_the_new_one(old: str, new: str) -> None
     assert module.__spec__.name == new
 
 
-@pytest.mark.parametrize("module", RENAMED)
-def test_what_a_moved_module_calls_otherwise_has_its_old_name_there(module: str) -> None:
-    moved = import_module(module)
-    for old, new in RENAMED[module].items():
-        assert getattr(moved, old) is getattr(moved, new)
+def test_a_renamed_name_is_its_successor() -> None:
+    for old, new in RENAMED.items():
+        if ":" in new:
+            assert resolve_name(old) is resolve_name(new), old
+
+
+def test_the_hook_runs_before_the_standard_finder() -> None:
+    [position] = [index for index, finder in enumerate(sys.meta_path) if isinstance(finder, _Finder)]
+    assert position < sys.meta_path.index(PathFinder)
+
+
+def test_a_moved_package_loads_once_and_keeps_its_old_names(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "new_shop").mkdir()
+    (tmp_path / "new_shop" / "cart.py").write_text("class Cart:\n    def add(self, item): return item")
+    moved = {"old_shop": "new_shop", "old_shop.cart": "new_shop.cart"}
+    renamed = {
+        "old_shop.cart:Basket": "new_shop.cart:Cart",
+        "new_shop.cart:Cart.put": "add",
+        "new_shop.cart:Cart.add(thing)": "item",
+    }
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "meta_path", [_Finder(moved, renamed), *sys.meta_path])
+
+    cart = import_module("old_shop.cart")
+
+    assert cart is import_module("new_shop.cart")
+    assert cart.Basket().put(thing="tea") == cart.Cart().add(item="tea") == "tea"
+    assert not hasattr(cart, "Trolley")
+    with pytest.raises(TypeError, match="multiple values"):
+        cart.Cart().add(thing="tea", item="coffee")
 
 
 def test_an_old_name_works_in_every_form_of_import() -> None:
