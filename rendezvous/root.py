@@ -253,7 +253,9 @@ async def open_door(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             follow(ledger),
         ]
         jobs += [door.watch.run(), door.fields.run()]
-        scheduler = Scheduler(ledger, door.alerts, door.schedules_changed, paid=charter.ethereum is not None)
+        scheduler = Scheduler(
+            ledger, door.alerts, door.schedules_changed, paid=charter.ethereum is not None, review=door.fields.review
+        )
         jobs.append(scheduler.run())
         webhook = webhook_of(settings, door)
         if webhook is not None:

@@ -16,6 +16,7 @@ import structlog
 from rendezvous.alerts import Alerts
 from rendezvous.alerts.watch import SCHEDULE_FAILED
 from rendezvous.door.schedules import start_run
+from rendezvous.door.since import Review
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.neighbours import Office
 from rendezvous.ledger.reader import LedgerReader
@@ -43,13 +44,17 @@ class Scheduler:
         alerts: is told of runs that can't be started.
         changed: set when a schedule may be due at another time than it was.
         paid: whether there is a contract to pay rewards from.
+        review: checks that the baseline of a crawl was a good run.
     """
 
-    def __init__(self, ledger: Ledger, alerts: Alerts, changed: asyncio.Event, *, paid: bool) -> None:
+    def __init__(
+        self, ledger: Ledger, alerts: Alerts, changed: asyncio.Event, *, paid: bool, review: Review | None = None
+    ) -> None:
         self._ledger: Final = ledger
         self._alerts: Final = alerts
         self._changed: Final = changed
         self._paid: Final = paid
+        self._review: Final = review
 
     async def run(self) -> None:
         """Start runs until cancelled."""
@@ -92,7 +97,7 @@ class Scheduler:
 
     async def _start(self, run: DueRun) -> None:
         try:
-            answer = await start_run(self._ledger, run, paid=self._paid)
+            answer = await start_run(self._ledger, run, paid=self._paid, review=self._review)
         except (LedgerUnavailable, ClosedError):
             raise
         except Exception:

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from swarm.begun import Begun, rules_key
-from swarm.errors import MalformedInput, SwarmError
+from swarm.errors import BadRun, MalformedInput, SwarmError
 from swarm.model import DUPLICATE
 
 if TYPE_CHECKING:
@@ -73,6 +73,7 @@ def crawl(
 
     Raises:
         MalformedInput: a URL, a selector or the schema can't be read, or the request can't be sent.
+        BadRun: after the last row, if the login expired or the rows of the previous run were lost.
         SwarmError: no swarm could be started, or it said no, or no page at all could be had.
 
     *Resource handling*: the swarm that runs here ends with the iteration; break out of it, or ``close`` it.
@@ -163,14 +164,22 @@ def _looks(
         try:
             yield from _found(here, job, has_fields="extract" in spec)
             is_whole = True
-            for warning in here.warnings(job) if "extract" in spec else ():
-                warnings.warn(f"{warning.message}; see {', '.join(warning.pages)}", stacklevel=1)
+            _report_warnings(here, job)
         finally:
             if is_whole and begun is not None:
                 begun.forget()
             elif not is_whole and begun is None:  # nobody wants the rest
                 with suppress(SwarmError):  # which would hide why it ended
                     here.cancel_job(job)
+
+
+def _report_warnings(client: Client, job: str) -> None:
+    """Warn of each broken field, then raise ``BadRun`` if the whole run is bad."""
+    for warning in sorted(client.warnings(job), key=lambda warning: warning.is_bad_run):
+        message = f"{warning.message}; see {', '.join(warning.pages)}"
+        if warning.is_bad_run:
+            raise BadRun(f"{message}; {warning.repair}")
+        warnings.warn(message, stacklevel=1)
 
 
 def _found(client: Client, job: str, *, has_fields: bool) -> Iterator[dict[str, Any] | None]:

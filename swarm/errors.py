@@ -20,6 +20,7 @@ a fault::
     │   └── RpcUnreachable       … the chain's node
     ├── StoreFull                a block doesn't fit: our cap is reached, or the disk is full
     ├── DoorRefused              the door answered with an error (its code, message, status)
+    ├── BadRun                   a run lost access to the site, or lost its rows
     └── ConfigurationError       the operator or worker configured it wrongly
         └── DirectoryLocked      another process uses this data directory
 
@@ -198,6 +199,10 @@ class DoorRefused(SwarmError):
 
 class JobPaused(SwarmError):
     """A job waits for somebody to look at it: a field doesn't give any more what it gave."""
+
+
+class BadRun(SwarmError):
+    """A run lost access to the site or lost its rows, so its results should not replace earlier ones."""
 
 
 class ConfigurationError(SwarmError):

@@ -289,6 +289,12 @@ class AddressView(Answer, frozen=True):
     reason: str | None = None
 
 
+#: Reserved values of ``FieldWarning.field`` that mark a whole run as bad: the site locked it out, or it lost its rows.
+ACCESS_LOST: Final = "_access"
+ROWS_LOST: Final = "_rows"
+RUN_WARNINGS: Final = (ACCESS_LOST, ROWS_LOST)
+
+
 class FieldWarning(Answer, frozen=True, kw_only=True):
     """A field of a job that doesn't give any more what it gave, since ``since`` (Unix seconds)."""
 
@@ -303,10 +309,19 @@ class FieldWarning(Answer, frozen=True, kw_only=True):
     is_paused: bool = False
     #: False where pages without the field failed: they aren't stored.
     is_stored: bool = True
+    #: The selector stopped matching, as opposed to returning another type.
+    is_missing: bool = False
+
+    @property
+    def is_bad_run(self) -> bool:
+        """Whether this warning keeps the run from replacing an output or becoming a baseline."""
+        return self.field in RUN_WARNINGS
 
     @property
     def repair(self) -> str:
         """What to do, as a clause."""
+        if self.is_bad_run:
+            return f"if the result is correct, accept it with {self.hint}"
         if self.is_stored:
             return f"with the right selector, {self.hint} extracts it from the stored pages"
         return f"with the right selector, {self.hint} fetches the pages again: those that failed aren't stored"

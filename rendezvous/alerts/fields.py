@@ -10,9 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import shlex
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -22,14 +21,16 @@ import orjson
 import structlog
 
 from rendezvous.alerts.board import Alerts
+from rendezvous.alerts.field_warnings import build_warnings
 from rendezvous.alerts.recheck import Rechecks
+from rendezvous.alerts.runs import RunReviewer
 from rendezvous.ledger.admin_ops import Pause
 from rendezvous.ledger.fields import DonePage, FieldRun, KeepFields, KeptFields, KeptWarning, packed
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.neighbours import Office
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.policy.field_counts import Example, FieldCounts, Recheck, page_letter
-from rendezvous.policy.fields import EMPTY, TYPES, Drop, kind_of
+from rendezvous.policy.field_counts import FieldCounts, Recheck, page_letter
+from rendezvous.policy.fields import Drop, kind_of
 from rendezvous.policy.pauses import Scope
 from rendezvous.store import RootStore
 from swarm.content.cid import is_raw
@@ -38,7 +39,7 @@ from swarm.content.required import missing_in
 from swarm.content.walk import MAX_CONTENT_BYTES, FileWalk
 from swarm.errors import ContentMismatch, MalformedInput, SwarmError
 from swarm.model import Cid, JobId, Reason
-from swarm.wire import FieldWarning, encode
+from swarm.wire import FieldWarning
 
 __all__ = ["DROPPED", "GUARD", "FieldGuard"]
 
@@ -58,8 +59,6 @@ PAGES: Final = 200
 #: Of a page with many rows the first are read.
 ROWS: Final = 200
 ROWS_BYTES: Final = 128 * 1024
-#: Further fields aren't named in the command that repairs one.
-FIELDS_NAMED: Final = 5
 #: Jobs whose last good run is at hand.
 JOBS_REMEMBERED: Final = 100
 #: Whoever asks waits so long for what was completed by then, and for rechecks, seconds.
@@ -101,9 +100,19 @@ class FieldGuard:
         self._at = 0
         #: By job (its number).
         self._earlier: Final[dict[int, FieldCounts | None]] = {}
+        self._reviewer: Final = RunReviewer(ledger, store, self.caught_up)
 
     async def run(self) -> None:
-        """Check until cancelled."""
+        """Check running jobs and review finished ones until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._reviewer.run(POLL_S))
+            await self._watch()
+
+    async def review(self, job: JobId) -> None:
+        """Bring a job's warnings up to date, including the verdict on the run if it has finished."""
+        await self._reviewer.review(job)
+
+    async def _watch(self) -> None:
         skips: bool | None = None
         while True:
             try:
@@ -165,7 +174,7 @@ class FieldGuard:
             for job, name, kind, drop in await asyncio.to_thread(_drops, kinds, runs, before):
                 if (job, name) in confirmed or await self._is_sure(runs[job], name, kind, drop, before[job]):
                     sure[job].append((name, kind, drop))
-            warnings = [one for job, drops in sure.items() for one in _warnings(runs[job], drops, before[job])]
+            warnings = [one for job, drops in sure.items() for one in build_warnings(runs[job], drops, before[job])]
             kept = await asyncio.to_thread(_packed, runs.values())
             await self._pause(runs, warnings)  # first: a warning that was written down isn't found again after a kill
             await self._ledger.call(
@@ -280,11 +289,14 @@ def _read(manifests: dict[Cid, Manifest], heads: dict[Cid, bytes]) -> dict[Cid, 
             if outcome.reason == Reason.SELECTOR_MISSING
             else ReadPage(
                 outcome.url,
-                [] if outcome.records is None else _first_rows(heads.get(outcome.records.cid, b"")),
+                []
+                if outcome.records is None or outcome.change == "gone"
+                else _first_rows(heads.get(outcome.records.cid, b"")),
                 outcome.detail,
             )
             for outcome in manifest.outcomes
-            if (outcome.record_count is not None and outcome.change != "gone")
+            # A page that is "gone" but has a body still exists and has lost its fields. Its records are the old ones.
+            if (outcome.record_count is not None and (outcome.change != "gone" or outcome.body is not None))
             or outcome.reason == Reason.SELECTOR_MISSING
         ]
         for cid, manifest in manifests.items()
@@ -334,64 +346,5 @@ def _drops(
     return list(found.values())
 
 
-def _warnings(
-    run: FieldRun, drops: Sequence[tuple[str, str, Drop]], before: FieldCounts | None
-) -> Iterator[KeptWarning]:
-    """The warnings of a job; later runs are compared with what the fields gave until then."""
-    hint = _repair([name for name, _, _ in drops], run)
-    for name, kind, drop in drops:
-        example = _example(name, drop.letter, run.counts, before)
-        warning = _warning(kind, drop, example, run, hint=hint, name=name)
-        run.counts.end_series(name, kind, drop, before)
-        yield KeptWarning(job=run.n, field=name, warning=encode(warning).decode())
-
-
 def _packed(runs: Iterable[FieldRun]) -> tuple[KeptFields, ...]:
     return tuple(KeptFields(job=run.n, run=run.run, counts=packed(run.counts)) for run in runs)
-
-
-def _example(name: str, letter: str, *runs: FieldCounts | None) -> Example | None:
-    """What a field gave before."""
-    seen = [counts.fields[name].examples for counts in runs if counts is not None and name in counts.fields]
-    return next((examples[letter] for examples in seen if letter in examples), None)
-
-
-def _warning(kind: str, drop: Drop, example: Example | None, run: FieldRun, *, name: str, hint: str) -> FieldWarning:
-    such_as = "" if example is None else f", such as {example.value}"
-    was = f"{drop.found_before} of {drop.pages_before} pages like {kind} had"
-    now = f"{drop.found or 'none'} of the last {drop.pages} {'have' if drop.found > 1 else 'has'}"
-    if drop.gives == EMPTY:
-        message = f"{name} is missing: {was} it{such_as}; {now} it"
-    else:
-        type_ = f"{'an' if drop.letter == 'o' else 'a'} {TYPES[drop.letter]}"
-        message = f"{name} is {TYPES[drop.gives]} now: {was} {type_}{such_as}; {now} one"
-    return FieldWarning(
-        field=name,
-        message=message,
-        hint=hint,
-        pages=tuple(run.counts.latest.get(kind, ())),
-        is_stored=not _fails(name, run),
-        is_paused=run.pauses,
-    )
-
-
-def _fails(name: str, run: FieldRun) -> bool:
-    """Whether a page without the field fails, and isn't stored; a crawl's only gives no row."""
-    return not run.is_crawl and name in run.counts.asked.get("require", ())
-
-
-def _repair(dropped: Sequence[str], run: FieldRun) -> str:
-    """The command that takes the rows anew, once the selectors are right: from the stored pages, if they are."""
-    asked = run.counts.asked
-    is_stored = not any(_fails(name, run) for name in dropped)
-    command = f"swarm parse {run.id}" if is_stored else "swarm submit LIST"
-    if "each" in asked and len(dropped) == len(asked["extract"]):  # there are no rows at all
-        rows, dropped = " --each 'NEW SELECTOR'", ()
-    else:
-        rows = f" --each {shlex.quote(asked['each'])}" if "each" in asked else ""
-    others = {name: selector for name, selector in asked["extract"].items() if name not in dropped}
-    kept = others.items() if len(others) <= FIELDS_NAMED else ()
-    fields = [f" -e {shlex.quote(f'{name}={selector}')}" for name, selector in kept]
-    fields += [f" -e {shlex.quote(name)}='NEW SELECTOR'" for name in dropped[:FIELDS_NAMED]]
-    required = () if is_stored else asked["require"][:FIELDS_NAMED]
-    return f"{command}{rows}{''.join(fields)}{''.join(f' --require {shlex.quote(name)}' for name in required)}"

@@ -11,9 +11,10 @@ from typing import Annotated, Any, Final
 from msgspec import Meta
 
 from rendezvous.door.call import Posted
-from rendezvous.door.crawl import follow_all, with_earlier
+from rendezvous.door.crawl import follow_all
 from rendezvous.door.envelope import like, outcome_of
 from rendezvous.door.resources import Door
+from rendezvous.door.since import with_earlier
 from rendezvous.door.turns import grant_of
 from rendezvous.door.verify import verify_all
 from rendezvous.door.workers import calling

@@ -4,28 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections import Counter
-from collections.abc import Mapping, Sequence
-from functools import partial
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Final
 
 import msgspec
 
-from rendezvous.door.verify import read_manifests
-from rendezvous.ledger.crawl import KIND, MODIFIED, SINCE
-from rendezvous.ledger.crawl_views import PageBefore
+from rendezvous.door.since import comparing, with_earlier  # noqa: F401 -- released names
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.ops import DoneItem, Follow, Granted, PreparedTask, ReturnTokens
-from rendezvous.ledger.reader import LedgerReader
+from rendezvous.ledger.ops import DoneItem, Follow
 from rendezvous.ledger.values import WorkerRef
 from rendezvous.store import RootStore
-from swarm.content.earlier import Earlier
 from swarm.content.found import Found
-from swarm.content.manifest import Manifest
-from swarm.content.urls import canonical, host_of
+from swarm.content.urls import canonical
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import Refusal, RefusalCode, TaskId
-from swarm.wire import LAST, REQUEST, CrawlRules, decode
+from swarm.wire import CrawlRules, decode
 
 #: The 50,000 addresses that a sitemap may have come to 4 MB.
 MAX_FOUND_BYTES: Final = 16 * 1024 * 1024
@@ -34,8 +27,6 @@ LINKS_AT_ONCE: Final = 500
 #: A list of links beyond this is a sitemap's. They are read one after another: each may be MBs in memory, and come with
 #: as many others as a swarm has slots.
 LONG_BYTES: Final = 64 * 1024
-#: What the root says in a ``spec`` of a page's place in its crawl.
-_PLACE: Final = frozenset({SINCE, MODIFIED, "depth", "sitemaps", "is_sitemap", "listed"})
 
 
 async def follow_all(
@@ -95,9 +86,6 @@ async def _follow(item: DoneItem, found: Found, *, worker: WorkerRef, ledger: Le
     return same
 
 
-# ── what has changed since an earlier crawl ───────────────────────────────────────────────────────────────────────
-
-
 def check_start(rules: CrawlRules) -> Refusal | None:
     """Why rules can't be those of a crawl: where it begins is no address, so that it would follow nothing."""
     for url in rules.start:
@@ -106,73 +94,3 @@ def check_start(rules: CrawlRules) -> Refusal | None:
         except MalformedInput as fault:
             return Refusal(RefusalCode.BAD_URL, f"where the crawl starts: {fault}")
     return None
-
-
-async def comparing(
-    rules: CrawlRules, tasks: Sequence[PreparedTask], *, owner: str, ledger: Ledger
-) -> tuple[CrawlRules, tuple[PreparedTask, ...]] | Refusal:
-    """The rules and first pages of a new crawl that is compared with an earlier one, with that one's job."""
-    job = await ledger.read(lambda reader: reader.crawl_before(rules, owner=owner))
-    if job is None and rules.since != LAST:
-        return Refusal(RefusalCode.NOT_FOUND, f"there is no crawl {rules.since} of yours to compare with")
-    since = job or LAST
-    compared = tuple(
-        msgspec.structs.replace(task, spec={**task.spec, SINCE: since}) if task.kind == KIND else task for task in tasks
-    )
-    return msgspec.structs.replace(rules, since=since), compared
-
-
-async def with_earlier(granted: Sequence[Granted], *, store: RootStore, ledger: Ledger) -> tuple[Granted, ...]:
-    """Send with each page of such a crawl what the earlier one stored of it.
-
-    Raises:
-        SwarmError: ledger or store can't be asked now.
-    """
-    urls: dict[str, list[str]] = {}
-    for grant in granted:
-        if grant.task.kind == KIND and SINCE in grant.task.spec:
-            urls.setdefault(str(grant.task.spec[SINCE]), []).append(grant.task.urls[0])
-    if not urls:
-        return tuple(granted)
-    pages = {job: await ledger.read(partial(LedgerReader.pages_before, job=job, urls=of)) for job, of in urls.items()}
-    stored = await store.get_many([page.result for found in pages.values() for page in found.values()])
-    manifests = await read_manifests(stored, store)
-    unasked: Counter[str] = Counter()
-
-    def with_page(grant: Granted) -> Granted:
-        if grant.task.kind != KIND or SINCE not in grant.task.spec:
-            return grant
-        spec = {name: value for name, value in grant.task.spec.items() if name not in {SINCE, MODIFIED}}
-        page = pages[str(grant.task.spec[SINCE])].get(grant.task.urls[0])
-        read = None if page is None else manifests.get(page.result)
-        earlier = Earlier() if page is None or read is None else _earlier(page, *read, spec)
-        earlier = msgspec.structs.replace(earlier, modified=grant.task.spec.get(MODIFIED, 0))
-        if earlier.is_unmodified:
-            unasked[host_of(grant.task.urls[0])] += 1
-        task = msgspec.structs.replace(grant.task, spec=spec, earlier=msgspec.to_builtins(earlier))
-        return msgspec.structs.replace(grant, task=task)
-
-    with_pages = tuple(map(with_page, granted))
-    if unasked:
-        await ledger.call(ReturnTokens(grants=unasked))
-    return with_pages
-
-
-def _earlier(page: PageBefore, manifest: Manifest, is_here: bool, spec: Mapping[str, Any]) -> Earlier:
-    if not manifest.outcomes:
-        return Earlier()
-    outcome = manifest.outcomes[0]
-    if outcome.change == "gone":  # the page was there, without the rows that it had before
-        outcome = msgspec.structs.replace(outcome, records=None, record_count=0)
-    return Earlier(
-        outcome=outcome,
-        is_alike=_taken(page.spec) == _taken(spec),
-        is_asked_alike=page.spec.get(REQUEST) == spec.get(REQUEST),
-        is_here=is_here,
-        begun_at=page.begun_at,
-    )
-
-
-def _taken(spec: Mapping[str, Any]) -> dict[str, Any]:
-    """What is taken of a page, wherever in the crawl it is, and whoever asks for it."""
-    return {name: value for name, value in spec.items() if name not in _PLACE and name != REQUEST}

@@ -29,7 +29,7 @@ async def fields(door: Door, call: Call) -> FieldsView | Refusal:
     """What its fields give, and gave in the last good run."""
     job, owner = call.path("id"), call.who.sees
     if await door.ledger.read(partial(LedgerReader.has_job, job=job, owner=owner)):
-        await door.fields.caught_up(job)
+        await door.fields.review(job)
     return await _fields(door, job, owner)
 
 
@@ -39,6 +39,8 @@ async def end_warnings(door: Door, call: Posted[EndWarningsCall]) -> FieldsView 
     ended = await door.ledger.call(EndWarnings(owner=owner, job=job, fields=said.fields, how=said.how))
     if isinstance(ended, Refusal):
         return ended
+    if ended:  # accepting the loss of every field accepts the run
+        await door.fields.review(job)
     view = await _fields(door, job, owner)
     if ended and isinstance(view, FieldsView) and not view.warnings:
         paused = pauses_of(await door.ledger.read(LedgerReader.pauses)).jobs.get(job)

@@ -10,6 +10,7 @@ from uuid_utils import uuid7
 
 from rendezvous.door.call import Call, Empty, Posted
 from rendezvous.door.resources import Door
+from rendezvous.door.since import Review
 from rendezvous.door.submit import checked, idempotency_key, mark_request
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
@@ -155,7 +156,7 @@ async def start_now(
     """
     key, paid = key or str(uuid7()), door.site.charter.ethereum is not None
     while run := await door.ledger.read(partial(LedgerReader.run_by_hand, schedule=schedule)):
-        answer = await start_run(door.ledger, run, paid=paid, by_hand=key, who=who, why=why)
+        answer = await start_run(door.ledger, run, paid=paid, by_hand=key, who=who, why=why, review=door.fields.review)
         if not isinstance(answer, NotStarted):  # else it was changed, or removed, since it was read
             door.schedules_changed.set()
             return answer
@@ -163,7 +164,14 @@ async def start_now(
 
 
 async def start_run(
-    ledger: Ledger, run: DueRun, *, paid: bool, by_hand: str | None = None, who: str | None = None, why: str = ""
+    ledger: Ledger,
+    run: DueRun,
+    *,
+    paid: bool,
+    by_hand: str | None = None,
+    who: str | None = None,
+    why: str = "",
+    review: Review | None = None,
 ) -> JobId | NotStarted | Refusal:
     """Make a job of a run, or submit the next part of it.
 
@@ -174,6 +182,7 @@ async def start_run(
         by_hand: makes it a run of now, whenever the schedule is due; the same key again is the same run.
         who: the operator who starts another's, which is kept.
         why: the reason.
+        review: checks that the baseline of a crawl was a good run.
 
     Raises:
         LedgerUnavailable: it wasn't started, or nobody knows.
@@ -183,7 +192,7 @@ async def start_run(
         return await ledger.call(op)
     submission = decode(run.submission, Submission)
     submission = msgspec.structs.replace(submission, job=run.job, name=submission.name or run.name)
-    submit = await checked(submission, owner=run.owner, charged=run.charged, paid=paid, ledger=ledger)
+    submit = await checked(submission, owner=run.owner, charged=run.charged, paid=paid, ledger=ledger, review=review)
     if by_hand is not None and not isinstance(submit, Refusal):
         submit = msgspec.structs.replace(submit, idempotency_key=by_hand, body_digest=run.name.encode())
     return await ledger.call(msgspec.structs.replace(op, submit=submit, by_hand=by_hand is not None, who=who, why=why))

@@ -18,8 +18,9 @@ import orjson
 from uuid_utils import uuid7
 
 from rendezvous.door.call import Call, Posted, Query
-from rendezvous.door.crawl import check_start, comparing
+from rendezvous.door.crawl import check_start
 from rendezvous.door.resources import Door
+from rendezvous.door.since import Review, comparing
 from rendezvous.door.workers import note_workers_elsewhere
 from rendezvous.ledger import crawl
 from rendezvous.ledger.ledger import Ledger
@@ -83,7 +84,9 @@ async def submit(door: Door, call: Posted[Submission], *, key: str | Refusal | N
     if isinstance(marked, Refusal):
         return marked
     submission, request = marked
-    op = await checked(submission, owner=call.who.owner, charged=charged, paid=paid, ledger=door.ledger)
+    op = await checked(
+        submission, owner=call.who.owner, charged=charged, paid=paid, ledger=door.ledger, review=door.fields.review
+    )
     if isinstance(op, Refusal):
         return op
     digest = hashlib.sha256(call.raw).digest()
@@ -109,7 +112,9 @@ def idempotency_key(call: Call) -> str | Refusal | None:
     return key
 
 
-async def checked(submission: Submission, *, owner: str, charged: bool, paid: bool, ledger: Ledger) -> Submit | Refusal:
+async def checked(
+    submission: Submission, *, owner: str, charged: bool, paid: bool, ledger: Ledger, review: Review | None = None
+) -> Submit | Refusal:
     """What the ledger is asked for a submission, without what its requests carry; or why it isn't taken.
 
     Args:
@@ -118,6 +123,7 @@ async def checked(submission: Submission, *, owner: str, charged: bool, paid: bo
         charged: whether rewards are charged to the owner's allowance.
         paid: whether there is a contract to pay rewards from.
         ledger: knows the crawl that a new one is compared with.
+        review: checks that this crawl was a good run.
     """
     job: JobId = submission.job or str(uuid7())
     prepared: list[PreparedTask] = []
@@ -136,7 +142,7 @@ async def checked(submission: Submission, *, owner: str, charged: bool, paid: bo
     if nowhere is not None:
         return nowhere
     if rules is not None and rules.since is not None:
-        compared = await comparing(rules, tasks, owner=owner, ledger=ledger)
+        compared = await comparing(rules, tasks, owner=owner, ledger=ledger, review=review)
         if isinstance(compared, Refusal):
             return compared
         rules, tasks = compared

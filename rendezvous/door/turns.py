@@ -17,9 +17,10 @@ import attrs
 import msgspec
 
 import swarm
-from rendezvous.door.crawl import follow_all, with_earlier
+from rendezvous.door.crawl import follow_all
 from rendezvous.door.envelope import error_body, like, outcome_of
 from rendezvous.door.metrics import Metrics
+from rendezvous.door.since import with_earlier
 from rendezvous.door.spot_checks import SpotChecks
 from rendezvous.door.verify import verify_all
 from rendezvous.fleet import Fleet, Worker

@@ -19,8 +19,8 @@ from typing import ClassVar, Final
 
 import structlog
 
-from rendezvous.door.crawl import with_earlier
 from rendezvous.door.metrics import Metrics
+from rendezvous.door.since import with_earlier
 from rendezvous.door.turns import grant_of
 from rendezvous.fleet import ASKERS_AT_ONCE, Fleet, Worker
 from rendezvous.ledger.ledger import Ledger

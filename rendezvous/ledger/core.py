@@ -17,7 +17,7 @@ import attrs
 import structlog
 from sqlalchemy.engine import Engine
 
-from rendezvous.ledger import accounts, admin, admin_ops, archive, clock, crawl, fields, ops, progress, schedules
+from rendezvous.ledger import accounts, admin, admin_ops, archive, clock, crawl, fields, ops, progress, runs, schedules
 from rendezvous.ledger.claim import answer, assign, grant
 from rendezvous.ledger.hooks import load_money
 from rendezvous.ledger.live import Fleet
@@ -112,6 +112,7 @@ EACH: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     ops.ClearLanes: archive.clear_lanes,
     progress.SampleJobs: progress.sample,
     fields.KeepFields: fields.keep,
+    runs.SaveReview: runs.save_review,
     fields.EndWarnings: fields.end_warnings,
 }
 _TOGETHER: Final = (ops.Submit, schedules.StartRun, ops.TakeTurn)

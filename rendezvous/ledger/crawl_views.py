@@ -15,7 +15,7 @@ from rendezvous.ledger.submit import dedupe_digest
 from rendezvous.ledger.views import unpack
 from swarm.content.scope import Scope, folded
 from swarm.model import GONE, Cid, JobId, Status
-from swarm.wire import LAST, AddressView, CrawlRules, CrawlView
+from swarm.wire import LAST, RUN_WARNINGS, AddressView, CrawlRules, CrawlView
 
 __all__ = ["CrawlReader", "PageBefore"]
 
@@ -67,10 +67,11 @@ class CrawlReader(Reader):
             for row in self._database.rows(sql, jobs=json_keys(jobs))
         }
 
-    def crawl_before(self, rules: CrawlRules, *, owner: str) -> JobId | None:
-        """The crawl of this owner that new rules want to be compared with; None where there is none.
+    def crawl_before(self, rules: CrawlRules, *, owner: str, before: int = 2**62) -> JobId | None:
+        """Return the owner's crawl that ``rules.since`` names, if there is one.
 
-        The last one is the latest that began at the same pages, and ended by itself with a page at least.
+        ``LAST`` is the latest good run with the same start URLs that completed a page and was not cancelled, among the
+        jobs numbered below ``before``.
         """
         if rules.since != LAST:
             sql = "SELECT jobs.id FROM jobs JOIN crawls ON crawls.job = jobs.n WHERE id = :job AND owner = :owner"
@@ -78,13 +79,18 @@ class CrawlReader(Reader):
             return None if named is None else named.id
         sql = """
             SELECT jobs.id, rules FROM jobs JOIN crawls ON crawls.job = jobs.n
-            WHERE owner = :owner AND asked_to IS NULL
+            WHERE owner = :owner AND n < :before AND asked_to IS NULL
+                AND NOT EXISTS (
+                    SELECT 1 FROM field_warnings
+                    WHERE job = n AND ended IS NULL AND field IN (SELECT key FROM json_each(:bad)))
                 AND EXISTS (SELECT 1 FROM job_counts WHERE job = n AND tasks > 0 AND status = 'completed')
                 AND NOT EXISTS (
                     SELECT 1 FROM job_counts WHERE job = n AND tasks > 0 AND status NOT IN ('completed', 'failed'))
             ORDER BY n DESC LIMIT :most
         """
-        for row in self._database.rows(sql, owner=owner, most=CRAWLS_COMPARED):
+        for row in self._database.rows(
+            sql, owner=owner, before=before, bad=json_keys(RUN_WARNINGS), most=CRAWLS_COMPARED
+        ):
             if set(msgspec.json.decode(row.rules, type=CrawlRules).start) == set(rules.start):
                 return str(row.id)
         return None

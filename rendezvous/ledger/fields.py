@@ -22,7 +22,7 @@ from rendezvous.ledger.writer import Sql
 from rendezvous.policy.field_counts import FieldCount, FieldCounts
 from rendezvous.policy.fields import EMPTY, TYPES
 from swarm.model import Cid, JobId, Refusal, RefusalCode, TaskId
-from swarm.wire import CrawlRules, FieldSeen, FieldsView, FieldView, FieldWarning, decode
+from swarm.wire import RUN_WARNINGS, CrawlRules, FieldSeen, FieldsView, FieldView, FieldWarning, decode
 
 __all__ = [
     "DonePage",
@@ -61,6 +61,7 @@ WARN: Final = Sql("""
 END_WARNING: Final = Sql("""
     UPDATE field_warnings SET ended = :how WHERE job = :job AND field = :field AND ended IS NULL
 """)
+ACCEPT_ALL: Final = Sql("UPDATE field_warnings SET ended = 'accepted' WHERE job = :job")
 
 
 class KeptFields(Value, frozen=True, kw_only=True):
@@ -115,11 +116,15 @@ def keep(tx: Transaction, op: KeepFields) -> None:
 
 
 def end_warnings(tx: Transaction, op: EndWarnings) -> int | Refusal:
-    """End warnings: of fields that were repaired, or that are right as they are."""
+    """End warnings as repaired or accepted. A bad run can only be accepted, which accepts its fields too."""
     job = jobs_by_id(tx, [op.job]).get(op.job)
     if job is None or op.owner not in (None, job.owner):
         return Refusal(RefusalCode.NOT_FOUND, f"there is no job {op.job[:40]} of yours")
-    return sum(tx.db.run(END_WARNING, how=op.how, job=job.n, field=field) for field in dict.fromkeys(op.fields))
+    fields = [field for field in dict.fromkeys(op.fields) if op.how == ACCEPTED or field not in RUN_WARNINGS]
+    ended = [field for field in fields if tx.db.run(END_WARNING, how=op.how, job=job.n, field=field)]
+    if any(field in RUN_WARNINGS for field in ended):
+        tx.db.run(ACCEPT_ALL, job=job.n)
+    return len(ended)
 
 
 # ── reading ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -262,7 +267,7 @@ class FieldReader(Reader):
         }
 
     def fields_before(self, job: int, run: str) -> tuple[JobId, FieldCounts] | None:
-        """The last run before a job (its number) that ended by itself.
+        """Return the last good run before a job that was not cancelled.
 
         Series of fields that dropped in it end before that; those that were accepted so have none.
         """
@@ -271,9 +276,12 @@ class FieldReader(Reader):
             WHERE run = :run AND job_fields.job < :job AND NOT EXISTS (
                 SELECT 1 FROM job_counts
                 WHERE job_counts.job = job_fields.job AND tasks > 0 AND status NOT IN ('completed', 'failed')
+            ) AND NOT EXISTS (
+                SELECT 1 FROM field_warnings
+                WHERE job = n AND field IN (SELECT key FROM json_each(:bad)) AND ended IS NULL
             ) ORDER BY job_fields.job DESC LIMIT 1
         """
-        row = self._database.row(sql, run=run, job=job)
+        row = self._database.row(sql, run=run, job=job, bad=json_keys(RUN_WARNINGS))
         if row is None:
             return None
         counts = _unpacked(row.counts)

@@ -8,9 +8,8 @@ from typing import Final
 import attrs
 import orjson
 
-from rendezvous.ledger.crawl_views import CrawlReader
-from rendezvous.ledger.fields import FieldReader
 from rendezvous.ledger.reading import PAGE_MOST, json_keys, numbers_of
+from rendezvous.ledger.runs import RunReader
 from rendezvous.ledger.site_reader import COUNTED
 from swarm.forecast import Sample
 from swarm.model import TERMINAL, JobId, Settle, Status, TaskId
@@ -60,7 +59,7 @@ def slowest_s(sites: Iterable[SiteLeft]) -> float:
     return max((site.lasts_s for site in sites), default=0.0)
 
 
-class JobReader(CrawlReader, FieldReader):
+class JobReader(RunReader):
     """Jobs, their counts and their crawls."""
 
     def job(self, job: JobId, owner: str | None = None) -> JobView | None:

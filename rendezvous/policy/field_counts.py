@@ -146,6 +146,22 @@ class FieldCounts(msgspec.Struct, omit_defaults=True):
                 if drop is not None:
                     yield name, kind, drop
 
+    def find_total_drop(self, name: str, before: FieldCounts) -> tuple[str, Drop] | None:
+        """Find a kind of page that always had a field in the last good run and never in this one."""
+        for kind, series in self.series.items():
+            now, previous = series.get(name, ""), before.series.get(kind, {}).get(name, "")
+            if set(now) == {EMPTY} and previous and EMPTY not in previous:
+                return kind, Drop(
+                    letter=_usual(previous),
+                    found=0,
+                    pages=len(now),
+                    found_before=len(previous),
+                    pages_before=len(previous),
+                    gives=EMPTY,
+                    is_sure=True,
+                )
+        return None
+
     def knows(self, name: str, kind: str) -> bool:
         """Whether it can be said how often pages of a kind had a field."""
         return bool(self.series.get(kind, {}).get(name))

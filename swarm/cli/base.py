@@ -19,6 +19,7 @@ import click
 from swarm.command_line import EXIT_INTERRUPTED, EXIT_USAGE, Command, complain
 from swarm.command_line import run as run_program
 from swarm.errors import (
+    BadRun,
     ConfigurationError,
     DoorRefused,
     DoorUnreachable,
@@ -55,7 +56,7 @@ EXIT_NO_DOOR: Final = 3
 EXIT_TASKS_FAILED: Final = 4
 #: The key isn't known, or was revoked.
 EXIT_KEY: Final = 5
-#: All was done, but a field doesn't give any more what it gave.
+#: The job finished, but a field broke or the run is bad.
 EXIT_FIELD_DROPPED: Final = 6
 
 #: Of a job or task.
@@ -130,6 +131,8 @@ def _hint(fault: SwarmError) -> str | None:
 
 
 def _exit_code(fault: SwarmError) -> int:
+    if isinstance(fault, BadRun):
+        return EXIT_FIELD_DROPPED
     if isinstance(fault, UnreachableError):
         return EXIT_NO_DOOR
     if isinstance(fault, DoorRefused) and fault.code in KEY_REFUSALS:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from swarm.cli.bad_runs import report_kept_output
 from swarm.cli.base import (
     EXIT_FIELD_DROPPED,
     EXIT_INTERRUPTED,
@@ -24,14 +25,14 @@ from swarm.cli.base import (
 )
 from swarm.cli.crawl_summary import Tally, print_summary
 from swarm.cli.extraction import extraction_options, task_spec
-from swarm.cli.fields import on_drop_option, say_warnings
+from swarm.cli.fields import on_drop_option, print_warnings
 from swarm.cli.local import local_options, open_swarm
 from swarm.cli.requests import check_one_site, request_options
 from swarm.cli.results import write_rows
 from swarm.cli.rules import DEFAULTS, rules_options
 from swarm.cli.saving import output_options, target_of
 from swarm.cli.sources import is_file
-from swarm.errors import ConfigurationError, JobPaused, MalformedInput
+from swarm.errors import BadRun, ConfigurationError, JobPaused, MalformedInput
 
 if TYPE_CHECKING:
     from swarm.wire import AcceptedBy, CrawlRules, OnDrop, RequestOptions
@@ -138,6 +139,7 @@ def crawl(
             click.echo("going on where it was paused", err=True)
         started, tally = time.monotonic(), Tally(no_ids=no_ids)
         was_there = target is not None and target.is_there
+        rejection, chosen = None, "no-ids" * no_ids
         try:
             to_terminal = target is None and sys.stdout.isatty()
             if to_terminal and shape not in (None, "jsonl"):
@@ -147,7 +149,7 @@ def crawl(
                 if target is None:
                     written = write_rows(tally.rows(client.results(job, follow=True)), shape or "jsonl", None)
                 else:
-                    written = save(client, job, target, rows=tally.rows_in, chosen="no-ids" * no_ids, each=tally.note)
+                    written = save(client, job, target, rows=tally.rows_in, chosen=chosen, each=tally.note)
         except KeyboardInterrupt:
             done = client.job(job).counts.get("completed", 0)
             state, again = ("the crawl goes on", "shows it again") if is_logged_in() else ("paused", "goes on")
@@ -156,24 +158,43 @@ def crawl(
         except JobPaused as paused:
             complain(str(paused), f"{paused.hint}\nthen the same command goes on")
             return EXIT_FIELD_DROPPED
+        except BadRun as exc:
+            rejection, written = exc, 0
         begun.forget()
-        where = f" in {target.name}" if target else ""
+        where = " written" if rejection else f" in {target.name}" if target else ""
         pages = f"{number_of(tally.pages, 'page')} in {time.monotonic() - started:.0f} s"
         click.echo(f"{number_of(written, target.holds if target else 'row')}{where}, of {pages}", err=True)
-        # After a pause it isn't all: rows that were written then aren't read again.
-        if written and tally.changes.total() == written:
-            click.echo(", ".join(f"{count} {change}" for change, count in tally.changes.most_common()), err=True)
+        warnings = client.warnings(job)
+        is_bad = any(warning.is_bad_run for warning in warnings)
+        if not is_bad:
+            _print_changes(tally, written=written)
         print_summary(client.job(job), tally, written=written)
         if target and was_there and tally.failed and not (tally.pages or tally.duplicates):
             click.echo(f"{target.name} stays as it was", err=True)
-        if extract and not written and tally.pages and not tally.broken:
+        if extract and not written and tally.pages and not tally.broken and not is_bad:
             click.echo(
                 f"no selector found anything; swarm try {told.start[0]} -e {shlex.quote(extract[0])} helps", err=True
             )
-        has_dropped = bool(extract) and say_warnings(client, job)
+        print_warnings(warnings)
+        if rejection and target:
+            report_kept_output(rejection, job, target, shape=shape, chosen=chosen)
     if tally.problems or (tally.failed and not tally.pages):
         return EXIT_REFUSED
-    return EXIT_FIELD_DROPPED if has_dropped else 0
+    return EXIT_FIELD_DROPPED if warnings or rejection else 0
+
+
+def _print_changes(tally: Tally, *, written: int) -> None:
+    from swarm.cli.output import number_of
+
+    # After a resume the counts are incomplete, because rows that were already written are not read again.
+    if written and tally.changes.total() == written:
+        click.echo(", ".join(f"{count} {change}" for change, count in tally.changes.most_common()), err=True)
+    if tally.assumed:
+        pages = number_of(tally.assumed, "page")
+        click.echo(
+            f"{pages} not fetched: unchanged according to the sitemap's lastmod; omit --since to fetch every page",
+            err=True,
+        )
 
 
 def _rules(urls: Iterable[str], rules: Mapping[str, Any]) -> CrawlRules:

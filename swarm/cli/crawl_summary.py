@@ -35,6 +35,7 @@ class Tally:
         self._no_ids = no_ids
         self.changes: Counter[str] = Counter()
         self.pages = 0
+        self.assumed = 0
         self.duplicates = 0
         self.failed: dict[str, Result] = {}
         self.problems: list[str] = []
@@ -68,6 +69,7 @@ class Tally:
             self.duplicates += 1
         elif result.cid is not None:
             self.pages += 1
+            self.assumed += sum(outcome.is_assumed for outcome in result.manifest.outcomes) if result.manifest else 0
         else:
             self.failed[result.task] = result
 

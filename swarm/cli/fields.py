@@ -19,8 +19,7 @@ __all__ = ["fields", "on_drop_option", "say_warnings", "warning_lines"]
 on_drop_option = click.option(
     "--on-drop",
     type=click.Choice(["warn", "pause"]),
-    help="When a field doesn't give any more what it gave: warn, or pause as well, until you have looked.  "
-    "[default: warn]",
+    help="What to do when a selector stops matching: warn, or also pause the job.  [default: warn]",
 )
 
 
@@ -63,22 +62,31 @@ def fields(job: str | None, accept: tuple[str, ...], as_json: bool) -> None:
     print_table(("field", "found", "type", "last time", "example"), rows, empty=nothing)
     if view.fields:
         click.echo(f"by {number_of(view.pages, 'page')}", err=True)
-    for line in warning_lines(view.warnings):
-        click.echo(line, err=True)
+    print_warnings(view.warnings)
 
 
 def warning_lines(warnings: Iterable[FieldWarning]) -> list[str]:
-    """What is wrong, on which pages, and what to do."""
-    told = [*warnings]
-    lines = [f"warning: {warning.message}" for warning in told]
-    lines += [f"         {url}" for url in dict.fromkeys(url for warning in told for url in warning.pages)]
-    repairs = dict.fromkeys(warning.repair for warning in told)  # of fields that dropped together it is one
+    """Format warnings with their example URLs and remedies."""
+    from swarm.wire import ACCESS_LOST
+
+    shown = [*warnings]
+    # Fields also go missing when the site locks a run out, but new selectors would not help then.
+    shown = [warning for warning in shown if warning.field == ACCESS_LOST] or shown
+    shown.sort(key=lambda warning: warning.is_bad_run)
+    lines = [f"warning: {warning.message}" for warning in shown]
+    lines += [f"         {url}" for url in dict.fromkeys(url for warning in shown for url in warning.pages)]
+    repairs = dict.fromkeys(warning.repair for warning in shown)  # fields that broke together share one
     return [*lines, *(f"         {repair}" for repair in repairs)]
 
 
-def say_warnings(client: Client, job: str) -> bool:
-    """Say which fields of a job that has ended dropped; whether there are any."""
-    warnings = client.warnings(job)
+def print_warnings(warnings: Iterable[FieldWarning]) -> None:
+    """Print warnings to stderr."""
     for line in warning_lines(warnings):
         click.echo(line, err=True)
+
+
+def say_warnings(client: Client, job: str) -> bool:
+    """Print a finished job's warnings, and return whether there are any."""
+    warnings = client.warnings(job)
+    print_warnings(warnings)
     return bool(warnings)

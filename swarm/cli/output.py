@@ -54,6 +54,7 @@ ADVICE: Final = {
     "address_refused": "--allow-private on lets it reach this machine and its networks",
     "blocked": "the site is blocking or rate-limiting the crawler",
     "forbidden": "if the page needs a login, pass --cookie or --header",
+    "login_required": "pass a current login with --cookie or --header",
     "robots": "no worker fetches it",
 }
 #: Wider than any row: what isn't a terminal gets no line breaks inside a row.
@@ -107,6 +108,8 @@ def counts_text(view: JobView) -> str:
 
 def broken_text(view: JobView) -> str:
     """``; broken fields: price, stock`` behind a job's counts; nothing where all is well."""
+    if any(warning.is_bad_run for warning in view.warnings):
+        return "; bad run"
     fields = ", ".join(warning.field for warning in view.warnings)
     return f"; broken fields: {fields}" if fields else ""
 

@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from swarm.client import Client, Page
     from swarm.wire import FieldWarning
 
-#: A task, and the rows of its pages.
-_Found = tuple[str, list[dict[str, Any]]]
+#: A task, its rows, and the URLs of its pages that have none.
+_Found = tuple[str, list[dict[str, Any]], list[str]]
 
 
 @click.command(
@@ -57,9 +57,11 @@ def parse(
     nothing is found gives no row.
     """
     from swarm.cli.output import number_of
+    from swarm.outputs.guard import check_empty_run, check_verdict
     from swarm.outputs.outfile import tidy_when_told_to_end
     from swarm.outputs.output import open_output
     from swarm.outputs.target import PAGES
+    from swarm.wire import ACCESS_LOST
 
     if not extract:
         raise ConfigurationError("--extract says what to take", hint="such as --extract title=h1::text")
@@ -72,10 +74,12 @@ def parse(
     with connect() as client, tidy_when_told_to_end():
         job = latest_job(client, job)
         with named_job(client, job):
-            repairs = _Repairs(client.job(job).warnings, spec["extract"])
+            client.job(job)
+        warnings = client.warnings(job)
+        repairs = _Repairs(warnings, spec["extract"])
         if target is None or target.is_stream:
             found = repairs.watch(_rows(client, job, spec, faults))
-            rows = (row for _, its_rows in found for row in its_rows)
+            rows = (row for _, its_rows, _ in found for row in its_rows)
             written = write_rows(
                 without_ids(fitting(rows, broken), no_ids), target.shape if target else shape or "jsonl", output
             )
@@ -83,8 +87,16 @@ def parse(
             run = f"{job}+{hashlib.sha256(orjson.dumps(spec, option=orjson.OPT_SORT_KEYS)).hexdigest()[:16]}"
             run += "+no-ids" * no_ids
             with open_output(target, run) as into:
-                for task, its_rows in repairs.watch(_rows(client, job, spec, faults, known=into.known)):
-                    into.add(task, [*without_ids(fitting(its_rows, broken), no_ids)])
+                has_data, pages = bool(into.known), 0
+                for task, its_rows, emptied in repairs.watch(_rows(client, job, spec, faults, known=into.known)):
+                    valid = [*without_ids(fitting(its_rows, broken), no_ids)]
+                    into.add(task, valid, is_final=bool(valid), emptied=emptied)
+                    has_data, pages = has_data or bool(valid), pages + 1
+                if into.has_previous:
+                    # New selectors can recover lost rows, but not pages that the site never served.
+                    check_verdict(target, [warning for warning in warnings if warning.field == ACCESS_LOST])
+                    if not has_data:
+                        check_empty_run(target, pages=pages)
                 written = into.finish()
         if repairs.done:
             client.end_warnings(job, repairs.done)
@@ -94,6 +106,8 @@ def parse(
     say_broken(broken)
     for field in repairs.done:
         click.echo(f"{field} is there again: its warning has ended", err=True)
+    if repairs.done:
+        click.echo(f"only this output was repaired: swarm results {job} still returns the original rows", err=True)
     for fault in faults:
         complain(fault)
     return EXIT_REFUSED if faults else 0
@@ -117,10 +131,10 @@ class _Repairs:
 
     def watch(self, found: Iterable[_Found]) -> Iterator[_Found]:
         """The same rows."""
-        for task, rows in found:
+        for task, rows, emptied in found:
             for field, pages in self._missing.items():
                 pages.difference_update(row["_url"] for row in rows if row.get(field) not in (None, "", []))
-            yield task, rows
+            yield task, rows, emptied
 
 
 def _rows(
@@ -174,6 +188,7 @@ async def _parse(parser: Any, pages: Sequence[Page], spec: Mapping[str, Any], fa
         except TaskFailed as fault:
             faults.append(f"{outcome.url}: {fault}")
             return
+        rows[number] = []
         if parsed.found and parsed.found.issuperset(spec.get("require", ())):
             ours = {"_url": outcome.url, "_task": page.result.task, "_cid": page.result.cid}
             rows[number] = [ours | orjson.loads(line) for line in parsed.records.splitlines()]
@@ -181,8 +196,12 @@ async def _parse(parser: Any, pages: Sequence[Page], spec: Mapping[str, Any], fa
     async with trio.open_nursery() as nursery:
         for number, page in enumerate(pages):
             nursery.start_soon(one, number, page)
-    by_task = groupby(sorted(rows), lambda number: pages[number].result.task)
-    return [(task, [row for number in numbers for row in rows[number]]) for task, numbers in by_task]
+    found: list[_Found] = []
+    for task, group in groupby(sorted(rows), lambda number: pages[number].result.task):
+        numbers = list(group)
+        emptied = [pages[number].outcome.url for number in numbers if not rows[number]]
+        found.append((task, [row for number in numbers for row in rows[number]], emptied))
+    return found
 
 
 def _is_list(page: Page) -> bool:

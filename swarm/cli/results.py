@@ -15,10 +15,21 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarm.cli.base import EXIT_INTERRUPTED, EXIT_REFUSED, Command, connect, job_argument, latest_job, named_job
+from swarm.cli.bad_runs import accept_run, report_kept_output
+from swarm.cli.base import (
+    EXIT_FIELD_DROPPED,
+    EXIT_INTERRUPTED,
+    EXIT_REFUSED,
+    Command,
+    connect,
+    job_argument,
+    latest_job,
+    named_job,
+)
 from swarm.cli.extraction import fitting, say_broken
+from swarm.cli.fields import print_warnings, say_warnings
 from swarm.cli.saving import output_options, target_of, without_ids
-from swarm.errors import ConfigurationError, DoorRefused, DoorUnreachable, PeerError
+from swarm.errors import BadRun, ConfigurationError, DoorRefused, DoorUnreachable, PeerError
 from swarm.model import DUPLICATE
 from swarm.outputs.formats import write_rows
 from swarm.outputs.outfile import open_outfile, tidy_when_told_to_end
@@ -65,6 +76,11 @@ MAX_NAME_CHARS: Final = 150
     is_flag=True,
     help="Of a schedule: write the rows of each run, from the last one on. {date} in FILE is the day of the run.",
 )
+@click.option(
+    "--accept",
+    is_flag=True,
+    help="Accept a bad or empty run: let it replace the output and become the --since baseline.",
+)
 def results(
     *,
     job: str | None,
@@ -77,6 +93,7 @@ def results(
     bodies: str | None,
     by_url: bool,
     follow: bool,
+    accept: bool = False,
 ) -> int:
     """Print what JOB (the latest one unless named) found, each result checked against its CID.
 
@@ -86,7 +103,9 @@ def results(
     """
     if by_url and bodies is None:
         raise ConfigurationError("--by-url names the files of --bodies", hint="swarm results --bodies pages/ --by-url")
-    wanted = {"failed": failed, "changed": changed, "no_ids": no_ids, "by_url": by_url}
+    if accept and follow:
+        raise ConfigurationError("--accept applies to one run and cannot be used with --follow")
+    wanted = {"accept": accept, "failed": failed, "changed": changed, "no_ids": no_ids, "by_url": by_url}
     target = None if follow else target_of(output, shape, table, no_ids=no_ids)
     with connect() as client, tidy_when_told_to_end():
         if not follow:
@@ -146,6 +165,7 @@ def _write(
     changed: bool,
     no_ids: bool,
     by_url: bool,
+    accept: bool,
 ) -> int:
     """Write the rows of one job, and say what isn't among them."""
     from swarm.cli.output import number_of
@@ -153,12 +173,19 @@ def _write(
 
     with named_job(client, job):
         view = client.job(job)
+    if accept:
+        accept_run(client, job)
     save_body = partial(save_bodies, client, directory=Path(bodies), by_url=by_url) if bodies else None
     seen = _Seen(save_body, failed=failed, changed=changed, no_ids=no_ids)
     if target is None:
         write_rows(seen.rows_of_all(client.results(job)), shape or "jsonl", None)
     else:
-        written = _save(client, view, target, seen)
+        try:
+            written = _save(client, view, target, seen, force=accept)
+        except BadRun as exc:
+            say_warnings(client, job)
+            report_kept_output(exc, job, target, shape=shape, chosen=seen.chosen)
+            return seen.report_problems() or EXIT_FIELD_DROPPED
         if written is None:
             return EXIT_INTERRUPTED
         click.echo(f"{number_of(written, target.holds)} in {target.name}", err=True)
@@ -173,17 +200,17 @@ def _write(
     say_broken(seen.broken, "; --failed shows all")
     if open_tasks := view.total - sum(view.counts.get(status, 0) for status in TERMINAL):
         click.echo(f"{open_tasks} of {view.total} tasks haven't ended; swarm watch {job}", err=True)
-    for problem in seen.bad:
-        click.echo(f"error: {problem}", err=True)
-    return EXIT_REFUSED if seen.bad else 0
+    verdicts = [warning for warning in client.warnings(job) if warning.is_bad_run] if view.done else []
+    print_warnings(verdicts)
+    return seen.report_problems() or (EXIT_FIELD_DROPPED if verdicts and target is not None else 0)
 
 
-def _save(client: Client, view: JobView, target: Target, seen: _Seen) -> int | None:
+def _save(client: Client, view: JobView, target: Target, seen: _Seen, *, force: bool) -> int | None:
     """Write a job's rows with its progress on stderr; None where Ctrl-C ended that."""
     from swarm.cli.watch import progress_shown
     from swarm.outputs import save
 
-    write = partial(save, client, view.id, target, rows=seen.rows_in, chosen=seen.chosen)
+    write = partial(save, client, view.id, target, rows=seen.rows_in, chosen=seen.chosen, force=force)
     if view.done:
         with _progress(view.total) as step:
 
@@ -193,13 +220,13 @@ def _save(client: Client, view: JobView, target: Target, seen: _Seen) -> int | N
 
             return write(each=each)
     is_database = target.shape in DATABASES
-    when = "as rows come" if is_database else "once the job has ended"
+    when = "as rows arrive, or at the end if it has earlier rows" if is_database else "once the job has ended"
     click.echo(f"{target.name} is written {when}; Ctrl-C stops waiting, never the job", err=True)
     try:
         with progress_shown(client, view.id):
             return write(each=seen.note)
     except KeyboardInterrupt:
-        state = f"{target.name} has the rows so far" if is_database else f"nothing was written to {target.name}"
+        state = f"{target.name} does not have all rows yet" if is_database else f"nothing was written to {target.name}"
         click.echo(f"\n{state}; the job goes on", err=True)
         return None
 
@@ -255,6 +282,12 @@ class _Seen:
         if self._changed:
             rows = (row for row in rows if row.get("_change") != "unchanged")
         return without_ids(rows if self._failed else fitting(rows, self.broken), self._no_ids)
+
+    def report_problems(self) -> int:
+        """Print the results that could not be read, and return the exit code."""
+        for problem in self.bad:
+            click.echo(f"error: {problem}", err=True)
+        return EXIT_REFUSED if self.bad else 0
 
     def note(self, result: Result) -> None:
         """Look at one; save its bodies."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Final
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -88,6 +89,13 @@ class Earlier(Answer, frozen=True, kw_only=True):
         if before is None or not before.records or not self.is_alike or before.final_url not in (None, before.url):
             return False
         return outcome.final_url != outcome.url and outcome.records != before.records
+
+    def is_renamed(self, outcome: UrlOutcome) -> bool:
+        """Return whether a page with rows has started to redirect to another path, apart from a trailing slash."""
+        before = self.outcome
+        if before is None or before.record_count == 0 or before.final_url not in (None, before.url):
+            return False
+        return urlsplit(outcome.final_url or outcome.url).path.rstrip("/") != urlsplit(outcome.url).path.rstrip("/")
 
     def compared(self, outcome: UrlOutcome) -> UrlOutcome:
         """A page that was fetched, with what has changed. One that has lost its rows keeps them as ``gone``."""

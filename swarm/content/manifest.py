@@ -79,6 +79,8 @@ class UrlOutcome(Answer, frozen=True):
     reason: ReasonText | None = None
     detail: Sentence = ""
     took_s: Seconds = 0.0
+    #: The page was not fetched. It is assumed to be unchanged because of its ``lastmod`` in a sitemap.
+    is_assumed: bool = False
 
     def __post_init__(self) -> None:
         """Accept the first release's positional order, too: ``..., record_count, reason, detail, took_s``.

@@ -28,6 +28,7 @@ from swarm.content.urls import joined
 from swarm.errors import MalformedInput
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.each_url import MAX_DETAIL_CHARS, check_status, each_url, outcome_of
+from swarm.executors.login import check_login
 from swarm.executors.parser import Parser, open_parser
 from swarm.executors.scrape import DEFAULT_OK_STATUS, FieldName, ScrapeSpec, Selector, check_fields
 from swarm.executors.spec import read_spec
@@ -85,7 +86,7 @@ class Crawl:
         spec = self.read(task.spec)
         earlier = None if task.earlier is None else msgspec.convert(task.earlier, Earlier)
         if earlier is not None and earlier.is_unmodified:
-            return Execution(outcomes=(earlier.unchanged(task.urls[0]),))
+            return Execution(outcomes=(msgspec.structs.replace(earlier.unchanged(task.urls[0]), is_assumed=True),))
         # a start also brings what the site lists now
         conditions = earlier.conditions if earlier is not None and not spec.sitemaps else {}
         if (download := tools.download) is not None:
@@ -108,14 +109,17 @@ class Crawl:
                     if gone is not None:
                         return gone
                 check_status(capture, spec.ok_status)
+                check_login(capture, task.request)
                 outcome = await _keep(capture, spec, tools, reader)
                 if earlier is None:
                     return outcome
-                gone = earlier.gone(capture.url, capture.status) if earlier.is_elsewhere(outcome) else None
+                is_gone = earlier.is_elsewhere(outcome) or (spec.depth > 0 and earlier.is_renamed(outcome))
+                gone = earlier.gone(capture.url, capture.status) if is_gone else None
                 if gone is None:
                     return earlier.compared(outcome)
                 there = Found(links=tuple(_readable(capture.final_url, [capture.final_url])))  # a page of its own
-                return msgspec.structs.replace(gone, links=await tools.store(msgspec.json.encode(there)))
+                links = await tools.store(msgspec.json.encode(there))
+                return msgspec.structs.replace(gone, final_url=capture.final_url, links=links)
 
             try:
                 return await each_url(task, tools, keep)

@@ -19,6 +19,7 @@ from swarm.content.row_schema import read_schema
 from swarm.errors import MalformedInput
 from swarm.executors.base import Capture, Execution, TaskFailed, Tools
 from swarm.executors.each_url import check_status, each_url, outcome_of
+from swarm.executors.login import check_login
 from swarm.executors.parser import open_parser
 from swarm.executors.spec import HttpStatus, Spec, read_spec
 from swarm.model import Reason
@@ -93,6 +94,8 @@ class Scrape:
 
             async def keep(capture: Capture) -> UrlOutcome:
                 check_status(capture, spec.ok_status)
+                if task.request is not None:
+                    check_login(capture, task.request)
                 parsed = await extract(capture, spec.extract, each=spec.each, schema=spec.schema)
                 if missing := say_missing(spec.require, parsed.found):
                     raise TaskFailed(Reason.SELECTOR_MISSING, missing)

@@ -1,8 +1,7 @@
-"""Rows in a table of a database, SQLite's or PostgreSQL's, as they come.
+"""Output to a table in SQLite or PostgreSQL.
 
-The rows of a page take the place of those that the table had of its URL, so that writing again, after a kill too,
-doubles nothing, and a later crawl renews its pages. ``_run`` says what wrote a row: the job, and what was taken of it.
-Columns are added as they occur. What is in a table already, and isn't of these pages, stays.
+A page's rows replace the table's rows for that URL, even if it has none now, so writing twice never duplicates rows.
+Rows of other URLs are kept. ``_run`` identifies the job and options that wrote a row. Columns are added as needed.
 """
 
 from __future__ import annotations
@@ -42,10 +41,21 @@ class Database(Protocol):
     def count(self, run: str) -> int:
         """How many rows of a run there are."""
 
-    def replace(self, run: str, tasks: Sequence[TaskId], columns: Sequence[str], rows: Sequence[Sequence[Any]]) -> None:
-        """Put rows in place of those of the same tasks, and of the same URLs by other runs, in one transaction.
+    def has_other_runs(self, run: str) -> bool:
+        """Return whether the table has rows that this run did not write."""
 
-        The first of ``columns`` is ``_url``.
+    def replace(
+        self,
+        run: str,
+        tasks: Sequence[TaskId],
+        columns: Sequence[str],
+        rows: Sequence[Sequence[Any]],
+        *,
+        urls: Sequence[str] = (),
+    ) -> None:
+        """Replace the rows of the same tasks, and other runs' rows for the same URLs, in one transaction.
+
+        The first of ``columns`` is ``_url``. ``urls`` are additional pages whose old rows are deleted.
         """
 
     def close(self) -> None:
@@ -88,12 +98,15 @@ class Table:
         #: Field → its column.
         self._columns: dict[str, str] = {}
         self._waiting: dict[TaskId, Sequence[Mapping[str, Any]]] = {}
+        self._emptied: list[str] = []
         self._have([name for name in OURS if name not in self._present])
         self.known = database.known(run)
+        self.has_previous = database.has_other_runs(run)
 
-    def add(self, task: TaskId, found: Sequence[Any], *, is_final: bool = True) -> None:
-        """Take in the rows of a task; they are written with others."""
+    def add(self, task: TaskId, found: Sequence[Any], *, is_final: bool = True, emptied: Sequence[str] = ()) -> None:
+        """Add a task's rows to the next batch."""
         self._waiting[task] = found
+        self._emptied += emptied
         if len(self._waiting) >= TASKS_TOGETHER:
             self.flush()
 
@@ -106,8 +119,9 @@ class Table:
         self._have([name for name in names if name not in self._columns])
         columns = [*(self._columns[name] for name in names), "_run"]
         values = [[*(row.get(name) for name in names), self._run] for row in rows]
-        self._database.replace(self._run, [*self._waiting], columns, values)
+        self._database.replace(self._run, [*self._waiting], columns, values, urls=self._emptied)
         self._waiting.clear()
+        self._emptied.clear()
 
     def finish(self) -> int:
         """Write the rest; how many rows of this run the table has."""

@@ -1,12 +1,13 @@
-"""Takes in what tasks gave, while their job runs, and is whole when ``finish`` has come back.
+"""Resumable outputs that collect a job's rows while it runs.
 
-Rows go into a file's spool and become the file at the end, in the order of the tasks; those of databases go into their
-table at once. Whatever ends the command, the same one goes on: ``known`` has the tasks that needn't be read again.
+Rows are spooled, and nothing that an earlier run wrote changes before ``finish``. Only a table without rows of other
+runs is written to at once. After an interruption, ``known`` lists the tasks that need not be read again.
 """
 
 from __future__ import annotations
 
 import contextlib
+import io
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
@@ -22,25 +23,37 @@ from swarm.outputs.spool import Spool, spool_directory
 from swarm.outputs.target import DATABASES, PAGES, Target
 
 if TYPE_CHECKING:
+    from swarm.outputs.database import Table
     from swarm.outputs.s3 import Bucket
 
 __all__ = ["Output", "open_output"]
 
 
 class Output(Protocol):
-    """Where the rows of a job go, or its pages."""
+    """A destination for a job's rows or pages."""
 
-    #: Tasks that an earlier command took in.
+    #: The tasks that an interrupted command already added.
     known: frozenset[TaskId]
 
-    def add(self, task: TaskId, found: Sequence[Any], *, is_final: bool = True) -> None:
-        """Take in the rows of a task, or its pages; ``is_final`` where nothing else can come of it."""
+    @property
+    def has_previous(self) -> bool:
+        """Whether ``finish`` may replace existing data."""
+
+    def add(self, task: TaskId, found: Sequence[Any], *, is_final: bool = True, emptied: Sequence[str] = ()) -> None:
+        """Add a task's rows or pages.
+
+        Args:
+            task: the task's ID.
+            found: its rows or pages.
+            is_final: the task need not be read again after an interruption.
+            emptied: URLs that were read successfully and have no rows.
+        """
 
     def flush(self) -> None:
-        """Let what was added outlive a kill."""
+        """Persist the added rows so that they survive a crash."""
 
     def finish(self) -> int:
-        """Make it whole; how many rows or pages it has."""
+        """Complete the output and return the number of rows or pages."""
 
 
 @contextlib.contextmanager
@@ -55,13 +68,44 @@ def open_output(target: Target, run: str) -> Iterator[Output]:
         from swarm.outputs.database import open_table
 
         with open_table(target, run) as table:
-            yield table
+            if table.has_previous:
+                with contextlib.closing(_StagedTable(target, run, table)) as staged:
+                    yield staged
+            else:
+                yield table
         return
-    file = _File(target, run)
-    try:
+    with contextlib.closing(_File(target, run)) as file:
         yield file
-    finally:
-        file.close()
+
+
+class _StagedTable:
+    """A table with rows of other runs, which is updated only once this run is known to be good."""
+
+    has_previous = True
+
+    def __init__(self, target: Target, run: str, table: Table) -> None:
+        self._name, self._table = target.name, table
+        self._spool = Spool(spool_directory(os.environ), (run, target.name, target.table))
+        self.known = table.known | self._spool.known
+
+    def add(self, task: TaskId, found: Sequence[Any], *, is_final: bool = True, emptied: Sequence[str] = ()) -> None:
+        with told(self._name):
+            self._spool.add(task, orjson.dumps([task, found, emptied]), is_final=is_final)
+
+    def flush(self) -> None:
+        with told(self._name):
+            self._spool.flush()
+
+    def finish(self) -> int:
+        self.flush()
+        for task, rows, emptied in map(orjson.loads, self._spool):
+            self._table.add(task, rows, emptied=emptied)
+        written = self._table.finish()
+        self._spool.forget()
+        return written
+
+    def close(self) -> None:
+        self._spool.close()
 
 
 class _File:
@@ -81,7 +125,24 @@ class _File:
         self.known = self._spool.known
         self._encoding = None if target.shape in PAGES else FORMATS[target.shape].encoding
 
-    def add(self, task: TaskId, found: Sequence[Any], *, is_final: bool = True) -> None:
+    @property
+    def has_previous(self) -> bool:
+        if self._bucket is not None:
+            size_bytes = self._bucket.read_size()
+        else:
+            size_bytes = os.path.getsize(self._target.place) if self._target.is_there else 0
+        return size_bytes is None or size_bytes > self._measure_empty()
+
+    def _measure_empty(self) -> int:
+        """Return the size of a file without rows, which may still have a header."""
+        if self._target.shape in PAGES:
+            return 0
+        buffer = io.BytesIO()
+        with buffer if self._encoding is None else io.TextIOWrapper(buffer, self._encoding, newline="") as file:
+            self._write((), file)
+            return file.tell()
+
+    def add(self, task: TaskId, found: Sequence[Any], *, is_final: bool = True, emptied: Sequence[str] = ()) -> None:
         with self._told():
             self._spool.add(task, self._encode(found), is_final=is_final)
 

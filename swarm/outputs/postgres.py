@@ -79,7 +79,19 @@ class Postgres:
         found = f"SELECT count(*) FROM {self._table} WHERE _run = %s"  # noqa: S608 -- quoted
         return self._do(lambda connection: int(connection.execute(found.encode(), (run,)).fetchall()[0][0]))
 
-    def replace(self, run: str, tasks: Sequence[TaskId], columns: Sequence[str], rows: Sequence[Sequence[Any]]) -> None:
+    def has_other_runs(self, run: str) -> bool:
+        query = f"SELECT 1 FROM {self._table} WHERE _run IS DISTINCT FROM %s LIMIT 1"  # noqa: S608 -- quoted
+        return self._do(lambda connection: connection.execute(query.encode(), (run,)).fetchone() is not None)
+
+    def replace(
+        self,
+        run: str,
+        tasks: Sequence[TaskId],
+        columns: Sequence[str],
+        rows: Sequence[Sequence[Any]],
+        *,
+        urls: Sequence[str] = (),
+    ) -> None:
         delete = f"""
             DELETE FROM {self._table} WHERE _url = ANY(%s) AND (_run IS DISTINCT FROM %s OR _task = ANY(%s))
         """  # noqa: S608 -- quoted
@@ -87,7 +99,7 @@ class Postgres:
         written = [[_text(value) for value in row] for row in rows]
 
         def write(connection: psycopg.Connection[Any]) -> None:
-            connection.execute(delete.encode(), ([row[0] for row in written], run, [*tasks]))
+            connection.execute(delete.encode(), ([*urls, *(row[0] for row in written)], run, [*tasks]))
             with connection.cursor() as cursor, cursor.copy(copy.encode()) as lines:
                 for row in written:
                     lines.write_row(row)

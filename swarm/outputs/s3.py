@@ -50,6 +50,16 @@ class Bucket:
             with contextlib.suppress(ClientError):
                 self._client.abort_multipart_upload(Bucket=self._bucket, Key=self._key, UploadId=begun["UploadId"])
 
+    def read_size(self) -> int | None:
+        """Return the object's size in bytes: 0 if it does not exist, None if the keys do not allow reading it."""
+        from botocore.exceptions import ClientError
+
+        with self._told():
+            try:
+                return int(self._client.head_object(Bucket=self._bucket, Key=self._key)["ContentLength"])
+            except ClientError as exc:
+                return 0 if exc.response["Error"]["Code"] == "404" else None
+
     @contextlib.contextmanager
     def open(self, mode: str, encoding: str, directory: Path) -> Iterator[IO[Any]]:
         """Write an object, which is there when the block has ended well; it is kept in ``directory`` until then."""

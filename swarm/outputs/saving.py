@@ -8,11 +8,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from attrs import evolve
 
-from swarm.model import Status
+from swarm.model import DUPLICATE, Status
 from swarm.outputs.formats import write_rows
+from swarm.outputs.guard import check_empty_run, check_verdict, has_values
 from swarm.outputs.output import open_output
 from swarm.outputs.rows import rows_of
-from swarm.outputs.target import PAGES, TABLE, Target, read_target
+from swarm.outputs.target import DATABASES, PAGES, TABLE, Target, read_target
+from swarm.wire import AGAIN
 
 if TYPE_CHECKING:
     from swarm.client import Client, Page, Result
@@ -37,42 +39,65 @@ def save(
     rows: Callable[[Result], Iterable[Mapping[str, Any]]] = usual_rows,
     chosen: str = "",
     each: Callable[[Result], object] = lambda result: None,
+    force: bool = False,
 ) -> int:
-    """Write the rows of a job, or its pages, until it has ended. The same call goes on where one was cut off.
+    """Write a job's rows or pages, waiting for it to end. Repeat the call to resume after an interruption.
 
-    A file that holds something stays as it is where every task failed: the site may be back tomorrow.
+    Existing data is kept if the run is bad, extracted nothing or had only failures.
 
     Args:
-        client: of the job's swarm.
-        job: whose.
-        output: a file, whose name says the format; ``postgresql://…`` or ``s3://BUCKET/KEY``.
-        table: of a database.
-        rows: what a result gives; by default its rows, but for failures.
-        chosen: names that choice, where it is another: rows of an earlier call with the same one aren't read again.
-        each: called with every task that has ended; those that an earlier call took in come without content.
+        client: a client of the job's swarm.
+        job: the job's ID.
+        output: a file, whose extension selects the format; ``postgresql://…`` or ``s3://BUCKET/KEY``.
+        table: the table, if the output is a database.
+        rows: returns the rows of a result; by default all except failures.
+        chosen: a name for a custom ``rows``. A call resumes only from an earlier call with the same name.
+        each: called with every finished task. Those that an earlier call wrote come without content.
+        force: replace existing data in any case.
 
     Returns:
-        How many rows or pages there are in all.
+        The total number of rows or pages; 0 if every task failed.
 
     Raises:
-        ConfigurationError, OSError: the output can't be written, or its name promises what isn't written.
-        SwarmError: it can't be written on, or the door went away.
+        BadRun: existing data was kept because the run is bad or extracted nothing.
+        ConfigurationError, OSError: the output is not writable or its format is not supported.
+        SwarmError: writing failed or the root became unreachable.
     """
     target = output if isinstance(output, Target) else read_target(output, table=table)
     if target.is_stream:
         return write_rows(_streamed(client, job, each, rows), target.shape, target.place)
 
     find = partial(_with_pages, client) if target.shape in PAGES else partial(_with_rows, rows)
-    is_had = not target.is_there
     with open_output(target, f"{job}+{chosen}" if chosen else job) as into:
+        has_data, pages = bool(into.known), 0
         for together in client.results_together(job, known=into.known):
             for result, found in find(together):
                 each(result)
-                is_had = is_had or bool(found) or result.status != Status.FAILED
-                if found and result.problem is None and result.task not in into.known:
-                    into.add(result.task, found, is_final=result.manifest is not None)
+                pages += result.status != Status.FAILED
+                if result.problem is None and result.task not in into.known:
+                    is_extracted = result.records and target.shape not in PAGES
+                    has_data = has_data or (has_values(result.records) if is_extracted else bool(found))
+                    # Nothing is final before there is data, so a known task proves that the run is not empty.
+                    is_final = has_data and bool(found) and result.manifest is not None
+                    emptied = _list_emptied_urls(result) if target.shape in DATABASES else ()
+                    if found or emptied:
+                        into.add(result.task, found, is_final=is_final, emptied=emptied)
             into.flush()
-        return into.finish() if is_had else 0
+        if not force and into.has_previous:
+            if not (has_data or pages):
+                return 0
+            check_verdict(target, client.warnings(job))
+            if not has_data:
+                check_empty_run(target, pages=pages)
+        return into.finish()
+
+
+def _list_emptied_urls(result: Result) -> Sequence[str]:
+    """Return the URLs that were read successfully and have no rows of their own."""
+    if result.reason == DUPLICATE:
+        return () if AGAIN in result.meta else result.urls
+    outcomes = result.manifest.outcomes if result.manifest else ()
+    return [outcome.url for outcome in outcomes if outcome.reason is None and outcome.record_count == 0]
 
 
 def _with_rows(

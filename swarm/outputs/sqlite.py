@@ -59,7 +59,20 @@ class Sqlite:
             found = self._connection.execute(f"SELECT count(*) FROM {self._table} WHERE _run = ?", (run,))  # noqa: S608
             return int(found.fetchone()[0])
 
-    def replace(self, run: str, tasks: Sequence[TaskId], columns: Sequence[str], rows: Sequence[Sequence[Any]]) -> None:
+    def has_other_runs(self, run: str) -> bool:
+        query = f"SELECT 1 FROM {self._table} WHERE _run IS NOT ? LIMIT 1"  # noqa: S608 -- quoted
+        with self._told():
+            return self._connection.execute(query, (run,)).fetchone() is not None
+
+    def replace(
+        self,
+        run: str,
+        tasks: Sequence[TaskId],
+        columns: Sequence[str],
+        rows: Sequence[Sequence[Any]],
+        *,
+        urls: Sequence[str] = (),
+    ) -> None:
         delete = f"""
             DELETE FROM {self._table} WHERE _url IN (SELECT value FROM json_each(?))
             AND (_run IS NOT ? OR _task IN (SELECT value FROM json_each(?)))
@@ -67,10 +80,10 @@ class Sqlite:
         insert = f"""
             INSERT INTO {self._table} ({", ".join(map(quoted, columns))}) VALUES ({", ".join("?" * len(columns))})
         """  # noqa: S608 -- quoted
-        urls = json.dumps([row[0] for row in rows])
+        replaced = json.dumps([*urls, *(row[0] for row in rows)])
         with self._told(), self._connection:
             self._connection.execute("BEGIN IMMEDIATE")
-            self._connection.execute(delete, (urls, run, json.dumps(tasks)))
+            self._connection.execute(delete, (replaced, run, json.dumps(tasks)))
             self._connection.executemany(insert, ([_value(value) for value in row] for row in rows))
 
     def close(self) -> None:

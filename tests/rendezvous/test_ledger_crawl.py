@@ -455,6 +455,7 @@ def test_an_archived_crawl_is_compared_with_as_any_other(world: World) -> None:
     _archive(world)
     assert world.value("SELECT count(*) FROM archive") == 5
 
+    assert world.reader.sample_tasks(1)[0].url == f"{SITE}/"
     assert world.reader.pages_before(first.job, [f"{SITE}/a", f"{SITE}/never"]).keys() == {f"{SITE}/a"}
     second = Crawl(world, since=first.job)
     second.run({"/": ["/a"]})

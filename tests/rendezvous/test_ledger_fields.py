@@ -7,8 +7,9 @@ from collections.abc import Iterator
 import pytest
 
 from rendezvous.ledger.fields import RUNS, EndWarnings, KeepFields, KeptFields, KeptWarning, packed
+from rendezvous.ledger.runs import SaveReview
 from rendezvous.policy.field_counts import FieldCounts
-from swarm.wire import FieldWarning, encode
+from swarm.wire import ROWS_LOST, FieldWarning, encode
 from tests.rendezvous.ledger_world import ALICE, CID, World, new_task
 
 PRICE = encode(FieldWarning(field="price", message="price is missing", hint="swarm parse")).decode()
@@ -34,6 +35,26 @@ def _run(world: World, job: int, *, after: int) -> str:
     view = world.reader.task(task)
     assert view is not None
     return view.job
+
+
+def test_a_bad_run_is_no_baseline_until_it_is_accepted(world: World) -> None:
+    reader, jobs = world.reader, []
+    for number in (1, 2, 3):
+        (task,) = world.submit(new_task(), name="weekly")
+        assert (reader.list_running_jobs(), reader.list_ended_runs([number])) == ({number}, {})
+        world.complete(ALICE, world.claim(ALICE)[0])
+        assert reader.list_finished_results([task]) == {task: CID}
+        jobs.append(world.task(task).job)
+    world.do(SaveReview(job=2, run="weekly", warnings=(KeptWarning(job=2, field=ROWS_LOST, warning=PRICE),)))
+    last = reader.find_finished_job(jobs[2])
+    assert last is not None
+
+    assert reader.find_baseline(last) == reader.find_finished_job(jobs[0])
+    assert reader.find_field_baseline(3, "weekly", "price") == FieldCounts()
+    assert world.do(EndWarnings(owner=None, job=jobs[1], fields=(ROWS_LOST,), how="repaired")) == 0
+    world.do(EndWarnings(owner=None, job=jobs[1], fields=(ROWS_LOST,), how="accepted"))
+    assert reader.find_baseline(last) == reader.find_finished_job(jobs[1])
+    assert [task.result for task in reader.sample_tasks(2)] == [CID]
 
 
 def test_a_warning_lasts_until_its_owner_ends_it_or_the_next_run_begins(world: World) -> None:

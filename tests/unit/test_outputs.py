@@ -222,6 +222,59 @@ def test_a_later_job_renews_its_pages_and_leaves_the_others(swarm: Swarm, door: 
     assert rows == [("http://site/0", "one, again", 7), ("http://site/1", "two", None)]
 
 
+@pytest.mark.parametrize("database", ["sqlite", "postgresql"])
+def test_a_page_without_rows_deletes_its_old_rows_and_a_failed_page_does_not(
+    swarm: Swarm, door: FakeDoor, postgres_database: str, database: str
+) -> None:
+    output = "pages.sqlite" if database == "sqlite" else postgres_database
+    finish(swarm, door, {"title": "one"}, {"title": "two"})
+    swarm("results", "-o", output)
+    swarm("submit", "http://site/0", "http://site/1", "--each", "li", "-e", "title=::text")
+    *_, emptied, failed = door.tasks
+    door.finish(emptied, record_count=0)
+    door.fail(failed, "http_5xx")
+
+    assert swarm("results", "-o", output).code == 0
+
+    with sqlite3.connect(output) if database == "sqlite" else psycopg.connect(output) as connection:
+        assert connection.execute("SELECT title FROM pages").fetchall() == [("two",)]
+    connection.close()
+
+
+@pytest.mark.parametrize("name", ["pages.csv", "pages.json", "pages.parquet", "pages.sqlite"])
+def test_a_run_without_values_replaces_an_output_only_when_accepted(swarm: Swarm, door: FakeDoor, name: str) -> None:
+    finish(swarm, door, *[{"title": "Sencha"}] * 5)
+    swarm("results", "-o", name)
+    good = Path(name).read_bytes()
+    finish(swarm, door, *[{"title": None}] * 5)
+
+    for _ in range(2):  # the second command resumes from the spool
+        result = swarm("results", "-o", name)
+        assert (result.code, Path(name).read_bytes()) == (6, good)
+        assert f"--accept -o {name}" in result.err
+
+    assert "5 rows" in swarm("results", "--accept", "-o", name).err
+    assert Path(name).read_bytes() != good
+
+
+@pytest.mark.parametrize("name", ["pages.csv", "pages.json", "pages.parquet"])
+def test_an_empty_run_may_replace_an_empty_file(swarm: Swarm, door: FakeDoor, name: str) -> None:
+    swarm("submit", "http://site/0", "--each", "li", "-e", "title=::text")
+    door.finish(next(iter(door.tasks)), record_count=0)
+
+    assert [swarm("results", "-o", name).code for _ in range(2)] == [0, 0]
+
+
+def test_a_run_without_values_keeps_the_object_in_a_bucket(swarm: Swarm, door: FakeDoor, bucket: Any) -> None:
+    finish(swarm, door, {"title": "Sencha"})
+    swarm("results", "-o", "s3://tea/pages.csv")
+    finish(swarm, door, {"title": None})
+
+    assert swarm("results", "-o", "s3://tea/pages.csv").code == 6
+    assert b"Sencha" in bucket.get_object(Bucket="tea", Key="pages.csv")["Body"].read()
+    assert swarm("results", "-o", "s3://tea/new.csv").code == 0
+
+
 def test_a_table_keeps_the_ids_by_which_it_has_each_row_once(swarm: Swarm, door: FakeDoor) -> None:
     finish(swarm, door, {"title": "Sencha"}, {"title": "Bancha"})
     for command in (("results",), ("parse", "-e", "title=h1::text")):

@@ -1,0 +1,141 @@
+"""The review of finished runs, which keeps a bad run from replacing a good one.
+
+A run is reviewed in the background soon after it ends, and on demand before its rows replace an output or it becomes a
+baseline. Reviews are repeatable, so any root can do one, and a run is reviewed again after its failures are retried.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from functools import partial
+from typing import Final
+
+import attrs
+import structlog
+
+from rendezvous.alerts.field_warnings import build_warnings
+from rendezvous.alerts.run_sample import load_run
+from rendezvous.ledger.fields import FieldRun, KeptWarning
+from rendezvous.ledger.ledger import Ledger
+from rendezvous.ledger.reader import LedgerReader
+from rendezvous.ledger.runs import FinishedJob, SaveReview
+from rendezvous.policy.runs import Run, Verdict, check_access, check_rows
+from rendezvous.store import RootStore
+from swarm.errors import SwarmError
+from swarm.model import JobId
+from swarm.wire import ACCESS_LOST, ROWS_LOST, RUN_WARNINGS, FieldWarning, decode, encode
+
+__all__: list[str] = []
+
+log = structlog.get_logger()
+
+MAX_CACHED_REVIEWS: Final = 1_000
+EXAMPLE_URLS: Final = 3
+
+
+class RunReviewer:
+    """Applies ``rendezvous.policy.runs`` to finished jobs and stores the verdicts."""
+
+    def __init__(self, ledger: Ledger, store: RootStore, wait_for_counts: Callable[[JobId], Awaitable[None]]) -> None:
+        self._ledger: Final = ledger
+        self._store: Final = store
+        self._wait_for_counts: Final = wait_for_counts
+        #: The state of each job at its last review.
+        self._reviewed: Final[dict[JobId, FinishedJob]] = {}
+        self._running: set[int] = set()
+        self._last_job: int | None = None
+
+    async def run(self, poll_s: float) -> None:
+        """Review jobs as they end, until cancelled."""
+        while True:
+            try:
+                await self._review_ended_jobs()
+            except SwarmError as exc:  # the ledger or the store is unavailable; the review on demand remains
+                log.debug("runs_not_reviewed", reason=str(exc))
+            except Exception:
+                # Supervision boundary: a defect here must not stop the root.
+                log.exception("run_review_failed")
+            await asyncio.sleep(poll_s)
+
+    async def _review_ended_jobs(self) -> None:
+        last_job = await self._ledger.read(LedgerReader.last_job_number)
+        if self._last_job is None:
+            self._running = await self._ledger.read(LedgerReader.list_running_jobs)
+        else:
+            self._running.update(range(self._last_job + 1, last_job + 1))
+        self._last_job = last_job
+        if self._running:
+            ended = await self._ledger.read(partial(LedgerReader.list_ended_runs, jobs=self._running))
+            for number, job in ended.items():
+                self._running.remove(number)
+                if job is not None:
+                    await self.review(job)
+
+    async def review(self, job_id: JobId) -> None:
+        """Wait for the field counts, then judge the job if it has finished and changed since its last review."""
+        find_job = partial(LedgerReader.find_finished_job, job=job_id)
+        job = await self._ledger.read(find_job)
+        if job is not None and job == self._reviewed.get(job_id):
+            return
+        await self._wait_for_counts(job_id)
+        job = job and await self._ledger.read(find_job)  # the guard may have added warnings or tasks
+        if job is None or not job.accepted.isdisjoint(RUN_WARNINGS):
+            return
+        fields = (await self._ledger.read(lambda reader: reader.field_runs([job.n])))[job.n]
+        if fields.is_crawl or fields.counts.pages or job.failed:
+            await self._judge(job, fields)
+        if len(self._reviewed) >= MAX_CACHED_REVIEWS:
+            self._reviewed.clear()
+        self._reviewed[job_id] = job
+
+    async def _judge(self, job: FinishedJob, fields: FieldRun) -> None:
+        load = partial(load_run, ledger=self._ledger, store=self._store)
+        run = await load(job)
+        if run is None:
+            return
+        previous = await self._ledger.read(lambda reader: reader.find_baseline(job))
+        baseline = (await load(previous) if previous else None) or Run()
+        new: list[KeptWarning] = []
+        name, verdict = ACCESS_LOST, check_access(run, baseline)
+        names = fields.counts.asked.get("extract", ())
+        if verdict is None and not (names and job.accepted.issuperset(names)):
+            if fields.is_crawl or _repeats_urls(run, baseline):
+                new = await self._find_vanished_fields(fields)
+            warnings = {**job.warnings, **{warning.field: decode(warning.warning, FieldWarning) for warning in new}}
+            name, verdict = ROWS_LOST, check_rows(run, baseline) or _check_fields(names, warnings)
+        if verdict is not None:
+            pages, hint = tuple(verdict.urls[-EXAMPLE_URLS:]), f"swarm results {job.id} --accept"
+            warning = FieldWarning(field=name, message=f"bad run: {verdict.message}", hint=hint, pages=pages)
+            if not new and warning == job.warnings.get(name):
+                return
+            new.append(KeptWarning(job=job.n, field=name, warning=encode(warning).decode()))
+        if new or job.warnings.keys() & RUN_WARNINGS:
+            await self._ledger.call(SaveReview(job=job.n, run=fields.run, warnings=tuple(new)))
+
+    async def _find_vanished_fields(self, fields: FieldRun) -> list[KeptWarning]:
+        """Warn of fields that went from all pages to none in a run too small for the field guard's statistics."""
+        drops, before = [], None
+        for name, count in fields.counts.fields.items():
+            if name not in fields.warned and not count.examples:
+                query = partial(LedgerReader.find_field_baseline, job=fields.n, run=fields.run, field=name)
+                before = await self._ledger.read(query)
+                if found := fields.counts.find_total_drop(name, before):
+                    drops.append((name, *found))
+        return list(build_warnings(attrs.evolve(fields, pauses=False), drops, before)) if drops else []
+
+
+def _repeats_urls(run: Run, baseline: Run) -> bool:
+    """Return whether two lists got rows from mostly the same URLs. Unrelated lists can share a name."""
+    urls = {page.url for page in run.pages if page.rows}
+    return sum(page.url in urls for page in baseline.pages) > len(urls) / 2
+
+
+def _check_fields(names: Iterable[str], warnings: Mapping[str, FieldWarning]) -> Verdict | None:
+    """Reject a run in which every field went missing, even if only part of the way through."""
+    urls: list[str] = []
+    for name in names:
+        if name not in warnings or not warnings[name].is_missing:
+            return None
+        urls += warnings[name].pages
+    return Verdict("every selector stopped matching", list(dict.fromkeys(urls))) if urls else None

@@ -1,0 +1,79 @@
+"""Detection of login pages that a site serves in place of the requested page.
+
+A password field alone proves nothing: many sites have a login box on every page. This runs outside the parser process,
+so it uses regular expressions that take linear time instead of an HTML parser.
+"""
+
+from __future__ import annotations
+
+import html
+import re
+from typing import Final
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+__all__: list[str] = []
+
+#: The failure reason of a page that is behind a login.
+LOGIN_REQUIRED: Final = "login_required"
+#: Only the start of a page is searched.
+MAX_SCANNED_BYTES: Final = 512 * 1024
+#: A page with more text than this has content of its own, whatever its heading says.
+MAX_TEXT_CHARS: Final = 2_000
+
+_LOG_IN: Final = (
+    r"(?:(?:log|sign)[ _-]?[io]n|anmeld(?:en|ung)|connexion|se[ -]connecter|iniciar[ -]sesi[oó]n|accedi|entrar|inloggen"
+    r"|logowanie|вход|войти|ログイン|登录|로그인)"
+)
+_LOGIN_URL: Final = re.compile(rf"[/=:](?:wp-|user)?{_LOG_IN}(?:\.\w+)?/?(?:$|[?&;])", re.IGNORECASE)
+#: Matches "Please sign in" and "Log in | Shop", but not "How to log in" or "Login problems".
+_LOGIN_HEADING: Final = re.compile(
+    rf"(?:^|[^\w\s] )(?:\w+ )?(?:{_LOG_IN}|session expired)(?:$| ?[^\w\s]| (?:to|required|again)\b)", re.IGNORECASE
+)
+_INPUT: Final = re.compile(rb"<input\b[^<>]*")
+_IS_PASSWORD: Final = re.compile(rb"""\stype\s*=\s*["']?password\b""")
+_HEADING: Final = re.compile(r"<(title|h1|h2)\b[^<>]*>(.*?)(?:</\1|\Z)", re.DOTALL)
+_FORM: Final = re.compile(r"<form\b.*?(?:</form>|\Z)", re.DOTALL)
+_BOILERPLATE: Final = re.compile(r"<(script|style|svg|template|nav|aside|dialog|footer)\b.*?(?:</\1>|\Z)", re.DOTALL)
+_TAG: Final = re.compile(r"<[^<>]*>")
+
+
+def has_login_form(body: bytes) -> bool:
+    """Return whether a form asks for one existing password. Sign-up and password-change forms ask for a new one."""
+    page = body[:MAX_SCANNED_BYTES].lower()
+    if b"password" not in page:
+        return False
+    for form in page.split(b"<form"):
+        passwords = [tag for tag in _INPUT.findall(form) if _IS_PASSWORD.search(tag)]
+        if len(passwords) == 1 and b"new-password" not in passwords[0]:
+            return True
+    return False
+
+
+def is_login_page(body: bytes, charset: str | None) -> bool:
+    """Return whether a login form is the main content of a page."""
+    if not has_login_form(body):
+        return False
+    page = _BOILERPLATE.sub(" ", body[:MAX_SCANNED_BYTES].decode(charset or "utf-8", "replace").lower())
+    if len(_extract_text(page)) > MAX_TEXT_CHARS:
+        return False
+    headings: dict[str, list[bool]] = {}
+    for tag, content in _HEADING.findall(page):
+        headings.setdefault(tag, []).append(bool(_LOGIN_HEADING.search(_extract_text(content))))
+    is_bare_form = not _extract_text(_HEADING.sub(" ", _FORM.sub(" ", page)))
+    return any(headings.get("title", ())) or all(headings.get("h1") or [is_bare_form, *headings.get("h2", ())])
+
+
+def is_login_url(url: str) -> bool:
+    """Return whether a URL looks like that of a login page, such as ``/users/sign_in`` or ``/?do=login``."""
+    parts = urlsplit(url)
+    return bool(_LOGIN_URL.search(unquote(f"{parts.path}?{parts.query}")))
+
+
+def has_return_url(target: str, url: str) -> bool:
+    """Return whether a redirect target carries the requested URL in its query, as in ``/auth?next=/orders/3``."""
+    path = unquote(urlsplit(url).path)
+    return any(unquote(value).partition("?")[0].endswith(path) for _, value in parse_qsl(urlsplit(target).query))
+
+
+def _extract_text(markup: str) -> str:
+    return " ".join(html.unescape(_TAG.sub(" ", markup)).split())
