@@ -487,6 +487,13 @@ class Client(ScheduleCalls):
         """
         return self._content(cid, {}, max_bytes=max_bytes)
 
+    def contents(self, cids: Sequence[Cid]) -> Iterator[bytes]:
+        """Yield several contents in order, fetched in batches. Raises the same errors as ``content``."""
+        for start in range(0, len(cids), FETCHED_TOGETHER):
+            batch = cids[start : start + FETCHED_TOGETHER]
+            fetched = self._fetch(batch)
+            yield from (self._content(cid, fetched, max_bytes=MAX_CONTENT_BYTES) for cid in batch)
+
     def _content(self, cid: Cid, fetched: Mapping[Cid, bytes], *, max_bytes: int) -> bytes:
         walk = FileWalk(cid, max_bytes=max_bytes)
         pieces: list[bytes] = []

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from swarm.begun import Begun, rules_key
 from swarm.errors import BadRun, MalformedInput, SwarmError
-from swarm.model import DUPLICATE
+from swarm.model import DISCARDED
 
 if TYPE_CHECKING:
     from swarm.client import Client, Receipt
@@ -47,6 +47,7 @@ def crawl(
     request: Mapping[str, Any] | None = None,
     resumable: bool = False,
     site_ca_file: str | Path | None = None,
+    extract_from: str | Sequence[str] = (),
     **fields: str | bool,
 ) -> Rows:
     """Fetch all pages that some lead to; a row for each on which a selector finds something.
@@ -69,6 +70,7 @@ def crawl(
         resumable: where the iteration ends early, also by a crash, the same call goes on: it gives the rows so far
             again, from what was stored, and then the rest. Without it nobody wants the rest.
         site_ca_file: a PEM file of additional CA certificates to trust for sites.
+        extract_from: globs for the pages that give rows. Other pages are only crawled for links.
         fields: selectors by the names of fields; ``markdown=True``, ``jsonld=True`` and ``links=True`` need none.
 
     Raises:
@@ -105,6 +107,7 @@ def crawl(
         "each": each,
         "require": [require] if isinstance(require, str) else list(require),
         "schema": schema,
+        "extract_from": [extract_from] if isinstance(extract_from, str) else list(extract_from),
     }
     if unknown := [name for name in rules or () if name not in known]:
         raise MalformedInput(f"rules has {unknown[0]}, and may have {', '.join(known)}")
@@ -193,7 +196,7 @@ def _found(client: Client, job: str, *, has_fields: bool) -> Iterator[dict[str, 
                 unreadable.append(f"{result.urls[0]}: {result.problem}")
                 continue
             if result.manifest is None:
-                failure = failure or (None if result.reason == DUPLICATE else result)
+                failure = failure or (None if result.reason in DISCARDED else result)
                 continue
             pages += 1
             change = result.manifest.change
@@ -230,10 +233,11 @@ def starts_of(urls: Iterable[str]) -> tuple[str, ...]:
     Raises:
         MalformedInput: one isn't an address.
     """
-    from swarm.content.scope import folded
-    from swarm.content.urls import with_scheme
+    from swarm.content.scope import strip_visitor_parameters
+    from swarm.content.urls import canonical, with_scheme
 
-    return tuple(dict.fromkeys(folded(url if "://" in url else with_scheme(url)) for url in urls))
+    starts = (canonical(url if "://" in url else with_scheme(url)) for url in urls)
+    return tuple(dict.fromkeys(strip_visitor_parameters(url, keep_session=True) for url in starts))
 
 
 class Taker(Protocol):
@@ -286,10 +290,11 @@ def submission_of(
 
     from swarm.content.fields import labels_of
     from swarm.content.urls import host_of
-    from swarm.wire import NewTask, Requires, Submission
+    from swarm.wire import CRAWL_OPTIONS, NewTask, Requires, Submission
 
     told = {**spec, "sitemaps": rules.scope != "page"}
-    requires = Requires(labels=labels_of(spec))
+    has_options = spec.get("extract_from") or rules.follow_nofollow or rules.disabled_guards
+    requires = Requires(labels=(*labels_of(spec), *([CRAWL_OPTIONS] if has_options else [])))
     return Submission(
         tasks=tuple(
             NewTask(kind="crawl-page", urls=(url,), spec=told, requires=requires, expires_in_s=max_time_s)

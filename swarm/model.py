@@ -223,6 +223,10 @@ class Reason(enum.StrEnum):
 
 #: Of a completed task: another one of its crawl has the same page, so that its rows aren't shown twice.
 DUPLICATE: Final = "duplicate"
+#: Of a completed task: it was redirected to a URL that the crawl's rules reject.
+OUT_OF_SCOPE: Final = "out_of_scope"
+#: Completed tasks with these reasons give no rows.
+DISCARDED: Final = frozenset({DUPLICATE, OUT_OF_SCOPE})
 
 #: Of a completed task: its page isn't there any more that an earlier crawl had.
 GONE: Final = "gone"

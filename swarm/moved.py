@@ -77,6 +77,7 @@ MOVED: Final = {
 RENAMED: Final = {
     "rendezvous.door.strangers:quieten_strangers": "rendezvous.door.client_faults:quieten_client_faults",
     "rendezvous.ledger.act_ops:ActView": "rendezvous.ledger.admin_ops:OperationView",
+    "rendezvous.ledger.crawl:LeftOut": "rendezvous.ledger.crawl_traps:LeftOut",
     "rendezvous.ledger.slowness:BELIEVED_S": "rendezvous.ledger.slow_hosts:OTHER_WORK_TTL_S",
     "rendezvous.ledger.telling:Telling": "rendezvous.ledger.event_delivery:EventDelivery",
     "rendezvous.room:make_room": "rendezvous.store.when_full:free_when_full",

@@ -11,7 +11,7 @@ import orjson
 from swarm.content.manifest import Manifest, decode_manifest
 from swarm.content.row_schema import BROKEN
 from swarm.errors import ContentMismatch, DoorRefused, PeerError
-from swarm.model import DUPLICATE, Cid, Status, TaskId
+from swarm.model import DISCARDED, Cid, Status, TaskId
 from swarm.wire import MAX_MANIFEST_BYTES, ResultView
 
 __all__ = ["MAX_CONTENT_BYTES", "Result", "result_of"]
@@ -63,7 +63,7 @@ def result_of(view: ResultView, content: Callable[[Cid, int], bytes] | None) -> 
         cid=view.result,
         finished_at=view.finished_at,
     )
-    if view.result is None or view.reason == DUPLICATE or content is None:
+    if view.result is None or view.reason in DISCARDED or content is None:
         return result
     try:
         manifest = decode_manifest(content(view.result, MAX_MANIFEST_BYTES))

@@ -126,6 +126,10 @@ class NewTask(Request, frozen=True):
 LAST: Final = "last"
 
 
+#: The safeguards of a crawl that can be disabled.
+CrawlGuard = Literal["traps", "file-types", "parameters", "duplicates", "actions"]
+
+
 class CrawlRules(Request, frozen=True):
     """Which links of a crawl's pages are followed. ``swarm.content.scope`` says what the words mean."""
 
@@ -139,6 +143,8 @@ class CrawlRules(Request, frozen=True):
     max_pages: Annotated[int, Meta(ge=1, le=MAX_INT)] = 100_000
     #: The crawl (its job) whose pages are asked for again, to say what has changed; or ``LAST``.
     since: Annotated[str, Meta(pattern=r"^(?:last|[0-9a-f-]{36})$(?!\n)")] | None = None
+    follow_nofollow: bool = False
+    disabled_guards: Annotated[tuple[CrawlGuard, ...], Meta(max_length=16)] = ()
 
 
 class RequestOptions(Request, frozen=True):
@@ -167,6 +173,8 @@ REQUEST: Final = "_request"
 AGAIN: Final = "_again"
 #: The label of workers that know of such options.
 REQUESTS: Final = "requests"
+#: The label of workers that support ``extract_from`` and report ``nofollow`` and rewritten links.
+CRAWL_OPTIONS: Final = "crawl-options"
 
 
 OnDrop = Literal["warn", "pause"]
@@ -275,6 +283,8 @@ class CrawlView(Answer, frozen=True):
     left_out: dict[str, int] = {}
     #: Pages of the crawl that it is compared with are still to be looked for.
     looks_back: bool = False
+    #: One skipped URL for each reason in ``left_out``.
+    examples: dict[str, str] = {}
 
 
 class AddressView(Answer, frozen=True):

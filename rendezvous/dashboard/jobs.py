@@ -13,10 +13,10 @@ from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.progress import chart_of, forecasts
 from rendezvous.door.resources import Door
 from rendezvous.door.tasks import WhyView, why_waits
-from rendezvous.ledger.crawl_views import SAID
 from rendezvous.ledger.job_reader import slowest_s
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.pauses import Scope
+from swarm.content.skips import explain
 from swarm.forecast import Forecast
 from swarm.model import Refusal, RefusalCode
 from swarm.wire import REQUEST, AcceptedBy, CrawlRules, JobView, OnDrop
@@ -90,7 +90,7 @@ async def job(door: Door, request: PageRequest) -> Page | Refusal:
             **found,
             "whys": {why.task: _in_words(why) for why in whys if isinstance(why, WhyView)},
             "meaning": MEANING,
-            "left_out_for": SAID,
+            "explain_skip": explain,
             "command": None
             if view.crawl is None
             else crawl_command(view.crawl.rules, found["spec"], acceptance=view.acceptance),
@@ -117,6 +117,9 @@ def crawl_command(
         *((("--scope", rules.scope),) if rules.scope != "host" else ()),
         *(("--include", glob) for glob in rules.include),
         *(("--exclude", glob) for glob in rules.exclude),
+        *(("--extract-from", glob) for glob in spec.get("extract_from", ())),
+        *((("--follow-nofollow",),) if rules.follow_nofollow else ()),
+        *(("--disable-guard", guard) for guard in rules.disabled_guards),
         *((("--depth", str(rules.depth)),) if rules.depth is not None else ()),
         *(
             (("--max-pages", str(rules.max_pages)),)

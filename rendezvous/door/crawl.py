@@ -15,13 +15,14 @@ from rendezvous.ledger.ops import DoneItem, Follow
 from rendezvous.ledger.values import WorkerRef
 from rendezvous.store import RootStore
 from swarm.content.found import Found
+from swarm.content.scope import strip_visitor_parameters
 from swarm.content.urls import canonical
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import Refusal, RefusalCode, TaskId
 from swarm.wire import CrawlRules, decode
 
-#: The 50,000 addresses that a sitemap may have come to 4 MB.
-MAX_FOUND_BYTES: Final = 16 * 1024 * 1024
+#: Enough for the URLs of a 50 MB sitemap.
+MAX_FOUND_BYTES: Final = 64 * 1024 * 1024
 #: So many are taken in at once; what others ask of the ledger comes between.
 LINKS_AT_ONCE: Final = 500
 #: A list of links beyond this is a sitemap's. They are read one after another: each may be MBs in memory, and come with
@@ -72,17 +73,37 @@ def _is_canonical(url: str) -> bool:
 
 
 async def _follow(item: DoneItem, found: Found, *, worker: WorkerRef, ledger: Ledger) -> TaskId | None:
-    """Take in one page's links; only the first part of many says what the page is."""
-    whole = Follow(worker=worker, task=item.task, fence=item.fence, names=found.names, text=found.text, rows=found.rows)
+    """Add one page's links to the frontier in batches."""
+    page = partial(
+        Follow,
+        worker=worker,
+        task=item.task,
+        fence=item.fence,
+        names=found.names,
+        text=found.text,
+        rows=found.rows,
+        fingerprint=found.fingerprint,
+        feeds=found.feeds,
+        actions=found.actions,
+        problems=found.problems,
+    )
     dated = dict(zip(found.links, found.modified, strict=False))
-    first, *rest = [
-        {field: part, "modified": tuple(dated.get(url, 0) for url in part) if dated else ()}
-        for field, urls in (("sitemaps", _canonical(found.sitemaps)), ("links", _canonical(found.links)))
-        for part in (urls[start : start + LINKS_AT_ONCE] for start in range(0, len(urls), LINKS_AT_ONCE))
-    ] or [{}]
-    same: TaskId | None = await ledger.call(msgspec.structs.replace(whole, **first))
-    for part in rest:
-        await ledger.call(msgspec.structs.replace(whole, **part, names=(), text=""))
+    originals: dict[str, list[str]] = {}
+    for url in _canonical(found.originals):
+        originals.setdefault(strip_visitor_parameters(url), []).append(url)
+    lists = [_canonical(urls) for urls in (found.sitemaps, found.links, found.nofollow)]
+    same: TaskId | None = None
+    for start in range(0, max(1, *map(len, lists)), LINKS_AT_ONCE):
+        sitemaps, links, nofollow = (urls[start : start + LINKS_AT_ONCE] for urls in lists)
+        batch = page(
+            sitemaps=sitemaps,
+            links=links,
+            nofollow=nofollow,
+            modified=tuple(dated.get(url, 0) for url in links) if dated else (),
+            originals=tuple(url for link in (*links, *nofollow) for url in originals.get(link, ())),
+        )
+        holder = await ledger.call(batch)
+        same = same if start else holder
     return same
 
 

@@ -31,6 +31,7 @@ from rendezvous.store import RootStore
 from swarm.content.encodings import charset_of
 from swarm.content.manifest import UrlOutcome, decode_manifest
 from swarm.content.mentions import leaves
+from swarm.content.scope import matches
 from swarm.content.urls import host_of
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import Address, Refusal, RefusalCode
@@ -197,6 +198,8 @@ class SpotChecks:
         if page is None:
             return None
         final_url, spec = outcome.final_url or outcome.url, task.spec
+        if (globs := tuple(spec.get("extract_from", ()))) and records is None and not matches(final_url, globs):
+            return None
         how = {"charset": charset_of(content_type), "content_type": content_type or None}
         asked: dict[str, Any] = {
             **how,

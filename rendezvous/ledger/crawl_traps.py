@@ -1,9 +1,4 @@
-"""Where a crawl turns back: addresses that a site makes without an end, and that say nothing new.
-
-Pages are counted by what their addresses have in common, in a row, up to one that says something new. Where that was
-too many, further addresses are left out; but each time after twice as many one is asked for, so that what comes behind
-thirty products that are sold out is found as well.
-"""
+"""Deprecated: the former trap guard, kept only for programs that import it. See ``rendezvous.ledger.frontier``."""
 
 from __future__ import annotations
 
@@ -33,6 +28,12 @@ PUT_PATTERN: Final = Sql("""
     INSERT INTO crawl_patterns (job, pattern, known) VALUES (:job, :pattern, :known)
     ON CONFLICT (job, pattern) DO UPDATE SET known = excluded.known
 """)
+
+
+class LeftOut:
+    """The predecessor of ``swarm.content.skips.Skip``."""
+
+    DEPTH, TRAP, MAX_PAGES, BUDGET = "depth", "trap", "max_pages", "budget"
 
 
 def is_like(url: str, other: str) -> bool:

@@ -9,11 +9,14 @@ import attrs
 import msgspec
 import orjson
 
-from rendezvous.ledger.crawl import LeftOut, key_of
+from rendezvous.ledger.crawl import key_of
+from rendezvous.ledger.frontier.queue import load_rules
 from rendezvous.ledger.reading import Reader, json_keys
 from rendezvous.ledger.submit import dedupe_digest
 from rendezvous.ledger.views import unpack
-from swarm.content.scope import Scope, folded
+from swarm.content.scope import folded
+from swarm.content.skips import DEFAULT_SITEMAP, DESCRIPTIONS, Skip, explain
+from swarm.content.urls import canonical
 from swarm.model import GONE, Cid, JobId, Status
 from swarm.wire import LAST, RUN_WARNINGS, AddressView, CrawlRules, CrawlView
 
@@ -23,15 +26,6 @@ __all__ = ["CrawlReader", "PageBefore"]
 CRAWLS_ASKED: Final = 100
 #: How many of one's crawls are looked through for the last one of a site.
 CRAWLS_COMPARED: Final = 1_000
-SAID: Final = {
-    "scope": "it is outside the crawl's scope",
-    "excluded": "--include or --exclude leaves it out",
-    "no_page": "its name is that of a picture, an archive or the like, which no selector reads",
-    LeftOut.DEPTH: "it is more links away from the start than --depth allows",
-    LeftOut.TRAP: "pages with addresses like this one said nothing new any more",
-    LeftOut.MAX_PAGES: "the crawl had as many pages as --max-pages allows",
-    LeftOut.BUDGET: "the job's budget or your allowance was used up",
-}
 
 
 @attrs.frozen(kw_only=True)
@@ -63,9 +57,14 @@ class CrawlReader(Reader):
                 rules=msgspec.json.decode(row.rules, type=CrawlRules),
                 left_out=orjson.loads(row.left_out),
                 looks_back=row.asked_to is not None,
+                examples=self._skip_examples(row.job, orjson.loads(row.left_out)),
             )
             for row in self._database.rows(sql, jobs=json_keys(jobs))
         }
+
+    def _skip_examples(self, job: int, reasons: Iterable[str]) -> dict[str, str]:
+        sql = "SELECT url FROM crawl_names WHERE job = :job AND reason = :reason LIMIT 1"
+        return {reason: row.url for reason in reasons for row in self._database.rows(sql, job=job, reason=reason)}
 
     def crawl_before(self, rules: CrawlRules, *, owner: str, before: int = 2**62) -> JobId | None:
         """Return the owner's crawl that ``rules.since`` names, if there is one.
@@ -123,56 +122,85 @@ class CrawlReader(Reader):
         }
 
     def address(self, url: str, owner: str | None, job: JobId | None = None) -> AddressView | None:
-        """What became of an address in the latest crawl that could have met it; None where there is no crawl.
+        """Explain what happened to a URL in the latest crawl whose scope covers it; None if there is no crawl.
 
         Raises:
             MalformedInput: it isn't a URL.
         """
-        url = folded(url)
+        url = canonical(url)
         sql = """
             SELECT jobs.n, jobs.id, jobs.owner, rules, reached FROM crawls JOIN jobs ON jobs.n = crawls.job
             WHERE (jobs.owner = :owner OR :owner IS NULL) AND (jobs.id = :job OR :job IS NULL)
             ORDER BY jobs.n DESC LIMIT :most
         """
         crawls = self._database.rows(sql, owner=owner, job=job, most=CRAWLS_ASKED)
+        foreign = None
         for crawl in crawls:
-            found = self._met(crawl, url)
-            if found is not None:
-                return found
-        if not crawls:
-            return None
-        latest = crawls[0]
-        reason = Scope(msgspec.json.decode(latest.rules, type=CrawlRules), orjson.loads(latest.reached)).refuses(url)
-        why = "no page that was fetched links to it" if reason is None else SAID[reason]
-        return AddressView(url=url, job=latest.id, reason=reason, message=f"it wasn't met: {why}")
+            view = self._find(crawl, url) or self._explain_unseen(crawl, url)
+            if view.reason != Skip.SCOPE:
+                return view
+            foreign = foreign or view
+        return foreign
 
-    def _met(self, crawl: Any, url: str) -> AddressView | None:
-        """What a crawl did with an address that it met."""
-        digest = dedupe_digest(crawl.owner, key_of(crawl.id, url))
+    def _explain_unseen(self, crawl: Any, url: str) -> AddressView:
+        if (stripped := folded(url)) != url and (view := self._find(crawl, stripped)):
+            return msgspec.structs.replace(view, message=f"the crawl knows it as {stripped}: {view.message}")
+        rules, scope = load_rules(crawl.rules, crawl.reached)
+        reason = scope.refuses(url)
+        message = "no page that was fetched links to it" + (f"; also {explain(reason, rules)[0]}" if reason else "")
+        return AddressView(url=url, job=crawl.id, reason=reason, message=message)
+
+    def _find(self, crawl: Any, url: str) -> AddressView | None:
+        """Return the recorded outcome of a URL, with any problem that its links had."""
+        view = self._find_task(crawl, url) or self._find_link(crawl, url)
+        problem = self._name(crawl, f"problem {url}")
+        if problem is not None and view is None and problem.reason == DEFAULT_SITEMAP:
+            message = "it was checked for a sitemap together with the start page"
+            return AddressView(url=url, job=crawl.id, task=problem.id, message=message)
+        if problem is not None and view is not None and problem.reason in DESCRIPTIONS:
+            return msgspec.structs.replace(view, message=f"{view.message}, but {DESCRIPTIONS[problem.reason]}")
+        return view
+
+    def _find_task(self, crawl: Any, url: str) -> AddressView | None:
         sql = """
             SELECT tasks.id, status, reason, detail FROM dedupes JOIN tasks ON tasks.seq = dedupes.seq
             WHERE digest = :digest
         """
-        task = self._database.row(sql, digest=digest)
-        if task is not None:
-            cause = ": ".join(part for part in (task.reason, task.detail) if part)
-            ended = {Status.COMPLETED: "it was fetched", Status.FAILED: "it failed"}
-            message = ended.get(task.status, f"it is {task.status}") + (f", {cause}" if cause else "")
-            if task.reason == GONE:
-                message = "it isn't there any more: an earlier crawl had it"
-            return AddressView(
-                url=url, job=crawl.id, task=task.id, status=task.status, reason=task.reason, message=message
-            )
-        sql = """
-            SELECT crawl_names.reason, tasks.id, body FROM crawl_names
-            LEFT JOIN tasks ON tasks.seq = crawl_names.seq LEFT JOIN task_bodies ON task_bodies.seq = crawl_names.seq
-            WHERE digest = :digest
-        """
-        name = self._database.row(sql, digest=digest)
+        task = self._database.row(sql, digest=dedupe_digest(crawl.owner, key_of(crawl.id, url)))
+        return None if task is None else _task_outcome(crawl.id, url, task)
+
+    def _find_link(self, crawl: Any, url: str) -> AddressView | None:
+        """Find a URL that has no live task: a skipped link, a redirect target or an archived page."""
+        name = self._name(crawl, url)
         if name is None:
             return None
-        if name.reason:
-            message = f"not followed: {SAID.get(name.reason, name.reason)}"
+        if name.reason is None and name.record is not None:
+            return _task_outcome(crawl.id, url, unpack(name.record)[0])
+        source = orjson.loads(name.body)["urls"][0] if name.body else None
+        if name.reason is None:
+            message = "it was fetched" + (f": {source} redirects to it" if source else "")
         else:
-            message = "it was fetched" + (f": {orjson.loads(name.body)['urls'][0]} leads there" if name.body else "")
+            description, override = explain(name.reason, load_rules(crawl.rules, crawl.reached)[0])
+            message = f"not followed: {description}" + (f", {folded(url)}" if name.reason == Skip.REWRITTEN else "")
+            message += (f"; found via {source}" if source else "") + (
+                f"; to follow it, use {override}" if override else ""
+            )
         return AddressView(url=url, job=crawl.id, task=name.id, reason=name.reason, message=message)
+
+    def _name(self, crawl: Any, name: str) -> Any:
+        sql = """
+            SELECT crawl_names.reason, tasks.id, body, record FROM crawl_names
+            LEFT JOIN tasks ON tasks.seq = crawl_names.seq LEFT JOIN task_bodies ON task_bodies.seq = crawl_names.seq
+            LEFT JOIN archive ON archive.seq = crawl_names.seq
+            WHERE digest = :digest
+        """
+        return self._database.row(sql, digest=dedupe_digest(crawl.owner, key_of(crawl.id, name)))
+
+
+def _task_outcome(job: JobId, url: str, task: Any) -> AddressView:
+    cause = ": ".join(part for part in (task.reason, task.detail) if part)
+    ended = {Status.COMPLETED: "it was fetched", Status.FAILED: "it failed"}
+    message = ended.get(task.status, f"it is {task.status}") + (f", {cause}" if cause else "")
+    if task.reason == GONE:
+        message = "it isn't there any more: an earlier crawl had it"
+    return AddressView(url=url, job=job, task=task.id, status=task.status, reason=task.reason, message=message)

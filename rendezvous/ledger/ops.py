@@ -11,9 +11,11 @@ from collections.abc import Mapping
 from importlib import import_module
 from typing import Any
 
+import msgspec
 from msgspec import field
 
 from rendezvous.ledger.values import Operation, Value, WorkerFacts, WorkerRef
+from swarm.content.found import Fingerprint
 from swarm.content.manifest import ContentRef
 from swarm.model import Actor, Address, Cid, JobId, Move, Refusal, Settle, Status, TaskId, Via, Wei
 from swarm.wire import CrawlRules, Requires, SigningKey, TaskBody
@@ -85,9 +87,10 @@ class SubmitResult(Value, frozen=True, kw_only=True):
 
 
 class Follow(Operation[TaskId | None], frozen=True, kw_only=True):
-    """What a page of a crawl leads to; before its completion. Answer: the ``TaskId`` that has the same page, or None.
+    """Add a crawled page's links to the frontier, before its task is completed.
 
-    The fields are those of ``swarm.content.links.Found``.
+    Returns the task that already has the same page, the task itself if it was redirected out of scope, or None. The
+    fields are those of ``swarm.content.found.Found``.
     """
 
     worker: WorkerRef
@@ -100,6 +103,12 @@ class Follow(Operation[TaskId | None], frozen=True, kw_only=True):
     names: tuple[str, ...] = ()
     text: str = ""
     rows: str = ""
+    fingerprint: Fingerprint = Fingerprint()
+    nofollow: tuple[str, ...] = ()
+    originals: tuple[str, ...] = ()
+    feeds: tuple[str, ...] = ()
+    actions: tuple[str, ...] = ()
+    problems: dict[str, str] = msgspec.field(default_factory=dict)
 
 
 class ChangeRules(Operation[tuple[int, str | None] | Refusal], frozen=True, kw_only=True):
@@ -145,7 +154,7 @@ class DoneItem(Value, frozen=True, kw_only=True):
     verified: bool = True
     #: Of a crawl's page: where it leads.
     links: ContentRef | None = None
-    #: The task that has the same page already.
+    #: The result of ``Follow``.
     same_as: TaskId | None = None
     #: The page isn't there any more that an earlier crawl had.
     is_gone: bool = False

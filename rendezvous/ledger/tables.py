@@ -189,18 +189,35 @@ crawl_names = Table(
     #: Of an address that was left out, and why.
     Column("url", Text),
     Column("reason", String),
+    #: The exhausted quota (``crawl_patterns.pattern``) that holds a skipped link back.
+    Column("quota", String),
     sqlite_with_rowid=False,
 )
 partial("crawl_left_out", crawl_names.c.job, crawl_names.c.reason, where="reason IS NOT NULL")
+partial("crawl_held", crawl_names.c.job, crawl_names.c.quota, where="quota IS NOT NULL")
 
-#: How many pages in a row of a pattern of addresses said nothing new.
+#: How a crawl reached each queued or held link.
+crawl_trails = Table(
+    "crawl_trails",
+    metadata,
+    #: As in ``dedupes``.
+    Column("digest", String, primary_key=True),
+    #: JSON: ``frontier.guards.Trail``.
+    Column("trail", Text, nullable=False),
+    sqlite_with_rowid=False,
+)
+
+#: The usage of each quota (``frontier.quotas``).
 crawl_patterns = Table(
     "crawl_patterns",
     metadata,
     Column("job", Number, primary_key=True, autoincrement=False),
     #: As in ``dedupes``.
     Column("pattern", String, primary_key=True),
+    #: Requests since the last hit.
     Column("known", Integer, nullable=False),
+    #: How often the pattern proved useful.
+    Column("hits", Number),
     sqlite_with_rowid=False,
 )
 

@@ -37,7 +37,7 @@ from rendezvous.ledger.slow_hosts import look_at_leases, note_end
 from rendezvous.ledger.transaction import Transaction
 from rendezvous.ledger.writer import Sql
 from rendezvous.policy.slow_hosts import SLOW_S
-from swarm.model import DUPLICATE, GONE, Actor, Move, Reason, Refusal, RefusalCode, Status, TaskId
+from swarm.model import DUPLICATE, GONE, OUT_OF_SCOPE, Actor, Move, Reason, Refusal, RefusalCode, Status, TaskId
 
 __all__ = ["TurnWork", "renew_lease", "settle"]
 
@@ -232,7 +232,9 @@ def _complete(tx: Transaction, turn: TurnWork, row: TaskRow, worker: WorkerRow, 
     row.result_bytes = item.size_bytes
     row.detail = row.lease_until = None
     row.reason = DUPLICATE if item.same_as is not None else GONE if item.is_gone else None
-    if item.same_as is not None:
+    if item.same_as == row.id:
+        row.reason, row.detail = OUT_OF_SCOPE, "it redirects to a URL that --scope or --exclude rejects"
+    elif item.same_as is not None:
         row.detail = f"task {item.same_as} has the same page"
     row.accepted = tx.now  # whoever looks at results did so before
     _keep_manifest(turn, item)

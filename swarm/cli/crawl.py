@@ -18,18 +18,18 @@ from swarm.cli.base import (
     EXIT_FIELD_DROPPED,
     EXIT_INTERRUPTED,
     EXIT_REFUSED,
+    EXIT_TASKS_FAILED,
     Command,
     acceptance_option,
     complain,
     is_logged_in,
 )
-from swarm.cli.crawl_summary import Tally, print_summary
 from swarm.cli.extraction import extraction_options, task_spec
 from swarm.cli.fields import on_drop_option, print_warnings
 from swarm.cli.local import local_options, open_swarm
 from swarm.cli.requests import check_one_site, request_options
 from swarm.cli.results import write_rows
-from swarm.cli.rules import DEFAULTS, rules_options
+from swarm.cli.rules import DEFAULTS, check_globs, rules_options
 from swarm.cli.saving import output_options, target_of
 from swarm.cli.sources import is_file
 from swarm.errors import BadRun, ConfigurationError, JobPaused, MalformedInput
@@ -55,6 +55,7 @@ MAX_TIME: Final = "7d"
         ("its text, as Markdown", "swarm crawl https://docs.example/ --markdown -o docs.jsonl"),
         ("a part of a site", "swarm crawl https://docs.example/guide/ --scope prefix -e title=h1::text"),
         ("some of its pages", "swarm crawl https://shop.example/ --exclude '*/reviews/*' -e title=h1::text"),
+        ("rows from product pages only", "swarm crawl https://shop.example/ --extract-from '/p/*' -e title=h1::text"),
         ("an archive of a site", "swarm crawl https://shop.example/ -o shop.wacz"),
         ("what has changed since", "swarm crawl https://shop.example/ -e title=h1::text --since last"),
         ("on several machines", "swarm crawl https://shop.example/ -e title=h1::text --rate 5 --share"),
@@ -62,6 +63,13 @@ MAX_TIME: Final = "7d"
 )
 @click.argument("urls", nargs=-1, required=True, metavar="URL...")
 @extraction_options
+@click.option(
+    "--extract-from",
+    multiple=True,
+    metavar="GLOB",
+    callback=check_globs,
+    help="Take rows only from matching paths or URLs, such as '/products/*'. Other pages are still crawled for links.",
+)
 @request_options(has_body=False)
 @rules_options(DEFAULTS)
 @click.option(
@@ -71,6 +79,7 @@ MAX_TIME: Final = "7d"
 )
 @click.option("--max-time", default=MAX_TIME, show_default=True, metavar="TIME", help="Such as 30m or 12h.")
 @click.option("--name", metavar="TEXT", help="What the job is called in lists.  [default: the host]")
+@click.option("--strict", is_flag=True, help="Exit with code 4 if a page failed or a link was skipped on a guess.")
 @on_drop_option
 @acceptance_option
 @output_options
@@ -91,6 +100,8 @@ def crawl(
     shape: str | None,
     table: str,
     no_ids: bool,
+    extract_from: tuple[str, ...] = (),
+    strict: bool = False,
     own: Mapping[str, Any],
     **rules: Any,
 ) -> int:
@@ -103,6 +114,7 @@ def crawl(
     --contact and --share are for that one; in others the operator decides.
     """
     from swarm.begun import Begun, rules_key
+    from swarm.cli.crawl_summary import Tally, check_strict, print_summary
     from swarm.cli.output import number_of
     from swarm.cli.submission_recorder import active_recorder
     from swarm.cli.watch import progress_shown, show_progress
@@ -111,11 +123,13 @@ def crawl(
     from swarm.outputs.outfile import tidy_when_told_to_end
     from swarm.wire import encode
 
-    spec = task_spec(extract, each, require, None, schema)
+    spec = task_spec(extract, each, require, None, schema) | (
+        {"extract_from": list(extract_from)} if extract_from else {}
+    )
     told, max_time_s = _rules(urls, rules), _seconds(max_time)
     recorder = active_recorder()
     if recorder is not None:
-        recorder.refuse(output=output, format=shape, no_ids=no_ids)
+        recorder.refuse(output=output, format=shape, no_ids=no_ids, strict=strict)
     target = target_of(output, shape, table, no_ids=no_ids)
     check_one_site(request, told.start)
     begun = Begun.of((rules_key(told), repr(spec), *([] if request is None else [encode(request)])), os.environ)
@@ -168,8 +182,9 @@ def crawl(
         is_bad = any(warning.is_bad_run for warning in warnings)
         if not is_bad:
             _print_changes(tally, written=written)
-        print_summary(client.job(job), tally, written=written)
-        if target and was_there and tally.failed and not (tally.pages or tally.duplicates):
+        view = client.job(job)
+        print_summary(client, view, tally, has_fields=bool(extract))
+        if target and was_there and tally.failed and not (tally.pages or tally.discarded):
             click.echo(f"{target.name} stays as it was", err=True)
         if extract and not written and tally.pages and not tally.broken and not is_bad:
             click.echo(
@@ -180,7 +195,9 @@ def crawl(
             report_kept_output(rejection, job, target, shape=shape, chosen=chosen)
     if tally.problems or (tally.failed and not tally.pages):
         return EXIT_REFUSED
-    return EXIT_FIELD_DROPPED if warnings or rejection else 0
+    if warnings or rejection:
+        return EXIT_FIELD_DROPPED
+    return EXIT_TASKS_FAILED if strict and not check_strict(view, tally) else 0
 
 
 def _print_changes(tally: Tally, *, written: int) -> None:

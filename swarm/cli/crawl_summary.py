@@ -2,100 +2,207 @@
 
 from __future__ import annotations
 
+import contextlib
+import shlex
+import sys
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from swarm.cli.extraction import fitting, say_broken
+from swarm.cli.output import failure_text, number_of
 from swarm.cli.results import rows_of
 from swarm.cli.saving import without_ids
+from swarm.content.found import Found
+from swarm.content.manifest import decode_manifest
+from swarm.content.skips import GUESSES, Skip, explain
+from swarm.content.suggestions import CrawledPage, group_by_pattern, suggest_options
+from swarm.errors import SwarmError
+from swarm.model import DISCARDED, DUPLICATE, OUT_OF_SCOPE, Cid, Reason
+from swarm.results import MAX_CONTENT_BYTES
+from swarm.wire import AGAIN, decode
 
 if TYPE_CHECKING:
-    from swarm.client import Result
-    from swarm.wire import JobView
+    from swarm.client import Client, Result
+    from swarm.wire import CrawlView, JobView
 
-#: What is said of the links that weren't followed, by the reason that the ledger keeps.
-LEFT_OUT: Final = {
-    "scope": "beyond --scope",
-    "excluded": "excluded",
-    "no_page": "to pictures, archives and the like",
-    "depth": "deeper than --depth",
-    "max_pages": "beyond --max-pages",
-    "trap": "in patterns that never end",
-    "budget": "beyond the budget",
+#: Row patterns and suggestions need a crawl's link graph in memory, so larger crawls get neither.
+MAX_ANALYSED_PAGES: Final = 20_000
+_PATTERNS_SHOWN: Final = 8
+_NOT_DOWNLOADED: Final = "not_downloaded"
+_DISCARDED: Final = {
+    DUPLICATE: ("duplicate page", "dropped (override: --disable-guard duplicates)"),
+    OUT_OF_SCOPE: ("page", "dropped: redirected to a URL that --scope or --exclude rejects"),
+    _NOT_DOWNLOADED: ("file", "not downloaded: the selectors cannot read the content type"),
 }
 
 
 class Tally:
-    """Counts what results came to while their rows are written."""
+    """Counts of a crawl's results, collected while its rows are written."""
 
     def __init__(self, *, no_ids: bool) -> None:
         self._no_ids = no_ids
         self.changes: Counter[str] = Counter()
         self.pages = 0
         self.assumed = 0
-        self.duplicates = 0
+        #: Completed tasks whose pages were dropped, and one of their URLs, by reason.
+        self.discarded: Counter[str] = Counter()
+        self.examples: dict[str, str] = {}
         self.failed: dict[str, Result] = {}
         self.problems: list[str] = []
         self.broken: list[str] = []
+        #: The manifests for the analysis, and whether their rows were kept.
+        self.manifests: dict[Cid, bool] = {}
 
     def rows(self, results: Iterable[Result]) -> Iterator[dict[str, Any]]:
-        """The rows of all pages that gave some."""
+        """Count results and yield their rows."""
         for result in results:
             self.note(result)
             if result.manifest is not None:
                 yield from self.rows_in(result)
 
     def rows_in(self, result: Result) -> Iterator[dict[str, Any]]:
-        """The rows of one."""
+        """Yield the rows of one result."""
         for row in without_ids(fitting(rows_of(result), self.broken), self._no_ids):
             if "_change" in row:
                 self.changes[row["_change"]] += 1
             yield row
 
     def note(self, result: Result) -> None:
-        """Count one."""
-        from swarm.model import DUPLICATE
-        from swarm.wire import AGAIN
-
-        self.failed.pop(result.task, None)  # somebody had it tried again
+        """Count one result."""
+        self.failed.pop(result.task, None)  # it was retried by hand
         if result.problem is not None:
             self.problems.append(f"{result.urls[0]}: {result.problem}")
         elif AGAIN in result.meta:
-            return  # a page that was looked at once more, and has its row
-        elif result.reason == DUPLICATE:
-            self.duplicates += 1
-        elif result.cid is not None:
-            self.pages += 1
-            self.assumed += sum(outcome.is_assumed for outcome in result.manifest.outcomes) if result.manifest else 0
-        else:
+            return  # a recheck of a page that has been counted
+        elif result.cid is None:
             self.failed[result.task] = result
+        else:
+            if result.reason in DISCARDED:
+                self._discard(result.reason, result.urls[0])
+            else:
+                self.pages += 1
+            for outcome in result.manifest.outcomes if result.manifest else ():
+                self.assumed += outcome.is_assumed
+                if outcome.body is None and outcome.change != "gone":
+                    self._discard(_NOT_DOWNLOADED, outcome.url)
+            if len(self.manifests) <= MAX_ANALYSED_PAGES:
+                self.manifests[result.cid] = result.reason not in DISCARDED
+
+    def _discard(self, reason: str, url: str) -> None:
+        self.discarded[reason] += 1
+        self.examples.setdefault(reason, url)
 
 
-def print_summary(view: JobView, tally: Tally, *, written: int) -> None:
-    """What gave nothing, and why; and the next useful command."""
-    from swarm.cli.output import failure_text, number_of
-    from swarm.model import Reason
-
+def print_summary(client: Client, job: JobView, tally: Tally, *, has_fields: bool) -> None:
+    """Print where the rows came from, what was skipped and why, and options for a better crawl."""
     for problem in tally.problems:
         click.echo(f"error: {problem}", err=True)
-    say_broken(tally.broken, f"; swarm results {view.id} --failed shows all")
-    if tally.duplicates:
-        click.echo(f"{number_of(tally.duplicates, 'URL')} more led to the same pages", err=True)
-    first = {result.reason or result.status: result for result in reversed(tally.failed.values())}
-    counts = Counter(result.reason or result.status for result in tally.failed.values())
-    for reason, count in sorted(counts.items()):
-        url, detail = first[reason].urls[0], first[reason].detail
+    say_broken(tally.broken, f"; swarm results {job.id} --failed shows all")
+    pages: dict[str, CrawledPage] = {}
+    if has_fields and len(tally.manifests) <= MAX_ANALYSED_PAGES:
+        with contextlib.suppress(SwarmError):  # the rows are written; the analysis is only advice
+            pages = _load_link_graph(client, tally.manifests)
+    lines = [*_describe_rows(pages), *_describe_failures(tally), *_describe_discarded(tally)]
+    if job.crawl is not None:
+        lines += [*_describe_skips(job.crawl), *_suggest(job.crawl, pages, tally)]
+    lines.append(f"swarm why URL explains what happened to a URL; swarm results {job.id} prints the rows again")
+    click.echo("\n".join(lines), err=True)
+
+
+def check_strict(job: JobView, tally: Tally) -> bool:
+    """Return whether a crawl passes ``--strict``; if not, print why."""
+    failed = sum(result.reason != Reason.ROBOTS for result in tally.failed.values())
+    guessed = sum(count for reason, count in job.crawl.left_out.items() if reason in GUESSES) if job.crawl else 0
+    if failed or guessed:
+        click.echo(
+            f"error: --strict: {number_of(failed, 'page')} failed, {number_of(guessed, 'link')} skipped on a guess",
+            err=True,
+        )
+    return not (failed or guessed)
+
+
+def _load_link_graph(client: Client, manifests: Mapping[Cid, bool]) -> dict[str, CrawledPage]:
+    outcomes = [
+        (outcome, outcome.links.cid, is_kept)
+        for body, is_kept in zip(client.contents(list(manifests)), manifests.values(), strict=True)
+        for outcome in decode_manifest(body).outcomes
+        if outcome.links is not None
+    ]
+    pages = {}
+    for (outcome, _, is_kept), body in zip(outcomes, client.contents([cid for _, cid, _ in outcomes]), strict=True):
+        found = decode(body, Found, max_bytes=MAX_CONTENT_BYTES)
+        count = outcome.record_count or 0 if found.rows and is_kept else 0
+        pages[outcome.url] = CrawledPage(
+            links=tuple(map(sys.intern, (*found.links, *found.sitemaps, *found.originals))),
+            nofollow=tuple(map(sys.intern, found.nofollow)),
+            rows=found.fingerprint.rows[:count] or [(found.rows, index) for index in range(count)],
+            noindex=found.fingerprint.noindex,
+        )
+    return pages
+
+
+def _describe_rows(pages: Mapping[str, CrawledPage]) -> Iterator[str]:
+    groups = group_by_pattern(url for url, page in pages.items() if page.rows)
+    if len(groups) < 2:
+        return
+    seen: set[object] = set()
+    table: list[tuple[int, str]] = []
+    for pattern in sorted(groups, key=len):  # of two equal rows, the one with the longer URL is the repeat
+        rows = [row for url in groups[pattern] for row in pages[url].rows]
+        repeated = len(rows) - len(set(rows) - seen)
+        seen.update(rows)
+        notes = [f"{repeated} repeated"] if repeated else []
+        if all(pages[url].noindex for url in groups[pattern]):
+            notes.append("noindex")
+        table.append((len(rows), pattern + (f"  ({', '.join(notes)})" if notes else "")))
+    table.sort(key=lambda line: -line[0])
+    if len(rest := table[_PATTERNS_SHOWN:]) > 1:
+        table[_PATTERNS_SHOWN:] = [(sum(count for count, _ in rest), f"{len(rest)} other patterns")]
+    yield "Rows by URL pattern:"
+    yield from (f"{count:>8}  {text}" for count, text in table)
+
+
+def _describe_failures(tally: Tally) -> Iterator[str]:
+    failures: dict[str, list[Result]] = {}
+    for result in tally.failed.values():
+        failures.setdefault(result.reason or result.status, []).append(result)
+    for reason, results in sorted(failures.items()):
+        pages, url = number_of(len(results), "page"), results[0].urls[0]
         if reason == Reason.ROBOTS:
-            click.echo(f"{number_of(count, 'page')} left out by the site's robots.txt, such as {url}", err=True)
+            yield f"{pages} left out by the site's robots.txt, such as {url}"
         else:
-            click.echo(f"{number_of(count, 'page')} failed: {failure_text(reason, url, detail)}", err=True)
-    left_out = view.crawl.left_out if view.crawl else {}
-    for reason, links in left_out.items():
-        click.echo(f"{number_of(links, 'link')} not followed: {LEFT_OUT.get(reason, reason)}", err=True)
-    if written:
-        click.echo(f"swarm results {view.id} prints the rows again, swarm why URL what became of a page", err=True)
-    else:
-        click.echo("swarm why URL says what became of a page", err=True)
+            yield f"{pages} failed: {failure_text(reason, url, results[0].detail)}"
+
+
+def _describe_discarded(tally: Tally) -> Iterator[str]:
+    for reason, count in tally.discarded.most_common():
+        noun, description = _DISCARDED[reason]
+        yield f"{number_of(count, noun)} {description}"
+        yield f"    such as {tally.examples[reason]}"
+
+
+def _describe_skips(crawl: CrawlView) -> Iterator[str]:
+    for reason, count in Counter(crawl.left_out).most_common():
+        description, override = explain(reason, crawl.rules)
+        subject = (
+            number_of(count, "link list") if reason == Skip.INCOMPLETE else f"{number_of(count, 'link')} not followed:"
+        )
+        yield f"{subject} {description}" + (f" (override: {override})" if override else "")
+        if reason in crawl.examples:
+            yield f"    such as {crawl.examples[reason]}"
+
+
+def _suggest(crawl: CrawlView, pages: Mapping[str, CrawledPage], tally: Tally) -> Iterator[str]:
+    # Most sites mark a few links nofollow. It matters when they are most of what the crawl saw.
+    nofollow = crawl.left_out.get(Skip.NOFOLLOW, 0)
+    if nofollow and (nofollow >= tally.pages or (pages and not any(page.rows for page in pages.values()))):
+        yield "Suggested options: --follow-nofollow"
+    elif suggestion := suggest_options(pages, crawl.rules):
+        options = [part for glob in suggestion.exclude for part in ("--exclude", glob)]
+        options += ["--extract-from", suggestion.extract_from] if suggestion.extract_from else []
+        yield f"Suggested options: {shlex.join(options)}"
+        junk = f"only {number_of(suggestion.rows, 'repeated or noindex row')}" if suggestion.rows else "no rows"
+        yield f"    they would have saved {number_of(suggestion.requests, 'request')} and removed {junk}"

@@ -30,7 +30,7 @@ from swarm.cli.extraction import fitting, say_broken
 from swarm.cli.fields import print_warnings, say_warnings
 from swarm.cli.saving import output_options, target_of, without_ids
 from swarm.errors import BadRun, ConfigurationError, DoorRefused, DoorUnreachable, PeerError
-from swarm.model import DUPLICATE
+from swarm.model import DISCARDED
 from swarm.outputs.formats import write_rows
 from swarm.outputs.outfile import open_outfile, tidy_when_told_to_end
 from swarm.outputs.rows import URL_FIELDS, rows_of
@@ -294,7 +294,7 @@ class _Seen:
         if result.problem is not None:
             self.bad.append(f"task {result.task} ({result.urls[0]}): {result.problem}; it isn't in the output")
             return
-        if self._save is not None and result.cid is not None and result.reason != DUPLICATE:
+        if self._save is not None and result.cid is not None and result.reason not in DISCARDED:
             try:
                 self._save(result)
             except (PeerError, DoorRefused) as fault:  # a lost door or a full disk is no matter of one result

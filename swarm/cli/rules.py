@@ -15,12 +15,13 @@ __all__ = ["DEFAULTS", "change", "rules_options"]
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
 SCOPES: Final = ("page", "prefix", "host", "domain")
+GUARDS: Final = ("traps", "file-types", "parameters", "duplicates", "actions")
 #: Given to ``crawl`` where nothing else is said.
-DEFAULTS: Final = {"scope": "host", "max_pages": 100_000}
+DEFAULTS: Final = {"scope": "host", "max_pages": 100_000, "follow_nofollow": False}
 
 
 def rules_options(defaults: Mapping[str, Any]) -> Callable[[Decorated], Decorated]:
-    """``--scope``, ``--include``, ``--exclude``, ``--depth`` and ``--max-pages``."""
+    """Add the options that set the fields of ``CrawlRules``."""
 
     def add(command: Decorated) -> Decorated:
         for option in reversed(_options(defaults)):
@@ -30,13 +31,13 @@ def rules_options(defaults: Mapping[str, Any]) -> Callable[[Decorated], Decorate
     return add
 
 
-def _check_globs(_: click.Context, option: click.Parameter, globs: tuple[str, ...]) -> tuple[str, ...]:
-    """Warn of those that no path and no URL can match."""
+def check_globs(_: click.Context, option: click.Parameter, globs: tuple[str, ...]) -> tuple[str, ...]:
+    """Warn about globs that no path or URL can match."""
     for glob in globs:
         start = glob.partition("*")[0]
         if not start.startswith(("/", "http")) and not "http".startswith(start):
             meant = f"paths begin with /, as in '/{glob}'; '*{glob}' is for any beginning"
-            click.echo(f"warning: --{option.name} {glob} matches nothing: {meant}", err=True)
+            click.echo(f"warning: {option.opts[0]} {glob} matches nothing: {meant}", err=True)
     return globs
 
 
@@ -53,11 +54,15 @@ def _options(defaults: Mapping[str, Any]) -> tuple[Callable[[Any], Any], ...]:
             "--include",
             multiple=True,
             metavar="GLOB",
-            callback=_check_globs,
-            help="Follow only such paths or URLs: '/products/*'.",
+            callback=check_globs,
+            help="Follow only links whose path or URL matches, such as '/docs/*'.",
         ),
         click.option(
-            "--exclude", multiple=True, metavar="GLOB", callback=_check_globs, help="Follow no such paths or URLs."
+            "--exclude",
+            multiple=True,
+            metavar="GLOB",
+            callback=check_globs,
+            help="Skip links whose path or URL matches.",
         ),
         click.option("--depth", type=click.IntRange(0, 1_000), metavar="N", help="Follow links N times from URL on."),
         click.option(
@@ -67,6 +72,21 @@ def _options(defaults: Mapping[str, Any]) -> tuple[Callable[[Any], Any], ...]:
             show_default=bool(defaults),
             metavar="N",
             help="Fetch at most N pages.",
+        ),
+        click.option(
+            "--follow-nofollow",
+            is_flag=True,
+            default=defaults.get("follow_nofollow"),
+            help="Also follow links marked nofollow. robots.txt still applies.",
+        ),
+        click.option(
+            "--disable-guard",
+            "disabled_guards",
+            type=click.Choice(GUARDS),
+            multiple=True,
+            help="Turn off a guard: follow endless-looking patterns (traps), fetch images and downloads (file-types), "
+            "fetch URLs with session and tracking parameters (parameters), keep identical pages (duplicates), or "
+            "follow logout and delete links with your credentials (actions).",
         ),
     )
 

@@ -1,46 +1,48 @@
-"""What a page of a crawl leads to: links, feeds, sitemaps; what else it is called, and whether its text is news.
+"""Link extraction from pages, feeds and sitemaps.
 
-Links come in the page's order, folded (``swarm.content.scope``), each once. The root decides which are followed.
+Every HTTP link is reported once, in document order. The root decides which ones to follow.
 """
 
 from __future__ import annotations
 
 import functools
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
-from hashlib import blake2b
-from itertools import pairwise
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import quote
 
-from swarm.content.found import MAX_LINKS, MAX_NAMES, Found
+from msgspec.structs import replace
+
+from swarm.content.actions import is_action_label
+from swarm.content.fingerprint import fingerprint
+from swarm.content.found import MAX_LINKS, MAX_PROBLEMS, Found
 from swarm.content.html_tree import HtmlPage
-from swarm.content.scope import folded
-from swarm.content.urls import joined
+from swarm.content.scope import strip_visitor_parameters
+from swarm.content.skips import Skip
+from swarm.content.urls import canonical, joined
 from swarm.content.xml_tree import XmlPage
 from swarm.errors import MalformedInput
 
 __all__ = ["find"]
 
 _LINKS: Final = "a[href], area[href], iframe[src], frame[src], link[href]"
-_FEED: Final = re.compile(r"(?:application|text)/(?:rss|atom|rdf)?\+?xml", re.IGNORECASE)
-_UNSEEN: Final = re.compile(
-    r"<(script|style|template|noscript)\b.*?</\1\s*>|<!--.*?-->|<[^>]*>", re.IGNORECASE | re.DOTALL
-)
-_FOREIGN: Final = re.compile(r"[^\x00-\x7f]+")
-_SPACE: Final = re.compile(r"\s+")
-_HTTP_LINE: Final = re.compile(r"^[ \t\ufeff]*(https?://[^\s<>\"]+)[ \t]*\r?$", re.MULTILINE)
+_FEED_TYPE: Final = re.compile(r"(?:application|text)/(?:(?:rss|atom|rdf)\+)?xml\s*(?:;|$)", re.IGNORECASE)
+_NOT_HTTP: Final = re.compile(r"#|(?!https?:)[a-z][a-z0-9+.-]*:", re.IGNORECASE)
+_NON_ASCII: Final = re.compile(r"[^\x00-\x7f]+")
+_URL_LINE: Final = re.compile(r"^[ \t\ufeff]*(https?://[^\s<>\"]+)[ \t]*\r?$", re.MULTILINE)
+#: Rails, Turbo and Yii send such links as POST or DELETE requests.
+_ACTION_ATTRIBUTES: Final = frozenset({"data-method", "data-turbo-method", "data-confirm"})
+_MAX_INVALID_URL_CHARS: Final = 200
 
-#: A calendar's pages differ in their dates alone.
-_YEAR_IN_URL: Final = re.compile(r"(?<!\d)(?:1[5-9]|2\d)\d\d(?!\d)")
-_WORD_OF_DATE: Final = re.compile(
-    r"(?<![^\W\d])(?:jan(?:uary)?|feb(?:ruary)?|mar(?:ch)?|apr(?:il)?|may|june?|july?|aug(?:ust)?|sep(?:t(?:ember)?)?"
-    r"|oct(?:ober)?|nov(?:ember)?|dec(?:ember)?|(?:mon|tue|tues|wed|wednes|thu|thur|thurs|fri|sat|satur|sun)(?:day)?)"
-    r"(?![^\W\d])",
-    re.IGNORECASE,
-)
-_NUMBER: Final = re.compile(r"\d+(?:st|nd|rd|th)?\b")
+
+class _Reference(NamedTuple):
+    href: str
+    modified: int = 0
+    is_nofollow: bool = False
+    is_feed: bool = False
+    is_action: bool = False
+    is_sitemap: bool = False
 
 
 def find(
@@ -52,153 +54,129 @@ def find(
     is_sitemap: bool = False,
     encoding: Callable[[], str] = lambda: "utf-8",
 ) -> Found:
-    """Look for all that a page leads to.
+    """Extract the links and the fingerprint of a response.
 
     Args:
-        page: its tree.
-        text: as it was decoded.
-        records: what the selectors found in it; empty where that was nothing.
-        url: where it came from in the end.
-        is_sitemap: it was named as one, so that a plain list of addresses is one.
-        encoding: finds out what the page is written in, by its name in Python.
+        page: the parsed response.
+        text: its decoded source.
+        records: its rows as JSON Lines, or empty.
+        url: its final URL.
+        is_sitemap: accept a plain list of URLs as a sitemap.
+        encoding: returns the Python name of the page's encoding.
     """
     if isinstance(page, XmlPage):
-        links, sitemaps = _in_xml(page)
-        dated = _dated(url, links)
-        modified = tuple(dated.values()) if any(dated.values()) else ()
-        return Found(links=tuple(dated), modified=modified, sitemaps=_folded(url, sitemaps))
+        found = Found(problems={url: Skip.INCOMPLETE} if page.is_truncated else {})
+        return _add_links(found, _xml_references(page), url=url, base=url)
+    if is_sitemap and (lines := _URL_LINE.findall(text)):
+        return _add_links(Found(), map(_Reference, lines), url=url, base=url)
+    directives = {
+        word
+        for meta in page.elements('meta[name="robots" i][content]')
+        for word in re.split(r"[\s,]+", (meta.attributes.get("content") or "").lower())
+    }
+    base = _resolve(url, page.base) or url
+    canonicals = (_resolve(base, link.attributes.get("href")) for link in page.elements("link[rel=canonical][href]"))
+    noindex = bool(directives & {"noindex", "none"})
+    found = fingerprint(page, text, records, url=canonical(url), canonical=next(canonicals, None), noindex=noindex)
     if is_sitemap:
-        return Found(links=_folded(url, _HTTP_LINE.findall(text)))
-    shown = _digest(_SPACE.sub(" ", _UNSEEN.sub(" ", text)).encode("utf-8", "replace"))
-    rows = _digest(records) if records else ""
-    # where there is no row the page itself is one, and galleries differ in their pictures alone
-    said = _digest(shown.encode(), records) if records else _digest(text.encode("utf-8", "replace"))
-    names = [folded(url), f"text {said}"]
-    base = _base(page, url)
-    for link in page.elements("link[rel=canonical][href]"):  # a hint: all pages of many sites name the first one
-        names += [f"{name} {rows or said}" for name in _folded(base, [link.attributes.get("href") or ""])]
-    return Found(
-        links=_folded(base, _in_html(page, encoding)),
-        names=tuple(dict.fromkeys(names))[:MAX_NAMES],
-        rows=rows,
-        text=_news(url, text) or _digest(shown.encode(), _pictures(page), records),
-    )
+        return found
+    references = _html_references(page, functools.cache(encoding), nofollow=bool(directives & {"nofollow", "none"}))
+    return _add_links(found, references, url=url, base=base)
 
 
-def _pictures(page: HtmlPage) -> bytes:
-    """The addresses of its pictures, without what a site says of the visitor in them."""
-    named = " ".join((image.attributes.get("src") or "").partition("?")[0] for image in page.elements("img[src]"))
-    return named.encode("utf-8", "replace")
+def _add_links(found: Found, references: Iterable[_Reference], *, url: str, base: str) -> Found:
+    """Resolve references and sort them into the fields of ``found``."""
+    links: dict[str, int] = {}
+    lists: dict[str, dict[str, None]] = {name: {} for name in ("sitemaps", "nofollow", "originals", "feeds", "actions")}
+    problems = dict(found.problems)
+    seen: set[str] = set()
+    for reference in dict.fromkeys(references):
+        href = reference.href.strip()
+        if not href or _NOT_HTTP.match(href):
+            continue
+        original = _resolve(base, href)
+        if original is None:
+            if len(problems) < MAX_PROBLEMS:
+                problems[quote(href, safe="%/:?#[]@&=", errors="replace")[:_MAX_INVALID_URL_CHARS]] = Skip.INVALID
+            continue
+        seen.add(original)
+        if len(seen) > MAX_LINKS:
+            problems[url] = Skip.INCOMPLETE
+            break
+        if reference.is_sitemap:
+            lists["sitemaps"][original] = None
+            continue
+        link = strip_visitor_parameters(original)
+        if link != original:
+            lists["originals"][original] = None
+        if reference.is_nofollow:
+            lists["nofollow"][link] = None
+        else:
+            links.setdefault(link, reference.modified)
+        if reference.is_feed:
+            lists["feeds"][link] = None
+        if reference.is_action:
+            lists["actions"][link] = None
+    lists["nofollow"] = {link: None for link in lists["nofollow"] if link not in links}
+    modified = tuple(links.values()) if any(links.values()) else ()
+    fields = {name: tuple(urls) for name, urls in lists.items()}
+    return replace(found, links=tuple(links), modified=modified, problems=problems, **fields)
 
 
-def _base(page: HtmlPage, url: str) -> str:
+def _resolve(base: str, href: str | None) -> str | None:
     try:
-        return joined(url, page.base or "")
+        return canonical(joined(base, href or ""))
     except MalformedInput:
-        return url
+        return None
 
 
-def _in_html(page: HtmlPage, encoding: Callable[[], str]) -> Iterator[str]:
-    encoding = functools.cache(encoding)  # it reads the page
-    for meta in page.elements('meta[name="robots" i][content]'):
-        if {"nofollow", "none"}.intersection(re.split(r"[\s,]+", (meta.attributes.get("content") or "").lower())):
-            return
-    for link in page.elements(_LINKS):
-        attributes = link.attributes
-        related = (attributes.get("rel") or "").lower().split()
-        if "nofollow" in related:
-            continue
-        if link.tag == "link" and not _leads_on(related, attributes):
-            continue
-        reference = attributes.get("href") or attributes.get("src") or ""
-        yield _as_sent(reference, encoding)
+def _html_references(page: HtmlPage, encoding: Callable[[], str], *, nofollow: bool) -> Iterator[_Reference]:
+    for node in page.elements(_LINKS):
+        attributes = node.attributes
+        rel = (attributes.get("rel") or "").lower().split()
+        is_feed = "alternate" in rel and _FEED_TYPE.match(attributes.get("type") or "") is not None
+        is_translation = "alternate" in rel and "hreflang" in attributes
+        if node.tag != "link" or is_feed or is_translation or "next" in rel or "prev" in rel:
+            yield _Reference(
+                _encode_query(attributes.get("href") or attributes.get("src") or "", encoding),
+                is_nofollow=nofollow or "nofollow" in rel,
+                is_feed=is_feed,
+                is_action=is_action_label(node.text()) or not _ACTION_ATTRIBUTES.isdisjoint(attributes),
+            )
 
 
-def _as_sent(reference: str, encoding: Callable[[], str]) -> str:
-    """An address whose query is written as browsers send it: in the encoding of its page (WHATWG's URL standard)."""
-    head, mark, query = reference.partition("?")
+def _encode_query(href: str, encoding: Callable[[], str]) -> str:
+    """Escape the query in the page's encoding, as browsers do (WHATWG URL standard)."""
+    head, mark, query = href.partition("?")
     if query.isascii() or encoding().startswith("utf"):
-        return reference
-    return head + mark + _FOREIGN.sub(lambda found: quote(found[0].encode(encoding(), "xmlcharrefreplace")), query)
+        return href
+    return head + mark + _NON_ASCII.sub(lambda match: quote(match[0].encode(encoding(), "xmlcharrefreplace")), query)
 
 
-def _leads_on(related: list[str], attributes: Mapping[str, str | None]) -> bool:
-    """Whether a ``link`` element names a page, a translation of this one, or a feed."""
-    if "alternate" in related:
-        return "hreflang" in attributes or _FEED.match(attributes.get("type") or "") is not None
-    return "next" in related or "prev" in related
-
-
-def _in_xml(page: XmlPage) -> tuple[list[tuple[str, int]], list[str]]:
-    """Links, each with when it changed last, and sitemaps: of a sitemap, an index of them, or a feed."""
-    links: list[tuple[str, int]] = []
-    sitemaps: list[str] = []
-    for name, within, text, attributes in page.elements():
-        if name == "loc" and within == "sitemap":
-            sitemaps.append(text)
-        elif (name == "loc" and within == "url") or (name == "guid" and text.startswith("http")):
-            links.append((text, 0))
-        elif name == "lastmod" and within == "url" and links:
-            links[-1] = (links[-1][0], _time_of(text))
+def _xml_references(page: XmlPage) -> list[_Reference]:
+    """Collect the references of a sitemap, a sitemap index or a feed."""
+    references: list[_Reference] = []
+    for name, parent, text, attributes in page.elements():
+        if (parent, name) in {("sitemap", "loc"), ("sitemapindex", "sitemap")}:
+            references.append(_Reference(text, is_sitemap=True))
+        elif (parent, name) == ("url", "loc"):
+            references.append(_Reference(text))
+        elif (parent, name) == ("url", "lastmod") and references:
+            references[-1] = references[-1]._replace(modified=_parse_lastmod(text))
+        elif name == "guid" and text.startswith("http") and attributes.get("isPermaLink") != "false":
+            references.append(_Reference(text))
         elif name == "link":
             is_page = attributes.get("rel", "alternate") in {"alternate", "next"}
-            links.append((attributes["href"] if "href" in attributes and is_page else text, 0))
-    return links, sitemaps
+            references.append(_Reference(attributes["href"] if "href" in attributes and is_page else text))
+    return references
 
 
-def _time_of(date: str) -> int:
-    """The latest moment that a date of a sitemap can mean, Unix seconds; 0: none that can be read."""
+def _parse_lastmod(date: str) -> int:
+    """Return the latest Unix time that a sitemap date can mean, or 0 if it is invalid."""
     try:
-        moment = datetime.fromisoformat(date.strip())
-        if len(date.strip()) <= len("2026-01-31"):
-            moment += timedelta(hours=36)  # the end of that day, wherever it is
+        moment = datetime.fromisoformat(date)
+        if len(date) <= len("2026-01-31"):
+            moment += timedelta(hours=36)  # the end of that day in any time zone
         return max(0, int(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()))
     except (ValueError, OverflowError):
         return 0
-
-
-def _folded(base: str, references: Iterable[str]) -> tuple[str, ...]:
-    """These references as addresses, each once; what is none is left out."""
-    return tuple(_dated(base, ((reference, 0) for reference in references)))
-
-
-def _dated(base: str, references: Iterable[tuple[str, int]]) -> dict[str, int]:
-    """The same, each with its time."""
-    found: dict[str, int] = {}
-    for said, modified in references:
-        reference = said.strip()
-        if not reference or reference.startswith(("#", "javascript:", "mailto:", "tel:", "data:")):
-            continue
-        try:
-            found.setdefault(folded(joined(base, reference)), modified)
-        except MalformedInput:
-            continue
-        if len(found) >= MAX_LINKS:
-            break
-    return found
-
-
-def _news(url: str, text: str) -> str | None:
-    """A digest of what a page with a date in its address says besides dates; None where the address has none."""
-    if not _YEAR_IN_URL.search(url):
-        return None
-    dates = {near for number in re.findall(r"\d+", url) for near in range(int(number[:9]) - 1, int(number[:9]) + 2)}
-    words = _WORD_OF_DATE.sub("", _UNSEEN.sub(" ", text))
-    numbers = [_value(found) for found in _NUMBER.finditer(words[:200_000])]
-    runs = {one for one, after in pairwise(numbers) if after == one + 1 and one < 32}
-    dates |= runs | {one + 1 for one in runs}
-    words = _NUMBER.sub(lambda found: "" if _value(found) in dates else found.group(), words)
-    return _digest(_SPACE.sub(" ", words).encode("utf-8", "replace"))
-
-
-def _value(number: re.Match[str]) -> int:
-    """A number as it may stand in a date; one that is too long for it is none."""
-    digits = number.group().rstrip("stndrh")
-    return int(digits) if len(digits) < 10 else -1
-
-
-def _digest(*parts: bytes) -> str:
-    digest = blake2b(digest_size=12)
-    for part in parts:
-        digest.update(len(part).to_bytes(8, "big") + part)
-    return digest.hexdigest()

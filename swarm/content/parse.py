@@ -11,6 +11,7 @@ import contextlib
 import functools
 import gzip
 import io
+import re
 import zlib
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
@@ -39,12 +40,15 @@ __all__ = [
 
 #: A tree takes about 200 times the bytes of a page that is all tags (measured: 4 MB, 700 MB).
 MAX_PAGE_BYTES: Final = 16 * 1024 * 1024
+#: The limit of the sitemap protocol.
+MAX_SITEMAP_BYTES: Final = 50 * 1024 * 1024
 #: Of one page.
 MAX_RECORDS: Final = 50_000
 #: All records of one page together: a selector may name a whole page, once a record.
 MAX_RECORD_CHARACTERS: Final = 32 * 1024 * 1024
 #: All tasks of a job have the same selectors, and each task checks its own.
 REMEMBERED_SELECTORS: Final = 1_024
+_SITEMAP_START: Final = re.compile(rb"<(?:urlset|sitemapindex)\b|^https?://")
 _GZIP: Final = b"\x1f\x8b"
 
 Record = dict[str, Any]
@@ -220,9 +224,10 @@ def _unpacked(page: bytes) -> bytes:
         unpacked = bytearray()
         # what came before a fault counts: a file may be cut, or have something behind it
         with contextlib.suppress(EOFError, OSError, zlib.error), gzip.open(io.BytesIO(page)) as file:
-            while len(unpacked) <= MAX_PAGE_BYTES and (piece := file.read1()):
+            while len(unpacked) <= MAX_SITEMAP_BYTES and (piece := file.read1()):
                 unpacked += piece
         page = bytes(unpacked) or page
-    if len(page) > MAX_PAGE_BYTES:
-        raise MalformedInput(f"a page of more than {MAX_PAGE_BYTES} bytes, the most that is parsed")
+    limit = MAX_SITEMAP_BYTES if _SITEMAP_START.search(page, 0, 16_384) else MAX_PAGE_BYTES
+    if len(page) > limit:
+        raise MalformedInput(f"a page of more than {limit} bytes, the most that is parsed")
     return page

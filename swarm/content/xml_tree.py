@@ -32,6 +32,11 @@ _PROLOG: Final = re.compile(
 _ROOT: Final = re.compile(r"<([\w:.-]+)")
 #: Feeds and sitemaps are served as text/html often enough, some of them without a prolog.
 _FEEDS: Final = frozenset({"rss", "feed", "rdf:rdf", "urlset", "sitemapindex", "opml"})
+#: A feed or sitemap after stray output, such as a PHP warning or extra byte order marks.
+_LATE_ROOT: Final = re.compile(
+    r"<(?:urlset|sitemapindex|rss|feed)[\s>]|<(?P<html>html|body|!doctype html)", re.IGNORECASE
+)
+_MAX_STRAY_CHARS: Final = 16_384
 
 #: Feeds use HTML's entities, and "&" as it is, neither of which XML knows; within CDATA it is a letter.
 _AMPERSAND: Final = re.compile(r"<!\[CDATA\[(?:.*?\]\]>|.*)|&(#?\w+;)?", re.DOTALL)
@@ -50,6 +55,10 @@ def open_xml(text: str, content_type: str | None) -> XmlPage | None:
     prolog = _PROLOG.match(text)
     start = prolog.end() if prolog else 0
     root = _ROOT.match(text, start)
+    is_stray = root is None or root[1].lower() in {"br", "b", "font"}  # PHP formats its warnings with these
+    late = _LATE_ROOT.search(text, start, start + _MAX_STRAY_CHARS) if is_stray else None
+    if late is not None and not late["html"] and text.rstrip().endswith(">"):
+        return XmlPage(text[late.start() :])
     if root is None or root[1].lower() == "html":
         return None
     is_declared = text[:start].lstrip().startswith("<?xml")
@@ -73,6 +82,10 @@ class XmlPage:
         text = _ROOT.sub(rf"\g<0>{declared}", text, count=1)
         parser = etree.XMLParser(recover=True, resolve_entities=False, no_network=True, huge_tree=True)
         root = etree.fromstring(text.encode("utf-8", "replace"), parser)
+        #: The root element is never closed.
+        self.is_truncated = len(root) > 0 and not re.search(
+            rf"</(?:[\w.-]+:)?{re.escape(root.tag.rpartition('}')[2])}\s*>", text
+        )
         names: set[str] = set()
         attributes: set[str] = set()
         prefixes = {prefix: uri for prefix, uri in root.nsmap.items() if prefix}

@@ -1,18 +1,16 @@
-"""``crawl-page``: fetch a page, extract records as ``scrape`` does, and say what it leads to.
+"""The ``crawl-page`` executor: fetch a page, extract its rows as ``scrape`` does, and report its links.
 
-Which links become tasks the root decides (``rendezvous.ledger.crawl``). Sitemaps and feeds are lists of pages: they
-give links, never rows. A page on which no selector finds anything gives no row either: most pages only lead on.
+The root decides which links become tasks (``rendezvous.ledger.frontier``). Sitemaps and feeds give links but no rows.
+A page on which no selector matches gives no row either.
 """
 
 from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Mapping
 from functools import partial
-from itertools import zip_longest
 from typing import Annotated, Any, Final
-from urllib.parse import urljoin
 
 import attrs
 import msgspec
@@ -20,20 +18,19 @@ from msgspec import Meta
 
 from swarm.content.earlier import GONE_STATUS, Earlier
 from swarm.content.fields import JSON, data_of
-from swarm.content.found import MAX_LINKS, Found
+from swarm.content.found import MAX_LINKS, Fingerprint, Found
 from swarm.content.manifest import UrlOutcome
 from swarm.content.required import say_missing
-from swarm.content.scope import folded
-from swarm.content.urls import joined
-from swarm.errors import MalformedInput
+from swarm.content.scope import folded, matches
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.each_url import MAX_DETAIL_CHARS, check_status, each_url, outcome_of
 from swarm.executors.login import check_login
 from swarm.executors.parser import Parser, open_parser
-from swarm.executors.scrape import DEFAULT_OK_STATUS, FieldName, ScrapeSpec, Selector, check_fields
+from swarm.executors.scrape import FieldName, ScrapeSpec, Selector, check_fields
+from swarm.executors.sitemaps import add_sitemaps, resolve_all
 from swarm.executors.spec import read_spec
 from swarm.model import Reason, is_retryable
-from swarm.wire import Count, TaskBody
+from swarm.wire import Count, Glob, TaskBody
 
 #: The site's answer where a page is as it was.
 NOT_MODIFIED: Final = 304
@@ -43,6 +40,9 @@ _NEXT_PART: Final = re.compile(r'^link:.*<([^<>]+)>[^<\r\n]*;\s*rel="?next\b', r
 _MARKUP_TYPE: Final = re.compile(r"html|\bxml\b|gzip")
 #: Text without markup, which is read only if it is a start URL.
 _TEXT_EXPORTS: Final = frozenset({"text/calendar", "text/css", "text/csv", "text/tab-separated-values", "text/vcard"})
+#: The failure reason of a sitemap whose response is something else.
+_BAD_SITEMAP: Final = "bad_sitemap"
+_FILE: Final = msgspec.json.encode(Found(fingerprint=Fingerprint(is_file=True)))
 
 
 class CrawlSpec(ScrapeSpec, frozen=True):
@@ -55,6 +55,7 @@ class CrawlSpec(ScrapeSpec, frozen=True):
         sitemaps: look for the site's lists of its pages as well.
         is_sitemap: it is such a list.
         listed: how many such lists lead to it; the root counts.
+        extract_from: globs for the final URLs of the pages that give rows; all pages if empty.
     """
 
     extract: Annotated[dict[FieldName, Selector], Meta(max_length=100)] = msgspec.field(default_factory=dict)
@@ -62,6 +63,7 @@ class CrawlSpec(ScrapeSpec, frozen=True):
     sitemaps: bool = False
     is_sitemap: bool = False
     listed: Count = 0
+    extract_from: Annotated[tuple[Glob, ...], Meta(max_length=100)] = ()
 
 
 class Crawl:
@@ -117,7 +119,7 @@ class Crawl:
                 gone = earlier.gone(capture.url, capture.status) if is_gone else None
                 if gone is None:
                     return earlier.compared(outcome)
-                there = Found(links=tuple(_readable(capture.final_url, [capture.final_url])))  # a page of its own
+                there = Found(links=(folded(capture.final_url),))  # a page of its own
                 links = await tools.store(msgspec.json.encode(there))
                 return msgspec.structs.replace(gone, final_url=capture.final_url, links=links)
 
@@ -132,30 +134,47 @@ class Crawl:
 
 
 async def _keep(capture: Capture, spec: CrawlSpec, tools: Tools, parser: Parser) -> UrlOutcome:
+    """Parse a response, and store its body, rows and links."""
     if _is_unreadable(spec, capture.headers.get("content-type", "")):
-        return outcome_of(capture, record_count=0, detail="not downloaded: the selectors cannot read this content type")
+        detail = "not downloaded: the selectors cannot read this content type"
+        return outcome_of(capture, links=await tools.store(_FILE), record_count=0, detail=detail)
+    is_wanted = not spec.extract_from or matches(capture.final_url, spec.extract_from)
     if not (spec.is_sitemap or _is_text(capture) or (_is_json(capture) and _wants_json(spec))):
-        return outcome_of(capture, body=await tools.store(capture.body))
-    wanted = {"url": capture.final_url, "is_sitemap": spec.is_sitemap}
-    parsed = await parser.extract(capture, spec.extract, each=spec.each, links=wanted, schema=spec.schema)
-    found = parsed.links
-    if _is_json(capture) and (following := _NEXT_PART.search(capture.answers[-1].head)):
-        leads_to = msgspec.json.decode(found, type=Found)
-        links = (*leads_to.links[: MAX_LINKS - 1], *_readable(capture.final_url, [following[1]]))
-        found = msgspec.json.encode(msgspec.structs.replace(leads_to, links=tuple(dict.fromkeys(links))))
+        return outcome_of(capture, body=await tools.store(capture.body), record_count=None if is_wanted else 0)
+    selectors = spec.extract if is_wanted and not spec.is_sitemap else {}
+    link_options = {"url": capture.final_url, "is_sitemap": spec.is_sitemap}
+    parsed = await parser.extract(capture, selectors, each=spec.each, links=link_options, schema=spec.schema)
+    found = _add_next_page(msgspec.json.decode(parsed.links, type=Found), capture)
+    if spec.is_sitemap and found.names:
+        raise TaskFailed(_BAD_SITEMAP, "the response is neither XML nor a list of URLs", retryable=False)
     if spec.sitemaps:
-        found = await _with_sitemaps(capture.final_url, found, tools, parser)
-    contents = {"links": found, "body": capture.body}
-    kept: dict[str, Any] = {}
-    is_list = not msgspec.json.decode(found, type=Found).names  # a sitemap or a feed
-    if spec.extract or is_list:
-        missing = "" if is_list else say_missing(spec.require, parsed.found)
-        is_empty = is_list or not parsed.found or bool(missing)
-        kept = {"record_count": 0 if is_empty else parsed.count, "detail": missing[:MAX_DETAIL_CHARS]}
-        if not is_empty:
-            contents["records"] = parsed.records
-    refs = await tools.store_all(*contents.values())
-    return outcome_of(capture, **kept, **dict(zip(contents, refs, strict=True)))
+        found = await add_sitemaps(found, capture.final_url, tools, parser)
+    is_source = is_wanted and bool(found.names)  # sitemaps and feeds have no names
+    missing = say_missing(spec.require, parsed.found) if is_source else ""
+    contents, count = {"body": capture.body}, None
+    if is_source and parsed.found and not missing:
+        contents["records"], count = parsed.records, parsed.count
+    elif spec.extract or not is_source:
+        found, count = _without_rows(found, capture), 0
+    contents["links"] = msgspec.json.encode(found)
+    refs = dict(zip(contents, await tools.store_all(*contents.values()), strict=True))
+    return outcome_of(capture, record_count=count, detail=missing[:MAX_DETAIL_CHARS], **refs)
+
+
+def _add_next_page(found: Found, capture: Capture) -> Found:
+    """Add the next page of a JSON API, from the ``Link`` header."""
+    if not _is_json(capture) or not (match := _NEXT_PART.search(capture.answers[-1].head)):
+        return found
+    links = (*found.links[: MAX_LINKS - 1], *resolve_all(capture.final_url, [match[1]]))
+    return msgspec.structs.replace(found, links=tuple(dict.fromkeys(links)))
+
+
+def _without_rows(found: Found, capture: Capture) -> Found:
+    """Clear the digests of rejected rows, so that they don't count as progress."""
+    is_page = "html" in capture.headers.get("content-type", "html").lower() or _is_json(capture)
+    is_file = not (is_page or found.links or found.nofollow or found.sitemaps)
+    fingerprint = msgspec.structs.replace(found.fingerprint, rows=(), is_file=is_file)
+    return msgspec.structs.replace(found, rows="", fingerprint=fingerprint)
 
 
 def _is_unreadable(spec: CrawlSpec, content_type: str) -> bool:
@@ -181,31 +200,3 @@ def _is_json(capture: Capture) -> bool:
 def _wants_json(spec: CrawlSpec) -> bool:
     """Whether something is taken of answers that are JSON; others find HTML in the texts of such an answer."""
     return any(data_of(field) == JSON for field in (spec.each or "", *spec.extract.values()))
-
-
-async def _with_sitemaps(url: str, found: bytes, tools: Tools, parser: Parser) -> bytes:
-    """What a page leads to, and the site's lists: those that robots.txt names, else the one at the usual place."""
-    named = tuple(_readable(url, await tools.sitemaps(url) if tools.sitemaps is not None else ()))
-    leads_to = msgspec.json.decode(found, type=Found)
-    if named:
-        return msgspec.json.encode(msgspec.structs.replace(leads_to, sitemaps=(*leads_to.sitemaps, *named)))
-    usual = urljoin(url, "/sitemap.xml")
-    try:
-        capture = await (tools.download(usual, is_sitemap=True) if tools.download else tools.fetch(usual))
-        check_status(capture, DEFAULT_OK_STATUS)
-        parsed = await parser.extract(capture, {}, links={"url": usual})
-    except (TaskFailed, TaskDeferred):  # most small sites have none
-        return found
-    listed = msgspec.json.decode(parsed.links, type=Found)
-    if listed.names:  # a page that says that there is none
-        return found
-    dated = dict.fromkeys(leads_to.links, 0) | dict(zip_longest(listed.links, listed.modified, fillvalue=0))
-    links, modified = tuple(dated)[:MAX_LINKS], tuple(dated.values())[:MAX_LINKS]
-    sitemaps = (*leads_to.sitemaps, *listed.sitemaps)
-    return msgspec.json.encode(msgspec.structs.replace(leads_to, links=links, modified=modified, sitemaps=sitemaps))
-
-
-def _readable(base: str, references: Iterable[str]) -> Iterator[str]:
-    for reference in references:
-        with contextlib.suppress(MalformedInput):
-            yield folded(joined(base, reference))

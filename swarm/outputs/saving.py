@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from attrs import evolve
 
-from swarm.model import DUPLICATE, Status
+from swarm.model import DISCARDED, Status
 from swarm.outputs.formats import write_rows
 from swarm.outputs.guard import check_empty_run, check_verdict, has_values
 from swarm.outputs.output import open_output
@@ -94,7 +94,7 @@ def save(
 
 def _list_emptied_urls(result: Result) -> Sequence[str]:
     """Return the URLs that were read successfully and have no rows of their own."""
-    if result.reason == DUPLICATE:
+    if result.reason in DISCARDED:
         return () if AGAIN in result.meta else result.urls
     outcomes = result.manifest.outcomes if result.manifest else ()
     return [outcome.url for outcome in outcomes if outcome.reason is None and outcome.record_count == 0]

@@ -36,7 +36,7 @@ from swarm.model import Cid
 from swarm.signing import JoinLink
 from swarm.turn_wire import CancelPush, CompletionProof, Grant, GrantPush, Nudge, PausePush, Stats
 from swarm.web.guard import Guard
-from swarm.wire import MAX_LABELS, REQUESTS, Announcement, Hello, Settings
+from swarm.wire import CRAWL_OPTIONS, MAX_LABELS, REQUESTS, Announcement, Hello, Settings
 from swarm.worker.block_sender import PutBlocks, SendBlocks, upload_all
 from swarm.worker.channel_watch import watch_channel
 from swarm.worker.dispatch import Counters, Dispatch
@@ -208,7 +208,9 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
         version=swarm.__version__,
         kinds=executors.kinds(),
         slots=settings.slots,
-        labels=(*settings.labels, FIELDS, VALUES, REQUESTS, *((MARKDOWN,) if has_markdown() else ()))[:MAX_LABELS],
+        labels=(*settings.labels, FIELDS, VALUES, REQUESTS, CRAWL_OPTIONS, *((MARKDOWN,) if has_markdown() else ()))[
+            :MAX_LABELS
+        ],
         region=settings.region,
         peer_id=identity.peer_id,
     )

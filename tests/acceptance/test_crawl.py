@@ -57,7 +57,7 @@ def test_one_command_gives_each_page_of_a_site_once_through_a_pause(scene: Scene
     numbers = sorted(int(row["title"].rsplit(" ", 1)[1]) for row in rows)
     assert numbers == list(range(1, PRODUCTS + 1))
     assert all(re.fullmatch(r"€ \d+\.\d\d", row["price"]) for row in rows)
-    assert "in patterns that never end" in said
+    assert "similar URLs led to no new rows" in said
 
     asked = Counter(log.read_text().split())
     homes = {f"XDG_{name}_HOME": str(scene.directory / name.lower()) for name in ("CONFIG", "DATA", "STATE")}

@@ -11,12 +11,14 @@ import pytest
 import uuid_utils
 
 from rendezvous.ledger.crawl import KIND, key_of
-from rendezvous.ledger.crawl_traps import KNOWN_IN_A_ROW
+from rendezvous.ledger.frontier.quotas import Quota
 from rendezvous.ledger.ops import Cancel, ChangeRules, Follow, Forget, LeaseRef, Submit, Sweep
+from swarm.content.found import Fingerprint
 from swarm.model import DUPLICATE, Refusal, RefusalCode, TaskId
 from swarm.wire import REQUEST, CrawlRules, RequestOptions
 from tests.rendezvous.ledger_world import ALICE, NOOP, World, check_consistency, new_task
 
+ECHO_QUOTA = Quota.ECHO.value.requests
 SITE = "https://shop.example"
 CRAWLER = msgspec.structs.replace(NOOP, kinds=frozenset({KIND}))
 
@@ -122,7 +124,7 @@ def test_a_crawl_that_has_pages_outlasts_a_site_that_is_away_for_a_while(world: 
 
 
 def test_what_is_out_of_scope_too_deep_or_no_page_is_written_down(world: World) -> None:
-    crawl = Crawl(world, depth=1, exclude=("/private/*",))
+    crawl = Crawl(world, spec={"extract": {}}, depth=1, exclude=("/private/*",))
     links = ["/a", "https://www.shop.example/b", "https://elsewhere.example/", "/private/x", "/photo.JPG", "/a"]
 
     fetched = crawl.run({"/": links, "/a": ["/deeper"]})
@@ -199,7 +201,7 @@ def test_a_crawl_turns_back_where_nothing_new_is_said(world: World) -> None:
             crawl.lead(page[1], following, text="no events")
 
     assert len([path for path in fetched if path.startswith("/products")]) == 40
-    assert len([path for path in fetched if path.startswith("/calendar")]) == KNOWN_IN_A_ROW + 2
+    assert len([path for path in fetched if path.startswith("/calendar")]) == ECHO_QUOTA + 3
     assert crawl.left_out() == {"trap": 1}
 
 
@@ -223,23 +225,6 @@ def test_what_comes_behind_pages_that_say_the_same_is_found(world: World) -> Non
     assert set(range(40, 100)) <= set(products)
 
 
-def test_sitemaps_dont_begin_anew_with_addresses_that_say_nothing_new(world: World) -> None:
-    crawl = Crawl(world)
-    page = crawl.fetch()
-    assert page is not None
-    products = [f"/product/{number}" for number in range(KNOWN_IN_A_ROW + 1)]
-    crawl.lead(page[1], *products, sitemaps=tuple(f"{SITE}/{number}.xml" for number in range(4)), text="the first page")
-    leases = {}
-    while (page := crawl.fetch()) is not None:
-        leases[page[0].removeprefix(SITE)] = page[1]
-    for path in products:
-        crawl.lead(leases[path], text="sold out")
-    for sitemap in range(4):
-        crawl.lead(leases[f"/{sitemap}.xml"], *(f"/product/{100 * sitemap + number}" for number in range(50, 55)))
-
-    assert len(crawl.run({})) == 1
-
-
 def test_an_error_page_with_relative_links_leads_nowhere(world: World) -> None:
     crawl = Crawl(world)
     page = crawl.fetch()
@@ -251,7 +236,7 @@ def test_an_error_page_with_relative_links_leads_nowhere(world: World) -> None:
         path = page[0].removeprefix(SITE)
         crawl.lead(page[1], f"{path}more/about/", f"{path}help/", text="nothing here")
 
-    assert fetched < 3 * KNOWN_IN_A_ROW
+    assert fetched < ECHO_QUOTA + 12
 
 
 def test_a_list_is_looked_at_in_some_ways_and_not_in_all(world: World) -> None:
@@ -278,12 +263,6 @@ def test_parameters_are_the_same_in_any_order(world: World) -> None:
     crawl = Crawl(world)
 
     assert crawl.run({"/": ["/show?id=1&lang=en", "/show?lang=en&id=1"]}) == ["/", "/show?id=1&lang=en"]
-
-
-def test_links_that_repeat_their_own_path_lead_nowhere(world: World) -> None:
-    crawl = Crawl(world)
-
-    assert crawl.run({"/": ["/a/b/a/b/a/b/", "/a/a/", "/2024/12/12/12"]}) == ["/", "/a/a/", "/2024/12/12/12"]
 
 
 def test_a_stale_lease_adds_nothing(world: World) -> None:
@@ -365,7 +344,7 @@ def test_a_page_that_leads_to_one_that_fails_keeps_its_rows(world: World) -> Non
     assert crawl.lead(second[1], names=(f"{SITE}/x", "text y")) == first[1].task  # they lead to one another
 
 
-def test_a_redirect_to_an_address_that_was_left_out_is_a_page(world: World) -> None:
+def test_a_redirect_to_an_excluded_url_is_dropped(world: World) -> None:
     crawl = Crawl(world, exclude=("/new",))
     page = crawl.fetch()
     assert page is not None
@@ -373,7 +352,8 @@ def test_a_redirect_to_an_address_that_was_left_out_is_a_page(world: World) -> N
     old = crawl.fetch()
     assert old is not None
 
-    assert crawl.lead(old[1], names=(f"{SITE}/new", "text")) is None
+    assert crawl.lead(old[1], names=(f"{SITE}/new", "text")) == old[1].task
+    assert world.task(old[1].task).reason == "out_of_scope"
 
 
 def test_sitemaps_cost_no_pages_and_are_no_step(world: World) -> None:
@@ -390,20 +370,40 @@ def test_sitemaps_cost_no_pages_and_are_no_step(world: World) -> None:
     assert [path for path in fetched if not path.endswith(".xml")] == ["/a", "/b", "/c"]
 
 
-def test_new_text_opens_a_pattern_again(world: World) -> None:
+def test_a_new_row_releases_the_links_that_a_quota_held(world):
     crawl = Crawl(world)
-    page = crawl.fetch()
-    assert page is not None
-    crawl.lead(page[1], *(f"/product/{number}" for number in range(KNOWN_IN_A_ROW + 3)))
-    for _ in range(KNOWN_IN_A_ROW + 2):
-        page = crawl.fetch()
-        assert page is not None
-        crawl.lead(page[1], text="sold out")
-    page = crawl.fetch()
-    assert page is not None
-    crawl.lead(page[1], "/product/99", text="a kettle")
+    feeds = tuple(f"{SITE}/{number}/feed" for number in range(25))
+    crawl.lead(crawl.fetch()[1], *feeds, feeds=feeds, text="home")
+    assert crawl.left_out() == {"trap": 5}
 
-    assert crawl.run({}) == ["/product/99"]
+    crawl.lead(crawl.fetch()[1], "/item")
+    url, lease = crawl.fetch()
+    assert url == f"{SITE}/item"  # suspicious links have a lower priority
+    crawl.lead(lease, text="item", rows="item")
+
+    assert crawl.left_out() == {}
+    assert len(crawl.run({})) == 24
+
+
+def test_a_calendar_whose_heading_is_a_new_row_in_every_month_ends(world):
+    crawl = Crawl(world)
+    months = 0
+    while (page := crawl.fetch()) is not None and months < 600:
+        months += 1
+        crawl.lead(page[1], f"/month/{months}", text="empty", rows=page[0], fingerprint=Fingerprint(echoes_url=True))
+
+    assert months > Quota.CHAIN.value.requests
+    assert crawl.left_out() == {"trap": 1}
+
+
+def test_changed_rules_follow_nofollow_links(world):
+    crawl = Crawl(world, exclude=("/a",))
+    crawl.lead(crawl.fetch()[1], nofollow=(f"{SITE}/a",))
+
+    for follow_nofollow, fetched in ((False, []), (True, ["/a"])):
+        rules = CrawlRules(start=(f"{SITE}/",), follow_nofollow=follow_nofollow)
+        world.do(ChangeRules(owner="owner", job=crawl.job, rules=rules))
+        assert crawl.run({}) == fetched
 
 
 def test_a_long_address_is_taken(world: World) -> None:

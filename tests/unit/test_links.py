@@ -123,7 +123,7 @@ def test_what_other_directives_say_is_no_refusal() -> None:
 def test_many_names_and_long_numbers_break_nothing() -> None:
     many = "".join(f'<link rel="canonical" href="/{number}">' for number in range(40))
 
-    assert len(found(many + "9" * 5_000, url="https://a.example/2031/5").names) == 16
+    assert len(found(many + "9" * 5_000, url="https://a.example/2031/5").names) == 2
 
 
 def test_two_pages_are_one_where_text_and_rows_are_the_same() -> None:
@@ -135,15 +135,6 @@ def test_two_pages_are_one_where_text_and_rows_are_the_same() -> None:
     assert set(one.names) & set(other.names)
     assert not set(one.names) & set(differing.names)
     assert one.names[0] == f"{URL}?a=1"
-
-
-def test_a_canonical_address_is_a_hint_that_rows_must_bear_out() -> None:
-    def named(number: int, row: bytes) -> set[str]:
-        page = f'<link rel="canonical" href="/list"><p>page {number}</p>'
-        return {*found(page, url=f"{URL}?page={number}", records=row).names}
-
-    assert named(1, b"same") & named(2, b"same")
-    assert not named(1, b"one") & named(2, b"two")  # many a list names its first page on all
 
 
 @pytest.mark.parametrize("days", [range(1, 31), range(1, 29)])

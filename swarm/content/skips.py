@@ -1,0 +1,70 @@
+"""Reasons for not following a link, as shown by the crawl summary, ``swarm why`` and the dashboard."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Final
+
+from swarm.wire import CrawlRules
+
+
+class Skip(StrEnum):
+    """A reason for not following a link. The values are stored and transmitted."""
+
+    SCOPE = "scope"
+    EXCLUDED = "excluded"
+    DEPTH = "depth"
+    MAX_PAGES = "max_pages"
+    BUDGET = "budget"
+    NOFOLLOW = "nofollow"
+    MEDIA = "no_page"
+    FILE_TYPE = "file_type"
+    TRAP = "trap"
+    ACTION = "action"
+    REWRITTEN = "rewritten"
+    INVALID = "invalid_url"
+    INCOMPLETE = "incomplete"
+
+
+#: Skips that may have lost rows although neither the user nor the site asked for them. ``--strict`` fails on these.
+GUESSES: Final = frozenset({Skip.FILE_TYPE, Skip.TRAP, Skip.ACTION, Skip.INCOMPLETE})
+#: Recorded for ``/sitemap.xml``, which is fetched with the start page and has no task. It isn't counted as a skip.
+DEFAULT_SITEMAP: Final = "default_sitemap"
+#: Reported by workers in ``Found.problems``. No change of rules makes these links followable.
+PROBLEMS: Final = frozenset({Skip.INVALID, Skip.INCOMPLETE, DEFAULT_SITEMAP})
+
+DESCRIPTIONS: Final[dict[str, str]] = {
+    Skip.SCOPE: "outside the crawl's scope",
+    Skip.EXCLUDED: "excluded by --include or --exclude",
+    Skip.DEPTH: "deeper than the depth limit",
+    Skip.MAX_PAGES: "over the page limit",
+    Skip.BUDGET: "over the job's budget or your allowance",
+    Skip.NOFOLLOW: "marked nofollow",
+    Skip.MEDIA: "image, archive or other binary file, judging by the extension",
+    Skip.FILE_TYPE: "similar URLs returned files, not pages",
+    Skip.TRAP: "similar URLs led to no new rows",
+    Skip.ACTION: "might log you out or change data",
+    Skip.REWRITTEN: "replaced by the URL without session and tracking parameters",
+    Skip.INVALID: "not a valid URL",
+    Skip.INCOMPLETE: "read only in part, because it is truncated or has over 50,000 links",
+}
+_OVERRIDES: Final[dict[str, str]] = {
+    Skip.SCOPE: "a wider --scope, or another start URL",
+    Skip.DEPTH: "a higher --depth",
+    Skip.MAX_PAGES: "a higher --max-pages",
+    Skip.NOFOLLOW: "--follow-nofollow",
+    Skip.MEDIA: "--disable-guard file-types",
+    Skip.FILE_TYPE: "--disable-guard file-types",
+    Skip.TRAP: "--disable-guard traps",
+    Skip.ACTION: "--disable-guard actions",
+    Skip.REWRITTEN: "--disable-guard parameters",
+}
+
+
+def explain(reason: str, rules: CrawlRules) -> tuple[str, str | None]:
+    """Return the description of a reason, and the option that overrides it, if any."""
+    if reason != Skip.EXCLUDED:
+        return DESCRIPTIONS.get(reason, reason), _OVERRIDES.get(reason)
+    if not rules.include:
+        return "excluded by --exclude", None
+    return DESCRIPTIONS[reason] if rules.exclude else "excluded by --include", "--extract-from instead of --include"

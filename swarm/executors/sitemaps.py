@@ -1,0 +1,65 @@
+"""Sitemap discovery for the start page of a crawl."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterable
+from itertools import zip_longest
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from swarm.content.found import MAX_LINKS, Found
+from swarm.content.skips import DEFAULT_SITEMAP
+from swarm.content.urls import canonical, joined
+from swarm.errors import MalformedInput
+from swarm.executors.base import TaskDeferred, TaskFailed, Tools
+from swarm.executors.each_url import check_status
+from swarm.executors.parser import Parser
+from swarm.executors.scrape import DEFAULT_OK_STATUS
+from swarm.model import Reason
+
+#: Failures of ``/sitemap.xml`` that mean the site has none for us.
+_ABSENT: Final = frozenset({Reason.HTTP_4XX, Reason.FORBIDDEN, Reason.ROBOTS})
+
+
+async def add_sitemaps(found: Found, url: str, tools: Tools, parser: Parser) -> Found:
+    """Add the sitemaps that robots.txt names to a page's links, or else the contents of ``/sitemap.xml``.
+
+    Most sites have no ``/sitemap.xml``, so it is fetched here instead of in a task that would fail. If it may exist but
+    can't be read now, it does get a task, with the usual retries and error report.
+    """
+    if named := resolve_all(url, await tools.sitemaps(url) if tools.sitemaps is not None else ()):
+        return _with_tasks(found, named)
+    default = canonical(joined(url, "/sitemap.xml"))
+    checked = replace(found, problems={**found.problems, default: DEFAULT_SITEMAP})
+    try:
+        capture = await (tools.download(default, is_sitemap=True) if tools.download else tools.fetch(default))
+        check_status(capture, DEFAULT_OK_STATUS)
+        parsed = await parser.extract(capture, {}, links={"url": default, "is_sitemap": True})
+    except (TaskFailed, TaskDeferred) as exc:
+        return checked if exc.reason in _ABSENT else _with_tasks(found, [default])
+    sitemap = msgspec.json.decode(parsed.links, type=Found)
+    if sitemap.names and "xml" not in capture.headers.get("content-type", ""):  # an error page with status 200
+        return checked
+    links = dict.fromkeys(found.links, 0) | dict(zip_longest(sitemap.links, sitemap.modified, fillvalue=0))
+    if sitemap.names or sitemap.problems or sitemap.originals or len(links) > MAX_LINKS:
+        return _with_tasks(found, [default])
+    nofollow = tuple(link for link in found.nofollow if link not in links)
+    return _with_tasks(
+        replace(checked, links=tuple(links), modified=tuple(links.values()), nofollow=nofollow), sitemap.sitemaps
+    )
+
+
+def _with_tasks(found: Found, sitemaps: Iterable[str]) -> Found:
+    return replace(found, sitemaps=(*found.sitemaps, *sitemaps))
+
+
+def resolve_all(base: str, references: Iterable[str]) -> tuple[str, ...]:
+    """Resolve the valid references to canonical URLs."""
+    urls = []
+    for reference in references:
+        with contextlib.suppress(MalformedInput):
+            urls.append(canonical(joined(base, reference)))
+    return tuple(urls)

@@ -1,0 +1,436 @@
+"""Sites on which crawls lost rows, gave wrong ones or never ended, crawled by a real root and worker."""
+
+import hashlib
+import itertools
+import random
+import re
+from collections import Counter
+from datetime import UTC, date, datetime, timedelta
+
+import attrs
+import pytest
+
+from swarm.cli.crawl_summary import Tally, check_strict, print_summary
+from swarm.client import Client
+from swarm.crawling import begin, starts_of
+from swarm.wire import CrawlRules, RequestOptions
+from tests.acceptance.harness import Scene
+from tests.conformance.kind_sites import MISSING, WORDS, XML, Answer, Served, Site, open_sites, urlset
+from tests.patience import PATIENCE_S
+
+pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("crawl-cases")]
+
+
+def html(body, *links):
+    return Answer((body + "".join(f' <a href="{link}">link</a>' for link in links)).encode())
+
+
+@attrs.frozen
+class Run:
+    client: Client
+    job: str
+    served: Served
+    tally: Tally
+    rows: list[str]
+    summary: str
+
+    @property
+    def skipped(self):
+        return self.client.job(self.job).crawl.left_out
+
+    @property
+    def requests(self):
+        return self.served.asked.total()
+
+    @property
+    def is_complete(self):
+        return Counter(self.rows) == Counter(self.served.site.titles)
+
+    @property
+    def passes_strict(self):
+        return check_strict(self.client.job(self.job), self.tally)
+
+    def why(self, path):
+        return self.client.address(self.served.origin + path).message
+
+
+@pytest.fixture(scope="module")
+def swarm(tmp_path_factory):
+    with Scene(tmp_path_factory.mktemp("crawl-cases")) as scene:
+        limits = ("--host-rate", "0", "--newcomer-budget", "0", "--first-lease", f"{PATIENCE_S:g}")
+        root = scene.root("--p2p", "off", "--allow-private", "on", *limits)
+        scene.worker(root, "--p2p", "off", "--allow-private", "on", name="alice")
+        with Client(root.door_url, root.operator_key) as client:
+            yield root, client
+
+
+@pytest.fixture
+def site():
+    return Site()
+
+
+@pytest.fixture
+def crawl(swarm, site, capsys):
+    root, client = swarm
+    with open_sites({"site": site}) as sites:
+        served = sites["site"]
+
+        def run(start="/", *, selector="h1::text", spec=(), request=None, **rules):
+            served.asked.clear()
+            rules = CrawlRules(start=starts_of([served.origin + start]), **{"max_pages": 1_000, **rules})
+            job = begin(client, rules, {"extract": {"t": selector}, **dict(spec)}, request=request)
+            root.door.wait_done(job)
+            tally = Tally(no_ids=True)
+            rows = [row["t"] for row in tally.rows(client.results(job))]
+            print_summary(client, client.job(job), tally, has_fields=True)
+            return Run(client, job, served, tally, rows, capsys.readouterr().err.replace(served.origin, ""))
+
+        yield run
+
+
+# ── every link has an outcome ─────────────────────────────────────────────────────────────────────────────────────
+
+
+def test_a_nofollow_pager_is_reported_and_can_be_followed(site, crawl):
+    items = site.things("/p/{}", 4)
+    site.pages["/"] = html('<a rel="next nofollow" href="/list/2">next</a>', *items[:2])
+    site.page("/list/2", *items[2:])
+
+    run = crawl()
+
+    assert len(run.rows) == 2
+    assert "1 link not followed: marked nofollow (override: --follow-nofollow)\n    such as /list/2" in run.summary
+    assert "--follow-nofollow" in run.why("/list/2")
+    assert run.why("/p/4") == "no page that was fetched links to it"
+    assert "checked for a sitemap" in run.why("/sitemap.xml")
+    assert crawl(follow_nofollow=True).is_complete
+    assert crawl().why("/p/4") == "no page that was fetched links to it"  # although an older crawl fetched it
+
+
+def test_following_nofollow_links_still_obeys_robots_txt(site, crawl):
+    site.page("/", *site.things("/p/{}", 3), "/secret", head='<meta name="robots" content="NONE">')
+    site.pages["/robots.txt"] = Answer(b"User-agent: *\nDisallow: /secret", kind="text/plain")
+
+    assert "Suggested options: --follow-nofollow" in crawl().summary
+    run = crawl(follow_nofollow=True)
+
+    assert run.is_complete
+    assert run.passes_strict
+    assert "/secret" not in run.served.asked
+
+
+def test_a_nofollow_link_is_fetched_once_another_page_links_to_it(site, crawl):
+    site.pages["/"] = html(f'<a rel=nofollow href="{site.thing("/p")}">x</a>', site.page("/list", "/p"), "http://[x/")
+
+    run = crawl()
+
+    assert run.is_complete
+    assert run.skipped == {"invalid_url": 1}
+
+
+def test_extract_from_walks_the_pages_that_include_cuts_off(site, crawl):
+    items = site.things("/p/{}")
+    site.pages["/"] = html("<h1>Shop</h1>", items[0], site.lists("/list/{}", items))
+
+    summary = crawl(include=("/p/*",)).summary
+
+    assert "excluded by --include (override: --extract-from instead of --include)\n    such as /list/1" in summary
+    assert crawl(spec={"extract_from": ["/p/*"]}).is_complete
+
+
+def test_action_links_are_skipped_only_with_credentials(site, crawl):
+    actions = ["/m/logout", "/wp-login.php?action=logout&_wpnonce=1a", "/order/3/delete/"]
+    site.pages["/"] = html('<a href="/bye">Log out</a>', *actions, site.thing("/how-to-delete-files"))
+    login = RequestOptions(cookies={"sid": "1"})
+
+    run = crawl(request=login)
+
+    assert run.is_complete
+    assert run.skipped == {"action": 4}
+    assert not run.served.asked.keys() & {"/bye", *actions}
+    assert crawl().skipped == crawl(request=login, disabled_guards=("actions",)).skipped == {}
+
+
+def test_rules_apply_to_the_target_of_a_redirect(site, crawl):
+    site.redirect("/docs", "/docs/")
+    redirects = site.redirect("/docs/go", "/blog/2"), site.redirect("/docs/old", "/docs/private/a")
+    site.page("/docs/", site.thing("/docs/a"), "/blog/1", *redirects)
+    site.other = lambda target: html(f"<h1>{target}</h1>")
+
+    run = crawl("/docs", scope="prefix", exclude=("/docs/private/*",))
+
+    assert run.is_complete
+    assert "2 pages dropped: redirected" in run.summary
+    assert "excluded by --exclude" in run.why("/docs/private/a")
+
+
+def test_a_redirect_to_another_host_gives_no_row(site, crawl):
+    other = Site()
+    with open_sites({"other": other}) as served:
+        site.page("/", site.thing("/p"), site.redirect("/go/1", served["other"].origin + other.thing("/foreign")))
+        run = crawl()
+
+    assert run.is_complete
+    assert run.skipped == {"scope": 1}
+
+
+# ── finite sites are crawled completely ───────────────────────────────────────────────────────────────────────────
+
+
+def folder_listings(site):
+    years = [f"/{year}/" for year in range(2019, 2024)]
+    site.page("/", *years)
+    for year in years:
+        site.page(year, *(f"{month:02}/" for month in range(1, 13)), text="Index")
+        for month in range(1, 13):
+            site.page(f"{year}{month:02}/", "report.html", text="Index")
+            site.thing(f"{year}{month:02}/report.html")
+
+
+def frames(site):
+    frame = '<iframe src="{}"></iframe>'
+    site.page(
+        "/", *(site.page(f"/view/{n}", site.thing(f"/view/{n}/text"), text=" ", links_as=frame) for n in range(40))
+    )
+
+
+def photos_numbered_like_years(site):
+    site.page("/", "/photo/2100")
+    for n in range(2100, 2160):
+        site.titles.append(f"Item {n}")
+        site.pages[f"/photo/{n}"] = html(f'<h1>Item {n}</h1><img src="/{n}.jpg">', f"/photo/{min(n + 1, 2159)}")
+
+
+def diary_with_a_gap(site):
+    days = [f"/day/{date(2024, 6, 20) + timedelta(n)}" for n in range(60)]
+    site.page("/", days[0])
+    for n, day in enumerate(days):
+        if 10 <= n < 30:
+            site.page(day, days[n + 1], text="No events")
+        else:
+            site.thing(day, *days[n + 1 : n + 2])
+
+
+def ended_offers(site):
+    live = {0, 1, 55, 71, 93}
+    offers = [site.thing(f"/p/{n}") if n in live else site.page(f"/p/{n}", text="Offer ended") for n in range(100)]
+    site.page("/", site.lists("/list/{}", offers, by=20))
+
+
+def repeated_path_segments(site):
+    site.page("/", *map(site.thing, ("/us/new-york/new-york/new-york", "/api/log/log/log/", "/names/a/a/a/aaa.html")))
+
+
+def identifiers_named_like_sessions(site):
+    patterns = ("/talk?session_id={}", "/show?pk_id={}", "/story?sid=202403051200000{}")
+    hashed = [site.thing(f"/doc?sid={hashlib.sha256(word.encode()).hexdigest()}") for word in WORDS]
+    site.page("/", *hashed, *(item for pattern in patterns for item in site.things(pattern)))
+
+
+def pages_named_like_images(site):
+    site.page("/", *site.things("/wiki/File:Map{}.png"))
+
+
+def paged_categories(site):
+    site.page("/", *(f"/list?cat={n}" for n in range(40)))
+    for n in range(40):
+        site.page(f"/list?cat={n}", f"/list?cat={n}&page=2")
+        site.page(f"/list?cat={n}&page=2", site.thing(f"/p/{n}"))
+
+
+@pytest.mark.parametrize(
+    "build",
+    [
+        folder_listings,
+        frames,
+        photos_numbered_like_years,
+        diary_with_a_gap,
+        ended_offers,
+        repeated_path_segments,
+        identifiers_named_like_sessions,
+        pages_named_like_images,
+        paged_categories,
+    ],
+)
+def test_a_finite_site_gives_all_its_items(site, crawl, build):
+    build(site)
+
+    run = crawl()
+
+    assert run.is_complete
+    assert run.skipped == {}
+
+
+URL_SHAPES = (
+    "/p/{n}",
+    "/{year}/{small}/{n}.html",
+    "/?page={n}",
+    "/list?cat={small}&page={tens}",
+    "/index.php?view={word}&id={tens}",
+    "/{word}/{word}/{word}/{n}",
+    "/talk?session_id={n}",
+    "/story?sid=abcdef{n:026}",
+    "/wiki/File:{n}.png",
+)
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_a_random_finite_site_gives_the_rows_of_a_breadth_first_search(site, crawl, seed):
+    rng = random.Random(seed)
+    shapes = rng.sample(URL_SHAPES, rng.randint(1, 3))
+    values = [{"n": n, "small": n % 11, "tens": n // 11, "year": 2000 + n, "word": WORDS[n % 11]} for n in range(120)]
+    urls = ["/", *(rng.choice(shapes).format(**each) for each in values)]
+    links = {url: rng.sample(urls, rng.choice((0, 0, 0, 2))) for url in urls}
+    width, item_share = rng.choice((2, 10, 100)), rng.choice((0.1, 0.3, 0.9))
+    for index in range(1, len(urls) - 10):  # the last pages may be unreachable
+        links[rng.choice(urls[max(0, index - width) : index])].append(urls[index])
+    titles = {url: f"Item {index}" for index, url in enumerate(urls) if rng.random() < item_share}
+    head = rng.choice(("", '<link rel="canonical" href="/">'))
+    for url in urls:
+        site.pages[url] = html(head + (f"<h1>{titles[url]}</h1>" if url in titles else "No results"), *links[url])
+    reached = ["/"]
+    for url in reached:
+        reached.extend(set(links[url]).difference(reached))
+
+    assert sorted(crawl().rows) == sorted(titles[url] for url in reached if url in titles)
+
+
+# ── traps end ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def endless_pager(target):
+    page = int(target.partition("=")[2])
+    return html(f"Page {page}, nothing found", f"/?page={page + 1}")
+
+
+def endless_calendar(target):
+    time = int(target.partition("=")[2])
+    week = f"{datetime.fromtimestamp(time, UTC):Week %W, %d %B %Y}"
+    return html(week, f"/cal?t={time + 604_800}", f"/cal?t={time - 604_800}")
+
+
+def endless_path(target):
+    return html(f"<h1>Welcome</h1>You asked for {target}", "www.other.test/a/b/c/")
+
+
+@pytest.mark.parametrize(
+    ("entry", "respond"), [("/?page=1", endless_pager), ("/cal?t=1700000000", endless_calendar), ("/x/", endless_path)]
+)
+def test_a_trap_ends_after_some_dozens_of_pages_and_is_reported(site, crawl, entry, respond):
+    site.page("/", site.thing("/p"), entry)
+    site.other = lambda target: respond(target) if target.startswith(entry[:3]) else MISSING
+
+    run = crawl()
+
+    assert site.titles[0] in run.rows
+    assert run.requests < 48
+    assert f"(override: --disable-guard traps)\n    such as {entry[:3]}" in run.summary
+    assert not run.passes_strict
+    assert crawl(disabled_guards=("traps",), max_pages=50).skipped.keys() == {"max_pages"}
+
+
+def test_feeds_exports_and_images_are_sampled(site, crawl):
+    head = '<link rel=alternate type="application/rss+xml" href="feed/">'
+    head += '<link rel=alternate type="text/xml+oembed" href=oembed>'
+    site.page("/", *(site.thing(f"/p/{n}/", "data.json", "photo.png", head=head) for n in range(30)))
+    feed, binary = Answer(b"<rss><channel/></rss>", kind=XML), Answer(b"{}", kind="application/octet-stream")
+    site.other = lambda target: feed if target.endswith("feed/") else binary if "/p/" in target else MISSING
+
+    run = crawl()
+
+    assert run.is_complete
+    assert run.skipped == {"trap": 10, "file_type": 10, "no_page": 28}
+    assert not any("oembed" in target for target in run.served.asked)
+
+
+def test_a_pattern_that_only_returns_files_is_learned(site, crawl):
+    site.page("/", site.lists("/list/{}", [f"/get?id={n}" for n in range(120)], by=5))
+    site.other = lambda target: Answer(b"PK", kind="application/zip") if "/get" in target else MISSING
+
+    assert crawl().skipped["file_type"] > 40
+
+
+# ── duplicates ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@pytest.mark.parametrize("tag", ["h1", "div"])
+def test_different_pages_with_one_canonical_and_equal_rows_stay_apart(site, crawl, tag):
+    for word in WORDS:
+        site.pages[f"/{word}"] = html(f'<link rel=canonical href="/"><h2>Shop</h2><{tag}>{word}</{tag}><b>in stock</b>')
+    site.page("/", *WORDS)
+
+    run = crawl(selector="b::text")
+
+    assert run.rows == ["in stock"] * len(WORDS)
+    assert "Suggested" not in run.summary
+
+
+def test_tracking_parameters_are_stripped_after_a_sample_matches(site, crawl):
+    site.page("/", *(f"{item}?utm_source=home" for item in site.things("/p/{}")))
+    site.other = lambda target: site.pages.get(target.partition("?")[0], MISSING)
+
+    run = crawl()
+
+    assert run.is_complete
+    assert run.skipped == {"rewritten": 5}
+    assert f"{run.served.origin}/p/8;" in run.why("/p/8?utm_source=home")
+    assert len(crawl(disabled_guards=("parameters", "duplicates")).rows) == 16
+
+
+def test_the_suggested_options_remove_repeated_rows_and_noindex_views(site, crawl):
+    counter = itertools.count()
+    items = site.things("/p/{}", 10)
+    views = ("", "?ref=home", "?ref=top", "?action=edit")
+    site.page("/", site.page("/all?view=list", *(item + view for view in views for item in items)))
+
+    def respond(target):
+        path, _, query = target.partition("?")
+        if query == "action=edit":
+            return html(f"<meta name=robots content=noindex><h1>Editing {path}</h1>")
+        return html(f"{site.pages[path].body.decode()} rendered in {next(counter)} ms") if query else MISSING
+
+    site.other = respond
+
+    summary = crawl().summary
+
+    assert "20  /p/*?ref=*  (20 repeated)" in summary
+    assert "10  /p/*?action=*  (noindex)" in summary
+    assert crawl(exclude=tuple(re.findall("--exclude '(.*?)'", summary))).is_complete
+
+
+# ── sitemaps ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@pytest.mark.parametrize(
+    "start", ["<br />\n<b>Warning</b>: x in <b>a.php</b><br />\n", "Notice: x\n", "\n\ufeff", "\ufeff\ufeff"]
+)
+def test_a_sitemap_is_read_after_stray_output(site, crawl, start):
+    site.page("/")
+    site.pages["/robots.txt"] = Answer(b"Sitemap: /index.xml", kind="text/plain")
+    site.xml("/index.xml", "<sitemapindex><sitemap>%s/map.php</sitemap></sitemapindex>")
+    site.pages["/map.php"] = Answer(f'{start}<?xml version="1.0"?>{urlset([site.thing("/p")])}'.encode())
+
+    assert crawl().is_complete
+
+
+def test_a_sitemap_is_retried_and_may_be_larger_than_a_page(site, crawl):
+    site.page("/")
+    sitemap = urlset(site.things("/p/{}", 9)).replace("<url>", f"<url><x>{'.' * 2_000_000}</x>")
+    responses = [Answer(sitemap.encode(), kind=XML), Answer(status=502)]
+    site.other = lambda target: responses.pop() if target == "/sitemap.xml" else MISSING
+
+    assert crawl().is_complete
+
+
+def test_unreadable_and_truncated_sitemaps_are_reported(site, crawl):
+    site.page("/")
+    site.pages["/robots.txt"] = Answer(b"Sitemap: /broken.xml\nSitemap: /cut.xml", kind="text/plain")
+    site.page("/broken.xml", text="Database error")
+    site.xml("/cut.xml", urlset([site.thing("/p")]).removesuffix("</urlset>"))
+
+    run = crawl()
+
+    assert run.is_complete
+    assert "1 page failed: bad_sitemap, such as /broken.xml" in run.summary
+    assert "1 link list read only in part" in run.summary
+    assert "truncated" in run.why("/cut.xml")
