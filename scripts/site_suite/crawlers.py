@@ -12,7 +12,7 @@ import signal
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import attrs
@@ -39,15 +39,19 @@ def run_swarm(site: Site, output: Path, limits: Limits, executable: Path, option
     rows = output / "rows.jsonl"
     rows.unlink(missing_ok=True)
 
-    def read_values() -> list[str]:
-        return [json.loads(line)["t"] or "" for line in rows.read_bytes().splitlines()] if rows.exists() else []
-
-    with open_site(site, output) as running:
-        command = [executable, "crawl", site.url, "-e", f"t={site.selector}", "-o", rows]
+    with open_site(site, output) as running, _open_environment() as env:
+        command: list[str | Path] = [executable, "crawl", site.url, "-e", f"t={site.selector}", "-o", rows]
         command += ["--allow-private", "on", "--rate", "0", *options]
         if running.cookie:
             command += ["--cookie", running.cookie]
-        return _run_crawler(command, running, output, limits, read_values)
+        crawl = _run_crawler(command, env, running, output, limits)
+        if not rows.exists():  # An interrupted crawl writes no file, but its rows are stored.
+            with (
+                rows.open("w") as file,
+                open_process([executable, "results"], env=env, stdout=file, stderr=subprocess.DEVNULL) as process,
+            ):
+                wait_until(lambda: process.poll() is not None, SHUTDOWN_TIMEOUT_S)
+    return attrs.evolve(crawl, values=[json.loads(line)["t"] or "" for line in rows.read_bytes().splitlines()])
 
 
 def parse_suggested_options(summary: str) -> list[str]:
@@ -57,14 +61,15 @@ def parse_suggested_options(summary: str) -> list[str]:
 
 def run_wget(site: Site, output: Path, limits: Limits) -> Crawl:
     """Crawl a site with wget. Each HTML response in which the selector matches counts as a row."""
-    with open_site(site, output) as running, tempfile.TemporaryDirectory() as temporary:
+    with open_site(site, output) as running, _open_environment() as env:
         # A WARC file keeps every response, whereas a mirror cannot hold both /a and /a/b.
-        archive = Path(temporary, "pages.warc")
+        archive = Path(env["HOME"], "pages.warc")
         command = ["wget", "--no-verbose", "--recursive", "--level=inf", "--no-directories", "--delete-after"]
         command += [f"--warc-file={archive.with_suffix('')}", "--no-warc-compression", site.url]
         if running.cookie:
             command += [f"--header=Cookie: {running.cookie}"]
-        return _run_crawler(command, running, output, limits, lambda: list(_extract_values(site, archive)))
+        crawl = _run_crawler(command, env, running, output, limits)
+        return attrs.evolve(crawl, values=list(_extract_values(site, archive)))
 
 
 def run_shell(site: Site, output: Path, command: str) -> int:
@@ -74,14 +79,11 @@ def run_shell(site: Site, output: Path, command: str) -> int:
         return subprocess.call(["bash", "-c", command], env=env)
 
 
-def _run_crawler(
-    command: Command, running: RunningSite, output: Path, limits: Limits, read_values: Callable[[], list[str]]
-) -> Crawl:
+def _run_crawler(command: Command, env: dict[str, str], running: RunningSite, output: Path, limits: Limits) -> Crawl:
     summary = output / "summary.txt"
     started = time.monotonic()
     with (
         summary.open("w") as log,
-        _open_environment() as env,
         open_process(command, env=env, cwd=env["HOME"], stdout=log, stderr=log) as process,
     ):
         wait_until(
@@ -93,7 +95,6 @@ def _run_crawler(
             process.send_signal(signal.SIGINT)
             wait_until(lambda: process.poll() is not None, SHUTDOWN_TIMEOUT_S)
     return Crawl(
-        values=read_values(),
         requests=running.count_requests(),
         duration_s=duration_s,
         exit_code=exit_code,

@@ -15,7 +15,7 @@ ROW_FORMAT = "{:<17} {:<7} {:>9} {:>7} {:>5} {:>8} {:>8} {:>7} {:<5}  {}"
 @attrs.frozen(kw_only=True)
 class Crawl:
     #: The selector's value in each row.
-    values: list[str]
+    values: list[str] = attrs.Factory(list)
     requests: int
     duration_s: float
     #: None if the crawler had to be interrupted.

@@ -104,7 +104,7 @@ class RunningSite:
         opener.addheaders = [("User-Agent", "health-check"), ("Cookie", self.cookie)]
         try:
             with opener.open(self.site.url, timeout=SERVER_TIMEOUT_S) as response:
-                return response.read().decode(errors="replace")
+                return str(response.read(), errors="replace")
         except OSError as exc:
             raise SetupError(f"{self.site.name}: could not fetch the start page: {exc}") from exc
 
@@ -124,7 +124,7 @@ def open_site(site: Site, output: Path) -> Iterator[RunningSite]:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="real-site-")))
         run("cp", "--archive", f"{cached}/.", directory)
         (directory / "nginx.conf").write_text(NGINX_CONFIG.format(log=log, directives=site.nginx))
-        nginx = ["nginx", "-p", directory, "-c", "nginx.conf", "-e", "stderr"]
+        nginx: Command = ["nginx", "-p", directory, "-c", "nginx.conf", "-e", "stderr"]
         for port, command in (site.list_servers(directory) | {80: nginx}).items():
             stack.enter_context(open_server(port, command, directory))
         cookie = (directory / "cookie").read_text().strip() if site.login_marker else ""

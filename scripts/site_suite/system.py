@@ -73,7 +73,9 @@ def restart_isolated() -> NoReturn:
     env = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
     # The shell stays as PID 1, which reaps orphans and is exempt from default signal handling.
     command = [*unshare, "bash", "-c", 'ip link set lo up && "$@"; exit', "bash", sys.executable, *sys.argv]
-    os.execvpe(command[0], command, env | {"REAL_SITES_ISOLATED": "1"})  # noqa: S606 -- replaces this process
+    signal.signal(signal.SIGINT, lambda *_: None)  # The child also receives Ctrl-C, and needs time to clean up.
+    # unshare blocks SIGTERM, so it runs as a child that is killed when this process ends.
+    sys.exit(subprocess.call(["setpriv", "--pdeathsig=KILL", *command], env=env | {"REAL_SITES_ISOLATED": "1"}))
 
 
 @contextlib.contextmanager
