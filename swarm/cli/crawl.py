@@ -35,6 +35,7 @@ from swarm.cli.sources import is_file
 from swarm.errors import BadRun, ConfigurationError, JobPaused, MalformedInput
 
 if TYPE_CHECKING:
+    from swarm.cli.crawl_summary import Tally
     from swarm.wire import AcceptedBy, CrawlRules, OnDrop, RequestOptions
 
 MAX_TIME: Final = "7d"
