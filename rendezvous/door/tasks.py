@@ -148,7 +148,7 @@ async def why_waits(door: Door, task_id: TaskId, owner: str | None) -> WhyView |
     return WhyView(
         task=task_id,
         status=view.status,
-        message=_because(view, [refusal for _, refusal in refusals], now, paused),
+        message=_because(view, [refusal for _, refusal in refusals], now, paused, all_busy=len(full) == len(live)),
         live_workers=len(live),
         workers=tuple(
             WorkerWhy(
@@ -161,7 +161,9 @@ async def why_waits(door: Door, task_id: TaskId, owner: str | None) -> WhyView |
     )
 
 
-def _because(view: TaskView, refusals: list[Refusal | None], now: float, paused: Refusal | None) -> str:
+def _because(
+    view: TaskView, refusals: list[Refusal | None], now: float, paused: Refusal | None, *, all_busy: bool
+) -> str:
     status = Status(view.status)
     if status is Status.ACTIVE:
         return f"it is running: {view.assignee} holds it"
@@ -177,7 +179,9 @@ def _because(view: TaskView, refusals: list[Refusal | None], now: float, paused:
         return paused.message
     if not refusals:
         return "no worker is live; start one with the join link"
-    if any(refusal is None for refusal in refusals):
+    if all_busy and None in refusals:
+        return "no worker is accepting tasks: they are busy, or have lost their network or disk (see their logs)"
+    if None in refusals:
         return "a live worker may have it: it is granted at that worker's next turn with a free slot"
     held = next((refusal for refusal in refusals if refusal and refusal.code is RefusalCode.HOST_HELD), None)
     if held is not None:

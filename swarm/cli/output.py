@@ -55,6 +55,7 @@ ADVICE: Final = {
     "blocked": "the site is blocking or rate-limiting the crawler",
     "forbidden": "if the page needs a login, pass --cookie or --header",
     "login_required": "pass a current login with --cookie or --header",
+    "robots_unavailable": "a site is not crawled while its robots.txt is unreadable",
     "robots": "no worker fetches it",
 }
 #: Wider than any row: what isn't a terminal gets no line breaks inside a row.

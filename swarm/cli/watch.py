@@ -217,7 +217,7 @@ class _Lines:
             self._pause_s *= 2
             self._stalled_at = now + self._pause_s
             for site in held_sites(self._client, self._job, self._forecast):
-                kind = re.sub(r"[0-9a-f-]*[0-9][0-9a-f-]*", "", site.why)  # times and ids change
+                kind = re.sub(r"\S*[0-9./]\S*", "", site.why)  # without times, ids, hosts and URLs
                 if kind not in self._told:
                     self._told.add(kind)
                     click.echo(f"waiting: {site.why}; swarm why {site.task} says more", err=True)
@@ -233,6 +233,7 @@ class _Terminal:
         self._client, self._job = client, job
         self._forecast = _forecast(client, job)
         self._view: JobView | None = None
+        self._counts: dict[str, int] = {}
         self._held: list[str] = []
         self._found: list[str] = []
         self._ask_at = time.monotonic() + HELD_EVERY_S
@@ -254,7 +255,9 @@ class _Terminal:
         if now >= self._ask_at and not view.done:
             self._ask_at = now + HELD_EVERY_S
             sites = held_sites(self._client, self._job, self._forecast)
-            before, self._found = self._found, [one.why for one in sites if one.is_held]
+            is_stalled = view.counts == self._counts and not view.counts.get(Status.ACTIVE)
+            self._counts = dict(view.counts)
+            before, self._found = self._found, [one.why for one in sites if one.is_held or is_stalled]
             self._held = self._found or before  # a site that is paced has its turn now and then
 
     def _render(self) -> RenderableType:
@@ -278,11 +281,11 @@ class _Terminal:
         lines = [
             Text(", ".join(filter(None, told))),
             *(Text(warning.message, style="yellow") for warning in view.warnings),
-            *(Text(reason, style="dim") for reason in self._held),
         ]
         for line in lines:
             line.no_wrap, line.overflow = True, "ellipsis"
-        return Group(bar, *(line for line in lines if line))
+        reasons = (Text(reason, style="dim") for reason in self._held)  # wrapped: they end with the URL and the wait
+        return Group(bar, *(line for line in lines if line), *reasons)
 
 
 def _ended(view: JobView) -> int:
