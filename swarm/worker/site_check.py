@@ -89,7 +89,8 @@ class SiteCheck:
 
     def _get_site(self, task: TaskBody) -> _Site:
         key = (task.job, origin_of(task.urls[0]))
-        site = self._sites[key] = self._sites.pop(key, None) or _Site()
+        site = self._sites[key] = self._sites.get(key) or _Site()
+        self._sites.move_to_end(key)
         if len(self._sites) > MAX_SITES:
             self._sites.popitem(last=False)
         return site
