@@ -22,6 +22,9 @@ _ZERO_CENTS: Final = re.compile(r"(?:[.,]|(?<=[.,]\d))0+\Z")
 _NO_DIGIT: Final = re.compile(r"\D")
 #: Of each value: the whole page is searched for every word that isn't there, half a millisecond a megabyte.
 MOST_WORDS: Final = 20
+_TAG: Final = re.compile(r"<[^<>]*>")
+#: Earlier releases read ``1,23,456`` and ``15.08.2017`` up to the second mark.
+_UP_TO_SECOND_MARK: Final = re.compile(r"(?<![\d.,])\d+[.,]\d\d?(?=[.,]\d)")
 #: As JSON has them.
 _ESCAPED: Final = re.compile(r"\\u([0-9a-fA-F]{4})")
 
@@ -39,8 +42,10 @@ def leaves(value: Any) -> Iterator[str]:
 
 def mentions(text: str, values: Iterable[str]) -> bool:
     """Whether at least half of the first words, and of the numbers, of each value are in a text."""
+    # Earlier releases join words and digits across tags. That is a misreading, not an invention.
+    text = " | ".join((text, _TAG.sub("", text), " ".join(_TAG.sub(" ", text).split())))
     text = unescape(_ESCAPED.sub(lambda escaped: chr(int(escaped[1], 16)), text)).casefold()
-    written = _NUMBER.findall(text) + _SPACED.findall(text)
+    written = _NUMBER.findall(text) + _SPACED.findall(text) + _UP_TO_SECOND_MARK.findall(text)
     numbers = {digits for number in written for digits in (*_digits(number), *_NO_DIGIT.split(number))}
     for value in values:
         folded = value.casefold()

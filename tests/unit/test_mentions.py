@@ -44,3 +44,17 @@ def test_a_page_has_what_may_be_read_from_it(value: Any) -> None:
 @pytest.mark.parametrize("value", ["Gold", "12.49", 35.5, 2.5, 123, 1200, "金", "green gold silver", ["tea", "Gold"]])
 def test_a_page_hasnt_what_was_invented(value: Any) -> None:
     assert not mentions(PAGE, leaves(value))
+
+
+@pytest.mark.parametrize(
+    ("page", "value"),
+    [
+        ("$19<sup>99</sup>", 1999),
+        ("$19<sup>99</sup>", 19.99),
+        ("<div>4</div>\n<div>120 reviews</div>", 4120),
+        ("₹1,23,456", 1.23),
+        ("Tea<span hidden>x</span>", "Teax"),
+    ],
+)
+def test_a_value_that_another_release_reads_is_not_an_invention(page: str, value: Any) -> None:
+    assert mentions(page, leaves(value))
