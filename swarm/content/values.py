@@ -1,63 +1,202 @@
-"""What a person reads in a piece of a page: its whole text, or the number in it."""
+"""The ``text:`` and ``number:`` steps: visible text, and numbers as people write them."""
 
 from __future__ import annotations
 
 import functools
-import html
+import math
 import re
+from collections.abc import Sequence
+from decimal import Decimal
 from typing import Final
+
+from swarm.content.visible_text import LINE_BREAK, Run, read_runs
 
 __all__ = ["number_in", "text_in"]
 
-#: Elements that begin a new line or cell: words on both sides are two.
-_APART: Final = re.compile(
-    r"</?(?:address|article|aside|blockquote|br|caption|dd|div|dl|dt|figcaption|figure|footer|h[1-6]|header|hr|li|main"
-    r"|nav|ol|option|p|pre|section|table|tbody|td|tfoot|th|thead|tr|ul)\b",
-    re.IGNORECASE,
-)
-#: A longer row of digits names something, and counts nothing; floats don't hold it either.
+#: A longer sequence of digits is an identifier, and a float cannot hold it.
 MAX_DIGITS: Final = 15
-_UNREAD: Final = ["script", "style", "template", "noscript"]
+#: A decimal mark in every locale. It also stands for the one that markup implies, as in ``19<sup>99</sup>``.
+_POINT: Final = "\N{ARABIC DECIMAL SEPARATOR}"
+#: Separates text from different elements that must not be read as one number.
+_BOUNDARY: Final = "\0"
+_ASCII_FORMS: Final = str.maketrans("，．－＄￥％’\N{ARABIC THOUSANDS SEPARATOR}", ",.-$¥%''")
 
-#: Between groups of three digits, by what begins the decimals; unless that is told it may be either.
-_GROUPS: Final = {"": r".,'\N{RIGHT SINGLE QUOTATION MARK}\s", ".": r",'\N{RIGHT SINGLE QUOTATION MARK}\s"}
-_GROUPS[","] = _GROUPS["."].replace(",", ".")
+_CURRENCY: Final = (
+    r"(?:[A-Z]{0,2}\$|[£¥฿円元원\u20a0-\u20c0]|(?<![^\W\d])(?:USD|EUR|GBP|CHF|JPY|CNY|INR|CAD|AUD|NZD|HKD|SGD|SEK|NOK|DKK"
+    r"|PLN|CZK|HUF|RON|RUB|UAH|TRY|BRL|MXN|ZAR|KRW|AED|TL|Rs|Rp|RM|Ft|Kč|zł|kr|lei|руб|грн)(?![^\W\d]))"
+)
+_HAS_CURRENCY: Final = re.compile(_CURRENCY)
+#: Cents that are set apart from the whole amount. Without this much evidence, ``12, 14`` is a list.
+_DETACHED_CENTS: Final = re.compile(
+    rf"""(?<=\d)(?:
+        \ ?[.,]\ ?(?<!\d[.,])(?=\d\d\ ?{_CURRENCY}(?!\ ?\d))    # 118, 99 zł
+      | (?:\ ?\.\ |\ ,\ ?)(?=\d\d$)                             # 119. 95
+      | €(?=\d{{2,3}}(?![.,]?\d|\ ?[€%]))                       # 19€99
+      | \ ?€\ (?=\d\d$)                                         # 35€ 99
+    )""",
+    re.VERBOSE,
+)
+#: A price that is printed twice, for display and for screen readers: ``559. 99 ... 559.99``.
+_REPEATED_PRICE: Final = re.compile(r"(?<!\d)(\d+[.,]) (\d\d)\b(?=.{1,40}\b\1\2\b)")
+_MACHINE_NUMBER: Final = re.compile(r"\s*[+-]?\d*\.\d+\s*")
+_MULTIPLIERS: Final = {
+    **dict.fromkeys(("k", "thousand"), 10**3),
+    **dict.fromkeys(("m", "million"), 10**6),
+    **dict.fromkeys(("b", "bn", "billion"), 10**9),
+    "trillion": 10**12,
+}
+
+#: How many characters before an element boundary are examined: more than any number has.
+_LOOKBEHIND: Final = 40
+_ENDS_IN_NUMBER: Final = re.compile(rf"\d(?: ?[.,]| ?{_CURRENCY})?$")
+_ENDS_IN_FRACTION: Final = re.compile(rf"[.,{_POINT}]\d\d?\D*$")
+_CENTS_RUN: Final = re.compile(rf"\d\d\s?{_CURRENCY}?\*?")
+_GROUP_RUN: Final = re.compile(rf"\d{{3}}(?:[.,]\d*)?\s?{_CURRENCY}?")
 
 
 def text_in(piece: str) -> str:
-    """All text of a piece of HTML, with single spaces; of a text without tags, that text."""
-    if "<" in piece:
-        from selectolax.lexbor import LexborHTMLParser
-
-        tree = LexborHTMLParser(_APART.sub(r" \g<0>", piece))
-        tree.strip_tags(_UNREAD, recursive=True)
-        piece = tree.root.text() if tree.root is not None else ""
-    elif "&" in piece:
-        piece = html.unescape(piece)
-    return " ".join(piece.split())
+    """Return the visible text of a string that may be HTML, with whitespace collapsed."""
+    return " ".join("".join(run.text for run in read_runs(piece)).split())
 
 
 def number_in(text: str, decimal_mark: str = "") -> int | float | None:
-    """The first number in a text, as people write it: 1299.5 of ``1.299,50 €`` and of ``$1,299.50``.
+    """Return the first number in plain text: 1299.5 for both ``1.299,50 €`` and ``$1,299.50``.
+
+    A quantity or a former price gives way to the price after it, as in ``3 for $9.99`` and ``was $20, now $15``.
 
     Args:
-        text: such as a price.
-        decimal_mark: ``.`` or ``,``. Without it a single one before three digits begins none, but after a lone zero.
+        text: Text without markup.
+        decimal_mark: ``.`` or ``,``. By default, a mark before exactly three digits separates thousands, unless it
+            follows a lone zero.
     """
-    found = _pattern(decimal_mark).search(text)
-    whole = re.sub(r"\D", "", found["whole"]) if found else ""
-    if found is None or len(whole) > MAX_DIGITS:
-        return None
-    number = f"{'-' if found['sign'] else ''}{whole}"
-    return float(f"{number}.{found['decimals']}") if found["decimals"] else int(number)
+    text = " ".join(text.translate(_ASCII_FORMS).split())
+    if text.rstrip("!").lower() == "free":
+        return 0
+    for part in text.split(_BOUNDARY):
+        joined = _DETACHED_CENTS.sub(_POINT, _REPEATED_PRICE.sub(r"\1\2", part.strip()))
+        matches = _compile_pattern(decimal_mark).finditer(joined)
+        if first := next(matches, None):
+            # A later price of zero is usually a template's placeholder.
+            prices = (match for match in matches if _is_money(match) and not match["former"] and _evaluate(match))
+            if first["former"] and _is_money(first):
+                return _evaluate(next(prices, first))
+            if first[0].isdecimal():
+                return _evaluate(next((price for price in prices if price["fraction"]), first))
+            return _evaluate(first)
+    return None
+
+
+def number_in_html(fragment: str, decimal_mark: str = "") -> int | float | None:
+    """Return the number in a string that may be HTML. A struck-out number counts only if none replaces it."""
+    runs = list(read_runs(fragment))
+    text = _join_runs(runs)
+    if any(run.is_struck for run in runs):
+        current = _join_runs([LINE_BREAK if run.is_struck else run for run in runs])
+        number = number_in(re.sub(r"\d+ ?%|(?i:\bwas\b)", _BOUNDARY, current), decimal_mark)  # skip the discount
+        if number is not None:
+            return number
+    return number_in(text, decimal_mark)
+
+
+def number_in_data(value: str, decimal_mark: str = "") -> int | float | None:
+    """Return the number in a value written for machines, where the point in a bare number is a decimal point."""
+    return number_in_html(value, decimal_mark or ("." if _MACHINE_NUMBER.fullmatch(value) else ""))
+
+
+def _join_runs(runs: Sequence[Run]) -> str:
+    """Concatenate runs, marking where digits from different elements are cents or a separate number."""
+    # Only in a lone price are adjacent digits one amount without further evidence: compare "$20" "15" "left".
+    rest, currencies = _HAS_CURRENCY.subn("", " ".join(run.text for run in runs))
+    is_price = currencies == 1 and not re.search(r"\d\s*(?:%|[^\W\d])", rest)
+    text, gap, previous = "", "", Run()
+    for run in runs:
+        content = run.text.strip()
+        if not content:
+            gap += _BOUNDARY if run is LINE_BREAK else run.text
+        elif not (run.is_superscript and (run.is_footnote or content.startswith("["))):
+            before, _, after = run.text.partition(content)
+            current, tail = run._replace(text=content), text[-_LOOKBEHIND:]
+            joint = _choose_joint(tail, gap + before, previous, current, is_price=is_price)
+            if joint == _POINT:  # it replaces a mark or currency before the cents
+                text = text.removesuffix(re.split(r"\d", tail)[-1])
+            text += joint + content
+            gap, previous = after, current
+    return text
+
+
+def _choose_joint(tail: str, gap: str, previous: Run, run: Run, *, is_price: bool) -> str:
+    """Return the replacement for ``gap``, the space between the text so far (``tail``) and the next run."""
+    if not _ENDS_IN_NUMBER.search(tail) or run.text.lower() in _MULTIPLIERS:
+        return gap
+    if _ENDS_IN_FRACTION.search(tail):
+        return _BOUNDARY
+    if re.match(r"[.,](?:\d|$)|€(?:\d\d)?$", run.text):
+        return ""
+    if not run.text[0].isdecimal():
+        return _BOUNDARY if re.search(r"\d", run.text) else gap
+    is_separate = _BOUNDARY in gap or run.is_aria_hidden != previous.is_aria_hidden
+    if _CENTS_RUN.fullmatch(run.text) and (run.is_superscript or run.is_cents or (is_price and not is_separate)):
+        return _POINT
+    if tail[-1] in ".,":
+        return gap
+    if is_separate or run.is_superscript:
+        return _BOUNDARY
+    if _GROUP_RUN.fullmatch(run.text) and (is_price or not gap.isascii()):
+        return " "
+    is_counter = not gap and len(run.text) == len(previous.text) == 1  # one element per digit
+    return "" if is_counter else _BOUNDARY
 
 
 @functools.cache
-def _pattern(decimal_mark: str) -> re.Pattern[str]:
-    marks = re.escape(decimal_mark) or ".,"
+def _compile_pattern(decimal_mark: str) -> re.Pattern[str]:
+    marks = (decimal_mark or ".,") + _POINT
+    separators = ".,' ".replace(decimal_mark, "")
+    fraction_groups = rf"(?:[{separators.strip()}]\d{{3}})*" if decimal_mark else ""
     return re.compile(
-        rf"(?P<sign>(?<![^\s(€$£¥])[-\N{{MINUS SIGN}}]\s?[€$£¥]?)?"
-        rf"(?P<whole>(?!0)\d{{1,3}}(?:(?P<group>[{_GROUPS[decimal_mark]}])\d{{3}}(?:(?P=group)\d{{3}})*)(?!\d)|\d+)"
-        rf"(?:[{marks}](?P<decimals>\d+))?",
-        re.ASCII,
+        rf"""
+        (?P<former>\b(?i:was):?\ ?)?
+        (?P<sign>(?:(?<![^\ (:=$€£¥])[-–]|^-\ |(?<!\w)−\ ?))?       # not a hyphen, nor a dash between spaces
+        (?:(?P<prefix>{_CURRENCY})(?:(?<=\w)\.)?\ ?(?P<inner_sign>[-–−])?)?
+        (?:
+            (?P<whole>
+                (?!0)\d\d?(?:(?=[{separators}]),\d\d)+,\d{{3}}(?!\d)    # Indian grouping
+              | (?!0)\d{{1,3}}(?P<group>[{separators}])\d{{3}}(?:(?P=group)\d{{3}})*(?!\d)
+              | \d+
+            )
+          | (?<![\w)])(?<![\w.]\.)                                   # .75, but not No.75 or more...75
+            (?=[{decimal_mark or "."}]\d+{fraction_groups}(?![.,]?\d))
+        )
+        (?:[{marks}](?P<fraction>\d+{fraction_groups})(?P<excess>[.,]\d)?)?
+        (?:
+            (?P<exponent>(?(fraction)[eE][-+]?|(?:e[-+]?|E[-+]))\d{{1,3}})\b
+          | (?P<multiplier>[kKmMbB]|\ ?(?i:bn|thousand|million|billion|trillion))\b
+        )?
+        (?:\ ?%|\ ?(?P<suffix>{_CURRENCY})(?!\d))?
+        """,
+        re.VERBOSE,
     )
+
+
+def _is_money(match: re.Match[str]) -> bool:
+    return bool(match["prefix"] or match["suffix"])
+
+
+def _evaluate(match: re.Match[str]) -> int | float | None:
+    whole, fraction = (re.sub(r"\D", "", match[name] or "") for name in ("whole", "fraction"))
+    if len(whole) > MAX_DIGITS or match["excess"]:  # an identifier, a date or a version
+        return None
+    number = Decimal(f"{whole}.{fraction}{match['exponent'] or ''}")
+    multiplier = _read_multiplier(match, number)
+    if multiplier > 1 and match["group"] == ".":  # "1.250 million" could be off by a factor of 1,000
+        return None
+    number *= -multiplier if match["sign"] or match["inner_sign"] else multiplier
+    if (multiplier > 1 or not fraction) and abs(number) < 10**MAX_DIGITS and number == int(number):
+        return int(number)
+    return float(number) if math.isfinite(number) else None
+
+
+def _read_multiplier(match: re.Match[str], number: Decimal) -> int:
+    """Return the factor of a suffix, or 1 if it is more likely a unit: ``5m``, ``512B``, ``2700K``."""
+    suffix = (match["multiplier"] or "").strip()
+    is_unit = suffix in ("m", "b") or (suffix == "B" and not match["fraction"]) or (len(suffix) == 1 and number >= 1000)
+    return 1 if is_unit and not _is_money(match) else _MULTIPLIERS.get(suffix.lower(), 1)
