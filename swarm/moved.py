@@ -75,6 +75,7 @@ MOVED: Final = {
 #: - ``"module:Class.member": "member"`` for a method or attribute;
 #: - ``"module:function(keyword)": "keyword"`` for a parameter, also of ``Class.method`` or ``Class.__init__``.
 RENAMED: Final = {
+    "swarm.content.parse:extract(html)": "page",
     "rendezvous.door.strangers:quieten_strangers": "rendezvous.door.client_faults:quieten_client_faults",
     "rendezvous.ledger.act_ops:ActView": "rendezvous.ledger.admin_ops:OperationView",
     "rendezvous.ledger.crawl:LeftOut": "rendezvous.ledger.crawl_traps:LeftOut",

@@ -156,6 +156,7 @@ async def _try_one(
     """The records of one page; what may be wrong with the selectors goes to stderr."""
     from swarm.content.encodings import decode
     from swarm.content.fields import JSON, MARKDOWN, data_of, selector_of
+    from swarm.content.page_data import is_pdf
     from swarm.content.parse import is_found
     from swarm.executors.each_url import check_status
 
@@ -172,6 +173,11 @@ async def _try_one(
     check_status(capture, range(200, 300))
     each: str | None = spec.get("each")
     records = await _records(capture, spec["extract"], parser, each=each, schema=spec.get("schema"))
+    if is_pdf(page):
+        click.echo(f"{url}: the response is a PDF; fields cannot be extracted from it", err=True)
+        return records
+    if each and records:
+        await _warn_of_row_traps(capture, parser, spec["extract"], each)
     if not all(records and any(is_found(record[name]) for record in records) for name in spec["extract"]):
         _say_scripts(url, page)
     if each and not records:
@@ -188,6 +194,25 @@ async def _try_one(
             elif part == selector or not await _say_whole(capture, parser, part, each=each):
                 await _suggest(capture, page, parser, part, f"-e {name}=", each=each)
     return records
+
+
+async def _warn_of_row_traps(capture: Capture, parser: Parser, fields: Mapping[str, str], each: str) -> None:
+    """Warn about fields that have a value, but probably from the wrong element."""
+    from swarm.content.fields import data_of, selector_of
+    from swarm.content.hints import list_row_traps
+    from swarm.content.selectors import MAX_SELECTOR_CHARACTERS
+
+    probes = {
+        f"field {name} {warning}": probe
+        for name, field in fields.items()
+        if not data_of(field)
+        for probe, warning in list_row_traps(selector_of(field))
+        if len(probe) <= MAX_SELECTOR_CHARACTERS
+    }
+    rows = await _records(capture, probes, parser, each=each) if probes else []
+    for warning in probes:
+        if any(row[warning] == "1" for row in rows):
+            click.echo(f"{capture.url}: {warning}", err=True)
 
 
 def _say_scripts(url: str, page: str) -> None:

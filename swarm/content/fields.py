@@ -16,6 +16,8 @@ No selector of today's HTML holds such a word. ``swarm.content.page_data`` has w
 
 from __future__ import annotations
 
+import contextlib
+import enum
 import functools
 import importlib.util
 import re
@@ -57,6 +59,8 @@ NUMBER: Final = "number"
 #: The label of workers that know more than selectors, and of those that know ``text:`` and ``number:``, too.
 FIELDS: Final = "fields"
 VALUES: Final = "values"
+#: The label of workers that accept extended selector syntax (``Selector.is_extended``).
+SELECTORS: Final = "selectors"
 #: What a page has without a selector.
 _SOURCE: Final = re.compile(rf"\s*({JSON}|{JSONLD}|{LINKS}|{MARKDOWN}):")
 #: What is done with what was found; a word in quotes is a part of the selector. The later two words take nothing but a
@@ -67,6 +71,17 @@ _STEP: Final = re.compile(
 )
 
 Step = Callable[[Any], Any]
+
+
+class _Input(enum.Enum):
+    """The kind of string that a step receives."""
+
+    #: Decoded text, in which ``<`` and ``&`` are ordinary characters.
+    TEXT = enum.auto()
+    #: An element, or a string that may hold HTML.
+    MARKUP = enum.auto()
+    #: A value written for machines, which may also hold HTML.
+    DATA = enum.auto()
 
 
 @attrs.frozen(kw_only=True)
@@ -95,8 +110,8 @@ class Field:
 
 
 @functools.lru_cache(maxsize=1_000)
-def read_field(name: str, text: str, *, in_row: bool = False) -> Field:
-    """Read one; the arguments are those of ``read_selector``.
+def read_field(name: str, text: str, *, in_row: bool = False, in_xml: bool = False) -> Field:
+    """Parse a field, for an XML document if ``in_xml`` is set. See ``read_selector`` for the other arguments.
 
     Raises:
         MalformedInput: it can't be read; the message names it.
@@ -110,13 +125,13 @@ def read_field(name: str, text: str, *, in_row: bool = False) -> Field:
     (_, first), *rest = _split(text[found.end() :] if found else text)
     selector = None if source else read_selector(name, first, in_row=in_row)
     try:
-        steps = [_STEPS[word](asked) for word, asked in rest]
+        steps = list(_build_steps(rest, _classify_input(selector, source, in_xml=in_xml)))
         if source and first:
             if source == MARKDOWN:
                 raise ValueError("it is a text, and regex: takes a part of it")
             steps.insert(0, _search_of(first))
-    except (ValueError, re.error, OverflowError, RecursionError) as fault:  # jmespath's errors are ValueErrors
-        raise unreadable(name, text, fault) from fault
+    except (ValueError, re.error, OverflowError, RecursionError) as exc:  # jmespath's errors are ValueErrors
+        raise unreadable(name, text, exc) from exc
     last = rest[-1][0] if rest else source
     return Field(
         selector=selector,
@@ -151,13 +166,21 @@ def labels_of(spec: Mapping[str, Any]) -> tuple[str, ...]:
         FIELDS: not is_plain or bool(spec.get("schema")),
         MARKDOWN: wants_markdown(fields),
         VALUES: not words.isdisjoint((TEXT, NUMBER)),
+        SELECTORS: any(_has_extended_selector(text) for text in fields if text),
     }
     return tuple(label for label, is_needed in needed.items() if is_needed)
 
 
+def _has_extended_selector(text: str) -> bool:
+    with contextlib.suppress(MalformedInput):  # any worker can report an invalid field
+        selector = read_field("field", text).selector
+        return selector is not None and selector.is_extended
+    return False
+
+
 def has_markdown() -> bool:
     """Whether pages can be made Markdown here."""
-    return importlib.util.find_spec("trafilatura") is not None
+    return all(importlib.util.find_spec(name) for name in ("trafilatura", "html_to_markdown"))
 
 
 def check_here(fields: Iterable[str]) -> None:
@@ -232,23 +255,43 @@ def _functions_in(part: Mapping[str, Any]) -> Iterator[str]:
             yield from _functions_in(child)
 
 
-def _text_of(asked: str) -> Step:
+def _classify_input(selector: Selector | None, source: str, *, in_xml: bool) -> _Input:
+    if selector is None:
+        return _Input.DATA if source in (JSON, JSONLD) else _Input.TEXT
+    if selector.attribute == "content":
+        return _Input.DATA
+    # The text of feed elements and scripts is often HTML source.
+    return _Input.TEXT if selector.gives_text and not in_xml and not selector.names("script") else _Input.MARKUP
+
+
+def _build_steps(steps: Iterable[tuple[str, str]], kind: _Input) -> Iterator[Step]:
+    """Yield a function per step, tracking the kind of string that each passes to the next."""
+    for word, argument in steps:
+        if word == JSON:
+            yield _part_of_json(argument)
+            kind = _Input.DATA
+        elif word == REGEX:
+            yield _part_of_text(argument)
+            kind = _Input.MARKUP if kind is _Input.DATA else kind  # a number cut out of prose is not a bare number
+        elif word == TEXT:
+            yield _build_text_step(argument, kind)
+            kind = _Input.TEXT if kind is _Input.MARKUP else kind
+        else:
+            yield _build_number_step(argument, kind)
+
+
+def _build_text_step(argument: str, kind: _Input) -> Step:
     from swarm.content.values import text_in
 
-    if asked:
-        raise ValueError(f"{TEXT}: takes all text, and nothing stands behind it")
+    if argument:
+        raise ValueError(f"{TEXT}: takes no argument")
+    if kind is _Input.TEXT:
+        return lambda value: " ".join(value.split()) if isinstance(value, str) else value
     return lambda value: text_in(value) if isinstance(value, str) else value
 
 
-def _number_of(decimal_mark: str) -> Step:
-    from swarm.content.values import number_in, text_in
+def _build_number_step(decimal_mark: str, kind: _Input) -> Step:
+    from swarm.content.values import number_in, number_in_data, number_in_html
 
-    return lambda value: number_in(text_in(value), decimal_mark) if isinstance(value, str) else value
-
-
-_STEPS: Final[dict[str, Callable[[str], Step]]] = {
-    JSON: _part_of_json,
-    REGEX: _part_of_text,
-    TEXT: _text_of,
-    NUMBER: _number_of,
-}
+    read = {_Input.TEXT: number_in, _Input.MARKUP: number_in_html, _Input.DATA: number_in_data}[kind]
+    return lambda value: read(value, decimal_mark) if isinstance(value, str) else value

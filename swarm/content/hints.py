@@ -30,6 +30,30 @@ _NAMES: Final = re.compile(r"\b(?:class|id)\s*=\s*(?:\"([^\"]*)\"|'([^']*)'|([^\
 _TAKEN: Final = re.compile(r"\s*::[\w-]+(?:\([^)]*\))?\s*$")
 _CSS_NAME: Final = re.compile(r"(?:([.#])|(?<![\w.#:\['\"-]))([a-zA-Z_][\w-]*)(?![\w(=-])")
 _QUOTED: Final = re.compile(r"(['\"])([^'\"]+)\1")
+_BY_COLUMN: Final = re.compile(r":(?:nth|first)-(?:child|of-type)|\bt[dh]\[\d|^t[dh]\b(?![.#:\[])")
+
+
+def list_row_traps(selector: str) -> Iterator[tuple[str, str]]:
+    """Yield the ways in which a selector may match the wrong element of a row.
+
+    Each is an XPath that is true for an affected row, and the warning to show then.
+    """
+    from swarm.content.selectors import read_selector
+
+    parsed = read_selector("field", selector, in_row=True)
+    if parsed.css and parsed.html and not parsed.attribute and (elements := _TAKEN.sub("", selector)):
+        path = read_selector("field", elements).html
+        has_own_text = " and text()[normalize-space()]" if parsed.take == "::text" else ""
+        yield (
+            f"boolean(count(({path})[1] | .) = 1 and ({path})[2]{has_own_text})",
+            f"matches the row itself; to search only inside the row, use ':scope {selector}'",
+        )
+    if _BY_COLUMN.search(selector):
+        yield (
+            "boolean(self::tr/*[@rowspan > 1])",
+            "counts cells, but a cell with rowspan shifts the columns of the rows below it;"
+            " select by class, or count from the end with :nth-last-child()",
+        )
 
 
 def is_made_by_scripts(page: str) -> bool:

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from functools import cached_property
 from typing import Final
 
 import attrs
@@ -123,6 +124,8 @@ class _Part:
     node: Node | None
 
     def first(self, selector: Selector, name: str) -> str | None:
+        if not selector.html and self.node is not None and (row := self.tree.copy.originals.get(self.node.root)):
+            return _Part(self.tree, row, None).first(selector, name)
         css = selector.css if self.row is None else selector.css_in_row
         if css is None or self.node is not None or self.tree.has_templates:
             value = first_of(self._node(), selector.html, selector, name)
@@ -158,10 +161,11 @@ def _taken(found: list[LexborNode], take: str) -> str | None:
 
 
 def _first_text(found: list[LexborNode], *, is_own: bool) -> str | None:
-    """The text that comes first in the page, right in one of the elements or anywhere in them."""
+    """Return the first text that is not blank, directly in one of the elements (``is_own``) or anywhere in them."""
     first = found[0].first_child
-    if first is not None and first.is_text_node:
-        return first.text_content
+    if first is not None and first.is_text_node and (text := first.text_content) and not text.isspace():
+        return text
+    text = None
     wanted = {node.mem_id for node in found}
     passed: set[int] = set()
     for outer in found:
@@ -171,8 +175,10 @@ def _first_text(found: list[LexborNode], *, is_own: bool) -> str | None:
             if not node.is_text_node:
                 passed.add(node.mem_id)
             elif not is_own or (node.parent is not None and node.parent.mem_id in wanted):
-                return node.text_content
-    return None
+                text = node.text_content
+                if text and not text.isspace():
+                    return text
+    return text
 
 
 class _Copy:
@@ -194,6 +200,12 @@ class _Copy:
         self.elements[html.mem_id] = root
         self._fill(root, html)
         self.page = Node(root=root, type="html")
+        self._html = html
+
+    @cached_property
+    def originals(self) -> dict[etree._Element, LexborNode]:
+        """The lexbor node that each element was copied from."""
+        return {self.elements[node.mem_id]: node for node in self._html.traverse() if node.mem_id in self.elements}
 
     def _fill(self, parent: etree._Element, of: LexborNode) -> None:
         """Copy what is in a node. Without recursion: pages nest thousands of elements."""

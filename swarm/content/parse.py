@@ -55,14 +55,13 @@ Record = dict[str, Any]
 
 
 def extract(
-    page: bytes | None = None,
-    charset: str | None = None,
-    selectors: Mapping[str, str] | None = None,
+    page: bytes,
+    charset: str | None,
+    selectors: Mapping[str, str],
     *,
     base_url: str,
     each: str | None = None,
     content_type: str | None = None,
-    html: bytes | None = None,
 ) -> list[Record]:
     """Run selectors over a page.
 
@@ -73,16 +72,12 @@ def extract(
         base_url: where the page came from, for relative addresses; a ``<base>`` in it counts too.
         each: one record for each match, its selectors relative to it; None: one record, of the whole page.
         content_type: of the answer; tells XML from HTML where the page itself doesn't.
-        html: the former name of ``page``.
 
     Raises:
         MalformedInput: a selector can't be read (the message names it), or page or records break a cap.
     """
-    body = page if html is None else html
-    if body is None or selectors is None:
-        raise TypeError("extract() requires a page and selectors")
-    tree, text = open_page(body, charset, content_type)
-    return records_of(tree, PageData(tree, text, base_url), selectors, each=each)
+    tree, text = open_page(page, charset, content_type)
+    return records_of(tree, PageData(tree, text, base_url, content_type), selectors, each=each)
 
 
 def open_page(page: bytes, charset: str | None, content_type: str | None = None) -> tuple[HtmlPage | XmlPage, str]:
@@ -102,7 +97,11 @@ def records_of(
     page: HtmlPage | XmlPage, data: PageData, selectors: Mapping[str, str], *, each: str | None = None
 ) -> list[Record]:
     """Take the fields of a page whose tree and data are there; see ``extract``."""
-    row, fields = _read_fields(selectors, each)
+    from swarm.content.xml_tree import XmlPage
+
+    row, fields = _read_fields(selectors, each, in_xml=isinstance(page, XmlPage))
+    if data.is_pdf:
+        return [dict.fromkeys(fields)] if row is None else []
     parts: Sequence[Any] = [page]
     if row is not None:
         parts = _rows(page, data, row, fields)
@@ -186,7 +185,9 @@ def _check_fields(selectors: tuple[tuple[str, str], ...], each: str | None) -> N
         check_xpath(row.selector, "each")
 
 
-def _read_fields(selectors: Mapping[str, str], each: str | None) -> tuple[Field | None, dict[str, Field]]:
+def _read_fields(
+    selectors: Mapping[str, str], each: str | None, *, in_xml: bool = False
+) -> tuple[Field | None, dict[str, Field]]:
     """What a row is, None for the whole page, and its fields.
 
     Raises:
@@ -194,7 +195,7 @@ def _read_fields(selectors: Mapping[str, str], each: str | None) -> tuple[Field 
     """
     from swarm.content.fields import JSON, read_field
 
-    fields = {name: read_field(name, text, in_row=each is not None) for name, text in selectors.items()}
+    fields = {name: read_field(name, text, in_row=each is not None, in_xml=in_xml) for name, text in selectors.items()}
     row = None if each is None else read_field("each", each)
     if row is None or each is None:
         return None, fields

@@ -1,8 +1,9 @@
-"""What a selector asks for, and in whose words: CSS for lexbor, XPath for libxml2.
+"""Selector parsing: CSS for lexbor, XPath for libxml2.
 
-A selector is XPath where it begins like it: a path ("/", "./", "../"), a bracket, an attribute ("@href") or a function
-("string(//h1)"). Else it is CSS with ``::text`` and ``::attr(name)``. Both mean what they mean to parsel; lexbor is
-given the CSS that it reads the same way (four times as fast), libxml2 the rest as XPath.
+A selector is XPath if it starts with a path ("/", "./", "../"), a parenthesis, an attribute ("@href"), an axis or a
+function ("string(//h1)"). Otherwise it is CSS, with ``::text`` and ``::attr(name)``. Both mean what they mean in
+parsel. lexbor runs the CSS that it interprets identically (four times as fast), and libxml2 runs the rest as XPath.
+CSS that parsel rejects goes to lexbor as written, and means what it means in a browser.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import attrs
 import cssselect
 from cssselect import parser as css
 from parsel.csstranslator import GenericTranslator, HTMLTranslator
+from selectolax.lexbor import LexborHTMLParser, SelectolaxError
 
 from swarm.errors import MalformedInput
 
@@ -22,8 +24,16 @@ __all__ = ["ALL_TEXT", "ROW", "TEXT", "Selector", "read_selector", "unreadable"]
 
 MAX_SELECTOR_CHARACTERS: Final = 2_000
 _XPATH_BEGINNING: Final = re.compile(r"[/(@]|\.\.?(/|$)|[a-z-]+\(")
-#: Selectors whose value is an address, relative to the page.
-_ADDRESS: Final = re.compile(r"(::attr\((href|src)\)|@(href|src))\s*\)?\s*$")
+#: Tried after CSS, because ``parent::text`` selects the text of a ``parent`` element.
+_AXIS_OR_EXTENSION: Final = re.compile(
+    r"(?:(?:ancestor|descendant)(?:-or-self)?|(?:following|preceding)(?:-sibling)?|attribute|child|parent|self)::"
+    r"|(?:re|set):[a-z-]+\("
+)
+_PREDICATE: Final = re.compile(r"\[[^\[\]]*\]")
+_FINAL_ATTRIBUTE: Final = re.compile(r"(?:@|attribute::)([\w:-]+)[\s)]*$")
+_FINAL_TEXT: Final = re.compile(r"text\(\)[\s)]*$")
+_OUTER_FUNCTION: Final = re.compile(r"[(\s]*(?!id\(|node\()((?:re:)?[a-z-]+)\(")
+_PSEUDO_ELEMENT: Final = re.compile(r"""(?:(\s*)::text|::attr\(\s*["']?([\w:-]+)["']?\s*\))\s*(?=,|$)""")
 
 _PLAIN_NAME: Final = re.compile(r"[a-zA-Z][a-zA-Z0-9_-]*|\*")
 #: An attribute that a row has while lexbor looks for something in it.
@@ -43,15 +53,18 @@ _BEFORE_A_PATH: Final = frozenset({"", "(", ",", "|", "=", "<", ">", "+", "-"})
 
 @attrs.frozen(kw_only=True)
 class Selector:
-    """A selector that was read.
+    """A parsed selector.
 
     Args:
-        text: as it was written.
-        html: as XPath, for a page whose names are in lower case.
-        xml: as XPath, for names as they are.
-        css: as CSS that means the same to lexbor; None: there is none.
-        css_in_row: likewise, where a row is what is searched.
-        take: of the elements that ``css`` finds: "" the HTML, ``TEXT``, ``ALL_TEXT``, else an attribute.
+        text: The selector as written.
+        html: The XPath for a page with lowercase names; empty for CSS that cannot be translated.
+        xml: The XPath for case-sensitive names; empty likewise.
+        css: The equivalent CSS for lexbor, if there is any.
+        css_in_row: The same for searching a row.
+        take: What to return of a match of ``css``: "" for its HTML, ``TEXT``, ``ALL_TEXT`` or an attribute's name.
+        attribute: The name of the attribute that the selector returns, if any.
+        gives_text: Whether it returns text, as opposed to an element or an attribute.
+        is_extended: Whether it uses syntax that workers without the ``selectors`` label reject.
     """
 
     text: str
@@ -60,19 +73,22 @@ class Selector:
     css: str | None = None
     css_in_row: str | None = None
     take: str = ""
+    attribute: str = ""
+    gives_text: bool = False
+    is_extended: bool = False
 
     @property
     def is_address(self) -> bool:
-        """Whether it finds an address that may be relative to the page."""
-        return _ADDRESS.search(self.text) is not None
+        """Whether it returns a URL that may be relative to the page."""
+        return self.attribute in ("href", "src")
 
     def names(self, element: str) -> bool:
-        """Whether it speaks of such elements."""
+        """Return whether the selector mentions this element name."""
         return re.search(rf"(?<![\w.#-]){element}(?![\w-])", self.text, re.IGNORECASE) is not None
 
 
 def read_selector(name: str, text: str, *, in_row: bool = False) -> Selector:
-    """Read one.
+    """Parse a selector.
 
     Args:
         name: what errors call it.
@@ -86,17 +102,67 @@ def read_selector(name: str, text: str, *, in_row: bool = False) -> Selector:
         raise MalformedInput(f"selector {name!r} has more than {MAX_SELECTOR_CHARACTERS} characters")
     try:
         return _read(text, in_row)
-    except (cssselect.SelectorError, ValueError, RecursionError) as fault:
-        raise unreadable(name, text, fault) from fault
+    except (cssselect.SelectorError, ValueError, RecursionError) as exc:
+        raise unreadable(name, text, exc) from exc
 
 
 @functools.lru_cache(maxsize=1_000)
 def _read(text: str, in_row: bool) -> Selector:
     if _XPATH_BEGINNING.match(text):
-        xpath = _from_row(text) if in_row else text
-        return Selector(text=text, html=xpath, xml=xpath)
-    as_xpath = HTMLTranslator().css_to_xpath(text), GenericTranslator().css_to_xpath(text)
-    whole = Selector(text=text, html=as_xpath[0], xml=as_xpath[1])
+        return _read_xpath(text, in_row)
+    try:
+        return _read_css(text)
+    except (cssselect.SelectorError, ValueError):
+        selector = _read_xpath(text, in_row) if _AXIS_OR_EXTENSION.match(text) else _read_browser_css(text)
+        if selector is None:
+            raise
+        return attrs.evolve(selector, is_extended=True)
+
+
+def _read_xpath(text: str, in_row: bool) -> Selector:
+    xpath = _from_row(text) if in_row else text
+    return _from_xpath(text, xpath, xpath)
+
+
+def _from_xpath(text: str, html: str, xml: str) -> Selector:
+    """Build a selector, inferring what it returns from its outermost function and its last step."""
+    path = html
+    while _PREDICATE.search(path):
+        path = _PREDICATE.sub("", path)
+    function, attribute = _OUTER_FUNCTION.match(path), _FINAL_ATTRIBUTE.search(path)
+    if attribute and (function is None or function[1] not in ("count", "boolean", "not", "string-length")):
+        return Selector(text=text, html=html, xml=xml, attribute=attribute[1].lower())
+    return Selector(text=text, html=html, xml=xml, gives_text=bool(function or _FINAL_TEXT.search(path)))
+
+
+def _read_browser_css(text: str) -> Selector | None:
+    """Parse CSS that has no XPath translation. Return None if lexbor rejects it too."""
+    takes = {name.lower() or (ALL_TEXT if space else TEXT) for space, name in _PSEUDO_ELEMENT.findall(text)}
+    query = _PSEUDO_ELEMENT.sub("", text)
+    is_balanced = query.count("(") == query.count(")") and query.count("[") == query.count("]")
+    if len(takes) > 1 or "::" in query or ":contains(" in query or not is_balanced:
+        return None
+    try:
+        LexborHTMLParser("").css(query)
+    except SelectolaxError:
+        return None
+    take = takes.pop() if takes else ""
+    gives_text = take in (TEXT, ALL_TEXT)
+    query = f":is({query})"  # an element that matches several alternatives is returned once
+    return Selector(
+        text=text,
+        html="",
+        xml="",
+        css=query,
+        css_in_row=query,
+        take=take,
+        attribute="" if gives_text else take,
+        gives_text=gives_text,
+    )
+
+
+def _read_css(text: str) -> Selector:
+    whole = _from_xpath(text, HTMLTranslator().css_to_xpath(text), GenericTranslator().css_to_xpath(text))
     parsed = cssselect.parse(text)
     if len(parsed) > 1:
         return whole
@@ -136,13 +202,13 @@ def _for_lexbor(tree: object, row: str) -> str | None:
             return _also(of, row, f'[class~="{_quoted(value)}"]')
         case css.Hash(selector=of, id=value):
             return _also(of, row, f'[id="{_quoted(value)}"]')
-        case css.Attrib(selector=of, namespace=None, attrib=name, operator=operator, value=value):
+        case css.Attrib(selector=of, namespace=None, attrib=name, operator=operator, value=value, flag=flag):
             if not _PLAIN_NAME.fullmatch(name):
                 return None
             if operator == "exists":
                 return _also(of, row, f"[{name}]")
             if operator in _OPERATORS and value is not None and value.value:
-                return _also(of, row, f'[{name}{operator}"{_quoted(value.value)}" s]')
+                return _also(of, row, f'[{name}{operator}"{_quoted(value.value)}" {flag or "s"}]')
         case css.Pseudo(selector=of, ident=ident):
             if ident in _POSITIONS and _is_below_root(of):
                 return _also(of, row, f":{ident}")

@@ -7,6 +7,7 @@ from typing import Final
 
 from parsel import Selector as Node
 
+from swarm.content.page_data import ExtractionError
 from swarm.content.selectors import Selector, unreadable
 
 __all__ = ["NOT_XML", "check_xpath", "first_of", "nodes_of"]
@@ -24,6 +25,11 @@ def nodes_of(part: Node, xpath: str, selector: Selector, name: str) -> list[Node
     Raises:
         MalformedInput: it can't be read.
     """
+    if not xpath:
+        raise ExtractionError(
+            f"selector {name!r} ({selector.text[:200]}) is not supported in XML or in a template; use XPath",
+            reason="bad_spec",
+        )
     unbound = {found[1] for found in _PREFIX.finditer(xpath) if found[1]} - set(part.namespaces) - _OWN_PREFIXES
     try:
         return part.xpath(xpath, namespaces={prefix: f"unbound:{prefix}" for prefix in unbound})
@@ -43,8 +49,9 @@ def first_of(part: Node, xpath: str, selector: Selector, name: str) -> str | Non
     value = found[0].root
     if isinstance(value, float) and value.is_integer():
         return str(int(value))
-    text: str | None = found[0].get()
-    return text
+    if selector.gives_text and isinstance(value, str):
+        return next((text for node in found if (text := node.get()).strip()), value)
+    return str(found[0].get())
 
 
 def check_xpath(selector: Selector, name: str) -> None:
@@ -53,4 +60,5 @@ def check_xpath(selector: Selector, name: str) -> None:
     Raises:
         MalformedInput: it can't.
     """
-    nodes_of(Node(text="<html></html>", type="html"), selector.html, selector, name)
+    if selector.html:
+        nodes_of(Node(text="<html></html>", type="html"), selector.html, selector, name)

@@ -144,6 +144,8 @@ class Parser:
             await _check_startup(self._deadline_s)
             raise TaskFailed(Reason.TOO_LARGE, f"{page.final_url[:300]} broke the parser") from fault
         said = orjson.loads(head)
+        if "reason" in said:
+            raise TaskFailed(said["reason"], said["error"], retryable=False)
         if "error" in said:
             raise TaskFailed(Reason.TOO_LARGE, said["error"])
         size_bytes = len(body) - said.get("links_bytes", 0)

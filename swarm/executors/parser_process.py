@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final
 import orjson
 
 from swarm.content.encodings import encoding_of
-from swarm.content.page_data import PageData, next_pages
+from swarm.content.page_data import ExtractionError, PageData, next_pages
 from swarm.content.parse import is_found, open_page, records_of
 from swarm.errors import MalformedInput
 
@@ -61,7 +61,7 @@ def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
         tree, text = open_page(page, charset, content_type)
         if "values" in asked:
             return orjson.dumps({"mentions": _mentions(text, asked["values"])}), b""
-        data = PageData(tree, text, asked.pop("base_url"))
+        data = PageData(tree, text, asked.pop("base_url"), content_type)
         records = records_of(tree, data, **asked) if asked["selectors"] else []
         found = sorted({name for record in records for name, value in record.items() if is_found(value)})
         count = len(records)
@@ -75,6 +75,8 @@ def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
                 tree, _ = open_page("".join(leads).encode(), "utf-8")
             wanted["encoding"] = partial(encoding_of, page, charset)
             leads_to = _links(tree, text, lines if found else b"", wanted)
+    except ExtractionError as exc:
+        return orjson.dumps({"error": str(exc), "reason": exc.reason}), b""
     except MalformedInput as fault:
         return orjson.dumps({"error": str(fault)}), b""
     except MemoryError:

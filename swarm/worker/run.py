@@ -25,7 +25,7 @@ import trio
 import swarm
 from swarm.blocks import BlockStore
 from swarm.certificates import trust_certificates
-from swarm.content.fields import FIELDS, MARKDOWN, VALUES, has_markdown
+from swarm.content.fields import FIELDS, MARKDOWN, SELECTORS, VALUES, has_markdown
 from swarm.door.client import DoorClient, open_door
 from swarm.errors import ConfigurationError
 from swarm.executors.base import Capture, Executor
@@ -208,9 +208,15 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
         version=swarm.__version__,
         kinds=executors.kinds(),
         slots=settings.slots,
-        labels=(*settings.labels, FIELDS, VALUES, REQUESTS, CRAWL_OPTIONS, *((MARKDOWN,) if has_markdown() else ()))[
-            :MAX_LABELS
-        ],
+        labels=(
+            *settings.labels,
+            FIELDS,
+            SELECTORS,
+            VALUES,
+            REQUESTS,
+            CRAWL_OPTIONS,
+            *((MARKDOWN,) if has_markdown() else ()),
+        )[:MAX_LABELS],
         region=settings.region,
         peer_id=identity.peer_id,
     )

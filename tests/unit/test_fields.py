@@ -120,6 +120,7 @@ def test_tasks_that_older_workers_cannot_do_ask_for_newer_ones() -> None:
     assert labels_of({"extract": {"a": "h1::text"}, "schema": {"type": "object"}}) == ("fields",)
     assert labels_of({"extract": {"a": "markdown:"}}) == ("fields", "markdown")
     assert labels_of({"extract": {"a": "h1 text:"}}) == ("fields", "values")
+    assert labels_of({"extract": {"a": "p:not(.x, .y)"}}) == ("selectors",)
     assert labels_of({"sleep_s": 1}) == ()
 
 
@@ -220,3 +221,49 @@ def test_a_schema_is_short_and_refers_to_no_other(schema: dict[str, Any]) -> Non
 def test_a_row_is_no_text() -> None:
     with pytest.raises(MalformedInput, match="'each'"):
         check_selectors({"price": "json:price"}, each="h1::text regex:a")
+
+
+@pytest.mark.parametrize(
+    ("script", "value"),
+    [
+        ("var s = {ok: !0, no: !1}", {"ok": True, "no": False}),
+        (
+            "s = {a: 1+2, b: f(3, 4), c: void 0, d: 'x' + y, e: .5}",
+            {"a": None, "b": None, "c": None, "d": None, "e": 0.5},
+        ),
+        ('window["s"] = {a: "x", b, /* c */ d: [1,],};', {"a": "x", "d": [1]}),
+        ('{"a": "the "best", they say", "b": 1}', {"a": 'the "best", they say', "b": 1}),
+        ('{"a": "x" "b": 1,299.00}', {"a": "x", "b": None}),
+        ('{"a": 1250, "b": 12', {"a": 1250, "b": None}),
+        ('{"a": "x", "b": "Sen', {"a": "x", "b": None}),
+        ("s = {a: '\\ud83c\\udf75'}", {"a": "🍵"}),
+    ],
+)
+def test_malformed_json_gives_the_written_value_or_null(script: str, value: Any) -> None:
+    assert taken(f"<script>{script}</script>", "script::text json:") == value
+
+
+def test_a_json_response_is_rejected_wherever_it_is_cut_off() -> None:
+    for length in range(2, len(ANSWER)):
+        with pytest.raises(MalformedInput, match="cut off"):
+            taken(ANSWER[:length], "json:items")
+
+
+CYCLE = '[{"@type":"C","@id":"#c","by":{"@id":"#a"}},{"@id":"#a","name":"Ann","wrote":{"@id":"#c"}}]'
+
+
+@pytest.mark.parametrize(
+    ("script", "path", "value"),
+    [
+        ('{"@type":"C","n":"Salt &amp; Pepper"}', "C[0].n", "Salt & Pepper"),
+        ('{"@type":"C","n":"?a=1&copy=2"}', "C[0].n", "?a=1&copy=2"),
+        ('{"@type":"C","n":1}{"@type":"C","n":2}', "C[].n", [1, 2]),
+        ('<![CDATA[{"@type":"C","n":1}]]>', "C[].n", [1]),
+        ('{"@type":"C","n":1,"@graph":[{"@type":"C","n":2}]}', "C[].n", [1, 2]),
+        (CYCLE, "C[0].by.name", "Ann"),
+        (CYCLE, "C[0].by.wrote.by.name", "Ann"),
+        (CYCLE, "C[0].by", {"@id": "#a"}),
+    ],
+)
+def test_common_forms_of_linked_data_are_read(script: str, path: str, value: Any) -> None:
+    assert taken(f'<script type="application/ld+json; charset=utf-8">{script}</script>', f"jsonld:{path}") == value

@@ -239,3 +239,36 @@ def test_any_bytes_give_a_record(page: bytes, charset: str | None) -> None:
 def test_the_page_can_be_passed_by_either_released_keyword(keyword: str) -> None:
     records = extract(**{keyword: PAGE}, charset=None, selectors={"title": "title::text"}, base_url=URL)
     assert records == [{"title": "Books"}]
+
+
+@pytest.mark.parametrize("each", [None, "div", "//div", "div:not(.x, .y)"])
+@pytest.mark.parametrize(
+    ("selector", "value"),
+    [
+        ("[class=A i]::text", "12 left"),
+        ("p:not(.x,.y)::text", "12 left"),
+        (".x:first-of-type::text", "bar"),
+        (".x:nth-of-type(1)::text", "bar"),
+        (".a:first-of-type", None),
+        ("p:nth-child(1 of .a) ::text", "12 left"),
+        ("a:not(.x,.y)::attr(href)", "https://books.example/a"),
+        ("descendant::p/text()", "bar"),
+        ('re:replace(//p,"a","","b")', "bbr"),
+        ("(//a/@href)[1]", "https://books.example/a"),
+        ('a::attr("href")', "https://books.example/a"),
+        ("count(//a/@href)", "1"),
+        ("p.a::text", "12 left"),
+        ("p:has(i)::text", "12 left"),
+    ],
+)
+def test_selectors_from_browsers_and_parsel_keep_their_meaning(
+    selector: str, value: str | None, each: str | None
+) -> None:
+    page = b"<div><p class=x>bar</p><p class=a> <i class=icon></i> 12 left</p><a href=/a></a></div>"
+    check_selectors({"value": selector}, each=each)
+    assert extract(page, None, {"value": selector}, base_url=URL, each=each) == [{"value": value}]
+
+
+def test_browser_only_css_is_rejected_in_xml() -> None:
+    with pytest.raises(MalformedInput, match="use XPath"):
+        one("item:not(.x, .y)", b"<rss><item/></rss>")

@@ -18,6 +18,8 @@ HTML = {"Content-Type": "text/html; charset=utf-8"}
 JSON = {"Content-Type": "application/json"}
 SHOP = b"""<title>Tea</title><h1><a href=/>Green tea</a></h1><span class="product-price">4.20</span>
 <ul><li class=size>50 g<li class=size>100 g</ul>"""
+ROWS = b"""<div class=r><div>name</div><div>5</div></div>
+<table><tr><td rowspan=2>green<td>Sencha<td>4<tr><td>Bancha<td>3</table>"""
 APP = (
     b"<title>App</title><div id=root></div><script type='application/ld+json'>{}</script><script src=/app.js></script>"
 )
@@ -32,6 +34,10 @@ def site(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Site]:
         "/app": reply(APP, headers=HTML),
         "/short": reply(b"<h1>Tea</h1><script src=/count.js></script>", headers=HTML),
         "/api": reply(b'{"items": [{"name": "a", "price": 1}, {"name": "b"}]}', headers=JSON),
+        "/rows": reply(ROWS, headers=HTML),
+        "/cut": reply(b'{"items":[{"n":"a","p":1250},{"n":"b","p":12', headers=JSON),
+        "/report": reply(b"%PDF-1.5\n1 0 obj", headers={"Content-Type": "application/pdf"}),
+        "/notes": reply(b"# Tea\n\nList<T>\n", headers={"Content-Type": "text/markdown"}),
         "/secret": reply(b"no", headers=HTML),
         "/gone": reply(b"gone", status=410),
     }
@@ -212,3 +218,49 @@ def test_text_that_is_there_isnt_brought_by_scripts() -> None:
 def test_candidates_are_few_whatever_the_page() -> None:
     page = "".join(f"<p class='a{number} b{number}'>" for number in range(5_000))
     assert len(near_selectors("div.a1x > .b2x[href]:first-child, .c::text", page)) <= MAX_CANDIDATES
+
+
+@pytest.mark.parametrize(
+    ("each", "trap", "warning", "remedy", "values"),
+    [
+        (".r", "div", "use ':scope div'", ":scope div", ["name"]),
+        ("tr", "td:nth-child(2)", "rowspan", "td:nth-last-child(2)", ["Sencha", "Bancha"]),
+    ],
+)
+def test_a_field_that_matches_the_wrong_element_gets_a_hint_that_works(
+    *,
+    site: Site,
+    capsys: pytest.CaptureFixture[str],
+    each: str,
+    trap: str,
+    warning: str,
+    remedy: str,
+    values: list[str],
+) -> None:
+    fields = ("-e", f"wrong={trap} text:", "-e", f"right={remedy} text:")
+    _, rows, errors = tried(capsys, f"{site.url}/rows", "--each", each, *fields)
+
+    assert warning in errors
+    assert "field right" not in errors
+    assert [row["right"] for row in rows] == values
+
+
+def test_truncated_json_fails_with_its_own_reason(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    code, rows, errors = tried(capsys, f"{site.url}/cut", "--each", "json:items", "-e", "p=json:p")
+
+    assert (code, rows) == (1, [])
+    assert "truncated_json" in errors
+    assert "cut off" in errors
+
+
+def test_a_pdf_gives_null_and_a_message(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    _, [row], errors = tried(capsys, f"{site.url}/report", "-e", "text=body text:", "--markdown")
+
+    assert (row["text"], row["markdown"]) == (None, None)
+    assert "is a PDF" in errors
+
+
+def test_a_markdown_response_is_returned_unchanged(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    _, [row], _ = tried(capsys, f"{site.url}/notes", "--markdown")
+
+    assert row["markdown"] == "# Tea\n\nList<T>"

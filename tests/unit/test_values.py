@@ -28,6 +28,39 @@ PAGE = """<div class=about><h2>Fi<b>ne</b></h2><p>tea &amp; cake</p><script>no</
         ("3-5 days", 3),
         ("A-12", 12),
         ("2026-11-03", 2026),
+        ("₹1,23,456", 123456),
+        ("$.99", 0.99),
+        (".75 kg", 0.75),
+        ("Rs.499", 499),
+        ("No.5", 5),
+        ("19€99", 19.99),
+        ("35€ 12 left", 35),
+        ("$119. 95", 119.95),
+        ("24, 50 zł", 24.5),
+        ("12, 14, 16", 12),
+        ("$5, 10 left", 5),
+        ("Tea - $4.50", 4.5),
+        ("–5 °C", -5),
+        ("-CHF 5", -5),
+        ("-R$ 5,00", -5),
+        ("$-5", -5),
+        ("1.5e-3", 0.0015),
+        ("1e999", None),
+        ("١٢٣", 123),
+        ("１，２８０円", 1280),
+        ("1.2K", 1200),
+        ("3.5 million", 3500000),
+        ("$2m", 2000000),
+        ("2m", 2),
+        ("2700K", 2700),
+        ("5kg", 5),
+        ("(1,200.00)", 1200),
+        ("3.11.2", None),
+        ("Free", 0),
+        ("Free shipping", None),
+        ("3 for $9.99", 9.99),
+        ("20% off $9.99", 20),
+        ("Was $20, now $15", 15),
         ("sold out", None),
         ("9" * 5_000, None),
     ],
@@ -74,3 +107,76 @@ def test_fields_of_json_are_read_in_the_same_way() -> None:
     assert extract(answer, None, fields, base_url="http://site/", content_type="application/json") == [
         {"about": "a b", "price": 1299, "count": 3}
     ]
+
+
+def read(page: str, field: str) -> object:
+    return extract(page.encode(), "utf-8", {"value": field}, base_url="http://site/")[0]["value"]
+
+
+@pytest.mark.parametrize(
+    ("markup", "number"),
+    [
+        ("$19<sup>99</sup>", 19.99),
+        ("<span>19</span><span class=cents>99</span> €", 19.99),
+        ("$1,249<sup>00</sup>", 1249),
+        ("19<sup>€99</sup>", 19.99),
+        ("19<i>€</i><sup>99</sup>", 19.99),
+        ("<b>19<i>.</i></b>\n<b>99</b>", 19.99),
+        ("<span>19</span>\n<span>,99</span>", 19.99),
+        ("<span>19</span><br><span>,99</span>", 19.99),
+        ("<span>$5.99</span><span>2 left</span>", 5.99),
+        ("<b>5€</b><b>12 left</b>", 5),
+        ("<b>20</b> € <b>15</b> €", 20),
+        ("<b>$20</b> <b>15</b> left", 20),
+        ("<b>$20</b> <b>150</b> sold", 20),
+        ("<b>$20</b><b>15</b>% off", 20),
+        ("<div>4</div><div>120 reviews</div>", 4),
+        ("<b>4</b> <b>120</b> reviews", 4),
+        ("<b>4</b> <b>$5.99</b>", 4),
+        ("<span>5.99</span><span aria-hidden=true>5.99</span>", 5.99),
+        ('<span style="display:none">7003</span>12', 12),
+        ("12<sup>1</sup>", 12),
+        ("12<sup><a href=#n>10</a></sup>", 12),
+        ("<del>$20</del> <ins>$15</ins>", 15),
+        ("<s>$20</s> -25% <b>$15</b>", 15),
+        ("<del>$20</del>", 20),
+        ("1<span>&nbsp;</span>299 €", 1299),
+        ("<i>1</i><i>2</i><i>3</i>", 123),
+        ("<i>-</i><i>$</i>5", -5),
+        ("<b>1.2</b>K", 1200),
+    ],
+)
+def test_digits_of_neighbouring_elements_do_not_run_together(markup: str, number: float) -> None:
+    assert read(f"<table><td>{markup}</table>", "td number:") == number
+
+
+@pytest.mark.parametrize(
+    ("page", "field", "value"),
+    [
+        ("<del>$20</del> <ins>$15</ins>", "del number:", 20),
+        (
+            '<script type=application/ld+json>{"@type":"Offer","price":"12.500"}</script>',
+            "jsonld:Offer[0].price number:",
+            12.5,
+        ),
+        ('<meta content="12.500">', "meta::attr(content) number:", 12.5),
+        ('<meta content="12.500">', "//meta/@content number:", 12.5),
+        ('{"a":"1.250"}', "json:a number:", 1.25),
+        ('{"a":"1.250"}', "json:a number:,", 1250),
+        ('{"a":"1.250 €"}', "json:a number:", 1250),
+        ("<h1>List&lt;String&gt; in Java</h1>", "h1 text:", "List<String> in Java"),
+        ("<h1>List&lt;String&gt; in Java</h1>", "h1::text text:", "List<String> in Java"),
+        ("<h1>List&lt;String&gt; in Java</h1>", "string(//h1) text:", "List<String> in Java"),
+        ("<p>&lt;b&gt;a&lt;/b&gt;", "p::text text:", "<b>a</b>"),
+        ('{"a":"a<b and c"}', "json:a text:", "a<b and c"),
+        ('{"a":"?x=1&copy=2&region=3"}', "json:a text:", "?x=1&copy=2&region=3"),
+        ('{"a":"<br>a"}', "json:a text:", "a"),
+        ("<rss><item>&lt;b&gt;a&lt;/b&gt;</item></rss>", "item::text text:", "a"),
+        ("<p>Tea<svg><title>icon</title></svg><span hidden>x</span></p>", "p text:", "Tea"),
+        ("<p>Tea<span hidden>x</span></p>", "span text:", "x"),
+        ("<title>Tea</title>", "title text:", "Tea"),
+        ("<table><tr><td hidden>1<td>a<td>b</table>", "tr text:", "a b"),
+    ],
+)
+def test_a_value_is_read_according_to_its_source(page: str, field: str, value: object) -> None:
+    assert read(page, field) == value
