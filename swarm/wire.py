@@ -147,6 +147,37 @@ class CrawlRules(Request, frozen=True):
     disabled_guards: Annotated[tuple[CrawlGuard, ...], Meta(max_length=16)] = ()
 
 
+#: Chrome's limit per domain.
+MAX_COOKIES: Final = 180
+#: Longer than any job. Also the lifetime of a session cookie.
+MAX_COOKIE_AGE_S: Final = 365 * 86_400
+#: Header characters other than the semicolon.
+_CookieText = Annotated[str, Meta(max_length=4_096, pattern=r"^[\t\x20-\x3a\x3c-\x7e\x80-\xff]*$(?!\n)")]
+
+
+class Cookie(Answer, frozen=True, kw_only=True):
+    """A cookie that a site set."""
+
+    name: Annotated[str, Meta(max_length=256, pattern=r"^[\x20-\x3a\x3c-\x7e\x80-\xff]+$(?!\n)")]
+    value: _CookieText | None
+    #: With a leading dot, the cookie also applies to subdomains.
+    domain: Annotated[str, Meta(min_length=1, max_length=260)]
+    path: Annotated[str, Meta(max_length=1_024)]
+    #: The remaining lifetime; 0 deletes the cookie.
+    max_age_s: Seconds
+    secure: bool = False
+
+    def __repr__(self) -> str:
+        return "Cookie(…)"
+
+
+class CookieUpdate(Request, frozen=True):
+    """The cookies that a site set or deleted under one lease."""
+
+    fence: Fence
+    cookies: Annotated[tuple[Cookie, ...], Meta(max_length=MAX_COOKIES)]
+
+
 class RequestOptions(Request, frozen=True):
     """What requests for a job's pages carry of its own; ``swarm.web.own_request`` says what it may be.
 
@@ -162,6 +193,8 @@ class RequestOptions(Request, frozen=True):
     proxy: Url | None = None
     #: Where the rest may be sent, by a URL of each site; none: to the site of the task's own URL.
     sites: Annotated[tuple[Url, ...], Meta(max_length=100)] = ()
+    #: Whether cookies that sites set are sent with the job's later requests.
+    cookie_jar: bool = True
 
     def __repr__(self) -> str:
         return "RequestOptions(…)"
@@ -237,6 +270,8 @@ class TaskBody(Answer, frozen=True):
     earlier: dict[str, Any] | None = None
     #: What its requests carry.
     request: RequestOptions | None = None
+    #: The job's cookies for this host; None if the job has no cookie jar.
+    cookies: tuple[Cookie, ...] | None = None
 
 
 class TaskView(Answer, frozen=True):

@@ -59,6 +59,10 @@ BODIES: Final[Mapping[str, Any]] = {
     "release": {"fence": 7},
     "keep": {"key": "A" * 43 + "=", "created": 1_767_225_600, "expires": 1_767_312_000, "signature": "A" * 86 + "=="},
     "proxied_robots": {"origin": "https://example.com", "proxy": "http://proxy.example:3128"},
+    "save_cookies": {
+        "fence": 1,
+        "cookies": [{"name": "region", "value": "eu", "domain": "example.com", "path": "/", "max_age_s": 3600}],
+    },
     "put_rule": {"kind": "pause", "host": "example.com", "why": "its owner asked us to"},
     "pause": {"host": "example.com", "why": "its owner asked us to"},
     "resume": {"host": "example.com", "why": "its owner agreed"},

@@ -83,6 +83,7 @@ _OWN: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "revoke": frozenset({_C.NOT_FOUND}),
     "robots": frozenset({_C.HOST_BUSY, _C.ROBOTS_UNAVAILABLE}),
     "run_now": _SUBMISSION | {_C.IDEMPOTENCY_MISMATCH, _C.WRONG_STATUS},
+    "save_cookies": _NOT_HELD,
     "successor": frozenset({_C.SIGNATURE_INVALID, _C.WRONG_STATUS}),
     "submit": _SUBMISSION | {_C.IDEMPOTENCY_MISMATCH},
     "turns": frozenset({_C.IPFS_UNAVAILABLE, _C.STALE_TURN, _C.VERSION_UNSUPPORTED}),

@@ -16,6 +16,7 @@ from rendezvous.door import (
     calls,
     content,
     conversation,
+    cookies,
     enrol,
     events,
     fields,
@@ -186,6 +187,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("POST", "/v1/turns", conversation.turns, who=_WORKER, max_body_bytes=MAX_TURN_BYTES),
     Route("POST", "/v1/tasks/{id}/claim", calls.claim, who=_WORKER, body_optional=True),
     Route("POST", "/v1/tasks/{id}/complete", calls.complete, who=_WORKER),
+    Route("POST", "/v1/tasks/{id}/cookies", cookies.save_cookies, who=_WORKER, max_body_bytes=MAX_TURN_BYTES),
     Route("POST", "/v1/tasks/{id}/fail", calls.fail, who=_WORKER),
     Route("POST", "/v1/tasks/{id}/release", calls.release, who=_WORKER),
     Route(

@@ -11,13 +11,12 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 import attrs
-import msgspec
 
+from rendezvous.ledger.cookies import attach_secrets
 from rendezvous.ledger.endings import expire
 from rendezvous.ledger.guards import is_live, not_found
 from rendezvous.ledger.ops import Assign, Assigned, Granted, TakeTurn, TurnResult
 from rendezvous.ledger.ready import HELD_COUNTS, ReadyTasks
-from rendezvous.ledger.requests import request_of
 from rendezvous.ledger.rows import TaskRow, task_body
 from rendezvous.ledger.transaction import Transaction
 from rendezvous.ledger.turns import TurnWork, renew_lease
@@ -193,8 +192,7 @@ def _granted(tx: Transaction, turn: TurnWork) -> tuple[Granted, ...]:
 def _body_of(tx: Transaction, row: TaskRow, body: str) -> TaskBody:
     # a completion of a task with a reward needs its worker's signature, for the receipt
     task = task_body(row, body, signed=tx.settings.signs_all or row.reward_wei != "0")
-    request = request_of(tx, row.job, task.spec)
-    return task if request is None else msgspec.structs.replace(task, request=request)
+    return attach_secrets(tx, row, task)
 
 
 def assign(tx: Transaction, op: Assign) -> tuple[Assigned, ...]:

@@ -19,6 +19,7 @@ from sqlalchemy.engine import Engine
 
 from rendezvous.ledger import accounts, admin, admin_ops, archive, clock, crawl, fields, ops, progress, runs, schedules
 from rendezvous.ledger.claim import answer, assign, grant
+from rendezvous.ledger.cookies import SaveCookies, save_cookies
 from rendezvous.ledger.hooks import load_money
 from rendezvous.ledger.live import Fleet
 from rendezvous.ledger.ops import LedgerEvent, Op
@@ -76,6 +77,7 @@ EACH: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     admin_ops.Enrol: accounts.enrol,
     ops.SeeWorkers: accounts.see_workers,
     ops.KeepSigningKey: accounts.keep_signing_key,
+    SaveCookies: save_cookies,
     HoldsProxy: holds_proxy,
     ops.SetHostPace: _set_pace,
     ops.ReturnTokens: lambda tx, op: tx.hosts.return_tokens(op.grants),

@@ -29,12 +29,19 @@ KEEP_REQUEST: Final = Sql("""
 REQUEST_OF: Final = Sql("SELECT options FROM job_requests WHERE job = :job AND digest = :digest")
 #: A crawl's page has made tasks of its links before it ends, so that a job without live tasks has ended; but for a
 #: crawl that has yet to ask for the pages of an earlier one.
-FORGET_REQUESTS: Final = Sql("""
-    DELETE FROM job_requests WHERE NOT EXISTS (
-        SELECT 1 FROM job_counts WHERE job_counts.job = job_requests.job AND tasks > 0
-        AND status IN ('pending', 'waiting', 'active'))
-    AND job NOT IN (SELECT job FROM crawls WHERE asked_to IS NOT NULL)
-""")
+FORGET_REQUESTS, _FORGET_COOKIES = (
+    Sql(f"""
+        DELETE FROM {table} WHERE job IN (
+            SELECT job FROM (SELECT DISTINCT job FROM {table}) AS stored WHERE NOT EXISTS (
+                SELECT 1 FROM job_counts WHERE job_counts.job = stored.job AND tasks > 0
+                AND status IN ('pending', 'waiting', 'active'))
+            AND job NOT IN (SELECT job FROM crawls WHERE asked_to IS NOT NULL))
+    """)  # noqa: S608 -- constant table names
+    for table in ("job_requests", "job_cookies")
+)
+_ANY_COOKIES: Final = Sql("SELECT 1 FROM job_cookies LIMIT 1")
+#: A counter that is 0 while no job has cookies, so that grants can skip the lookup.
+COOKIE_WRITES: Final = "cookie_writes"
 _HELD_REQUESTS: Final = Sql("""
     SELECT options FROM job_requests WHERE job IN (SELECT job FROM tasks WHERE worker = :worker AND status = 'active')
 """)
@@ -85,9 +92,13 @@ def request_of(tx: Transaction, job: int, spec: Mapping[str, Any]) -> RequestOpt
 
 
 def forget_requests(tx: Transaction) -> None:
-    """Delete what the requests of jobs carried that have ended."""
+    """Delete the request options and cookies of finished jobs."""
     tx.db.write(FORGET_REQUESTS, [{}])
     tx.requests.clear()
+    if writes := tx.counter(COOKIE_WRITES):
+        tx.db.write(_FORGET_COOKIES, [{}])
+        if not tx.db.rows(_ANY_COOKIES):
+            tx.next(COOKIE_WRITES, by=-writes)
 
 
 def _cipher(tx: Transaction) -> Fernet:

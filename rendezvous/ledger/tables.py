@@ -233,6 +233,19 @@ job_requests = Table(
     sqlite_with_rowid=False,
 )
 
+#: The cookie jars of jobs (``cookies``).
+job_cookies = Table(
+    "job_cookies",
+    metadata,
+    Column("job", Number, primary_key=True, autoincrement=False),
+    #: As in ``job_requests``; empty for tasks without request options.
+    Column("digest", String, primary_key=True),
+    Column("domain", String, primary_key=True),
+    #: A list of ``swarm.wire.Cookie`` as JSON, encrypted. Lifetimes count from ``saved_at``.
+    Column("cookies", Text, nullable=False),
+    Column("saved_at", Double, nullable=False),
+)
+
 #: What the fields of jobs gave (``fields``).
 job_fields = Table(
     "job_fields",

@@ -39,6 +39,9 @@ HEADER: Final = click.option(
 COOKIE: Final = click.option(
     "--cookie", "cookies", multiple=True, metavar="NAME=VALUE", help="Likewise; several with ; between them, or @FILE."
 )
+_NO_COOKIE_JAR: Final = click.option(
+    "--no-cookie-jar", is_flag=True, help="Do not send cookies that one page sets with requests for other pages."
+)
 PROXY: Final = click.option(
     "--proxy", metavar="URL", help="Ask through this one: http://USER:PASSWORD@HOST:PORT, or socks5://…"
 )
@@ -60,16 +63,19 @@ def request_options(*, has_body: bool) -> Callable[[Decorated], Callable[..., An
             headers: tuple[str, ...],
             cookies: tuple[str, ...],
             proxy: str | None,
+            no_cookie_jar: bool,
             method: str | None = None,
             body: str | None = None,
             **given: Any,
         ) -> Any:
             if not proxy:
                 _report_unused_proxy()
-            return command(request=_options(headers, cookies, proxy, method, body), **given)
+            return command(
+                request=_options(headers, cookies, proxy, method, body, cookie_jar=not no_cookie_jar), **given
+            )
 
         decorated: Callable[..., Any] = with_request
-        for option in (PROXY, *((BODY, METHOD) if has_body else ()), COOKIE, HEADER):
+        for option in (PROXY, *((BODY, METHOD) if has_body else ()), _NO_COOKIE_JAR, COOKIE, HEADER):
             decorated = option(decorated)
         return decorated
 
@@ -104,9 +110,15 @@ def _report_unused_proxy() -> None:
 
 
 def _options(
-    headers: tuple[str, ...], cookies: tuple[str, ...], proxy: str | None, method: str | None, body: str | None
+    headers: tuple[str, ...],
+    cookies: tuple[str, ...],
+    proxy: str | None,
+    method: str | None,
+    body: str | None,
+    *,
+    cookie_jar: bool,
 ) -> RequestOptions | None:
-    if not (headers or cookies or proxy or method or body is not None):
+    if cookie_jar and not (headers or cookies or proxy or method or body is not None):
         return None
     from swarm.web.own_request import read_options
 
@@ -118,6 +130,7 @@ def _options(
         "cookies": dict(_pairs("--cookie", _cookies([*_lines("--cookie", cookies), *pasted]), "=", "session=4f2a")),
         "body": _read("--body", body) if body else b"",
         "proxy": _read("--proxy", proxy).decode().strip() if proxy else None,
+        "cookie_jar": cookie_jar,
     }
     try:
         return read_options(asked)

@@ -127,16 +127,18 @@ async def _try_all(
     from swarm.cli.output import ADVICE
     from swarm.executors.parser import open_parser
     from swarm.outputs.columns import beside
+    from swarm.web.cookies import Cookies
     from swarm.web.direct import open_direct_fetcher
 
     rows: list[dict[str, Any]] = []
     failures = 0
+    jar = Cookies() if request.cookie_jar else None
     async with open_direct_fetcher(limits, role="try") as fetcher, open_parser(max_processes=1) as parser:
         for number, (url, listed) in enumerate(urls):
             if number:
                 await trio.sleep(PAUSE_S)
             try:
-                found = await _try_one(url, spec, partial(fetcher.get, options=request), parser)
+                found = await _try_one(url, spec, partial(fetcher.get, options=request, cookies=jar), parser)
             except TaskFailed as failure:
                 failures += 1
                 complain(f"{url}: {failure}", ADVICE.get(failure.reason))

@@ -32,7 +32,16 @@ from swarm.model import TURNS_AWAY, Address, Cid
 from swarm.signing import JoinLink
 from swarm.turn_wire import Nudge, Turn, TurnAnswer, TurnRefused
 from swarm.web.environment import find_proxy, list_proxy_variables
-from swarm.wire import Announcement, ErrorBody, Hello, ProxiedRobotsRequest, RobotsAnswer, SigningKey, encode
+from swarm.wire import (
+    Announcement,
+    CookieUpdate,
+    ErrorBody,
+    Hello,
+    ProxiedRobotsRequest,
+    RobotsAnswer,
+    SigningKey,
+    encode,
+)
 
 __all__ = ["DoorClient", "open_door"]
 
@@ -178,6 +187,15 @@ class DoorClient(DoorMember):
             self._http, "POST", f"{self.url}/v1/robots", api_key=self.api_key, body=request, timeout_s=ROBOTS_S
         )
         return self._read(body, RobotsAnswer)
+
+    async def save_cookies(self, task: str, update: CookieUpdate) -> None:
+        """Update the cookie jar of a task's job.
+
+        Raises:
+            DoorRefused: this worker no longer holds the lease.
+            DoorUnreachable: the root does not respond.
+        """
+        await call(self._http, "POST", f"{self.url}/v1/tasks/{task}/cookies", api_key=self.api_key, body=encode(update))
 
     async def tell_signing_key(self, key: SigningKey) -> None:
         """Have the key published that our requests to sites are signed with.

@@ -187,6 +187,7 @@ class Fetcher:
         options: RequestOptions = PLAIN,
         skip_body: Callable[[str], bool] | None = None,
         is_sitemap: bool = False,
+        cookies: Cookies | None = None,
     ) -> Capture:
         """Ask for one URL and follow its redirects.
 
@@ -196,6 +197,7 @@ class Fetcher:
             options: what the job's requests carry of its own; checked.
             skip_body: given the Content-Type of a 2xx response, returns whether to stop at the headers.
             is_sitemap: allow the size of the largest valid sitemap.
+            cookies: the jar to use and update. By default, cookies last only for this redirect chain.
 
         Returns:
             The answer, whatever its status; a block is the one answer that isn't returned.
@@ -208,7 +210,7 @@ class Fetcher:
         """
         settings = _extend_for_sitemap(self._settings) if is_sitemap else self._settings
         caps = Caps(max_bytes=settings.max_bytes, max_decompressed_bytes=settings.max_decompressed_bytes)
-        cookies = Cookies()
+        cookies = cookies or Cookies()
         answers: list[SiteAnswer] = []
         began = trio.current_time()
         next_url = canonical_or_refused(url)

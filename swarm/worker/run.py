@@ -39,6 +39,7 @@ from swarm.web.guard import Guard
 from swarm.wire import CRAWL_OPTIONS, MAX_LABELS, REQUESTS, Announcement, Hello, Settings
 from swarm.worker.block_sender import PutBlocks, SendBlocks, upload_all
 from swarm.worker.channel_watch import watch_channel
+from swarm.worker.cookies import SaveCookies
 from swarm.worker.dispatch import Counters, Dispatch
 from swarm.worker.earnings import Earnings, open_earnings
 from swarm.worker.effects import Effect
@@ -112,6 +113,7 @@ class Means:
         send_blocks: sends the door what the next turn's results need; False where it has to be uploaded.
         sitemaps: what robots.txt of a URL's site names as lists of its pages.
         hear: called with the roots' gossip: it says where their doors are.
+        save_cookies: updates the cookie jar of a task's job.
         network: checks the worker's own network after a connection failure.
     """
 
@@ -129,6 +131,7 @@ class Means:
     sitemaps: Callable[[str], Awaitable[tuple[str, ...]]] | None = None
     hear: Callable[[Announcement], None] = lambda _: None
     network: NetworkCheck = attrs.field(factory=lambda: NetworkCheck(partial(probe_host, Guard())))
+    save_cookies: SaveCookies | None = None
 
 
 async def run(
@@ -196,6 +199,7 @@ async def run(
             send_blocks=partial(_send_blocks, door),
             rng=rng,
             hear=door.hear,
+            save_cookies=door.save_cookies,
             network=NetworkCheck(partial(probe_host, Guard(allow_private=settings.allow_private)), door.robots),
         )
         await work(settings, means, stops=stops, say=say, started=started)
@@ -376,6 +380,7 @@ async def work(
                 max_bytes=settings.max_disk_bytes,
                 may_ask=may_ask,
                 sitemaps=means.sitemaps,
+                save_cookies=means.save_cookies,
             ),
             versions={"swarm": swarm.__version__},
             executions=executions,

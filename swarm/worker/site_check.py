@@ -18,6 +18,7 @@ import trio
 
 from swarm.model import JobId, Reason
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
+from swarm.web.cookies import Cookies
 from swarm.web.transfer import origin_of
 from swarm.wire import RequestOptions, TaskBody
 
@@ -73,15 +74,15 @@ class SiteCheck:
     async def _refuses_everything(self, task: TaskBody, working_url: str | None) -> bool:
         home = f"{origin_of(task.urls[0])}/"
         options = msgspec.structs.replace(task.request or RequestOptions(), method="GET", body=b"")
-        if not await self._is_refused(working_url or home, options):
+        if not await self._is_refused(working_url or home, options, Cookies(task.cookies or ())):
             return False
         # An expired login is not a block: waiting would not help, and would delay a run with new credentials.
         has_credentials = bool(options.cookies or options.headers)
         return not has_credentials or await self._is_refused(home, RequestOptions(proxy=options.proxy))
 
-    async def _is_refused(self, url: str, options: RequestOptions) -> bool:
+    async def _is_refused(self, url: str, options: RequestOptions, cookies: Cookies | None = None) -> bool:
         try:
-            return (await self._fetch(url, options=options)).status == HTTPStatus.FORBIDDEN
+            return (await self._fetch(url, options=options, cookies=cookies)).status == HTTPStatus.FORBIDDEN
         except TaskFailed as exc:
             return exc.reason == Reason.BLOCKED and exc.retry_after_s is None
         except TaskDeferred:

@@ -18,6 +18,7 @@ from swarm.model import Address, Reason
 from swarm.turn_wire import Grant
 from swarm.web.fetcher import Fetcher, FetchSettings, open_fetcher
 from swarm.wire import REQUEST
+from swarm.worker.cookies import SaveCookies, share_cookies
 from swarm.worker.dispatch import Counters
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.signing_key import request_signer
@@ -67,6 +68,7 @@ def tools_for(
     max_bytes: int,
     may_ask: Callable[[int], None] = lambda _: None,
     sitemaps: Callable[..., Awaitable[tuple[str, ...]]] | None = None,
+    save_cookies: SaveCookies | None = None,
 ) -> Callable[[Grant], Tools]:
     """Makes the tools of each grant.
 
@@ -81,6 +83,7 @@ def tools_for(
         may_ask: called with a fence before each request; stops the execution where its lease is over. The door may be
             away, or the machine have slept.
         sitemaps: what robots.txt of a URL's site names as lists of its pages.
+        save_cookies: updates the cookie jar of a task's job.
     """
 
     async def fetch(fence: int, url: str, *conditions: Conditions, **own: object) -> Capture:
@@ -111,7 +114,9 @@ def tools_for(
             detail = "the headers, cookies and body for this job were deleted when it had ended; submit it anew"
             raise TaskFailed(REQUEST_GONE, detail, retryable=False)
         options = {} if grant.task.request is None else {"options": grant.task.request}
-        asked = partial(fetch, grant.fence, **options)
+        asked: Callable[..., Awaitable[Capture]] = partial(fetch, grant.fence, **options)
+        if save_cookies is not None and grant.task.cookies is not None:
+            asked = share_cookies(asked, grant, save_cookies)
         return Tools(
             fetch=asked,
             store=partial(store, grant.fence),

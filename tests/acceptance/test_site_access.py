@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from tests.acceptance.harness import Scene
-from tests.sites import open_site, reply
+from tests.sites import Asked, certificate, open_site, redirect, reply
 
 LOCAL = ("--p2p", "off", "--allow-private", "on")
 
@@ -30,3 +30,27 @@ def test_robots_txt_is_fetched_through_the_proxy_and_does_not_affect_other_jobs(
 
         root.door.wait_done(root.door.submit(tasks)["job"], guard=[alice.process])
         assert site.paths == ["/robots.txt", "/a"]
+
+
+def test_workers_share_a_rotated_session_cookie_on_a_site_with_a_private_ca(scene: Scene) -> None:
+    def item(request: Asked) -> bytes:
+        return reply(request.target.encode()) if "s3cret" in request.headers.get("cookie", "") else redirect("/")
+
+    items = {f"/item/{number}": item for number in range(20)}
+    links = "".join(f"<a href={path}>item</a>" for path in items).encode()
+    tls, _ = certificate(scene.directory, "127.0.0.1")
+    options = (*LOCAL, "--site-ca-file", str(scene.directory / "certificate.pem"))
+    root = scene.root(*options, "--host-rate", "0")
+    workers = [worker.process for worker in scene.workers(root, *options, names=("alice", "bob"))]
+
+    def crawl(request: dict[str, Any]) -> list[str | None]:
+        with open_site({"/": reply(links, headers={"Set-Cookie": "session=s3cret"}), **items}, tls=tls) as site:
+            start = [f"{site.url}/"]
+            job = root.door.submit([{"kind": "crawl-page", "urls": start}], crawl={"start": start}, request=request)
+            root.door.wait_done(job["job"], guard=workers)
+        return [asked.headers.get("cookie") for asked in site.asked if asked.target in items]
+
+    assert crawl({}) == ["session=s3cret"] * 20
+    assert crawl({"cookies": {"session": "old"}}) == ["session=s3cret"] * 20
+    assert set(crawl({"cookies": {"session": "old"}, "cookie_jar": False})) == {"session=old"}
+    assert not [path for path in scene.directory.rglob("*") if path.is_file() and b"s3cret" in path.read_bytes()]

@@ -72,7 +72,7 @@ def test_a_session_from_before_names_had_owners_goes_on_where_it_is(tmp_path: Pa
         old.execute("""UPDATE demands SET key = replace(key, '"owner":"carol",', '')""")
         old.execute("UPDATE contexts SET name = 'basket-7'")
         tables = "invited archive crawls crawl_names crawl_patterns job_requests job_samples job_fields field_warnings"
-        tables += " schedules schedule_parts schedule_runs refutations first_results"
+        tables += " schedules schedule_parts schedule_runs refutations first_results job_cookies"
         for later in (
             *(f"TABLE {table}" for table in tables.split()),
             "INDEX tasks_failed",

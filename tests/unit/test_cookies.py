@@ -33,6 +33,7 @@ def test_a_cookie_goes_where_browsers_send_it(set_by: str, cookie: str, asked: s
     cookies = Cookies()
     cookies.learn(set_by, [cookie])
     assert cookies.of(asked) == sent
+    assert Cookies(cookies.take_changes()).of(asked) == sent
 
 
 def test_a_cookie_that_is_set_again_is_sent_once() -> None:
@@ -47,3 +48,22 @@ def test_of_thousands_of_cookies_some_are_kept() -> None:
     cookies.learn("http://shop.example/", [f"a{number}=1" for number in range(5_000)])
     (cookie,) = cookies.of("http://shop.example/")
     assert cookie.count("=") == 180
+
+
+@pytest.mark.parametrize(
+    ("header", "changes"),
+    [
+        ("a=1; Max-Age=700", []),
+        ("a=1; Max-Age=7000", [("a", True)]),
+        ("a=2", [("a", True)]),
+        ("a=; Max-Age=0", [("a", False)]),
+        ("flag", [("flag", True)]),
+        ("b=\x01", []),
+    ],
+)
+def test_only_relevant_changes_are_reported(header: str, changes: list[tuple[str, bool]]) -> None:
+    cookies = Cookies()
+    cookies.learn("http://shop.example/", ["a=1; Max-Age=600"])
+    cookies.take_changes()
+    cookies.learn("http://shop.example/", [header])
+    assert [(cookie.name, cookie.max_age_s > 0) for cookie in cookies.take_changes()] == changes

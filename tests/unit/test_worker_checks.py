@@ -26,7 +26,7 @@ def make_task(url: str = "http://site.test/page", request: RequestOptions | None
 def make_site_check(is_allowed: Callable[[str], bool]) -> tuple[SiteCheck, list[str]]:
     requests: list[str] = []
 
-    async def fetch(url: str, *, options: RequestOptions) -> Capture:
+    async def fetch(url: str, *, options: RequestOptions, **_: object) -> Capture:
         path = urlsplit(url).path
         requests.append(f"{options.method} {path}")
         status = 200 if is_allowed(path) else 403
