@@ -71,6 +71,9 @@ async def _outran(door: Door, call: Call, host: str) -> bool:
 async def _stray(door: Door, call: Call, origin: str) -> Refusal | None:
     """Charge a look-up that would ask a site which the worker holds no task of."""
     worker = call.who.worker
-    if worker is not None and await door.ledger.read(lambda reader: reader.holds_host(worker, host_of(origin))):
+    bare = host_of(origin).removeprefix("www.")  # much of any list of domains redirects to or from www
+    if worker is not None and await door.ledger.read(
+        lambda reader: reader.holds_host(worker, bare) or reader.holds_host(worker, f"www.{bare}")
+    ):
         return None
     return door.limiter.charge_stray(call.who.digest)

@@ -77,7 +77,8 @@ def open_swarm(own: Mapping[str, Any]) -> Client:
 
     client = open_local(LocalSettings(workers=1, **own), os.environ)
     if "share" in own:
-        click.echo(f"another machine helps by: swarm-worker '{client.join_link}'", err=True)
+        options = as_typed({name: own[name] for name in ("allow_private", "contact") if name in own})
+        click.echo(f"another machine helps by: swarm-worker '{client.join_link}'{options}", err=True)
     return client
 
 

@@ -27,7 +27,7 @@ from swarm.content.urls import host_of
 from swarm.errors import DoorRefused, DoorUnreachable
 from swarm.model import AGENT, Address, Reason, RefusalCode
 from swarm.web.agent import trusted_cas, user_agent
-from swarm.web.blocked import retry_after, why_blocked
+from swarm.web.blocked import raise_if_blocked
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.web.cookies import Cookies
 from swarm.web.guard import Guard, Resolve, resolve_name
@@ -312,8 +312,10 @@ class Fetcher:
     async def _query_root(self, name: str, query: AskRobots) -> RobotsAnswer:
         try:
             with trio.fail_after(ROBOTS_TIMEOUT_S):
-                return await query(name)
+                return await _query_within_rate_limit(query, name)
         except DoorRefused as refused:
+            if refused.details.get("final") is True:
+                raise TaskFailed(ROBOTS_UNREAD, str(refused), retryable=False) from refused
             reason = refused.details.get("reason")
             if isinstance(reason, str) and reason in _PERMANENT_OF_ORIGIN:
                 # the origin itself is out of reach, so that the page would be as well: a failure that counts
@@ -362,9 +364,7 @@ class Fetcher:
 
     def _refresh(self, hop: Hop) -> str | None:
         """Where a page leads that is no redirect by its status; a block leads nowhere."""
-        why = why_blocked(hop.status, hop.headers, hop.body)
-        if why is not None:
-            raise TaskFailed(Reason.BLOCKED, why, retry_after_s=retry_after(hop.headers, now=self._clock()))
+        raise_if_blocked(hop.url, hop.status, hop.headers, hop.body, now=self._clock())
         return refresh_of(hop)
 
     def _captured(self, url: str, hop: Hop, answers: Sequence[SiteAnswer], *, took_s: float) -> Capture:
@@ -388,6 +388,17 @@ def _extend_for_sitemap(settings: FetchSettings) -> FetchSettings:
         return settings
     timeout_s = settings.timeout_s * _MAX_SITEMAP_BYTES / settings.max_bytes
     return attrs.evolve(settings, max_bytes=_MAX_SITEMAP_BYTES, timeout_s=timeout_s)
+
+
+async def _query_within_rate_limit(query: AskRobots, origin: str) -> RobotsAnswer:
+    """Wait out the root's rate limit on redirect targets. Deferring the task would pause the whole worker."""
+    while True:
+        try:
+            return await query(origin)
+        except DoorRefused as exc:
+            if exc.code != RefusalCode.RATE_LIMITED or not exc.retry_after_s:
+                raise
+            await trio.sleep(exc.retry_after_s)
 
 
 def _fitting(answers: Sequence[SiteAnswer]) -> tuple[SiteAnswer, ...]:

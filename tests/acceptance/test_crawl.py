@@ -135,7 +135,7 @@ def test_another_machine_helps_by_the_line_that_is_printed(scene: Scene) -> None
 
         bob = scene.start(
             "bob",
-            [*shlex.split(line), "--data", str(scene.directory / "bob"), "--allow-private", "on", "--mdns", "off"],
+            [*shlex.split(line), "--data", str(scene.directory / "bob"), "--mdns", "off"],
             netns=there,
         )
 

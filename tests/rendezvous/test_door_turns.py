@@ -399,6 +399,7 @@ async def test_rules_of_sites_that_a_worker_holds_no_task_of_are_asked_for_slowl
         assert len(web.asked) == 2
         for _ in range(3):
             assert (await alice.get("/v1/robots?origin=http://h0.example")).status == 200
+        assert (await alice.get("/v1/robots?origin=http://www.h0.example")).status == 200
         assert (await bob.get("/v1/robots?origin=http://h0.example")).status == 200
         now_s[0] += 2.0
         assert (await alice.get("/v1/robots?origin=https://s3.example")).status == 200

@@ -611,6 +611,21 @@ async def test_an_origin_that_the_root_cannot_reach_at_all_fails_with_its_reason
         assert (await failing(f"{site.url}/", refusing)).reason == reason
 
 
+async def test_a_rate_limited_robots_query_is_repeated_and_a_lasting_outage_fails_the_task() -> None:
+    errors = [
+        DoorRefused("rate_limited", "slow down", retry_after_s=0.001),
+        DoorRefused("robots_unavailable", "503", details={"reason": "connect", "final": True}),
+    ]
+
+    async def refusing(origin: str) -> RobotsAnswer:
+        raise errors.pop(0)
+
+    with open_site({"/": reply()}) as site:
+        failure = await failing(f"{site.url}/", refusing)
+
+    assert (failure.reason, failure.retryable, site.asked) == ("robots_unavailable", False, [])
+
+
 async def test_a_door_that_is_away_defers_the_task() -> None:
     async def away(origin: str) -> RobotsAnswer:
         raise DoorUnreachable("http://door.example", "nobody answers")
@@ -691,10 +706,10 @@ async def test_a_429_is_a_block_that_says_when_to_come_back() -> None:
         ("Wed, 21 Oct 2015 07:28:30 GMT", 30),
         ("Wed, 21 Oct 2015 07:27:00 GMT", 0),
         ("99999999999", 86_400),
-        ("soon", None),
-        ("-5", None),
-        ("", None),
-        ("1e999", None),
+        ("soon", 5),
+        ("-5", 5),
+        ("", 5),
+        ("1e999", 5),
     ],
 )
 async def test_retry_after_is_read_in_all_its_forms(said: str, wait_s: float | None) -> None:
