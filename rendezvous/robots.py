@@ -28,7 +28,7 @@ from swarm.model import Reason, Refusal, RefusalCode
 from swarm.web.blocked import retry_after
 from swarm.web.capture import OutOfReach, TaskFailed
 from swarm.web.guard import Guard, Resolve, resolve_name
-from swarm.web.robots import Rules, cut, decode_robots
+from swarm.web.robots import Rules, extract_rules
 from swarm.web.robots_file import asks_to_wait, fetch_robots
 from swarm.web.signature import RequestSigner
 from swarm.web.transfer import canonical_or_refused, origin_of
@@ -261,5 +261,5 @@ def _cache_key(origin: str, proxy: str | None) -> str:
 
 
 def _read_rules(body: bytes) -> tuple[str, float | None]:
-    rules = cut(decode_robots(body))
+    rules = extract_rules(body)
     return rules, Rules(rules).crawl_delay_s

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from itertools import zip_longest
 from typing import Final
 
+import anyio.to_thread
 import msgspec
 from msgspec.structs import replace
 
@@ -19,6 +20,7 @@ from swarm.executors.each_url import check_status
 from swarm.executors.parser import Parser
 from swarm.executors.scrape import DEFAULT_OK_STATUS
 from swarm.model import Reason
+from swarm.web.robots import ROBOTS_PATH, decode_robots, find_sitemaps
 
 #: Failures of ``/sitemap.xml`` that mean the site has none for us.
 _ABSENT: Final = frozenset({Reason.HTTP_4XX, Reason.FORBIDDEN, Reason.ROBOTS})
@@ -30,7 +32,7 @@ async def add_sitemaps(found: Found, url: str, tools: Tools, parser: Parser) -> 
     Most sites have no ``/sitemap.xml``, so it is fetched here instead of in a task that would fail. If it may exist but
     can't be read now, it does get a task, with the usual retries and error report.
     """
-    if named := resolve_all(url, await tools.sitemaps(url) if tools.sitemaps is not None else ()):
+    if named := resolve_all(url, await _list_sitemaps(url, tools)):
         return _with_tasks(found, named)
     default = canonical(joined(url, "/sitemap.xml"))
     checked = replace(found, problems={**found.problems, default: DEFAULT_SITEMAP})
@@ -50,6 +52,22 @@ async def add_sitemaps(found: Found, url: str, tools: Tools, parser: Parser) -> 
     return _with_tasks(
         replace(checked, links=tuple(links), modified=tuple(links.values()), nofollow=nofollow), sitemap.sitemaps
     )
+
+
+async def _list_sitemaps(url: str, tools: Tools) -> Iterable[str]:
+    """List the sitemaps in robots.txt, downloading the whole file if the root's copy is truncated.
+
+    If that fails, robots.txt stays in the list and is reported as an unreadable sitemap.
+    """
+    sitemaps = await tools.sitemaps(url) if tools.sitemaps is not None else ()
+    if ROBOTS_PATH in sitemaps:
+        with contextlib.suppress(TaskFailed, TaskDeferred):
+            capture = await tools.fetch(joined(url, ROBOTS_PATH))
+            check_status(capture, DEFAULT_OK_STATUS)
+            complete = await anyio.to_thread.run_sync(find_sitemaps, decode_robots(capture.body + b"\n"))
+            if len(complete) < MAX_LINKS:
+                return complete
+    return sitemaps
 
 
 def _with_tasks(found: Found, sitemaps: Iterable[str]) -> Found:

@@ -21,6 +21,8 @@ from swarm.model import AGENT
 MAX_ROBOTS_BYTES: Final = 512 * 1024
 #: Longer rules are worth a thread: a hostile file of half a megabyte takes a second to parse.
 LONG_RULES_CHARS: Final = 16 * 1024
+#: A truncated file lists itself as a sitemap, so that a crawl reads the ``Sitemap`` lines beyond the size limit.
+ROBOTS_PATH: Final = "/robots.txt"
 _OTHER_SCHEME: Final = re.compile(r"(?!https?:)[a-z][a-z0-9+.-]*:", re.IGNORECASE)
 #: A longer delay than this between two requests is taken as this.
 MAX_CRAWL_DELAY_S: Final = 86_400.0
@@ -85,6 +87,11 @@ def cut(text: str) -> str:
     lines = [line for line in said.get(AGENT, said.get("*", [])) if line]
     group = (f"User-agent: {AGENT}", *lines) if lines or AGENT in said else ()
     return "".join(f"{line}\n" for line in (*group, *(f"Sitemap: {url}" for url in find_sitemaps(text))))
+
+
+def extract_rules(body: bytes) -> str:
+    """Decode and ``cut`` a downloaded robots.txt, which may have been truncated at the size limit."""
+    return cut(decode_robots(body)) + (f"Sitemap: {ROBOTS_PATH}\n" if len(body) >= MAX_ROBOTS_BYTES else "")
 
 
 def find_sitemaps(text: str) -> list[str]:

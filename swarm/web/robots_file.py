@@ -14,7 +14,7 @@ from swarm.web.blocked import retry_after
 from swarm.web.capture import OutOfReach, TaskDeferred, TaskFailed
 from swarm.web.guard import Guard
 from swarm.web.own_request import proxy_of
-from swarm.web.robots import MAX_ROBOTS_BYTES, cut, decode_robots
+from swarm.web.robots import MAX_ROBOTS_BYTES, extract_rules
 from swarm.web.signature import RequestSigner
 from swarm.web.transfer import Caps, Hop, canonical_or_refused, get_once, resolve_route
 
@@ -108,7 +108,7 @@ async def read_rules(origin: str, download: Awaitable[Hop | None]) -> str:
     if hop is not None and asks_to_wait(hop):
         wait_s = retry_after(hop.headers, now=time.time()) or RETRY_S
         raise TaskDeferred(f"robots.txt of {origin} can't be read: it answered {hop.status}", retry_after_s=wait_s)
-    return cut(decode_robots(hop.body if hop else b""))
+    return extract_rules(hop.body if hop else b"")
 
 
 def asks_to_wait(hop: Hop | None) -> bool:

@@ -7,9 +7,12 @@ from typing import Any
 import pytest
 
 from swarm.content.cid import raw_cid
+from swarm.content.found import Found
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.executors.base import TaskFailed, Tools
 from swarm.executors.crawl import Crawl
+from swarm.executors.parser import open_parser
+from swarm.executors.sitemaps import add_sitemaps
 from swarm.web.direct import open_direct_fetcher
 from swarm.web.fetcher import FetchSettings
 from swarm.wire import TaskBody
@@ -18,10 +21,11 @@ from tests.sites import head, open_site, reply
 SELECTORS = {"extract": {"title": "h1::text"}, "depth": 1}
 
 
-async def crawl_huge_file(content_type: str, spec: dict[str, Any]) -> UrlOutcome:
-    async def store(data: bytes) -> ContentRef:
-        return ContentRef(raw_cid(data), len(data))
+async def store(data: bytes) -> ContentRef:
+    return ContentRef(raw_cid(data), len(data))
 
+
+async def crawl_huge_file(content_type: str, spec: dict[str, Any]) -> UrlOutcome:
     with open_site({"/": head(200, {"Content-Type": content_type, "Content-Length": str(10**9)})}) as site:
         async with open_direct_fetcher(FetchSettings(allow_private=True), role="test") as fetcher:
             tools = Tools(fetch=fetcher.get, download=fetcher.get, store=store, worker="alice")
@@ -60,3 +64,16 @@ async def test_sitemap_may_have_50_mib_unless_the_owner_lowered_the_limit() -> N
         async with open_direct_fetcher(FetchSettings(allow_private=True, max_bytes=10**6), role="test") as fetcher:
             with pytest.raises(TaskFailed, match="too_large"):
                 await fetcher.get(site.url, is_sitemap=True)
+
+
+async def test_sitemap_lines_beyond_the_size_limit_of_robots_txt_are_read() -> None:
+    robots = b"Sitemap: /first.xml\n" + b"# comment\n" * 60_000 + b"Sitemap: /last.xml"
+    with open_site({"/robots.txt": reply(robots)}) as site:
+        async with (
+            open_direct_fetcher(FetchSettings(allow_private=True), role="test") as fetcher,
+            open_parser() as parser,
+        ):
+            tools = Tools(fetch=fetcher.get, sitemaps=fetcher.sitemaps, store=store, worker="alice")
+            found = await add_sitemaps(Found(), f"{site.url}/", tools, parser)
+
+    assert found.sitemaps == (f"{site.url}/first.xml", f"{site.url}/last.xml")
