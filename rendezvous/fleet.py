@@ -461,7 +461,7 @@ class Fleet:
         """Whether a worker with a session asked for more than it got."""
         return any(worker.hungry and worker.session is not None for worker in self._workers.values())
 
-    def hungry(self, *, since: float) -> list[Worker]:
+    def hungry(self, *, since: float = float("inf")) -> list[Worker]:
         """The workers with a session that asked for more than they got, and were silent since (monotonic seconds)."""
         return [worker for worker in self.idle() if worker.hungry and (worker.last_turn or 0.0) <= since]
 

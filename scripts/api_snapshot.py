@@ -26,7 +26,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 import click
 
@@ -73,6 +73,8 @@ def _list_members(value: object) -> set[str]:
 
 def _format_signature(value: object) -> str:
     if not (callable(value) and _is_our_callable(value)) or isinstance(value, enum.EnumType):
+        return ""
+    if Protocol in getattr(value, "__bases__", ()):
         return ""
     try:
         parameters = inspect.signature(value).parameters.values()

@@ -30,7 +30,7 @@ def page(title: str, body: str) -> str:
     return _PAGE.format(title=html.escape(title), body=body)
 
 
-def docs_page(routes: Sequence[Route], *, url: str) -> str:
+def docs_page(routes: Sequence[Route], *, url: str = "") -> str:
     """What a person reads: every call, who may make it, what it does; and the refusals.
 
     Args:

@@ -490,7 +490,7 @@ class LedgerEvent(Value, frozen=True, kw_only=True):
     #: Ledger time, Unix seconds.
     at: float
     #: When its task was submitted.
-    submitted_at: float
+    submitted_at: float = 0.0
     job: JobId
     owner: str
     kind: str

@@ -10,6 +10,7 @@ import threading
 import time
 from collections.abc import Iterator, Mapping
 from itertools import islice
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
 import click
@@ -80,7 +81,9 @@ def watch(job: str | None, own: Mapping[str, Any], as_json: bool) -> int:
             return watch_job(client, job, own)
 
 
-def watch_job(client: Client, job: str, own: Mapping[str, Any], *, all_matter: bool = False) -> int:
+def watch_job(
+    client: Client, job: str, own: Mapping[str, Any] = MappingProxyType({}), *, all_matter: bool = False
+) -> int:
     """Show the progress of a job on stderr, then a summary. Ctrl-C leaves the job alone.
 
     Args:

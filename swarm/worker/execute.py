@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import nullcontext
 
 import structlog
 import trio
@@ -31,7 +32,7 @@ DISK_FULL_WAIT_S = 30.0
 
 async def execute(
     grants: trio.MemoryReceiveChannel[Grant],
-    take: Callable[[Result], Awaitable[None]],
+    take: Callable[[Result], Awaitable[None]] | trio.MemorySendChannel[Result],
     *,
     executors: Mapping[str, Executor],
     tools: Callable[[Grant], Tools],
@@ -44,7 +45,7 @@ async def execute(
 
     Args:
         grants: what to run.
-        take: called with what came out; the slot takes no more until it returns.
+        take: a callback for each result, or a channel, which is closed at the end. The slot waits for it.
         executors: by kind.
         tools: what an executor may use for one grant.
         versions: what goes into manifests beside the executor's own version.
@@ -52,14 +53,15 @@ async def execute(
         begin: called with the fence and the task; False where the lease is gone already.
         clock: seconds.
     """
-    async with grants:
+    async with grants, nullcontext() if callable(take) else take:
+        deliver = take if callable(take) else take.send
         async for grant in grants:
             if not begin(grant.fence, grant.task.id):
                 continue
             with working_on(grant.task.id, grant.fence):
                 result = await run_grant(grant, executors, tools, versions=versions, executions=executions, clock=clock)
                 if result is not None:
-                    await take(result)
+                    await deliver(result)
 
 
 async def run_grant(

@@ -48,7 +48,7 @@ async def talk(
     wake: Wake,
     clock: Callable[[], float],
     stats: Callable[[], Stats],
-    reconnected: Callable[[], None],
+    reconnected: Callable[[], None] = lambda: None,
 ) -> None:
     """Say a turn whenever there is something to say; runs until it is cancelled. ``reconnected`` is told of sessions.
 

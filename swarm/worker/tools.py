@@ -69,6 +69,7 @@ def tools_for(
     may_ask: Callable[[int], None] = lambda _: None,
     sitemaps: Callable[..., Awaitable[tuple[str, ...]]] | None = None,
     save_cookies: SaveCookies | None = None,
+    stop_overdue: Callable[[], None] = lambda: None,
 ) -> Callable[[Grant], Tools]:
     """Makes the tools of each grant.
 
@@ -82,11 +83,13 @@ def tools_for(
         max_bytes: a content of more could never be kept here, so it fails its task instead of waiting for room.
         may_ask: called with a fence before each request; stops the execution where its lease is over. The door may be
             away, or the machine have slept.
+        stop_overdue: the older form of ``may_ask``, called without a fence.
         sitemaps: what robots.txt of a URL's site names as lists of its pages.
         save_cookies: updates the cookie jar of a task's job.
     """
 
     async def fetch(fence: int, url: str, *conditions: Conditions, **own: object) -> Capture:
+        stop_overdue()
         may_ask(fence)
         await trio.lowlevel.checkpoint_if_cancelled()
         counters.requests_sent += 1

@@ -112,10 +112,10 @@ class Hooks:
     """
 
     executed: Callable[[int], bool]
-    uploading: Callable[[int], None]
+    uploading: Callable[[int], None] = lambda _fence: None
     report: Callable[[Done | Failed], bool]
     adopt: Callable[[Done | Failed], None]
-    holds: Callable[[TaskId, int], None]
+    holds: Callable[[TaskId, int], None] = lambda _task, _fence: None
     give_back: Callable[[Deferred], None]
     abandon: Callable[[int], None]
     hold: Callable[[str], None]

@@ -103,3 +103,13 @@ def test_what_a_worker_reports_is_named_by_its_task_first() -> None:
 def test_url_outcome_accepts_the_positional_order_of_both_releases(fields: dict[str, Any]) -> None:
     common: tuple[Any, ...] = ("https://shop.example/", None, 200, {}, None, None, None)
     assert UrlOutcome(*common, *fields.values()) == UrlOutcome(*common, **fields)
+
+
+def test_calls_written_for_the_first_release_work(tmp_path: Path) -> None:
+    extract = resolve_name("swarm.content.parse:extract")
+    rows = extract(html=b"<h1>Tea</h1>", charset=None, selectors={"title": "h1::text"}, base_url="https://a.example/")
+    assert rows == [{"title": "Tea"}]
+
+    (tmp_path / "urls.txt").write_text("# shops\nhttps://b.example\n")
+    urls = resolve_name("swarm.cli.submit:read_urls")(["https://a.example", str(tmp_path / "urls.txt")])
+    assert list(urls) == ["https://a.example/", "https://b.example/"]

@@ -11,10 +11,35 @@ from typing import Any
 
 import click
 import pytest
+from sqlalchemy import create_engine
 
-from scripts.api_snapshot import PROGRAMS, SNAPSHOTS, list_routes_and_metrics
+from rendezvous.ledger.reader import LedgerReader
+from scripts.api_snapshot import PROGRAMS, PROJECT, SNAPSHOTS, list_routes_and_metrics
 
 RELEASES = sorted(file.name.partition(".")[0] for file in SNAPSHOTS.iterdir())
+#: The only release with documented removals. Never raise their number.
+FIRST_RELEASE = "e9e74c0"
+MAX_REMOVALS = 156
+TAKES_UNIT_OF_WORK = re.compile(r"rendezvous\.ledger\.\w+:\w+\(unit\b")
+#: ``LedgerReader`` instances forward these methods to ``MoneyReader``.
+FORWARDED = (
+    "allowance",
+    "audited_intents",
+    "book",
+    "channel",
+    "channels",
+    "has_channels",
+    "intents",
+    "sender",
+    "vouchers_since",
+)
+#: Compatibility that inspection cannot see. tests/unit/test_moved.py calls the first two.
+HANDLED_AT_RUNTIME = {
+    "swarm.content.manifest:UrlOutcome",
+    "swarm.content.parse:extract",
+    "rendezvous.chain.sender:Signer.address",  # now an instance attribute
+    *(f"rendezvous.ledger.queries:LedgerReader.{name}" for name in FORWARDED),
+}
 HOW_TO_FIX = """
 Released names must keep working. Add an alias in swarm/moved.py:
     moved module       MOVED    "swarm.old": "swarm.new"
@@ -69,11 +94,44 @@ def find_broken_names(entries: list[str]) -> dict[str, str]:
     return broken
 
 
-@pytest.mark.parametrize("release", ["0708ccd"])
+def read_documented_removals() -> set[str]:
+    section = (PROJECT / "docs" / "upgrading.md").read_text().partition("## Removed internals")[2].partition("\n## ")[0]
+    removals = set()
+    for modules, names in re.findall(r"^\| (`.*?) \|(.*)", section, re.MULTILINE):
+        for module in re.findall(r"`(.+?)`", modules):
+            path = f"rendezvous.{module}"
+            removals |= {f"{path}:{name}" for name in re.findall(r"`(.+?)`", names)} or {path}
+    return removals
+
+
+def find_broken_in_first_release() -> dict[str, str]:
+    entries = read_snapshot(FIRST_RELEASE, "python")
+    exempt = HANDLED_AT_RUNTIME | {entry.partition("(")[0] for entry in entries if TAKES_UNIT_OF_WORK.match(entry)}
+    return {name: reason for name, reason in find_broken_names(entries).items() if name not in exempt}
+
+
+def test_the_list_of_removed_internals_is_accurate_and_does_not_grow() -> None:
+    documented = read_documented_removals()
+    assert len(documented) <= MAX_REMOVALS, HOW_TO_FIX
+    assert documented <= find_broken_in_first_release().keys(), "remove restored names from docs/upgrading.md"
+
+
+@pytest.mark.parametrize("release", RELEASES)
 def test_released_python_names_keep_working(release: str) -> None:
-    broken = find_broken_names(read_snapshot(release, "python"))
+    if release == FIRST_RELEASE:
+        documented = read_documented_removals()
+        broken = {name: reason for name, reason in find_broken_in_first_release().items() if name not in documented}
+    else:
+        broken = find_broken_names(read_snapshot(release, "python"))
     if broken:
         pytest.fail("\n".join([*(f"{name}: {reason}" for name, reason in broken.items()), HOW_TO_FIX]), pytrace=False)
+
+
+def test_the_ledger_reader_forwards_payment_queries() -> None:
+    reader = LedgerReader(create_engine("sqlite://"))
+    signatures = dict(entry.removesuffix(")").partition("(")[::2] for entry in read_snapshot(FIRST_RELEASE, "python"))
+    for name in FORWARDED:
+        check_signature(signatures[f"rendezvous.ledger.queries:LedgerReader.{name}"], getattr(reader, name).__func__)
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -1,0 +1,29 @@
+"""Released functions that the project no longer uses. ``swarm.moved`` provides them under their original names."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING
+
+from swarm.cli.sources import Reading, open_urls
+
+if TYPE_CHECKING:
+    import trio
+
+    from swarm.worker.results import Result
+    from swarm.worker.upload import Uploads
+
+__all__: list[str] = []
+
+
+def read_urls(sources: Iterable[str]) -> Iterator[str]:
+    """Yield the distinct canonical URLs of command-line arguments and files, in order."""
+    with open_urls(list(sources), Reading(columns="none")) as urls:
+        yield from (url for url, _ in urls)
+
+
+async def upload(results: trio.MemoryReceiveChannel[Result], uploads: Uploads) -> None:
+    """Queue results for upload until the channel closes."""
+    async with results:
+        async for result in results:
+            await uploads.take(result)
