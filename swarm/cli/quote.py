@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from swarm.cli.base import Command, as_json, connect
-from swarm.cli.sources import Reading, encoding_option, open_urls, url_column_option
+from swarm.cli.sources import Reading, encoding_option, open_urls, sheet_option, url_column_option
 
 
 @click.command(
@@ -19,9 +19,18 @@ from swarm.cli.sources import Reading, encoding_option, open_urls, url_column_op
 @click.argument("sources", nargs=-1, required=True, metavar="FILE|URL|-...")
 @click.option("--reward", required=True, metavar="AMOUNT", help="What each task pays: 0.001eth, 20gwei, 5000wei.")
 @url_column_option
+@sheet_option
 @encoding_option
 @as_json
-def quote(sources: tuple[str, ...], reward: str, url_column: str | None, encoding: str | None, as_json: bool) -> int:
+def quote(
+    *,
+    sources: tuple[str, ...],
+    reward: str,
+    url_column: str | None,
+    sheet: str | None,
+    encoding: str | None,
+    as_json: bool,
+) -> int:
     """Say what one task for each URL would cost: rewards, and the gas to fund and pay them now.
 
     Ends with 1 where your allowance has less left than the rewards come to. Nothing is submitted.
@@ -32,7 +41,7 @@ def quote(sources: tuple[str, ...], reward: str, url_column: str | None, encodin
     from swarm.gas import path_a_gas
 
     reward_wei = parse_wei(reward)
-    with open_urls(sources, Reading(url_column=url_column, columns="none", encoding=encoding)) as urls:
+    with open_urls(sources, Reading(url_column=url_column, columns="none", sheet=sheet, encoding=encoding)) as urls:
         tasks = len(urls)
     with connect() as client:
         account = client.account()

@@ -13,13 +13,16 @@ import sqlite3
 import sys
 import tempfile
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from typing import Any, BinaryIO, Final
+from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import attrs
 import click
 import orjson
 
 from swarm.errors import ConfigurationError, MalformedInput, SwarmError
+
+if TYPE_CHECKING:
+    from swarm.content.url_list import UrlList
 
 __all__ = ["Urls", "columns_option", "encoding_option", "is_file", "open_urls", "url_column_option"]
 
@@ -34,11 +37,12 @@ SHOWN_FAULTS: Final = 5
 SHOWN_CHARACTERS: Final = 80
 
 url_column_option = click.option(
-    "--url-column", metavar="NAME", help="The column of a table's URLs, or its number.  [default: found]"
+    "--url-column", metavar="NAME", help="The column or JSON key of the URLs, or its number.  [default: found]"
 )
 columns_option = click.option(
     "--columns", metavar="NAME,...", help="Which other columns come back with the results, or none.  [default: all]"
 )
+sheet_option = click.option("--sheet", metavar="NAME", help="The sheet of an .xlsx file to read.  [default: the first]")
 encoding_option = click.option(
     "--encoding", metavar="NAME", help="What the lists are in, such as windows-1252.  [default: found]"
 )
@@ -54,6 +58,7 @@ class Reading:
         encoding: what the files are in; None finds it.
         taken: names that a column can't have beside the results.
         room_bytes: how long the other cells of one URL may be, as JSON.
+        sheet: the sheet of a workbook; None selects the first visible one that is not empty.
     """
 
     url_column: str | None = None
@@ -61,6 +66,7 @@ class Reading:
     encoding: str | None = None
     taken: Collection[str] = ()
     room_bytes: int | None = None
+    sheet: str | None = None
 
 
 class Urls:
@@ -161,22 +167,18 @@ def _of_argument(source: str, urls: Urls) -> Iterator[tuple[str, str]]:
 
 
 def _of_list(source: str, reading: Reading, faults: _Faults, urls: Urls) -> Iterator[tuple[str, str]]:
-    from swarm.content.plain_text import open_text
-    from swarm.content.url_list import Assumed, Fault, Unlisted, read_list
+    from swarm.content.url_list import Assumed, Fault, Unlisted
 
     place = "stdin" if source == STDIN else source
-    try:
-        text = open_text(_open(source), encoding=reading.encoding)
-    except MalformedInput as fault:
-        raise ConfigurationError(f"{place} is {fault}, not a list of URLs", hint=fault.hint) from fault
     notes = _Notes(place)
     before = urls.listed, faults.count
-    with text.lines:
-        lines = notes.of_guess(text.lines, text.encoding) if text.guessed else text.lines
+    with _open(source) as file, contextlib.ExitStack() as stack:
         try:
-            found = read_list(lines, url_column=reading.url_column)
-        except ConfigurationError as fault:
-            raise ConfigurationError(f"{place}: {fault}", hint=fault.hint) from fault
+            found = stack.enter_context(_open_list(file, reading, notes))
+        except MalformedInput as exc:
+            raise ConfigurationError(f"{place} is {exc}, not a list of URLs", hint=exc.hint) from exc
+        except ConfigurationError as exc:
+            raise ConfigurationError(f"{place}: {exc}", hint=exc.hint) from exc
         names = _kept_columns(place, found.table, reading) if found.table else {}
         for entry in found.entries:
             if isinstance(entry, Fault):
@@ -197,10 +199,36 @@ def _of_list(source: str, reading: Reading, faults: _Faults, urls: Urls) -> Iter
     notes.end()
 
 
+@contextlib.contextmanager
+def _open_list(file: BinaryIO, reading: Reading, notes: _Notes) -> Iterator[UrlList]:
+    """Choose a reader by the file's content, because stdin has no name and extensions are often wrong."""
+    from swarm.content.plain_text import is_workbook, open_text
+    from swarm.content.url_json import read_json
+    from swarm.content.url_list import read_list
+
+    if is_workbook(file):
+        from swarm.content.workbook import read_sheet
+
+        sheet = read_sheet(file, reading.sheet)
+        for note in sheet.notes:
+            notes.say(note)
+        yield read_list(sheet.lines, url_column=reading.url_column, delimiter="\t" if sheet.is_table else None)
+        return
+    text = open_text(file, encoding=reading.encoding)
+    with text.lines:
+        if text.is_json:
+            if text.guessed:
+                notes.say(f"not valid UTF-8, read as {text.encoding}; --encoding names another")
+            yield read_json(text.lines, url_column=reading.url_column)
+        else:
+            lines = notes.of_guess(text.lines, text.encoding) if text.guessed else text.lines
+            yield read_list(lines, url_column=reading.url_column)
+
+
 def _open(source: str) -> BinaryIO:
     """A source as a file that can be read twice."""
     try:
-        file: Any = sys.stdin.buffer if source == STDIN else open(source, "rb")  # noqa: SIM115 -- its text closes it
+        file: Any = sys.stdin.buffer if source == STDIN else open(source, "rb")  # noqa: SIM115 -- the caller closes it
     except FileNotFoundError as fault:
         from swarm.content.url_list import meant_url
 

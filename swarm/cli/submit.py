@@ -29,6 +29,7 @@ from swarm.cli.sources import (
     encoding_option,
     is_file,
     open_urls,
+    sheet_option,
     url_column_option,
 )
 from swarm.errors import ConfigurationError, DoorRefused, SwarmError
@@ -70,6 +71,7 @@ SHOWN_PROGRESS_FROM: Final = 2_000
 @click.option("--meta", multiple=True, metavar="KEY=VALUE", help="Returned with each result.")
 @url_column_option
 @columns_option
+@sheet_option
 @encoding_option
 @click.option("--reward", metavar="AMOUNT", help="What each task pays the worker: 0.001eth, 20gwei, 5000wei.")
 @click.option("--budget", metavar="AMOUNT", help="The most that the job's rewards may come to.")
@@ -105,6 +107,7 @@ def submit(
     meta: tuple[str, ...],
     url_column: str | None,
     columns: str | None,
+    sheet: str | None,
     encoding: str | None,
     reward: str | None,
     budget: str | None,
@@ -118,7 +121,7 @@ def submit(
 ) -> int:
     """Submit one task for each URL in files, on stdin (`-`), or given as such.
 
-    A file has a URL a line, with # before comments, or is a table (CSV, TSV) with a column of URLs.
+    A file has one URL per line, with # before comments, or is a table (CSV, TSV, .xlsx, JSON or JSON Lines).
 
     Prints the job's id. On a terminal, or with --wait, it then watches until the job is done; Ctrl-C stops watching,
     never the job.
@@ -159,6 +162,7 @@ def submit(
     reading = Reading(
         url_column=url_column,
         columns=columns,
+        sheet=sheet,
         encoding=encoding,
         taken=told.get("extract", ()) if wanted == "scrape" else URL_FIELDS,
         room_bytes=MAX_META_BYTES - len(encode({**given, COLUMNS_KEY: []})),

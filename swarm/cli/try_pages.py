@@ -19,7 +19,15 @@ from swarm.cli.base import EXIT_REFUSED, Command, complain, is_logged_in
 from swarm.cli.extraction import extraction_options, fitting, say_broken, task_spec
 from swarm.cli.local import site_ca_option
 from swarm.cli.requests import check_one_site, request_options
-from swarm.cli.sources import Reading, columns_option, encoding_option, is_file, open_urls, url_column_option
+from swarm.cli.sources import (
+    Reading,
+    columns_option,
+    encoding_option,
+    is_file,
+    open_urls,
+    sheet_option,
+    url_column_option,
+)
 from swarm.web.capture import TaskDeferred, TaskFailed
 
 if TYPE_CHECKING:
@@ -55,6 +63,7 @@ FORMATS: Final = ("jsonl", "csv", "tsv", "json")
 @click.option("--format", "-f", "shape", type=click.Choice(FORMATS), help="[default: text, jsonl if piped]")
 @url_column_option
 @columns_option
+@sheet_option
 @encoding_option
 @click.option("--allow-private", type=click.BOOL, default=False, metavar="on|off", help="Reach private addresses.")
 @click.option("--contact", metavar="URL|MAIL", help="Where a site's owner can reach you; goes into User-Agent.")
@@ -71,6 +80,7 @@ def try_pages(
     shape: str | None,
     url_column: str | None,
     columns: str | None,
+    sheet: str | None,
     encoding: str | None,
     allow_private: bool,
     contact: str | None,
@@ -88,7 +98,11 @@ def try_pages(
 
     spec = task_spec(extract, each, require, None, schema, here=True)
     reading = Reading(
-        url_column=url_column, columns=columns, encoding=encoding, taken=spec.get("extract", ()) or URL_FIELDS
+        url_column=url_column,
+        columns=columns,
+        sheet=sheet,
+        encoding=encoding,
+        taken=spec.get("extract", ()) or URL_FIELDS,
     )
     with open_urls(sources, reading) as urls:
         total, chosen = len(urls), list(islice(urls, pages))

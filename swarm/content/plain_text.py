@@ -9,6 +9,9 @@ from __future__ import annotations
 import codecs
 import io
 import re
+import shutil
+import tempfile
+import zipfile
 from typing import BinaryIO, Final, TextIO
 
 import attrs
@@ -50,7 +53,7 @@ MAGIC: Final = (
 )
 #: Names of members, by which a zip archive is told from the documents that are one inside.
 ARCHIVES: Final = (
-    (b"xl/", "an Excel workbook", _AS_CSV),
+    (b"xl/", "a binary or damaged Excel workbook", _AS_CSV),
     (b"application/vnd.oasis.opendocument.spreadsheet", "an OpenDocument spreadsheet", _AS_CSV),
     (b"Index/", "a Numbers spreadsheet", _AS_CSV),
     (b"word/", "a Word document", _AS_TEXT),
@@ -73,9 +76,10 @@ MARKUP: Final = (
         "copy the addresses into a text file, one a line",
     ),
     (re.compile(r"<\?xml"), "XML", "take the addresses out of it, one a line"),
-    (re.compile(r'\{\s*"'), "JSON", "take the addresses out first, such as: jq -r .url FILE"),
-    (re.compile(r'\[\s*[\["{]'), "JSON", "take the addresses out first, such as: jq -r '.[]' FILE"),
 )
+_JSON: Final = re.compile(r'\{\s*["}]|\[\s*(?:[\["{]|null\b|\](?! ))')
+#: The end-of-file marker that DOS programs and ``copy a+b`` append.
+_CTRL_Z: Final = b"\x1a"
 
 
 @attrs.frozen(kw_only=True)
@@ -86,11 +90,24 @@ class Text:
         lines: the text, with line ends as they are in the file.
         encoding: what it is read as.
         guessed: whether nothing in the file says so, and another encoding would give other characters.
+        is_json: whether it begins like a JSON object or array.
     """
 
     lines: TextIO
     encoding: str
     guessed: bool = False
+    is_json: bool = False
+
+
+def is_workbook(file: BinaryIO) -> bool:
+    """Check whether a seekable file is an .xlsx workbook, and rewind it."""
+    try:
+        with zipfile.ZipFile(file) as archive:
+            return "xl/workbook.xml" in archive.namelist()
+    except (zipfile.BadZipFile, NotImplementedError, ValueError):
+        return False
+    finally:
+        file.seek(0)
 
 
 def open_text(file: BinaryIO, *, encoding: str | None = None) -> Text:
@@ -106,6 +123,10 @@ def open_text(file: BinaryIO, *, encoding: str | None = None) -> Text:
     """
     try:
         name, guessed = _name_encoding(file, encoding)
+        file = _strip_ctrl_z(file, name)
+        file.seek(0)
+        head = file.read(HEAD_BYTES).decode(name, "replace").lstrip("\ufeff \t\r\n")
+        _check_markup(head)
     except BaseException:
         file.close()
         raise
@@ -114,7 +135,29 @@ def open_text(file: BinaryIO, *, encoding: str | None = None) -> Text:
         lines=io.TextIOWrapper(file, encoding=name, errors="replace", newline=""),
         encoding=name.removesuffix("-sig"),
         guessed=guessed,
+        is_json=_JSON.match(head) is not None,
     )
+
+
+def _strip_ctrl_z(file: BinaryIO, encoding: str) -> BinaryIO:
+    """Return the file or, if it ends in Ctrl-Z, close it and return a copy without the marker."""
+    size = file.seek(0, io.SEEK_END)
+    file.seek(max(0, size - HEAD_BYTES))
+    tail = file.read()
+    if not encoding.startswith(("utf-16", "utf-32")):
+        marker_bytes = len(tail) - len(tail.rstrip(_CTRL_Z + b"\r\n"))
+    elif size % 2:
+        marker_bytes = 1
+    else:  # the byte may be half of an ordinary character
+        marker_bytes = 2 if tail.endswith((_CTRL_Z + b"\0", b"\0" + _CTRL_Z)) else 0
+    if _CTRL_Z not in tail[len(tail) - marker_bytes :]:
+        return file
+    copy = tempfile.TemporaryFile()  # noqa: SIM115 -- closed with the text
+    with file:
+        file.seek(0)
+        shutil.copyfileobj(file, copy)
+    copy.truncate(size - marker_bytes)
+    return copy
 
 
 def _name_encoding(file: BinaryIO, encoding: str | None) -> tuple[str, bool]:
@@ -129,7 +172,6 @@ def _name_encoding(file: BinaryIO, encoding: str | None) -> tuple[str, bool]:
         name = "utf-8-sig" if known.name == "utf-8" else known.codec_info.name
     else:
         name, guessed = _encoding(file, head)
-    _check_markup(codecs.getincrementaldecoder(name)("replace").decode(head).lstrip("\ufeff \t\r\n"))
     return name, guessed
 
 

@@ -139,19 +139,20 @@ class UrlList:
     entries: Iterator[Listed | Fault | Unlisted]
 
 
-def read_list(lines: Iterable[str], *, url_column: str | None = None) -> UrlList:
+def read_list(lines: Iterable[str], *, url_column: str | None = None, delimiter: str | None = None) -> UrlList:
     """Find out what a list is, and read it as it is consumed.
 
     Args:
         lines: with their line ends.
         url_column: the column of the URLs, by its name or its number from 1; None finds it.
+        delimiter: the cell separator, if the lines are known to be a table.
 
     Raises:
         ConfigurationError: it is a table, and which column holds the URLs isn't clear, or it has no such column.
     """
     rest = iter(lines)
     sample = list(islice(rest, SAMPLE_LINES))
-    table = find_table(sample, url_column)
+    table = find_table(sample, url_column, delimiter=delimiter)
     everything = enumerate(chain(sample, rest), 1)
     if table is None:
         return UrlList(table=None, has_commas=commas_in_urls(sample), entries=_of_lines(everything))
@@ -231,6 +232,8 @@ def _listed(url: str, text: str, line: int, columns: dict[str, str]) -> Listed |
         if not HOST_FIRST.fullmatch(url) or re.search(r"\s", url):
             meant = meant_url(url)
             hint = f"did you mean {meant}?" if meant else "what begins with # is left out"
+            if text.startswith(("{", "[{", '["', "```json")):
+                hint = "a JSON list cannot have comments or a code fence around it"
             return Fault(line=line, text=text, why="not an absolute URL (https://host/path)", hint=hint)
         if is_file_name(url):
             hint = f"write the whole URL, such as https://example.com/{url[:200]}"
@@ -305,13 +308,19 @@ def _of_rows(lines: Iterator[tuple[int, str]], table: Table) -> Iterator[Listed 
             )
             continue
         cells += [""] * (width - len(cells))
-        url = cells[table.url].strip()
-        if not BARE.match(url) and (url.startswith("#") or _plain(url).lower() in MISSING):
-            if any(map(str.strip, cells)):
-                yield Unlisted(line=line)
+        if not any(map(str.strip, cells)):
             continue
         others = {
             name: cell for name, cell in zip(table.names, cells, strict=False) if cell or name not in table.unnamed
         }
         others.pop(table.names[table.url], None)
-        yield from urls_in(url, line, others)
+        yield from urls_in_row(cells[table.url], line, others)
+
+
+def urls_in_row(cell: str, line: int, columns: dict[str, str]) -> Iterator[Listed | Fault | Unlisted]:
+    """Read the URL cell of a row, and report the row if the cell is empty or a placeholder."""
+    url = cell.strip()
+    if not BARE.match(url) and (url.startswith("#") or _plain(url).lower() in MISSING):
+        yield Unlisted(line=line)
+    else:
+        yield from urls_in(url, line, columns)

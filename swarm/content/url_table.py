@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import csv
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 import attrs
@@ -79,12 +79,13 @@ class _Row:
         return sum(map(bool, self.cells))
 
 
-def find_table(sample: Sequence[str], url_column: str | None = None) -> Table | None:
+def find_table(sample: Sequence[str], url_column: str | None = None, *, delimiter: str | None = None) -> Table | None:
     """Find the layout of a table.
 
     Args:
         sample: its first lines, with their ends.
         url_column: the column of the URLs, by its name or its number from 1; lines are a table then.
+        delimiter: the cell separator, if the lines are known to be a table.
 
     Returns:
         None for what isn't a table.
@@ -93,10 +94,10 @@ def find_table(sample: Sequence[str], url_column: str | None = None) -> Table | 
         ConfigurationError: which column holds the URLs isn't clear, or there is no such column.
     """
     told = SEPARATOR_LINE.fullmatch(INVISIBLE.sub("", sample[0])) if sample else None
-    forced = told is not None or url_column is not None
+    forced = told is not None or url_column is not None or delimiter is not None
     readings = [
-        _Reading(sample, delimiter, skipped=int(told is not None), forced=forced)
-        for delimiter in (told.group(1) if told else DELIMITERS)
+        _Reading(sample, candidate, skipped=int(told is not None), forced=forced)
+        for candidate in (told.group(1) if told else delimiter or DELIMITERS)
     ]
     tables = [reading for reading in readings if forced or reading.is_table]
     return max(tables, key=lambda reading: reading.rank).table(url_column) if tables else None
@@ -194,7 +195,7 @@ class _Reading:
             delimiter=self.delimiter,
             names=tuple(names),
             unnamed=frozenset(unnamed),
-            url=self._url_column(names, url_column),
+            url=find_url_column({name: self._filled_cells(number) for number, name in enumerate(names)}, url_column),
             first_line=self.rows[self.header].next_line if self.header is not None else self._first_line(),
             spaced=self.spaced,
             has_comments=bool(self.data),  # of which those that begin with # are no part
@@ -203,31 +204,39 @@ class _Reading:
     def _first_line(self) -> int:
         return self.rows[0].line if self.rows else 1
 
-    def _url_column(self, names: Sequence[str], wanted: str | None) -> int:
-        if wanted is not None:
-            for number, name in enumerate(names):
-                if name.casefold() == wanted.strip().casefold() or (wanted == str(number + 1) and wanted not in names):
-                    return number
-            raise ConfigurationError(f"there is no column {wanted}", hint=f"there are {_listed(names)}")
-        for looks_right in (_is_url, _is_host_first):
-            holding = [number for number in range(self.width) if self._mostly(number, looks_right)]
-            if holding:
-                break
-        else:
-            holding = [number for number, name in enumerate(names) if is_url_name(name)]
-        ranked = sorted((_surety(names[number]), number) for number in holding)
-        if not ranked:
-            raise ConfigurationError("no column holds URLs", hint=f"--url-column names it; there are {_listed(names)}")
-        if len(ranked) > 1 and ranked[0][0] == ranked[1][0]:
-            several = _listed([names[number] for number in holding])
-            raise ConfigurationError(
-                f"several columns hold URLs: {several}", hint="--url-column names the one to fetch"
-            )
-        return ranked[0][1]
+    def _filled_cells(self, column: int) -> list[str]:
+        return [row.cells[column] for row in self.data if column < len(row.cells) and row.cells[column]]
 
-    def _mostly(self, column: int, looks_right: Callable[[str], bool]) -> bool:
-        cells = [row.cells[column] for row in self.data if column < len(row.cells) and row.cells[column]]
-        return 2 * sum(map(looks_right, cells)) > len(cells)
+
+def find_url_column(samples: Mapping[str, Sequence[str]], wanted: str | None) -> int:
+    """Return the index of the URL column, given some non-empty cells of each column.
+
+    Raises:
+        ConfigurationError: the choice is ambiguous, or the wanted column does not exist.
+    """
+    names = list(samples)
+    if wanted is not None:
+        for number, name in enumerate(names):
+            if name.casefold() == wanted.strip().casefold() or (wanted == str(number + 1) and wanted not in names):
+                return number
+        raise ConfigurationError(f"there is no column {wanted}", hint=f"there are {_listed(names)}")
+    for looks_right in (_is_url, _is_host_first):
+        holding = [number for number, name in enumerate(names) if _mostly(samples[name], looks_right)]
+        if holding:
+            break
+    else:
+        holding = [number for number, name in enumerate(names) if is_url_name(name)]
+    ranked = sorted((_surety(names[number]), number) for number in holding)
+    if not ranked:
+        raise ConfigurationError("no column holds URLs", hint=f"--url-column names it; there are {_listed(names)}")
+    if len(ranked) > 1 and ranked[0][0] == ranked[1][0]:
+        several = _listed([names[number] for number in holding])
+        raise ConfigurationError(f"several columns hold URLs: {several}", hint="--url-column names the one to fetch")
+    return ranked[0][1]
+
+
+def _mostly(cells: Sequence[str], looks_right: Callable[[str], bool]) -> bool:
+    return 2 * sum(map(looks_right, cells)) > len(cells)
 
 
 def is_url_name(name: str) -> bool:
