@@ -23,7 +23,7 @@ HAS_NO_PAGE: Final = Sql("""
     SELECT 1 FROM crawls WHERE job = :job AND NOT EXISTS (
         SELECT 1 FROM job_counts WHERE job_counts.job = crawls.job AND tasks > 0 AND status = 'completed')
 """)
-#: A retry queues like a new task, so that untried pages do not wait behind pages that keep failing.
+#: A retry queues one priority lower, behind a crawl's demoted links too: untried pages must not wait for failing ones.
 _MOVE_TO_BACK: Final = Sql("UPDATE tasks SET rank = :rank WHERE seq = :seq")
 #: An address that every worker refuses must not visit the whole of a large fleet.
 _MAX_HANDOVERS: Final = 16
@@ -73,7 +73,7 @@ def fail(
         tx.move(row, by_hand or Move.FAIL, Status.FAILED, by, who=who, reason=reason, detail=row.detail)
     else:
         row.wake_at = tx.now + delay_s
-        tx.db.write(_MOVE_TO_BACK, [{"rank": rank(row.priority, row.wake_at), "seq": row.seq}])
+        tx.db.write(_MOVE_TO_BACK, [{"rank": rank(row.priority - 1, row.wake_at), "seq": row.seq}])
         tx.move(row, by_hand or Move.RETRY, Status.WAITING, by, who=who, reason=reason, detail=row.detail)
 
 

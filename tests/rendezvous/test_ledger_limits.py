@@ -92,7 +92,7 @@ def test_a_worker_is_stopped_only_if_most_hosts_block_it(world: World, other_hos
 
 
 def test_untried_pages_come_before_retries(world: World) -> None:
-    dead, live = world.submit(new_task(host="dead.test"), new_task(host="live.test"))
+    dead, live = world.submit(new_task(host="dead.test"), new_task(host="live.test", priority=4))
     world.fail(ALICE, world.claim(ALICE)[0], "timeout")
     world.later(20.0)
 
