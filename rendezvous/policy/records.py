@@ -130,8 +130,8 @@ def reported(
 
 
 def has_recovered(record: Record, *, granted_at: float) -> bool:
-    """Check whether a successful task clears the strikes: it must have been granted after the last wait."""
-    return bool(record.reports) and not record.is_held(granted_at)
+    """Check whether a successful task clears the strikes: it must have been granted after the first of them."""
+    return bool(record.reports) and granted_at > record.reports[0]
 
 
 def is_due(record: Record, *, now: float) -> bool:

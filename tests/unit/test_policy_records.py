@@ -211,7 +211,8 @@ def test_a_retry_is_not_another_strike() -> None:
     assert turned_away(turned_away(), now=100.0, is_retry=True).reports == (0.0,)
 
 
-def test_only_a_page_requested_after_the_wait_shows_recovery() -> None:
+def test_only_a_page_requested_after_the_first_strike_shows_recovery() -> None:
+    assert has_recovered(turned_away(turned_away(), now=101.0), granted_at=100.0), "failures are reported sooner"
     assert has_recovered(turned_away(), granted_at=COOL_OFF_S)
     assert not has_recovered(turned_away(), granted_at=0.0)
     assert not has_recovered(CLEAN, granted_at=COOL_OFF_S)
