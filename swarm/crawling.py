@@ -10,6 +10,7 @@ Rows come as pages are done. It is what ``swarm crawl`` does, with the same word
 
 from __future__ import annotations
 
+import logging
 import os
 import warnings
 from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator, Mapping, Sequence
@@ -30,6 +31,8 @@ __all__ = ["acrawl", "begin", "crawl", "starts_of", "submission_of"]
 #: Until a crawl fetches no more, where nobody says otherwise: a week, seconds.
 MAX_TIME_S = 604_800.0
 _END: Final[Any] = object()
+
+_log = logging.getLogger(__name__)
 
 
 def crawl(
@@ -167,6 +170,7 @@ def _looks(
         try:
             yield from _found(here, job, has_fields="extract" in spec)
             is_whole = True
+            _log_skips(here, job)
             _report_warnings(here, job)
         finally:
             if is_whole and begun is not None:
@@ -174,6 +178,18 @@ def _looks(
             elif not is_whole and begun is None:  # nobody wants the rest
                 with suppress(SwarmError):  # which would hide why it ended
                     here.cancel_job(job)
+
+
+def _log_skips(client: Client, job: str) -> None:
+    from swarm.content.skips import GUESSES, Skip, explain
+
+    if (view := client.job(job).crawl) is not None:
+        for reason, count in view.left_out.items():
+            level = (
+                logging.WARNING if reason in {*GUESSES, Skip.NOFOLLOW, Skip.MAX_PAGES, Skip.BUDGET} else logging.INFO
+            )
+            description, _ = explain(reason, view.rules)
+            _log.log(level, "Links not followed: %d (%s), such as %s", count, description, view.examples.get(reason))
 
 
 def _report_warnings(client: Client, job: str) -> None:
@@ -196,7 +212,9 @@ def _found(client: Client, job: str, *, has_fields: bool) -> Iterator[dict[str, 
                 unreadable.append(f"{result.urls[0]}: {result.problem}")
                 continue
             if result.manifest is None:
-                failure = failure or (None if result.reason in DISCARDED else result)
+                if result.reason not in DISCARDED:
+                    failure = failure or result
+                    _log.warning("Page failed: %s: %s: %s", result.urls[0], result.reason, result.detail)
                 continue
             pages += 1
             change = result.manifest.change

@@ -187,7 +187,8 @@ def crawl(
         print_summary(client, view, tally, has_fields=bool(extract))
         if target and was_there and tally.failed and not (tally.pages or tally.discarded):
             click.echo(f"{target.name} stays as it was", err=True)
-        if extract and not written and tally.pages and not tally.broken and not is_bad:
+        has_nofollow = view.crawl is not None and "nofollow" in view.crawl.left_out  # the likelier cause
+        if extract and not written and tally.pages and not (tally.broken or is_bad or has_nofollow):
             click.echo(
                 f"no selector found anything; swarm try {told.start[0]} -e {shlex.quote(extract[0])} helps", err=True
             )

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 #: Row patterns and suggestions need a crawl's link graph in memory, so larger crawls get neither.
 MAX_ANALYSED_PAGES: Final = 20_000
 _PATTERNS_SHOWN: Final = 8
+_FEW_PAGES: Final = 5
 _NOT_DOWNLOADED: Final = "not_downloaded"
 _DISCARDED: Final = {
     DUPLICATE: ("duplicate page", "dropped (override: --disable-guard duplicates)"),
@@ -196,9 +197,9 @@ def _describe_skips(crawl: CrawlView) -> Iterator[str]:
 
 
 def _suggest(crawl: CrawlView, pages: Mapping[str, CrawledPage], tally: Tally) -> Iterator[str]:
-    # Most sites mark a few links nofollow. It matters when they are most of what the crawl saw.
-    nofollow = crawl.left_out.get(Skip.NOFOLLOW, 0)
-    if nofollow and (nofollow >= tally.pages or (pages and not any(page.rows for page in pages.values()))):
+    # Sites mostly use nofollow for edit forms and sort orders. It is worth overriding if it ended the crawl early.
+    results = sum(bool(page.rows) for page in pages.values()) if pages else tally.pages
+    if Skip.NOFOLLOW in crawl.left_out and results < _FEW_PAGES:
         yield "Suggested options: --follow-nofollow"
     elif suggestion := suggest_options(pages, crawl.rules):
         options = [part for glob in suggestion.exclude for part in ("--exclude", glob)]

@@ -143,16 +143,22 @@ def _rows(
     """Each task with the rows of its pages, but for those that are known; those of some are parsed side by side."""
     from anyio.from_thread import start_blocking_portal
 
+    from swarm.content.scope import matches
     from swarm.executors.parser import open_parser
 
     shown = sys.stderr.isatty()
     done = 0
+    globs: tuple[str, ...] | None = None  # the crawl's --extract-from
     with (
         start_blocking_portal("trio") as portal,
         portal.wrap_async_context_manager(open_parser(max_processes=os.cpu_count() or 1)) as parser,
     ):
         for pages in client.pages(job):
             wanted = [page for page in pages if not _is_list(page) and page.result.task not in known]
+            if wanted and globs is None:
+                globs = tuple(client.task(wanted[0].result.task).spec.get("extract_from", ()))
+            if globs:
+                wanted = [page for page in wanted if matches(page.outcome.final_url or page.outcome.url, globs)]
             yield from portal.call(_parse, parser, wanted, spec, faults)
             done += len(pages)
             if shown:

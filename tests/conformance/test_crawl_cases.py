@@ -13,8 +13,9 @@ import pytest
 from swarm.cli.crawl_summary import Tally, check_strict, print_summary
 from swarm.client import Client
 from swarm.crawling import begin, starts_of
+from swarm.crawling import crawl as crawl_from_python
 from swarm.wire import CrawlRules, RequestOptions
-from tests.acceptance.harness import Scene
+from tests.acceptance.harness import Scene, command
 from tests.conformance.kind_sites import MISSING, WORDS, XML, Answer, Served, Site, open_sites, urlset
 from tests.patience import PATIENCE_S
 
@@ -136,6 +137,29 @@ def test_extract_from_walks_the_pages_that_include_cuts_off(site, crawl):
 
     assert "excluded by --include (override: --extract-from instead of --include)\n    such as /list/1" in summary
     assert crawl(spec={"extract_from": ["/p/*"]}).is_complete
+
+
+def test_python_callers_are_told_of_failures_and_skips(swarm, site, caplog):
+    site.pages["/"] = html("<h1>Shop</h1><a rel=nofollow href=/more>more</a>", site.thing("/p/1"), "/missing")
+
+    with open_sites({"site": site}) as served:
+        rows = list(crawl_from_python(served["site"].origin, t="h1::text", extract_from="/p/*", client=swarm[1]))
+
+    assert [row["t"] for row in rows] == site.titles
+    assert "/missing: http_4xx" in caplog.text
+    assert "Links not followed: 1 (marked nofollow)" in caplog.text
+
+
+def test_the_command_applies_strict_and_parse_keeps_extract_from(swarm, site, tmp_path):
+    site.pages["/"] = html("<h1>Shop</h1>", site.thing("/p/1"), "/missing")
+    env = {"SWARM_URL": swarm[0].door_url, "SWARM_KEY": swarm[0].operator_key, "XDG_STATE_HOME": str(tmp_path)}
+
+    with open_sites({"site": site}) as served, Scene(tmp_path) as scene:
+        strict = ["crawl", served["site"].origin, "--extract-from", "/p/*", "--strict"]
+        for arguments, exit_code in ((strict, 4), (["parse"], 0)):
+            process = scene.start(arguments[0], [*command("swarm"), *arguments, "-e", "t=h1::text"], env=env)
+            assert process.wait(PATIENCE_S) == exit_code
+            assert re.findall('"t":"(.*?)"', process.out.read_text()) == site.titles
 
 
 def test_action_links_are_skipped_only_with_credentials(site, crawl):

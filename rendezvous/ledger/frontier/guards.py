@@ -19,6 +19,7 @@ from swarm.content.scope import extension_of, is_variant, pattern_of
 #: So many unproductive pages in a row count as a loop even if they don't resemble each other.
 MAX_TRAIL: Final = 8
 _EXPORTS: Final = frozenset({"json", "jsonl", "csv", "tsv", "ics", "bib", "patch", "diff"})
+_EXPORT_FORMAT: Final = re.compile(r"[?&](?:format|export|output)=(\w+)")
 _TOKEN: Final = re.compile(r"[a-z]+|[0-9]{1,18}")
 _MAX_DAY: Final = 31
 
@@ -110,8 +111,9 @@ def feed_quota(url: str) -> str:
 
 def type_quota(url: str, *, is_media: bool) -> str:
     """Return the quota shared by URLs that probably have the same content type."""
-    extension = extension_of(url)
-    if is_media or extension in _EXPORTS:
+    requested = _EXPORT_FORMAT.search(url)
+    extension = requested[1] if requested else extension_of(url)
+    if is_media or requested or extension in _EXPORTS:
         return (Quota.MEDIA if is_media else Quota.EXPORT).key(f"{_directory(url, 3)} {extension}")
     return Quota.DOWNLOAD.key(pattern_of(url))
 
