@@ -80,6 +80,8 @@ class Verdict:
 
 def check_access(run: Run, baseline: Run) -> Verdict | None:
     """Reject a run that the site locked out, from the start or part of the way through."""
+    if run.has_credentials and not baseline.has_credentials:  # it cannot show which pages a login should open
+        baseline = Run()
     known = {page.url for page in _select_by_baseline(run, baseline, lambda page: bool(page.obstacle))}
     pages = [page for page in run.pages if not (page.obstacle and page.url in known)]
     blocked = [page for page in pages if page.obstacle]
@@ -93,7 +95,7 @@ def check_access(run: Run, baseline: Run) -> Verdict | None:
     if not (is_expired or _is_mostly_blocked(pages, len(blocked))):
         return None
     ((obstacle, _),) = Counter(page.obstacle for page in blocked).most_common(1)
-    urls = [page.url for page in blocked if page.obstacle == obstacle]
+    urls = [page.url for page in run.pages if page.obstacle == obstacle]
     cause = "the login may have expired" if run.has_credentials else "the site may need a login or a cookie (--cookie)"
     return Verdict(f"for {len(urls)} of {_count_pages(len(run.pages), run)}, the site {obstacle}; {cause}", urls)
 

@@ -188,6 +188,8 @@ def _write(
             return seen.report_problems() or EXIT_FIELD_DROPPED
         if written is None:
             return EXIT_INTERRUPTED
+        if accept and not view.done:  # the verdict came while we waited
+            accept_run(client, job)
         click.echo(f"{number_of(written, target.holds)} in {target.name}", err=True)
         view = client.job(job)
     if client.has_recovered:

@@ -53,6 +53,10 @@ def test_lost_access_is_told_from_members_only_pages(now: str, before: str, is_b
     assert (check_access(make_run(now), make_run(before)) is not None) == is_bad
 
 
+def test_an_anonymous_baseline_does_not_excuse_blocked_pages() -> None:
+    assert check_access(make_run("rrrrrLLLLL"), make_run("rrrrrLLLLL", has_credentials=False))
+
+
 def test_one_blocked_page_that_cuts_off_pagination_is_an_expired_login() -> None:
     assert check_access(make_run("rrF", is_chain=True), Run())
     assert not check_access(make_run("rrF", is_chain=True, has_credentials=False), Run())
