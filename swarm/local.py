@@ -135,11 +135,13 @@ class LocalClient(Client):
         if self._programs.has_lost_one:
             where = directory_of(os.environ)
             raise SwarmError("the local swarm has ended", hint=f"the logs in {where} say why; the same command goes on")
-        if self.join_link is not None and job not in self._unfinished:
+        view = super().job(job)
+        awaits_repair = any(warning.is_paused for warning in view.warnings)
+        if self.join_link is not None and job not in self._unfinished and not awaits_repair:
             with suppress(DoorRefused):  # it isn't paused
                 self._call("DELETE", "/v1/rules", dict[str, Any], params={"kind": "pause", "job": job})
             self._unfinished.add(job)
-        return super().job(job)
+        return view
 
     def pause_others(self) -> None:
         """Keep what a killed command had under way for whoever asks for it, before there is a worker."""

@@ -36,6 +36,7 @@ from rendezvous.store import RootStore
 from swarm.content.cid import is_raw
 from swarm.content.manifest import Manifest, decode_manifest
 from swarm.content.required import missing_in
+from swarm.content.scope import matches
 from swarm.content.walk import MAX_CONTENT_BYTES, FileWalk
 from swarm.errors import ContentMismatch, MalformedInput, SwarmError
 from swarm.model import Cid, JobId, Reason
@@ -323,7 +324,10 @@ def _count(
         run = runs[page.job]
         run.counts.asked = {name: page.spec[name] for name in ("extract", "each", "require") if page.spec.get(name)}
         found = [ReadPage(page.url, _FAILED, page.detail)] if page.result is None else read.get(page.result, ())
+        globs = tuple(page.spec.get("extract_from", ()))
         for one in found:
+            if globs and not one.rows and not matches(one.url, globs):  # crawled only for its links
+                continue
             required = page.spec.get("require", ())
             names = missing_in(one.detail, required)  # nobody knows what else was on the page
             if not names:

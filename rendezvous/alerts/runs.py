@@ -103,7 +103,9 @@ class RunReviewer:
             if fields.is_crawl or _repeats_urls(run, baseline):
                 new = await self._find_vanished_fields(fields)
             warnings = {**job.warnings, **{warning.field: decode(warning.warning, FieldWarning) for warning in new}}
-            name, verdict = ROWS_LOST, check_rows(run, baseline) or _check_fields(names, warnings)
+            name, verdict = ROWS_LOST, check_rows(run, baseline)
+            if verdict is None and baseline.extraction in (None, run.extraction):  # new selectors may be narrower
+                verdict = _check_fields(names, warnings)
         if verdict is not None:
             pages, hint = tuple(verdict.urls[-EXAMPLE_URLS:]), f"swarm results {job.id} --accept"
             warning = FieldWarning(field=name, message=f"bad run: {verdict.message}", hint=hint, pages=pages)

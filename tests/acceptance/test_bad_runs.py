@@ -185,6 +185,15 @@ def test_a_field_that_vanishes_from_a_small_site_warns_until_accepted(swarm: Swa
     assert swarm(*command).code == 0
 
 
+def test_narrowing_extraction_is_not_a_broken_field(swarm: Swarm, shop: Shop) -> None:
+    shop.fill(24)
+    swarm("crawl", shop.url, *TITLE)
+
+    result = swarm("crawl", shop.url, *TITLE, "--extract-from", "/p/0")
+
+    assert (result.code, len(result.rows)) == (0, 1), result.err
+
+
 def test_the_python_api_raises_after_a_bad_run(account: tuple[str, str], shop: Shop) -> None:
     with Client(*account) as client:
         assert len(list(crawl(shop.url, title="h1::text", client=client))) == 12
