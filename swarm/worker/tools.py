@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import trio
 
@@ -116,7 +116,7 @@ def tools_for(
         if REQUEST in grant.task.spec:
             detail = "the headers, cookies and body for this job were deleted when it had ended; submit it anew"
             raise TaskFailed(REQUEST_GONE, detail, retryable=False)
-        options = {} if grant.task.request is None else {"options": grant.task.request}
+        options: dict[str, Any] = {} if grant.task.request is None else {"options": grant.task.request}
         asked: Callable[..., Awaitable[Capture]] = partial(fetch, grant.fence, **options)
         if save_cookies is not None and grant.task.cookies is not None:
             asked = share_cookies(asked, grant, save_cookies)
