@@ -228,6 +228,8 @@ def _unpacked(page: bytes) -> bytes:
             while len(unpacked) <= MAX_SITEMAP_BYTES and (piece := file.read1()):
                 unpacked += piece
         page = bytes(unpacked) or page
+    if len(page) <= MAX_PAGE_BYTES:
+        return page
     limit = MAX_SITEMAP_BYTES if _SITEMAP_START.search(page, 0, 16_384) else MAX_PAGE_BYTES
     if len(page) > limit:
         raise MalformedInput(f"a page of more than {limit} bytes, the most that is parsed")
