@@ -56,7 +56,7 @@ def statements() -> dict[str, Sql]:
 
 def test_both_databases_understand_every_statement(writer: Writer) -> None:
     assert len(statements()) > 100
-    texts = ("ids", "names", "keys", "digests", "addresses", "instances", "refs", "patterns")
+    texts = ("ids", "names", "keys", "digests", "addresses", "instances", "refs", "patterns", "domains")
     for name, statement in statements().items():
         if statement.sqlite == "COMMIT":
             continue
