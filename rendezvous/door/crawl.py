@@ -1,4 +1,4 @@
-"""What the pages of a crawl lead to: from their stored results into the ledger, before they are completed."""
+"""Transfer of crawled pages' links from their stored results to the ledger, before their tasks are completed."""
 
 from __future__ import annotations
 
@@ -24,20 +24,19 @@ from swarm.wire import CrawlRules, decode
 
 #: Enough for the URLs of a 50 MB sitemap.
 MAX_FOUND_BYTES: Final = 64 * 1024 * 1024
-#: So many are taken in at once; what others ask of the ledger comes between.
+#: Links per ledger operation, so that other requests can run in between.
 LINKS_AT_ONCE: Final = 500
-#: A list of links beyond this is a sitemap's. They are read one after another: each may be MBs in memory, and come with
-#: as many others as a swarm has slots.
+#: Longer link lists come from sitemaps. They are read one at a time to bound memory.
 LONG_BYTES: Final = 64 * 1024
 
 
 async def follow_all(
     checked: Sequence[DoneItem | Refusal], *, worker: WorkerRef, store: RootStore, ledger: Ledger
 ) -> list[DoneItem | Refusal]:
-    """Take in where these results lead, those of crawls; each then knows whether another task has its page.
+    """Add the links of crawl results to their frontiers, and mark duplicate pages.
 
     Raises:
-        SwarmError: ledger or store can't be asked now; what was taken in is known when it is said again.
+        SwarmError: the ledger or the store is unavailable. The call can safely be repeated.
     """
     links = [item.links for item in checked if isinstance(item, DoneItem) and item.links is not None]
     if not links:
@@ -62,7 +61,7 @@ async def follow_all(
 
 
 def _canonical(urls: Sequence[str]) -> tuple[str, ...]:
-    """Without what no worker of ours would send."""
+    """Drop non-canonical URLs."""
     return tuple(url for url in urls if _is_canonical(url))
 
 
@@ -109,7 +108,7 @@ async def _follow(item: DoneItem, found: Found, *, worker: WorkerRef, ledger: Le
 
 
 def check_start(rules: CrawlRules) -> Refusal | None:
-    """Why rules can't be those of a crawl: where it begins is no address, so that it would follow nothing."""
+    """Reject crawl rules with an invalid start URL."""
     for url in rules.start:
         try:
             canonical(url)

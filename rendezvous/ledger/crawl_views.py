@@ -1,4 +1,4 @@
-"""Crawls as their owners see them: their rules, what they left out, and what became of an address."""
+"""Queries about crawls: their rules, their skipped links, and the outcome of a URL."""
 
 from __future__ import annotations
 
@@ -17,24 +17,24 @@ from rendezvous.ledger.views import unpack
 from swarm.content.scope import folded
 from swarm.content.skips import DEFAULT_SITEMAP, DESCRIPTIONS, Skip, explain
 from swarm.content.urls import canonical
-from swarm.model import GONE, Cid, JobId, Status
+from swarm.model import GONE, OUT_OF_SCOPE, Cid, JobId, Status
 from swarm.wire import LAST, RUN_WARNINGS, AddressView, CrawlRules, CrawlView
 
 __all__ = ["CrawlReader", "PageBefore"]
 
-#: How many of one's crawls an address is looked for in, the latest first.
+#: The number of recent crawls that are searched for a URL.
 CRAWLS_ASKED: Final = 100
-#: How many of one's crawls are looked through for the last one of a site.
+#: The number of recent crawls that are searched for a baseline.
 CRAWLS_COMPARED: Final = 1_000
 
 
 @attrs.frozen(kw_only=True)
 class PageBefore:
-    """What an earlier crawl has of a page.
+    """A page's result in an earlier crawl.
 
     Args:
         result: its manifest.
-        spec: what was asked of it.
+        spec: its task's spec.
         begun_at: when the crawl began, ledger seconds.
     """
 
@@ -44,10 +44,10 @@ class PageBefore:
 
 
 class CrawlReader(Reader):
-    """Crawls, and what became of addresses."""
+    """The crawl queries of the ledger reader."""
 
     def _crawls_of(self, jobs: Iterable[int]) -> dict[int, CrawlView]:
-        """Those of these jobs (their numbers) that are crawls."""
+        """Return the crawls among these job numbers."""
         sql = """
             SELECT job, rules, left_out, asked_to FROM crawls
             WHERE job IN (SELECT CAST(key AS BIGINT) FROM json_each(:jobs))
@@ -95,7 +95,7 @@ class CrawlReader(Reader):
         return None
 
     def pages_before(self, job: JobId, urls: Iterable[str]) -> dict[str, PageBefore]:
-        """What a crawl (its job) has of these addresses, archived or not."""
+        """Return a crawl's stored results for these URLs, including archived ones."""
         row = self._database.row("SELECT owner, created_at FROM jobs WHERE id = :job", job=job)
         if row is None:
             return {}
@@ -176,11 +176,14 @@ class CrawlReader(Reader):
             return None
         if name.reason is None and name.record is not None:
             return _task_outcome(crawl.id, url, unpack(name.record)[0])
+        rules, _ = load_rules(crawl.rules, crawl.reached)
         source = orjson.loads(name.body)["urls"][0] if name.body else None
         if name.reason is None:
             message = "it was fetched" + (f": {source} redirects to it" if source else "")
+        elif name.task_reason == OUT_OF_SCOPE:
+            message = f"it was fetched through a redirect from {source}, and dropped: {explain(name.reason, rules)[0]}"
         else:
-            description, override = explain(name.reason, load_rules(crawl.rules, crawl.reached)[0])
+            description, override = explain(name.reason, rules)
             message = f"not followed: {description}" + (f", {folded(url)}" if name.reason == Skip.REWRITTEN else "")
             message += (f"; found via {source}" if source else "") + (
                 f"; to follow it, use {override}" if override else ""
@@ -189,7 +192,7 @@ class CrawlReader(Reader):
 
     def _name(self, crawl: Any, name: str) -> Any:
         sql = """
-            SELECT crawl_names.reason, tasks.id, body, record FROM crawl_names
+            SELECT crawl_names.reason, tasks.id, tasks.reason AS task_reason, body, record FROM crawl_names
             LEFT JOIN tasks ON tasks.seq = crawl_names.seq LEFT JOIN task_bodies ON task_bodies.seq = crawl_names.seq
             LEFT JOIN archive ON archive.seq = crawl_names.seq
             WHERE digest = :digest

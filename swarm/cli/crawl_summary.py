@@ -147,8 +147,6 @@ def _load_link_graph(client: Client, manifests: Mapping[Cid, bool]) -> dict[str,
 
 def _describe_rows(pages: Mapping[str, CrawledPage]) -> Iterator[str]:
     groups = group_by_pattern(url for url, page in pages.items() if page.rows)
-    if len(groups) < 2:
-        return
     seen: set[object] = set()
     table: list[tuple[int, str]] = []
     for pattern in sorted(groups, key=len):  # of two equal rows, the one with the longer URL is the repeat
@@ -159,6 +157,8 @@ def _describe_rows(pages: Mapping[str, CrawledPage]) -> Iterator[str]:
         if all(pages[url].noindex for url in groups[pattern]):
             notes.append("noindex")
         table.append((len(rows), pattern + (f"  ({', '.join(notes)})" if notes else "")))
+    if len(table) < 2 and len(seen) == sum(count for count, _ in table):
+        return
     table.sort(key=lambda line: -line[0])
     if len(rest := table[_PATTERNS_SHOWN:]) > 1:
         table[_PATTERNS_SHOWN:] = [(sum(count for count, _ in rest), f"{len(rest)} other patterns")]
@@ -205,5 +205,9 @@ def _suggest(crawl: CrawlView, pages: Mapping[str, CrawledPage], tally: Tally) -
         options = [part for glob in suggestion.exclude for part in ("--exclude", glob)]
         options += ["--extract-from", suggestion.extract_from] if suggestion.extract_from else []
         yield f"Suggested options: {shlex.join(options)}"
-        junk = f"only {number_of(suggestion.rows, 'repeated or noindex row')}" if suggestion.rows else "no rows"
-        yield f"    they would have saved {number_of(suggestion.requests, 'request')} and removed {junk}"
+        removed = {
+            "repeated row": suggestion.rows - suggestion.noindex_rows,
+            "distinct noindex row": suggestion.noindex_rows,
+        }
+        rows = " and ".join(number_of(count, noun) for noun, count in removed.items() if count) or "no rows"
+        yield f"    they would have saved {number_of(suggestion.requests, 'request')} and removed {rows}"

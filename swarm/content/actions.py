@@ -11,11 +11,14 @@ _VERB: Final = (
     rf"(?:{_LOGOUT}|delete|remove|destroy|trash|purge|cancel|revoke|unsubscribe|unfollow|deactivate|disable"
     r"|add[-_ ]?to[-_ ]?(?:cart|basket))"
 )
-#: A verb and at most one other word, as in ``delete_user.php``. Slugs such as ``how-to-delete-files`` don't match.
+_OBJECT: Final = r"(?:account|all|address|booking|comment|entry|file|item|message|order|page|post|subscription|user)s?"
+#: A verb, alone or with an object, as in ``delete_user.php``. Titles such as "Trash can" don't match.
 _COMMAND: Final = re.compile(
-    rf"(?:[a-z]*(?:{_LOGOUT})|[a-z]+[-_. ]{_VERB}|{_VERB}(?:(?:[-_ ]|(?-i:(?=[A-Z])))[a-z]+)?)(?:\.[a-z]{{2,6}})?",
+    rf"(?:(?:[a-z]+[-_. ]?)?(?:{_LOGOUT})|(?:{_OBJECT}[-_. ]?)?{_VERB}(?:[-_ ]?{_OBJECT})?)(?:\.[a-z]{{2,6}})?",
     re.IGNORECASE,
 )
+#: A verb with any object counts if the URL also passes it an ID, as in ``delete_invoice.php?id=3``.
+_COMMAND_WITH_ID: Final = re.compile(rf"[/=_]{_VERB}[\w.-]{{0,30}}(?:/|[?&]\w*id=)\d+(?:[/&]|$)", re.IGNORECASE)
 #: Applications put a CSRF token only in links that change something.
 _CSRF_TOKEN: Final = re.compile(
     r"[?&][\w-]*(?:(?<![a-z])(?:wp)?nonce|csrf|xsrf|sesskey|sectok)[\w-]*=[^&]", re.IGNORECASE
@@ -26,7 +29,7 @@ _SEPARATOR: Final = re.compile(r"[/?&=;:]")
 def is_action_url(url: str) -> bool:
     """Check whether a canonical URL names a command or carries a CSRF token."""
     parts = _SEPARATOR.split(unquote_plus(url.split("/", 3)[3]))
-    return any(map(_COMMAND.fullmatch, parts)) or _CSRF_TOKEN.search(url) is not None
+    return any(map(_COMMAND.fullmatch, parts)) or bool(_COMMAND_WITH_ID.search(url) or _CSRF_TOKEN.search(url))
 
 
 def is_action_label(label: str) -> bool:

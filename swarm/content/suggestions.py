@@ -1,6 +1,7 @@
 """Analysis of a finished crawl: rows by URL pattern, and options that would remove junk. No I/O.
 
-An option is suggested only if replaying the crawl's link graph with it still reaches every distinct row.
+An option is suggested only if replaying the crawl's link graph with it still reaches every distinct row, apart from
+those of ``noindex`` views.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ _MIN_JUNK_SHARE: Final = 0.01
 #: With fewer distinct rows than this, the fields don't identify an item ("in stock"), and equal rows aren't junk.
 _MIN_DISTINCT_SHARE: Final = 0.8
 _MIN_DISTINCT_ROWS: Final = 5
+_PAGING: Final = re.compile(r"p|pg|paged?|page_?n\w+|start|offset", re.IGNORECASE)
 _NUMBER: Final = re.compile(r"\d")
 
 
@@ -47,6 +49,8 @@ class Suggestion:
     extract_from: str | None
     requests: int
     rows: int
+    #: The distinct rows among them that no remaining page has. They all come from ``noindex`` pages.
+    noindex_rows: int
 
 
 def group_by_pattern(urls: Iterable[str]) -> dict[str, list[str]]:
@@ -73,9 +77,8 @@ def group_by_pattern(urls: Iterable[str]) -> dict[str, list[str]]:
 def suggest_options(pages: Mapping[str, CrawledPage], rules: CrawlRules) -> Suggestion | None:
     """Find options that remove repeated rows, ``noindex`` views of other pages, and pages that lead nowhere."""
     rows = {url: set(page.rows) for url, page in pages.items() if page.rows}
-    # Applications mark edit forms, histories and old revisions noindex. Private sites mark everything.
-    indexed = {url: found for url, found in rows.items() if not (pages[url].noindex and "?" in url)}
-    if sum(not pages[url].noindex for url in rows) >= _MIN_DISTINCT_ROWS:
+    indexed = {url: found for url, found in rows.items() if not _is_noindex_view(url, pages[url])}
+    if sum(not pages[url].noindex for url in rows) >= _MIN_DISTINCT_ROWS:  # private sites mark every page
         rows = indexed
     if not rows:
         return None
@@ -85,6 +88,12 @@ def suggest_options(pages: Mapping[str, CrawledPage], rules: CrawlRules) -> Sugg
     if len(replay.wanted) >= max(_MIN_DISTINCT_ROWS, _MIN_DISTINCT_SHARE * remaining):
         return suggestion
     return _Replay(pages, rules, {url: {(url, row) for row in found} for url, found in rows.items()}).search()
+
+
+def _is_noindex_view(url: str, page: CrawledPage) -> bool:
+    """Recognise edit forms, histories and old revisions. Later pages of lists may be ``noindex`` but have data."""
+    names = _parameter_names(url)
+    return page.noindex and len(page.rows) == 1 and bool(names) and not any(map(_PAGING.fullmatch, names))
 
 
 class _Replay:
@@ -125,8 +134,14 @@ class _Replay:
         if not (exclude or extract_from):
             return None
         rows = self.count_rows(self._pages.keys() - sources)
+        lost = {row for page in self._pages.values() for row in page.rows}
+        lost.difference_update(*(self._pages[url].rows for url in sources))
         return Suggestion(
-            exclude=tuple(exclude), extract_from=extract_from, requests=len(self._pages) - len(kept), rows=rows
+            exclude=tuple(exclude),
+            extract_from=extract_from,
+            requests=len(self._pages) - len(kept),
+            rows=rows,
+            noindex_rows=len(lost),
         )
 
     def count_rows(self, urls: Iterable[str]) -> int:

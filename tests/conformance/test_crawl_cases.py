@@ -163,14 +163,15 @@ def test_the_command_applies_strict_and_parse_keeps_extract_from(swarm, site, tm
 
 
 def test_action_links_are_skipped_only_with_credentials(site, crawl):
-    actions = ["/m/logout", "/wp-login.php?action=logout&_wpnonce=1a", "/order/3/delete/"]
-    site.pages["/"] = html('<a href="/bye">Log out</a>', *actions, site.thing("/how-to-delete-files"))
+    actions = ["/m/logout", "/wp-login.php?action=logout&_wpnonce=1a", "/order/3/delete/", "/delete_bill?id=3"]
+    titles = ["/how-to-delete-files", "/p/trash-can", "/wiki/Cancel_culture", "/docs/sql-delete.html"]
+    site.pages["/"] = html('<a href="/bye">Log out</a>', *actions, *map(site.thing, titles))
     login = RequestOptions(cookies={"sid": "1"})
 
     run = crawl(request=login)
 
     assert run.is_complete
-    assert run.skipped == {"action": 4}
+    assert run.skipped == {"action": 5}
     assert not run.served.asked.keys() & {"/bye", *actions}
     assert crawl().skipped == crawl(request=login, disabled_guards=("actions",)).skipped == {}
 
@@ -185,7 +186,7 @@ def test_rules_apply_to_the_target_of_a_redirect(site, crawl):
 
     assert run.is_complete
     assert "2 pages dropped: redirected" in run.summary
-    assert "excluded by --exclude" in run.why("/docs/private/a")
+    assert "/docs/old, and dropped: excluded by --exclude" in run.why("/docs/private/a")
 
 
 def test_a_redirect_to_another_host_gives_no_row(site, crawl):
@@ -248,11 +249,21 @@ def repeated_path_segments(site):
 def identifiers_named_like_sessions(site):
     patterns = ("/talk?session_id={}", "/show?pk_id={}", "/story?sid=202403051200000{}")
     hashed = [site.thing(f"/doc?sid={hashlib.sha256(word.encode()).hexdigest()}") for word in WORDS]
-    site.page("/", *hashed, *(item for pattern in patterns for item in site.things(pattern)))
+    site.page(
+        "/",
+        *(f"/doc?sid=deleted{n:016}" for n in range(3)),
+        *hashed,
+        *(item for pattern in patterns for item in site.things(pattern)),
+    )
 
 
 def pages_named_like_images(site):
     site.page("/", *site.things("/wiki/File:Map{}.png"))
+
+
+def tabs_with_rows_on_the_last_items(site):
+    tabs = [(site.thing if n >= 35 else site.page)(f"/item.php?id={n}&tab=reviews") for n in range(40)]
+    site.page("/", *(site.page(tab.partition("&")[0], tab) for tab in tabs))
 
 
 def paged_categories(site):
@@ -274,6 +285,7 @@ def paged_categories(site):
         identifiers_named_like_sessions,
         pages_named_like_images,
         paged_categories,
+        tabs_with_rows_on_the_last_items,
     ],
 )
 def test_a_finite_site_gives_all_its_items(site, crawl, build):
@@ -420,6 +432,15 @@ def test_the_suggested_options_remove_repeated_rows_and_noindex_views(site, craw
     assert "20  /p/*?ref=*  (20 repeated)" in summary
     assert "10  /p/*?action=*  (noindex)" in summary
     assert crawl(exclude=tuple(re.findall("--exclude '(.*?)'", summary))).is_complete
+
+
+def test_noindex_pages_of_a_list_are_not_suggested_as_junk(site, crawl):
+    for word in WORDS[:6]:
+        site.pages[f"/{word}"] = html(f"<li>{word} 1<li>{word} 2", "?from=3")
+        site.pages[f"/{word}?from=3"] = html(f"<meta name=robots content=noindex><li>{word} 3<li>{word} 4")
+    site.page("/", *WORDS[:6])
+
+    assert "Suggested" not in crawl(selector="::text", spec={"each": "li"}).summary
 
 
 # ── sitemaps ──────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -385,14 +385,17 @@ def test_a_new_row_releases_the_links_that_a_quota_held(world):
     assert len(crawl.run({})) == 24
 
 
-def test_a_calendar_whose_heading_is_a_new_row_in_every_month_ends(world):
+@pytest.mark.parametrize("changing", ["rows", "text"], ids=["dated heading", "random sidebar"])
+def test_a_calendar_ends_although_every_page_differs(world, changing):
     crawl = Crawl(world)
-    months = 0
-    while (page := crawl.fetch()) is not None and months < 600:
-        months += 1
-        crawl.lead(page[1], f"/month/{months}", text="empty", rows=page[0], fingerprint=Fingerprint(echoes_url=True))
+    pages = 0
+    while (page := crawl.fetch()) is not None and pages < 600:
+        pages += 1
+        links = [] if "/day/" in page[0] else [*(f"/day/{pages}/{day}" for day in range(9)), f"/month/{pages}"]
+        content = {"text": "empty", "rows": "Events", changing: page[0]}
+        crawl.lead(page[1], *links, **content, fingerprint=Fingerprint(echoes_url=True, outline=content["rows"]))
 
-    assert months > Quota.CHAIN.value.requests
+    assert Quota.CHAIN.value.requests < pages < 600
     assert crawl.left_out() == {"trap": 1}
 
 

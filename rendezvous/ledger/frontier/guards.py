@@ -14,13 +14,15 @@ from typing import Final
 import msgspec
 
 from rendezvous.ledger.frontier.quotas import Quota, kind_of, shorten
-from swarm.content.scope import extension_of, is_variant, pattern_of
+from swarm.content.scope import extension_of, is_variant, pattern_of, strip_visitor_parameters
 
 #: So many unproductive pages in a row count as a loop even if they don't resemble each other.
 MAX_TRAIL: Final = 8
 _EXPORTS: Final = frozenset({"json", "jsonl", "csv", "tsv", "ics", "bib", "patch", "diff"})
 _EXPORT_FORMAT: Final = re.compile(r"[?&](?:format|export|output)=(\w+)")
 _TOKEN: Final = re.compile(r"[a-z]+|[0-9]{1,18}")
+#: Days and months wrap around, so they are ignored next to a year.
+_YEARS: Final = range(1900, 2100)
 _MAX_DAY: Final = 31
 
 
@@ -31,6 +33,8 @@ class Trail(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: How the linking page marked it.
     is_nofollow: bool = False
     is_action: bool = False
+    #: It was derived from another page by adding query parameters.
+    is_view: bool = False
     #: Hashes of the URL patterns and templates of the pages since the last productive one.
     patterns: tuple[str, ...] = ()
     templates: tuple[str, ...] = ()
@@ -72,20 +76,20 @@ class Trail(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return _directory(url, 1) if len(self.patterns) >= MAX_TRAIL else None
 
 
-def describe_steps(page: str, links: Iterable[str]) -> str:
+def describe_steps(page: str, links: Iterable[str]) -> tuple[list[str], list[int]]:
     """Describe links relative to their page, so that "next month" reads the same in every month.
 
-    The description has the words that the page's URL lacks, and each number as its distance from the nearest one there.
+    Returns:
+        The words that the page's URL lacks, and each new number as its distance from the nearest one in that URL.
     """
     own = set(_TOKEN.findall(page.split("/", 3)[3]))
-    numbers = sorted(int(token) for token in own if token.isdigit()) or [0]
-    steps = set()
-    for token in {token for link in links for token in _TOKEN.findall(link.split("/", 3)[3])} - own:
-        if not token.isdigit():
-            steps.add(token)
-        elif int(token) > _MAX_DAY:
-            steps.add(str(min((int(token) - number for number in numbers), key=abs)))
-    return " ".join(sorted(steps))
+    tokens = {token for link in links for token in _TOKEN.findall(link.split("/", 3)[3])} - own
+    origins = sorted(int(token) for token in own if token.isdigit()) or [0]
+    numbers = [int(token) for token in tokens if token.isdigit()]
+    if any(origin in _YEARS for origin in origins):
+        numbers = [number for number in numbers if number > _MAX_DAY]
+    distances = {min((number - origin for origin in origins), key=abs) for number in numbers}
+    return sorted(token for token in tokens if not token.isdigit()), sorted(distances)
 
 
 def changed_parameters(page: str, link: str) -> set[str]:
@@ -93,6 +97,11 @@ def changed_parameters(page: str, link: str) -> set[str]:
     path, _, query = link.partition("?")
     page_path, _, page_query = page.partition("?")
     return set(query.split("&")) - set(page_query.split("&")) if query and path == page_path else set()
+
+
+def leads_to_view(page: str, link: str, *, from_view: bool) -> bool:
+    """Check whether a link adds parameters to its own page, or changes those of a view. Only views can multiply."""
+    return bool(changed_parameters(page, link)) and (from_view or not changed_parameters(link, page))
 
 
 def view_quota(page: str, link: str, known_parameters: set[str]) -> str | None:
@@ -116,6 +125,19 @@ def type_quota(url: str, *, is_media: bool) -> str:
     if is_media or requested or extension in _EXPORTS:
         return (Quota.MEDIA if is_media else Quota.EXPORT).key(f"{_directory(url, 3)} {extension}")
     return Quota.DOWNLOAD.key(pattern_of(url))
+
+
+def drop_identifiers(originals: Iterable[str]) -> set[str]:
+    """Drop the links whose "session" has several values for one URL on one page: it identifies the content."""
+    groups: dict[str, list[str]] = {}
+    for url in originals:
+        groups.setdefault(strip_visitor_parameters(url), []).append(url)
+    return {
+        url
+        for group in groups.values()
+        if len({strip_visitor_parameters(each, keep_session=True) for each in group}) == 1
+        for url in group
+    }
 
 
 def original_quota(original: str, stripped: str) -> str:

@@ -52,7 +52,7 @@ class Visit:
             if self._depth == 0:
                 frontier.add_start(self._final_url)
             elif frontier.scope.refuses_redirect(self._final_url):
-                frontier.admit(self._unseen_links([self._final_url]))
+                self._record_rejected_target()
                 return frontier.task.id
         original = self._find_original()
         self._verify_guesses(is_duplicate=original is not None)
@@ -60,6 +60,13 @@ class Visit:
         is_productive, is_repetition = self._evaluate_content()
         frontier.admit(self._classify_links(is_productive=is_productive, is_repetition=is_repetition))
         return original.id if original is not None and frontier.is_enabled("duplicates") else None
+
+    def _record_rejected_target(self) -> None:
+        """Store the redirect target as skipped by this task, so that ``swarm why`` can tell that it was requested."""
+        digest = self._frontier.digest(self._final_url)
+        reasons = [entry.skipped for entry in self._frontier.look_up([digest])]
+        if all(reasons):
+            self._frontier.admit([self._link(digest, self._final_url, next(iter(reasons), None))])
 
     def _find_original(self) -> TaskRow | None:
         """Return the task that already has this page, or register the page's names.
@@ -105,29 +112,34 @@ class Visit:
         if self._report.fingerprint.is_file:
             for key in trail.keys(Quota.DOWNLOAD):
                 frontier.quotas.use(key)
-        elif not is_duplicate:
-            frontier.credit(trail.keys(Quota.MEDIA, Quota.EXPORT, Quota.DOWNLOAD, Quota.ORIGINAL))
+            return
+        frontier.credit(trail.keys(Quota.MEDIA, Quota.EXPORT, Quota.DOWNLOAD))
+        if not is_duplicate:
+            frontier.credit(trail.keys(Quota.ORIGINAL))
 
     def _evaluate_content(self) -> tuple[bool, bool]:
         """Credit the trail for new rows. Return whether the page is productive, and whether it may be a repetition."""
         frontier, report = self._frontier, self._report
         if not report.text:  # a sitemap, a feed or a file
             return False, False
-        text = f"news {report.text}"
+        trail = frontier.trail
+        text, outline = f"news {report.text}", f"outline {report.fingerprint.outline or report.text}"
         rows = {f"rows {digest}" for digest in report.fingerprint.rows or [report.rows] if digest}
-        known = self._register({text, *rows})
-        has_new_text, has_new_rows = text not in known, not rows <= known
-        if has_new_rows:
-            is_productive = has_new_text or not report.fingerprint.echoes_url
+        known = self._register({text, outline, *rows} if rows else {text})
+        if not rows <= known:
+            is_new, is_productive = True, text not in known or not report.fingerprint.echoes_url
         else:  # different items may have equal rows, but on another view of a list they are the same items
-            is_item = not self._has_fields or (bool(rows) and not frontier.trail.keys(Quota.VIEW))
-            is_productive = is_item and has_new_text
-        if is_productive or has_new_rows:
-            # A calendar's heading is a new row in every month, so such a row leaves the largest quota running.
-            frontier.credit(
-                [key for key in frontier.trail.trap_quotas if is_productive or kind_of(key) is not Quota.CHAIN]
-            )
-        return is_productive, not (is_productive or has_new_rows)
+            is_new = text not in known and (not self._has_fields or (bool(rows) and not trail.keys(Quota.VIEW)))
+            is_productive = is_new and outline not in known
+        if is_productive:
+            frontier.credit(trail.trap_quotas)
+        elif is_new:
+            # A calendar's heading or a random sidebar is new on every page, so the largest quota keeps running.
+            chains = [key for key in trail.trap_quotas if kind_of(key) is Quota.CHAIN]
+            frontier.credit([key for key in trail.trap_quotas if key not in chains])
+            for key in set(chains) - set(trail.quotas):
+                frontier.quotas.use(key)
+        return is_productive, not is_new
 
     def _classify_links(self, *, is_productive: bool, is_repetition: bool) -> list[Link]:
         """Give each unseen link its trail and quotas."""
@@ -135,14 +147,14 @@ class Visit:
         unseen = self._unseen_links((*report.sitemaps, *report.links, *report.nofollow, *report.originals))
         if not unseen:
             return []
-        urls = [link.url for link in unseen if not link.skipped and not frontier.scope.refuses(link.url)]
+        urls = [link.url for link in unseen if not link.skipped and not frontier.scope.refuses_redirect(link.url)]
         template = report.fingerprint.template or report.text
         loop = [] if is_productive or not template else self._loop_quotas(template, urls, is_repetition=is_repetition)
         trail = Trail() if is_productive else frontier.trail.extend(page, template, loop)
         # In a loop of URL patterns, links to other patterns lead out of it.
         has_exits = frontier.trail.has_pattern(page)
         known_parameters = self._register_parameters(link.url for link in unseen) if self._has_fields else set()
-        feeds, originals = set(report.feeds), set(report.originals)
+        feeds, originals = set(report.feeds), guards.drop_identifiers(report.originals)
         history = {"patterns": trail.patterns, "templates": trail.templates, "sponsors": trail.sponsors}
         links = []
         for link in unseen:
@@ -152,9 +164,12 @@ class Visit:
                 quotas.insert(0, guards.original_quota(url, strip_visitor_parameters(url)))
             if url in feeds:
                 quotas.append(guards.feed_quota(url))
-            if view := guards.view_quota(page, url, known_parameters):
+            if frontier.trail.is_view and (view := guards.view_quota(page, url, known_parameters)):
                 quotas.append(view)
-            links.append(attrs.evolve(link, trail=replace(link.trail, **history, quotas=tuple(quotas))))
+            is_view = guards.leads_to_view(page, url, from_view=frontier.trail.is_view)
+            links.append(
+                attrs.evolve(link, trail=replace(link.trail, **history, is_view=is_view, quotas=tuple(quotas)))
+            )
         return links
 
     def _loop_quotas(self, template: str, links: Sequence[str], *, is_repetition: bool) -> list[str]:
@@ -165,8 +180,10 @@ class Visit:
         chain = Quota.CHAIN.key(loop)
         self._frontier.quotas.load([chain])
         self._frontier.quotas.use(chain)
-        if is_repetition and self._register({f"steps {template} {guards.describe_steps(self._final_url, links)}"}):
-            return [chain, Quota.ECHO.key(loop)]
+        words, distances = guards.describe_steps(self._final_url, links)
+        if is_repetition and self._register({f"steps {template} {words} {distances}"}):
+            # Generated series take the same step every time, while hand-made links spread over many quotas.
+            return [chain, Quota.ECHO.key(f"{loop} {sorted(set(map(abs, distances)))}")]
         return [chain]
 
     def _register_parameters(self, links: Iterable[str]) -> set[str]:
