@@ -17,7 +17,7 @@ from rendezvous.ledger.runs import SAMPLE_PAGES, FinishedJob, FinishedTask
 from rendezvous.policy.runs import FEW_PAGES, Page, Run
 from rendezvous.store import RootStore
 from swarm.content.earlier import GONE_STATUS
-from swarm.content.login import LOGIN_REQUIRED, MAX_SCANNED_BYTES, has_login_form, has_return_url
+from swarm.content.login import LOGIN_REQUIRED, MAX_SCANNED_BYTES, has_login_form, has_return_url, is_moved
 from swarm.content.manifest import UrlOutcome, decode_manifest
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import DUPLICATE, GONE, Cid
@@ -70,6 +70,8 @@ def _find_shared_redirects(outcomes: Iterable[UrlOutcome]) -> dict[str, str]:
     """Return the obstacle for each URL that redirects to the same page as many others."""
     sources = defaultdict(list)
     for outcome in outcomes:
+        if is_moved(outcome.answers):  # shops redirect discontinued products to their home page
+            continue
         target = outcome.final_url or outcome.url
         with contextlib.suppress(ValueError):  # a worker may send a malformed URL
             if urlsplit(target).path.rstrip("/") != urlsplit(outcome.url).path.rstrip("/"):

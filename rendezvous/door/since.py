@@ -97,10 +97,12 @@ def _build_earlier(page: PageBefore, manifest: Manifest, is_here: bool, spec: Ma
     outcome = msgspec.structs.replace(manifest.outcomes[0], is_assumed=False)
     if outcome.change == "gone":  # the page existed but had lost its rows
         outcome = msgspec.structs.replace(outcome, records=None, record_count=0)
+    # Version 1 misread some values and dropped links, so its results are compared but never reused.
+    is_outdated = manifest.versions.get(KIND) == "1"
     return Earlier(
         outcome=outcome,
         is_alike=all(page.spec.get(key) == spec.get(key) for key in _EXTRACTION_KEYS),
-        is_asked_alike=page.spec.get(REQUEST) == spec.get(REQUEST),
+        is_asked_alike=page.spec.get(REQUEST) == spec.get(REQUEST) and not is_outdated,
         is_here=is_here,
         begun_at=page.begun_at,
     )

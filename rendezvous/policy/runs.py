@@ -6,6 +6,7 @@ either within the run or since the baseline (the last good run), or for a run th
 
 from __future__ import annotations
 
+import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
@@ -28,6 +29,8 @@ EXPIRED_SHARE: Final = 0.6
 SHRUNK_SHARE: Final = 0.8
 #: A crawl that keeps at most this share is bad whatever the cause, such as a maintenance page without links.
 COLLAPSED_SHARE: Final = 0.1
+#: A page number or a cursor.
+_PAGE_MARKER: Final = re.compile(r"[\d?]")
 
 
 @attrs.frozen(kw_only=True)
@@ -129,7 +132,8 @@ def _is_cut_off(series: Sequence[Page]) -> bool:
         return False
     # In pagination each page is one link deeper, and a single blocked page hides all the rest.
     depths = {page.depth for page in served}
-    if len(depths) > max(1, len(served) / 2) and all(series[index].depth > max(depths) for index in blocked):
+    is_paged = len(depths) > max(1, len(served) / 2) and _PAGE_MARKER.search(series[blocked[0]].url.split("/", 3)[-1])
+    if is_paged and all(series[index].depth > max(depths) for index in blocked):
         return True
     return any(
         earlier <= (1 - USUAL_SHARE) * index and len(blocked) - earlier >= EXPIRED_SHARE * (len(series) - index)

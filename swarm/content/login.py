@@ -8,8 +8,12 @@ from __future__ import annotations
 
 import html
 import re
+from collections.abc import Sequence
 from typing import Final
 from urllib.parse import parse_qsl, unquote, urlsplit
+
+from swarm.content.manifest import SiteAnswer
+from swarm.wire import RequestOptions
 
 __all__: list[str] = []
 
@@ -35,6 +39,8 @@ _HEADING: Final = re.compile(r"<(title|h1|h2)\b[^<>]*>(.*?)(?:</\1|\Z)", re.DOTA
 _FORM: Final = re.compile(r"<form\b.*?(?:</form>|\Z)", re.DOTALL)
 _BOILERPLATE: Final = re.compile(r"<(script|style|svg|template|nav|aside|dialog|footer)\b.*?(?:</\1>|\Z)", re.DOTALL)
 _TAG: Final = re.compile(r"<[^<>]*>")
+_HARMLESS_HEADER: Final = re.compile(r"accept.*|referer|from|cache-control|dnt", re.IGNORECASE)
+_PERMANENT_REDIRECT: Final = re.compile(r"\S+ 30[18]\b")
 
 
 def has_login_form(body: bytes) -> bool:
@@ -77,3 +83,13 @@ def has_return_url(target: str, url: str) -> bool:
 
 def _extract_text(markup: str) -> str:
     return " ".join(html.unescape(_TAG.sub(" ", markup)).split())
+
+
+def has_credentials(request: RequestOptions | None) -> bool:
+    """Check whether a job's requests carry cookies, or a header that may authenticate them."""
+    return request is not None and (bool(request.cookies) or not all(map(_HARMLESS_HEADER.fullmatch, request.headers)))
+
+
+def is_moved(responses: Sequence[SiteAnswer]) -> bool:
+    """Check whether a chain of responses has only permanent redirects, which a login prompt would not use."""
+    return len(responses) > 1 and all(_PERMANENT_REDIRECT.match(response.head) for response in responses[:-1])

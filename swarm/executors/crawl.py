@@ -69,7 +69,7 @@ class CrawlSpec(ScrapeSpec, frozen=True):
 class Crawl:
     """The executor."""
 
-    version = "1"
+    version = "2"
 
     @staticmethod
     def read(spec: Mapping[str, Any]) -> CrawlSpec:

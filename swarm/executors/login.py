@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-import re
-from typing import Final
-
-from swarm.content.login import LOGIN_REQUIRED, has_login_form, has_return_url, is_login_page, is_login_url
+from swarm.content.login import (
+    LOGIN_REQUIRED,
+    has_credentials,
+    has_login_form,
+    has_return_url,
+    is_login_page,
+    is_login_url,
+    is_moved,
+)
 from swarm.executors.base import Capture, TaskFailed
 from swarm.wire import RequestOptions
 
 __all__: list[str] = []
-
-_PERMANENT_REDIRECT: Final = re.compile(r"\S+ 30[18]\b")
 
 
 def check_login(capture: Capture, request: RequestOptions | None) -> None:
@@ -25,8 +28,7 @@ def check_login(capture: Capture, request: RequestOptions | None) -> None:
         # The query is left out because it may contain tokens.
         detail = f"redirects to the login page {capture.final_url.partition('?')[0][:300]}"
     else:
-        has_credentials = request is not None and bool(request.cookies or request.headers)
-        is_hidden = has_credentials and is_login_page(capture.body, capture.charset)
+        is_hidden = has_credentials(request) and is_login_page(capture.body, capture.charset)
         detail = "shows a login form"
     if is_hidden and not is_login_url(capture.url):
         raise TaskFailed(LOGIN_REQUIRED, detail, retryable=False)
@@ -36,8 +38,7 @@ def _redirects_to_login(capture: Capture) -> bool:
     target = capture.final_url
     if is_login_url(target):
         # A script may build the form. But a permanent redirect without one is a moved page, such as /docs/cli/login.
-        is_moved = all(_PERMANENT_REDIRECT.match(response.head) for response in capture.answers[:-1])
-        return not is_moved or has_login_form(capture.body)
+        return not is_moved(capture.answers) or has_login_form(capture.body)
     if has_return_url(target, capture.url):
         return has_login_form(capture.body)
     return is_login_page(capture.body, capture.charset)

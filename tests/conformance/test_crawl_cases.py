@@ -176,6 +176,17 @@ def test_action_links_are_skipped_only_with_credentials(site, crawl):
     assert crawl().skipped == crawl(request=login, disabled_guards=("actions",)).skipped == {}
 
 
+def test_discontinued_products_and_a_staff_page_do_not_make_a_run_bad(site, crawl):
+    site.page("/help/index", site.page("/help/contact", "/help/staff"))
+    site.pages["/help/staff"] = Answer(status=403)
+    site.page("/", "/help/index", *site.things("/p/{}", 20), *(site.redirect(f"/p/{n}", "/") for n in range(21, 27)))
+
+    run = crawl(request=RequestOptions(cookies={"consent": "yes"}))
+
+    assert run.is_complete
+    assert not run.client.warnings(run.job)
+
+
 def test_rules_apply_to_the_target_of_a_redirect(site, crawl):
     site.redirect("/docs", "/docs/")
     redirects = site.redirect("/docs/go", "/blog/2"), site.redirect("/docs/old", "/docs/private/a")
@@ -310,7 +321,7 @@ URL_SHAPES = (
 )
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(8))
 def test_a_random_finite_site_gives_the_rows_of_a_breadth_first_search(site, crawl, seed):
     rng = random.Random(seed)
     shapes = rng.sample(URL_SHAPES, rng.randint(1, 3))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property, lru_cache
@@ -22,6 +21,7 @@ from rendezvous.ledger.submit import dedupe_digest, submit
 from rendezvous.ledger.transaction import Transaction
 from rendezvous.ledger.writer import Sql
 from swarm.content.actions import is_action_url
+from swarm.content.login import has_credentials
 from swarm.content.scope import Scope
 from swarm.content.skips import DEFAULT_SITEMAP, PROBLEMS, Skip
 from swarm.model import Refusal
@@ -37,8 +37,6 @@ MAX_NESTED_SITEMAPS: Final = 3
 BATCH_SIZE: Final = 500
 #: A stripped URL gets this head start on its original, so that the row is filed under the clean URL.
 _ORIGINAL_DELAY_S: Final = 1.0
-#: Any other request header may be a credential.
-_HARMLESS_HEADER: Final = re.compile(r"accept.*|referer|from|cache-control|dnt", re.IGNORECASE)
 
 _CRAWL: Final = Sql("""
     SELECT rules, reached, charged, pages, left_out, body, trail FROM crawls
@@ -234,10 +232,7 @@ class Frontier:
 
     @cached_property
     def _avoids_actions(self) -> bool:
-        request = request_of(self.tx, self.task.job, self.spec) if self.is_enabled("actions") else None
-        return request is not None and (
-            bool(request.cookies) or not all(map(_HARMLESS_HEADER.fullmatch, request.headers))
-        )
+        return self.is_enabled("actions") and has_credentials(request_of(self.tx, self.task.job, self.spec))
 
     def _charge(self, link: Link) -> Link:
         """Use the link's quotas, and lower its priority if one of its patterns has yet to prove useful."""
