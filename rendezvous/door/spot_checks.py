@@ -217,7 +217,7 @@ class SpotChecks:
         if task.kind == CRAWL and (not said["found"] or not set(spec.get("require", ())) <= set(said["found"])):
             rows = []
         if records is None:
-            is_list = not orjson.loads(lines[len(lines) - said["links_bytes"] :]).get("names")
+            is_list = spec.get("is_sitemap") or not orjson.loads(lines[len(lines) - said["links_bytes"] :]).get("names")
             return Difference(difference_of([], [] if is_list else rows), may_be_misread=True)
         found += rows
         stored = await self._store.read(records.cid, MAX_CONTENT_BYTES)
