@@ -38,6 +38,14 @@ _DETACHED_CENTS: Final = re.compile(
 )
 #: A price that is printed twice, for display and for screen readers: ``559. 99 ... 559.99``.
 _REPEATED_PRICE: Final = re.compile(r"(?<!\d)(\d+[.,]) (\d\d)\b(?=.{1,40}\b\1\2\b)")
+#: Wording that introduces the actual price. A price that merely follows a count or a size does not replace it.
+_PRICE_INTRODUCTION: Final = re.compile(
+    rf"""(?i:\bwas\b\D{{1,8}}\d.{{0,30}}?\bnow\b)               # was $20, now $15
+      | ^\D*\d+\ (?:\w+\ )?(?i:for|für)\b(?=\D{{1,10}}\d)       # 3 for $9.99
+      | ^\d+\ -\ (?={_CURRENCY})                                # 50 - $2.00
+    """,
+    re.VERBOSE,
+)
 _MACHINE_NUMBER: Final = re.compile(r"\s*[+-]?\d*\.\d+\s*")
 _MULTIPLIERS: Final = {
     **dict.fromkeys(("k", "thousand"), 10**3),
@@ -70,20 +78,14 @@ def number_in(text: str, decimal_mark: str = "") -> int | float | None:
             follows a lone zero.
     """
     text = " ".join(text.translate(_ASCII_FORMS).split())
-    if text.rstrip("!").lower() == "free":
+    if text.strip(f"! {_BOUNDARY}").lower() == "free":
         return 0
-    for part in text.split(_BOUNDARY):
-        joined = _DETACHED_CENTS.sub(_POINT, _REPEATED_PRICE.sub(r"\1\2", part.strip()))
-        matches = _compile_pattern(decimal_mark).finditer(joined)
-        if first := next(matches, None):
-            # A later price of zero is usually a template's placeholder.
-            prices = (match for match in matches if _is_money(match) and not match["former"] and _evaluate(match))
-            if first["former"] and _is_money(first):
-                return _evaluate(next(prices, first))
-            if first[0].isdecimal():
-                return _evaluate(next((price for price in prices if price["fraction"]), first))
-            return _evaluate(first)
-    return None
+    if introduction := _PRICE_INTRODUCTION.search(text):
+        price = _find_number(text[introduction.end() :], decimal_mark)
+        if price and _is_money(price) and (amount := _evaluate(price)):  # zero is usually a template's placeholder
+            return amount
+    first = _find_number(text, decimal_mark)
+    return _evaluate(first) if first else None
 
 
 def number_in_html(fragment: str, decimal_mark: str = "") -> int | float | None:
@@ -101,6 +103,14 @@ def number_in_html(fragment: str, decimal_mark: str = "") -> int | float | None:
 def number_in_data(value: str, decimal_mark: str = "") -> int | float | None:
     """Return the number in a value written for machines, where the point in a bare number is a decimal point."""
     return number_in_html(value, decimal_mark or ("." if _MACHINE_NUMBER.fullmatch(value) else ""))
+
+
+def _find_number(text: str, decimal_mark: str) -> re.Match[str] | None:
+    for part in text.split(_BOUNDARY):
+        joined = _DETACHED_CENTS.sub(_POINT, _REPEATED_PRICE.sub(r"\1\2", part.strip()))
+        if match := _compile_pattern(decimal_mark).search(joined):
+            return match
+    return None
 
 
 def _join_runs(runs: Sequence[Run]) -> str:
@@ -154,7 +164,6 @@ def _compile_pattern(decimal_mark: str) -> re.Pattern[str]:
     fraction_groups = rf"(?:[{separators.strip()}]\d{{3}})*" if decimal_mark else ""
     return re.compile(
         rf"""
-        (?P<former>\b(?i:was):?\ ?)?
         (?P<sign>(?:(?<![^\ (:=$€£¥])[-–]|^-\ |(?<!\w)−\ ?))?       # not a hyphen, nor a dash between spaces
         (?:(?P<prefix>{_CURRENCY})(?:(?<=\w)\.)?\ ?(?P<inner_sign>[-–−])?)?
         (?:
@@ -171,7 +180,7 @@ def _compile_pattern(decimal_mark: str) -> re.Pattern[str]:
             (?P<exponent>(?(fraction)[eE][-+]?|(?:e[-+]?|E[-+]))\d{{1,3}})\b
           | (?P<multiplier>[kKmMbB]|\ ?(?i:bn|thousand|million|billion|trillion))\b
         )?
-        (?:\ ?%|\ ?(?P<suffix>{_CURRENCY})(?!\d))?
+        (?:\ ?(?P<suffix>{_CURRENCY})(?!\d))?
         """,
         re.VERBOSE,
     )
