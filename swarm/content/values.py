@@ -53,6 +53,12 @@ _MULTIPLIERS: Final = {
     **dict.fromkeys(("b", "bn", "billion"), 10**9),
     "trillion": 10**12,
 }
+#: Words that show ``12K`` or ``2M`` to be a count, unlike in ``18k gold`` and ``2M cable``.
+_COUNTED: Final = re.compile(
+    r"\b(?:(?:comment|download|follower|fork|install|like|member|play|post|rating|review|share|star|subscriber|user"
+    r"|view|vote)s|bought|following|people|replies|sold|times)\b",
+    re.IGNORECASE,
+)
 
 #: How many characters before an element boundary are examined: more than any number has.
 _LOOKBEHIND: Final = 40
@@ -196,7 +202,7 @@ def _evaluate(match: re.Match[str]) -> int | float | None:
         return None
     number = Decimal(f"{whole}.{fraction}{match['exponent'] or ''}")
     multiplier = _read_multiplier(match, number)
-    if multiplier > 1 and match["group"] == ".":  # "1.250 million" could be off by a factor of 1,000
+    if multiplier is None or (multiplier > 1 and match["group"] == "."):  # "1.250 million" is ambiguous too
         return None
     number *= -multiplier if match["sign"] or match["inner_sign"] else multiplier
     if (multiplier > 1 or not fraction) and abs(number) < 10**MAX_DIGITS and number == int(number):
@@ -204,8 +210,13 @@ def _evaluate(match: re.Match[str]) -> int | float | None:
     return float(number) if math.isfinite(number) else None
 
 
-def _read_multiplier(match: re.Match[str], number: Decimal) -> int:
-    """Return the factor of a suffix, or 1 if it is more likely a unit: ``5m``, ``512B``, ``2700K``."""
+def _read_multiplier(match: re.Match[str], number: Decimal) -> int | None:
+    """Return the factor of a suffix: 1 for a unit (``5m``, ``512B``, ``2700K``), or None if it could be either."""
     suffix = (match["multiplier"] or "").strip()
-    is_unit = suffix in ("m", "b") or (suffix == "B" and not match["fraction"]) or (len(suffix) == 1 and number >= 1000)
-    return 1 if is_unit and not _is_money(match) else _MULTIPLIERS.get(suffix.lower(), 1)
+    factor = _MULTIPLIERS.get(suffix.lower(), 1)
+    if len(suffix) != 1 or _is_money(match) or _COUNTED.match(match.string, match.end() + 1):
+        return factor
+    if suffix in "mb" or (suffix == "B" and not match["fraction"]) or number >= 1000:
+        return 1
+    is_count = _COUNTED.search(match.string) or not re.search(r"[^\W\d]{2}", match.string)
+    return factor if is_count or (suffix in "kK" and match["fraction"]) else None
