@@ -46,6 +46,8 @@ _PRICE_INTRODUCTION: Final = re.compile(
     """,
     re.VERBOSE,
 )
+_DIGITS: Final = r"\d[\d.,]{0,20}"
+_DISCOUNT: Final = re.compile(rf"{_DIGITS}\s?%|(?i:\bsave):?\s*{_CURRENCY}?\s?{_DIGITS}|{_DIGITS}\s(?i:off\b)")
 _MACHINE_NUMBER: Final = re.compile(r"\s*[+-]?\d*\.\d+\s*")
 _MULTIPLIERS: Final = {
     **dict.fromkeys(("k", "thousand"), 10**3),
@@ -97,13 +99,15 @@ def number_in(text: str, decimal_mark: str = "") -> int | float | None:
 def number_in_html(fragment: str, decimal_mark: str = "") -> int | float | None:
     """Return the number in a string that may be HTML. A struck-out number counts only if none replaces it."""
     runs = list(read_runs(fragment))
-    text = _join_runs(runs)
-    if any(run.is_struck for run in runs):
+    if struck := "".join(run.text for run in runs if run.is_struck):
         current = _join_runs([LINE_BREAK if run.is_struck else run for run in runs])
-        number = number_in(re.sub(r"\d+ ?%|(?i:\bwas\b)", _BOUNDARY, current), decimal_mark)  # skip the discount
-        if number is not None:
+        if "%" not in struck:
+            current = _DISCOUNT.sub(_BOUNDARY, current)
+        if _HAS_CURRENCY.search(struck) and not _HAS_CURRENCY.search(current):
+            current = re.sub(rf"{_DIGITS}\s+[^\W\d]", _BOUNDARY, current)  # "3 reviews" does not replace a price
+        if (number := number_in(current, decimal_mark)) is not None:
             return number
-    return number_in(text, decimal_mark)
+    return number_in(_join_runs(runs), decimal_mark)
 
 
 def number_in_data(value: str, decimal_mark: str = "") -> int | float | None:
@@ -142,15 +146,17 @@ def _join_runs(runs: Sequence[Run]) -> str:
 
 def _choose_joint(tail: str, gap: str, previous: Run, run: Run, *, is_price: bool) -> str:
     """Return the replacement for ``gap``, the space between the text so far (``tail``) and the next run."""
-    if not _ENDS_IN_NUMBER.search(tail) or run.text.lower() in _MULTIPLIERS:
+    if not _ENDS_IN_NUMBER.search(tail) or run.text.split()[0].lower() in _MULTIPLIERS:
         return gap
+    is_separate = _BOUNDARY in gap or run.is_aria_hidden != previous.is_aria_hidden
+    if len(run.text) == len(previous.text) == 1 and not (gap or is_separate or run.is_superscript):
+        return ""  # a counter with one element per character
     if _ENDS_IN_FRACTION.search(tail):
         return _BOUNDARY
     if re.match(r"[.,](?:\d|$)|€(?:\d\d)?$", run.text):
         return ""
     if not run.text[0].isdecimal():
         return _BOUNDARY if re.search(r"\d", run.text) else gap
-    is_separate = _BOUNDARY in gap or run.is_aria_hidden != previous.is_aria_hidden
     if _CENTS_RUN.fullmatch(run.text) and (run.is_superscript or run.is_cents or (is_price and not is_separate)):
         return _POINT
     if tail[-1] in ".,":
@@ -159,8 +165,7 @@ def _choose_joint(tail: str, gap: str, previous: Run, run: Run, *, is_price: boo
         return _BOUNDARY
     if _GROUP_RUN.fullmatch(run.text) and (is_price or not gap.isascii()):
         return " "
-    is_counter = not gap and len(run.text) == len(previous.text) == 1  # one element per digit
-    return "" if is_counter else _BOUNDARY
+    return _BOUNDARY
 
 
 @functools.cache

@@ -18,7 +18,7 @@ BLOCK: Final = re.compile(
 _NOT_RENDERED: Final = frozenset({"script", "style", "template", "noscript", "iframe", "datalist"})
 _METADATA: Final = "svg title, svg desc, svg metadata, math annotation"
 _HIDING_STYLE: Final = re.compile(r"(?<![\w-])(?:display\s*:\s*none|visibility\s*:\s*hidden)", re.IGNORECASE)
-_CENTS_CLASS: Final = re.compile(r"cents?(?![a-z])|decimal|fraction", re.IGNORECASE)
+_CENTS_CLASS: Final = re.compile(r"(?:(?<![a-zA-Z])c|C)ents?(?![a-z])|(?i:decimal|fraction)")
 #: An end tag, a tag with an attribute, or one that is often left open. ``List<String>`` and ``a<b`` have none.
 _MARKUP: Final = re.compile(
     r"</[^\W\d][\w:.-]*\s*>|<[a-zA-Z][\w:.-]*(?:\s[^<>=]*=[^<>]*|\s*/)>|<(?:p|(?i:br|hr|li|div|img|input|wbr))>|<!--"

@@ -156,6 +156,18 @@ def read(page: str, field: str) -> object:
         ("<i>1</i><i>2</i><i>3</i>", 123),
         ("<i>-</i><i>$</i>5", -5),
         ("<b>1.2</b>K", 1200),
+        ("<b>1.5</b> million views", 1500000),
+        ("<i>1</i><i>,</i><i>2</i><i>3</i><i>4</i>", 1234),
+        ("<b>120</b> <span class=recent>15</span>", 120),
+        ("<b>7</b> <span class=text-accent>10</span>", 7),
+        ("<b>7</b> <span class=priceCents>10</span>", 7.1),
+        ("<del>$20</del> -12.5% <b>$17.50</b>", 17.5),
+        ("<del>$20</del> Save $5 <ins>$15</ins>", 15),
+        ("<del>$20</del> $5 off <ins>$15</ins>", 15),
+        ("<del>4.5%</del> 3.9%", 3.9),
+        ("<del>$20</del> Free", 0),
+        ("<del>$20</del> sold out, 3 reviews", 20),
+        ("<i>Was</i> <b>$20</b> <i>Now</i> <b>$15</b>", 15),
     ],
 )
 def test_digits_of_neighbouring_elements_do_not_run_together(markup: str, number: float) -> None:
