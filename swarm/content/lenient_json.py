@@ -118,7 +118,7 @@ def _evaluate(literal: str) -> bool | int | float | None:
     if not _NUMBER.fullmatch(literal):
         return _CONSTANTS.get(literal.lower())
     number = float(literal)
-    if literal.lstrip("+-").isdecimal() and abs(number) < 2**63:  # orjson cannot write larger integers
+    if literal.lstrip("+-").isdecimal() and -(2**63) < number < 2**64:  # orjson cannot write larger integers
         return int(literal)
     return number if math.isfinite(number) else None
 
