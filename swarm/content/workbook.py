@@ -96,9 +96,11 @@ def _convert(archive: zipfile.ZipFile, worksheet: Any) -> Sheet:
     for number, cells in _read_rows(worksheet):
         row = [_format_cell(cell) for cell in cells]
         without_value += [(number, cell.column) for cell in cells if cell.data_type == "e"]
-        if links and not any(map(BEGINS.match, row)):
-            for column in range(1, len(row) + 1):
-                if (number, column) in links:
+        if links:
+            shows_url = any(map(BEGINS.match, row))
+            for column, text in enumerate(row, 1):
+                is_shortened = BEGINS.match(text) and ("..." in text or "…" in text)
+                if (number, column) in links and (is_shortened or not shows_url):
                     row[column - 1] = links[number, column]
                     linked.append((number, column))
         while row and not row[-1]:

@@ -172,6 +172,12 @@ def test_hyperlinks_are_read_and_missing_values_reported(read: Read, capsys: pyt
     assert "uncalculated formula, read as empty: 2, the first in row 4" in stderr
 
 
+def test_a_shortened_url_is_read_from_its_hyperlink(read: Read) -> None:
+    workbook = make_workbook(["url"], ["https://shop.exa..."])
+    workbook.active["A2"].hyperlink = A
+    assert read(workbook) == {A: []}
+
+
 def test_other_sheets_are_reported_and_can_be_selected(read: Read, capsys: pytest.CaptureFixture[str]) -> None:
     workbook = make_workbook()
     for title, url in (("Hidden", B), ("Tea", A), ("Coffee", B)):
