@@ -36,6 +36,7 @@ from swarm.worker.network_check import NetworkCheck
 from swarm.worker.records import Record
 from swarm.worker.run import Means, work
 from swarm.worker.settings import WorkerSettings
+from swarm.worker.site_check import CHECK_EVERY
 from swarm.worker.upload import UPLOAD_EVERY_S
 from tests.free_port import free_port
 from tests.patience import PATIENCE_S
@@ -124,7 +125,7 @@ async def alice_at(
     gone = trio.Event()
     said: list[str] = []
 
-    async def fetch(url: str) -> Capture:
+    async def fetch(url: str, **_: object) -> Capture:
         fetched(url)
         raise TaskFailed("connect", url)
 
@@ -633,6 +634,25 @@ async def test_dead_hosts_do_not_stop_the_worker(
         await door.until(lambda: all(row.failures for row in door.tasks.values()))
 
     assert not any(turn.released for turn in door.turns)
+
+
+@pytest.mark.parametrize(("home_page", "last_reason"), [("blocked", "blocked"), ("http_4xx", "forbidden")])
+async def test_forbidden_pages_are_a_block_only_if_the_home_page_is_refused(
+    tmp_path: Path, jumping_clock: MockClock, door: MemoryDoor, ipfs: MemoryIpfs, *, home_page: str, last_reason: str
+) -> None:
+    def refuse(url: str) -> None:
+        raise TaskFailed(home_page if url == "http://site.test/" else "forbidden", url)
+
+    async with alice_at(tmp_path, door, ipfs, fetched=refuse, slots=1) as alice:
+        alice.played.act = lambda task, tools: tools.fetch(task.urls[0])
+        alice.played.cue.set()
+        for number in range(CHECK_EVERY):
+            task = door.tasks[door.submit("played", url=f"http://site.test/{number}")]
+            task.body = msgspec.structs.replace(task.body, job="shared")
+        await door.until(lambda: all(row.failures for row in door.tasks.values()))
+
+    reasons = [failed.reason for turn in door.turns for failed in turn.failed]
+    assert reasons == ["forbidden"] * (CHECK_EVERY - 1) + [last_reason]
 
 
 async def test_a_worker_that_loses_its_network_uses_no_attempts_and_recovers_even_on_a_dead_host(
