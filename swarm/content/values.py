@@ -48,6 +48,8 @@ _PRICE_INTRODUCTION: Final = re.compile(
 )
 _DIGITS: Final = r"\d[\d.,]{0,20}"
 _DISCOUNT: Final = re.compile(rf"{_DIGITS}\s?%|(?i:\bsave):?\s*{_CURRENCY}?\s?{_DIGITS}|{_DIGITS}\s(?i:off\b)")
+#: Without a currency, ``10<sup>12</sup>`` may be a power or a price.
+_POWER_OF_TEN: Final = re.compile(rf"(?!.*{_CURRENCY})\s*(?:{_DIGITS}\s?[×x·]\s?)?10\^[-−]?\d", re.DOTALL)
 _MACHINE_NUMBER: Final = re.compile(r"\s*[+-]?\d*\.\d+\s*")
 _MULTIPLIERS: Final = {
     **dict.fromkeys(("k", "thousand"), 10**3),
@@ -99,6 +101,8 @@ def number_in(text: str, decimal_mark: str = "") -> int | float | None:
 def number_in_html(fragment: str, decimal_mark: str = "") -> int | float | None:
     """Return the number in a string that may be HTML. A struck-out number counts only if none replaces it."""
     runs = list(read_runs(fragment))
+    if _POWER_OF_TEN.match("".join("^" * (run.is_superscript and not run.is_cents) + run.text for run in runs)):
+        return None
     if struck := "".join(run.text for run in runs if run.is_struck):
         current = _join_runs([LINE_BREAK if run.is_struck else run for run in runs])
         if "%" not in struck:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarm.content.parse import extract
-from swarm.content.values import number_in, text_in
+from swarm.content.values import number_in, number_in_html, text_in
 
 PAGE = """<div class=about><h2>Fi<b>ne</b></h2><p>tea &amp; cake</p><script>no</script></div>
 <span class=price>1.299,<sup>50</sup> €</span><p class=note>Article number: 12 of 30</p>"""
@@ -204,3 +204,10 @@ def test_digits_of_neighbouring_elements_do_not_run_together(markup: str, number
 )
 def test_a_value_is_read_according_to_its_source(page: str, field: str, value: object) -> None:
     assert read(page, field) == value
+
+
+@pytest.mark.parametrize(
+    ("markup", "number"), [("10<sup>12</sup>", None), ("5.97 × 10<sup>24</sup> kg", None), ("10<sup>12</sup> €", 10.12)]
+)
+def test_a_power_of_ten_is_not_read_as_cents(markup, number):
+    assert number_in_html(markup) == number
