@@ -17,7 +17,7 @@ from rendezvous.ledger.runs import SAMPLE_PAGES, FinishedJob, FinishedTask
 from rendezvous.policy.runs import FEW_PAGES, Page, Run
 from rendezvous.store import RootStore
 from swarm.content.earlier import GONE_STATUS
-from swarm.content.login import LOGIN_REQUIRED, MAX_SCANNED_BYTES, has_login_form, has_return_url, is_moved
+from swarm.content.login import ANONYMOUS, LOGIN_REQUIRED, MAX_SCANNED_BYTES, has_login_form, has_return_url, is_moved
 from swarm.content.manifest import UrlOutcome, decode_manifest
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import DUPLICATE, GONE, Cid
@@ -39,10 +39,10 @@ async def load_run(job: FinishedJob, *, ledger: Ledger, store: RootStore) -> Run
     outcomes = await asyncio.to_thread(_decode_outcomes, manifests)
     spec = tasks[0].spec
     obstacles: dict[str, str] = {}
-    if REQUEST in spec:
+    if _sent_credentials(spec):
         duplicates = {task.result for task in tasks if task.reason == DUPLICATE}
         obstacles |= await _find_repeated_login_forms((outcomes[cid] for cid in outcomes if cid in duplicates), store)
-    if REQUEST in spec or job.rules is not None:
+    if _sent_credentials(spec) or job.rules is not None:
         obstacles |= _find_shared_redirects(outcomes.values())
     return Run(
         pages=[
@@ -54,7 +54,7 @@ async def load_run(job: FinishedJob, *, ledger: Ledger, store: RootStore) -> Run
         scale=max(1.0, (job.completed + job.failed) / SAMPLE_PAGES),
         extraction=[spec.get(name) for name in ("extract", "each", "require", "schema", "extract_from")],
         rules=job.rules and msgspec.structs.replace(job.rules, since=None),
-        has_credentials=REQUEST in spec,
+        has_credentials=_sent_credentials(spec),
     )
 
 
@@ -111,7 +111,7 @@ def _describe_failure(task: FinishedTask) -> Page:
     obstacle = ""
     if task.reason == LOGIN_REQUIRED:
         obstacle = task.detail
-    elif status in (401, 403) and REQUEST in task.spec:
+    elif status in (401, 403) and _sent_credentials(task.spec):
         obstacle = f"returns HTTP {status}"
     return Page(
         url=task.url,
@@ -126,3 +126,7 @@ def _describe_failure(task: FinishedTask) -> Page:
 def _read_depth(task: FinishedTask) -> int:
     depth = task.spec.get("depth")
     return depth if isinstance(depth, int) else 0
+
+
+def _sent_credentials(spec: Mapping[str, object]) -> bool:
+    return REQUEST in spec and not str(spec[REQUEST]).endswith(ANONYMOUS)

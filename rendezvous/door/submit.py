@@ -26,6 +26,7 @@ from rendezvous.ledger import crawl
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.ops import PreparedTask, Submit, SubmitResult
 from rendezvous.policy.retry import RetryRules, check_dedupe_ttl, longest_hold_s, retry_horizon_s
+from swarm.content.login import ANONYMOUS, has_credentials
 from swarm.content.urls import canonical
 from swarm.errors import MalformedInput
 from swarm.model import JobId, Refusal, RefusalCode, Role, Settle
@@ -177,6 +178,8 @@ def mark_request(submission: Submission, *, key: str) -> tuple[Submission, tuple
         return Refusal(RefusalCode.BAD_REQUEST, f"request: tasks that have one ask for {most} labels at most")
     options = encode(submission.request)
     digest = hashlib.blake2b(options, digest_size=16, key=hashlib.sha256(key.encode()).digest()).hexdigest()
+    if not has_credentials(submission.request):
+        digest += ANONYMOUS
     tasks = tuple(
         msgspec.structs.replace(
             task,

@@ -63,7 +63,7 @@ class Run:
         scale: the number of pages that each sampled page stands for.
         extraction: compares equal between runs with the same selectors.
         rules: compares equal between crawls that follow the same links; None for a URL list.
-        has_credentials: its requests had custom options, which may be a login.
+        has_credentials: its requests had cookies or headers that may be a login.
     """
 
     pages: Sequence[Page] = ()

@@ -16,6 +16,7 @@ import attrs
 import msgspec
 import trio
 
+from swarm.content.login import has_credentials
 from swarm.model import JobId, Reason
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.web.cookies import Cookies
@@ -77,8 +78,7 @@ class SiteCheck:
         if not await self._is_refused(working_url or home, options, Cookies(task.cookies or ())):
             return False
         # An expired login is not a block: waiting would not help, and would delay a run with new credentials.
-        has_credentials = bool(options.cookies or options.headers)
-        return not has_credentials or await self._is_refused(home, RequestOptions(proxy=options.proxy))
+        return not has_credentials(options) or await self._is_refused(home, RequestOptions(proxy=options.proxy))
 
     async def _is_refused(self, url: str, options: RequestOptions, cookies: Cookies | None = None) -> bool:
         try:

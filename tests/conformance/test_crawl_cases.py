@@ -187,6 +187,16 @@ def test_discontinued_products_and_a_staff_page_do_not_make_a_run_bad(site, craw
     assert not run.client.warnings(run.job)
 
 
+@pytest.mark.parametrize(("header", "is_bad"), [("Accept-Language", False), ("Authorization", True)])
+def test_only_a_crawl_with_credentials_can_have_an_expired_login(site, crawl, header, is_bad):
+    site.page("/", *site.things("/p/{}", 10), *(f"/p/{n}" for n in range(11, 17)))
+    site.other = lambda target: Answer(status=403) if "/p/" in target else MISSING
+
+    run = crawl(request=RequestOptions(headers={header: "de"}))
+
+    assert bool(run.client.warnings(run.job)) == is_bad
+
+
 def test_rules_apply_to_the_target_of_a_redirect(site, crawl):
     site.redirect("/docs", "/docs/")
     redirects = site.redirect("/docs/go", "/blog/2"), site.redirect("/docs/old", "/docs/private/a")

@@ -8,9 +8,11 @@ import msgspec
 import pytest
 import trio
 
+from rendezvous.door.since import _build_earlier
+from rendezvous.ledger.crawl_views import PageBefore
 from swarm.content.earlier import Earlier
 from swarm.content.found import Found
-from swarm.content.manifest import UrlOutcome
+from swarm.content.manifest import Manifest, UrlOutcome
 from swarm.executors.base import TaskFailed, Tools
 from swarm.executors.crawl import Crawl
 from swarm.web.fetcher import FetchSettings, open_fetcher
@@ -144,3 +146,13 @@ async def test_a_page_that_was_never_there_fails_as_ever() -> None:
     day.status = 404
     with open_site({"/tea": day.page}) as site, pytest.raises(TaskFailed, match="404"):
         await crawl(site, store, None)
+
+
+@pytest.mark.parametrize(("version", "is_reused"), [("1", False), ("2", True)])
+def test_results_of_the_first_extractor_are_not_reused(version, is_reused):
+    outcome = UrlOutcome(url="https://shop.example/", headers={"etag": "a"})
+    manifest = Manifest(task="", worker="", kind="crawl-page", outcomes=(outcome,), versions={"crawl-page": version})
+
+    earlier = _build_earlier(PageBefore(result="", spec={}, begun_at=0.0), manifest, True, {})
+
+    assert bool(earlier.conditions) == is_reused
