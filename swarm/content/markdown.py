@@ -20,6 +20,8 @@ _SPECIAL: Final = re.compile(r"`|<(?=[a-zA-Z/!?]|$)|&(?=#?\w+;)|(?<![^\W_])_|_(?
 _ESCAPE: Final = "\ufdd0"
 #: The converter drops what is nested more than 1,024 deep, as on pages that never close a tag.
 _MAX_DEPTH: Final = 200
+#: Highlighters make line numbers unselectable, by class or inline style.
+_LINE_NUMBERS: Final = 'pre span:is(.ln, .lnt, .line-number, [style*="user-select"])'
 _OPTIONS: Final = ConversionOptions(
     bullets="-",
     compact_tables=True,
@@ -65,6 +67,9 @@ def _flatten_code(content: LexborNode) -> None:
     for gutter in reversed(content.css(":is(.linenos, .lineno, td.gutter, pre button)")):
         if gutter.mem_id != content.mem_id:
             gutter.decompose()
+    for number in reversed(content.css(_LINE_NUMBERS)):
+        if number.text().strip().isdigit():
+            number.decompose()
     for line_break in content.css("pre br"):
         line_break.replace_with("\n")
     for element in reversed(content.css("pre :not(pre > code:only-child)")):  # that one may name the language

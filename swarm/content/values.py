@@ -42,6 +42,7 @@ _REPEATED_PRICE: Final = re.compile(r"(?<!\d)(\d+[.,]) (\d\d)\b(?=.{1,40}\b\1\2\
 _PRICE_INTRODUCTION: Final = re.compile(
     rf"""(?i:\bwas\b\D{{1,8}}\d.{{0,30}}?\bnow\b)               # was $20, now $15
       | ^\D*\d+\ (?:\w+\ )?(?i:for|für)\b(?=\D{{1,10}}\d)       # 3 for $9.99
+      | ^(?i:save)\ \d+\ ?%                                     # Save 20% $40
       | ^\d+\ -\ (?={_CURRENCY})                                # 50 - $2.00
     """,
     re.VERBOSE,

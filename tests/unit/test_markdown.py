@@ -23,6 +23,11 @@ def convert(page: str, content_type: str = "text/html") -> str:
 @pytest.mark.parametrize(
     ("html", "markdown"),
     [
+        ('<pre><span style="user-select:none">1</span>wait(29)</pre>', "```\nwait(29)\n```"),
+        (
+            "<table><td><pre><code><span class=lnt>1\n</span></code></pre><td><pre>pour()</pre></table>",
+            "```\npour()\n```",
+        ),
         ("<dl><dd>Use:<pre>if hot:\n    pour()</pre></dl>", "Use:\n\n```\nif hot:\n    pour()\n```"),
         ("<ul><li>Use:<pre>if hot:\n    pour()</pre></ul>", "- Use:\n\n  ```\n  if hot:\n      pour()\n  ```"),
         ("<pre>pip install <a href=t>tea</a></pre>", "```\npip install tea\n```"),

@@ -211,3 +211,7 @@ def test_a_value_is_read_according_to_its_source(page: str, field: str, value: o
 )
 def test_a_power_of_ten_is_not_read_as_cents(markup, number):
     assert number_in_html(markup) == number
+
+
+def test_a_discount_gives_way_to_the_price():
+    assert number_in_html("Save 20% $40") == 40
