@@ -127,7 +127,7 @@ LAST: Final = "last"
 
 
 #: The safeguards of a crawl that can be disabled.
-CrawlGuard = Literal["traps", "file-types", "parameters", "duplicates", "actions"]
+CrawlGuard = Literal["traps", "file-types", "parameters", "duplicates", "actions", "logout"]
 
 
 class CrawlRules(Request, frozen=True):

@@ -17,7 +17,15 @@ from rendezvous.ledger.runs import SAMPLE_PAGES, FinishedJob, FinishedTask
 from rendezvous.policy.runs import FEW_PAGES, Page, Run
 from rendezvous.store import RootStore
 from swarm.content.earlier import GONE_STATUS
-from swarm.content.login import ANONYMOUS, LOGIN_REQUIRED, MAX_SCANNED_BYTES, has_login_form, has_return_url, is_moved
+from swarm.content.login import (
+    ANONYMOUS,
+    LOGIN_REQUIRED,
+    MAX_SCANNED_BYTES,
+    SHOWS_LOGIN_FORM,
+    has_login_form,
+    has_return_url,
+    is_moved,
+)
 from swarm.content.manifest import UrlOutcome, decode_manifest
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import DUPLICATE, GONE, Cid
@@ -38,7 +46,7 @@ async def load_run(job: FinishedJob, *, ledger: Ledger, store: RootStore) -> Run
         return None
     outcomes = await asyncio.to_thread(_decode_outcomes, manifests)
     spec = tasks[0].spec
-    obstacles: dict[str, str] = {}
+    obstacles = _find_unexpected_login_forms(outcomes.values())
     if _sent_credentials(spec):
         duplicates = {task.result for task in tasks if task.reason == DUPLICATE}
         obstacles |= await _find_repeated_login_forms((outcomes[cid] for cid in outcomes if cid in duplicates), store)
@@ -66,6 +74,14 @@ def _decode_outcomes(manifests: Mapping[Cid, bytes]) -> dict[Cid, UrlOutcome]:
     return outcomes
 
 
+def _find_unexpected_login_forms(outcomes: Iterable[UrlOutcome]) -> dict[str, str]:
+    """Return the obstacle for each page with a login form, unless such pages yield rows too."""
+    flagged = [outcome for outcome in outcomes if outcome.detail == SHOWS_LOGIN_FORM]
+    if any(outcome.record_count != 0 and outcome.change != "gone" for outcome in flagged):
+        return {}
+    return {outcome.url: SHOWS_LOGIN_FORM for outcome in flagged}
+
+
 def _find_shared_redirects(outcomes: Iterable[UrlOutcome]) -> dict[str, str]:
     """Return the obstacle for each URL that redirects to the same page as many others."""
     sources = defaultdict(list)
@@ -90,7 +106,7 @@ async def _find_repeated_login_forms(duplicates: Iterable[UrlOutcome], store: Ro
     if len({outcome.url.partition("?")[0] for outcome in group}) > FEW_PAGES and group[0].body is not None:
         with contextlib.suppress(ContentMismatch, MalformedInput):
             if has_login_form(await store.read(group[0].body.cid, MAX_SCANNED_BYTES) or b""):
-                return {outcome.url: "shows a login form" for outcome in group}
+                return {outcome.url: SHOWS_LOGIN_FORM for outcome in group}
     return {}
 
 
@@ -101,6 +117,7 @@ def _describe_result(task: FinishedTask, outcome: UrlOutcome, obstacle: str) -> 
         depth=_read_depth(task),
         rows=0 if task.reason or obstacle or outcome.change == "gone" else rows,
         obstacle=obstacle,
+        needs_login=obstacle == SHOWS_LOGIN_FORM,
         is_removed=outcome.status in GONE_STATUS or (task.reason == GONE and not obstacle),
         is_duplicate=task.reason == DUPLICATE,
     )

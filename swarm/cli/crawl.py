@@ -189,8 +189,10 @@ def crawl(
             click.echo(f"{target.name} stays as it was", err=True)
         has_nofollow = view.crawl is not None and "nofollow" in view.crawl.left_out  # the likelier cause
         if extract and not written and tally.pages and not (tally.broken or is_bad or has_nofollow):
+            limit = f" on pages that match --extract-from {shlex.join(extract_from)}" if extract_from else ""
             click.echo(
-                f"no selector found anything; swarm try {told.start[0]} -e {shlex.quote(extract[0])} helps", err=True
+                f"no selector found anything{limit}; swarm try {told.start[0]} -e {shlex.quote(extract[0])} helps",
+                err=True,
             )
         print_warnings(warnings)
         if rejection and target:

@@ -15,7 +15,7 @@ __all__ = ["DEFAULTS", "change", "rules_options"]
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
 SCOPES: Final = ("page", "prefix", "host", "domain")
-GUARDS: Final = ("traps", "file-types", "parameters", "duplicates", "actions")
+GUARDS: Final = ("traps", "file-types", "parameters", "duplicates", "actions", "logout")
 #: Given to ``crawl`` where nothing else is said.
 DEFAULTS: Final = {"scope": "host", "max_pages": 100_000, "follow_nofollow": False}
 
@@ -86,7 +86,7 @@ def _options(defaults: Mapping[str, Any]) -> tuple[Callable[[Any], Any], ...]:
             multiple=True,
             help="Turn off a guard: follow endless-looking patterns (traps), fetch images and downloads (file-types), "
             "fetch URLs with session and tracking parameters (parameters), keep identical pages (duplicates), or "
-            "follow logout and delete links with your credentials (actions).",
+            "follow delete and logout links with your credentials (actions, logout).",
         ),
     )
 

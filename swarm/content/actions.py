@@ -14,7 +14,7 @@ _VERB: Final = (
 _OBJECT: Final = r"(?:account|all|address|booking|comment|entry|file|item|message|order|page|post|subscription|user)s?"
 #: A verb, alone or with an object, as in ``delete_user.php``. Titles such as "Trash can" don't match.
 _COMMAND: Final = re.compile(
-    rf"(?:(?:[a-z]+[-_. ]?)?(?:{_LOGOUT})|(?:{_OBJECT}[-_. ]?)?{_VERB}(?:[-_ ]?{_OBJECT})?)(?:\.[a-z]{{2,6}})?",
+    rf"(?:{_OBJECT}[-_. ]?)?{_VERB}(?:[-_ ]?{_OBJECT})?(?:\.[a-z]{{2,6}})?",
     re.IGNORECASE,
 )
 #: A verb with any object counts if the URL also passes it an ID, as in ``delete_invoice.php?id=3``.
@@ -23,15 +23,24 @@ _COMMAND_WITH_ID: Final = re.compile(rf"[/=_]{_VERB}[\w.-]{{0,30}}(?:/|[?&]\w*id
 _CSRF_TOKEN: Final = re.compile(
     r"[?&][\w-]*(?:(?<![a-z])(?:wp)?nonce|csrf|xsrf|sesskey|sectok)[\w-]*=[^&]", re.IGNORECASE
 )
+_LOGOUT_COMMAND: Final = re.compile(rf"(?:[a-z]+[-_. ]?)?(?:{_LOGOUT})(?:\.[a-z]{{2,6}})?", re.IGNORECASE)
 _SEPARATOR: Final = re.compile(r"[/?&=;:]")
+
+
+def is_logout_url(url: str) -> bool:
+    """Check whether a path segment or query value of a canonical URL means "log out"."""
+    return any(map(_LOGOUT_COMMAND.fullmatch, _split(url)))
 
 
 def is_action_url(url: str) -> bool:
     """Check whether a canonical URL names a command or carries a CSRF token."""
-    parts = _SEPARATOR.split(unquote_plus(url.split("/", 3)[3]))
-    return any(map(_COMMAND.fullmatch, parts)) or bool(_COMMAND_WITH_ID.search(url) or _CSRF_TOKEN.search(url))
+    return any(map(_COMMAND.fullmatch, _split(url))) or bool(_COMMAND_WITH_ID.search(url) or _CSRF_TOKEN.search(url))
 
 
 def is_action_label(label: str) -> bool:
     """Check whether the text of a link names a command."""
     return _COMMAND.fullmatch(label.strip()) is not None
+
+
+def _split(url: str) -> list[str]:
+    return _SEPARATOR.split(unquote_plus(url.split("/", 3)[3]))

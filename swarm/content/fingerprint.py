@@ -1,7 +1,7 @@
 """Page digests for duplicate and trap detection.
 
-Duplicates are merged, so their digests are exact. Traps are recognised by looser ones that ignore whatever a site can
-generate from the URL alone: dates, page numbers, and the order or repetition of words.
+Duplicates are merged, so their digests ignore only the rendering time. Traps are recognised by looser ones that ignore
+whatever a site can generate from the URL alone: dates, page numbers, and the order or repetition of words.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ _TIME: Final = re.compile(
     rf"\d{{1,4}}(?:[-/.:]\d\d?[-/.:]\d+|:\d\d|, \d{{4}}|[a-z.]{{0,2}} {_MONTH}\b(?: \d{{4}})?"
     r"|(?:\.\d+)? ?(?:ms|s|seconds)\b)"
 )
+_RENDER_TIME: Final = re.compile(r"(?:[Gg]enerated|[Rr]endered) in (?:about )?[\d.]+ ?(?:ms|s|sec|seconds)\b")
 _POSITION: Final = re.compile(r"\bpage \d|\b(?:1[5-9]|2\d)\d\d\b")
 
 
@@ -60,7 +61,7 @@ def fingerprint(
     echoes_url = len(lines) == 1 and (f"/{target}" in rows.lower() or bool(_POSITION.search(rows.lower())))
     return Found(
         # Without rows the stored page is the result, so only identical sources are merged.
-        names=(url, f"text {_digest(visible, images, rows) if rows else _digest(source)}"),
+        names=(url, f"text {_digest(_RENDER_TIME.sub('', visible), images, rows) if rows else _digest(source)}"),
         text=_digest(template, str(sorted(_own_numbers(text, target))), "" if echoes_url else rows),
         rows=_digest(rows) if rows else "",
         fingerprint=Fingerprint(

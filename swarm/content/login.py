@@ -39,6 +39,8 @@ _HEADING: Final = re.compile(r"<(title|h1|h2)\b[^<>]*>(.*?)(?:</\1|\Z)", re.DOTA
 _FORM: Final = re.compile(r"<form\b.*?(?:</form>|\Z)", re.DOTALL)
 _BOILERPLATE: Final = re.compile(r"<(script|style|svg|template|nav|aside|dialog|footer)\b.*?(?:</\1>|\Z)", re.DOTALL)
 _TAG: Final = re.compile(r"<[^<>]*>")
+#: The detail of an outcome whose page has a login form although the request had credentials.
+SHOWS_LOGIN_FORM: Final = "shows a login form"
 #: Suffix of the request digest in a task's spec if the request has no credentials. It outlives the request's secrets.
 ANONYMOUS: Final = "-anonymous"
 _HARMLESS_HEADER: Final = re.compile(r"accept.*|referer|from|cache-control|dnt", re.IGNORECASE)

@@ -21,6 +21,7 @@ class Skip(StrEnum):
     FILE_TYPE = "file_type"
     TRAP = "trap"
     ACTION = "action"
+    LOGOUT = "logout"
     REWRITTEN = "rewritten"
     INVALID = "invalid_url"
     INCOMPLETE = "incomplete"
@@ -43,7 +44,8 @@ DESCRIPTIONS: Final[dict[str, str]] = {
     Skip.MEDIA: "image, archive or other binary file, judging by the extension",
     Skip.FILE_TYPE: "similar URLs returned files, not pages",
     Skip.TRAP: "similar URLs led to no new rows",
-    Skip.ACTION: "might log you out or change data",
+    Skip.ACTION: "might change data or end your session",
+    Skip.LOGOUT: "would log you out",
     Skip.REWRITTEN: "replaced by the URL without session and tracking parameters",
     Skip.INVALID: "not a valid URL",
     Skip.INCOMPLETE: "read only in part, because it is truncated or has over 50,000 links",
@@ -57,6 +59,7 @@ _OVERRIDES: Final[dict[str, str]] = {
     Skip.FILE_TYPE: "--disable-guard file-types",
     Skip.TRAP: "--disable-guard traps",
     Skip.ACTION: "--disable-guard actions",
+    Skip.LOGOUT: "--disable-guard logout --disable-guard actions",
     Skip.REWRITTEN: "--disable-guard parameters",
 }
 

@@ -24,7 +24,7 @@ from swarm.content.required import say_missing
 from swarm.content.scope import folded, matches
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.each_url import MAX_DETAIL_CHARS, check_status, each_url, outcome_of
-from swarm.executors.login import check_login
+from swarm.executors.login import check_login, flag_login_form
 from swarm.executors.parser import Parser, open_parser
 from swarm.executors.scrape import FieldName, ScrapeSpec, Selector, check_fields
 from swarm.executors.sitemaps import add_sitemaps, resolve_all
@@ -112,7 +112,7 @@ class Crawl:
                         return gone
                 check_status(capture, spec.ok_status)
                 check_login(capture, task.request)
-                outcome = await _keep(capture, spec, tools, reader)
+                outcome = flag_login_form(await _keep(capture, spec, tools, reader), capture, task.request)
                 if earlier is None:
                     return outcome
                 is_gone = earlier.is_elsewhere(outcome) or (spec.depth > 0 and earlier.is_renamed(outcome))

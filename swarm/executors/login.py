@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from swarm.content.login import (
     LOGIN_REQUIRED,
+    SHOWS_LOGIN_FORM,
     has_credentials,
     has_login_form,
     has_return_url,
@@ -11,6 +14,7 @@ from swarm.content.login import (
     is_login_url,
     is_moved,
 )
+from swarm.content.manifest import UrlOutcome
 from swarm.executors.base import Capture, TaskFailed
 from swarm.wire import RequestOptions
 
@@ -29,9 +33,16 @@ def check_login(capture: Capture, request: RequestOptions | None) -> None:
         detail = f"redirects to the login page {capture.final_url.partition('?')[0][:300]}"
     else:
         is_hidden = has_credentials(request) and is_login_page(capture.body, capture.charset)
-        detail = "shows a login form"
+        detail = SHOWS_LOGIN_FORM
     if is_hidden and not is_login_url(capture.url):
         raise TaskFailed(LOGIN_REQUIRED, detail, retryable=False)
+
+
+def flag_login_form(outcome: UrlOutcome, capture: Capture, request: RequestOptions | None) -> UrlOutcome:
+    """Note a login form beside a page's content. Only the root can tell whether every page of the site has one."""
+    if has_credentials(request) and has_login_form(capture.body) and not is_login_url(capture.url):
+        return msgspec.structs.replace(outcome, detail=SHOWS_LOGIN_FORM)
+    return outcome
 
 
 def _redirects_to_login(capture: Capture) -> bool:

@@ -171,9 +171,9 @@ def test_action_links_are_skipped_only_with_credentials(site, crawl):
     run = crawl(request=login)
 
     assert run.is_complete
-    assert run.skipped == {"action": 5}
+    assert run.skipped == {"action": 3, "logout": 2}
     assert not run.served.asked.keys() & {"/bye", *actions}
-    assert crawl().skipped == crawl(request=login, disabled_guards=("actions",)).skipped == {}
+    assert crawl().skipped == crawl(request=login, disabled_guards=("actions", "logout")).skipped == {}
 
 
 def test_discontinued_products_and_a_staff_page_do_not_make_a_run_bad(site, crawl):
@@ -195,6 +195,17 @@ def test_only_a_crawl_with_credentials_can_have_an_expired_login(site, crawl, he
     run = crawl(request=RequestOptions(headers={header: "de"}))
 
     assert bool(run.client.warnings(run.job)) == is_bad
+
+
+def test_a_login_box_in_place_of_the_last_items_makes_a_run_bad(site, crawl):
+    site.page("/", *site.things("/p/{}", 10))
+    options = {"request": RequestOptions(cookies={"sid": "1"}), "since": "last"}
+    assert crawl(**options).is_complete
+    site.pages["/p/10"] = html(f"<nav><form><input type=password></form></nav><h2>Tracker</h2>{'Not allowed. ' * 200}")
+
+    run = crawl(**options)
+
+    assert ["login may have expired" in warning.message for warning in run.client.warnings(run.job)] == [True]
 
 
 def test_rules_apply_to_the_target_of_a_redirect(site, crawl):
@@ -444,7 +455,7 @@ def test_the_suggested_options_remove_repeated_rows_and_noindex_views(site, craw
         path, _, query = target.partition("?")
         if query == "action=edit":
             return html(f"<meta name=robots content=noindex><h1>Editing {path}</h1>")
-        return html(f"{site.pages[path].body.decode()} rendered in {next(counter)} ms") if query else MISSING
+        return html(f"{site.pages[path].body.decode()} {next(counter)} ms") if query else MISSING
 
     site.other = respond
 

@@ -152,3 +152,9 @@ def test_an_archive_by_date_does() -> None:
         return found(f"<h1>{day} May 2021</h1>max {degrees}", url=f"https://a.example/2021/5/{day}").text
 
     assert said(3, 23) != said(4, 25)
+
+
+def test_the_rendering_time_does_not_make_pages_differ():
+    one, other = (found(f"Tea. Generated in about 0.00{n}s", records=b'{"t":"Tea"}\n') for n in (5, 6))
+
+    assert one.names == other.names

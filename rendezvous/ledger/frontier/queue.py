@@ -20,7 +20,7 @@ from rendezvous.ledger.rows import TaskRow
 from rendezvous.ledger.submit import dedupe_digest, submit
 from rendezvous.ledger.transaction import Transaction
 from rendezvous.ledger.writer import Sql
-from swarm.content.actions import is_action_url
+from swarm.content.actions import is_action_url, is_logout_url
 from swarm.content.login import has_credentials
 from swarm.content.scope import Scope
 from swarm.content.skips import DEFAULT_SITEMAP, PROBLEMS, Skip
@@ -224,15 +224,18 @@ class Frontier:
         return attrs.evolve(link, trail=msgspec.structs.replace(link.trail, quotas=quotas)), reason
 
     def _check_context(self, link: Link) -> Skip | None:
-        if self._avoids_actions and (link.trail.is_action or is_action_url(link.url)):
-            return Skip.ACTION
+        if self._has_credentials:
+            if self.is_enabled("logout") and is_logout_url(link.url):
+                return Skip.LOGOUT
+            if self.is_enabled("actions") and (link.trail.is_action or is_action_url(link.url)):
+                return Skip.ACTION
         if link.trail.is_nofollow and not self.rules.follow_nofollow:
             return Skip.NOFOLLOW
         return Skip.DEPTH if self.rules.depth is not None and link.trail.depth > self.rules.depth else None
 
     @cached_property
-    def _avoids_actions(self) -> bool:
-        return self.is_enabled("actions") and has_credentials(request_of(self.tx, self.task.job, self.spec))
+    def _has_credentials(self) -> bool:
+        return has_credentials(request_of(self.tx, self.task.job, self.spec))
 
     def _charge(self, link: Link) -> Link:
         """Use the link's quotas, and lower its priority if one of its patterns has yet to prove useful."""
