@@ -87,6 +87,10 @@ def paying_on(hardhat: Hardhat, directory: Path) -> Iterator[Paid]:
     asyncio.run(tear_down())
 
 
+#: A task that fails before its funding is signed is never funded, so there would be nothing to refund.
+LATER = {"not_before_s": 3}
+
+
 def settled(root: Root, tasks: list[str]) -> list[dict[str, Any]] | None:
     """The tasks, once each was paid or refunded."""
     views = [root.door.task(task) for task in tasks]
@@ -101,7 +105,7 @@ def test_completed_tasks_are_paid_and_failed_ones_refunded(scene: Scene, paid: P
     alice = scene.worker(root, "--p2p", "off", name="alice")
     before = paid.ether(alice.address)
     reward = {"reward_wei": str(REWARD)}
-    submitted = root.door.submit([*(noop(more=reward) for _ in range(5)), noop(more=reward, fail="http_4xx")])
+    submitted = root.door.submit([*(noop(more=reward) for _ in range(5)), noop(more=reward | LATER, fail="http_4xx")])
     tasks = [task["id"] for task in submitted["tasks"]]
     views = until(lambda: settled(root, tasks), "every task to be settled", guard=[root.process])
 
