@@ -28,7 +28,7 @@ FORMER: Final = {"acts": "history"}
 #: Section → settings of ``swarm-root run``, by their fields.
 OPTION_SECTIONS: Final[Mapping[str, Sequence[str]]] = {
     "The root": ("data", "name", "ledger", "archive_after", "ipfs", "max_disk"),
-    "Sites": ("contact", "signature_agent", "signature_agent_form", "allow_private"),
+    "Sites": ("contact", "signature_agent", "signature_agent_form", "allow_private", "site_ca_file"),
     "The door": ("bind", "public_url", "tls_cert", "tls_key", "trusted_proxy", "admission", "allow"),
     "What is granted": (
         "mode",

@@ -44,7 +44,7 @@ def test_a_worker_takes_data_without_selectors(scene: Scene, site: Site) -> None
     assert row["price"] == 4.2
 
     scene.swarm("submit", f"{site.url}/tea", *fields, "--schema", str(schema), "--detach")
-    assert rows_of(scene) == []
+    assert rows_of(scene, "--accept") == []
     (broken,) = rows_of(scene, "--failed")
     assert (broken["_reason"], broken["price"]) == ("schema", 4.2)
     assert broken["_detail"] == "price: 4.2 is greater than the maximum of 4"
