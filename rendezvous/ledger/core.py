@@ -211,6 +211,8 @@ class LedgerCore:
         tx = Transaction(self._connection, counters, self._fleet, settings=self._settings, rng=self._rng, now=now)
         tx.hosts, tx.book = Hosts(tx, tokens), Book(tx)
         answers = _do(tx, ops)
+        crawl.release_waiting_links(tx)
+        tx.write()
         tx.hosts.finish()
         tx.finish()
         self._connection.commit(tx.events[-1].id if tx.events else None)

@@ -60,6 +60,12 @@ LOOKING_BACK: Final = Sql("""
         WHERE job_counts.job = crawls.job AND tasks > 0 AND status NOT IN ('completed', 'failed', 'cancelled')))
     ORDER BY job LIMIT 1
 """)
+#: Those of some tasks that a skipped link waits for.
+AWAITED: Final = Sql("""
+    SELECT tasks.seq, dedupe FROM json_each(:ids) AS j JOIN tasks ON tasks.id = j.value
+    JOIN task_bodies ON task_bodies.seq = tasks.seq
+    WHERE EXISTS (SELECT 1 FROM crawl_names WHERE crawl_names.job = tasks.job AND quota = dedupe)
+""")
 FIRST_TASK: Final = Sql("SELECT seq FROM tasks WHERE job = :job ORDER BY seq LIMIT 1")
 #: The pages of an earlier crawl, without duplicates.
 TASKS_BEFORE: Final = Sql("""
@@ -85,6 +91,16 @@ def follow(tx: Transaction, op: Follow) -> TaskId | None:
     holder = Visit(frontier, op).process()
     frontier.save()
     return holder
+
+
+def release_waiting_links(tx: Transaction) -> None:
+    """Reconsider the links that waited for a page that was completed, or failed, in this transaction."""
+    ended = [event.task for event in tx.events if event.kind == KIND and event.to in (Status.COMPLETED, Status.FAILED)]
+    for seq, digest in tx.db.rows(AWAITED, ids=ended) if ended else ():
+        if frontier := open_frontier(tx, tx.tasks([seq])[0]):
+            while frontier.release(digest) == BATCH_SIZE:
+                pass
+            frontier.save()
 
 
 def look_back(tx: Transaction) -> bool:

@@ -189,7 +189,7 @@ crawl_names = Table(
     #: Of an address that was left out, and why.
     Column("url", Text),
     Column("reason", String),
-    #: The exhausted quota (``crawl_patterns.pattern``) that holds a skipped link back.
+    #: The exhausted quota (``crawl_patterns.pattern``), or the digest of the URL, that a skipped link waits for.
     Column("quota", String),
     sqlite_with_rowid=False,
 )

@@ -69,7 +69,7 @@ def test_one_command_gives_each_page_of_a_site_once_through_a_pause(scene: Scene
     assert Counter(log.read_text().split()) == asked  # from what was stored, without a request
     again = sum(times - 1 for path, times in asked.items() if path not in ("/robots.txt", "/sitemap.xml"))
     assert again <= 8  # what was under way at the pause
-    assert sum(times for path, times in asked.items() if path.startswith("/calendar")) < PRODUCTS
+    assert sum(times for path, times in asked.items() if path.startswith("/calendar")) < 200
 
 
 def test_a_killed_crawl_waits_for_the_same_command(scene: Scene) -> None:

@@ -441,7 +441,7 @@ def test_tracking_parameters_are_stripped_after_a_sample_matches(site, crawl):
 
     assert run.is_complete
     assert run.skipped == {"rewritten": 5}
-    assert f"{run.served.origin}/p/8;" in run.why("/p/8?utm_source=home")
+    assert sum(f"/p/{n};" in run.why(f"/p/{n}?utm_source=home") for n in range(1, 9)) == 5
     assert len(crawl(disabled_guards=("parameters", "duplicates")).rows) == 16
 
 

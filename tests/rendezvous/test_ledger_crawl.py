@@ -399,6 +399,22 @@ def test_a_calendar_ends_although_every_page_differs(world, changing):
     assert crawl.left_out() == {"trap": 1}
 
 
+@pytest.mark.parametrize("fails", [False, True])
+def test_an_original_url_is_sampled_after_its_stripped_url_has_ended(world, fails):
+    crawl = Crawl(world)
+    crawl.lead(crawl.fetch()[1], "/a", originals=(f"{SITE}/a?utm_source=home",))
+    _, stripped = crawl.fetch()
+    assert crawl.fetch() is None
+
+    if fails:
+        world.fail(ALICE, stripped, "http_4xx")
+    else:
+        crawl.lead(stripped)
+
+    assert crawl.run({}) == ["/a?utm_source=home"]
+    assert crawl.left_out() == {}
+
+
 def test_changed_rules_follow_nofollow_links(world):
     crawl = Crawl(world, exclude=("/a",))
     crawl.lead(crawl.fetch()[1], nofollow=(f"{SITE}/a",))

@@ -21,8 +21,8 @@ MAX_TRAIL: Final = 8
 _EXPORTS: Final = frozenset({"json", "jsonl", "csv", "tsv", "ics", "bib", "patch", "diff"})
 _EXPORT_FORMAT: Final = re.compile(r"[?&](?:format|export|output)=(\w+)")
 _TOKEN: Final = re.compile(r"[a-z]+|[0-9]{1,18}")
+_YEAR: Final = re.compile(r"(?<!\d)(?:19|20)\d\d(?!\d)")
 #: Days and months wrap around, so they are ignored next to a year.
-_YEARS: Final = range(1900, 2100)
 _MAX_DAY: Final = 31
 
 
@@ -76,6 +76,12 @@ class Trail(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return _directory(url, 1) if len(self.patterns) >= MAX_TRAIL else None
 
 
+def is_dated(url: str) -> bool:
+    """Check whether a URL has a year and another number, as the pages of a calendar do."""
+    target = url.split("/", 3)[3]
+    return _YEAR.search(target) is not None and sum(token.isdigit() for token in _TOKEN.findall(target)) > 1
+
+
 def describe_steps(page: str, links: Iterable[str]) -> tuple[list[str], list[int]]:
     """Describe links relative to their page, so that "next month" reads the same in every month.
 
@@ -86,7 +92,7 @@ def describe_steps(page: str, links: Iterable[str]) -> tuple[list[str], list[int
     tokens = {token for link in links for token in _TOKEN.findall(link.split("/", 3)[3])} - own
     origins = sorted(int(token) for token in own if token.isdigit()) or [0]
     numbers = [int(token) for token in tokens if token.isdigit()]
-    if any(origin in _YEARS for origin in origins):
+    if is_dated(page):
         numbers = [number for number in numbers if number > _MAX_DAY]
     distances = {min((number - origin for origin in origins), key=abs) for number in numbers}
     return sorted(token for token in tokens if not token.isdigit()), sorted(distances)

@@ -13,7 +13,7 @@ import orjson
 from uuid_utils import uuid7
 
 from rendezvous.ledger.frontier.guards import Trail, type_quota
-from rendezvous.ledger.frontier.quotas import Quota, QuotaStore, kind_of
+from rendezvous.ledger.frontier.quotas import QuotaStore, kind_of
 from rendezvous.ledger.ops import PreparedTask, Submit
 from rendezvous.ledger.requests import request_of
 from rendezvous.ledger.rows import TaskRow
@@ -35,8 +35,6 @@ MODIFIED: Final = "modified"
 MAX_NESTED_SITEMAPS: Final = 3
 #: Stored links that are read at a time.
 BATCH_SIZE: Final = 500
-#: A stripped URL gets this head start on its original, so that the row is filed under the clean URL.
-_ORIGINAL_DELAY_S: Final = 1.0
 
 _CRAWL: Final = Sql("""
     SELECT rules, reached, charged, pages, left_out, body, trail FROM crawls
@@ -87,6 +85,8 @@ class Link:
     trail: Trail
     is_sitemap: bool = False
     modified: int = 0
+    #: The digest of its stripped URL, if that has yet to be fetched. The link is compared with that page, so it waits.
+    awaits: str | None = None
     #: The reason for which it is currently stored as skipped.
     skipped: str | None = None
 
@@ -176,6 +176,8 @@ class Frontier:
                 skips.append((link, reason, None))
             elif exhausted := next((key for key in link.trail.quotas if self.quotas.remaining(key) <= 0), None):
                 skips.append((link, kind_of(exhausted).value.reason, exhausted))
+            elif link.awaits and self.is_enabled("parameters"):
+                skips.append((link, Skip.REWRITTEN, link.awaits))
             elif self._pages >= self.rules.max_pages and not link.is_sitemap:
                 skips.append((link, Skip.MAX_PAGES, None))
             else:
@@ -194,13 +196,17 @@ class Frontier:
             self.quotas.renew(key)
         for key in exhausted:
             while (limit := int(min(self.quotas.remaining(key), BATCH_SIZE))) > 0:
-                held = [
-                    Link(url=url, digest=digest, skipped=reason, trail=msgspec.json.decode(trail, type=Trail))
-                    for digest, url, reason, trail in self.tx.db.rows(_HELD, job=self.task.job, quota=key, most=limit)
-                ]
-                self.admit(held)
-                if len(held) < limit:
+                if self.release(key, limit) < limit:
                     break
+
+    def release(self, holder: str, limit: int = BATCH_SIZE) -> int:
+        """Reconsider links that wait for a quota or for another URL; return their number."""
+        held = [
+            Link(url=url, digest=digest, skipped=reason, trail=msgspec.json.decode(trail, type=Trail))
+            for digest, url, reason, trail in self.tx.db.rows(_HELD, job=self.task.job, quota=holder, most=limit)
+        ]
+        self.admit(held)
+        return len(held)
 
     def save(self) -> None:
         """Write the crawl's counters."""
@@ -289,7 +295,6 @@ class Frontier:
             spec["depth"] = link.trail.depth
         if link.modified and SINCE in spec:
             spec[MODIFIED] = link.modified
-        is_sample = any(map(self.quotas.is_unproven, link.trail.keys(Quota.ORIGINAL)))
         return PreparedTask(
             id=str(uuid7()),
             kind=parent.demand.kind,
@@ -303,7 +308,7 @@ class Frontier:
             reward_wei=int(parent.reward_wei),
             max_attempts=parent.max_attempts,
             max_run_s=parent.max_run_s,
-            not_before_s=_ORIGINAL_DELAY_S if is_sample else 0.0,
+            not_before_s=0.0,
             expires_in_s=max(1.0, self.expires_at - self.tx.now),
             dedupe_key="",
             dedupe_ttl_s=parent.expires_at - parent.created_at,

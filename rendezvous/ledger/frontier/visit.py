@@ -156,10 +156,13 @@ class Visit:
         known_parameters = self._register_parameters(link.url for link in unseen) if self._has_fields else set()
         feeds, originals = set(report.feeds), guards.drop_identifiers(report.originals)
         history = {"patterns": trail.patterns, "templates": trail.templates, "sponsors": trail.sponsors}
+        awaited = self._find_awaited(link.url for link in unseen if link.url in originals)
         links = []
         for link in unseen:
             url = link.url
             quotas = list(loop) if loop and (not has_exits or trail.has_pattern(url)) else []
+            if loop and not quotas and guards.is_dated(page):  # a calendar also links to its empty days
+                quotas = [Quota.ECHO.key(f"{key} exits") for key in loop if kind_of(key) is Quota.ECHO]
             if url in originals:
                 quotas.insert(0, guards.original_quota(url, strip_visitor_parameters(url)))
             if url in feeds:
@@ -168,9 +171,26 @@ class Visit:
                 quotas.append(view)
             is_view = guards.leads_to_view(page, url, from_view=frontier.trail.is_view)
             links.append(
-                attrs.evolve(link, trail=replace(link.trail, **history, is_view=is_view, quotas=tuple(quotas)))
+                attrs.evolve(
+                    link,
+                    awaits=awaited.get(url),
+                    trail=replace(link.trail, **history, is_view=is_view, quotas=tuple(quotas)),
+                )
             )
         return links
+
+    def _find_awaited(self, originals: Iterable[str]) -> dict[str, str]:
+        """Map each original URL to the digest of its stripped URL, unless that has been fetched or has failed."""
+        frontier = self._frontier
+        digests = {url: frontier.digest(strip_visitor_parameters(url)) for url in originals}
+        seen = [entry for entry in frontier.look_up(set(digests.values())) if not entry.skipped]
+        ended = {
+            task.seq
+            for task in frontier.tx.tasks([entry.seq for entry in seen if entry.is_task])
+            if task.status in TERMINAL
+        }
+        settled = {entry.digest for entry in seen if not entry.is_task or entry.seq in ended}
+        return {url: digest for url, digest in digests.items() if digest not in settled}
 
     def _loop_quotas(self, template: str, links: Sequence[str], *, is_repetition: bool) -> list[str]:
         """Return the quotas for the onward links of an unproductive page; none unless it closes a loop."""
