@@ -397,6 +397,24 @@ def test_a_trap_ends_after_some_dozens_of_pages_and_is_reported(site, crawl, ent
     assert crawl(disabled_guards=("traps",), max_pages=50).skipped.keys() == {"max_pages"}
 
 
+def test_a_table_that_passes_its_sort_order_to_its_items_ends(site, crawl):
+    items = site.things("/user/{}", 12)
+
+    def respond(target):
+        path, _, order = target.partition("?o=")
+        if path != "/":
+            return site.pages.get(path, MISSING)
+        orders = [f"/?o={column}.{order}".rstrip(".") for column in "123456" if column not in order]
+        return html("Users", *orders, *(f"{item}?o={order}" for item in items))
+
+    site.other = respond
+
+    run = crawl()
+
+    assert run.is_complete
+    assert run.requests < 200
+
+
 def test_feeds_exports_and_images_are_sampled(site, crawl):
     head = '<link rel=alternate type="application/rss+xml" href="feed/">'
     head += '<link rel=alternate type="text/xml+oembed" href=oembed>'

@@ -8,6 +8,7 @@ trap. The items of a list never do, however alike they are.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
@@ -20,6 +21,8 @@ from swarm.content.scope import extension_of, is_variant, pattern_of, strip_visi
 MAX_TRAIL: Final = 8
 _EXPORTS: Final = frozenset({"json", "jsonl", "csv", "tsv", "ics", "bib", "patch", "diff"})
 _EXPORT_FORMAT: Final = re.compile(r"[?&](?:format|export|output)=(\w+)")
+_LIST_SEPARATOR: Final = re.compile(r"[.,]|%2C|%7C")
+_MIN_CARRIERS: Final = 10
 _TOKEN: Final = re.compile(r"[a-z]+|[0-9]{1,18}")
 _YEAR: Final = re.compile(r"(?<!\d)(?:19|20)\d\d(?!\d)")
 #: Days and months wrap around, so they are ignored next to a year.
@@ -105,15 +108,35 @@ def changed_parameters(page: str, link: str) -> set[str]:
     return set(query.split("&")) - set(page_query.split("&")) if query and path == page_path else set()
 
 
+def split_values(pairs: Iterable[str]) -> set[str]:
+    """Split lists, such as ``colour=red,blue`` or the sort order ``o=2.-1``, into one ``name=value`` pair per item."""
+    parts = (pair.partition("=") for pair in pairs)
+    return {f"{name}={item.removeprefix('-')}" for name, _, value in parts for item in _LIST_SEPARATOR.split(value)}
+
+
+def find_carriers(links: Iterable[str]) -> dict[str, str]:
+    """Map links that share one query with many others to their paths. Lists pass their filters on to items this way."""
+    parts = [link.partition("?") for link in links]
+    counts = Counter(query for _, _, query in parts if query)
+    return {f"{path}?{query}": path for path, _, query in parts if counts[query] >= _MIN_CARRIERS}
+
+
+def carrier_quota(link: str) -> str:
+    """Return the quota of a link that carries another query to a known path."""
+    return Quota.VIEW.key(f"{_directory(link, 1)} {pattern_of(link).partition('?')[2]}")
+
+
 def leads_to_view(page: str, link: str, *, from_view: bool) -> bool:
     """Check whether a link adds parameters to its own page, or changes those of a view. Only views can multiply."""
-    return bool(changed_parameters(page, link)) and (from_view or not changed_parameters(link, page))
+    return _is_same_path(page, link) and (from_view or not changed_parameters(link, page))
 
 
 def view_quota(page: str, link: str, known_parameters: set[str]) -> str | None:
     """Return the quota of a link that recombines known values. It is per parameter: sorting can't cut paging."""
     changed = changed_parameters(page, link)
-    if not (changed and changed <= known_parameters and is_variant(link, page)):
+    values = split_values(changed)
+    is_subset = not changed and "&" in link and _is_same_path(page, link)
+    if not (values <= known_parameters and (is_subset or len(values) > len(changed) or is_variant(link, page))):
         return None
     names = sorted({pair.partition("=")[0] for pair in changed})
     return Quota.VIEW.key(f"{pattern_of(page.partition('?')[0])} {names}")
@@ -153,6 +176,10 @@ def original_quota(original: str, stripped: str) -> str:
     # Each top-level script, such as /story, may give a parameter its own meaning. Slugs share their directory's.
     is_script = path.count("/") == len("///") and "-" not in path.rpartition("/")[2]
     return Quota.ORIGINAL.key(f"{pattern_of(path) if is_script else _directory(path, 1)} {names}")
+
+
+def _is_same_path(page: str, link: str) -> bool:
+    return link.startswith(f"{page.partition('?')[0]}?")
 
 
 def _directory(url: str, levels: int) -> str:

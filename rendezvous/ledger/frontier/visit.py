@@ -157,6 +157,7 @@ class Visit:
         feeds, originals = set(report.feeds), guards.drop_identifiers(report.originals)
         history = {"patterns": trail.patterns, "templates": trail.templates, "sponsors": trail.sponsors}
         awaited = self._find_awaited(link.url for link in unseen if link.url in originals)
+        revisits = self._find_revisits([link.url for link in unseen if link.url not in originals])
         links = []
         for link in unseen:
             url = link.url
@@ -165,6 +166,8 @@ class Visit:
                 quotas = [Quota.ECHO.key(f"{key} exits") for key in loop if kind_of(key) is Quota.ECHO]
             if url in originals:
                 quotas.insert(0, guards.original_quota(url, strip_visitor_parameters(url)))
+            if url in revisits:
+                quotas.append(guards.carrier_quota(url))
             if url in feeds:
                 quotas.append(guards.feed_quota(url))
             if frontier.trail.is_view and (view := guards.view_quota(page, url, known_parameters)):
@@ -178,6 +181,12 @@ class Visit:
                 )
             )
         return links
+
+    def _find_revisits(self, links: Sequence[str]) -> set[str]:
+        """Select the links by which this view of a list passes its state to items that another view linked first."""
+        carriers = guards.find_carriers(links) if self._frontier.trail.is_view else {}
+        known = self._register(f"path {path}" for path in carriers.values())
+        return {link for link, path in carriers.items() if f"path {path}" in known}
 
     def _find_awaited(self, originals: Iterable[str]) -> dict[str, str]:
         """Map each original URL to the digest of its stripped URL, unless that has been fetched or has failed."""
@@ -209,7 +218,8 @@ class Visit:
     def _register_parameters(self, links: Iterable[str]) -> set[str]:
         """Record the query values that links add to this page's path; return those that another page added first."""
         prefix = f"value {self._final_url.partition('?')[0]} "
-        names = {prefix + pair for link in links for pair in guards.changed_parameters(self._final_url, link)}
+        pairs = (pair for link in links for pair in guards.changed_parameters(self._final_url, link))
+        names = {prefix + pair for pair in guards.split_values(pairs)}
         return {name.removeprefix(prefix) for name in self._register(names)}
 
     def _register(self, names: Iterable[str]) -> set[str]:
