@@ -11,8 +11,8 @@ from functools import partial
 from typing import Protocol
 
 from swarm.model import Address, Wei
-from swarm.receipts import accept_by_chain_key, accept_by_swarm_key
-from swarm.signing import peer_id_from_seed
+from swarm.protocol.receipts import accept_by_chain_key, accept_by_swarm_key
+from swarm.protocol.signing import peer_id_from_seed
 from swarm.wire import Acceptance, Completion, EthereumSettings, PaidBy
 
 #: completion, reward, when it was accepted (Unix seconds) → the signed acceptance.

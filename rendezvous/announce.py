@@ -2,7 +2,7 @@
 
 Only what can soon be taken is announced: at most ``OFFERS_PER_SLOT`` times the free slots of the workers that may have
 it (measured: four to five times the throughput of announcing all), and ``closed`` names only what was announced. A
-lost message costs latency, never a task. Idle workers are woken over their sessions first (``rendezvous.door.waker``):
+lost message costs latency, never a task. Idle workers are woken over their sessions first (``api.dispatch.waker``):
 what they take within ``RESERVED_S`` is never announced. ``Announcer`` is pure bookkeeping over values and a clock;
 ``announce`` is the loop that sends.
 """
@@ -17,7 +17,7 @@ from typing import Final
 import attrs
 
 from rendezvous.fleet import Fleet
-from rendezvous.ledger.ops import LedgerEvent
+from rendezvous.ledger.models.ops import LedgerEvent
 from swarm.model import Status, TaskId
 from swarm.wire import (
     MAX_CLOSED_PER_MESSAGE,

@@ -20,14 +20,14 @@ from sqlalchemy.engine import Engine
 
 from rendezvous.directory import LEDGER_COPY, SWARM_KEY, RootDirectory, find_directory
 from rendezvous.ledger.backup import back_up, restore
-from rendezvous.ledger.faults import name_of
-from rendezvous.ledger.migrate import look
+from rendezvous.ledger.db.errors import name_of
+from rendezvous.ledger.db.migrate import look
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.store.collect import unneeded
-from swarm.blocks import BlockStore
 from swarm.errors import ConfigurationError, LedgerUnavailable
-from swarm.identity import LOCK_FILE, lock_directory, write_private
 from swarm.model import Cid
+from swarm.protocol.identity import LOCK_FILE, lock_directory, write_private
+from swarm.storage.blocks import BlockStore
 
 __all__ = ["back_up_all", "restore_all"]
 

@@ -29,10 +29,10 @@ from rendezvous.commands.help import OPTION_SECTIONS, Sections
 from rendezvous.commands.ledger import migrate
 from rendezvous.commands.money import deposit, wallet, withdraw
 from rendezvous.settings import RootSettings
-from swarm.command_line import EXIT_USAGE
-from swarm.command_line import run as run_program
-from swarm.content.urls import is_this_machine
 from swarm.errors import ConfigurationError, DirectoryLocked, SwarmError, UnreachableError
+from swarm.process.command_line import EXIT_USAGE
+from swarm.process.command_line import run as run_program
+from swarm.urls.canonical import is_this_machine
 
 EXIT_UNREACHABLE: Final = 3
 EXIT_LOCKED: Final = 6
@@ -104,7 +104,7 @@ def init(settings: RootSettings, swarm_of: Path | None) -> None:
     if swarm_of is not None:
         adopt_swarm(settings.data, swarm_of)
     with open_directory(settings.data, name=settings.name) as directory:
-        from swarm.signing import peer_id_from_seed
+        from swarm.protocol.signing import peer_id_from_seed
 
         click.echo(f"{directory.path} holds the swarm {directory.swarm.name}, key {peer_id_from_seed(directory.seed)}")
         click.echo("keep a copy of swarm.key: who loses it loses the swarm")
@@ -134,7 +134,7 @@ def init(settings: RootSettings, swarm_of: Path | None) -> None:
 @options()
 def run_root(settings: RootSettings) -> None:
     """Run the root until it is told to stop. Told again (SIGINT or SIGTERM), it ends at once."""
-    from swarm.lean import import_lean
+    from swarm.process.fast_import import import_lean
 
     import_lean("structlog", "rendezvous.root")
     from swarm.logs import configure
@@ -158,8 +158,8 @@ async def _run(settings: RootSettings) -> None:
     import msgspec
 
     from rendezvous.root import Ready, serve
-    from swarm.identity import write_private
-    from swarm.supervisor import tell_ready
+    from swarm.process.sd_notify import tell_ready
+    from swarm.protocol.identity import write_private
 
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
@@ -250,7 +250,7 @@ def _log_in(where: Any, environment: Mapping[str, str]) -> str | None:
 def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None) -> None:
     """Print a join link that admits workers. The root may be running."""
     from rendezvous.wiring import new_invite
-    from swarm.signing import JoinLink, format_join_link, peer_id_from_seed
+    from swarm.protocol.signing import JoinLink, format_join_link, peer_id_from_seed
 
     directory = find(settings)
     door = url or directory.swarm.url
@@ -283,10 +283,10 @@ def keys() -> None:
 @options("data", "ledger")
 def add_key(settings: RootSettings, role: str, name: str, allowance: str | None) -> None:
     """Print a new key; one that NAME had in this role stops working. An allowance belongs to NAME and stays."""
-    from rendezvous.door.auth import digest_of, new_key
-    from rendezvous.ledger.admin_ops import PutKey, SetAllowance
-    from rendezvous.ledger.ops import Op
-    from swarm.amounts import parse_wei
+    from rendezvous.api.http.auth import digest_of, new_key
+    from rendezvous.ledger.models.admin_ops import PutKey, SetAllowance
+    from rendezvous.ledger.models.ops import Op
+    from swarm.eth.amounts import parse_wei
     from swarm.model import Role
 
     if not (name.isprintable() and 0 < len(name) <= 64):
@@ -322,8 +322,8 @@ def change_allowance(settings: RootSettings, name: str, amount: str | None) -> N
 
     What is spent or promised already stays so; a lower allowance only refuses what would come on top.
     """
-    from rendezvous.ledger.admin_ops import SetAllowance
-    from swarm.amounts import parse_wei, show_wei
+    from rendezvous.ledger.models.admin_ops import SetAllowance
+    from swarm.eth.amounts import parse_wei, show_wei
 
     find(settings)
     sign, digits = (amount[0], amount[1:]) if amount and amount[0] in "+-" else ("", amount)
@@ -359,7 +359,7 @@ def revoke_keys(settings: RootSettings, name: str, why: str) -> None:
 
     A running root notices within seconds; swarm-root revoke asks it and works at once.
     """
-    from rendezvous.ledger.admin_ops import Revoke
+    from rendezvous.ledger.models.admin_ops import Revoke
     from rendezvous.wiring import OPERATOR
 
     find(settings)

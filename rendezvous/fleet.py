@@ -14,12 +14,12 @@ from typing import Final, Protocol, TypeVar
 import attrs
 import msgspec
 
-from rendezvous.ledger.live import LIVE_S
-from rendezvous.ledger.ops import SeenWorker
-from rendezvous.ledger.values import WorkerFacts, WorkerRef
+from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
+from rendezvous.ledger.models.ops import SeenWorker
+from rendezvous.ledger.state.live_workers import LIVE_S
 from rendezvous.policy.egress import prefix_of
 from swarm.model import Address, TaskId
-from swarm.turn_wire import GrantPush, Stats
+from swarm.protocol.poll import GrantPush, Stats
 from swarm.wire import Hello, Requires, encode
 
 T = TypeVar("T")

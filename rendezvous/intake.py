@@ -23,10 +23,10 @@ import msgspec
 import structlog
 
 from rendezvous.alerts.watch import Watch
-from rendezvous.door.metrics import Metrics
-from rendezvous.door.submit import TASKS_A_SLICE, check_reward, prepare
+from rendezvous.api.metrics import Metrics
+from rendezvous.api.requester.submit import TASKS_A_SLICE, check_reward, prepare
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.ops import PreparedTask, Submit, SubmitResult
+from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
 from rendezvous.wiring import OPERATOR
 from swarm.errors import ConfigurationError, LedgerUnavailable, MalformedInput, QueueUnreachable
 from swarm.model import Refusal, Status

@@ -17,8 +17,8 @@ from typing import Any, Final
 import attrs
 import orjson
 
-from swarm.content.urls import canonical
 from swarm.model import Refusal, RefusalCode
+from swarm.urls.canonical import canonical
 
 __all__ = ["Preview", "Previews"]
 

@@ -23,7 +23,7 @@ from typing import Final
 import attrs
 import structlog
 
-from rendezvous.outages import Outages
+from rendezvous.robots_outages import Outages
 from swarm.model import Reason, Refusal, RefusalCode
 from swarm.web.blocked import retry_after
 from swarm.web.capture import OutOfReach, TaskFailed

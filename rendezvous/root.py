@@ -23,23 +23,24 @@ import structlog
 from aiohttp import web
 
 from rendezvous.announce import Announcer, announce
+from rendezvous.api.app import build_app
+from rendezvous.api.bootstrap import Charter
+from rendezvous.api.http.client_errors import quieten_client_faults
+from rendezvous.api.http.protocol import DoorRunner
+from rendezvous.api.resources import Door
+from rendezvous.api.worker.ipfs_rpc import add_ipfs_routes
 from rendezvous.dashboard.app import add_dashboard
 from rendezvous.directory import RootDirectory, open_directory
-from rendezvous.door.app import build_app
-from rendezvous.door.client_faults import quieten_client_faults
-from rendezvous.door.ipfs_rpc import add_ipfs_routes
-from rendezvous.door.protocol import DoorRunner
-from rendezvous.door.resources import Door
-from rendezvous.door.site import Charter
+from rendezvous.failover import end_former, tell_doors
 from rendezvous.fleet import RESERVED_S
 from rendezvous.intake import open_intakes
-from rendezvous.ledger.engine import is_shared
+from rendezvous.ledger.db.engine import is_shared
 from rendezvous.ledger.ledger import open_ledger
 from rendezvous.ledger.progress import follow
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.shared_pace import open_shared_pace
+from rendezvous.ledger.state.shared_rate_limit import open_shared_pace
 from rendezvous.peer_thread import Advertised, PeerConfig, PeerThread
-from rendezvous.policy.pacing import HOST_BURST
+from rendezvous.policy.rate_limit import HOST_BURST
 from rendezvous.schedules import Scheduler
 from rendezvous.settings import RootSettings
 from rendezvous.sockets import claim_bind, listen, peer_address, peer_port, rpc_multiaddr
@@ -48,7 +49,6 @@ from rendezvous.store.collect import collect_from
 from rendezvous.store.copies import copy_manifests, waking
 from rendezvous.store.lost import LostBlocks
 from rendezvous.store.when_full import free_when_full
-from rendezvous.succession import end_former, tell_doors
 from rendezvous.wiring import (
     build_door,
     charter_of,
@@ -64,8 +64,8 @@ from rendezvous.wiring import (
     save_workers_often,
     webhook_of,
 )
-from swarm.bind import is_here_alone
 from swarm.errors import ConfigurationError
+from swarm.net.bind import is_here_alone
 
 if TYPE_CHECKING:  # a root that pays nothing loads nothing of the chain
     from rendezvous.chain.keys import LocalSigner
@@ -137,7 +137,7 @@ async def serve(settings: RootSettings, *, ready: Callable[[Ready], None], stop:
         await runner.setup()
         try:
             if settings.metrics_bind is not None:
-                from rendezvous.door.metrics_site import serve_metrics
+                from rendezvous.api.metrics_server import serve_metrics
 
                 await stack.enter_async_context(
                     serve_metrics(opened.door, settings.metrics_bind.host, settings.metrics_bind.port)

@@ -15,12 +15,12 @@ import structlog
 
 from rendezvous.alerts import Alerts
 from rendezvous.alerts.watch import SCHEDULE_FAILED
-from rendezvous.door.schedules import start_run
-from rendezvous.door.since import Review
+from rendezvous.api.requester.schedules import start_run
+from rendezvous.api.requester.since import Review
+from rendezvous.ledger.cluster.election import Office
+from rendezvous.ledger.jobs.schedules import DueRun, NotStarted, StartRun
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.neighbours import Office
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.ledger.schedules import DueRun, NotStarted, StartRun
 from swarm.errors import ClosedError, LedgerUnavailable
 from swarm.model import Refusal, RefusalCode
 

@@ -16,10 +16,10 @@ from rendezvous.policy.alarms import AlarmRules
 from rendezvous.policy.budget import NEWCOMER_BUDGET
 from rendezvous.policy.hours import Hours, parse_hours
 from rendezvous.policy.order import TIER_SHARES
-from swarm.bind import Bind, parse_bind
-from swarm.content.urls import canonical, is_this_machine
 from swarm.errors import ConfigurationError
+from swarm.net.bind import Bind, parse_bind
 from swarm.settings import bytes_size, choice, count, directory, duration_s, number, setting, switch, text
+from swarm.urls.canonical import canonical, is_this_machine
 
 if TYPE_CHECKING:
     from rendezvous.directory import ContractFile
@@ -89,7 +89,7 @@ def _name(given: str) -> str:
 
 
 def _address(given: str) -> str:
-    from swarm.signing import is_address
+    from swarm.protocol.signing import is_address
 
     if not is_address(given.strip()):
         raise ValueError("an Ethereum address with its EIP-55 checksum")

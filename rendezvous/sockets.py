@@ -14,8 +14,8 @@ import structlog
 from aiohttp import web
 
 from rendezvous.settings import RootSettings
-from swarm.bind import Bind
 from swarm.errors import ConfigurationError
+from swarm.net.bind import Bind
 
 log = structlog.get_logger()
 

@@ -17,15 +17,15 @@ from typing import Any, Final, TypeVar
 
 import attrs
 
-from rendezvous.door.envelope import like
+from rendezvous.api.http.envelope import like
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.store import RootStore
+from swarm.api.results import MAX_CONTENT_BYTES, Result, result_of
 from swarm.content.manifest import decode_manifest
 from swarm.errors import ClosedError, ContentMismatch, MalformedInput
 from swarm.model import Cid, JobId, Status, TaskId
 from swarm.outputs.formats import FORMATS
 from swarm.outputs.rows import rows_of
-from swarm.results import MAX_CONTENT_BYTES, Result, result_of
 from swarm.wire import ResultView
 
 __all__ = ["Place", "Rows", "read_rows", "write_rows"]

@@ -20,50 +20,50 @@ from rendezvous.alerts.recheck import Rechecks
 from rendezvous.alerts.watch import LEDGER_AWAY, SEEN_BY_ALL, STORE_AWAY, STORE_FULL, Watch
 from rendezvous.alerts.webhook import Webhook, read_secret
 from rendezvous.announce import Announcer
+from rendezvous.api.bootstrap import Charter, Site
+from rendezvous.api.dispatch.crawl_delay import HostPaces
+from rendezvous.api.dispatch.event_buffer import EventStream
+from rendezvous.api.dispatch.notify import Notifier
+from rendezvous.api.dispatch.poll import Turns
+from rendezvous.api.dispatch.sessions import Sessions
+from rendezvous.api.dispatch.spot_checks import SpotChecks
+from rendezvous.api.dispatch.waker import Assigner, Waker
+from rendezvous.api.http.auth import Keys, bearer, digest_of, new_key
+from rendezvous.api.http.rate_limit import Limits, RateLimiter
+from rendezvous.api.http.request import Caller
+from rendezvous.api.key_directory import KeyDirectory
+from rendezvous.api.metrics import Metrics
+from rendezvous.api.operator.workers import note_workers_elsewhere
+from rendezvous.api.readiness import Readiness
+from rendezvous.api.resources import Door
 from rendezvous.directory import RootDirectory
-from rendezvous.door.auth import Keys, bearer, digest_of, new_key
-from rendezvous.door.call import Caller
-from rendezvous.door.key_directory import KeyDirectory
-from rendezvous.door.limits import Limits, RateLimiter
-from rendezvous.door.metrics import Metrics
-from rendezvous.door.notify import Notifier
-from rendezvous.door.paces import HostPaces
-from rendezvous.door.readiness import Readiness
-from rendezvous.door.resources import Door
-from rendezvous.door.session import Sessions
-from rendezvous.door.site import Charter, Site
-from rendezvous.door.spot_checks import SpotChecks
-from rendezvous.door.stream import EventStream
-from rendezvous.door.turns import Turns
-from rendezvous.door.waker import Assigner, Waker
-from rendezvous.door.workers import note_workers_elsewhere
 from rendezvous.fleet import KEPT_S, Fleet
-from rendezvous.ledger.admin_ops import PutInvite, PutKey
-from rendezvous.ledger.clock import RESTORED_S
-from rendezvous.ledger.crawl import KIND as CRAWLED
+from rendezvous.ledger.cluster.election import Alone, Office
+from rendezvous.ledger.cluster.registry import BEAT_S, RootCard
+from rendezvous.ledger.jobs.crawl import KIND as CRAWLED
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.neighbours import Alone, Office
-from rendezvous.ledger.ops import LedgerEvent, SeenWorker, SeeWorkers
-from rendezvous.ledger.roots import BEAT_S, RootCard
-from rendezvous.ledger.values import WorkerFacts, WorkerRef
-from rendezvous.outages import Outages
+from rendezvous.ledger.models.admin_ops import PutInvite, PutKey
+from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
+from rendezvous.ledger.models.ops import LedgerEvent, SeenWorker, SeeWorkers
+from rendezvous.ledger.sweep import RESTORED_S
 from rendezvous.peer_thread import PeerThread
 from rendezvous.policy.alarms import AlarmRules
 from rendezvous.policy.eligibility import Demand, check_demand
 from rendezvous.preview import Previews
 from rendezvous.robots import ANSWER_WITHIN_S, RobotsCache
+from rendezvous.robots_outages import Outages
 from rendezvous.settings import RootSettings
 from rendezvous.store import Inline, RootStore
 from swarm.errors import SwarmError
 from swarm.model import Role
-from swarm.signing import JoinLink, format_join_link
+from swarm.protocol.signing import JoinLink, format_join_link
 from swarm.web.agent import trusted_cas, user_agent
 from swarm.web.transfer import origin_of
 from swarm.wire import EthereumSettings, PeerSettings, Requires
 
 if TYPE_CHECKING:
+    from rendezvous.api.dispatch.vouchers import Vouchers
     from rendezvous.chain.reconcile import PayDesk
-    from rendezvous.door.vouchers import Vouchers
 
 log = structlog.get_logger()
 
@@ -230,7 +230,7 @@ async def _vouchers(ledger: Ledger, signer: DigestSigner | None, ethereum: Ether
     """Who signs what is owed on channels; None in an unpaid swarm."""
     if signer is None or ethereum is None:
         return None
-    from rendezvous.door.vouchers import Vouchers
+    from rendezvous.api.dispatch.vouchers import Vouchers
     from rendezvous.money.reader import MoneyReader, read_money
 
     channels = await read_money(ledger, MoneyReader.all_channels, signer.address)

@@ -33,7 +33,7 @@ from demo_chain import REWARD_WEI, ChainFault, DemoChain, answers, node_command,
 from swarm.client import Client, Result
 from swarm.errors import SwarmError
 from swarm.model import TERMINAL, Move, Status, Via
-from swarm.receipts import receipt_fault
+from swarm.protocol.receipts import receipt_fault
 from swarm.wire import NewTask, TaskView
 
 T = TypeVar("T")

@@ -20,8 +20,8 @@ from eth_utils.address import to_checksum_address
 
 from rendezvous.chain import escrow
 from rendezvous.chain.escrow import TaskState
+from swarm.eth.vouchers import chain_task_id
 from swarm.model import Address, TaskId, Wei
-from swarm.vouchers import chain_task_id
 from swarm.wire import TaskView
 
 PROJECT = Path(__file__).resolve().parent.parent

@@ -20,12 +20,12 @@ if os.environ.get("HOME") != HOME:
 
 import click
 
+from rendezvous.api.http.envelope import STATUS_OF
+from rendezvous.api.http.request import ANYONE
+from rendezvous.api.metrics import METRICS
+from rendezvous.api.routes import ROUTES
 from rendezvous.cli import cli as root_cli
 from rendezvous.commands.base import VARIABLES as ROOT_VARIABLES
-from rendezvous.door.call import ANYONE
-from rendezvous.door.envelope import STATUS_OF
-from rendezvous.door.metrics import METRICS
-from rendezvous.door.routes import ROUTES
 from rendezvous.settings import RootSettings
 from swarm.cli.swarm import cli as swarm_cli
 from swarm.cli.worker import worker as worker_cli

@@ -30,15 +30,15 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar
 import attrs
 import msgspec
 
+from swarm.api.http import DoorHttp, data_of
+from swarm.api.results import MAX_CONTENT_BYTES, Result, result_of
+from swarm.api.schedules import ScheduleCalls
+from swarm.api.submissions import chunks, of_new_job
 from swarm.content.car import CarReader
 from swarm.content.manifest import UrlOutcome, decode_manifest
 from swarm.content.walk import FileWalk
-from swarm.door.http import DoorHttp, data_of
 from swarm.errors import ContentMismatch, DoorRefused, DoorUnreachable, JobPaused, MalformedInput
 from swarm.model import Cid, JobId, Settle, Status, TaskId
-from swarm.results import MAX_CONTENT_BYTES, Result, result_of
-from swarm.schedules import ScheduleCalls
-from swarm.submissions import chunks, of_new_job
 from swarm.wire import (
     RECOVERED,
     AcceptedBy,
@@ -320,7 +320,7 @@ class Client(ScheduleCalls):
     # ── change ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def receipt(self, task: TaskId) -> SignedReceipt:
-        """A completed task's receipt; its signatures are the caller's to check (``swarm.receipts``)."""
+        """A completed task's receipt; its signatures are the caller's to check (``swarm.protocol.receipts``)."""
         return self._call("GET", f"/v1/tasks/{task}/receipt", SignedReceipt)
 
     def cancel(self, task: TaskId) -> dict[str, Any]:

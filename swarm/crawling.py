@@ -18,9 +18,9 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from swarm.begun import Begun, rules_key
 from swarm.errors import BadRun, MalformedInput, SwarmError
 from swarm.model import DISCARDED
+from swarm.resume import Begun, rules_key
 
 if TYPE_CHECKING:
     from swarm.client import Client, Receipt
@@ -83,9 +83,9 @@ def crawl(
 
     *Resource handling*: the swarm that runs here ends with the iteration; break out of it, or ``close`` it.
     """
-    from swarm.content.fields import check_here
-    from swarm.content.parse import check_selectors
-    from swarm.content.row_schema import read_schema
+    from swarm.extract.fields import check_here
+    from swarm.extract.parse import check_selectors
+    from swarm.extract.row_schema import read_schema
     from swarm.local import LocalSettings, open_local
     from swarm.web.own_request import read_options
     from swarm.wire import CrawlRules
@@ -181,7 +181,7 @@ def _looks(
 
 
 def _log_skips(client: Client, job: str) -> None:
-    from swarm.content.skips import GUESSES, Skip, explain
+    from swarm.urls.skips import GUESSES, Skip, explain
 
     if (view := client.job(job).crawl) is not None:
         for reason, count in view.left_out.items():
@@ -251,8 +251,8 @@ def starts_of(urls: Iterable[str]) -> tuple[str, ...]:
     Raises:
         MalformedInput: one isn't an address.
     """
-    from swarm.content.scope import strip_visitor_parameters
-    from swarm.content.urls import canonical, with_scheme
+    from swarm.urls.canonical import canonical, with_scheme
+    from swarm.urls.scope import strip_visitor_parameters
 
     starts = (canonical(url if "://" in url else with_scheme(url)) for url in urls)
     return tuple(dict.fromkeys(strip_visitor_parameters(url, keep_session=True) for url in starts))
@@ -306,8 +306,8 @@ def submission_of(
     """The first pages of a crawl, as a door takes them."""
     import msgspec
 
-    from swarm.content.fields import labels_of
-    from swarm.content.urls import host_of
+    from swarm.extract.fields import labels_of
+    from swarm.urls.canonical import host_of
     from swarm.wire import CRAWL_OPTIONS, NewTask, Requires, Submission
 
     told = {**spec, "sitemaps": rules.scope != "page"}

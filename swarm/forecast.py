@@ -1,7 +1,7 @@
 """When a job ends, as a range: a crawl finds more while it fetches, and sites aren't equally quick at all times.
 
 The range comes of how the rate has varied: over the whole job, and over ever shorter parts of it up to now. How often
-it holds is measured by ``tests/unit/test_forecast.py``, on jobs of several kinds.
+it holds is measured by ``tests/swarm/test_forecast.py``, on jobs of several kinds.
 """
 
 from __future__ import annotations

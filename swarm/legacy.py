@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
-from swarm.cli.sources import Reading, open_urls
+from swarm.cli.options.sources import Reading, open_urls
 
 if TYPE_CHECKING:
     import trio
 
+    from swarm.worker.outbox.upload import Uploads
     from swarm.worker.results import Result
-    from swarm.worker.upload import Uploads
 
 __all__: list[str] = []
 

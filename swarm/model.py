@@ -259,7 +259,7 @@ def is_retryable(reason: str, said: bool | None = None) -> bool:
 
 
 class RefusalCode(enum.StrEnum):
-    """Every stable code that the door can answer with. ``rendezvous.door.envelope`` maps each to its HTTP status."""
+    """Every stable code that the door can answer with. ``api.http.envelope`` maps each to its HTTP status."""
 
     # the request itself
     BAD_REQUEST = "bad_request"

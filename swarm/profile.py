@@ -15,10 +15,10 @@ from urllib.parse import urlsplit
 import attrs
 import orjson
 
-from swarm.content.urls import is_same, is_this_machine
-from swarm.door.address import door_address, key_line
+from swarm.api.address import door_address, key_line
 from swarm.errors import ConfigurationError
 from swarm.outputs.outfile import open_outfile
+from swarm.urls.canonical import is_same, is_this_machine
 
 __all__ = ["Profile", "is_plain", "profile_path", "read_profile", "write_profile"]
 

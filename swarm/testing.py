@@ -18,7 +18,7 @@ from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, decode_manifest
 from swarm.errors import DoorUnreachable, IpfsUnreachable
 from swarm.model import Cid, RefusalCode, Status, is_retryable
-from swarm.turn_wire import (
+from swarm.protocol.poll import (
     CancelPush,
     Done,
     Failed,

@@ -131,7 +131,7 @@ CrawlGuard = Literal["traps", "file-types", "parameters", "duplicates", "actions
 
 
 class CrawlRules(Request, frozen=True):
-    """Which links of a crawl's pages are followed. ``swarm.content.scope`` says what the words mean."""
+    """Which links of a crawl's pages are followed. ``swarm.urls.scope`` says what the words mean."""
 
     #: Where the crawl begins; hosts and prefixes are theirs.
     start: Annotated[tuple[Url, ...], Meta(min_length=1, max_length=100)]
@@ -266,7 +266,7 @@ class TaskBody(Answer, frozen=True):
     generation: Annotated[int, Meta(ge=1, le=MAX_INT)] | None = None
     #: What it pays, where it is paid for by a voucher: who runs it holds the voucher to that.
     voucher_wei: WeiText | None = None
-    #: What an earlier crawl stored of the page: ``swarm.content.earlier.Earlier``.
+    #: What an earlier crawl stored of the page: ``swarm.content.previous.Earlier``.
     earlier: dict[str, Any] | None = None
     #: What its requests carry.
     request: RequestOptions | None = None

@@ -1,8 +1,7 @@
-"""What all tests share: a clean environment, and which loop an async test runs on.
+"""Fixtures and hooks shared by all tests.
 
-Async tests below ``tests/rendezvous``, ``tests/chain`` and ``tests/dashboard`` run on asyncio, all others on trio; a
-test, class or module that is marked itself keeps its mark. pytest-trio's own trio mode would mark *every* test below a
-folder, sync ones too.
+Async tests under ``tests/rendezvous`` run on asyncio and all others on trio, unless they carry a mark of their own.
+pytest-trio's trio mode is not used because it also marks synchronous tests.
 """
 
 from __future__ import annotations
@@ -20,8 +19,6 @@ import structlog
 from hypothesis import HealthCheck, settings
 
 from tests.postgres import Postgres, postgres_cluster
-
-ASYNCIO_ROOMS = ("rendezvous", "chain", "dashboard")
 
 # A run tries the same values as the one before, so that what fails was broken by a change; nor does a slow machine fail
 # what is right. With ``--hypothesis-profile=search`` it looks for others.
@@ -102,4 +99,4 @@ def _is_async(test: object) -> bool:
 def loop_of(path: Path) -> str:
     """``asyncio`` or ``trio``, by the room that the test file is in."""
     room = path.relative_to(Path(__file__).parent).parts[0]
-    return "asyncio" if room in ASYNCIO_ROOMS else "trio"
+    return "asyncio" if room == "rendezvous" else "trio"

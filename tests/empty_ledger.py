@@ -6,8 +6,8 @@ import functools
 import tempfile
 from pathlib import Path
 
-from rendezvous.ledger.engine import open_engine
-from rendezvous.ledger.migrate import migrate
+from rendezvous.ledger.db.engine import open_engine
+from rendezvous.ledger.db.migrate import migrate
 
 
 def write_empty_ledger(path: Path) -> None:

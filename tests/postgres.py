@@ -21,8 +21,8 @@ from typing import Any, Final
 import attrs
 import psycopg
 
-from rendezvous.ledger.engine import open_engine
-from rendezvous.ledger.migrate import migrate
+from rendezvous.ledger.db.engine import open_engine
+from rendezvous.ledger.db.migrate import migrate
 from tests.free_port import free_port
 from tests.patience import PATIENCE_S
 from tests.tied import directory_of_this_run, tied

@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from rendezvous.ledger.fields import FieldRun, KeptWarning
+from rendezvous.ledger.jobs.field_stats import FieldRun, KeptWarning
 from rendezvous.policy.field_counts import Example, FieldCounts
 from rendezvous.policy.fields import EMPTY, TYPES, Drop
 from swarm.wire import FieldWarning, encode

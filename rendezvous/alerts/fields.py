@@ -24,10 +24,10 @@ from rendezvous.alerts.board import Alerts
 from rendezvous.alerts.field_warnings import build_warnings
 from rendezvous.alerts.recheck import Rechecks
 from rendezvous.alerts.runs import RunReviewer
-from rendezvous.ledger.admin_ops import Pause
-from rendezvous.ledger.fields import DonePage, FieldRun, KeepFields, KeptFields, KeptWarning, packed
+from rendezvous.ledger.cluster.election import Office
+from rendezvous.ledger.jobs.field_stats import DonePage, FieldRun, KeepFields, KeptFields, KeptWarning, packed
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.neighbours import Office
+from rendezvous.ledger.models.admin_ops import Pause
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.field_counts import FieldCounts, Recheck, page_letter
 from rendezvous.policy.fields import Drop, kind_of
@@ -35,11 +35,11 @@ from rendezvous.policy.pauses import Scope
 from rendezvous.store import RootStore
 from swarm.content.cid import is_raw
 from swarm.content.manifest import Manifest, decode_manifest
-from swarm.content.required import missing_in
-from swarm.content.scope import matches
 from swarm.content.walk import MAX_CONTENT_BYTES, FileWalk
 from swarm.errors import ContentMismatch, MalformedInput, SwarmError
+from swarm.extract.required import missing_in
 from swarm.model import Cid, JobId, Reason
+from swarm.urls.scope import matches
 from swarm.wire import FieldWarning
 
 __all__ = ["DROPPED", "GUARD", "FieldGuard"]

@@ -14,10 +14,10 @@ from typing import Any, Final
 import structlog
 from uuid_utils import uuid7
 
-from rendezvous.ledger.crawl import KIND
-from rendezvous.ledger.fields import FieldRun
+from rendezvous.ledger.jobs.crawl import KIND
+from rendezvous.ledger.jobs.field_stats import FieldRun
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.ops import PreparedTask, Submit
+from rendezvous.ledger.models.ops import PreparedTask, Submit
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.field_counts import Recheck
 from swarm.model import TERMINAL, Cid, Refusal, Status

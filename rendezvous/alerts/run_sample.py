@@ -12,11 +12,10 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from rendezvous.ledger.jobs.runs import SAMPLE_PAGES, FinishedJob, FinishedTask
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.runs import SAMPLE_PAGES, FinishedJob, FinishedTask
 from rendezvous.policy.runs import FEW_PAGES, Page, Run
 from rendezvous.store import RootStore
-from swarm.content.earlier import GONE_STATUS
 from swarm.content.login import (
     ANONYMOUS,
     LOGIN_REQUIRED,
@@ -27,6 +26,7 @@ from swarm.content.login import (
     is_moved,
 )
 from swarm.content.manifest import UrlOutcome, decode_manifest
+from swarm.content.previous import GONE_STATUS
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import DUPLICATE, GONE, Cid
 from swarm.wire import REQUEST

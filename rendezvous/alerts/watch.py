@@ -18,7 +18,7 @@ import structlog
 from rendezvous.alerts import Alerts
 from rendezvous.alerts.fields import DROPPED
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.ops import LedgerEvent
+from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.policy.alarms import WINDOW_S, AlarmRules, Counts, check_count, check_queue_age, check_success
 from swarm.errors import SwarmError
 from swarm.model import Move, Reason

@@ -23,8 +23,8 @@ import structlog
 
 from rendezvous.alerts import Alert
 from swarm.errors import ConfigurationError
-from swarm.identity import read_private
-from swarm.reasons import reason_of
+from swarm.net.error_text import reason_of
+from swarm.protocol.identity import read_private
 
 log = structlog.get_logger()
 

@@ -9,8 +9,8 @@ import attrs
 
 from rendezvous.chain import escrow
 from rendezvous.money.ops import Intent, IntentKind
+from swarm.eth.vouchers import Channel, chain_task_id
 from swarm.model import Address, Wei
-from swarm.vouchers import Channel, chain_task_id
 
 #: Items of one transaction (`escrow.md` §7: measured ceilings with a margin).
 BATCH_MOST: Final[Mapping[str, int]] = {

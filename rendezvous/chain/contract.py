@@ -15,8 +15,8 @@ from rendezvous.chain.escrow import ChainTask, ContractEvent, TaskState
 from rendezvous.chain.finality import Finality
 from rendezvous.chain.rpc import Call, Portion, Rpc, check_answers
 from swarm.errors import RpcSaid
+from swarm.eth.vouchers import NO_CHANNEL, Channel
 from swarm.model import Address, Wei
-from swarm.vouchers import NO_CHANNEL, Channel
 
 T = TypeVar("T")
 

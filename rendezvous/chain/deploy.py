@@ -19,11 +19,11 @@ from rendezvous.chain.fees import first_fees
 from rendezvous.chain.keys import LocalSigner
 from rendezvous.chain.rpc import shown_url
 from rendezvous.directory import ContractFile
-from swarm.amounts import show_wei
 from swarm.errors import ConfigurationError, RpcSaid, RpcUnreachable
-from swarm.mined import await_receipt
+from swarm.eth.amounts import show_wei
+from swarm.eth.confirmations import await_receipt
 from swarm.model import Address, Wei
-from swarm.reasons import reason_of
+from swarm.net.error_text import reason_of
 
 if TYPE_CHECKING:
     from web3 import Web3

@@ -17,8 +17,8 @@ from typing import Any, Final
 import attrs
 
 from swarm.errors import MalformedInput
+from swarm.eth.vouchers import Channel
 from swarm.model import Address, Cid, Wei
-from swarm.vouchers import Channel
 
 NO_ADDRESS: Final = "0x" + "00" * 20
 _SELECTOR_BYTES: Final = 4

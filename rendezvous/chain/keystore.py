@@ -16,8 +16,8 @@ from typing import Any, Final
 import msgspec
 
 from swarm.errors import ConfigurationError
-from swarm.identity import write_private
 from swarm.model import Address
+from swarm.protocol.identity import write_private
 
 _KEY_BYTES: Final = 32
 #: The order of secp256k1: a key is below it, and above zero.

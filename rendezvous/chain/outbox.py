@@ -19,8 +19,8 @@ import structlog
 
 from rendezvous.chain.compose import Purse, batches, compose, is_met
 from rendezvous.chain.contract import PayerOnChain
+from rendezvous.chain.failed_batches import Judge, is_empty_wallet, true_already
 from rendezvous.chain.fees import Fees, first_fees, raised
-from rendezvous.chain.judge import Judge, is_empty_wallet, true_already
 from rendezvous.chain.keys import LocalSigner
 from rendezvous.chain.view import ChainView, Receipt, Rules, Worry, WorryCode, look
 from rendezvous.ledger.ledger import Ledger
@@ -28,7 +28,7 @@ from rendezvous.money import ops
 from rendezvous.money.ops import Intent, SenderHeld, Transaction, TxState, Verdict
 from rendezvous.money.reader import MoneyReader, read_money
 from swarm.errors import RpcSaid, RpcUnreachable, SwarmError
-from swarm.json_rpc import is_execution_error, least_tip_wei
+from swarm.eth.json_rpc import is_execution_error, least_tip_wei
 from swarm.model import Wei
 
 log = structlog.get_logger()

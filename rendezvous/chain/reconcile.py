@@ -26,9 +26,9 @@ from rendezvous.chain.outbox import Outbox, SenderLost
 from rendezvous.chain.rpc import Rpc, check_answers, open_rpc, shown_url
 from rendezvous.chain.view import ChainView, Rules, Worry, WorryCode
 from rendezvous.funding import uncovered_tasks
+from rendezvous.ledger.cluster.election import Office
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.neighbours import Office
-from rendezvous.ledger.ops import LedgerEvent
+from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.money.ops import ClaimSender, Sender, SenderHeld
 from rendezvous.money.reader import MoneyReader, read_money
 from swarm.errors import ConfigurationError, LedgerUnavailable, RpcSaid, RpcUnreachable

@@ -16,8 +16,8 @@ import aiohttp
 import orjson
 
 from swarm.errors import RpcSaid, RpcUnreachable
-from swarm.json_rpc import NoAnswer, decode_body, is_crowded, result_of
-from swarm.reasons import reason_of
+from swarm.eth.json_rpc import NoAnswer, decode_body, is_crowded, result_of
+from swarm.net.error_text import reason_of
 
 #: A node that takes longer is asked again at the next sweep, seconds.
 TIMEOUT_S: Final = 10.0

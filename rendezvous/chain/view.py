@@ -12,7 +12,7 @@ from rendezvous.chain import escrow
 from rendezvous.chain.rpc import Call, check_answers
 from rendezvous.money.ops import Book, Sender, TxState
 from swarm.errors import RpcSaid
-from swarm.json_rpc import is_unknown_method
+from swarm.eth.json_rpc import is_unknown_method
 from swarm.model import Wei
 
 if TYPE_CHECKING:

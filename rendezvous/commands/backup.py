@@ -82,7 +82,7 @@ def restore(settings: RootSettings, backup: Path) -> None:
     """
     from rendezvous.backup import restore_all
     from rendezvous.directory import ledger_url_in
-    from rendezvous.ledger.engine import open_engine
+    from rendezvous.ledger.db.engine import open_engine
 
     engine = open_engine(settings.ledger or ledger_url_in(settings.data))
     try:
@@ -110,8 +110,8 @@ def upgrade(settings: RootSettings, directory: Path) -> None:
     """
     from rendezvous.directory import LEDGER_COPY
     from rendezvous.ledger.backup import refuse_running
-    from rendezvous.ledger.migrate import look, migrate
-    from swarm.identity import lock_directory
+    from rendezvous.ledger.db.migrate import look, migrate
+    from swarm.protocol.identity import lock_directory
 
     with lock_directory(find(settings).path), existing_ledger(settings) as (engine, where):
         found = look(engine)

@@ -15,18 +15,18 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from rendezvous.settings import RootSettings
-from swarm.command_line import setting_option
 from swarm.errors import ConfigurationError
 from swarm.model import Refusal
+from swarm.process.command_line import setting_option
 from swarm.settings import ENVIRONMENT_PREFIX, declared, duration_s, load
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import Engine
 
     from rendezvous.directory import RootDirectory
-    from rendezvous.ledger.ops import Op
+    from rendezvous.ledger.models.ops import Op
     from rendezvous.money.reader import MoneyReader
-    from swarm.chain_reader import ChainReader
+    from swarm.eth.chain_reader import ChainReader
     from swarm.model import Address
 
 T = TypeVar("T")
@@ -89,7 +89,7 @@ def rpc_of(settings: RootSettings) -> str:
 @contextlib.contextmanager
 def open_node(settings: RootSettings, *, chain_id: int | None = None) -> Iterator[ChainReader]:
     """The chain's node, which is of this chain where one is named."""
-    from swarm.chain_reader import open_chain_reader
+    from swarm.eth.chain_reader import open_chain_reader
 
     with open_chain_reader(rpc_of(settings)) as node:
         if chain_id is not None:
@@ -137,8 +137,8 @@ def open_ledger_engine(settings: RootSettings, *, migrates: bool = True) -> Iter
     Raises:
         ConfigurationError: the root's ledger isn't in its directory, and isn't named: an invite would go to a new one.
     """
-    from rendezvous.ledger.engine import open_engine
-    from rendezvous.ledger.migrate import migrate
+    from rendezvous.ledger.db.engine import open_engine
+    from rendezvous.ledger.db.migrate import migrate
     from swarm.logs import write_unless_done
 
     write_unless_done("info")

@@ -14,8 +14,8 @@ import click
 from rendezvous.commands.base import apply, options, payer_of, paying, read_money
 from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
-from swarm.amounts import parse_wei, show_wei
 from swarm.errors import ConfigurationError
+from swarm.eth.amounts import parse_wei, show_wei
 
 if TYPE_CHECKING:
     from rendezvous.money.channels import ChannelRow

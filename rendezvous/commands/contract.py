@@ -26,8 +26,8 @@ from rendezvous.commands.base import (
 )
 from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
-from swarm.amounts import show_wei
 from swarm.errors import ConfigurationError
+from swarm.eth.amounts import show_wei
 
 if TYPE_CHECKING:
     from rendezvous.chain.deploy import DeployPlan

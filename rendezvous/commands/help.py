@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import click
 
-from swarm import command_line
+from swarm.process import command_line
 
 #: Section → commands; beside each stands the first sentence of its own help.
 COMMAND_SECTIONS: Final[Mapping[str, Sequence[str]]] = {

@@ -50,8 +50,8 @@ def migrate(context: click.Context, /, check: bool, settings: RootSettings) -> N
         if check:
             raise ConfigurationError("--check goes with no backup and no restore", hint="leave one of them out")
         return
-    from rendezvous.ledger.migrate import look
-    from rendezvous.ledger.migrate import migrate as bring_up
+    from rendezvous.ledger.db.migrate import look
+    from rendezvous.ledger.db.migrate import migrate as bring_up
 
     with existing_ledger(settings) as (engine, where):
         found = look(engine) if check else bring_up(engine)
@@ -101,7 +101,7 @@ def restore(settings: RootSettings, file: Path) -> None:
     paid twice.
     """
     from rendezvous.ledger.backup import restore as put_back
-    from swarm.identity import lock_directory
+    from swarm.protocol.identity import lock_directory
 
     with existing_ledger(settings, existing=False) as (engine, where):
         alone = lock_directory(settings.data) if engine.dialect.name == "sqlite" else contextlib.nullcontext()
@@ -113,7 +113,7 @@ def restore(settings: RootSettings, file: Path) -> None:
 @contextlib.contextmanager
 def existing_ledger(settings: RootSettings, *, existing: bool = True) -> Iterator[tuple[Engine, str]]:
     """The ledger's database, and its name; one that must exist isn't made by looking for it."""
-    from rendezvous.ledger.faults import name_of
+    from rendezvous.ledger.db.errors import name_of
 
     with open_ledger_engine(settings, migrates=False) as engine:
         where = name_of(engine.url)

@@ -25,8 +25,8 @@ from rendezvous.commands.base import (
 )
 from rendezvous.commands.help import Command, Group
 from rendezvous.settings import RootSettings
-from swarm.amounts import parse_wei, show_wei
 from swarm.errors import ConfigurationError
+from swarm.eth.amounts import parse_wei, show_wei
 
 if TYPE_CHECKING:
     from swarm.model import Wei
@@ -168,7 +168,7 @@ def withdraw(settings: RootSettings, amount: str, to: str) -> None:
     Rewards of tasks under way aren't free.
     """
     from rendezvous.money.ops import AddIntent, IntentKind
-    from swarm.signing import is_address
+    from swarm.protocol.signing import is_address
 
     amount_wei = _positive(amount)
     if not is_address(to):

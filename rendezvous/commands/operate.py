@@ -19,12 +19,12 @@ import orjson
 from rendezvous.commands.base import duration_of, find, options
 from rendezvous.commands.help import Command
 from rendezvous.settings import RootSettings
-from swarm.door.address import door_address, key_line
+from swarm.api.address import door_address, key_line
 from swarm.durations import age
 from swarm.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from swarm.door.http import DoorHttp
+    from swarm.api.http import DoorHttp
 
 #: What one import carries at most: below the door's own caps.
 PIECE_LINES: Final = 5_000
@@ -60,13 +60,13 @@ def _command(*examples: tuple[str, str], name: str | None = None) -> Callable[[C
 
 def open_door(url: str, key: str) -> DoorHttp:
     """A root's door, by an operator's key."""
-    from swarm.door.http import DoorHttp
+    from swarm.api.http import DoorHttp
 
     return DoorHttp(url, key, hint="is the root running? --url says where else it is")
 
 
 def _ask(door: DoorHttp, method: str, path: str, body: bytes | None = None) -> dict[str, Any]:
-    from swarm.door.http import data_of
+    from swarm.api.http import data_of
 
     return data_of(door.send(method, path, body=body), dict[str, Any])
 
@@ -86,7 +86,7 @@ def _door_of(settings: RootSettings, url: str | None, key_file: Path | None) -> 
     Raises:
         ConfigurationError: there is no root or key where one was looked for.
     """
-    from swarm.content.urls import is_same
+    from swarm.urls.canonical import is_same
 
     url = None if url is None else door_address(url)
     if url is None or key_file is None:

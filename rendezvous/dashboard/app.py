@@ -20,17 +20,17 @@ from urllib.parse import quote, unquote
 import structlog
 from aiohttp import web
 
+from rendezvous.api.http.auth import bearer, digest_of
+from rendezvous.api.http.envelope import STATUS_OF, data, refusal_of, refused
+from rendezvous.api.http.rate_limit import client_address
+from rendezvous.api.http.request import Caller
+from rendezvous.api.resources import Door
+from rendezvous.cache import Shared
 from rendezvous.dashboard.login import LINK_S, LOGIN_S, Logins, comes_from_us, comes_over_tls
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, Reply, address
 from rendezvous.dashboard.rendering import render, static_digest, static_file
 from rendezvous.dashboard.routes import PAGES
-from rendezvous.door.auth import bearer, digest_of
-from rendezvous.door.call import Caller
-from rendezvous.door.envelope import STATUS_OF, data, refusal_of, refused
-from rendezvous.door.limits import client_address
-from rendezvous.door.resources import Door
-from rendezvous.ledger.admin_ops import UseLoginLink
-from rendezvous.shared import Shared
+from rendezvous.ledger.models.admin_ops import UseLoginLink
 from swarm.errors import SwarmError
 from swarm.model import Refusal, RefusalCode, Role
 from swarm.wire import Answer, check_storable

@@ -11,9 +11,9 @@ from functools import partial
 
 import attrs
 
+from rendezvous.api.http.envelope import STATUS_OF, or_refusal
+from rendezvous.api.resources import Door
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, address
-from rendezvous.door.envelope import STATUS_OF, or_refusal
-from rendezvous.door.resources import Door
 from swarm.model import Refusal, RefusalCode
 
 #: What the address and the form of an action say, by name.

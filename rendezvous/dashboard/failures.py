@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from rendezvous.api.resources import Door
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, address
-from rendezvous.door.resources import Door
-from rendezvous.ledger.ops import Replay
+from rendezvous.ledger.models.ops import Replay
 from swarm.model import Reason, Refusal, TaskId
 
 if TYPE_CHECKING:

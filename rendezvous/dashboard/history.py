@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from rendezvous.api.http.integers import whole_number
+from rendezvous.api.resources import Door
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute
-from rendezvous.door.numbers import whole_number
-from rendezvous.door.resources import Door
 from swarm.wire import MAX_INT
 
 A_PAGE: Final = 100

@@ -6,11 +6,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from rendezvous.api.resources import Door
 from rendezvous.dashboard import jobs, rows, start, tasks
 from rendezvous.dashboard.confirmation import Action, confirmed
 from rendezvous.dashboard.page import PageRequest, PageRoute
-from rendezvous.door.resources import Door
-from rendezvous.ledger.ops import Cancel, Replay
+from rendezvous.ledger.models.ops import Cancel, Replay
 from swarm.model import Refusal
 
 

@@ -8,17 +8,17 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final
 
+from rendezvous.api.requester.tasks import WhyView, why_waits
+from rendezvous.api.resources import Door
 from rendezvous.dashboard.failures import MEANING
 from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.progress import chart_of, forecasts
-from rendezvous.door.resources import Door
-from rendezvous.door.tasks import WhyView, why_waits
-from rendezvous.ledger.job_reader import slowest_s
 from rendezvous.ledger.reader import LedgerReader
+from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.policy.pauses import Scope
-from swarm.content.skips import explain
 from swarm.forecast import Forecast
 from swarm.model import Refusal, RefusalCode
+from swarm.urls.skips import explain
 from swarm.wire import REQUEST, AcceptedBy, CrawlRules, JobView, OnDrop
 
 A_PAGE: Final = 25

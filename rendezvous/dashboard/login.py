@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 
 from aiohttp import web
 
-from rendezvous.door.site import Charter
+from rendezvous.api.bootstrap import Charter
 
 #: How long a login is good, seconds.
 LOGIN_S: Final = 7 * 86_400.0

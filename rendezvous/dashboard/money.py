@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from rendezvous.api.http.integers import whole_number
+from rendezvous.api.resources import Door
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute
-from rendezvous.door.numbers import whole_number
-from rendezvous.door.resources import Door
 from rendezvous.funding import uncovered_tasks
 from swarm.model import Refusal, RefusalCode
 from swarm.wire import MAX_INT

@@ -6,12 +6,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from rendezvous.api.operator import admin, rules
+from rendezvous.api.operator.admin import AdmitCall, RevokeCall
+from rendezvous.api.operator.rules import RuleCall, RuleView
+from rendezvous.api.resources import Door
 from rendezvous.dashboard.confirmation import Action, Choice, confirmed
 from rendezvous.dashboard.page import PageRequest, PageRoute
-from rendezvous.door import admin, rules
-from rendezvous.door.admin import AdmitCall, RevokeCall
-from rendezvous.door.resources import Door
-from rendezvous.door.rules import RuleCall, RuleView
 from swarm.model import Refusal
 
 _HELD: Final = "What workers hold already they may finish."

@@ -5,11 +5,11 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from rendezvous.api.resources import Door
 from rendezvous.dashboard import problems
 from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.progress import forecasts
 from rendezvous.dashboard.sites import at_work
-from rendezvous.door.resources import Door
 from swarm.model import TERMINAL, Status
 
 if TYPE_CHECKING:

@@ -14,8 +14,8 @@ import attrs
 import msgspec
 from aiohttp import web
 
-from rendezvous.door.call import Caller, Posted
-from rendezvous.door.resources import Door
+from rendezvous.api.http.request import Caller, Posted
+from rendezvous.api.resources import Door
 from swarm.errors import MalformedInput
 from swarm.model import Refusal
 

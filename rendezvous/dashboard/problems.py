@@ -15,7 +15,7 @@ from rendezvous.policy.pauses import Scope
 
 if TYPE_CHECKING:
     from rendezvous.alerts import Alert
-    from rendezvous.ledger.site_reader import DeadLetters
+    from rendezvous.ledger.readers.hosts import DeadLetters
     from rendezvous.policy.pauses import Pause
 
 

@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 import orjson
 
-from rendezvous.ledger.site_reader import COUNTED
-from swarm.amounts import show_wei
+from rendezvous.ledger.readers.hosts import COUNTED
 from swarm.durations import age
+from swarm.eth.amounts import show_wei
 
 if TYPE_CHECKING:
     from jinja2 import Environment

@@ -10,9 +10,9 @@ from typing import Any, Final
 import structlog
 from aiohttp import web
 
+from rendezvous.api.resources import Door
 from rendezvous.dashboard.jobs import no_job
 from rendezvous.dashboard.page import Page, PageRequest
-from rendezvous.door.resources import Door
 from rendezvous.stored_rows import Place, read_rows, write_rows
 from swarm.errors import MalformedInput
 from swarm.model import Refusal

@@ -9,14 +9,14 @@ from typing import Final
 
 import msgspec
 
+from rendezvous.api.requester.schedules import add, start_now
+from rendezvous.api.resources import Door
 from rendezvous.dashboard.confirmation import Action, confirmed
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, address
-from rendezvous.door.resources import Door
-from rendezvous.door.schedules import add, start_now
-from rendezvous.ledger.schedules import ChangeSchedule
-from swarm.content.urls import host_of
+from rendezvous.ledger.jobs.schedules import ChangeSchedule
 from swarm.model import Refusal, RefusalCode
-from swarm.schedule_wire import LEFT_OUT, NewSchedule, ScheduleView
+from swarm.protocol.schedules import LEFT_OUT, NewSchedule, ScheduleView
+from swarm.urls.canonical import host_of
 from swarm.wire import LAST, Submission
 
 A_PAGE: Final = 100

@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
+from rendezvous.api.operator.rules import host_named
+from rendezvous.api.operator.workers import id_of
+from rendezvous.api.resources import Door
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute
-from rendezvous.door.resources import Door
-from rendezvous.door.rules import host_named
-from rendezvous.door.workers import id_of
-from rendezvous.ledger.site_reader import Site
-from rendezvous.policy.pacing import Bucket, check_host, pace
+from rendezvous.ledger.readers.hosts import Site
 from rendezvous.policy.pauses import Scope
+from rendezvous.policy.rate_limit import Bucket, check_host, pace
 from swarm.model import Refusal, RefusalCode
 
 if TYPE_CHECKING:

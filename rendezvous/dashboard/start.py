@@ -11,20 +11,20 @@ from typing import Any, Final
 import attrs
 import msgspec
 
+from rendezvous.api.requester.submit import submit
+from rendezvous.api.requester.tasks import change_rules as change
+from rendezvous.api.resources import Door
 from rendezvous.dashboard.jobs import crawl_command, no_job
 from rendezvous.dashboard.page import Page, PageRequest, Redirect, address
 from rendezvous.dashboard.schedules import schedule_crawl
-from rendezvous.door.resources import Door
-from rendezvous.door.submit import submit
-from rendezvous.door.tasks import change_rules as change
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.policy.pacing import check_host
 from rendezvous.policy.pauses import check_paused, pauses_of
+from rendezvous.policy.rate_limit import check_host
 from rendezvous.preview import Preview
-from swarm.content.urls import host_of
 from swarm.crawling import starts_of, submission_of
 from swarm.errors import MalformedInput
 from swarm.model import Refusal, RefusalCode
+from swarm.urls.canonical import host_of
 from swarm.wire import REQUEST, CrawlRules, JobView, Submission, encode
 
 #: Fields that the form has at first, and at most.
@@ -74,7 +74,7 @@ class Filled:
         Raises:
             MalformedInput: it makes no sense.
         """
-        from swarm.content.parse import check_selectors  # half a second, which most roots never need
+        from swarm.extract.parse import check_selectors  # half a second, which most roots never need
 
         taken = [(name, selector) for name, selector in self.fields if name or selector]
         for name, selector in taken:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from rendezvous.api.requester.tasks import WhyView, why_waits
+from rendezvous.api.resources import Door
 from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.rows import columns_of
-from rendezvous.door.resources import Door
-from rendezvous.door.tasks import WhyView, why_waits
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.stored_rows import Place, read_rows
 from swarm import wire

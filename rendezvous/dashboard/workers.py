@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from rendezvous.api.operator import workers as nodes
+from rendezvous.api.resources import Door
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute
-from rendezvous.door import workers as nodes
-from rendezvous.door.resources import Door
 from swarm.model import Refusal
 
 if TYPE_CHECKING:

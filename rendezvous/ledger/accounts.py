@@ -6,14 +6,14 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final
 
-from rendezvous.ledger.admin_ops import Admit, Enrol, PutInvite, PutKey, Revoke, Revoked, UseLoginLink
-from rendezvous.ledger.endings import give_back
-from rendezvous.ledger.ops import KeepAcceptance, KeepSigningKey, RemoveWorker, SeeWorkers
-from rendezvous.ledger.rows import WorkerRow
-from rendezvous.ledger.rules import note
-from rendezvous.ledger.transaction import Transaction
-from rendezvous.ledger.values import WorkerRef
-from rendezvous.ledger.writer import Sql
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.models.admin_ops import Admit, Enrol, PutInvite, PutKey, Revoke, Revoked, UseLoginLink
+from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.models.ops import KeepAcceptance, KeepSigningKey, RemoveWorker, SeeWorkers
+from rendezvous.ledger.models.rows import WorkerRow
+from rendezvous.ledger.state.rules import note
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.failures import give_back
 from swarm.model import Actor, Address, Refusal, RefusalCode, Role
 from swarm.wire import encode
 

@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Final
 
-from rendezvous.ledger.admin_ops import (
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.models.admin_ops import (
     ApproveVersion,
     FailByHand,
     KeepApart,
@@ -18,18 +19,17 @@ from rendezvous.ledger.admin_ops import (
     Resume,
     TakeBack,
 )
-from rendezvous.ledger.endings import fail, give_back
-from rendezvous.ledger.guards import not_found
-from rendezvous.ledger.ops import Cancel, Ended, Replay
-from rendezvous.ledger.records import requeue_held
-from rendezvous.ledger.rows import TaskRow
-from rendezvous.ledger.rules import APART, OPERATION, note
-from rendezvous.ledger.submit import holders_of, jobs_by_id, take_key
-from rendezvous.ledger.transaction import Transaction
-from rendezvous.ledger.values import WorkerRef
-from rendezvous.ledger.writer import Sql
+from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.models.ops import Cancel, Ended, Replay
+from rendezvous.ledger.models.rows import TaskRow
+from rendezvous.ledger.state.rules import APART, OPERATION, note
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.failures import fail, give_back
+from rendezvous.ledger.tasks.guards import not_found
+from rendezvous.ledger.tasks.quarantine import requeue_held
+from rendezvous.ledger.tasks.submit import holders_of, jobs_by_id, take_key
 from rendezvous.policy.pauses import Scope
-from rendezvous.policy.records import CLEAN, check_record, lifted, quarantined
+from rendezvous.policy.quarantine import CLEAN, check_record, lifted, quarantined
 from swarm.model import TERMINAL, Actor, Move, Refusal, RefusalCode, Status, TaskId
 
 __all__ = [

@@ -20,12 +20,12 @@ from typing import Final
 from sqlalchemy.engine import Engine
 from sqlalchemy.exc import SQLAlchemyError
 
-from rendezvous.ledger.engine import open_engine
-from rendezvous.ledger.faults import name_of, said, unavailable
-from rendezvous.ledger.migrate import copy_sqlite, look, migrate, written_whole
-from rendezvous.ledger.postgres import WRITING, lock_key
-from rendezvous.ledger.roots import live_roots
-from rendezvous.ledger.tables import TERM, metadata
+from rendezvous.ledger.cluster.registry import live_roots
+from rendezvous.ledger.db.engine import open_engine
+from rendezvous.ledger.db.errors import name_of, said, unavailable
+from rendezvous.ledger.db.migrate import copy_sqlite, look, migrate, written_whole
+from rendezvous.ledger.db.postgres import WRITING, lock_key
+from rendezvous.ledger.db.tables import TERM, metadata
 from swarm.errors import ConfigurationError, LedgerUnavailable
 
 __all__ = ["back_up", "refuse_running", "restore"]

@@ -17,21 +17,26 @@ import attrs
 import structlog
 from sqlalchemy.engine import Engine
 
-from rendezvous.ledger import accounts, admin, admin_ops, archive, clock, crawl, fields, ops, progress, runs, schedules
-from rendezvous.ledger.claim import answer, assign, grant
-from rendezvous.ledger.cookies import SaveCookies, save_cookies
-from rendezvous.ledger.hooks import load_money
-from rendezvous.ledger.live import Fleet
-from rendezvous.ledger.ops import LedgerEvent, Op
-from rendezvous.ledger.pace import Hosts
-from rendezvous.ledger.requests import HoldsProxy, holds_proxy
-from rendezvous.ledger.rules import Book
+from rendezvous.ledger import accounts, admin, progress
+from rendezvous.ledger import sweep as clock
+from rendezvous.ledger.db.writer import open_writer
+from rendezvous.ledger.jobs import crawl, runs, schedules
+from rendezvous.ledger.jobs import field_stats as fields
+from rendezvous.ledger.jobs.cookies import SaveCookies, save_cookies
+from rendezvous.ledger.models import admin_ops, ops
+from rendezvous.ledger.models.ops import LedgerEvent, Op
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.shared_pace import SharedPace, Tokens, TokensWanted
-from rendezvous.ledger.submit import SPOT_CHECKED, submit
-from rendezvous.ledger.transaction import Transaction
-from rendezvous.ledger.turns import settle
-from rendezvous.ledger.writer import open_writer
+from rendezvous.ledger.state.hooks import load_money
+from rendezvous.ledger.state.hosts import Hosts
+from rendezvous.ledger.state.live_workers import Fleet
+from rendezvous.ledger.state.rules import Book
+from rendezvous.ledger.state.shared_rate_limit import SharedPace, Tokens, TokensWanted
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks import archive
+from rendezvous.ledger.tasks.claim import answer, assign, grant
+from rendezvous.ledger.tasks.report import settle
+from rendezvous.ledger.tasks.request_options import HoldsProxy, holds_proxy
+from rendezvous.ledger.tasks.submit import SPOT_CHECKED, submit
 from swarm.errors import LedgerUnavailable, SwarmError
 
 __all__ = ["Group", "LedgerCore"]

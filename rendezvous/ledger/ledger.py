@@ -27,13 +27,15 @@ from sqlalchemy.engine import Engine
 
 from rendezvous.histogram import COMMIT_BOUNDS_S, Histogram
 from rendezvous.ledger.admin import BATCH
+from rendezvous.ledger.cluster.clock import LedgerClock
+from rendezvous.ledger.cluster.election import Alone, Office, RootsTogether
+from rendezvous.ledger.cluster.event_delivery import EventDelivery
 from rendezvous.ledger.core import Group, LedgerCore, weight_of
-from rendezvous.ledger.engine import BUSY_TIMEOUT_MS, open_engine, open_reading_engine
-from rendezvous.ledger.event_delivery import EventDelivery
-from rendezvous.ledger.ledger_time import LedgerClock
-from rendezvous.ledger.migrate import migrate
-from rendezvous.ledger.neighbours import Alone, Office, RootsTogether
-from rendezvous.ledger.ops import (
+from rendezvous.ledger.db.engine import BUSY_TIMEOUT_MS, open_engine, open_reading_engine
+from rendezvous.ledger.db.migrate import migrate
+from rendezvous.ledger.db.postgres import OpenConnections, database_time
+from rendezvous.ledger.models.base import Answer, Operation
+from rendezvous.ledger.models.ops import (
     Cancel,
     ClearLanes,
     Ended,
@@ -46,12 +48,10 @@ from rendezvous.ledger.ops import (
     Sweep,
     TakeTurn,
 )
-from rendezvous.ledger.pace import repace
-from rendezvous.ledger.postgres import OpenConnections, database_time
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.shared_pace import SharedPace
-from rendezvous.ledger.values import Answer, Operation
+from rendezvous.ledger.state.hosts import repace
+from rendezvous.ledger.state.shared_rate_limit import SharedPace
 from swarm.errors import ClosedError, LedgerUnavailable
 from swarm.model import Status
 

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
-from rendezvous.ledger.job_reader import STEP_S
-from rendezvous.ledger.neighbours import Office
-from rendezvous.ledger.transaction import Transaction
-from rendezvous.ledger.values import Operation
-from rendezvous.ledger.writer import Sql
+from rendezvous.ledger.cluster.election import Office
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.models.base import Operation
+from rendezvous.ledger.readers.jobs import STEP_S
+from rendezvous.ledger.state.transaction import Transaction
 from swarm.errors import SwarmError
 from swarm.forecast import outlived
 from swarm.model import JobId

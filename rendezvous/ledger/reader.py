@@ -12,19 +12,19 @@ from typing import TYPE_CHECKING, Any, Final
 
 from sqlalchemy.engine import Engine
 
-from rendezvous.ledger.hooks import load_money
-from rendezvous.ledger.result_reader import ResultReader
-from rendezvous.ledger.rule_reader import RuleReader
-from rendezvous.ledger.schedule_reader import ScheduleReader
+from rendezvous.ledger.db.tables import TERM
+from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
+from rendezvous.ledger.readers.hosts import SiteReader
+from rendezvous.ledger.readers.results import ResultReader
+from rendezvous.ledger.readers.rules import RuleReader
+from rendezvous.ledger.readers.schedules import ScheduleReader
+from rendezvous.ledger.readers.tasks import TaskReader
+from rendezvous.ledger.readers.workers import KeyRow, WorkerReader
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.site_reader import SiteReader
-from rendezvous.ledger.tables import TERM
-from rendezvous.ledger.task_reader import TaskReader
-from rendezvous.ledger.values import WorkerFacts, WorkerRef
-from rendezvous.ledger.why import looking, why_not
-from rendezvous.ledger.worker_reader import KeyRow, WorkerReader
-from rendezvous.policy.pacing import FOREVER
+from rendezvous.ledger.state.hooks import load_money
+from rendezvous.ledger.tasks.explain import looking, why_not
 from rendezvous.policy.pauses import Pause
+from rendezvous.policy.rate_limit import FOREVER
 from swarm.model import Refusal, TaskId
 
 __all__ = ["KeyRow", "LedgerReader"]

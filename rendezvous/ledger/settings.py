@@ -11,7 +11,7 @@ from rendezvous.policy.budget import NEWCOMER_BUDGET
 from rendezvous.policy.hours import Hours
 from rendezvous.policy.leases import FIRST_LEASE_S
 from rendezvous.policy.order import TIER_SHARES
-from rendezvous.policy.pacing import HOST_BURST, HOST_RATE_PER_S
+from rendezvous.policy.rate_limit import HOST_BURST, HOST_RATE_PER_S
 from rendezvous.policy.retry import RetryRules
 from swarm.model import Address
 

@@ -1,4 +1,4 @@
-"""Money on top of the ledger, which knows three hooks of it (``rendezvous.ledger.hooks``) and loads it once needed.
+"""Money on top of the ledger, which knows three hooks of it (``ledger.state.hooks``) and loads it once needed.
 
 A failed task is never paid, and nothing is paid twice. This is why:
 

@@ -17,15 +17,15 @@ from typing import TYPE_CHECKING, Final
 import attrs
 import msgspec
 
-from rendezvous.ledger.admin_ops import AllowanceView, SetAllowance
-from rendezvous.ledger.writer import Sql
-from swarm.amounts import show_wei
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.models.admin_ops import AllowanceView, SetAllowance
+from swarm.eth.amounts import show_wei
 from swarm.model import JobId, Refusal, RefusalCode, TaskId, Wei
 
 if TYPE_CHECKING:
-    from rendezvous.ledger.ops import Submit
-    from rendezvous.ledger.rows import TaskRow
-    from rendezvous.ledger.transaction import Transaction
+    from rendezvous.ledger.models.ops import Submit
+    from rendezvous.ledger.models.rows import TaskRow
+    from rendezvous.ledger.state.transaction import Transaction
 
 ALLOWANCE: Final = Sql("SELECT granted_wei, spent_wei FROM allowances WHERE owner = :owner")
 PUT_ALLOWANCE: Final = Sql("""

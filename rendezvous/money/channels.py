@@ -15,19 +15,19 @@ from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
-from rendezvous.ledger.faults import StatementFailed
-from rendezvous.ledger.writer import Sql
+from rendezvous.ledger.db.errors import StatementFailed
+from rendezvous.ledger.db.writer import Sql
 from rendezvous.money.allowances import give_back
 from rendezvous.money.journal import add_intent
 from rendezvous.money.ops import AddIntent, AdoptVoucher, ChannelSeen, IntentKind, IntentState
 from rendezvous.policy.collateral import AHEAD_WITHOUT_BUDGET, collateral_target_wei
 from swarm.content.cid import parse_cid
+from swarm.eth.vouchers import EMPTY_TASKS_ROOT, chain_task_id, next_tasks_root
 from swarm.model import Address, Cid, Wei
-from swarm.vouchers import EMPTY_TASKS_ROOT, chain_task_id, next_tasks_root
 
 if TYPE_CHECKING:
-    from rendezvous.ledger.rows import TaskRow
-    from rendezvous.ledger.transaction import Transaction
+    from rendezvous.ledger.models.rows import TaskRow
+    from rendezvous.ledger.state.transaction import Transaction
 
 #: The digits that a ``uint96`` has at most.
 AMOUNT_DIGITS: Final = 29

@@ -11,12 +11,12 @@ import functools
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
-from rendezvous.ledger.admin_ops import SetAllowance
-from rendezvous.ledger.hooks import Moved
-from rendezvous.ledger.ops import Submit
-from rendezvous.ledger.rows import TaskRow
-from rendezvous.ledger.transaction import Transaction
-from rendezvous.ledger.writer import Sql
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.models.admin_ops import SetAllowance
+from rendezvous.ledger.models.ops import Submit
+from rendezvous.ledger.models.rows import TaskRow
+from rendezvous.ledger.state.hooks import Moved
+from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.money import journal
 from rendezvous.money.allowances import charge, check, give_back, open_budget, set_allowance
 from rendezvous.money.channels import Channels
@@ -88,7 +88,7 @@ def task_key(task: TaskId, generation: int) -> str:
 
 
 class Hooks:
-    """What one transaction means in money; see ``rendezvous.ledger.hooks.Money``."""
+    """What one transaction means in money; see ``rendezvous.ledger.state.hooks.Money``."""
 
     def __init__(self, tx: Transaction) -> None:
         self._tx: Final = tx

@@ -12,9 +12,9 @@ from typing import Any, Final, assert_never
 
 import msgspec
 
-from rendezvous.ledger.faults import StatementFailed
-from rendezvous.ledger.transaction import Transaction
-from rendezvous.ledger.writer import Sql
+from rendezvous.ledger.db.errors import StatementFailed
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.money import ops
 from rendezvous.money.allowances import give_back
 from rendezvous.money.ops import IntentKind, IntentState, SenderHeld, TxState, Verdict

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from rendezvous.ledger.values import Operation, Value
+from rendezvous.ledger.models.base import Operation, Value
 from swarm.model import Address, TaskId, Wei
 
 

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, TypeVar
 import attrs
 import sqlalchemy as sa
 
-from rendezvous.ledger.admin_ops import AllowanceView
+from rendezvous.ledger.db.reading import json_keys
+from rendezvous.ledger.models.admin_ops import AllowanceView
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.ledger.reading import json_keys
 from rendezvous.money.channels import ADOPTED, ChannelRow, padded
 from rendezvous.money.journal import SENDER_BY_ADDRESS, sender_of
 from rendezvous.money.ops import Attempt, Book, Intent, IntentKind, IntentState, Sender, Transaction, TxState

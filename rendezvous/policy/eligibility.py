@@ -11,13 +11,13 @@ from collections.abc import Mapping, Set
 import attrs
 import msgspec
 
+from rendezvous.policy.affinity import Context, check_profile, check_session, session_of
 from rendezvous.policy.budget import check_budget
-from rendezvous.policy.contexts import Context, check_profile, check_session, session_of
 from rendezvous.policy.egress import Flag, check_apart, check_egress
 from rendezvous.policy.hours import Hours, check_hours
-from rendezvous.policy.pacing import Bucket, check_host, check_swarm
 from rendezvous.policy.pauses import Pauses, check_paused
-from rendezvous.policy.records import CLEAN, Record, check_careful, check_record, check_troubled
+from rendezvous.policy.quarantine import CLEAN, Record, check_careful, check_record, check_troubled
+from rendezvous.policy.rate_limit import Bucket, check_host, check_swarm
 from rendezvous.policy.retry import PASSED_OVER_S
 from rendezvous.policy.slow_hosts import check_slow
 from rendezvous.policy.versions import check_approved

@@ -15,7 +15,7 @@ from typing import Final
 import attrs
 
 from swarm.errors import MalformedInput
-from swarm.schedule_wire import AfterDowntime, Overlap
+from swarm.protocol.schedules import AfterDowntime, Overlap
 
 __all__ = ["WORDS", "Step", "Timing", "due_after", "next_step"]
 

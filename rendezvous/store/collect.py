@@ -15,14 +15,14 @@ from typing import Final
 import structlog
 
 from rendezvous.directory import RootDirectory
-from rendezvous.ledger.engine import open_reading_engine
+from rendezvous.ledger.db.engine import open_reading_engine
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.settings import RootSettings
 from rendezvous.store import DirectoryStore, Inline, RootStore, open_store
-from swarm.blocks import ABANDONED_AFTER_S, BlockStore
 from swarm.content.manifest import decode_manifest
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.model import Cid
+from swarm.storage.blocks import ABANDONED_AFTER_S, BlockStore
 from swarm.wire import MAX_MANIFEST_BYTES
 
 __all__ = ["collect", "collect_from", "kept_contents", "unneeded"]

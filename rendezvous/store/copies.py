@@ -18,12 +18,12 @@ import msgspec
 import structlog
 
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.ops import LedgerEvent
+from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.store import RootStore
 from swarm.content.cid import verify_block
 from swarm.errors import ConfigurationError, ContentMismatch, MalformedInput, SwarmError
-from swarm.identity import read_private, write_private
 from swarm.model import Cid, Move
+from swarm.protocol.identity import read_private, write_private
 
 __all__ = ["copy_manifests", "waking"]
 

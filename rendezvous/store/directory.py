@@ -7,9 +7,9 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from rendezvous.store.port import Content, Inline, RootStore, nothing_inline
-from swarm.blocks import ABANDONED_AFTER_S, BlockStore, Room
 from swarm.content.cid import is_raw
 from swarm.model import Cid
+from swarm.storage.blocks import ABANDONED_AFTER_S, BlockStore, Room
 
 __all__ = ["DirectoryStore"]
 

@@ -16,14 +16,14 @@ import orjson
 import structlog
 
 from rendezvous.store.port import Content, Inline, RootStore, nothing_inline
-from swarm.blocks import ABANDONED_AFTER_S, Room, check_block
 from swarm.content.car import CAR_TYPE, encode_car
 from swarm.content.cid import MAX_BLOCK_BYTES, parse_cid, verify_block
 from swarm.content.walk import MissingWalk
 from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable, PeerError, StoreFull
-from swarm.ipfs import NOT_FOUND, TOGETHER_BYTES, rpc_url
 from swarm.model import Cid
-from swarm.reasons import reason_of
+from swarm.net.error_text import reason_of
+from swarm.storage.blocks import ABANDONED_AFTER_S, Room, check_block
+from swarm.storage.ipfs import NOT_FOUND, TOGETHER_BYTES, rpc_url
 
 __all__ = ["KuboStore", "open_kubo_store"]
 

@@ -11,10 +11,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from typing import ClassVar
 
-from swarm.blocks import ABANDONED_AFTER_S, Room
 from swarm.content.walk import FileWalk
 from swarm.errors import StoreFull
 from swarm.model import Cid
+from swarm.storage.blocks import ABANDONED_AFTER_S, Room
 
 __all__ = ["Content", "Inline", "RootStore", "nothing_inline"]
 

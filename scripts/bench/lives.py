@@ -11,11 +11,11 @@ import sqlalchemy as sa
 import uuid_utils
 
 from rendezvous.ledger.core import LedgerCore
-from rendezvous.ledger.engine import open_engine
-from rendezvous.ledger.migrate import migrate
-from rendezvous.ledger.ops import DoneItem, Granted, PreparedTask, Submit, TakeTurn
+from rendezvous.ledger.db.engine import open_engine
+from rendezvous.ledger.db.migrate import migrate
+from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
+from rendezvous.ledger.models.ops import DoneItem, Granted, PreparedTask, Submit, TakeTurn
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.values import WorkerFacts, WorkerRef
 from swarm.wire import Requires
 
 NOTHING = Requires()

@@ -16,8 +16,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from swarm.command_line import EXIT_INTERRUPTED, EXIT_USAGE, Command, complain
-from swarm.command_line import run as run_program
 from swarm.errors import (
     BadRun,
     ConfigurationError,
@@ -28,6 +26,8 @@ from swarm.errors import (
     UnreachableError,
 )
 from swarm.model import RefusalCode
+from swarm.process.command_line import EXIT_INTERRUPTED, EXIT_USAGE, Command, complain
+from swarm.process.command_line import run as run_program
 
 if TYPE_CHECKING:
     from swarm.client import Client

@@ -24,14 +24,14 @@ from swarm.cli.base import (
     complain,
     is_logged_in,
 )
-from swarm.cli.extraction import extraction_options, task_spec
+from swarm.cli.crawl_rules import DEFAULTS, check_globs, rules_options
 from swarm.cli.fields import on_drop_option, print_warnings
 from swarm.cli.local import local_options, open_swarm
-from swarm.cli.requests import check_one_site, request_options
+from swarm.cli.options.extraction import extraction_options, task_spec
+from swarm.cli.options.output import output_options, target_of
+from swarm.cli.options.requests import check_one_site, request_options
+from swarm.cli.options.sources import is_file
 from swarm.cli.results import write_rows
-from swarm.cli.rules import DEFAULTS, check_globs, rules_options
-from swarm.cli.saving import output_options, target_of
-from swarm.cli.sources import is_file
 from swarm.errors import BadRun, ConfigurationError, JobPaused, MalformedInput
 
 if TYPE_CHECKING:
@@ -114,7 +114,6 @@ def crawl(
     Where you aren't logged in to a swarm, one runs here for as long as the command does. --rate, --allow-private,
     --contact and --share are for that one; in others the operator decides.
     """
-    from swarm.begun import Begun, rules_key
     from swarm.cli.crawl_summary import Tally, check_strict, print_summary
     from swarm.cli.output import number_of
     from swarm.cli.submission_recorder import active_recorder
@@ -122,6 +121,7 @@ def crawl(
     from swarm.crawling import begin
     from swarm.outputs import save
     from swarm.outputs.outfile import tidy_when_told_to_end
+    from swarm.resume import Begun, rules_key
     from swarm.wire import encode
 
     spec = task_spec(extract, each, require, None, schema) | (

@@ -11,17 +11,17 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarm.cli.extraction import fitting, say_broken
+from swarm.api.results import MAX_CONTENT_BYTES
+from swarm.cli.options.extraction import fitting, say_broken
+from swarm.cli.options.output import without_ids
 from swarm.cli.output import failure_text, number_of
 from swarm.cli.results import rows_of
-from swarm.cli.saving import without_ids
-from swarm.content.found import Found
 from swarm.content.manifest import decode_manifest
-from swarm.content.skips import GUESSES, Skip, explain
-from swarm.content.suggestions import CrawledPage, group_by_pattern, suggest_options
+from swarm.content.outlinks import Found
 from swarm.errors import SwarmError
 from swarm.model import DISCARDED, DUPLICATE, OUT_OF_SCOPE, Cid, Reason
-from swarm.results import MAX_CONTENT_BYTES
+from swarm.urls.skips import GUESSES, Skip, explain
+from swarm.urls.suggestions import CrawledPage, group_by_pattern, suggest_options
 from swarm.wire import AGAIN, decode
 
 if TYPE_CHECKING:

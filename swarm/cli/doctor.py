@@ -43,10 +43,10 @@ def doctor(url: str | None, data: Path | None, as_json: bool) -> int:
     Looks at the door that you are logged in to, at what your key may see, and at the root and the worker of this
     machine. The exit code is 0 where nothing is wrong, else 1; a warning (!) isn't wrong.
     """
+    from swarm.api.address import door_address
     from swarm.cli.output import print_json_lines
     from swarm.doctor.finding import Verdict, of_fault, warning
     from swarm.doctor.plan import plan
-    from swarm.door.address import door_address
     from swarm.errors import ConfigurationError
     from swarm.profile import profile_path, read_profile
 

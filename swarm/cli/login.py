@@ -8,8 +8,8 @@ from pathlib import Path
 
 import click
 
+from swarm.api.address import door_address, key_line
 from swarm.cli.base import Command
-from swarm.door.address import door_address, key_line
 from swarm.errors import ConfigurationError
 
 
@@ -79,7 +79,7 @@ def _read_key(key_file: str | None, url: str) -> str:
 
 def _check_environment(url: str) -> None:
     """Refuse the environment's key where it is said to be for another door."""
-    from swarm.content.urls import is_same
+    from swarm.urls.canonical import is_same
 
     its_door = os.environ.get("SWARM_URL")
     if its_door and not is_same(its_door, url):

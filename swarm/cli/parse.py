@@ -13,9 +13,9 @@ import click
 import orjson
 
 from swarm.cli.base import EXIT_REFUSED, Command, complain, connect, job_argument, latest_job, named_job
-from swarm.cli.extraction import extraction_options, fitting, say_broken, task_spec
+from swarm.cli.options.extraction import extraction_options, fitting, say_broken, task_spec
+from swarm.cli.options.output import output_options, target_of, without_ids
 from swarm.cli.results import write_rows
-from swarm.cli.saving import output_options, target_of, without_ids
 from swarm.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -143,8 +143,8 @@ def _rows(
     """Each task with the rows of its pages, but for those that are known; those of some are parsed side by side."""
     from anyio.from_thread import start_blocking_portal
 
-    from swarm.content.scope import matches
     from swarm.executors.parser import open_parser
+    from swarm.urls.scope import matches
 
     shown = sys.stderr.isatty()
     done = 0
@@ -170,7 +170,7 @@ def _rows(
 async def _parse(parser: Any, pages: Sequence[Page], spec: Mapping[str, Any], faults: list[str]) -> list[_Found]:
     import trio
 
-    from swarm.content.encodings import charset_of
+    from swarm.extract.encodings import charset_of
     from swarm.web.capture import Capture, TaskFailed
 
     rows: dict[int, list[dict[str, Any]]] = {}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from swarm.cli.base import Command, as_json, connect
-from swarm.cli.sources import Reading, encoding_option, open_urls, sheet_option, url_column_option
+from swarm.cli.options.sources import Reading, encoding_option, open_urls, sheet_option, url_column_option
 
 
 @click.command(
@@ -35,10 +35,10 @@ def quote(
 
     Ends with 1 where your allowance has less left than the rewards come to. Nothing is submitted.
     """
-    from swarm.amounts import parse_wei, show_wei
     from swarm.cli.output import print_json, print_pairs
     from swarm.cli.submit import check_paid
-    from swarm.gas import path_a_gas
+    from swarm.eth.amounts import parse_wei, show_wei
+    from swarm.eth.gas import path_a_gas
 
     reward_wei = parse_wei(reward)
     with open_urls(sources, Reading(url_column=url_column, columns="none", sheet=sheet, encoding=encoding)) as urls:

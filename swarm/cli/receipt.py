@@ -113,12 +113,12 @@ def verify(file: str, signer: str | None, manifest: Path | None) -> int:
     have to know: compare the signer, or name it with --signer. Whether it was paid is on the chain, under the task's id
     there.
     """
-    from swarm.amounts import show_wei
     from swarm.cli.output import print_pairs
     from swarm.content.cid import verify_block
     from swarm.errors import ContentMismatch
-    from swarm.receipts import read_receipt, receipt_fault
-    from swarm.vouchers import chain_task_id
+    from swarm.eth.amounts import show_wei
+    from swarm.eth.vouchers import chain_task_id
+    from swarm.protocol.receipts import read_receipt, receipt_fault
 
     body = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
     lines = body.splitlines()
@@ -155,10 +155,10 @@ def _verify_all(lines: list[bytes], signer: str | None) -> int:
     """Check receipts, and print what each worker did by them."""
     from datetime import UTC, datetime
 
-    from swarm.amounts import show_wei
     from swarm.cli.output import print_table
     from swarm.errors import MalformedInput
-    from swarm.receipts import accepted_work, read_receipt, receipt_fault
+    from swarm.eth.amounts import show_wei
+    from swarm.protocol.receipts import accepted_work, read_receipt, receipt_fault
 
     def day(at: int) -> str:
         return f"{datetime.fromtimestamp(min(at, LAST_SECOND), UTC):%Y-%m-%d}"

@@ -26,9 +26,9 @@ from swarm.cli.base import (
     latest_job,
     named_job,
 )
-from swarm.cli.extraction import fitting, say_broken
 from swarm.cli.fields import print_warnings, say_warnings
-from swarm.cli.saving import output_options, target_of, without_ids
+from swarm.cli.options.extraction import fitting, say_broken
+from swarm.cli.options.output import output_options, target_of, without_ids
 from swarm.errors import BadRun, ConfigurationError, DoorRefused, DoorUnreachable, PeerError
 from swarm.model import DISCARDED
 from swarm.outputs.formats import write_rows
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from swarm.client import Client, Result
     from swarm.content.manifest import UrlOutcome
     from swarm.outputs.target import Target
-    from swarm.schedule_wire import RunView
+    from swarm.protocol.schedules import RunView
     from swarm.wire import JobView
 
 __all__ = ["URL_FIELDS", "results", "rows_of", "save_bodies", "write_rows"]

@@ -14,11 +14,11 @@ import click
 from swarm.cli.base import Command, LazyGroup, as_json, connect, is_logged_in
 from swarm.cli.submission_recorder import SubmissionRecorder, run_recorded
 from swarm.errors import ConfigurationError
-from swarm.schedule_wire import LEFT_OUT, AfterDowntime, Overlap
+from swarm.protocol.schedules import LEFT_OUT, AfterDowntime, Overlap
 from swarm.wire import REQUEST
 
 if TYPE_CHECKING:
-    from swarm.schedule_wire import RunView, ScheduleView
+    from swarm.protocol.schedules import RunView, ScheduleView
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 

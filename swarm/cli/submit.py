@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from swarm.cli.base import Command, acceptance_option, as_json, is_logged_in
-from swarm.cli.extraction import extraction_options, split_pairs, task_spec
 from swarm.cli.fields import on_drop_option
 from swarm.cli.local import local_options, open_swarm
-from swarm.cli.requests import check_one_site, request_options
-from swarm.cli.sources import (
+from swarm.cli.options.extraction import extraction_options, split_pairs, task_spec
+from swarm.cli.options.requests import check_one_site, request_options
+from swarm.cli.options.sources import (
     STDIN,
     Reading,
     Urls,
@@ -131,7 +131,7 @@ def submit(
     """
     from swarm.cli.results import URL_FIELDS
     from swarm.cli.submission_recorder import active_recorder
-    from swarm.content.fields import labels_of
+    from swarm.extract.fields import labels_of
     from swarm.model import Settle
     from swarm.outputs.columns import COLUMNS_KEY, with_columns
     from swarm.wire import MAX_META_BYTES, NewTask, Requires, encode
@@ -221,7 +221,7 @@ def submit(
 
 def _host(sources: tuple[str, ...], urls: Urls) -> str | None:
     """The site of the first URL, where a job is of nothing but such as were typed."""
-    from swarm.content.urls import host_of
+    from swarm.urls.canonical import host_of
 
     if any(is_file(source) or source == STDIN for source in sources):
         return None
@@ -271,7 +271,7 @@ def _check_spec(kind: str, spec: Mapping[str, Any]) -> None:
 
 def _money(reward: str | None, budget: str | None, *, tasks: int) -> tuple[int, int | None]:
     """The reward of a task and the job's budget, wei; refused before the door is asked where they don't fit."""
-    from swarm.amounts import parse_wei, show_wei
+    from swarm.eth.amounts import parse_wei, show_wei
 
     reward_wei = parse_wei(reward) if reward else 0
     budget_wei = parse_wei(budget) if budget else None
@@ -298,7 +298,7 @@ def check_paid(account: AccountView) -> None:
 
 def _check_allowance(account: AccountView, total_wei: int) -> None:
     """Refuse rewards that the door would refuse, before the first of many submissions is made."""
-    from swarm.amounts import show_wei
+    from swarm.eth.amounts import show_wei
 
     if account.allowance_wei is not None:
         left_wei = max(0, int(account.allowance_wei) - int(account.spent_wei or 0))

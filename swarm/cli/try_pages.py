@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from swarm.cli.base import EXIT_REFUSED, Command, complain, is_logged_in
-from swarm.cli.extraction import extraction_options, fitting, say_broken, task_spec
 from swarm.cli.local import site_ca_option
-from swarm.cli.requests import check_one_site, request_options
-from swarm.cli.sources import (
+from swarm.cli.options.extraction import extraction_options, fitting, say_broken, task_spec
+from swarm.cli.options.requests import check_one_site, request_options
+from swarm.cli.options.sources import (
     Reading,
     columns_option,
     encoding_option,
@@ -170,11 +170,11 @@ async def _try_one(
     url: str, spec: Mapping[str, Any], get: Callable[[str], Awaitable[Capture]], parser: Parser
 ) -> list[dict[str, Any]]:
     """The records of one page; what may be wrong with the selectors goes to stderr."""
-    from swarm.content.encodings import decode
-    from swarm.content.fields import JSON, MARKDOWN, data_of, selector_of
-    from swarm.content.page_data import is_pdf
-    from swarm.content.parse import is_found
     from swarm.executors.each_url import check_status
+    from swarm.extract.encodings import decode
+    from swarm.extract.fields import JSON, MARKDOWN, data_of, selector_of
+    from swarm.extract.page_data import is_pdf
+    from swarm.extract.parse import is_found
 
     capture = await get(url)
     page = decode(capture.body, capture.charset)
@@ -214,9 +214,9 @@ async def _try_one(
 
 async def _warn_of_row_traps(capture: Capture, parser: Parser, fields: Mapping[str, str], each: str) -> None:
     """Warn about fields that have a value, but probably from the wrong element."""
-    from swarm.content.fields import data_of, selector_of
-    from swarm.content.hints import list_row_traps
-    from swarm.content.selectors import MAX_SELECTOR_CHARACTERS
+    from swarm.extract.fields import data_of, selector_of
+    from swarm.extract.hints import list_row_traps
+    from swarm.extract.selectors import MAX_SELECTOR_CHARACTERS
 
     probes = {
         f"field {name} {warning}": probe
@@ -233,7 +233,7 @@ async def _warn_of_row_traps(capture: Capture, parser: Parser, fields: Mapping[s
 
 def _say_scripts(url: str, page: str) -> None:
     """Say so where a page is made by scripts."""
-    from swarm.content.hints import is_made_by_scripts
+    from swarm.extract.hints import is_made_by_scripts
 
     if is_made_by_scripts(page):
         click.echo(f"{url}: its text is brought by scripts, which a worker doesn't run", err=True)
@@ -257,7 +257,7 @@ async def _records(
 
 async def _say_names(capture: Capture, parser: Parser, source: str, *, each: str | None) -> None:
     """Say what there is in data of a page."""
-    from swarm.content.fields import JSONLD
+    from swarm.extract.fields import JSONLD
 
     records = await _records(capture, {"names": f"{source}:keys(@)"}, parser, each=each)
     names = next((record["names"] for record in records if record["names"]), None)
@@ -279,9 +279,9 @@ async def _suggest(
     capture: Capture, page: str, parser: Parser, selector: str, option: str, *, each: str | None
 ) -> None:
     """Say which selector near this one finds something, and what."""
-    from swarm.content.hints import near_selectors
-    from swarm.content.parse import check_selectors
     from swarm.errors import MalformedInput
+    from swarm.extract.hints import near_selectors
+    from swarm.extract.parse import check_selectors
 
     candidates = []
     for candidate in near_selectors(selector, page):

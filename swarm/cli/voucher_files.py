@@ -14,12 +14,12 @@ from typing import Annotated, Final
 import click
 import msgspec
 
-from swarm.chain_reader import redeem_data
 from swarm.errors import ConfigurationError, MalformedInput
-from swarm.vouchers import Escrow, Voucher, voucher_signer
+from swarm.eth.chain_reader import redeem_data
+from swarm.eth.vouchers import Escrow, Voucher, voucher_signer
 from swarm.wire import AddressText, WeiText
-from swarm.worker.promises import KeptVoucher
-from swarm.worker.voucher_book import VOUCHERS_FILE, NotedAccount, NotedVoucher, read_book
+from swarm.worker.payments.voucher_checks import KeptVoucher
+from swarm.worker.payments.voucher_store import VOUCHERS_FILE, NotedAccount, NotedVoucher, read_book
 
 __all__ = ["last_vouchers", "print_vouchers", "read_vouchers"]
 

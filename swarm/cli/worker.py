@@ -13,9 +13,9 @@ from typing import Any, Final
 import click
 
 from swarm import __version__
-from swarm.command_line import run, setting_option
 from swarm.errors import DirectoryLocked, DoorRefused, SwarmError, UnreachableError
 from swarm.model import RefusalCode
+from swarm.process.command_line import run, setting_option
 from swarm.settings import declared, load
 from swarm.worker.settings import ROOT_PREFIX, WorkerSettings
 
@@ -77,7 +77,7 @@ def worker(link: str | None, discover: bool, **given: Any) -> None:
     if discover and link is not None:
         raise click.UsageError("--discover looks for a swarm, and LINK names one: give one of them")
     settings = load(WorkerSettings, given, os.environ, other_prefixes=(ROOT_PREFIX,))
-    from swarm.lean import import_lean
+    from swarm.process.fast_import import import_lean
 
     import_lean("httpx", "structlog", "swarm.worker.start")
     from swarm.logs import configure

@@ -9,9 +9,9 @@ from typing import Final
 import attrs
 import click
 
-from swarm.door.membership import read_membership, read_settings
+from swarm.api.credentials import read_membership, read_settings
 from swarm.errors import ConfigurationError, UnreachableError
-from swarm.signing import JoinLink, format_join_link
+from swarm.protocol.signing import JoinLink, format_join_link
 from swarm.worker.settings import WorkerSettings
 
 __all__ = ["choose_swarm", "last_swarm"]

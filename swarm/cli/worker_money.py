@@ -14,17 +14,17 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import click
 
-from swarm.amounts import parse_wei, show_wei
 from swarm.errors import ConfigurationError
+from swarm.eth.amounts import parse_wei, show_wei
 from swarm.settings import declared, load
 from swarm.worker.settings import ROOT_PREFIX, WorkerSettings
 
 if TYPE_CHECKING:
-    from swarm.chain_reader import ChainReader
+    from swarm.eth.chain_reader import ChainReader
+    from swarm.eth.vouchers import Channel, Escrow, Voucher
     from swarm.model import Address, Wei
-    from swarm.vouchers import Channel, Escrow, Voucher
-    from swarm.worker.promises import KeptVoucher
-    from swarm.worker.voucher_book import NotedAccount, NotedVoucher
+    from swarm.worker.payments.voucher_checks import KeptVoucher
+    from swarm.worker.payments.voucher_store import NotedAccount, NotedVoucher
 
 __all__ = ["redeem", "release", "wallet"]
 
@@ -100,8 +100,8 @@ def wallet(as_json: bool, **given: Any) -> None:
 
     The worker may be running. Amounts on the chain are those of the newest block.
     """
-    from swarm.chain_reader import open_chain_reader
-    from swarm.identity import read_address
+    from swarm.eth.chain_reader import open_chain_reader
+    from swarm.protocol.identity import read_address
 
     settings = _settings(given)
     directory = settings.data.expanduser()
@@ -206,9 +206,9 @@ def redeem(
     For other workers than this one, in one transaction for all, name each WORKER: its data directory, or a file of what
     --show printed there (- reads standard input).
     """
-    from swarm.chain_reader import open_chain_reader
     from swarm.cli.voucher_files import last_vouchers, print_vouchers, read_vouchers
-    from swarm.identity import ETH_FILE, read_eth_key
+    from swarm.eth.chain_reader import open_chain_reader
+    from swarm.protocol.identity import ETH_FILE, read_eth_key
 
     agree = _agreement(yes, max_gas_cost)
     settings = _settings(given)
@@ -250,7 +250,7 @@ def _redeem(node: ChainReader, escrow: Escrow, vouchers: Sequence[KeptVoucher], 
     """Redeem vouchers for one contract in one transaction, those of them that anything is due for."""
     from eth_account import Account as EthAccount
 
-    from swarm.chain_reader import redeem_batch_data
+    from swarm.eth.chain_reader import redeem_batch_data
 
     due: list[tuple[Voucher, bytes, Channel]] = []
     for voucher, signature in ((kept.voucher, kept.signature) for kept in vouchers):
@@ -295,8 +295,8 @@ def release(yes: bool, max_gas_cost: str | None, **given: Any) -> None:
 
     What was earned has to be redeemed before. Without this the payer waits for the contract's exit delay.
     """
-    from swarm.chain_reader import open_chain_reader, release_data
-    from swarm.identity import read_address, read_eth_key
+    from swarm.eth.chain_reader import open_chain_reader, release_data
+    from swarm.protocol.identity import read_address, read_eth_key
 
     agree = _agreement(yes, max_gas_cost)
     settings = _settings(given)
@@ -371,7 +371,7 @@ def _agreement(yes: bool, max_gas_cost: str | None) -> Agree:
 
 def _gas_key(file: Path) -> bytes:
     """A private key from a file that its owner alone may read."""
-    from swarm.identity import parse_private_key, read_private
+    from swarm.protocol.identity import parse_private_key, read_private
 
     body = read_private(file)
     if body is None:
@@ -388,7 +388,7 @@ def _settings(given: Mapping[str, Any]) -> WorkerSettings:
 
 def _accounts(directory: Path) -> list[tuple[NotedAccount, NotedVoucher | None]]:
     """Whom this worker works for, with the last voucher of each."""
-    from swarm.worker.voucher_book import VOUCHERS_FILE, read_book
+    from swarm.worker.payments.voucher_store import VOUCHERS_FILE, read_book
 
     return read_book(directory / VOUCHERS_FILE)
 

@@ -68,7 +68,7 @@ class UrlOutcome(Answer, frozen=True):
     body: ContentRef | None = None
     records: ContentRef | None = None
     record_count: Count | None = None
-    #: Of a crawl's page: ``swarm.content.links.Found`` as JSON.
+    #: Of a crawl's page: ``swarm.extract.links.Found`` as JSON.
     links: ContentRef | None = None
     #: Since an earlier crawl.
     change: Change | None = None

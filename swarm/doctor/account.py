@@ -11,7 +11,7 @@ from swarm.doctor.door import ANSWER_S
 from swarm.doctor.finding import LOW_DISK_BYTES, Finding, of_fault, ok, warning, wrong
 from swarm.errors import DoorRefused, DoorUnreachable
 from swarm.model import Role, Status
-from swarm.schedule_wire import LEFT_OUT
+from swarm.protocol.schedules import LEFT_OUT
 
 if TYPE_CHECKING:
     from swarm.wire import AccountView, JobView

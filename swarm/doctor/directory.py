@@ -13,14 +13,14 @@ from typing import Annotated, Final
 import attrs
 from msgspec import Meta
 
+from swarm.api.credentials import read_membership
+from swarm.api.http import DoorHttp, data_of
 from swarm.doctor.door import ANSWER_S
 from swarm.doctor.finding import LOW_DISK_BYTES, Finding, of_fault, ok, warning, wrong
 from swarm.doctor.standing import Standing, check_standing
-from swarm.door.http import DoorHttp, data_of
-from swarm.door.membership import read_membership
 from swarm.errors import ConfigurationError, DoorRefused, DoorUnreachable, MalformedInput
-from swarm.identity import is_locked, read_address, read_private
 from swarm.model import TERMINAL
+from swarm.protocol.identity import is_locked, read_address, read_private
 from swarm.wire import Answer, decode
 
 __all__ = ["Home", "check_root", "check_worker", "find_home"]

@@ -19,17 +19,17 @@ from urllib.parse import urlsplit
 import httpx
 
 from swarm import __version__
-from swarm.amounts import show_wei
-from swarm.chain_reader import open_chain_reader
-from swarm.content.urls import is_same, is_this_machine
+from swarm.api.http import DoorHttp
 from swarm.doctor.finding import Finding, of_fault, ok, warning, wrong
-from swarm.door.http import DoorHttp
 from swarm.durations import age
 from swarm.errors import DoorRefused, DoorUnreachable, MalformedInput, SwarmError, UntrustedSettings
-from swarm.ipfs import rpc_url
+from swarm.eth.amounts import show_wei
+from swarm.eth.chain_reader import open_chain_reader
 from swarm.model import RefusalCode
-from swarm.reasons import is_untrusted, reason_of
-from swarm.signing import verify_settings
+from swarm.net.error_text import is_untrusted, reason_of
+from swarm.protocol.signing import verify_settings
+from swarm.storage.ipfs import rpc_url
+from swarm.urls.canonical import is_same, is_this_machine
 from swarm.wire import EthereumSettings, PeerSettings, Settings
 
 __all__ = ["ANSWER_S", "check_door"]

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from swarm.errors import ConfigurationError
-from swarm.identity import read_private
+from swarm.protocol.identity import read_private
 
 __all__ = ["successor_of"]
 
@@ -45,7 +45,7 @@ def _search(seed: bytes, known: Path, url: str) -> tuple[str, int] | None:
 
     from swarm.logs import quieten_libraries, write_unless_done
     from swarm.peer.search import search_root
-    from swarm.signing import peer_id_from_seed
+    from swarm.protocol.signing import peer_id_from_seed
     from swarm.worker.join import listen_by_default
 
     write_unless_done("error")  # the findings are what is read

@@ -1,6 +1,6 @@
 """The ``crawl-page`` executor: fetch a page, extract its rows as ``scrape`` does, and report its links.
 
-The root decides which links become tasks (``rendezvous.ledger.frontier``). Sitemaps and feeds give links but no rows.
+The root decides which links become tasks (``ledger.jobs.frontier``). Sitemaps and feeds give links but no rows.
 A page on which no selector matches gives no row either.
 """
 
@@ -16,12 +16,9 @@ import attrs
 import msgspec
 from msgspec import Meta
 
-from swarm.content.earlier import GONE_STATUS, Earlier
-from swarm.content.fields import JSON, data_of
-from swarm.content.found import MAX_LINKS, Fingerprint, Found
 from swarm.content.manifest import UrlOutcome
-from swarm.content.required import say_missing
-from swarm.content.scope import folded, matches
+from swarm.content.outlinks import MAX_LINKS, Fingerprint, Found
+from swarm.content.previous import GONE_STATUS, Earlier
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.each_url import MAX_DETAIL_CHARS, check_status, each_url, outcome_of
 from swarm.executors.login import check_login, flag_login_form
@@ -29,7 +26,10 @@ from swarm.executors.parser import Parser, open_parser
 from swarm.executors.scrape import FieldName, ScrapeSpec, Selector, check_fields
 from swarm.executors.sitemaps import add_sitemaps, resolve_all
 from swarm.executors.spec import read_spec
+from swarm.extract.fields import JSON, data_of
+from swarm.extract.required import say_missing
 from swarm.model import Reason, is_retryable
+from swarm.urls.scope import folded, matches
 from swarm.wire import Count, Glob, TaskBody
 
 #: The site's answer where a page is as it was.

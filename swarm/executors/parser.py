@@ -21,8 +21,8 @@ import structlog
 import trio
 
 import swarm
-from swarm.content.fields import has_markdown, wants_markdown
 from swarm.executors.parser_process import LENGTHS
+from swarm.extract.fields import has_markdown, wants_markdown
 from swarm.model import Reason
 from swarm.web.capture import Capture, TaskFailed
 
@@ -62,7 +62,7 @@ class Parsed:
         records: JSON lines.
         count: how many, less those that break a schema.
         found: the fields that at least one record has.
-        links: what the page leads to (``swarm.content.links.Found``), JSON; empty where that wasn't asked.
+        links: what the page leads to (``swarm.extract.links.Found``), JSON; empty where that wasn't asked.
     """
 
     records: bytes
@@ -110,10 +110,10 @@ class Parser:
 
         Args:
             page: as it was captured.
-            selectors: checked (``swarm.content.parse.check_selectors``).
+            selectors: checked (``swarm.extract.parse.check_selectors``).
             each: one record for each element that it finds; None: one for the page.
-            links: look for links, too: what ``swarm.content.links.find`` is told beside the page.
-            schema: checked (``swarm.content.row_schema``); a record that breaks it says so, and isn't counted.
+            links: look for links, too: what ``swarm.extract.links.find`` is told beside the page.
+            schema: checked (``swarm.extract.row_schema``); a record that breaks it says so, and isn't counted.
 
         Raises:
             TaskFailed: ``too_large`` where page or records break a cap, ``parse_too_long`` past the deadline,

@@ -5,8 +5,8 @@ they meet in a process of its own with limits of its own, which ``swarm.executor
 environment, writes no file and ends when its stdin does. It imports little, to start fast.
 
 A frame is two lengths (4 bytes each), a JSON head and a body. Asked: head the arguments of
-``swarm.content.parse.extract``, body the page. With ``schema`` the records are judged by it; with ``links`` (the
-arguments of ``swarm.content.links.find``) what the page leads to is looked for as well. Answered: head ``{count, found,
+``swarm.extract.parse.extract``, body the page. With ``schema`` the records are judged by it; with ``links`` (the
+arguments of ``swarm.extract.links.find``) what the page leads to is looked for as well. Answered: head ``{count, found,
 links_bytes}``, body the records as JSON lines and, if asked for, the links as JSON; or head ``{error}``. Asked with
 ``values``, it says only whether the page has them: head ``{mentions}``.
 """
@@ -25,17 +25,17 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final
 
 import orjson
 
-from swarm.content.encodings import encoding_of
-from swarm.content.page_data import ExtractionError, PageData, next_pages
-from swarm.content.parse import is_found, open_page, records_of
 from swarm.errors import MalformedInput
+from swarm.extract.encodings import encoding_of
+from swarm.extract.page_data import ExtractionError, PageData, next_pages
+from swarm.extract.parse import is_found, open_page, records_of
 
 if TYPE_CHECKING:
-    from swarm.content.html_tree import HtmlPage
-    from swarm.content.xml_tree import XmlPage
+    from swarm.extract.html_tree import HtmlPage
+    from swarm.extract.xml_tree import XmlPage
 
 LENGTHS: Final = struct.Struct(">II")
-#: A tree takes up to 200 times its page (``swarm.content.parse``); a page that needs more than this is refused.
+#: A tree takes up to 200 times its page (``swarm.extract.parse``); a page that needs more than this is refused.
 MAX_MEMORY_BYTES: Final = 2 * 1024 * 1024 * 1024
 #: The kernel ends a page that takes longer, if whoever should have done so is gone. Seconds.
 LAST_RESORT_S: Final = 120
@@ -86,14 +86,14 @@ def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
 
 
 def _mentions(text: str, values: list[str]) -> bool:
-    from swarm.content.mentions import mentions
+    from swarm.extract.mentions import mentions
 
     return mentions(text, values)
 
 
 def _judged(records: list[dict[str, Any]], schema: Mapping[str, Any]) -> tuple[list[dict[str, Any]], int]:
     """The records with what the schema says of them, and how many fit it."""
-    from swarm.content.row_schema import read_schema
+    from swarm.extract.row_schema import read_schema
 
     judge = read_schema(schema).judged
     judged = [judge(record) for record in records]
@@ -103,7 +103,7 @@ def _judged(records: list[dict[str, Any]], schema: Mapping[str, Any]) -> tuple[l
 def _links(page: HtmlPage | XmlPage, text: str, records: bytes, wanted: Mapping[str, Any]) -> bytes:
     import msgspec
 
-    from swarm.content.links import find
+    from swarm.extract.links import find
 
     return msgspec.json.encode(find(page, text, records, **wanted))
 

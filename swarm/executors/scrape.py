@@ -1,7 +1,7 @@
 """``scrape``: fetch pages, and extract records by selectors.
 
 The page is stored beside its records, so that another parser can be run on it later without fetching. What the
-selectors are is ``swarm.content.parse``'s business.
+selectors are is ``swarm.extract.parse``'s business.
 """
 
 from __future__ import annotations
@@ -13,15 +13,15 @@ from typing import Annotated, Any
 from msgspec import Meta
 
 from swarm.content.manifest import UrlOutcome
-from swarm.content.parse import check_selectors
-from swarm.content.required import say_missing
-from swarm.content.row_schema import read_schema
 from swarm.errors import MalformedInput
 from swarm.executors.base import Capture, Execution, TaskFailed, Tools
 from swarm.executors.each_url import check_status, each_url, outcome_of
 from swarm.executors.login import check_login
 from swarm.executors.parser import open_parser
 from swarm.executors.spec import HttpStatus, Spec, read_spec
+from swarm.extract.parse import check_selectors
+from swarm.extract.required import say_missing
+from swarm.extract.row_schema import read_schema
 from swarm.model import Reason
 from swarm.wire import TaskBody
 

@@ -11,15 +11,15 @@ import anyio.to_thread
 import msgspec
 from msgspec.structs import replace
 
-from swarm.content.found import MAX_LINKS, Found
-from swarm.content.skips import DEFAULT_SITEMAP
-from swarm.content.urls import canonical, joined
+from swarm.content.outlinks import MAX_LINKS, Found
 from swarm.errors import MalformedInput
 from swarm.executors.base import TaskDeferred, TaskFailed, Tools
 from swarm.executors.each_url import check_status
 from swarm.executors.parser import Parser
 from swarm.executors.scrape import DEFAULT_OK_STATUS
 from swarm.model import Reason
+from swarm.urls.canonical import canonical, joined
+from swarm.urls.skips import DEFAULT_SITEMAP
 from swarm.web.robots import ROBOTS_PATH, decode_robots, find_sitemaps
 
 #: Failures of ``/sitemap.xml`` that mean the site has none for us.

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from swarm.outputs.columns import beside, columns_of
 
 if TYPE_CHECKING:
-    from swarm.results import Result
+    from swarm.api.results import Result
 
 __all__ = ["URL_FIELDS", "rows_of"]
 

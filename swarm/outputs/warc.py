@@ -24,7 +24,7 @@ from warcio.statusandheaders import StatusAndHeaders
 from warcio.warcwriter import WARCWriter
 
 import swarm
-from swarm.content.encodings import charset_of
+from swarm.extract.encodings import charset_of
 from swarm.model import AGENT
 
 if TYPE_CHECKING:

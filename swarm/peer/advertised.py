@@ -17,10 +17,10 @@ from urllib.parse import urlsplit
 import attrs
 from zeroconf import ServiceBrowser, ServiceInfo, ServiceStateChange, Zeroconf
 
-from swarm.content.urls import is_this_machine
 from swarm.errors import MalformedInput
 from swarm.peer.config import Advertised
-from swarm.signing import JoinLink, parse_join_link
+from swarm.protocol.signing import JoinLink, parse_join_link
+from swarm.urls.canonical import is_this_machine
 
 __all__ = ["Heard", "hear_swarms", "heard_of", "service_of"]
 

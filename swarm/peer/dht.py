@@ -27,7 +27,7 @@ from swarm.errors import MalformedInput
 from swarm.model import Cid
 from swarm.peer.addresses import Multiaddr, parse_peer_id
 from swarm.peer.dialer import Dialer
-from swarm.peer.hardened_dht import MAX_CLOSER, HardenedDht, speaks_dht
+from swarm.peer.patches.dht import MAX_CLOSER, HardenedDht, speaks_dht
 from swarm.peer.provided import Provided
 from swarm.peer.root_record import Doors, Found, key_of_root, latest_of
 

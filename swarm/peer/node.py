@@ -22,7 +22,6 @@ from libp2p.tools.anyio_service import background_trio_service
 
 from swarm.content.cid import parse_cid
 from swarm.errors import ClosedError, ConfigurationError, MalformedInput
-from swarm.groups import faults_in, the_one_fault
 from swarm.model import Cid
 from swarm.peer.addresses import AddressRule, expand_listen, is_behind_nat, networks_of, parse_peer_id
 from swarm.peer.bitswap import Bitswap, GetBlock
@@ -31,14 +30,15 @@ from swarm.peer.dht import Rendezvous
 from swarm.peer.dialer import Dialer
 from swarm.peer.finder import Finder
 from swarm.peer.gossip import Gossip
-from swarm.peer.hardened import build_host, hang_up
-from swarm.peer.hardened_dht import build_dht
-from swarm.peer.hardened_pubsub import HardenedGossipSub, HardenedPubsub, build_pubsub
 from swarm.peer.known import KnownPeers
 from swarm.peer.mdns import run_mdns, scope_of
+from swarm.peer.patches.dht import build_dht
+from swarm.peer.patches.host import build_host, hang_up
+from swarm.peer.patches.pubsub import HardenedGossipSub, HardenedPubsub, build_pubsub
 from swarm.peer.provided import Provided
 from swarm.peer.reputation import UNWANTED, Reputation
 from swarm.peer.root_record import Doors, Found, key_of_root
+from swarm.process.exception_groups import faults_in, the_one_fault
 from swarm.wire import MAX_GOSSIP_BYTES, Announcement
 
 if TYPE_CHECKING:

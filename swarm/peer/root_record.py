@@ -22,7 +22,7 @@ from libp2p.records.pb.ipns_pb2 import IpnsEntry
 from libp2p.records.utils import InvalidRecordType
 from msgspec import Meta
 
-from swarm.signing import peer_id_from_seed, sign
+from swarm.protocol.signing import peer_id_from_seed, sign
 from swarm.wire import MAX_DOOR_CHARS
 
 __all__ = ["Doors", "Found", "key_of_root", "latest_of"]

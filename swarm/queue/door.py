@@ -26,20 +26,20 @@ import msgspec
 import trio
 
 import swarm
-from swarm.certificates import trust_certificates
+from swarm.api.enrolment import DoorMember
+from swarm.api.http import NOT_A_DOOR, DoorHttp, data_of
 from swarm.client import Client
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
-from swarm.door.http import NOT_A_DOOR, DoorHttp, data_of
-from swarm.door.member import DoorMember
 from swarm.errors import ConfigurationError, DoorRefused, DoorUnreachable
-from swarm.identity import Identity, open_identity
 from swarm.logs import write_unless_done
 from swarm.model import Address, Refusal, RefusalCode, Status, TaskId
+from swarm.net.certificates import trust_certificates
+from swarm.protocol.identity import Identity, open_identity
+from swarm.protocol.poll import Grant, Held, Turn, TurnAnswer
+from swarm.protocol.signing import JoinLink, parse_join_link
 from swarm.queue.messages import parse_lines
 from swarm.queue.port import ClosedByBlock, Delivery, Gate, QueueStats, as_task, export_line, lost
-from swarm.signing import JoinLink, parse_join_link
-from swarm.turn_wire import Grant, Held, Turn, TurnAnswer
 from swarm.wire import MAX_INLINE_MANIFEST_BYTES, MAX_SLOTS, Hello, JobView, NewTask, TaskView, encode
 
 __all__ = ["DoorQueue", "open_door_queue"]

@@ -15,7 +15,7 @@ from urllib.parse import parse_qsl, urlsplit, urlunsplit
 import attrs
 
 from swarm.errors import ClosedError, ConfigurationError, QueueUnreachable
-from swarm.reasons import reason_of
+from swarm.net.error_text import reason_of
 from swarm.settings import nearest
 
 if TYPE_CHECKING:

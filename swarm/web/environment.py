@@ -10,8 +10,8 @@ import os
 from collections.abc import Mapping
 from urllib.parse import urlsplit
 
-from swarm.content.urls import is_this_machine
 from swarm.errors import MalformedInput
+from swarm.urls.canonical import is_this_machine
 
 __all__: list[str] = []
 

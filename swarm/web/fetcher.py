@@ -21,11 +21,11 @@ import anyio.to_thread
 import attrs
 import trio
 
-from swarm.content.encodings import charset_of
 from swarm.content.manifest import KEPT_HEADERS, MAX_HEADS_CHARS, SiteAnswer
-from swarm.content.urls import host_of
 from swarm.errors import DoorRefused, DoorUnreachable
+from swarm.extract.encodings import charset_of
 from swarm.model import AGENT, Address, Reason, RefusalCode
+from swarm.urls.canonical import host_of
 from swarm.web.agent import trusted_cas, user_agent
 from swarm.web.blocked import raise_if_blocked
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed

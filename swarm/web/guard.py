@@ -25,7 +25,7 @@ from anyio.abc import SocketStream
 
 from swarm.errors import ConfigurationError
 from swarm.model import Reason
-from swarm.reasons import reason_of
+from swarm.net.error_text import reason_of
 from swarm.web.capture import OutOfReach, TaskFailed
 
 #: One address of several may be dead (a host without working IPv6, say); the next is tried after this long.

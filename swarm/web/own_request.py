@@ -14,9 +14,9 @@ from urllib.parse import unquote, urlsplit
 
 import msgspec
 
-from swarm.content.urls import canonical
 from swarm.errors import MalformedInput
 from swarm.model import Reason
+from swarm.urls.canonical import canonical
 from swarm.web.capture import TaskFailed
 from swarm.web.cookies import Cookies
 from swarm.web.transfer import Hop, Proxy, Sent

@@ -21,11 +21,11 @@ import h11
 from anyio.abc import ByteStream
 from anyio.streams.tls import TLSStream
 
-from swarm.certificates import speaks_plain_http
 from swarm.content.manifest import SECRET_HEADERS
-from swarm.content.urls import canonical, joined
 from swarm.errors import MalformedInput
 from swarm.model import Reason
+from swarm.net.certificates import speaks_plain_http
+from swarm.urls.canonical import canonical, joined
 from swarm.web.capture import OutOfReach, TaskFailed
 from swarm.web.chunked import HEADERS_TOO_LARGE, ChunkedDecoder
 from swarm.web.cookies import Cookies

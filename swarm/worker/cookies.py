@@ -12,7 +12,7 @@ from typing import Final
 import trio
 
 from swarm.errors import DoorRefused, DoorUnreachable
-from swarm.turn_wire import Grant
+from swarm.protocol.poll import Grant
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.web.cookies import Cookies
 from swarm.wire import CookieUpdate

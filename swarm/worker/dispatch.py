@@ -15,15 +15,15 @@ import structlog
 import trio
 
 from swarm.model import Status, TaskId
-from swarm.turn_wire import Done, Failed, Grant, SignedVoucher, Stats
-from swarm.worker.earnings import Earnings
-from swarm.worker.effects import Effect, Promised, Settled, Shelved, Start, Stop, StopReason, Verdict
-from swarm.worker.journal import Journal
-from swarm.worker.leases import Executions
+from swarm.protocol.poll import Done, Failed, Grant, SignedVoucher, Stats
+from swarm.worker.leasing.effects import Effect, Promised, Settled, Shelved, Start, Stop, StopReason, Verdict
+from swarm.worker.leasing.leases import Executions
+from swarm.worker.leasing.state_machine import Turns
+from swarm.worker.outbox.journal import Journal
+from swarm.worker.outbox.upload import Hooks, Uploads
+from swarm.worker.payments.earnings import Earnings
 from swarm.worker.results import Broken, Deferred, Executed
 from swarm.worker.selfcheck import NETWORK_REASONS, REACHED_REASONS, SelfCheck
-from swarm.worker.turns import Turns
-from swarm.worker.upload import Hooks, Uploads
 from swarm.worker.wake import Wake
 
 log = structlog.get_logger()

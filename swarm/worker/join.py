@@ -20,15 +20,15 @@ from urllib.parse import urlsplit
 import structlog
 import trio
 
-from swarm.bind import is_here_alone
 from swarm.errors import ClosedError, ConfigurationError, MalformedInput
-from swarm.identity import Identity
 from swarm.logs import quieten_libraries
 from swarm.model import Cid
+from swarm.net.bind import is_here_alone
+from swarm.protocol.identity import Identity
 from swarm.wire import Announcement, PeerSettings, Settings
 from swarm.worker.listen import listen
+from swarm.worker.outbox.storage import Storage
 from swarm.worker.settings import WorkerSettings
-from swarm.worker.storage import Storage
 
 if TYPE_CHECKING:
     from swarm.peer.node import Peer, PeerConfig

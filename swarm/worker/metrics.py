@@ -15,10 +15,10 @@ import attrs
 import structlog
 
 import swarm
-from swarm.bind import Bind
 from swarm.errors import ConfigurationError
 from swarm.model import Via
-from swarm.turn_wire import Stats
+from swarm.net.bind import Bind
+from swarm.protocol.poll import Stats
 
 __all__ = ["METRICS", "Heard", "serve_metrics"]
 

@@ -8,11 +8,11 @@ from typing import Final
 import structlog
 import trio
 
-from swarm.door.client import DoorClient
-from swarm.identity import Identity
+from swarm.api.client import DoorClient
+from swarm.protocol.identity import Identity
 from swarm.wire import Settings
+from swarm.worker.leasing.state_machine import Turns
 from swarm.worker.settings import WorkerSettings
-from swarm.worker.turns import Turns
 
 log = structlog.get_logger()
 

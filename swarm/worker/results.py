@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 
 from swarm.content.manifest import Manifest
-from swarm.turn_wire import Grant
+from swarm.protocol.poll import Grant
 
 
 @attrs.frozen(kw_only=True)

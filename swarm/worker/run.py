@@ -23,46 +23,46 @@ import structlog
 import trio
 
 import swarm
-from swarm.blocks import BlockStore
-from swarm.certificates import trust_certificates
-from swarm.content.fields import FIELDS, MARKDOWN, SELECTORS, VALUES, has_markdown
-from swarm.door.client import DoorClient, open_door
+from swarm.api.client import DoorClient, open_door
 from swarm.errors import ConfigurationError
 from swarm.executors.base import Capture, Executor
 from swarm.executors.parser import Parser, open_parser
 from swarm.executors.registry import Executors, load_executors
-from swarm.identity import Identity
+from swarm.extract.fields import FIELDS, MARKDOWN, SELECTORS, VALUES, has_markdown
 from swarm.model import Cid
-from swarm.signing import JoinLink
-from swarm.turn_wire import CancelPush, CompletionProof, Grant, GrantPush, Nudge, PausePush, Stats
+from swarm.net.certificates import trust_certificates
+from swarm.protocol.identity import Identity
+from swarm.protocol.poll import CancelPush, CompletionProof, Grant, GrantPush, Nudge, PausePush, Stats
+from swarm.protocol.signing import JoinLink
+from swarm.storage.blocks import BlockStore
 from swarm.web.guard import Guard
 from swarm.wire import CRAWL_OPTIONS, MAX_LABELS, REQUESTS, Announcement, Hello, Settings
-from swarm.worker.block_sender import PutBlocks, SendBlocks, upload_all
-from swarm.worker.channel_watch import watch_channel
 from swarm.worker.cookies import SaveCookies
 from swarm.worker.dispatch import Counters, Dispatch
-from swarm.worker.earnings import Earnings, open_earnings
-from swarm.worker.effects import Effect
 from swarm.worker.execute import execute
-from swarm.worker.ipfs_address import ipfs_address
 from swarm.worker.join import Part, find_doors, peer_config
-from swarm.worker.journal import Journal, open_journal
-from swarm.worker.leases import Executions, boottime
-from swarm.worker.leave import leave
+from swarm.worker.leasing.effects import Effect
+from swarm.worker.leasing.leases import Executions, boottime
+from swarm.worker.leasing.poll import SaysTurns, take_pushes, talk, watch
+from swarm.worker.leasing.shutdown import leave
+from swarm.worker.leasing.state_machine import Turns
 from swarm.worker.metrics import Heard, serve_metrics
 from swarm.worker.network_check import NetworkCheck, probe_host
 from swarm.worker.notices import log_idle, print_joined
+from swarm.worker.outbox.block_sender import PutBlocks, SendBlocks, upload_all
+from swarm.worker.outbox.ipfs_address import ipfs_address
+from swarm.worker.outbox.journal import Journal, open_journal
+from swarm.worker.outbox.storage import Storage
+from swarm.worker.outbox.upload import Uploads, owed_roots
+from swarm.worker.payments.channel_watch import watch_channel
+from swarm.worker.payments.earnings import Earnings, open_earnings
+from swarm.worker.payments.sign import prove
+from swarm.worker.payments.voucher_store import VOUCHERS_FILE
 from swarm.worker.settings import WorkerSettings
-from swarm.worker.sign import prove
 from swarm.worker.signing_key import keep_published
 from swarm.worker.site_check import SiteCheck
-from swarm.worker.storage import Storage
-from swarm.worker.talk import SaysTurns, take_pushes, talk, watch
 from swarm.worker.tools import fetcher_for, learn_rules, tools_for
 from swarm.worker.triage import Triage
-from swarm.worker.turns import Turns
-from swarm.worker.upload import Uploads, owed_roots
-from swarm.worker.voucher_book import VOUCHERS_FILE
 from swarm.worker.wake import Wake
 
 if TYPE_CHECKING:
@@ -87,7 +87,7 @@ BLOCKS_DIRECTORY: Final = "blocks"
 
 
 class Door(SaysTurns, Protocol):
-    """The door, as far as a worker needs it; ``swarm.door.client.DoorClient`` is one."""
+    """The door, as far as a worker needs it; ``swarm.api.client.DoorClient`` is one."""
 
     url: str
     settings: Settings
@@ -424,7 +424,7 @@ async def _send_blocks(door: DoorClient, read: Callable[[], Sequence[tuple[Cid, 
 
 
 def _uploader(door: DoorClient) -> PutBlocks:
-    from swarm.ipfs import IpfsUploader
+    from swarm.storage.ipfs import IpfsUploader
 
     address, is_door = ipfs_address(door.settings, door.url)
     api_key = door.api_key if is_door else None

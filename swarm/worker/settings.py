@@ -7,7 +7,7 @@ from typing import Final
 
 import attrs
 
-from swarm.bind import Bind, parse_bind
+from swarm.net.bind import Bind, parse_bind
 from swarm.settings import bytes_size, choice, count, directory, duration_s, setting, switch, text
 
 #: Variables of the root begin with this; they may stand in the same environment.

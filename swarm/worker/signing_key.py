@@ -7,9 +7,9 @@ from typing import Final
 import structlog
 import trio
 
-from swarm.door.client import DoorClient
+from swarm.api.client import DoorClient
 from swarm.errors import DoorRefused, DoorUnreachable
-from swarm.identity import Identity
+from swarm.protocol.identity import Identity
 from swarm.web.signature import RequestSigner, signer_for
 
 __all__ = ["keep_published", "request_signer"]

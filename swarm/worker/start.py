@@ -11,13 +11,13 @@ from typing import Final
 
 import trio
 
-from swarm.certificates import write_ca_bundle
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.executors.base import Executor
-from swarm.groups import the_one_fault
-from swarm.identity import Identity, open_identity
-from swarm.signing import JoinLink, is_address, parse_join_link
-from swarm.supervisor import tell_ready
+from swarm.net.certificates import write_ca_bundle
+from swarm.process.exception_groups import the_one_fault
+from swarm.process.sd_notify import tell_ready
+from swarm.protocol.identity import Identity, open_identity
+from swarm.protocol.signing import JoinLink, is_address, parse_join_link
 from swarm.web.agent import trusted_cas, user_agent
 from swarm.worker.join import check_peer_options
 from swarm.worker.run import run

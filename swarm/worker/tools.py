@@ -9,20 +9,20 @@ from typing import Any, Final
 
 import trio
 
+from swarm.api.client import DoorClient
 from swarm.content.manifest import ContentRef
-from swarm.door.client import DoorClient
 from swarm.executors.base import Capture, Conditions, TaskFailed, Tools
 from swarm.executors.parser import Parser
-from swarm.identity import Identity
 from swarm.model import Address, Reason
-from swarm.turn_wire import Grant
+from swarm.protocol.identity import Identity
+from swarm.protocol.poll import Grant
 from swarm.web.fetcher import Fetcher, FetchSettings, open_fetcher
 from swarm.wire import REQUEST
 from swarm.worker.cookies import SaveCookies, share_cookies
 from swarm.worker.dispatch import Counters
+from swarm.worker.outbox.storage import Storage
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.signing_key import request_signer
-from swarm.worker.storage import Storage
 
 #: Rules that came with a grant are good for about its lease; then the door is asked.
 GRANTED_RULES_FRESH_S: Final = 300.0

@@ -9,11 +9,11 @@ import trio
 
 from swarm.model import Reason
 from swarm.worker.dispatch import Dispatch
+from swarm.worker.leasing.state_machine import Turns
 from swarm.worker.network_check import NetworkCheck
 from swarm.worker.results import Broken, Executed, Result
 from swarm.worker.selfcheck import NETWORK_REASONS, REACHED_REASONS
 from swarm.worker.site_check import SiteCheck
-from swarm.worker.turns import Turns
 
 
 @attrs.frozen

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from tests.acceptance.harness import Scene
-from tests.chain.hardhat import Hardhat, running_hardhat
+from tests.rendezvous.chain.hardhat import Hardhat, running_hardhat
 
 
 @pytest.fixture(scope="session")
 def hardhat() -> Iterator[Hardhat]:
-    """A chain whose clock is right; the one of ``tests/chain`` is set ahead."""
+    """A chain whose clock is right; the one of ``tests/rendezvous/chain`` is set ahead."""
     with running_hardhat() as node:
         yield node
 

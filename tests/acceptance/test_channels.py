@@ -13,8 +13,8 @@ import pytest
 from rendezvous.chain.escrow import channel_call, decode_channel
 from tests.acceptance.harness import Root, Scene, Worker, noop, until
 from tests.acceptance.test_paid import REWARD, Paid, paying_on
-from tests.chain.hardhat import ETHER, Hardhat
 from tests.preloaded import run
+from tests.rendezvous.chain.hardhat import ETHER, Hardhat
 
 pytestmark = pytest.mark.acceptance
 

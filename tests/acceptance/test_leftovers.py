@@ -33,7 +33,7 @@ RUNS = {
             say(server.client.info()["process_id"])
     """,
     "hardhat": """
-        from tests.chain.hardhat import running_hardhat
+        from tests.rendezvous.chain.hardhat import running_hardhat
         with running_hardhat() as node:
             say(node.process.pid)
     """,

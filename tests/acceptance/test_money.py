@@ -16,8 +16,8 @@ import pytest
 
 from rendezvous.chain.rpc import open_rpc
 from tests.acceptance.harness import Root, Scene, until
-from tests.chain.hardhat import Chain, Hardhat, fresh_chain
 from tests.preloaded import run
+from tests.rendezvous.chain.hardhat import Chain, Hardhat, fresh_chain
 
 pytestmark = pytest.mark.acceptance
 

@@ -11,7 +11,7 @@ from tests.acceptance.harness import Scene, noop, until
 from tests.acceptance.test_away import swarm_root
 from tests.acceptance.test_channels import all_have, earned_wei, money, settled_wei, submit
 from tests.acceptance.test_paid import REWARD, Paid, alerts, paying_on, settled
-from tests.chain.hardhat import ETHER, Hardhat
+from tests.rendezvous.chain.hardhat import ETHER, Hardhat
 
 TASKS = 4
 

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from swarm.supervisor import tell_ready
+from swarm.process.sd_notify import tell_ready
 from tests.acceptance.harness import Scene
 from tests.patience import PATIENCE_S
 

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from rendezvous.ledger.engine import open_reading_engine
+from rendezvous.ledger.db.engine import open_reading_engine
 from rendezvous.ledger.reader import LedgerReader
 from tests.acceptance.exactly_once import assert_ended_once
 from tests.acceptance.harness import Root, Scene, Worker, noop, until

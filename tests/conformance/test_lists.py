@@ -11,7 +11,7 @@ import pytest
 
 from swarm.cli.base import run
 from swarm.cli.swarm import cli
-from tests.fake_door import KEY, FakeDoor
+from tests.fake_api import KEY, FakeDoor
 
 LISTS = Path(__file__).parent / "lists"
 

@@ -24,9 +24,9 @@ import pytest
 
 from rendezvous.chain import escrow
 from rendezvous.chain.rpc import open_rpc
-from swarm.chain_reader import open_chain_reader
 from swarm.errors import RpcSaid, RpcUnreachable
-from swarm.json_rpc import is_crowded, is_execution_error, least_tip_wei
+from swarm.eth.chain_reader import open_chain_reader
+from swarm.eth.json_rpc import is_crowded, is_execution_error, least_tip_wei
 
 ANSWERS: Final = Path(__file__).parent / "rpc"
 

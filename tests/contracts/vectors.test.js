@@ -1,6 +1,6 @@
 /**
  * The shared vectors, by the contract, by Solidity's own encoding and by ethers.
- * Python's side: `tests/unit/test_escrow_vectors.py`, `tests/unit/test_receipts.py`.
+ * Python's side: `tests/swarm/eth/test_escrow_vectors.py`, `tests/swarm/protocol/test_receipts.py`.
  */
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";

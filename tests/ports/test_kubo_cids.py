@@ -14,7 +14,7 @@ import pytest
 from swarm.content import cid as cid_module
 from swarm.content.cid import LEAF_BYTES, build, dag_pb_cid, links, parse_file_node, raw_cid
 from swarm.errors import ConfigurationError, IpfsUnreachable, MalformedInput
-from swarm.ipfs import IpfsUploader
+from swarm.storage.ipfs import IpfsUploader
 from tests.kubo import Kubo, find_kubo, running_kubo
 
 SIZES = [

@@ -15,9 +15,9 @@ import pytest_asyncio
 from structlog.testing import capture_logs
 
 from rendezvous.store import DirectoryStore, RootStore, open_kubo_store, open_store
-from swarm.blocks import SMALL_FILE, BlockStore
 from swarm.content.cid import LEAF_BYTES, MAX_BLOCK_BYTES, build, dag_pb_cid, raw_cid
 from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable, MalformedInput, StoreFull
+from swarm.storage.blocks import SMALL_FILE, BlockStore
 from tests.free_port import free_port
 from tests.kubo import Kubo, running_kubo
 from tests.old_kubo import old_kubo

@@ -28,7 +28,7 @@ from rendezvous.wiring import webhook_of
 from swarm.content.cid import raw_cid
 from swarm.errors import ConfigurationError, StoreFull
 from tests.patience import PATIENCE_S
-from tests.rendezvous.door_harness import Stage, Worker, door, no_room_for
+from tests.rendezvous.api_harness import Stage, Worker, door, no_room_for
 
 SECRET = b"a secret of the tests"
 

@@ -9,7 +9,7 @@ import pytest
 from uuid_utils import uuid7
 
 from rendezvous.announce import GATHER_S, HEARTBEAT_S, OFFER_TTL_S, WELCOME_S, Announcer, announce
-from rendezvous.ledger.ops import LedgerEvent
+from rendezvous.ledger.models.ops import LedgerEvent
 from swarm.model import Actor, Move, Status
 from swarm.wire import MAX_GOSSIP_BYTES, MAX_OFFERS_PER_MESSAGE, Announcement, Requires, decode
 

@@ -14,13 +14,13 @@ from rendezvous import backup as module
 from rendezvous.cli import run
 from rendezvous.directory import RootDirectory, open_directory
 from rendezvous.ledger import backup as ledger_backup
-from rendezvous.ledger.engine import open_engine
-from swarm.blocks import SMALL_BYTES, BlockStore
+from rendezvous.ledger.db.engine import open_engine
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, encode_manifest
+from swarm.storage.blocks import SMALL_BYTES, BlockStore
 from tests.acceptance.harness import command
-from tests.rendezvous.ledger_world import ALICE, World
-from tests.rendezvous.test_ledger_backup import located
+from tests.rendezvous.ledger.test_backup import located
+from tests.rendezvous.ledger_harness import ALICE, World
 
 SMALL, LARGE = b"small", os.urandom(SMALL_BYTES + 1)
 

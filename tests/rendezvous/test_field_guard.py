@@ -19,7 +19,7 @@ from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.wire import FieldSeen, FieldsView, FieldView, FieldWarning, Hello
 from tests.patience import PATIENCE_S
-from tests.rendezvous.door_harness import HELLO, Caller, Stage, Worker, door
+from tests.rendezvous.api_harness import HELLO, Caller, Stage, Worker, door
 
 SCRAPER = msgspec.structs.replace(HELLO, kinds={"scrape": "1"}, slots=100)
 SPEC = {"extract": {"title": "h1::text", "price": ".price::text"}}

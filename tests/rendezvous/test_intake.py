@@ -15,10 +15,10 @@ import pytest
 from redis import Redis
 
 from rendezvous.alerts.watch import INTAKE_DEAD, INTAKE_WAITS
-from rendezvous.door.metrics import Metrics
+from rendezvous.api.metrics import Metrics
 from rendezvous.intake import open_intakes
 from rendezvous.ledger.ledger import open_ledger
-from rendezvous.ledger.ops import LedgerEvent
+from rendezvous.ledger.models.ops import LedgerEvent
 from swarm.errors import ConfigurationError, QueueUnreachable
 from swarm.queue.open import open_redis_queue
 from swarm.queue.redis_link import read_redis_url
@@ -27,7 +27,7 @@ from tests.free_port import free_port
 from tests.patience import PATIENCE_S
 from tests.preloaded import run
 from tests.redis_server import RedisServer, running_redis
-from tests.rendezvous.door_harness import Stage, door
+from tests.rendezvous.api_harness import Stage, door
 
 _numbers = itertools.count(1)
 

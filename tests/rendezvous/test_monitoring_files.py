@@ -12,8 +12,8 @@ import click
 import pytest
 import yaml
 
+from rendezvous.api.metrics import METRICS
 from rendezvous.cli import cli as root_cli
-from rendezvous.door.metrics import METRICS
 from swarm.cli.swarm import cli as swarm_cli
 
 DEPLOY: Final = Path(__file__).resolve().parents[2] / "deploy"

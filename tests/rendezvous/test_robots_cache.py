@@ -11,9 +11,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from rendezvous.outages import Outages
 from rendezvous.policy.retry import FIRST_PAGE_BACKOFF_S
 from rendezvous.robots import RobotsCache
+from rendezvous.robots_outages import Outages
 from swarm.model import Refusal, RefusalCode
 from swarm.web.fetcher import trusted_cas
 from swarm.web.robots import MAX_ROBOTS_BYTES, Rules

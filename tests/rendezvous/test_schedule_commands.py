@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from rendezvous.ledger.fields import KeepFields, KeptWarning
+from rendezvous.ledger.jobs.field_stats import KeepFields, KeptWarning
 from swarm.cli.base import run
 from swarm.cli.swarm import cli
 from swarm.wire import FieldWarning, encode
 from tests.command import Said
 from tests.patience import PATIENCE_S
-from tests.rendezvous.door_harness import Stage, door
+from tests.rendezvous.api_harness import Stage, door
 
 Commands = Callable[..., Awaitable[Said]]
 

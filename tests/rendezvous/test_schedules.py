@@ -13,16 +13,16 @@ import pytest_asyncio
 import uuid_utils
 
 from rendezvous.alerts import Alerts
-from rendezvous.ledger.admin_ops import PutKey, Revoke
+from rendezvous.ledger.jobs.schedules import AddSchedule
 from rendezvous.ledger.ledger import Ledger, open_ledger
-from rendezvous.ledger.schedules import AddSchedule
+from rendezvous.ledger.models.admin_ops import PutKey, Revoke
 from rendezvous.policy.schedules import Timing
 from rendezvous.schedules import Scheduler
 from swarm.model import Role
 from swarm.wire import CrawlRules, NewTask, Submission, encode
 from tests.empty_ledger import write_empty_ledger
 from tests.patience import PATIENCE_S
-from tests.rendezvous.door_harness import Stage, door
+from tests.rendezvous.api_harness import Stage, door
 
 HOUR_S = 3600.0
 PAGE = NewTask(kind="noop", urls=("https://site.test/",))

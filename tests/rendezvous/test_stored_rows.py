@@ -16,7 +16,7 @@ from rendezvous.stored_rows import Place, read_rows, write_rows
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from tests.patience import PATIENCE_S
-from tests.rendezvous.door_harness import Stage, Worker, door
+from tests.rendezvous.api_harness import Stage, Worker, door
 
 
 async def found(stage: Stage, worker: Worker, *rows: dict[str, Any], is_lost: bool = False) -> None:

@@ -10,10 +10,10 @@ from pathlib import Path
 import aiohttp
 from aiohttp.test_utils import TestServer
 
-from rendezvous.ledger.ops import Cancel, DoneItem, FailedItem, Submit, TakeTurn
+from rendezvous.ledger.models.ops import Cancel, DoneItem, FailedItem, Submit, TakeTurn
 from rendezvous.root import open_door
 from rendezvous.settings import RootSettings
-from tests.rendezvous.ledger_world import ALICE, CID, NOOP, new_task
+from tests.rendezvous.ledger_harness import ALICE, CID, NOOP, new_task
 
 
 async def live(data: Path) -> None:

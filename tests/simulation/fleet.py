@@ -15,12 +15,12 @@ from typing import Any, Final
 
 import structlog
 
-from rendezvous.ledger.ops import LedgerEvent, Submit
+from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.models.ops import LedgerEvent, Submit
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.values import WorkerRef
 from swarm.model import Move, TaskId
 from swarm.wire import Announcement, Hello
-from tests.rendezvous.ledger_world import START, World, new_task
+from tests.rendezvous.ledger_harness import START, World, new_task
 from tests.simulation.network import Network, Weather
 from tests.simulation.root import Root
 from tests.simulation.sites import Site, Sites

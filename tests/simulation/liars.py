@@ -15,13 +15,13 @@ from typing import Any
 import attrs
 import msgspec
 
-from rendezvous.door.spot_checks import beside_others, difference_of, strange
-from rendezvous.ledger.ops import DoneItem, TakeTurn
+from rendezvous.api.dispatch.spot_checks import beside_others, difference_of, strange
+from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.models.ops import DoneItem, TakeTurn
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.values import WorkerRef
 from rendezvous.policy.spot_checks import share_checked, share_fetched
-from swarm.content.mentions import mentions
-from tests.rendezvous.ledger_world import CID, NOOP, World, new_task
+from swarm.extract.mentions import mentions
+from tests.rendezvous.ledger_harness import CID, NOOP, World, new_task
 
 SETTINGS = LedgerSettings(host_rate_per_s=0)
 COMPLETED = "SELECT id, address FROM tasks JOIN workers ON workers.n = tasks.worker WHERE status = 'completed'"

@@ -5,9 +5,9 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Any
 
-from rendezvous.ledger import turns
-from rendezvous.ledger.guards import check_lease
-from rendezvous.ledger.rows import TaskRow
+from rendezvous.ledger.models.rows import TaskRow
+from rendezvous.ledger.tasks import report as turns
+from rendezvous.ledger.tasks.guards import check_lease
 from swarm.model import Refusal, Status
 
 __all__ = ["Bug", "plant"]

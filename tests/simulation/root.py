@@ -16,26 +16,26 @@ from typing import Any, Final, TypeVar
 import attrs
 
 from rendezvous.announce import Announcer
-from rendezvous.door.envelope import error_body, refusal_of
-from rendezvous.door.metrics import Metrics
-from rendezvous.door.notify import Notifier
-from rendezvous.door.spot_checks import SpotChecks
-from rendezvous.door.stream import EventStream
-from rendezvous.door.turns import Turns
-from rendezvous.door.waker import RETRY_S, ROUND_S, Assigner, Waker
+from rendezvous.api.dispatch.event_buffer import EventStream
+from rendezvous.api.dispatch.notify import Notifier
+from rendezvous.api.dispatch.poll import Turns
+from rendezvous.api.dispatch.spot_checks import SpotChecks
+from rendezvous.api.dispatch.waker import RETRY_S, ROUND_S, Assigner, Waker
+from rendezvous.api.http.envelope import error_body, refusal_of
+from rendezvous.api.metrics import Metrics
 from rendezvous.fleet import RESERVED_S, Fleet
-from rendezvous.ledger.event_delivery import EventDelivery
+from rendezvous.ledger.cluster.event_delivery import EventDelivery
 from rendezvous.ledger.ledger import STALL_S, TICK_S, LedgerClock
-from rendezvous.ledger.live import LIVE_S
-from rendezvous.ledger.ops import LedgerEvent, NoteElsewhere, Op, Probe, Rearm, SeeWorkers, Sweep
+from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.models.ops import LedgerEvent, NoteElsewhere, Op, Probe, Rearm, SeeWorkers, Sweep
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.ledger.values import WorkerRef
+from rendezvous.ledger.state.live_workers import LIVE_S
 from rendezvous.wiring import SAVE_S, fits
 from swarm.errors import LedgerUnavailable, SwarmError
 from swarm.model import Address, Refusal
-from swarm.turn_wire import Turn, TurnAnswer, TurnRefused
+from swarm.protocol.poll import Turn, TurnAnswer, TurnRefused
 from swarm.wire import Announcement, decode
-from tests.rendezvous.ledger_world import World
+from tests.rendezvous.ledger_harness import World
 from tests.simulation.time import Timeline
 from tests.simulation.watch import Watch
 

@@ -12,8 +12,8 @@ from typing import Final
 
 import attrs
 
-from rendezvous.ledger.engine import open_engine
-from rendezvous.ledger.migrate import migrate
+from rendezvous.ledger.db.engine import open_engine
+from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.model import Move
 from tests.simulation.fleet import open_fleet

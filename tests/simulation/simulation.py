@@ -19,13 +19,13 @@ import attrs
 import structlog
 from sqlalchemy.engine import Engine
 
-from rendezvous.ledger.engine import open_engine, open_reading_engine
-from rendezvous.ledger.ops import SetHostPace
+from rendezvous.ledger.db.engine import open_engine, open_reading_engine
+from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.models.ops import SetHostPace
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.values import WorkerRef
 from rendezvous.policy.egress import prefix_of
 from swarm.wire import Announcement, Hello
-from tests.rendezvous.ledger_world import START, World
+from tests.rendezvous.ledger_harness import START, World
 from tests.simulation.network import Network, Weather
 from tests.simulation.planted import Bug, plant
 from tests.simulation.root import Root, Together

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from rendezvous.ledger.engine import open_engine
-from rendezvous.ledger.migrate import migrate
+from rendezvous.ledger.db.engine import open_engine
+from rendezvous.ledger.db.migrate import migrate
 from tests.simulation.forecast import Forecast, Job
 from tests.simulation.planted import Bug, plant
 from tests.simulation.simulation import Simulation, Size

@@ -11,7 +11,7 @@ import uuid
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
-from rendezvous.ledger.admin_ops import (
+from rendezvous.ledger.models.admin_ops import (
     Admit,
     ApproveVersion,
     FailByHand,
@@ -24,12 +24,12 @@ from rendezvous.ledger.admin_ops import (
     Revoked,
     TakeBack,
 )
-from rendezvous.ledger.ops import Cancel, HoldHost, Op, PreparedTask, RemoveWorker, Replay, SetHostPace, Submit
-from rendezvous.ledger.values import WorkerRef
+from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.models.ops import Cancel, HoldHost, Op, PreparedTask, RemoveWorker, Replay, SetHostPace, Submit
 from rendezvous.policy.pauses import Scope
 from swarm.model import JobId, Status, TaskId
 from swarm.wire import Requires
-from tests.rendezvous.ledger_world import START, new_task
+from tests.rendezvous.ledger_harness import START, new_task
 from tests.simulation.root import Root
 from tests.simulation.sites import Sites
 from tests.simulation.time import Timeline

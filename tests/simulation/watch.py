@@ -11,13 +11,13 @@ from typing import Final
 
 import attrs
 
-from rendezvous.ledger.ops import LedgerEvent, Submit, SubmitResult
-from rendezvous.ledger.values import WorkerRef
-from rendezvous.policy.contexts import SESSION_KEPT_S
+from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.models.ops import LedgerEvent, Submit, SubmitResult
+from rendezvous.policy.affinity import SESSION_KEPT_S
 from swarm.model import TERMINAL, Actor, Cid, Move, Status, TaskId
-from swarm.turn_wire import Turn, TurnAnswer
+from swarm.protocol.poll import Turn, TurnAnswer
 from swarm.wire import Requires
-from tests.rendezvous.ledger_world import World, check_consistency
+from tests.rendezvous.ledger_harness import World, check_consistency
 
 __all__ = ["Broken", "Pace", "Watch", "check_books"]
 

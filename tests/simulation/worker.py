@@ -10,14 +10,14 @@ from typing import Final
 import attrs
 import msgspec
 
-from rendezvous.ledger.values import WorkerRef
+from rendezvous.ledger.models.base import WorkerRef
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
 from swarm.model import TaskId
-from swarm.turn_wire import Done, Failed, Grant, GrantPush, Turn, TurnAnswer, TurnRefused
+from swarm.protocol.poll import Done, Failed, Grant, GrantPush, Turn, TurnAnswer, TurnRefused
 from swarm.wire import Announcement, Hello, decode, encode
-from swarm.worker.effects import Effect, Settled, Start, Stop, Verdict
-from swarm.worker.turns import Turns
+from swarm.worker.leasing.effects import Effect, Settled, Start, Stop, Verdict
+from swarm.worker.leasing.state_machine import Turns
 from tests.simulation.network import Network
 from tests.simulation.root import Asked, Root
 from tests.simulation.sites import Sites
@@ -26,10 +26,10 @@ from tests.simulation.watch import Broken, Watch
 
 __all__ = ["DEADLY", "Worker"]
 
-#: As ``swarm.door.session`` and ``swarm.worker.talk`` have them.
+#: As ``swarm.api.session`` and ``swarm.worker.leasing.poll`` have them.
 ANSWER_S: Final = 15.0
 UNANSWERED_WAIT_S: Final = 0.5
-#: As ``swarm.worker.leave`` has them.
+#: As ``swarm.worker.leasing.shutdown`` has them.
 GRACE_S: Final = 8.0
 LAST_WORD_S: Final = 3.0
 #: In the URLs of tasks that end the process of whoever runs them; after how long, and until it is there again.
@@ -181,7 +181,7 @@ class Worker:
         self.timeline.at(self._back_at, lambda: None if self.is_up else self.start())
 
     def leave(self) -> None:
-        """The first request to stop: drain, then give back what is left, then go (``swarm.worker.leave``)."""
+        """The first request to stop: drain, then give back what is left, then go (``worker.leasing.shutdown``)."""
         self.counts["workers left"] += 1
         self._apply(self.turns.drain(self.now))
         self._look()

@@ -33,7 +33,7 @@ FORWARDED = (
     "sender",
     "vouchers_since",
 )
-#: Compatibility that inspection cannot see. tests/unit/test_moved.py calls the first two.
+#: Compatibility that inspection cannot see. tests/upgrade/test_moved.py calls the first two.
 HANDLED_AT_RUNTIME = {
     "swarm.content.manifest:UrlOutcome",
     "swarm.content.parse:extract",

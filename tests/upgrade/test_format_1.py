@@ -14,9 +14,9 @@ from alembic.runtime.migration import MigrationContext
 from sqlalchemy.engine import Engine
 
 from rendezvous.ledger.backup import restore
-from rendezvous.ledger.engine import open_engine
-from rendezvous.ledger.migrate import migrate
-from rendezvous.ledger.tables import metadata
+from rendezvous.ledger.db.engine import open_engine
+from rendezvous.ledger.db.migrate import migrate
+from rendezvous.ledger.db.tables import metadata
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
 from swarm.errors import LedgerUnavailable

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from rendezvous.ledger.backup import restore
-from rendezvous.ledger.engine import open_engine
-from rendezvous.ledger.migrate import migrate
+from rendezvous.ledger.db.engine import open_engine
+from rendezvous.ledger.db.migrate import migrate
 from tests.acceptance.harness import Root, Scene, until
 from tests.preloaded import run
 from tests.upgrade import store_crawls as recorded

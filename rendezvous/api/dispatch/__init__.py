@@ -1,0 +1,1 @@
+"""Services that hand tasks to workers and verify their results."""

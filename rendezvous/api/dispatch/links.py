@@ -1,0 +1,117 @@
+"""Transfer of crawled pages' links from their stored results to the ledger, before their tasks are completed."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+import msgspec
+
+from rendezvous.api.requester.since import comparing, with_earlier  # noqa: F401 -- released names
+from rendezvous.ledger.ledger import Ledger
+from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.models.ops import DoneItem, Follow
+from rendezvous.store import RootStore
+from swarm.content.outlinks import Found
+from swarm.errors import ContentMismatch, MalformedInput
+from swarm.model import Refusal, RefusalCode, TaskId
+from swarm.urls.canonical import canonical
+from swarm.urls.scope import strip_visitor_parameters
+from swarm.wire import CrawlRules, decode
+
+#: Enough for the URLs of a 50 MB sitemap.
+MAX_FOUND_BYTES: Final = 64 * 1024 * 1024
+#: Links per ledger operation, so that other requests can run in between.
+LINKS_AT_ONCE: Final = 500
+#: Longer link lists come from sitemaps. They are read one at a time to bound memory.
+LONG_BYTES: Final = 64 * 1024
+
+
+async def follow_all(
+    checked: Sequence[DoneItem | Refusal], *, worker: WorkerRef, store: RootStore, ledger: Ledger
+) -> list[DoneItem | Refusal]:
+    """Add the links of crawl results to their frontiers, and mark duplicate pages.
+
+    Raises:
+        SwarmError: the ledger or the store is unavailable. The call can safely be repeated.
+    """
+    links = [item.links for item in checked if isinstance(item, DoneItem) and item.links is not None]
+    if not links:
+        return list(checked)
+    blocks = await store.get_many([each.cid for each in links if each.size_bytes <= LONG_BYTES])
+
+    async def follow(item: DoneItem | Refusal) -> DoneItem | Refusal:
+        if isinstance(item, Refusal) or item.links is None:
+            return item
+        async with ledger.bulk if item.links.size_bytes > LONG_BYTES else contextlib.nullcontext():
+            try:
+                body = blocks.get(item.links.cid)
+                if body is None or len(body) != item.links.size_bytes:  # long, or more than one block
+                    body = await store.read(item.links.cid, MAX_FOUND_BYTES)
+                found = decode(body or b"", Found, max_bytes=MAX_FOUND_BYTES)
+            except (ContentMismatch, MalformedInput) as fault:
+                told = f"{item.links.cid} doesn't say where the page leads: {fault}"
+                return Refusal(RefusalCode.RESULT_UNREADABLE, told)
+            return msgspec.structs.replace(item, same_as=await _follow(item, found, worker=worker, ledger=ledger))
+
+    return list(await asyncio.gather(*map(follow, checked)))
+
+
+def _canonical(urls: Sequence[str]) -> tuple[str, ...]:
+    """Drop non-canonical URLs."""
+    return tuple(url for url in urls if _is_canonical(url))
+
+
+def _is_canonical(url: str) -> bool:
+    try:
+        return canonical(url) == url
+    except MalformedInput:
+        return False
+
+
+async def _follow(item: DoneItem, found: Found, *, worker: WorkerRef, ledger: Ledger) -> TaskId | None:
+    """Add one page's links to the frontier in batches."""
+    page = partial(
+        Follow,
+        worker=worker,
+        task=item.task,
+        fence=item.fence,
+        names=found.names,
+        text=found.text,
+        rows=found.rows,
+        fingerprint=found.fingerprint,
+        feeds=found.feeds,
+        actions=found.actions,
+        problems=found.problems,
+    )
+    dated = dict(zip(found.links, found.modified, strict=False))
+    originals: dict[str, list[str]] = {}
+    for url in _canonical(found.originals):
+        originals.setdefault(strip_visitor_parameters(url), []).append(url)
+    lists = [_canonical(urls) for urls in (found.sitemaps, found.links, found.nofollow)]
+    same: TaskId | None = None
+    for start in range(0, max(1, *map(len, lists)), LINKS_AT_ONCE):
+        sitemaps, links, nofollow = (urls[start : start + LINKS_AT_ONCE] for urls in lists)
+        batch = page(
+            sitemaps=sitemaps,
+            links=links,
+            nofollow=nofollow,
+            modified=tuple(dated.get(url, 0) for url in links) if dated else (),
+            originals=tuple(url for link in (*links, *nofollow) for url in originals.get(link, ())),
+        )
+        holder = await ledger.call(batch)
+        same = same if start else holder
+    return same
+
+
+def check_start(rules: CrawlRules) -> Refusal | None:
+    """Reject crawl rules with an invalid start URL."""
+    for url in rules.start:
+        try:
+            canonical(url)
+        except MalformedInput as fault:
+            return Refusal(RefusalCode.BAD_URL, f"where the crawl starts: {fault}")
+    return None

@@ -1,0 +1,1 @@
+"""Request parsing, authentication, rate limits and response envelopes."""

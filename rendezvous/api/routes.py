@@ -1,0 +1,216 @@
+"""The one route table: every call of the door, who may make it, what goes in and out.
+
+``app.py`` builds the server from it, ``openapi.py`` the documentation; a test holds that both tell the same.
+"""
+
+from __future__ import annotations
+
+import functools
+from typing import Final
+
+from aiohttp import web
+
+from rendezvous.api import pages
+from rendezvous.api.http.request import Call, Query, Route
+from rendezvous.api.key_directory import DIRECTORY_TYPE
+from rendezvous.api.operator import admin, policy, rules, status, workers
+from rendezvous.api.requester import account, content, events, fields, queue, receipt, schedules, submit, tasks
+from rendezvous.api.resources import Door
+from rendezvous.api.spec.docs_page import docs_page
+from rendezvous.api.spec.openapi import openapi
+from rendezvous.api.worker import cookies, enrol, robots, signing_keys
+from rendezvous.api.worker import diagnostics as standing
+from rendezvous.api.worker import leases as calls
+from rendezvous.api.worker import poll as conversation
+from swarm.content.car import CAR_TYPE
+from swarm.model import Role, Status
+from swarm.protocol.schedules import RunView, ScheduleView
+from swarm.urls.canonical import MAX_URL_CHARACTERS
+from swarm.wire import (
+    MAX_SUBMISSION_BYTES,
+    MAX_TURN_BYTES,
+    EventView,
+    JobView,
+    ResultView,
+    TaskView,
+)
+
+_WORKER: Final = frozenset({Role.WORKER})
+_OPERATOR: Final = frozenset({Role.OPERATOR})
+_OWNER: Final = frozenset({Role.REQUESTER, Role.OPERATOR})
+_ANY_KEY: Final = frozenset(Role)
+_PAGED: Final = (tasks.LIMIT, tasks.CURSOR)
+_NUMBERED: Final = (tasks.LIMIT, tasks.NUMBER)
+_HTML: Final = "text/html"
+#: A thousand CIDs.
+MAX_WANTED_BYTES: Final = 128 * 1024
+
+
+async def openapi_json(door: Door, call: Call) -> web.Response:
+    """This description."""
+    del door, call
+    return web.Response(body=_description(), content_type="application/json")
+
+
+@functools.cache
+def _description() -> bytes:
+    """Made once: that takes 50 ms, and anybody may ask for it."""
+    return openapi(ROUTES)
+
+
+async def docs(door: Door, call: Call) -> web.Response:
+    """This description, human-readable."""
+    del call
+    text = docs_page(ROUTES, url=door.site.charter.doors[0])
+    return web.Response(text=text, content_type=_HTML, headers=pages.HEADERS)
+
+
+ROUTES: Final[tuple[Route, ...]] = (
+    # ── open to all ─────────────────────────────────────────────────────────────────────────────────────────────
+    Route("GET", "/settings", pages.settings, enveloped=True),
+    Route("POST", "/v1/successor", pages.successor),
+    Route("POST", "/v1/enrolments", enrol.enrol, status=201),
+    Route("GET", "/.well-known/http-message-signatures-directory", signing_keys.directory, media=DIRECTORY_TYPE),
+    Route("GET", "/healthz", status.healthz, limited=False),
+    Route("GET", "/readyz", status.readyz, limited=False),
+    Route("GET", "/openapi.json", openapi_json, media="application/json"),
+    Route("GET", "/docs", docs, media=_HTML),
+    Route("GET", "/join", pages.join, media=_HTML),
+    # ── for requesters ──────────────────────────────────────────────────────────────────────────────────────────
+    Route(
+        "POST",
+        "/v1/tasks",
+        submit.submit,
+        who=_OWNER,
+        max_body_bytes=MAX_SUBMISSION_BYTES,
+        headers=(submit.IDEMPOTENCY_KEY,),
+    ),
+    Route(
+        "GET",
+        "/v1/tasks",
+        tasks.tasks,
+        who=_OWNER,
+        item=TaskView,
+        queries=(
+            Query(name="job", help="Only tasks of this job."),
+            Query(name="status", help="Only tasks of this status.", choices=tuple(one.value for one in Status)),
+            *_PAGED,
+        ),
+    ),
+    Route("GET", "/v1/tasks/{id}", tasks.task, who=_OWNER),
+    Route("GET", "/v1/tasks/{id}/events", tasks.task_events, who=_OWNER, item=EventView, queries=_NUMBERED),
+    Route("GET", "/v1/tasks/{id}/why", tasks.why, who=_OWNER),
+    Route("GET", "/v1/tasks/{id}/receipt", receipt.receipt, who=_ANY_KEY),
+    Route("POST", "/v1/tasks/{id}/cancel", tasks.cancel_task, who=_OWNER),
+    Route("POST", "/v1/tasks/{id}/replay", tasks.replay_task, who=_OWNER),
+    Route("GET", "/v1/jobs", tasks.jobs, who=_OWNER, item=JobView, queries=_PAGED),
+    Route("GET", "/v1/jobs/{id}", tasks.job, who=_OWNER),
+    Route("GET", "/v1/jobs/{id}/progress", tasks.progress, who=_OWNER),
+    Route("GET", "/v1/jobs/{id}/results", tasks.results, who=_OWNER, item=ResultView, queries=_PAGED),
+    Route("GET", "/v1/jobs/{id}/fields", fields.fields, who=_OWNER),
+    Route("POST", "/v1/jobs/{id}/fields", fields.end_warnings, who=_OWNER),
+    Route("POST", "/v1/jobs/{id}/rules", tasks.change_rules, who=_OWNER),
+    Route(
+        "GET",
+        "/v1/addresses",
+        tasks.address,
+        who=_OWNER,
+        queries=(
+            Query(name="url", help="The address.", required=True, max_characters=MAX_URL_CHARACTERS, format="uri"),
+            Query(name="job", help="Only this crawl."),
+        ),
+    ),
+    Route("POST", "/v1/jobs/{id}/cancel", tasks.cancel_job, who=_OWNER),
+    Route("POST", "/v1/jobs/{id}/replay", tasks.replay_job, who=_OWNER),
+    Route("GET", "/v1/schedules", schedules.schedules, who=_OWNER, item=ScheduleView, queries=_PAGED),
+    Route("POST", "/v1/schedules", schedules.add, who=_OWNER, max_body_bytes=MAX_SUBMISSION_BYTES),
+    Route("GET", "/v1/schedules/{id}", schedules.schedule, who=_OWNER),
+    Route(
+        "POST",
+        "/v1/schedules/{id}",
+        schedules.change,
+        who=_OWNER,
+        max_body_bytes=MAX_SUBMISSION_BYTES,
+    ),
+    Route("DELETE", "/v1/schedules/{id}", schedules.remove, who=_OWNER),
+    Route(
+        "POST",
+        "/v1/schedules/{id}/parts",
+        schedules.put_part,
+        who=_OWNER,
+        max_body_bytes=MAX_SUBMISSION_BYTES,
+    ),
+    Route("POST", "/v1/schedules/{id}/run", schedules.run_now, who=_OWNER, headers=(submit.IDEMPOTENCY_KEY,)),
+    Route("GET", "/v1/schedules/{id}/runs", schedules.runs, who=_OWNER, item=RunView, queries=_PAGED),
+    Route("GET", "/v1/account", account.account, who=_OWNER),
+    Route("GET", "/v1/content/{cid}", content.content, who=_OWNER, media="application/vnd.ipld.raw"),
+    Route(
+        "POST",
+        "/v1/contents",
+        content.contents,
+        who=_OWNER,
+        max_body_bytes=MAX_WANTED_BYTES,
+        media=CAR_TYPE,
+    ),
+    Route(
+        "GET",
+        "/v1/events",
+        events.events,
+        who=_ANY_KEY,
+        media="text/event-stream",
+        queries=(
+            Query(name="job", help="Only events of this job."),
+            Query(name="task", help="Only events of this task."),
+            Query(name="after", help="As Last-Event-ID, where a header can't be set."),
+        ),
+        headers=(Query(name="Last-Event-ID", help="The id of the last event that arrived."),),
+    ),
+    # ── for workers ─────────────────────────────────────────────────────────────────────────────────────────────
+    Route("GET", "/v1/session", conversation.session, who=_WORKER, status=101),
+    Route("POST", "/v1/turns", conversation.turns, who=_WORKER, max_body_bytes=MAX_TURN_BYTES),
+    Route("POST", "/v1/tasks/{id}/claim", calls.claim, who=_WORKER, body_optional=True),
+    Route("POST", "/v1/tasks/{id}/complete", calls.complete, who=_WORKER),
+    Route("POST", "/v1/tasks/{id}/cookies", cookies.save_cookies, who=_WORKER, max_body_bytes=MAX_TURN_BYTES),
+    Route("POST", "/v1/tasks/{id}/fail", calls.fail, who=_WORKER),
+    Route("POST", "/v1/tasks/{id}/release", calls.release, who=_WORKER),
+    Route(
+        "GET",
+        "/v1/robots",
+        robots.robots,
+        who=_WORKER,
+        queries=(Query(name="origin", help="Such as https://example.com.", required=True, format="uri"),),
+    ),
+    Route("POST", "/v1/robots", robots.proxied_robots, who=_WORKER),
+    Route("GET", "/v1/standing", standing.standing, who=_WORKER),
+    Route("PUT", "/v1/signing-key", signing_keys.keep, who=_WORKER),
+    # ── for operators ───────────────────────────────────────────────────────────────────────────────────────────
+    Route("GET", "/v1/workers", workers.workers, who=_OPERATOR, item=workers.WorkerView, queries=_PAGED),
+    Route("GET", "/v1/workers/{id}", workers.worker, who=_OPERATOR),
+    Route(
+        "DELETE",
+        "/v1/workers/{id}",
+        workers.remove_worker,
+        who=_OPERATOR,
+        queries=(Query(name="why", help="The reason, kept with who did it."),),
+    ),
+    Route("GET", "/v1/status", status.status, who=_OPERATOR),
+    Route("GET", "/v1/queue", queue.queue, who=_OPERATOR),
+    Route("POST", "/v1/queue/import", queue.import_queue, who=_OPERATOR, raw=True, max_body_bytes=MAX_SUBMISSION_BYTES),
+    Route("GET", "/v1/queue/export", queue.export_queue, who=_OPERATOR, media="application/jsonl"),
+    Route("GET", "/v1/alerts", status.alerts, who=_OPERATOR, item=status.AlertView),
+    Route("GET", "/v1/rules", rules.rules, who=_OPERATOR, item=rules.RuleView, queries=_PAGED),
+    Route("POST", "/v1/rules", rules.put_rule, who=_OPERATOR),
+    Route("DELETE", "/v1/rules", rules.end_rule, who=_OPERATOR, queries=rules.NAMED),
+    Route("POST", "/v1/admin/pause", admin.pause, who=_OPERATOR),
+    Route("POST", "/v1/admin/resume", admin.resume, who=_OPERATOR),
+    Route("POST", "/v1/admin/quarantine", admin.quarantine, who=_OPERATOR),
+    Route("POST", "/v1/admin/unquarantine", admin.unquarantine, who=_OPERATOR),
+    Route("POST", "/v1/admin/approve-version", admin.approve, who=_OPERATOR),
+    Route("POST", "/v1/admin/fail", admin.fail_tasks, who=_OPERATOR),
+    Route("POST", "/v1/admin/revoke", admin.revoke, who=_OPERATOR),
+    Route("POST", "/v1/admin/admit", admin.admit, who=_OPERATOR),
+    Route("POST", "/v1/admin/apart", admin.apart, who=_OPERATOR),
+    Route("GET", "/v1/admin/policy", policy.policy, who=_OPERATOR, queries=_PAGED),
+    Route("GET", "/v1/admin/acts", admin.acts, who=_OPERATOR, item=admin.ActView, queries=_NUMBERED),
+    Route("GET", "/metrics", status.metrics, who=_OPERATOR, media="text/plain"),
+)

@@ -1,0 +1,109 @@
+"""What each call of the door may be refused for: what its kind has in common, and what it has of its own.
+
+For the documentation; the tests hold every answer that they get against it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from rendezvous.api.http.envelope import STATUS_OF
+from rendezvous.api.http.request import ANYONE, Route
+from swarm.model import RefusalCode
+
+_C: Final = RefusalCode
+#: Why a worker may be refused a task that it asks for by its id: all conflicts but those of other calls.
+_NOT_GRANTED: Final = frozenset(code for code, status in STATUS_OF.items() if status == STATUS_OF[_C.PAUSED]) - {
+    _C.CHALLENGE_USED,
+    _C.IDEMPOTENCY_MISMATCH,
+    _C.RESULT_DIFFERS,
+    _C.STALE_TURN,
+}
+#: What is said of a lease that the worker hasn't got.
+_NOT_HELD: Final = frozenset({_C.INVALID_ASSIGNEE, _C.LEASE_EXPIRED, _C.WRONG_STATUS})
+_MONEY: Final = frozenset({_C.ALLOWANCE_EXCEEDED, _C.BUDGET_EXCEEDED})
+#: What is wrong with a submission, wherever it is said.
+_SUBMISSION: Final = _MONEY | {
+    _C.BAD_URL,
+    _C.DEDUPE_TTL_TOO_SHORT,
+    _C.NOT_FOUND,
+    _C.UNPAID_SWARM,
+    _C.URLS_OF_MANY_HOSTS,
+}
+
+#: By the name of the handler.
+_OWN: Final[Mapping[str, frozenset[RefusalCode]]] = {
+    "add": _SUBMISSION | {_C.WRONG_STATUS},
+    "address": frozenset({_C.NOT_FOUND}),
+    "admit": frozenset({_C.NOT_FOUND}),
+    "cancel_task": frozenset({_C.WRONG_STATUS}),
+    "change": _SUBMISSION,
+    "change_rules": frozenset({_C.BAD_URL}),
+    "claim": _NOT_GRANTED | {_C.INVALID_ASSIGNEE, _C.VERSION_UNSUPPORTED},
+    "complete": _NOT_HELD
+    | {
+        _C.IPFS_UNAVAILABLE,
+        _C.RESULT_DIFFERS,
+        _C.RESULT_MISMATCH,
+        _C.RESULT_REFUTED,
+        _C.RESULT_UNREADABLE,
+        _C.SIGNATURE_INVALID,
+        _C.STORE_FULL,
+    },
+    "content": frozenset({_C.IPFS_UNAVAILABLE}),
+    "contents": frozenset({_C.IPFS_UNAVAILABLE}),
+    "directory": frozenset({_C.LEDGER_UNAVAILABLE, _C.NOT_FOUND}),
+    "end_rule": frozenset({_C.NOT_FOUND}),
+    "enrol": frozenset(
+        {
+            _C.CHALLENGE_EXPIRED,
+            _C.CHALLENGE_USED,
+            _C.FORBIDDEN,
+            _C.INVITE_INVALID,
+            _C.KEY_REVOKED,
+            _C.LEDGER_UNAVAILABLE,
+            _C.SHUTTING_DOWN,
+            _C.SIGNATURE_INVALID,
+            _C.VERSION_UNSUPPORTED,
+        }
+    ),
+    "fail": _NOT_HELD,
+    "keep": frozenset({_C.NOT_FOUND, _C.SIGNATURE_INVALID}),
+    "pause": frozenset({_C.NOT_FOUND, _C.WRONG_STATUS}),
+    "proxied_robots": frozenset({_C.HOST_BUSY, _C.ROBOTS_UNAVAILABLE}),
+    "put_rule": frozenset({_C.NOT_FOUND, _C.WRONG_STATUS}),
+    "put_part": _SUBMISSION,
+    "quarantine": frozenset({_C.NOT_FOUND}),
+    "readyz": frozenset({_C.LEDGER_UNAVAILABLE, _C.SHUTTING_DOWN}),
+    "release": _NOT_HELD,
+    "replay_job": _MONEY,
+    "replay_task": _MONEY | {_C.WRONG_STATUS},
+    "resume": frozenset({_C.NOT_FOUND}),
+    "revoke": frozenset({_C.NOT_FOUND}),
+    "robots": frozenset({_C.HOST_BUSY, _C.ROBOTS_UNAVAILABLE}),
+    "run_now": _SUBMISSION | {_C.IDEMPOTENCY_MISMATCH, _C.WRONG_STATUS},
+    "save_cookies": _NOT_HELD,
+    "successor": frozenset({_C.SIGNATURE_INVALID, _C.WRONG_STATUS}),
+    "submit": _SUBMISSION | {_C.IDEMPOTENCY_MISMATCH},
+    "turns": frozenset({_C.IPFS_UNAVAILABLE, _C.STALE_TURN, _C.VERSION_UNSUPPORTED}),
+    "unquarantine": frozenset({_C.NOT_FOUND}),
+}
+
+
+def refusals(route: Route) -> dict[int, list[RefusalCode]]:
+    """All that a call may be refused for, by status."""
+    codes = {_C.BAD_REQUEST, _C.HEADERS_TOO_LARGE, _C.INTERNAL, _C.UNSTORABLE_TEXT}
+    codes |= _OWN.get(route.handler.__name__, frozenset())
+    if route.limited:
+        codes.add(_C.RATE_LIMITED)
+    if route.who != ANYONE:
+        codes |= {_C.UNAUTHORIZED, _C.KEY_REVOKED, _C.FORBIDDEN, _C.LEDGER_UNAVAILABLE, _C.SHUTTING_DOWN}
+    if route.body is not None or route.raw:
+        codes.add(_C.BODY_TOO_LARGE)
+    if "{" in route.path:
+        codes.add(_C.NOT_FOUND)
+    found: dict[int, list[RefusalCode]] = {}
+    for code in sorted(codes):
+        found.setdefault(STATUS_OF[code], []).append(code)
+    return dict(sorted(found.items()))

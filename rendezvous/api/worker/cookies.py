@@ -1,0 +1,22 @@
+"""The endpoint through which workers update a job's cookie jar."""
+
+from __future__ import annotations
+
+from rendezvous.api.http.request import Empty, Posted
+from rendezvous.api.resources import Door
+from rendezvous.ledger.jobs.cookies import SaveCookies
+from swarm.model import Refusal, RefusalCode
+from swarm.wire import CookieUpdate
+
+__all__: list[str] = []
+
+
+async def save_cookies(door: Door, call: Posted[CookieUpdate]) -> Empty | Refusal:
+    """Save the cookies that a site set during a task, before you report its result."""
+    worker, update = call.who.worker, call.body
+    if worker is None:
+        return Refusal(RefusalCode.FORBIDDEN, "this key isn't bound to a worker; enrol first")
+    refusal = await door.ledger.call(
+        SaveCookies(worker=worker, task=call.path("id"), fence=update.fence, cookies=update.cookies)
+    )
+    return Empty() if refusal is None else refusal

@@ -1,0 +1,1 @@
+"""Coordination of several roots that share one ledger."""

@@ -1,0 +1,1 @@
+"""Database access: engines, tables, migrations and the single writer."""

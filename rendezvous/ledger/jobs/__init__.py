@@ -1,0 +1,1 @@
+"""Job-level features: crawls, schedules and field statistics."""

@@ -1,0 +1,142 @@
+"""The cookie jars of jobs.
+
+Cookies are protected like request options (``requests``): they are encrypted, leave the ledger only in grants, and are
+deleted when the job ends. Tasks of a job with different request options have separate jars, because they may carry
+different logins.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+import structlog
+
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.models.base import Operation, WorkerRef
+from rendezvous.ledger.models.rows import TaskRow, task_body
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.guards import check_lease, not_found
+from rendezvous.ledger.tasks.request_options import COOKIE_WRITES, decrypted, encrypted, request_of
+from swarm.model import Refusal, TaskId
+from swarm.wire import MAX_COOKIES, REQUEST, Cookie, TaskBody
+
+__all__: list[str] = []
+
+log = structlog.get_logger()
+
+#: Per job. Cookies for further domains last only for their task.
+MAX_DOMAINS: Final = 10_000
+#: Per domain and per grant. By default, nginx and Apache reject a Cookie header above 8 KiB.
+MAX_BYTES: Final = 7 * 1024
+#: This many cookies are kept whatever their size: some sites split a login across several cookies of 4 KiB.
+MIN_COOKIES: Final = 8
+
+_BODY: Final = Sql("SELECT body FROM task_bodies WHERE seq = :seq")
+_LOAD: Final = Sql("""
+    SELECT cookies, saved_at FROM json_each(:domains) AS j
+    JOIN job_cookies ON job = :job AND digest = :digest AND domain = j.value
+""")
+_HAS_ROOM: Final = Sql("""
+    SELECT 1 WHERE EXISTS (SELECT 1 FROM job_cookies WHERE job = :job AND digest = :digest AND domain = :domain)
+    OR (SELECT count(*) FROM job_cookies WHERE job = :job) < :limit
+""")
+_SAVE: Final = Sql("""
+    INSERT INTO job_cookies (job, digest, domain, cookies, saved_at)
+    VALUES (:job, :digest, :domain, :cookies, :saved_at)
+    ON CONFLICT (job, digest, domain) DO UPDATE SET cookies = excluded.cookies, saved_at = excluded.saved_at
+""")
+
+
+class SaveCookies(Operation[Refusal | None], frozen=True, kw_only=True):
+    """The cookies that a site set or deleted during a task."""
+
+    worker: WorkerRef
+    task: TaskId
+    fence: int
+    cookies: tuple[Cookie, ...]
+
+
+def attach_secrets(tx: Transaction, row: TaskRow, task: TaskBody) -> TaskBody:
+    """Add the job's request options and the cookies for the task's host to a granted task."""
+    request = request_of(tx, row.job, task.spec)
+    if request is not None and not request.cookie_jar:
+        # Older workers reject this field, and its default is not transmitted.
+        return msgspec.structs.replace(task, request=msgspec.structs.replace(request, cookie_jar=True))
+    cookies = _load(tx, row.job, _get_digest(task), _list_domains(_get_host(row))) if tx.counter(COOKIE_WRITES) else ()
+    return msgspec.structs.replace(task, request=request, cookies=cookies)
+
+
+def save_cookies(tx: Transaction, op: SaveCookies) -> Refusal | None:
+    """Merge a lease holder's cookies into the jar, ignoring those for hosts unrelated to its task."""
+    row = tx.tasks_by_id([op.task]).get(op.task)
+    if row is None:
+        return not_found(op.task)
+    (worker,) = tx.workers([op.worker])
+    if (refusal := check_lease(row, worker.n, op.fence, now=tx.now)) is not None:
+        return refusal
+    digest = _get_digest(task_body(row, tx.db.rows(_BODY, seq=row.seq)[0][0], signed=False))
+    host = _get_host(row)
+    for domain in dict.fromkeys(cookie.domain.lstrip(".") for cookie in op.cookies):
+        if domain in _list_domains(host) or ("." in host and domain.endswith(f".{host}")):
+            _merge(tx, row.job, digest, domain, [one for one in op.cookies if one.domain.lstrip(".") == domain])
+    return None
+
+
+def _merge(tx: Transaction, job: int, digest: str, domain: str, changes: Iterable[Cookie]) -> None:
+    key = {"job": job, "digest": digest, "domain": domain}
+    if not tx.db.rows(_HAS_ROOM, **key, limit=MAX_DOMAINS):
+        log.warning("cookie_jar_full", domain=domain, limit=MAX_DOMAINS)
+        return
+    merged = {(one.domain, one.path, one.name): one for one in (*_load(tx, job, digest, [domain]), *changes)}
+    cookies = encrypted(tx, msgspec.json.encode(_trim(merged.values())).decode())
+    tx.db.write(_SAVE, [{**key, "cookies": cookies, "saved_at": tx.now}])
+    tx.next(COOKIE_WRITES)
+
+
+def _load(tx: Transaction, job: int, digest: str, domains: list[str]) -> tuple[Cookie, ...]:
+    from cryptography.fernet import InvalidToken
+
+    try:
+        return _trim(
+            msgspec.structs.replace(cookie, max_age_s=cookie.max_age_s - max(tx.now - saved_at, 0.0))
+            for cookies, saved_at in tx.db.rows(_LOAD, job=job, digest=digest, domains=domains)
+            for cookie in msgspec.json.decode(decrypted(tx, cookies), type=list[Cookie])
+        )
+    except InvalidToken:  # the ledger was copied to a root with another key
+        log.warning("cookies_unreadable", domain=domains[0])
+        return ()
+
+
+def _trim(cookies: Iterable[Cookie]) -> tuple[Cookie, ...]:
+    """Drop expired cookies, then evict from the middle: the oldest hold the session, the newest the current state."""
+    live = [cookie for cookie in cookies if cookie.max_age_s > 0]
+    size_bytes = sum(map(_measure, live))
+    while len(live) > MAX_COOKIES or (len(live) > MIN_COOKIES and size_bytes > MAX_BYTES):
+        size_bytes -= _measure(live.pop(len(live) // 2))
+    return tuple(live)
+
+
+def _measure(cookie: Cookie) -> int:
+    return len(f"{cookie.name}={cookie.value}; {cookie.domain}{cookie.path}")
+
+
+def _get_digest(task: TaskBody) -> str:
+    return str(task.spec.get(REQUEST, ""))
+
+
+def _get_host(row: TaskRow) -> str:
+    """Return the task's host without ``www.`` and the port. Cookies are not specific to a port."""
+    return re.sub(r"^www\.(?=.+\.)|:[0-9]+$", "", row.host_name)
+
+
+def _list_domains(host: str) -> list[str]:
+    """List the domains whose cookies a task may need: its host, with and without ``www.``, and the parent domains."""
+    labels = host.split(".")
+    if len(labels) == 1:
+        return [host, f"{host}.local"]  # the name that http.cookiejar gives to a host without a dot
+    if labels[-1].isdigit():
+        return [host]
+    return [f"www.{host}", *(".".join(labels[start:]) for start in range(len(labels) - 1))]

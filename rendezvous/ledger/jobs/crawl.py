@@ -1,0 +1,188 @@
+"""Ledger operations of a crawl: follow a page's links, change the rules, and revisit the pages of an earlier crawl.
+
+A page's links are queued before the page is completed. A crawl whose tasks have all ended is therefore complete, and a
+page that is retried after a crash finds its links already queued.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final
+
+import msgspec
+import orjson
+
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.jobs.frontier.guards import Trail
+from rendezvous.ledger.jobs.frontier.queue import (
+    BATCH_SIZE,
+    MODIFIED,
+    SINCE,
+    Frontier,
+    Link,
+    key_of,
+    load_rules,
+    open_frontier,
+)
+from rendezvous.ledger.jobs.frontier.visit import Visit
+from rendezvous.ledger.models.ops import ChangeRules, Follow
+from rendezvous.ledger.models.views import unpack
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.request_options import request_of
+from rendezvous.ledger.tasks.submit import jobs_by_id
+from swarm.model import Refusal, RefusalCode, Status, TaskId
+from swarm.urls.skips import PROBLEMS
+from swarm.wire import AGAIN, REQUEST
+
+__all__ = ["KIND", "MODIFIED", "SINCE", "change_rules", "follow", "key_of", "look_back"]
+
+#: The kind of task whose links are followed. ``crawl`` is taken by users' own functions.
+KIND: Final = "crawl-page"
+#: The deadline of pages that are queued because the rules changed.
+WEEK_S: Final = 604_800.0
+
+BODY: Final = Sql("SELECT body FROM task_bodies WHERE seq = :seq")
+RULES: Final = Sql("SELECT rules, reached FROM crawls WHERE job = :job")
+SET_RULES: Final = Sql("UPDATE crawls SET rules = :rules WHERE job = :job")
+#: Skipped links with the tasks that found them.
+SKIPPED: Final = Sql("""
+    SELECT crawl_names.digest, crawl_names.seq, url, crawl_names.reason, trail FROM crawl_names
+    JOIN tasks ON tasks.seq = crawl_names.seq LEFT JOIN crawl_trails ON crawl_trails.digest = crawl_names.digest
+    WHERE crawl_names.job = :job AND crawl_names.reason IS NOT NULL AND crawl_names.digest > :after
+    ORDER BY crawl_names.digest LIMIT :most
+""")
+#: A crawl that has only the pages of an earlier one left, or is working through them.
+LOOKING_BACK: Final = Sql("""
+    SELECT job, asked_to, EXISTS (
+            SELECT 1 FROM job_counts WHERE job_counts.job = crawls.job AND tasks > 0 AND status = 'cancelled')
+    FROM crawls WHERE asked_to IS NOT NULL AND (asked_to > 0 OR NOT EXISTS (
+        SELECT 1 FROM job_counts
+        WHERE job_counts.job = crawls.job AND tasks > 0 AND status NOT IN ('completed', 'failed', 'cancelled')))
+    ORDER BY job LIMIT 1
+""")
+#: Those of some tasks that a skipped link waits for.
+AWAITED: Final = Sql("""
+    SELECT tasks.seq, dedupe FROM json_each(:ids) AS j JOIN tasks ON tasks.id = j.value
+    JOIN task_bodies ON task_bodies.seq = tasks.seq
+    WHERE EXISTS (SELECT 1 FROM crawl_names WHERE crawl_names.job = tasks.job AND quota = dedupe)
+""")
+FIRST_TASK: Final = Sql("SELECT seq FROM tasks WHERE job = :job ORDER BY seq LIMIT 1")
+#: The pages of an earlier crawl, without duplicates.
+TASKS_BEFORE: Final = Sql("""
+    SELECT tasks.seq, body, NULL FROM tasks JOIN task_bodies ON task_bodies.seq = tasks.seq
+    WHERE job = :job AND tasks.seq > :after AND status = 'completed' AND reason IS NULL
+    UNION ALL
+    SELECT seq, NULL, record FROM archive WHERE job = :job AND seq > :after AND status = 'completed'
+    ORDER BY 1 LIMIT :most
+""")
+ASKED_TO: Final = Sql("UPDATE crawls SET asked_to = :asked_to WHERE job = :job")
+
+
+def follow(tx: Transaction, op: Follow) -> TaskId | None:
+    """Add a page's links to the frontier. See ``Follow`` for the result."""
+    task = tx.tasks_by_id([op.task]).get(op.task)
+    if task is None or task.status is not Status.ACTIVE or task.fence != op.fence or task.holder != op.worker:
+        return None
+    frontier = open_frontier(tx, task)
+    body = frontier.body if frontier else orjson.loads(tx.db.rows(BODY, seq=task.seq)[0][0])
+    rechecked: TaskId | None = body.get("meta", {}).get(AGAIN)
+    if frontier is None or rechecked is not None:
+        return rechecked
+    holder = Visit(frontier, op).process()
+    frontier.save()
+    return holder
+
+
+def release_waiting_links(tx: Transaction) -> None:
+    """Reconsider the links that waited for a page that was completed, or failed, in this transaction."""
+    ended = [event.task for event in tx.events if event.kind == KIND and event.to in (Status.COMPLETED, Status.FAILED)]
+    for seq, digest in tx.db.rows(AWAITED, ids=ended) if ended else ():
+        if frontier := open_frontier(tx, tx.tasks([seq])[0]):
+            while frontier.release(digest) == BATCH_SIZE:
+                pass
+            frontier.save()
+
+
+def look_back(tx: Transaction) -> bool:
+    """Queue a batch of an earlier crawl's pages that nothing linked to this time, once all other tasks have ended.
+
+    Returns:
+        Whether more work may be due.
+    """
+    found = tx.db.rows(LOOKING_BACK)
+    if not found:
+        return False
+    job, asked_to, is_cancelled = found[0]
+    before: Sequence[Any] = ()
+    for first in tx.select(FIRST_TASK, job=job):  # none if the job has been archived
+        frontier = open_frontier(tx, first)
+        if frontier is None or is_cancelled or first.expires_at <= tx.now:
+            break
+        for earlier in jobs_by_id(tx, [str(frontier.rules.since)]).values():
+            before = tx.db.rows(TASKS_BEFORE, job=earlier.n, after=asked_to, most=BATCH_SIZE)
+        _revisit(frontier, _pages_of(before))
+    tx.db.write(ASKED_TO, [{"asked_to": None if len(before) < BATCH_SIZE else before[-1][0], "job": job}])
+    return True
+
+
+def _revisit(frontier: Frontier, urls: Iterable[str]) -> None:
+    unseen = {frontier.digest(url): url for url in urls}
+    for seen in frontier.look_up(unseen):
+        unseen.pop(seen.digest, None)
+    frontier.admit([Link(url=url, digest=digest, trail=Trail(depth=1)) for digest, url in unseen.items()])
+    frontier.save()
+
+
+def _pages_of(before: Iterable[Sequence[Any]]) -> Iterator[str]:
+    """Yield the page URLs of ``TASKS_BEFORE`` rows."""
+    for _, body, record in before:
+        archived = None if record is None else unpack(record)[0]
+        if archived is not None and archived.reason is not None:
+            continue
+        kept = orjson.loads(body if archived is None else archived.body)
+        if not kept.get("spec", {}).get("is_sitemap"):
+            yield kept["urls"][0]
+
+
+def change_rules(tx: Transaction, op: ChangeRules) -> tuple[int, str | None] | Refusal:
+    """Replace a crawl's rules, and apply them to a batch of its skipped links."""
+    job = jobs_by_id(tx, [op.job]).get(op.job)
+    found = tx.db.rows(RULES, job=job.n) if job is not None and op.owner in (None, job.owner) else ()
+    if job is None or not found:
+        return Refusal(RefusalCode.NOT_FOUND, f"you have no crawl {op.job[:40]}")
+    for first in tx.select(FIRST_TASK, job=job.n):
+        spec = orjson.loads(tx.db.rows(BODY, seq=first.seq)[0][0]).get("spec", {})
+        if REQUEST in spec and request_of(tx, job.n, spec) is None:
+            return Refusal(
+                RefusalCode.WRONG_STATUS,
+                "this crawl's headers and cookies were deleted when it ended: crawl again with the new rules, "
+                f"and add --since {op.job} to compare",
+            )
+    rules = msgspec.structs.replace(op.rules, since=load_rules(*found[0])[0].since)
+    tx.db.write(SET_RULES, [{"rules": msgspec.json.encode(rules).decode(), "job": job.n}])
+    skipped: dict[int, list[tuple[str, str, str, str | None]]] = {}
+    last = None
+    for last, seq, url, reason, trail in tx.db.rows(SKIPPED, job=job.n, after=op.after, most=BATCH_SIZE):
+        if reason not in PROBLEMS:
+            skipped.setdefault(seq, []).append((last, url, reason, trail))
+    frontiers = (open_frontier(tx, task) for task in tx.tasks(list(skipped)))
+    return sum(_reconsider(frontier, skipped[frontier.task.seq]) for frontier in frontiers if frontier), last
+
+
+def _reconsider(frontier: Frontier, skipped: Iterable[tuple[str, str, str, str | None]]) -> int:
+    """Apply the current rules to links that one page found; return the number queued."""
+    default = Trail(depth=frontier.spec.get("depth", 0) + 1)  # format 2 stored no trails
+    frontier.expires_at = frontier.tx.now + WEEK_S
+    queued = frontier.admit(
+        [
+            Link(
+                url=url,
+                digest=digest,
+                skipped=reason,
+                trail=msgspec.json.decode(trail, type=Trail) if trail else default,
+            )
+            for digest, url, reason, trail in skipped
+        ]
+    )
+    frontier.save()
+    return queued

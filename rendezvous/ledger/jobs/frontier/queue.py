@@ -1,0 +1,316 @@
+"""Admission of links to a crawl. Each link becomes a task, or is stored with the reason why it was skipped."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from functools import cached_property, lru_cache
+from typing import Any, Final, NamedTuple
+
+import attrs
+import msgspec
+import orjson
+from uuid_utils import uuid7
+
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.jobs.frontier.guards import Trail, type_quota
+from rendezvous.ledger.jobs.frontier.quotas import QuotaStore, kind_of
+from rendezvous.ledger.models.ops import PreparedTask, Submit
+from rendezvous.ledger.models.rows import TaskRow
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.request_options import request_of
+from rendezvous.ledger.tasks.submit import dedupe_digest, submit
+from swarm.content.login import has_credentials
+from swarm.extract.actions import is_action_url, is_logout_url
+from swarm.model import Refusal
+from swarm.urls.scope import Scope
+from swarm.urls.skips import DEFAULT_SITEMAP, PROBLEMS, Skip
+from swarm.wire import CrawlGuard, CrawlRules
+
+#: Keys of a page's ``spec``: the job it is compared with, and its sitemap ``lastmod``. Workers receive that job's
+#: stored result instead.
+SINCE: Final = "since"
+MODIFIED: Final = "modified"
+#: robots.txt names an index, which names sitemaps.
+MAX_NESTED_SITEMAPS: Final = 3
+#: Stored links that are read at a time.
+BATCH_SIZE: Final = 500
+
+_CRAWL: Final = Sql("""
+    SELECT rules, reached, charged, pages, left_out, body, trail FROM crawls
+    JOIN task_bodies ON task_bodies.seq = :seq LEFT JOIN crawl_trails ON digest = dedupe WHERE job = :job
+""")
+_UPDATE_CRAWL: Final = Sql(
+    "UPDATE crawls SET reached = :reached, pages = :pages, left_out = :left_out WHERE job = :job"
+)
+_SEEN: Final = Sql("""
+    SELECT dedupes.digest, dedupes.seq, TRUE, NULL FROM json_each(:digests) AS j
+    JOIN dedupes ON dedupes.digest = j.value
+    UNION ALL
+    SELECT crawl_names.digest, crawl_names.seq, FALSE, reason FROM json_each(:digests) AS j
+    JOIN crawl_names ON crawl_names.digest = j.value
+""")
+_PUT_NAME: Final = Sql("""
+    INSERT INTO crawl_names (digest, job, seq, url, reason, quota) VALUES (:digest, :job, :seq, :url, :reason, :quota)
+    ON CONFLICT (digest) DO UPDATE
+    SET seq = excluded.seq, url = excluded.url, reason = excluded.reason, quota = excluded.quota
+""")
+_DELETE_NAMES: Final = Sql("DELETE FROM crawl_names WHERE digest IN (SELECT value FROM json_each(:digests) AS j)")
+_PUT_TRAIL: Final = Sql("""
+    INSERT INTO crawl_trails (digest, trail) VALUES (:digest, :trail)
+    ON CONFLICT (digest) DO UPDATE SET trail = excluded.trail
+""")
+_HELD: Final = Sql("""
+    SELECT crawl_names.digest, url, reason, trail FROM crawl_names
+    JOIN crawl_trails ON crawl_trails.digest = crawl_names.digest
+    WHERE job = :job AND quota = :quota ORDER BY crawl_names.digest LIMIT :most
+""")
+
+
+class Seen(NamedTuple):
+    """A URL or digest that a crawl has met: a task's URL, a name of a fetched page, or a skipped link."""
+
+    digest: str
+    seq: int
+    is_task: bool
+    skipped: str | None
+
+
+@attrs.frozen(kw_only=True)
+class Link:
+    """A candidate for a task."""
+
+    url: str
+    digest: str
+    trail: Trail
+    is_sitemap: bool = False
+    modified: int = 0
+    #: The digest of its stripped URL, if that has yet to be fetched. The link is compared with that page, so it waits.
+    awaits: str | None = None
+    #: The reason for which it is currently stored as skipped.
+    skipped: str | None = None
+
+
+def key_of(job: str, name: str) -> str:
+    """Return the dedupe key of a URL, or of another name of a page, in a crawl. Parameter order is ignored."""
+    if "&" in name:
+        head, mark, query = name.partition("?")
+        name = head + mark + "&".join(sorted(query.split("&"), key=lambda pair: pair.partition("=")[0]))
+    return f"job:{job}:url:{name}"
+
+
+@lru_cache(maxsize=256)
+def load_rules(rules: str, reached: str) -> tuple[CrawlRules, Scope]:
+    """Parse the stored rules and start redirects of a crawl."""
+    parsed = msgspec.json.decode(rules, type=CrawlRules)
+    return parsed, Scope(parsed, orjson.loads(reached))
+
+
+def open_frontier(tx: Transaction, task: TaskRow) -> Frontier | None:
+    """Load the frontier of a task's job; None if the job isn't a crawl."""
+    found = tx.db.rows(_CRAWL, job=task.job, seq=task.seq)
+    return Frontier(tx, task, found[0]) if found else None
+
+
+class Frontier:
+    """A crawl, seen from one of its tasks. New tasks copy that task's settings. Call ``save`` at the end."""
+
+    def __init__(self, tx: Transaction, task: TaskRow, columns: Sequence[Any]) -> None:
+        self._rules, self._reached, self._charged, self._pages, skips, body, trail = columns
+        self._stored = (self._reached, self._pages, skips)
+        self._skips: Counter[str] = Counter(orjson.loads(skips))
+        self.tx = tx
+        self.task = task
+        self.body: Mapping[str, Any] = orjson.loads(body)
+        self.spec: Mapping[str, Any] = self.body.get("spec", {})
+        self.trail = msgspec.json.decode(trail or "{}", type=Trail)
+        self.rules, self.scope = load_rules(self._rules, self._reached)
+        self.quotas = QuotaStore(tx, task.job)
+        #: New tasks expire with this one, so that the crawl has one deadline.
+        self.expires_at = task.expires_at
+
+    def digest(self, name: str) -> str:
+        """Return the stored form of a URL or page name."""
+        return dedupe_digest(self.task.owner, key_of(self.task.job_id, name))
+
+    def look_up(self, digests: Iterable[str]) -> list[Seen]:
+        """Find the digests that the crawl has met."""
+        wanted = list(digests)
+        return [Seen(*columns) for columns in self.tx.db.rows(_SEEN, digests=wanted)] if wanted else []
+
+    def is_enabled(self, guard: CrawlGuard) -> bool:
+        """Check whether a guard is on."""
+        return guard not in self.rules.disabled_guards
+
+    def add_start(self, url: str) -> None:
+        """Treat the redirect target of a start URL as a start URL."""
+        reached = orjson.loads(self._reached)
+        if url not in (*self.rules.start, *reached):
+            self._reached = orjson.dumps([*reached, url]).decode()
+            self.rules, self.scope = load_rules(self._rules, self._reached)
+
+    def add_names(self, owners: Mapping[str, int], replaced: Iterable[str]) -> None:
+        """Store page names with their tasks. ``replaced`` has the reasons of the skipped links that they overwrite."""
+        self._skips.subtract(replaced)
+        self._write(_PUT_NAME, [(digest, self.task.job, seq, None, None, None) for digest, seq in owners.items()])
+
+    def add_problems(self, problems: Mapping[str, str]) -> None:
+        """Record unreadable links and link lists. They have their own keys, since the URL may also have a task."""
+        new = {
+            self.digest(f"problem {url}"): url for url in problems if problems[url] in PROBLEMS and url.isprintable()
+        }
+        for seen in self.look_up(new):
+            del new[seen.digest]
+        self._skips.update(problems[url] for url in new.values() if problems[url] != DEFAULT_SITEMAP)
+        job, seq = self.task.job, self.task.seq
+        self._write(_PUT_NAME, [(digest, job, seq, url, problems[url], None) for digest, url in new.items()])
+
+    def admit(self, links: Sequence[Link]) -> int:
+        """Queue each link or record why not; return the number queued."""
+        checked = [self._check_rules(link) for link in links]
+        self.quotas.load(key for link, reason in checked if reason is None for key in link.trail.quotas)
+        queue: list[Link] = []
+        skips: list[tuple[Link, str, str | None]] = []
+        for link, reason in checked:
+            if reason is not None:
+                skips.append((link, reason, None))
+            elif exhausted := next((key for key in link.trail.quotas if self.quotas.remaining(key) <= 0), None):
+                skips.append((link, kind_of(exhausted).value.reason, exhausted))
+            elif link.awaits and self.is_enabled("parameters"):
+                skips.append((link, Skip.REWRITTEN, link.awaits))
+            elif self._pages >= self.rules.max_pages and not link.is_sitemap:
+                skips.append((link, Skip.MAX_PAGES, None))
+            else:
+                self._pages += not link.is_sitemap
+                queue.append(self._charge(link))
+        queued = self._submit(queue)
+        self._pages -= sum(not link.is_sitemap for link in queue[queued:])
+        self._record(queue[:queued], [*skips, *((link, Skip.BUDGET, None) for link in queue[queued:])])
+        return queued
+
+    def credit(self, keys: Sequence[str]) -> None:
+        """Count a hit for each quota, and queue the links that it was holding."""
+        self.quotas.load(keys)
+        exhausted = [key for key in keys if self.quotas.remaining(key) <= 0]
+        for key in keys:
+            self.quotas.renew(key)
+        for key in exhausted:
+            while (limit := int(min(self.quotas.remaining(key), BATCH_SIZE))) > 0:
+                if self.release(key, limit) < limit:
+                    break
+
+    def release(self, holder: str, limit: int = BATCH_SIZE) -> int:
+        """Reconsider links that wait for a quota or for another URL; return their number."""
+        held = [
+            Link(url=url, digest=digest, skipped=reason, trail=msgspec.json.decode(trail, type=Trail))
+            for digest, url, reason, trail in self.tx.db.rows(_HELD, job=self.task.job, quota=holder, most=limit)
+        ]
+        self.admit(held)
+        return len(held)
+
+    def save(self) -> None:
+        """Write the crawl's counters."""
+        self.quotas.save()
+        skips = orjson.dumps({str(reason): count for reason, count in self._skips.items() if count > 0}).decode()
+        if (self._reached, self._pages, skips) != self._stored:
+            self._write(_UPDATE_CRAWL, [(self._reached, self._pages, skips, self.task.job)])
+
+    def _check_rules(self, link: Link) -> tuple[Link, str | None]:
+        """Return the link with the quotas that apply to it, and the rule that rejects it, if any."""
+        if link.is_sitemap:
+            return link, Skip.DEPTH if self.spec.get("listed", 0) >= MAX_NESTED_SITEMAPS else None
+        reason = self.scope.refuses(link.url)
+        is_media, has_fields = reason == Skip.MEDIA, bool(self.spec.get("extract"))
+        # Without selectors a sampled file would be downloaded and become a result, so its extension decides.
+        if is_media and (has_fields or not self.is_enabled("file-types")):
+            reason = None
+        reason = reason or self._check_context(link)
+        keys = (*link.trail.quotas, type_quota(link.url, is_media=is_media)) if has_fields else link.trail.quotas
+        quotas = tuple(key for key in dict.fromkeys(keys) if self.is_enabled(kind_of(key).value.guard))
+        return attrs.evolve(link, trail=msgspec.structs.replace(link.trail, quotas=quotas)), reason
+
+    def _check_context(self, link: Link) -> Skip | None:
+        if self._has_credentials:
+            if self.is_enabled("logout") and is_logout_url(link.url):
+                return Skip.LOGOUT
+            if self.is_enabled("actions") and (link.trail.is_action or is_action_url(link.url)):
+                return Skip.ACTION
+        if link.trail.is_nofollow and not self.rules.follow_nofollow:
+            return Skip.NOFOLLOW
+        return Skip.DEPTH if self.rules.depth is not None and link.trail.depth > self.rules.depth else None
+
+    @cached_property
+    def _has_credentials(self) -> bool:
+        return has_credentials(request_of(self.tx, self.task.job, self.spec))
+
+    def _charge(self, link: Link) -> Link:
+        """Use the link's quotas, and lower its priority if one of its patterns has yet to prove useful."""
+        prepaid = [key for key in link.trail.quotas if kind_of(key).value.is_prepaid]
+        for key in prepaid:
+            self.quotas.use(key)
+        if self._priority > 0 and any(map(self.quotas.is_unproven, prepaid)):
+            return attrs.evolve(link, trail=msgspec.structs.replace(link.trail, is_demoted=True))
+        return link
+
+    @property
+    def _priority(self) -> int:
+        return self.task.priority + self.trail.is_demoted
+
+    def _record(self, queued: Sequence[Link], skips: Sequence[tuple[Link, str, str | None]]) -> None:
+        skipped = [link for link, _, _ in skips]
+        self._skips.subtract(link.skipped for link in (*queued, *skipped) if link.skipped)
+        self._skips.update(reason for _, reason, _ in skips)
+        if released := [link.digest for link in queued if link.skipped]:
+            self.tx.db.run(_DELETE_NAMES, digests=released)
+        job, seq = self.task.job, self.task.seq
+        self._write(_PUT_NAME, [(link.digest, job, seq, link.url, str(reason), key) for link, reason, key in skips])
+        self._write(
+            _PUT_TRAIL, [(link.digest, msgspec.json.encode(link.trail).decode()) for link in (*queued, *skipped)]
+        )
+
+    def _write(self, statement: Sql, rows: list[tuple[Any, ...]]) -> None:
+        if rows:
+            self.tx.db.write_rows(statement, rows)
+
+    def _submit(self, links: Sequence[Link]) -> int:
+        """Create tasks for as many links as the job can pay for; return their number."""
+        tasks = [self._prepare(link) for link in links]
+        if not tasks or self._try_submit(*tasks):
+            return len(tasks)
+        return next((index for index, task in enumerate(tasks) if not self._try_submit(task)), len(tasks))
+
+    def _try_submit(self, *tasks: PreparedTask) -> bool:
+        owner, job = self.task.owner, self.task.job_id
+        op = Submit(owner=owner, job=job, job_named=True, name=None, tasks=tasks, charged=bool(self._charged))
+        return not isinstance(submit(self.tx, [op])[0], Refusal)
+
+    def _prepare(self, link: Link) -> PreparedTask:
+        parent = self.task
+        spec = {
+            key: value for key, value in self.spec.items() if key not in ("sitemaps", "is_sitemap", "listed", MODIFIED)
+        }
+        if link.is_sitemap:
+            spec |= {"is_sitemap": True, "listed": self.spec.get("listed", 0) + 1}
+        else:
+            spec["depth"] = link.trail.depth
+        if link.modified and SINCE in spec:
+            spec[MODIFIED] = link.modified
+        return PreparedTask(
+            id=str(uuid7()),
+            kind=parent.demand.kind,
+            urls=(link.url,),
+            host=link.url.split("/", 3)[2],
+            spec=spec,
+            meta=self.body.get("meta", {}),
+            priority=self._priority - link.trail.is_demoted,
+            tier=parent.demand.tier,
+            requires=parent.demand.requires,
+            reward_wei=int(parent.reward_wei),
+            max_attempts=parent.max_attempts,
+            max_run_s=parent.max_run_s,
+            not_before_s=0.0,
+            expires_in_s=max(1.0, self.expires_at - self.tx.now),
+            dedupe_key="",
+            dedupe_ttl_s=parent.expires_at - parent.created_at,
+            kept_digest=link.digest,
+        )

@@ -1,0 +1,260 @@
+"""Evaluation of a fetched page: whether it is a duplicate, whether it was productive, and which links are suspicious.
+
+A page may be reported several times: in batches, or again after a lost lease. Content therefore counts as new unless
+*another* task had it first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+import attrs
+from msgspec.structs import replace
+
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.jobs.frontier import guards
+from rendezvous.ledger.jobs.frontier.guards import Trail
+from rendezvous.ledger.jobs.frontier.queue import Frontier, Link, Seen
+from rendezvous.ledger.jobs.frontier.quotas import Quota, kind_of
+from rendezvous.ledger.models.ops import Follow
+from rendezvous.ledger.models.rows import TaskRow
+from swarm.errors import MalformedInput
+from swarm.model import DISCARDED, TERMINAL, Status, TaskId
+from swarm.urls.scope import folded, strip_visitor_parameters
+from swarm.urls.skips import Skip
+
+#: These skips depend on the linking page, so a link from another page may still be followed.
+_RECONSIDERED: Final = frozenset({Skip.NOFOLLOW, Skip.DEPTH, Skip.TRAP})
+_UNARCHIVED: Final = Sql("SELECT seq FROM json_each(:seqs) AS j JOIN tasks ON tasks.seq = j.value ORDER BY seq")
+
+
+class Visit:
+    """One report of a fetched page."""
+
+    def __init__(self, frontier: Frontier, report: Follow) -> None:
+        self._frontier = frontier
+        self._report = report
+        self._url: str = frontier.body["urls"][0]
+        self._depth: int = frontier.spec.get("depth", 0)
+        self._has_fields = bool(frontier.spec.get("extract"))
+        self._nofollow, self._actions = set(report.nofollow), set(report.actions)
+        self._modified = dict(zip(report.links, report.modified, strict=False))
+        try:
+            self._final_url = folded(report.names[0] if report.names else self._url)
+        except MalformedInput:  # workers aren't trusted
+            self._final_url = self._url
+
+    def process(self) -> TaskId | None:
+        """Record the page and admit its links. The result is that of ``Follow``."""
+        frontier, report = self._frontier, self._report
+        if self._final_url != folded(self._url) and not frontier.spec.get("is_sitemap"):
+            if self._depth == 0:
+                frontier.add_start(self._final_url)
+            elif frontier.scope.refuses_redirect(self._final_url):
+                self._record_rejected_target()
+                return frontier.task.id
+        original = self._find_original()
+        self._verify_guesses(is_duplicate=original is not None)
+        frontier.add_problems(report.problems)
+        is_productive, is_repetition = self._evaluate_content()
+        frontier.admit(self._classify_links(is_productive=is_productive, is_repetition=is_repetition))
+        return original.id if original is not None and frontier.is_enabled("duplicates") else None
+
+    def _record_rejected_target(self) -> None:
+        """Store the redirect target as skipped by this task, so that ``swarm why`` can tell that it was requested."""
+        digest = self._frontier.digest(self._final_url)
+        reasons = [entry.skipped for entry in self._frontier.look_up([digest])]
+        if all(reasons):
+            self._frontier.admit([self._link(digest, self._final_url, next(iter(reasons), None))])
+
+    def _find_original(self) -> TaskRow | None:
+        """Return the task that already has this page, or register the page's names.
+
+        A canonical or stripped URL merges a page only with the page at that URL, and only if their outlines match. Two
+        pages that merely name the same canonical URL stay apart: many sites name their home page everywhere.
+        """
+        frontier, report = self._frontier, self._report
+        names = [frontier.digest(name) for name in report.names]
+        wanted, offered, own_page = list(names), list(names), []
+        if report.names and (outline := report.fingerprint.outline):
+            url = report.names[0]
+            targets = {report.fingerprint.canonical or url, self._final_url} - {url}
+            own_page = [frontier.digest(f"page {outline} {url}")]
+            wanted += map(frontier.digest, [f"copy {outline} {url}", *(f"page {outline} {to}" for to in targets)])
+            offered += [*own_page, *(frontier.digest(f"copy {outline} {to}") for to in targets)]
+        seen = frontier.look_up({*wanted, *offered})
+        original = self._first_holder([entry for entry in seen if entry.digest in wanted and not entry.skipped])
+        # A duplicate must not own names, or two pages could each give way to the other.
+        owners = dict.fromkeys(own_page, original.seq) if original else dict.fromkeys(offered, frontier.task.seq)
+        for entry in seen:
+            if not entry.is_task and not entry.skipped:
+                owners.pop(entry.digest, None)
+        frontier.add_names(owners, (entry.skipped for entry in seen if entry.skipped and entry.digest in owners))
+        return original
+
+    def _first_holder(self, matches: Sequence[Seen]) -> TaskRow | None:
+        """Pick the first task that has fetched the page. One that only has its URL may still fail or be redirected."""
+        task = self._frontier.task
+        reported = {entry.seq for entry in matches if not entry.is_task}
+        others = list({entry.seq for entry in matches} - {task.seq})
+        for other in self._frontier.tx.select(_UNARCHIVED, seqs=others) if others else ():
+            if other.job != task.job or other.reason in DISCARDED:
+                continue
+            if other.status is Status.COMPLETED or (other.seq in reported and other.status not in TERMINAL):
+                return other
+        return None
+
+    def _verify_guesses(self, *, is_duplicate: bool) -> None:
+        """Compare the response with what its URL suggested about its type and its parameters."""
+        frontier, trail = self._frontier, self._frontier.trail
+        frontier.quotas.load((*trail.quotas, *trail.sponsors))
+        if self._report.fingerprint.is_file:
+            for key in trail.keys(Quota.DOWNLOAD):
+                frontier.quotas.use(key)
+            return
+        frontier.credit(trail.keys(Quota.MEDIA, Quota.EXPORT, Quota.DOWNLOAD))
+        if not is_duplicate:
+            frontier.credit(trail.keys(Quota.ORIGINAL))
+
+    def _evaluate_content(self) -> tuple[bool, bool]:
+        """Credit the trail for new rows. Return whether the page is productive, and whether it may be a repetition."""
+        frontier, report = self._frontier, self._report
+        if not report.text:  # a sitemap, a feed or a file
+            return False, False
+        trail = frontier.trail
+        text, outline = f"news {report.text}", f"outline {report.fingerprint.outline or report.text}"
+        rows = {f"rows {digest}" for digest in report.fingerprint.rows or [report.rows] if digest}
+        known = self._register({text, outline, *rows} if rows else {text})
+        if not rows <= known:
+            is_new, is_productive = True, text not in known or not report.fingerprint.echoes_url
+        else:  # different items may have equal rows, but on another view of a list they are the same items
+            is_new = text not in known and (not self._has_fields or (bool(rows) and not trail.keys(Quota.VIEW)))
+            is_productive = is_new and outline not in known
+        if is_productive:
+            frontier.credit(trail.trap_quotas)
+        elif is_new:
+            # A calendar's heading or a random sidebar is new on every page, so the largest quota keeps running.
+            chains = [key for key in trail.trap_quotas if kind_of(key) is Quota.CHAIN]
+            frontier.credit([key for key in trail.trap_quotas if key not in chains])
+            for key in set(chains) - set(trail.quotas):
+                frontier.quotas.use(key)
+        return is_productive, not is_new
+
+    def _classify_links(self, *, is_productive: bool, is_repetition: bool) -> list[Link]:
+        """Give each unseen link its trail and quotas."""
+        frontier, report, page = self._frontier, self._report, self._final_url
+        unseen = self._unseen_links((*report.sitemaps, *report.links, *report.nofollow, *report.originals))
+        if not unseen:
+            return []
+        urls = [link.url for link in unseen if not link.skipped and not frontier.scope.refuses_redirect(link.url)]
+        template = report.fingerprint.template or report.text
+        loop = [] if is_productive or not template else self._loop_quotas(template, urls, is_repetition=is_repetition)
+        trail = Trail() if is_productive else frontier.trail.extend(page, template, loop)
+        # In a loop of URL patterns, links to other patterns lead out of it.
+        has_exits = frontier.trail.has_pattern(page)
+        known_parameters = self._register_parameters(link.url for link in unseen) if self._has_fields else set()
+        feeds, originals = set(report.feeds), guards.drop_identifiers(report.originals)
+        history = {"patterns": trail.patterns, "templates": trail.templates, "sponsors": trail.sponsors}
+        awaited = self._find_awaited(link.url for link in unseen if link.url in originals)
+        revisits = self._find_revisits([link.url for link in unseen if link.url not in originals])
+        links = []
+        for link in unseen:
+            url = link.url
+            quotas = list(loop) if loop and (not has_exits or trail.has_pattern(url)) else []
+            if loop and not quotas and guards.is_dated(page):  # a calendar also links to its empty days
+                quotas = [Quota.ECHO.key(f"{key} exits") for key in loop if kind_of(key) is Quota.ECHO]
+            if url in originals:
+                quotas.insert(0, guards.original_quota(url, strip_visitor_parameters(url)))
+            if url in revisits:
+                quotas.append(guards.carrier_quota(url))
+            if url in feeds:
+                quotas.append(guards.feed_quota(url))
+            if frontier.trail.is_view and (view := guards.view_quota(page, url, known_parameters)):
+                quotas.append(view)
+            is_view = guards.leads_to_view(page, url, from_view=frontier.trail.is_view)
+            links.append(
+                attrs.evolve(
+                    link,
+                    awaits=awaited.get(url),
+                    trail=replace(link.trail, **history, is_view=is_view, quotas=tuple(quotas)),
+                )
+            )
+        return links
+
+    def _find_revisits(self, links: Sequence[str]) -> set[str]:
+        """Select the links by which this view of a list passes its state to items that another view linked first."""
+        carriers = guards.find_carriers(links) if self._frontier.trail.is_view else {}
+        known = self._register(f"path {path}" for path in carriers.values())
+        return {link for link, path in carriers.items() if f"path {path}" in known}
+
+    def _find_awaited(self, originals: Iterable[str]) -> dict[str, str]:
+        """Map each original URL to the digest of its stripped URL, unless that has been fetched or has failed."""
+        frontier = self._frontier
+        digests = {url: frontier.digest(strip_visitor_parameters(url)) for url in originals}
+        seen = [entry for entry in frontier.look_up(set(digests.values())) if not entry.skipped]
+        ended = {
+            task.seq
+            for task in frontier.tx.tasks([entry.seq for entry in seen if entry.is_task])
+            if task.status in TERMINAL
+        }
+        settled = {entry.digest for entry in seen if not entry.is_task or entry.seq in ended}
+        return {url: digest for url, digest in digests.items() if digest not in settled}
+
+    def _loop_quotas(self, template: str, links: Sequence[str], *, is_repetition: bool) -> list[str]:
+        """Return the quotas for the onward links of an unproductive page; none unless it closes a loop."""
+        loop = self._frontier.trail.find_loop(self._final_url, template)
+        if loop is None:
+            return []
+        chain = Quota.CHAIN.key(loop)
+        self._frontier.quotas.load([chain])
+        self._frontier.quotas.use(chain)
+        words, distances = guards.describe_steps(self._final_url, links)
+        if is_repetition and self._register({f"steps {template} {words} {distances}"}):
+            # Generated series take the same step every time, while hand-made links spread over many quotas.
+            return [chain, Quota.ECHO.key(f"{loop} {sorted(set(map(abs, distances)))}")]
+        return [chain]
+
+    def _register_parameters(self, links: Iterable[str]) -> set[str]:
+        """Record the query values that links add to this page's path; return those that another page added first."""
+        prefix = f"value {self._final_url.partition('?')[0]} "
+        pairs = (pair for link in links for pair in guards.changed_parameters(self._final_url, link))
+        names = {prefix + pair for pair in guards.split_values(pairs)}
+        return {name.removeprefix(prefix) for name in self._register(names)}
+
+    def _register(self, names: Iterable[str]) -> set[str]:
+        """Record names for this task; return those that another task had first."""
+        frontier = self._frontier
+        digests = {frontier.digest(name): name for name in names}
+        owners = {entry.digest: entry.seq for entry in frontier.look_up(digests)}
+        frontier.add_names({digest: frontier.task.seq for digest in digests if digest not in owners}, ())
+        return {digests[digest] for digest, seq in owners.items() if seq != frontier.task.seq}
+
+    def _unseen_links(self, urls: Iterable[str]) -> list[Link]:
+        """Select the URLs that are new, or were skipped for a reason that may not apply to this page."""
+        candidates: dict[str, str] = {}
+        for url in urls:
+            candidates.setdefault(self._frontier.digest(url), url)
+        limit = self._frontier.rules.depth
+        can_follow = limit is None or self._depth < limit
+        skipped = {}
+        for entry in self._frontier.look_up(candidates):
+            is_nofollow = candidates.get(entry.digest) in self._nofollow and not self._frontier.rules.follow_nofollow
+            if entry.skipped in _RECONSIDERED and can_follow and not is_nofollow:
+                skipped[entry.digest] = entry.skipped
+            else:
+                candidates.pop(entry.digest, None)
+        return [self._link(digest, url, skipped.get(digest)) for digest, url in candidates.items()]
+
+    def _link(self, digest: str, url: str, skipped: str | None) -> Link:
+        stripped = strip_visitor_parameters(url)
+        return Link(
+            url=url,
+            digest=digest,
+            trail=Trail(
+                depth=self._depth + 1, is_nofollow=stripped in self._nofollow, is_action=stripped in self._actions
+            ),
+            is_sitemap=url in self._report.sitemaps,
+            modified=self._modified.get(stripped, 0),
+            skipped=skipped,
+        )

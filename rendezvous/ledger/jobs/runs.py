@@ -1,0 +1,198 @@
+"""Queries for the review of finished runs.
+
+The verdict on a bad run is stored as a field warning under a reserved name (``swarm.wire.RUN_WARNINGS``), so it is
+shown, alerted on and accepted like any other warning. A good run stores nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+import attrs
+import msgspec
+import orjson
+
+from rendezvous.ledger.db.reading import json_keys
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.jobs.field_stats import WARN, FieldReader, KeptWarning
+from rendezvous.ledger.models.base import Operation
+from rendezvous.ledger.models.views import unpack
+from rendezvous.ledger.readers.crawls import CrawlReader
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.policy.field_counts import FieldCounts
+from swarm.model import Cid, JobId, TaskId
+from swarm.wire import AGAIN, LAST, RUN_WARNINGS, CrawlRules, FieldWarning, decode
+
+__all__: list[str] = []
+
+#: A larger run is judged by a sample of this size and by its last pages, where an expired login shows first.
+SAMPLE_PAGES: Final = 1_000
+LAST_PAGES: Final = 20
+#: The number of an owner's jobs that are searched for the previous run of a URL list.
+SEARCHED_JOBS: Final = 1_000
+
+REGISTER_RUN: Final = Sql("""
+    INSERT INTO job_fields (job, run, counts) VALUES (:job, :run, :counts)
+    ON CONFLICT (job) DO UPDATE SET run = excluded.run
+""")
+CLEAR_VERDICT: Final = Sql("DELETE FROM field_warnings WHERE job = :job AND field = :field AND ended IS NULL")
+
+
+class SaveReview(Operation[None], frozen=True, kw_only=True):
+    """Add the warnings from a job's review, replacing its previous verdict."""
+
+    job: int
+    run: str
+    warnings: tuple[KeptWarning, ...]
+
+
+def save_review(tx: Transaction, op: SaveReview) -> None:
+    """Apply ``SaveReview``."""
+    tx.db.write(REGISTER_RUN, [{"job": op.job, "run": op.run, "counts": b""}])
+    tx.db.write(CLEAR_VERDICT, [{"job": op.job, "field": name} for name in RUN_WARNINGS])
+    tx.db.write(WARN, [{**msgspec.structs.asdict(warning), "since": tx.now} for warning in op.warnings])
+
+
+@attrs.frozen(kw_only=True)
+class FinishedJob:
+    """A job whose tasks have all completed or failed.
+
+    Args:
+        rules: None for a URL list.
+        warnings: all that it has had, by field.
+        accepted: the fields whose warnings its owner accepted.
+    """
+
+    n: int
+    id: JobId
+    owner: str
+    name: str | None
+    rules: CrawlRules | None
+    completed: int
+    failed: int
+    warnings: Mapping[str, FieldWarning]
+    accepted: frozenset[str]
+
+
+@attrs.frozen(kw_only=True)
+class FinishedTask:
+    """The task of one page."""
+
+    url: str
+    spec: Mapping[str, Any]
+    result: Cid | None
+    reason: str | None
+    detail: str
+
+
+class RunReader(CrawlReader, FieldReader):
+    """Finished runs and their baselines."""
+
+    def last_job_number(self) -> int:
+        """Return the number of the newest job, or 0."""
+        return self._database.row("SELECT max(n) AS n FROM jobs").n or 0
+
+    def list_running_jobs(self) -> set[int]:
+        """Return the numbers of the jobs that have work left."""
+        sql = """
+            SELECT job FROM job_counts WHERE tasks > 0 AND status IN ('pending', 'waiting', 'active')
+            UNION SELECT job FROM crawls WHERE asked_to IS NOT NULL
+        """
+        return {row.job for row in self._database.rows(sql)}
+
+    def list_ended_runs(self, jobs: Iterable[int]) -> dict[int, JobId | None]:
+        """Return those of the jobs that have ended, each with its ID if it is a crawl or has a name."""
+        sql = """
+            SELECT n, CASE WHEN name IS NOT NULL OR rules IS NOT NULL THEN id END AS id
+            FROM jobs LEFT JOIN crawls ON crawls.job = n
+            WHERE n IN (SELECT CAST(key AS BIGINT) FROM json_each(:jobs)) AND asked_to IS NULL AND NOT EXISTS (
+                SELECT 1 FROM job_counts WHERE job = n AND tasks > 0 AND status IN ('pending', 'waiting', 'active'))
+            ORDER BY n
+        """
+        return dict(self._database.rows(sql, jobs=json_keys(jobs)))
+
+    def find_finished_job(self, job: JobId) -> FinishedJob | None:
+        """Return a job unless it is still running or was cancelled."""
+        sql = """
+            SELECT n, owner, name, rules, status, tasks FROM jobs
+            JOIN job_counts ON job_counts.job = n LEFT JOIN crawls ON crawls.job = n
+            WHERE id = :job AND asked_to IS NULL AND tasks > 0
+        """
+        rows = self._database.rows(sql, job=job)
+        counts = {row.status: row.tasks for row in rows}
+        if not counts or counts.keys() - {"completed", "failed"}:
+            return None
+        row = rows[0]
+        warnings = self._database.rows("SELECT field, warning, ended FROM field_warnings WHERE job = :job", job=row.n)
+        return FinishedJob(
+            n=row.n,
+            id=job,
+            owner=row.owner,
+            name=row.name,
+            rules=None if row.rules is None else msgspec.json.decode(row.rules, type=CrawlRules),
+            completed=counts.get("completed", 0),
+            failed=counts.get("failed", 0),
+            warnings={warning.field: decode(warning.warning, FieldWarning) for warning in warnings},
+            accepted=frozenset(warning.field for warning in warnings if warning.ended == "accepted"),
+        )
+
+    def find_baseline(self, job: FinishedJob) -> FinishedJob | None:
+        """Return the last good run before a job: a crawl with the same start URLs, or a list with the same name."""
+        if job.rules is not None:
+            found = self.crawl_before(msgspec.structs.replace(job.rules, since=LAST), owner=job.owner, before=job.n)
+            return None if found is None else self.find_finished_job(found)
+        sql = """
+            SELECT id FROM (SELECT * FROM jobs WHERE owner = :owner AND n < :job ORDER BY n DESC LIMIT :limit) AS recent
+            WHERE name = :name AND NOT EXISTS (SELECT 1 FROM crawls WHERE job = n) ORDER BY n DESC
+        """
+        for row in self._database.rows(sql, owner=job.owner, job=job.n, name=job.name, limit=SEARCHED_JOBS):
+            previous = self.find_finished_job(row.id)
+            if previous and previous.completed and previous.warnings.keys() & RUN_WARNINGS <= previous.accepted:
+                return previous
+        return None
+
+    def find_field_baseline(self, job: int, run: str, field: str) -> FieldCounts:
+        """Return the counts of the last good run in which a field worked; none if its loss was accepted."""
+        sql = """
+            SELECT job FROM job_fields WHERE run = :run AND job < :job AND NOT EXISTS (
+                SELECT 1 FROM field_warnings WHERE field_warnings.job = job_fields.job
+                    AND field IN (SELECT key FROM json_each(:fields)) AND coalesce(ended, '') != 'accepted')
+            ORDER BY job DESC LIMIT 1
+        """
+        row = self._database.row(sql, run=run, job=job, fields=json_keys([field, *RUN_WARNINGS]))
+        if row is None:
+            return FieldCounts()
+        previous = self.field_runs([row.job])[row.job]
+        return FieldCounts() if field in previous.warned else previous.counts
+
+    def list_finished_results(self, tasks: Iterable[TaskId]) -> dict[TaskId, Cid | None]:
+        """Return those of the tasks that have completed or failed, each with its result if it has one."""
+        sql = """
+            SELECT id, result FROM tasks
+            WHERE id IN (SELECT key FROM json_each(:tasks)) AND status IN ('completed', 'failed')
+        """
+        return dict(self._database.rows(sql, tasks=json_keys(tasks)))
+
+    def sample_tasks(self, job: int) -> list[FinishedTask]:
+        """Return a repeatable sample of a job's pages, archived or not, in the order in which they were queued."""
+        # Multiplying modulo a prime shuffles the tasks. Taking every nth one could hit only the list pages.
+        sql = """
+            WITH every_task AS (
+                    SELECT seq FROM tasks WHERE job = :job UNION ALL SELECT seq FROM archive WHERE job = :job),
+                spread AS (SELECT seq FROM every_task ORDER BY seq * 618034 % 1000003 LIMIT :spread),
+                tail AS (SELECT seq FROM every_task ORDER BY seq DESC LIMIT :tail)
+            SELECT result, reason, detail, body, record
+            FROM (SELECT seq FROM spread UNION SELECT seq FROM tail) AS chosen
+            LEFT JOIN tasks ON tasks.seq = chosen.seq LEFT JOIN task_bodies ON task_bodies.seq = chosen.seq
+            LEFT JOIN archive ON archive.seq = chosen.seq ORDER BY chosen.seq
+        """
+        tasks = []
+        for row in self._database.rows(sql, job=job, spread=SAMPLE_PAGES, tail=LAST_PAGES):
+            task = row if row.record is None else unpack(row.record)[0]
+            body = orjson.loads(task.body)
+            spec = body.get("spec", {})
+            if body.get("urls") and not spec.get("is_sitemap") and AGAIN not in body.get("meta", {}):
+                url, detail = body["urls"][0], task.detail or ""
+                tasks.append(FinishedTask(url=url, spec=spec, result=task.result, reason=task.reason, detail=detail))
+        return tasks

@@ -1,4 +1,0 @@
-"""Format 1: the oldest tables that are brought up to date. New ledgers are made by ``rendezvous.ledger.tables``."""
-
-revision = "0013"
-down_revision = None

@@ -1,0 +1,1 @@
+"""Ledger operations, rows and read views."""

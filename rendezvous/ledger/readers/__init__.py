@@ -1,0 +1,1 @@
+"""Read-only ledger queries, by subject."""

@@ -1,0 +1,1 @@
+"""The write transaction and the state that it caches."""

@@ -1,0 +1,1 @@
+"""The task life cycle: submission, claims, reports and failures."""

@@ -1,0 +1,75 @@
+"""Why doesn't this worker get that task? The code that grants, on what readers see; nothing is granted here."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Sequence
+from typing import Any, Final, cast
+
+from rendezvous.ledger.db.reading import ReadingDatabase
+from rendezvous.ledger.db.writer import Sql, Writer
+from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
+from rendezvous.ledger.models.ops import TakeTurn
+from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.ledger.state.hosts import Hosts
+from rendezvous.ledger.state.live_workers import Fleet
+from rendezvous.ledger.state.rules import Book
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.report import TurnWork
+from rendezvous.ledger.tasks.scheduler import ReadyTasks
+from swarm.model import Refusal, TaskId
+
+__all__ = ["looking", "why_not"]
+
+COUNTERS: Final = Sql("SELECT name, value FROM counters")
+
+
+class _Looks:
+    """What a transaction reads of a database; what it would write is left out."""
+
+    has_server = False
+
+    def __init__(self, database: ReadingDatabase) -> None:
+        self.rows: Final = database.select
+
+    def ask(self, statement: Sql, **values: Any) -> Callable[[], Sequence[Any]]:
+        found = self.rows(statement, **values)
+        return lambda: found
+
+    def each(self, statement: Sql, batch: Sequence[dict[str, Any]]) -> list[Sequence[Any]]:
+        return [self.rows(statement, **values) for values in batch]
+
+    def write(self, statement: Sql, batch: Sequence[dict[str, Any]]) -> None:
+        pass
+
+
+def looking(database: ReadingDatabase, *, settings: LedgerSettings, now: float) -> Transaction:
+    """A transaction that finds the ledger as it is, with no live workers, and changes nothing."""
+    counters = dict(map(tuple, database.select(COUNTERS)))
+    db, rng = cast(Writer, _Looks(database)), random.Random()  # noqa: S311 -- jitter, no secret
+    tx = Transaction(db, counters, Fleet(settings.tier_shares), settings=settings, rng=rng, now=now)
+    tx.hosts, tx.book = Hosts(tx), Book(tx)
+    return tx
+
+
+def why_not(
+    database: ReadingDatabase,
+    task: TaskId,
+    workers: Sequence[tuple[WorkerRef, WorkerFacts]],
+    *,
+    settings: LedgerSettings,
+    now: float,
+) -> list[tuple[WorkerRef, Refusal | None]]:
+    """See ``LedgerReader.refusals``."""
+    tx = looking(database, settings=settings, now=now)
+    row = tx.tasks_by_id([task]).get(task)
+    if row is None or not workers:
+        return []
+    for ref, facts in workers:
+        tx.fleet.note_turn(ref, facts, now=now)
+    turns = [
+        TurnWork(TakeTurn(worker=ref, boot="", facts=facts), worker)
+        for (ref, facts), worker in zip(workers, tx.workers([ref for ref, _ in workers]), strict=True)
+    ]
+    ready = ReadyTasks(tx, turns, wanted=1)
+    return [(turn.op.worker, ready.refusal(turn, row)) for turn in turns]

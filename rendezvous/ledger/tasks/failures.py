@@ -1,0 +1,183 @@
+"""How an attempt, a lease or a task ends without a result: failed, given back, lost, expired.
+
+Each of these is used from several places: a worker's turn, the clock, the operator. None of them knows who asked.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from typing import Final
+
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.models.rows import Loss, TaskRow
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.quarantine import note_lost
+from rendezvous.policy.order import rank
+from rendezvous.policy.retry import OUT_OF_REACH, PASSED_OVER_S, counts_restart, is_suspect, retry_delay_s
+from swarm.model import Actor, Move, Reason, Status
+
+__all__ = ["expire", "fail", "give_back", "lose", "lose_by_restart", "reconsider_passed_over"]
+
+HAS_NO_PAGE: Final = Sql("""
+    SELECT 1 FROM crawls WHERE job = :job AND NOT EXISTS (
+        SELECT 1 FROM job_counts WHERE job_counts.job = crawls.job AND tasks > 0 AND status = 'completed')
+""")
+#: A retry queues one priority lower, behind a crawl's demoted links too: untried pages must not wait for failing ones.
+_MOVE_TO_BACK: Final = Sql("UPDATE tasks SET rank = :rank WHERE seq = :seq")
+#: An address that every worker refuses must not visit the whole of a large fleet.
+_MAX_HANDOVERS: Final = 16
+_STARTED_ANEW: Final = "the worker started anew"
+
+
+def fail(
+    tx: Transaction,
+    row: TaskRow,
+    by: Actor,
+    *,
+    reason: str,
+    detail: str,
+    said_retryable: bool | None = None,
+    who: str | None = None,
+    again: bool = False,
+    is_rate_limit: bool = False,
+) -> None:
+    """Count an attempt as failed: the task waits for the next one, or is a dead letter.
+
+    Args:
+        tx: the transaction.
+        row: the task.
+        by: who ends it; the operator may fail tasks that nobody holds.
+        reason: a ``Reason``, or an executor's own word.
+        detail: an explanation, as text.
+        said_retryable: what the executor said of its own word.
+        who: the operator's name.
+        again: try it again while it has an attempt left, whatever the rules say of the reason.
+        is_rate_limit: the response had ``Retry-After``.
+    """
+    by_hand = Move.FAIL_BY_HAND if by is Actor.OPERATOR else None
+    row.attempts += 1
+    row.reason, row.detail = reason, detail or None
+    row.lease_until = None
+    delay_s = retry_delay_s(
+        Reason.WORKER_LOST if again else reason,
+        said_retryable=said_retryable,
+        attempts=row.attempts,
+        max_attempts=row.max_attempts,
+        rules=tx.settings.retry,
+        rng=tx.rng,
+        is_first_page=reason in OUT_OF_REACH and bool(tx.db.rows(HAS_NO_PAGE, job=row.job)),
+        is_rate_limit=is_rate_limit,
+    )
+    if delay_s is None:
+        tx.move(row, by_hand or Move.FAIL, Status.FAILED, by, who=who, reason=reason, detail=row.detail)
+    else:
+        row.wake_at = tx.now + delay_s
+        tx.db.write(_MOVE_TO_BACK, [{"rank": rank(row.priority - 1, row.wake_at), "seq": row.seq}])
+        tx.move(row, by_hand or Move.RETRY, Status.WAITING, by, who=who, reason=reason, detail=row.detail)
+
+
+def give_back(tx: Transaction, row: TaskRow, by: Actor, *, who: str | None = None, detail: str | None = None) -> None:
+    """Make an active task pending again; the attempt isn't counted."""
+    row.lease_until = None
+    tx.move(row, Move.RELEASE, Status.PENDING, by, who=who, detail=detail)
+
+
+def hand_over(tx: Transaction, row: TaskRow, worker: int, *, detail: str) -> bool:
+    """Requeue a task that a worker's own settings refuse, without counting the attempt.
+
+    Returns:
+        False if no other live worker is left to try it. The task is then unchanged.
+    """
+    tried = row.demand.passed_over | {worker}
+    if row.demand.has_context or len(tried) > _MAX_HANDOVERS:  # a profile or session is bound to its worker
+        return False
+    excluded = {tx.worker_by_number(number).ref for number in tried} | tx.book.kept_off
+    if not tx.fleet.meets(row.demand, but_not=excluded, now=tx.now):
+        return False
+    row.passed_until = row.passed_until or tx.now + PASSED_OVER_S
+    tx.hosts.place(row, passed_over=tried)
+    give_back(tx, row, Actor.ASSIGNEE, detail=detail)
+    return True
+
+
+def lose(tx: Transaction, row: TaskRow) -> None:
+    """The lease ran out. Counted once a boot of a worker, which is then passed over for this task for a while.
+
+    A worker that is cut off again and again is counted once; one that dies of the task comes back as another boot,
+    however long its supervisor waits.
+    """
+    ran_out = {(loss.worker, loss.boot or row.boot) for loss in row.losses() if not loss.restarted}
+    if row.worker is not None:
+        note_lost(tx, row.worker)
+    if row.worker is not None and (row.worker, row.boot) not in ran_out:
+        row.attempts += 1
+        row.add_loss(Loss(row.worker, tx.now, boot=row.boot))
+    row.reason = Reason.WORKER_LOST.value
+    if row.attempts >= row.max_attempts:
+        row.detail = _names(tx, row.losses())
+        tx.move(row, Move.EXPIRE_LEASE, Status.FAILED, Actor.LEDGER, reason=Reason.WORKER_LOST, detail=row.detail)
+        return
+    row.detail = None
+    reconsider_passed_over(tx, row)
+    tx.move(row, Move.EXPIRE_LEASE, Status.PENDING, Actor.LEDGER, reason=Reason.WORKER_LOST)
+
+
+def lose_by_restart(tx: Transaction, row: TaskRow) -> None:
+    """The worker started anew while it held the task, and doesn't say that it gave it back: it died.
+
+    The first time costs the task nothing, on whatever worker. From the second time on each counts as an attempt, and
+    the worker is passed over for this task as after a lease that ran out; a task that kills its workers ends that way
+    however soon they are started again.
+    """
+    if row.worker is None:
+        return
+    row.add_loss(Loss(row.worker, tx.now, restarted=True, boot=row.boot))
+    if not counts_restart(_restarts(row.losses())):
+        reconsider_passed_over(tx, row)
+        give_back(tx, row, Actor.LEDGER, detail=_STARTED_ANEW)
+        return
+    row.attempts += 1
+    row.lease_until = tx.now
+    row.reason = Reason.WORKER_LOST.value
+    if row.attempts >= row.max_attempts:
+        row.detail = _names(tx, row.losses())
+        tx.move(row, Move.FAIL, Status.FAILED, Actor.LEDGER, reason=Reason.WORKER_LOST, detail=row.detail)
+        return
+    row.detail = None
+    reconsider_passed_over(tx, row)
+    tx.move(row, Move.RELEASE, Status.PENDING, Actor.LEDGER, reason=Reason.WORKER_LOST, detail=_STARTED_ANEW)
+
+
+def _restarts(losses: Iterable[Loss]) -> int:
+    return sum(loss.restarted for loss in losses)
+
+
+def _names(tx: Transaction, losses: Iterable[Loss]) -> str:
+    """Who was lost, and how often, as a clause."""
+    times = Counter(loss.worker for loss in losses)
+    refs = [(tx.worker_by_number(worker).ref, count) for worker, count in times.items()]
+    return "lost by " + ", ".join(
+        f"{ref.address} ({ref.instance})" + (f" {count} times" if count > 1 else "") for ref, count in refs
+    )
+
+
+def reconsider_passed_over(tx: Transaction, row: TaskRow) -> None:
+    """Pass over the workers that lost it lately, and no others; keep a suspect apart from other suspects."""
+    losses = row.losses()
+    restarts = _restarts(losses)
+    charged = [loss for loss in losses if not loss.restarted or counts_restart(restarts)]
+    recent = [loss for loss in charged if tx.now - loss.at < PASSED_OVER_S]
+    row.passed_until = min((loss.at + PASSED_OVER_S for loss in recent), default=None)
+    tx.hosts.place(
+        row,
+        passed_over=frozenset(loss.worker for loss in recent),
+        suspect=is_suspect(losses=len(losses), restarts=restarts, attempts=row.attempts, max_attempts=row.max_attempts),
+        careful=row.demand.careful and (row.passed_until or 0.0) > tx.now,
+    )
+
+
+def expire(tx: Transaction, row: TaskRow) -> None:
+    """Its owner's ``expires_in_s`` has passed: a dead letter, whatever it was doing."""
+    row.reason, row.detail = Reason.EXPIRED.value, None
+    tx.move(row, Move.EXPIRE, Status.FAILED, Actor.LEDGER, reason=Reason.EXPIRED)

@@ -1,0 +1,107 @@
+"""What the requests of jobs carry of their own: kept beside the job until its last task has ended.
+
+It may be secret, so that no view, event or export has it: only the grant of a task, for its worker. In the tables it is
+encrypted by a key that copies of the ledger don't have. The task itself has a digest of it in its ``spec``.
+"""
+
+from __future__ import annotations
+
+from base64 import urlsafe_b64encode
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.models.base import Operation, WorkerRef
+from rendezvous.ledger.state.transaction import Transaction
+from swarm.wire import REQUEST, RequestOptions
+
+if TYPE_CHECKING:
+    from cryptography.fernet import Fernet
+
+__all__ = ["KEEP_REQUEST", "decrypted", "encrypted", "forget_requests", "kept_request", "request_of"]
+
+KEEP_REQUEST: Final = Sql("""
+    INSERT INTO job_requests (job, digest, options) VALUES (:job, :digest, :options)
+    ON CONFLICT (job, digest) DO NOTHING
+""")
+REQUEST_OF: Final = Sql("SELECT options FROM job_requests WHERE job = :job AND digest = :digest")
+#: A crawl's page has made tasks of its links before it ends, so that a job without live tasks has ended; but for a
+#: crawl that has yet to ask for the pages of an earlier one.
+FORGET_REQUESTS, _FORGET_COOKIES = (
+    Sql(f"""
+        DELETE FROM {table} WHERE job IN (
+            SELECT job FROM (SELECT DISTINCT job FROM {table}) AS stored WHERE NOT EXISTS (
+                SELECT 1 FROM job_counts WHERE job_counts.job = stored.job AND tasks > 0
+                AND status IN ('pending', 'waiting', 'active'))
+            AND job NOT IN (SELECT job FROM crawls WHERE asked_to IS NOT NULL))
+    """)  # noqa: S608 -- constant table names
+    for table in ("job_requests", "job_cookies")
+)
+_ANY_COOKIES: Final = Sql("SELECT 1 FROM job_cookies LIMIT 1")
+#: A counter that is 0 while no job has cookies, so that grants can skip the lookup.
+COOKIE_WRITES: Final = "cookie_writes"
+_HELD_REQUESTS: Final = Sql("""
+    SELECT options FROM job_requests WHERE job IN (SELECT job FROM tasks WHERE worker = :worker AND status = 'active')
+""")
+
+
+class HoldsProxy(Operation[bool], frozen=True, kw_only=True):
+    """A check that a worker holds a task of a job that uses this proxy. Only the writer can decrypt the options."""
+
+    worker: WorkerRef
+    proxy: str
+
+
+def holds_proxy(tx: Transaction, op: HoldsProxy) -> bool:
+    """Look for the proxy in the request options of the jobs that the worker is running."""
+    (worker,) = tx.workers([op.worker])
+    return any(
+        msgspec.json.decode(decrypted(tx, options), type=RequestOptions).proxy == op.proxy
+        for (options,) in tx.db.rows(_HELD_REQUESTS, worker=worker.n)
+    )
+
+
+def kept_request(tx: Transaction, job: int, digest: str, options: str) -> tuple[int, str, str]:
+    """The row of ``KEEP_REQUEST``; ``options`` are JSON."""
+    return job, digest, encrypted(tx, options)
+
+
+def encrypted(tx: Transaction, options: str) -> str:
+    """What is as secret, as it is kept."""
+    return _cipher(tx).encrypt(options.encode()).decode()
+
+
+def decrypted(tx: Transaction, options: str) -> bytes:
+    """The same, readable."""
+    return _cipher(tx).decrypt(options)
+
+
+def request_of(tx: Transaction, job: int, spec: Mapping[str, Any]) -> RequestOptions | None:
+    """What the requests of a task carry; None where that is nothing, or was deleted."""
+    digest = spec.get(REQUEST)
+    if not isinstance(digest, str):
+        return None
+    if (job, digest) not in tx.requests:
+        found = tx.db.rows(REQUEST_OF, job=job, digest=digest)
+        if not found:
+            return None
+        tx.requests[job, digest] = msgspec.json.decode(decrypted(tx, found[0][0]), type=RequestOptions)
+    return tx.requests[job, digest]
+
+
+def forget_requests(tx: Transaction) -> None:
+    """Delete the request options and cookies of finished jobs."""
+    tx.db.write(FORGET_REQUESTS, [{}])
+    tx.requests.clear()
+    if writes := tx.counter(COOKIE_WRITES):
+        tx.db.write(_FORGET_COOKIES, [{}])
+        if not tx.db.rows(_ANY_COOKIES):
+            tx.next(COOKIE_WRITES, by=-writes)
+
+
+def _cipher(tx: Transaction) -> Fernet:
+    from cryptography.fernet import Fernet
+
+    return Fernet(urlsafe_b64encode(tx.settings.request_key))

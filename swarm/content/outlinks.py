@@ -1,0 +1,66 @@
+"""The links and fingerprint of a crawled page, as stored beside it. ``swarm.extract.links`` builds them."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+from msgspec import Meta, field
+
+from swarm.wire import Answer, Count, Url
+
+__all__ = ["MAX_LINKS", "MAX_NAMES", "Found"]
+
+#: The sitemap protocol's limit.
+MAX_LINKS: Final = 50_000
+MAX_NAMES: Final = 16
+MAX_ROW_DIGESTS: Final = 200
+MAX_PROBLEMS: Final = 500
+
+_Urls = Annotated[tuple[Url, ...], Meta(max_length=MAX_LINKS)]
+_Digest = Annotated[str, Meta(max_length=64)]
+
+
+class Fingerprint(Answer, frozen=True, kw_only=True):
+    """The evidence from which the root decides whether a page is new."""
+
+    #: Digest of the words and images, without numbers. All empty pages of a calendar share it.
+    template: _Digest = ""
+    #: Digest of the headings and rows. A page is merged with its canonical page only if they share it.
+    outline: _Digest = ""
+    #: The target of ``rel=canonical``.
+    canonical: Url | None = None
+    #: One digest per row. Empty if there are too many; ``Found.rows`` then stands for all.
+    rows: Annotated[tuple[_Digest, ...], Meta(max_length=MAX_ROW_DIGESTS)] = ()
+    #: The rows contain a date, a page number or the page's path, which an endless site can generate.
+    echoes_url: bool = False
+    noindex: bool = False
+    #: The response isn't a web page, and had neither links nor rows.
+    is_file: bool = False
+
+
+class Found(Answer, frozen=True, kw_only=True):
+    """The links and identity of one response."""
+
+    #: Links without ``nofollow``, stripped of session and tracking parameters.
+    links: _Urls = ()
+    #: A sitemap's ``lastmod`` for each link, Unix seconds; 0 if it has none.
+    modified: Annotated[tuple[Count, ...], Meta(max_length=MAX_LINKS)] = ()
+    #: Followed regardless of scope, and not counted as pages.
+    sitemaps: _Urls = ()
+    #: The final URL, then content digests. Pages that share a name are duplicates. Sitemaps and feeds have none.
+    names: Annotated[tuple[str, ...], Meta(max_length=MAX_NAMES)] = ()
+    #: Digest of the words, images and rows, ignoring dates and echoes of the URL.
+    text: _Digest = ""
+    #: Digest of all rows; empty if there are none.
+    rows: _Digest = ""
+    fingerprint: Fingerprint = Fingerprint()
+    #: Links that appear only with ``nofollow``.
+    nofollow: _Urls = ()
+    #: The links that were stripped of parameters, as the page wrote them.
+    originals: _Urls = ()
+    #: The links that are declared as feeds.
+    feeds: _Urls = ()
+    #: The links whose label or attributes suggest an action, such as "Log out".
+    actions: _Urls = ()
+    #: Links and link lists that couldn't be read: URL → ``swarm.urls.skips.Skip``.
+    problems: Annotated[dict[Url, _Digest], Meta(max_length=2 * MAX_PROBLEMS)] = field(default_factory=dict)

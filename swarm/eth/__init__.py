@@ -1,0 +1,1 @@
+"""Ethereum amounts, ABI encoding, JSON-RPC and vouchers."""

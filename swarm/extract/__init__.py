@@ -1,0 +1,1 @@
+"""Parsing of pages into fields and links, without I/O."""

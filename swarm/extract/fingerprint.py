@@ -1,0 +1,87 @@
+"""Page digests for duplicate and trap detection.
+
+Duplicates are merged, so their digests ignore only the rendering time. Traps are recognised by looser ones that ignore
+whatever a site can generate from the URL alone: dates, page numbers, and the order or repetition of words.
+"""
+
+from __future__ import annotations
+
+import re
+from hashlib import blake2b
+from itertools import pairwise
+from typing import Final
+from urllib.parse import unquote
+
+from swarm.content.outlinks import MAX_ROW_DIGESTS, Fingerprint, Found
+from swarm.extract.html_tree import HtmlPage
+
+_MARKUP: Final = re.compile(
+    r"<(script|style|template|noscript)\b.*?</\1\s*>|<!--.*?-->|<[^>]*>", re.IGNORECASE | re.DOTALL
+)
+_WORD: Final = re.compile(r"[^\W\d_]+")
+_NUMBER: Final = re.compile(r"\d{1,18}")
+_MONTHS: Final = "january february march april may june july august september october november december"
+_WEEKDAYS: Final = "monday tuesday wednesday thursday friday saturday sunday"
+_DATE_WORDS: Final = frozenset(
+    {form for name in f"{_MONTHS} {_WEEKDAYS}".split() for form in (name, name[:3])} | {"sept", "st", "nd", "rd", "th"}
+)
+_MONTH: Final = f"(?:{'|'.join(f'{name[:3]}(?:{name[3:]})?' for name in _MONTHS.split())})"
+#: Dates, clock times and rendering times. Every alternative starts with a digit, which keeps the search fast.
+_TIME: Final = re.compile(
+    rf"\d{{1,4}}(?:[-/.:]\d\d?[-/.:]\d+|:\d\d|, \d{{4}}|[a-z.]{{0,2}} {_MONTH}\b(?: \d{{4}})?"
+    r"|(?:\.\d+)? ?(?:ms|s|seconds)\b)"
+)
+_RENDER_TIME: Final = re.compile(r"(?:[Gg]enerated|[Rr]endered) in (?:about )?[\d.]+ ?(?:ms|s|sec|seconds)\b")
+_POSITION: Final = re.compile(r"\bpage \d|\b(?:1[5-9]|2\d)\d\d\b")
+
+
+def fingerprint(
+    page: HtmlPage, source: str, records: bytes, *, url: str, canonical: str | None, noindex: bool
+) -> Found:
+    """Compute all digests of a page; the result has no links.
+
+    Args:
+        page: the parsed page.
+        source: its decoded source.
+        records: its rows as JSON Lines, or empty.
+        url: its final URL, in canonical form.
+        canonical: the target of its ``rel=canonical``.
+        noindex: whether it is marked ``noindex``.
+    """
+    visible = " ".join(_MARKUP.sub(" ", source).split())
+    # Queries are dropped because tracking pixels get a new one on every request.
+    images = " ".join((image.attributes.get("src") or "").partition("?")[0] for image in page.elements("img[src]"))
+    rows = records.decode()
+    lines = rows.split("\n")[:-1]
+    target, text = unquote(url.split("/", 3)[3]).lower(), visible.lower()
+    words = set(_WORD.findall(text)) - _DATE_WORDS
+    template = _digest(" ".join(sorted(words)), images)
+    has_outline = bool(rows and page.elements("h1, h2, h3"))
+    outline = [node.text() for node in page.elements("title, h1, h2, h3")] if has_outline else [visible, images]
+    echoes_url = len(lines) == 1 and (f"/{target}" in rows.lower() or bool(_POSITION.search(rows.lower())))
+    return Found(
+        # Without rows the stored page is the result, so only identical sources are merged.
+        names=(url, f"text {_digest(_RENDER_TIME.sub('', visible), images, rows) if rows else _digest(source)}"),
+        text=_digest(template, str(sorted(_own_numbers(text, target))), "" if echoes_url else rows),
+        rows=_digest(rows) if rows else "",
+        fingerprint=Fingerprint(
+            template=template,
+            outline=_digest(rows, *outline),
+            canonical=canonical,
+            rows=tuple(map(_digest, lines)) if len(lines) <= MAX_ROW_DIGESTS else (),
+            echoes_url=echoes_url,
+            noindex=noindex,
+        ),
+    )
+
+
+def _own_numbers(text: str, target: str) -> set[int]:
+    """Collect the numbers of a text, except times, those in the URL, and sequences such as a pager or a month grid."""
+    numbers = [int(digits) for digits in _NUMBER.findall(_TIME.sub(" ", text))]
+    echoed = {int(digits) + step for digits in _NUMBER.findall(target) for step in (-1, 0, 1)}
+    sequences = {number for pair in pairwise(numbers) if pair[1] == pair[0] + 1 for number in pair}
+    return set(numbers) - echoed - sequences
+
+
+def _digest(*parts: str) -> str:
+    return blake2b("\0".join(parts).encode("utf-8", "replace"), digest_size=12).hexdigest()

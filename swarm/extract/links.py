@@ -1,0 +1,182 @@
+"""Link extraction from pages, feeds and sitemaps.
+
+Every HTTP link is reported once, in document order. The root decides which ones to follow.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+from collections.abc import Callable, Iterable, Iterator
+from datetime import UTC, datetime, timedelta
+from typing import Final, NamedTuple
+from urllib.parse import quote
+
+from msgspec.structs import replace
+
+from swarm.content.outlinks import MAX_LINKS, MAX_PROBLEMS, Found
+from swarm.errors import MalformedInput
+from swarm.extract.actions import is_action_label
+from swarm.extract.fingerprint import fingerprint
+from swarm.extract.html_tree import HtmlPage
+from swarm.extract.xml_tree import XmlPage
+from swarm.urls.canonical import canonical, joined
+from swarm.urls.scope import strip_visitor_parameters
+from swarm.urls.skips import Skip
+
+__all__ = ["find"]
+
+_LINKS: Final = "a[href], area[href], iframe[src], frame[src], link[href]"
+_FEED_TYPE: Final = re.compile(r"(?:application|text)/(?:(?:rss|atom|rdf)\+)?xml\s*(?:;|$)", re.IGNORECASE)
+_NOT_HTTP: Final = re.compile(r"#|(?!https?:)[a-z][a-z0-9+.-]*:", re.IGNORECASE)
+_NON_ASCII: Final = re.compile(r"[^\x00-\x7f]+")
+_URL_LINE: Final = re.compile(r"^[ \t\ufeff]*(https?://[^\s<>\"]+)[ \t]*\r?$", re.MULTILINE)
+#: Rails, Turbo and Yii send such links as POST or DELETE requests.
+_ACTION_ATTRIBUTES: Final = frozenset({"data-method", "data-turbo-method", "data-confirm"})
+_MAX_INVALID_URL_CHARS: Final = 200
+
+
+class _Reference(NamedTuple):
+    href: str
+    modified: int = 0
+    is_nofollow: bool = False
+    is_feed: bool = False
+    is_action: bool = False
+    is_sitemap: bool = False
+
+
+def find(
+    page: HtmlPage | XmlPage,
+    text: str,
+    records: bytes,
+    *,
+    url: str,
+    is_sitemap: bool = False,
+    encoding: Callable[[], str] = lambda: "utf-8",
+) -> Found:
+    """Extract the links and the fingerprint of a response.
+
+    Args:
+        page: the parsed response.
+        text: its decoded source.
+        records: its rows as JSON Lines, or empty.
+        url: its final URL.
+        is_sitemap: accept a plain list of URLs as a sitemap.
+        encoding: returns the Python name of the page's encoding.
+    """
+    if isinstance(page, XmlPage):
+        found = Found(problems={url: Skip.INCOMPLETE} if page.is_truncated else {})
+        return _add_links(found, _xml_references(page), url=url, base=url)
+    if is_sitemap and (lines := _URL_LINE.findall(text)):
+        return _add_links(Found(), map(_Reference, lines), url=url, base=url)
+    directives = {
+        word
+        for meta in page.elements('meta[name="robots" i][content]')
+        for word in re.split(r"[\s,]+", (meta.attributes.get("content") or "").lower())
+    }
+    base = _resolve(url, page.base) or url
+    canonicals = (_resolve(base, link.attributes.get("href")) for link in page.elements("link[rel=canonical][href]"))
+    noindex = bool(directives & {"noindex", "none"})
+    found = fingerprint(page, text, records, url=canonical(url), canonical=next(canonicals, None), noindex=noindex)
+    if is_sitemap:
+        return found
+    references = _html_references(page, functools.cache(encoding), nofollow=bool(directives & {"nofollow", "none"}))
+    return _add_links(found, references, url=url, base=base)
+
+
+def _add_links(found: Found, references: Iterable[_Reference], *, url: str, base: str) -> Found:
+    """Resolve references and sort them into the fields of ``found``."""
+    links: dict[str, int] = {}
+    lists: dict[str, dict[str, None]] = {name: {} for name in ("sitemaps", "nofollow", "originals", "feeds", "actions")}
+    problems = dict(found.problems)
+    seen: set[str] = set()
+    for reference in dict.fromkeys(references):
+        href = reference.href.strip()
+        if not href or _NOT_HTTP.match(href):
+            continue
+        original = _resolve(base, href)
+        if original is None:
+            if len(problems) < MAX_PROBLEMS:
+                problems[quote(href, safe="%/:?#[]@&=", errors="replace")[:_MAX_INVALID_URL_CHARS]] = Skip.INVALID
+            continue
+        seen.add(original)
+        if len(seen) > MAX_LINKS:
+            problems[url] = Skip.INCOMPLETE
+            break
+        if reference.is_sitemap:
+            lists["sitemaps"][original] = None
+            continue
+        link = strip_visitor_parameters(original)
+        if link != original:
+            lists["originals"][original] = None
+        if reference.is_nofollow:
+            lists["nofollow"][link] = None
+        else:
+            links.setdefault(link, reference.modified)
+        if reference.is_feed:
+            lists["feeds"][link] = None
+        if reference.is_action:
+            lists["actions"][link] = None
+    lists["nofollow"] = {link: None for link in lists["nofollow"] if link not in links}
+    modified = tuple(links.values()) if any(links.values()) else ()
+    fields = {name: tuple(urls) for name, urls in lists.items()}
+    return replace(found, links=tuple(links), modified=modified, problems=problems, **fields)
+
+
+def _resolve(base: str, href: str | None) -> str | None:
+    try:
+        return canonical(joined(base, href or ""))
+    except MalformedInput:
+        return None
+
+
+def _html_references(page: HtmlPage, encoding: Callable[[], str], *, nofollow: bool) -> Iterator[_Reference]:
+    for node in page.elements(_LINKS):
+        attributes = node.attributes
+        rel = (attributes.get("rel") or "").lower().split()
+        is_feed = "alternate" in rel and _FEED_TYPE.match(attributes.get("type") or "") is not None
+        is_translation = "alternate" in rel and "hreflang" in attributes
+        if node.tag != "link" or is_feed or is_translation or "next" in rel or "prev" in rel:
+            yield _Reference(
+                _encode_query(attributes.get("href") or attributes.get("src") or "", encoding),
+                is_nofollow=nofollow or "nofollow" in rel,
+                is_feed=is_feed,
+                is_action=is_action_label(node.text()) or not _ACTION_ATTRIBUTES.isdisjoint(attributes),
+            )
+
+
+def _encode_query(href: str, encoding: Callable[[], str]) -> str:
+    """Escape the query in the page's encoding, as browsers do (WHATWG URL standard)."""
+    head, mark, query = href.partition("?")
+    if query.isascii() or encoding().startswith("utf"):
+        return href
+    return head + mark + _NON_ASCII.sub(lambda match: quote(match[0].encode(encoding(), "xmlcharrefreplace")), query)
+
+
+def _xml_references(page: XmlPage) -> list[_Reference]:
+    """Collect the references of a sitemap, a sitemap index or a feed."""
+    references: list[_Reference] = []
+    for name, parent, text, attributes in page.elements():
+        if (parent, name) in {("sitemap", "loc"), ("sitemapindex", "sitemap")}:
+            references.append(_Reference(text, is_sitemap=True))
+        elif (parent, name) == ("url", "loc"):
+            references.append(_Reference(text))
+        elif (parent, name) == ("url", "lastmod") and references:
+            references[-1] = references[-1]._replace(modified=_parse_lastmod(text))
+        elif name == "guid" and text.startswith("http") and attributes.get("isPermaLink") != "false":
+            references.append(_Reference(text))
+        elif name == "link":
+            is_page = attributes.get("rel", "alternate") in {"alternate", "next"}
+            references.append(_Reference(attributes["href"] if "href" in attributes and is_page else text))
+    return references
+
+
+def _parse_lastmod(date: str) -> int:
+    """Return the latest Unix time that a sitemap date can mean, or 0 if it is invalid."""
+    try:
+        moment = datetime.fromisoformat(date)
+        if len(date) <= len("2026-01-31"):
+            moment += timedelta(hours=36)  # the end of that day in any time zone
+        return max(0, int(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()))
+    except (ValueError, OverflowError):
+        return 0

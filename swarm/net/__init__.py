@@ -1,0 +1,1 @@
+"""Listening addresses, certificates and network error messages."""

@@ -1,0 +1,1 @@
+"""Fixes and resource limits for py-libp2p."""

@@ -1,0 +1,1 @@
+"""Process start-up, supervision and exit."""

@@ -1,0 +1,1 @@
+"""Messages, signatures and keys shared by roots, workers and clients."""

@@ -1,0 +1,1 @@
+"""Local block storage and the IPFS client."""

@@ -1,0 +1,1 @@
+"""URL canonicalization, crawl scope and URL lists."""

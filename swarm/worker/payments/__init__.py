@@ -1,0 +1,1 @@
+"""Earnings, vouchers and payment channels."""

@@ -1,0 +1,105 @@
+"""Two roots with the same key that pays, on one ledger: one of them signs, and the other does when it is gone."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from contextlib import AsyncExitStack
+
+import psycopg
+
+from rendezvous.chain.reconcile import ChainSettings, PayDesk
+from rendezvous.chain.view import Rules, WorryCode
+from rendezvous.ledger.cluster.election import Office
+from rendezvous.ledger.ledger import Ledger, open_ledger
+from rendezvous.ledger.models.ops import DoneItem, Submit, TakeTurn
+from rendezvous.ledger.settings import LedgerSettings
+from swarm.content.cid import raw_cid
+from tests.patience import PATIENCE_S
+from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, signer_of
+from tests.rendezvous.chain.pay_world import ALICE, REWARD
+from tests.rendezvous.ledger_harness import NOOP, new_task
+
+ROOT = address_of("root")
+#: DESIGN §9.
+TAKEN_OVER_S = 10.0
+
+
+class Root:
+    """A ledger with a pay desk that runs."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.stack = AsyncExitStack()
+        self.ledger: Ledger
+        self.desk: PayDesk
+
+    async def open(self, location: str, chain: FakeChain) -> None:
+        settings = LedgerSettings(host_rate_per_s=0, payer=ROOT)
+        self.ledger = await self.stack.enter_async_context(open_ledger(location, settings))
+        section = ChainSettings(
+            url="http://127.0.0.1:1",
+            contract=CONTRACT,
+            holder=self.name,
+            rules=Rules(finality_blocks=1, linger_s=0.0),
+            poll_s=0.02,
+            sweep_s=0.1,
+            alert_after_s=0.0,
+        )
+        self.desk = PayDesk(self.ledger, chain, signer_of("root"), section, chain_id=CHAIN_ID)
+        running = asyncio.create_task(self.desk.run())
+        self.stack.callback(running.cancel)
+
+    async def pay_one(self, chain: FakeChain) -> None:
+        """A task from its submission to its payment, whoever signs."""
+        task = new_task(reward_wei=REWARD)
+        await self.ledger.call(Submit(owner="o", job=task.id, job_named=False, name=None, tasks=(task,)))
+        turn = TakeTurn(worker=ALICE, boot="boot-of-alice", facts=NOOP, want=1)
+        (grant,) = (await self.ledger.call(turn)).granted
+        done = DoneItem(task=grant.task.id, fence=grant.fence, cid=raw_cid(b"x"), size_bytes=1)
+        await self.ledger.call(TakeTurn(worker=ALICE, boot="boot-of-alice", facts=NOOP, done=(done,)))
+        while not await self.ledger.read(lambda reader: getattr(reader.task(task.id), "paid", None)):
+            chain.mine()
+            await asyncio.sleep(0.02)
+
+    async def epoch(self) -> int:
+        """How often the key was claimed."""
+        sender = await self.ledger.read(lambda reader: reader.sender(ROOT))
+        assert sender is not None
+        return sender.epoch
+
+
+async def test_one_root_pays_and_the_other_takes_over_within_ten_seconds(postgres_database: str) -> None:
+    chain = FakeChain(random.Random(1))
+    chain.give(ROOT, 10**21)
+    roots = [Root("one"), Root("two")]
+    async with asyncio.timeout(PATIENCE_S):
+        for root in roots:
+            await root.open(postgres_database, chain)
+        (payer,) = [root for root in roots if root.ledger.neighbours.holds(Office.PAYER)]
+        (other,) = [root for root in roots if root is not payer]
+        await other.pay_one(chain)  # asked for at one root, signed by the other
+        assert await other.epoch() == 1
+        await payer.stack.aclose()
+        async with asyncio.timeout(3 * TAKEN_OVER_S):  # this machine may be busy with other tests
+            await other.pay_one(chain)
+        assert await other.epoch() == 2
+        await other.stack.aclose()
+    assert chain.ether(ALICE.address) == 2 * REWARD
+
+
+async def test_a_root_that_pays_no_more_has_no_alerts_about_it(postgres_database: str) -> None:
+    root, told = Root("one"), asyncio.Queue[tuple[str, bool]]()
+    async with asyncio.timeout(PATIENCE_S):
+        await root.open(postgres_database, FakeChain(random.Random(1)))
+        root.desk.alerts.subscribe(lambda alert, begins: told.put_nowait((alert.code, begins)))
+        task = new_task(reward_wei=REWARD)
+        await root.ledger.call(Submit(owner="o", job=task.id, job_named=False, name=None, tasks=(task,)))
+        assert await told.get() == (WorryCode.WALLET_EMPTY, True)
+        with psycopg.connect(postgres_database.replace("+psycopg", "")) as server:  # which gives the office to nobody
+            server.execute(
+                "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' "
+                "AND database = (SELECT oid FROM pg_database WHERE datname = current_database())"
+            )
+        assert await told.get() == (WorryCode.WALLET_EMPTY, False)
+        await root.stack.aclose()

@@ -1,0 +1,88 @@
+"""The form that starts a crawl, as a browser without scripts sends it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from html import unescape
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+from tests.rendezvous.api_harness import door
+from tests.rendezvous.dashboard.test_login import log_in
+from tests.sites import open_site, reply
+
+FIELDS = {"name-0": "title", "selector-0": "h1::text"}
+
+
+async def send(browser: aiohttp.ClientSession, **form: str) -> tuple[int, str, str]:
+    """Fill in the form as it is, and press a button: the status, where that leads, and the page."""
+    async with browser.get("/start") as answer:
+        hidden = dict(re.findall(r'name="(csrf|once)" value="([^"]+)"', await answer.text()))
+    async with browser.post("/start", data={**hidden, **form}) as answer:
+        return answer.status, answer.url.path, unescape(await answer.text())
+
+
+async def test_a_second_click_begins_no_second_crawl(tmp_path: Path) -> None:
+    async with door(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
+        form = {"url": "https://tea.example/", "do": "start", **FIELDS}
+        _, first, page = await send(browser, **form)
+        once = "the-same-form"
+        _, second, _ = await send(browser, **form, once=once)
+        _, third, _ = await send(browser, **form, once=once)
+        _, fourth, _ = await send(browser, **{**form, "max_pages": "5"}, once=once)
+        jobs = (await stage.operator.get("/v1/jobs")).data["items"]
+
+    assert "The crawl has begun." in page
+    assert second == third
+    assert len({first, second, fourth}) == len(jobs) == 3
+    assert jobs[0]["owner"] == "operator"
+    assert jobs[0]["crawl"]["rules"]["max_pages"] == 5
+
+
+@pytest.mark.parametrize(
+    ("form", "said"),
+    [
+        ({"url": ""}, "say where the crawl begins"),
+        ({"url": "javascript:alert(1)"}, "javascript"),
+        ({"selector-0": "h1[["}, "can't be read"),
+        ({"name-0": "", "selector-0": "h1::text"}, "needs a name"),
+        ({"name-1": "title", "selector-1": "h2::text"}, "the same name"),
+        ({"name-0": "_url"}, "the results' own"),
+        ({"depth": "-1"}, "depth"),
+        ({"scope": "everything"}, "scope"),
+    ],
+)
+async def test_what_makes_no_sense_is_said_above_the_form_which_stays(
+    form: Mapping[str, str], said: str, tmp_path: Path
+) -> None:
+    async with door(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
+        for button in ("preview", "start"):
+            sent = {"url": "https://tea.example/", "exclude": "/<b>*", "do": button, **FIELDS, **form}
+            status, path, page = await send(browser, **sent)
+            assert (status, path) == (400, "/start")
+            assert said in page
+            assert "/<b>*" in page
+        assert (await stage.operator.get("/v1/jobs")).data["items"] == []
+
+
+async def test_another_field_is_added_without_a_script(tmp_path: Path) -> None:
+    async with door(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
+        three = {f"{part}-{number}": f"f{number}" for number in range(3) for part in ("name", "selector")}
+        _, _, page = await send(browser, url="", do="add", **three)
+
+    assert 'name="name-3"' in page
+    assert 'value="f2"' in page
+
+
+async def test_a_site_that_is_paused_is_left_alone_by_previews(tmp_path: Path) -> None:
+    with open_site({"/": reply(b"<h1>Tea</h1>")}) as site:
+        async with door(tmp_path, allow_private=True) as stage, await log_in(stage, stage.operator.key) as browser:
+            rule = {"kind": "pause", "host": site.url, "why": "its owner called"}
+            assert (await stage.operator.post("/v1/rules", rule)).status == 200
+            _, _, page = await send(browser, url=site.url, do="preview", **FIELDS)
+
+    assert "its owner called" in page
+    assert site.asked == []

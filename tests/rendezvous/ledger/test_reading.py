@@ -1,0 +1,86 @@
+"""Statements as text: the same on both databases, and on connections that may have ended meanwhile."""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Iterator
+
+import psycopg
+import pytest
+
+from rendezvous.ledger.db.engine import open_reading_engine
+from rendezvous.ledger.db.reading import ReadingDatabase, json_keys
+from rendezvous.money.ops import AdoptVoucher, ClaimSender
+from rendezvous.money.reader import read_channels, read_sender
+from swarm.errors import LedgerUnavailable
+from tests.rendezvous.ledger_harness import World
+
+
+@pytest.fixture
+def reading(database: str) -> Iterator[ReadingDatabase]:
+    World(database).close()
+    engine = open_reading_engine(database)
+    yield ReadingDatabase(engine)
+    engine.dispose()
+
+
+def test_values_and_columns_have_names(reading: ReadingDatabase) -> None:
+    row = reading.row(
+        "SELECT CAST(:n AS BIGINT) + 1 AS next, '100 %' AS share, CAST(:who AS TEXT) AS who", n=6, who=None
+    )
+    assert (row.next, row.share, row.who) == (7, "100 %", None)
+    assert reading.rows("SELECT status FROM status_counts WHERE tasks = :n", n=-1) == []
+    assert reading.row("SELECT status FROM status_counts WHERE tasks = :n", n=-1) is None
+
+
+@pytest.mark.parametrize("wanted", [[], ["a"], ["it's", 'a "b"', "back\\slash", "ü", "a", "a"], [1, 2**62]])
+def test_many_values_are_one(reading: ReadingDatabase, wanted: list[object]) -> None:
+    found = reading.rows("SELECT key FROM json_each(:wanted)", wanted=json_keys(wanted))
+    assert {row.key for row in found} == set(map(str, wanted))
+
+
+def test_a_reader_writes_nothing(reading: ReadingDatabase) -> None:
+    with pytest.raises(LedgerUnavailable):
+        reading.rows("DELETE FROM tasks RETURNING id")
+
+
+def test_a_session_that_the_server_ended_is_replaced(postgres_database: str) -> None:
+    engine = open_reading_engine(postgres_database)
+    reading = ReadingDatabase(engine)
+    first = reading.row("SELECT pg_backend_pid() AS pid").pid
+    assert reading.row("SELECT pg_backend_pid() AS pid").pid == first
+    with psycopg.connect(postgres_database, autocommit=True) as operator:
+        operator.execute("SELECT pg_terminate_backend(%s, 10000)", [first])
+    assert reading.row("SELECT pg_backend_pid() AS pid").pid != first
+    engine.dispose()
+
+
+@pytest.mark.parametrize(
+    ("module", "name"),
+    [
+        ("queries", "LedgerReader"),
+        ("queries", "KeyRow"),
+        ("channel_queries", "VoucherPage"),
+        ("audit_queries", "Walked"),
+    ],
+)
+def test_what_moved_is_still_found_where_it_was(module: str, name: str) -> None:
+    was = getattr(importlib.import_module(f"rendezvous.ledger.{module}"), name)
+    assert was.__name__ == name
+    with pytest.raises(ModuleNotFoundError):
+        importlib.import_module("rendezvous.ledger.never_was")
+
+
+def test_money_is_read_by_a_connection_of_the_callers(database: str) -> None:
+    world = World(database)
+    signer, payee = "0x" + "1" * 40, "0x" + "2" * 40
+    anchor = {"chain_id": 1, "contract": "0x" + "3" * 40, "nonce": 7, "anchor_number": 5, "anchor_hash": "0x5"}
+    sender = world.do(ClaimSender(address=signer, holder="a root", balance_wei=2**90, **anchor))
+    world.do(AdoptVoucher(payer=signer, payee=payee, cumulative_wei=2**80, tasks_root=b"r" * 32))
+    with world.reading.connect() as connection:
+        assert read_sender(lambda statement: connection.execute(statement).fetchall(), signer) == sender
+        (channel,) = read_channels(lambda statement: connection.execute(statement).fetchall(), signer)
+    assert (channel.payee, channel.owed_wei) == (payee, 2**80)
+    assert world.reader.sender(signer) == sender
+    assert world.reader.channels(signer) == [channel]
+    world.close()

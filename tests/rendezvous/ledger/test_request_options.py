@@ -1,0 +1,82 @@
+"""What the requests of a job carry of their own: in its grants, and gone with it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import msgspec
+import pytest
+import uuid_utils
+
+from rendezvous.ledger.models.ops import LeaseRef, Submit
+from rendezvous.ledger.tasks.request_options import HoldsProxy
+from swarm.wire import REQUEST, RequestOptions, TaskBody
+from tests.rendezvous.ledger_harness import ALICE, World, check_consistency, new_task
+
+PROXY = "http://proxy.example"
+OPTIONS = RequestOptions(proxy=PROXY, headers={"Authorization": "s3cret"})
+
+
+@pytest.fixture
+def world(database: str) -> Iterator[World]:
+    world = World(database)
+    yield world
+    check_consistency(world)
+    world.close()
+
+
+def submit(world: World, job: str, *, digest: str = "aa", job_named: bool = False) -> str:
+    task = new_task(spec={REQUEST: digest})
+    request = (digest, msgspec.json.encode(OPTIONS).decode())
+    world.do(Submit(owner="owner", job=job, job_named=job_named, name=None, tasks=(task,), request=request))
+    return task.id
+
+
+def held(world: World) -> list[LeaseRef]:
+    """What Alice has: a whole turn is told again what it doesn't speak of."""
+    return [LeaseRef(grant.task.id, grant.fence) for grant in world.turn(ALICE).granted]
+
+
+def granted(world: World) -> TaskBody:
+    (grant,) = world.turn(ALICE, want=1, partial=True).granted
+    return grant.task
+
+
+def test_each_grant_has_them_until_the_job_has_ended(world: World) -> None:
+    job = str(uuid_utils.uuid7())
+    submit(world, job)
+    submit(world, job, job_named=True)
+    assert "s3cret" not in world.value("SELECT options FROM job_requests")
+    assert granted(world).request == OPTIONS
+    (lease,) = held(world)
+    world.complete(ALICE, lease)
+    world.sweep()
+    assert granted(world).request == OPTIONS
+
+    (lease,) = held(world)
+    world.fail(ALICE, lease, "bad_spec")
+    world.sweep()
+    assert world.value("SELECT count(*) FROM job_requests") == 0
+    world.replay(lease.task)
+    again = granted(world)
+    assert again.request is None
+    assert REQUEST in again.spec  # by which the worker knows that something is missing
+
+
+def test_another_job_has_its_own(world: World) -> None:
+    submit(world, str(uuid_utils.uuid7()))
+    foreign = new_task(spec={REQUEST: "aa"})
+    world.submit(foreign)
+    requests = {grant.task.id: grant.task.request for grant in world.turn(ALICE, want=2).granted}
+
+    assert requests.pop(foreign.id) is None
+    assert list(requests.values()) == [OPTIONS]
+    assert "s3cret" not in str(world.task(foreign.id))
+
+
+def test_worker_can_use_only_the_proxy_of_a_task_that_it_holds(world: World) -> None:
+    submit(world, str(uuid_utils.uuid7()))
+    assert not world.do(HoldsProxy(worker=ALICE, proxy=PROXY))
+    granted(world)
+    assert world.do(HoldsProxy(worker=ALICE, proxy=PROXY))
+    assert not world.do(HoldsProxy(worker=ALICE, proxy="http://other.example"))

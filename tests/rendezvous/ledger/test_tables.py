@@ -1,0 +1,52 @@
+"""The tables: how safe they are, and their migrations' names."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+import sqlalchemy as sa
+from alembic.script import ScriptDirectory
+
+import rendezvous.ledger
+from rendezvous.ledger.db.engine import open_engine, open_reading_engine
+from rendezvous.ledger.db.migrate import migrate
+
+
+def test_a_ledger_is_durable_and_its_readers_cannot_write(tmp_path: Path) -> None:
+    engine = open_engine(str(tmp_path / "ledger.sqlite"))
+    migrate(engine)
+    with engine.connect() as connection:
+        assert connection.exec_driver_sql("PRAGMA synchronous").scalar() == 2  # FULL
+        assert connection.exec_driver_sql("PRAGMA journal_mode").scalar() == "wal"
+        assert connection.exec_driver_sql("PRAGMA wal_autocheckpoint").scalar() == 4000
+    reading = open_reading_engine(str(tmp_path / "ledger.sqlite"))
+    with reading.connect() as connection, pytest.raises(sa.exc.OperationalError, match="readonly"):
+        connection.exec_driver_sql("DELETE FROM tasks")
+    engine.dispose()
+    reading.dispose()
+
+
+def test_a_ledger_on_postgresql_is_durable_and_its_readers_cannot_write(postgres_database: str) -> None:
+    engine = open_engine(postgres_database)
+    with engine.begin() as connection:
+        name = connection.exec_driver_sql("SELECT current_database()").scalar()
+        connection.exec_driver_sql(f"ALTER DATABASE {name} SET synchronous_commit = off")
+    engine.dispose()
+    with engine.connect() as connection:
+        assert connection.exec_driver_sql("SHOW synchronous_commit").scalar() == "on"
+    reading = open_reading_engine(postgres_database)
+    with reading.connect() as connection, pytest.raises(sa.exc.InternalError, match="read-only"):
+        connection.exec_driver_sql("DELETE FROM tasks")
+    engine.dispose()
+    reading.dispose()
+
+
+def test_each_revision_is_named_as_its_file_and_follows_the_one_before() -> None:
+    directory = ScriptDirectory(str(Path(rendezvous.ledger.__file__).parent / "migrations"))
+    found = list(directory.walk_revisions())[::-1]
+
+    names = [one.revision for one in found]
+    assert names == sorted(names)
+    assert all(Path(one.path).name.startswith(f"{one.revision}_") for one in found)
+    assert [one.down_revision for one in found] == [None, *names[:-1]]

@@ -1,0 +1,158 @@
+"""What a crawl's worker makes of a page that an earlier crawl had."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+import pytest
+import trio
+
+from rendezvous.api.requester.since import _build_earlier
+from rendezvous.ledger.readers.crawls import PageBefore
+from swarm.content.manifest import Manifest, UrlOutcome
+from swarm.content.outlinks import Found
+from swarm.content.previous import Earlier
+from swarm.executors.base import TaskFailed, Tools
+from swarm.executors.crawl import Crawl
+from swarm.web.fetcher import FetchSettings, open_fetcher
+from tests.patience import PATIENCE_S
+from tests.sites import Asked, Site, open_site, redirect, reply
+from tests.swarm.executors.test_executors import ALICE, Store, no_rules, task
+
+SPEC = {"extract": {"price": ".price::text"}, "require": ["price"]}
+
+
+class Day:
+    """A site whose one page is what a test says, and knows its version."""
+
+    def __init__(self) -> None:
+        self.price: str | None = "1"
+        self.note = ""
+        self.status = 200
+
+    def page(self, asked: Asked) -> bytes:
+        version = f'"{self.price}"'
+        if self.status == 200 and asked.headers.get("if-none-match") == version:
+            return reply(status=304, headers={"ETag": version})
+        shown = f'<p class="price">{self.price}</p>' if self.price else "<p>sold out</p>"
+        headers = {"Content-Type": "text/html", "ETag": version}
+        return reply(f"<h1>Tea</h1>{shown}{self.note}".encode(), self.status, headers)
+
+
+async def crawl(site: Site, store: Store, earlier: UrlOutcome | None, **known: Any) -> UrlOutcome:
+    """Fetch the page, as one that an earlier crawl had or hadn't."""
+    told = msgspec.to_builtins(Earlier(outcome=earlier, **known))
+    async with open_fetcher(FetchSettings(allow_private=True), robots=no_rules, worker=ALICE) as fetcher:
+        tools = Tools(fetch=fetcher.get, refetch=fetcher.get, store=store.put, worker=ALICE)
+        granted = msgspec.structs.replace(task("crawl-page", f"{site.url}/tea", spec=SPEC), earlier=told)
+        with trio.fail_after(PATIENCE_S):
+            (outcome,) = (await Crawl().run(granted, tools)).outcomes
+    return outcome
+
+
+async def test_a_page_is_new_then_unchanged_then_changed_then_gone() -> None:
+    day, store = Day(), Store()
+    with open_site({"/tea": day.page}) as site:
+        first = await crawl(site, store, None)
+        stored = len(store.contents)
+        second = await crawl(site, store, first)
+        assert len(store.contents) == stored
+        day.price = "2"
+        third = await crawl(site, store, second)
+        day.status = 410
+        fourth = await crawl(site, store, third)
+
+    assert [outcome.change for outcome in (first, second, third, fourth)] == ["new", "unchanged", "changed", "gone"]
+    assert (second.body, second.records, second.links) == (first.body, first.records, first.links)
+    assert second.status == 200
+    assert set(second.taken_over) == {ref.cid for ref in (first.body, first.records, first.links) if ref}
+    assert store.records(third.records) == [{"price": "2"}]
+    assert third.taken_over == ()
+    assert (fourth.records, fourth.status, fourth.body) == (third.records, 410, None)
+
+
+async def test_a_page_that_has_lost_its_rows_is_gone_for_the_table() -> None:
+    day, store = Day(), Store()
+    with open_site({"/tea": day.page}) as site:
+        first = await crawl(site, store, None)
+        day.price = None
+        second = await crawl(site, store, first)
+
+    assert second.change == "gone"
+    assert second.records == first.records
+    assert second.body != first.body
+
+
+async def test_a_page_is_fetched_whole_where_its_rows_cant_be_taken_over() -> None:
+    day, store = Day(), Store()
+    with open_site({"/tea": day.page}) as site:
+        first = await crawl(site, store, None)
+        other_fields = await crawl(site, store, first, is_alike=False)
+        deleted = await crawl(site, store, first, is_here=False)
+        day.note = "for Ann"
+        other_cookies = await crawl(site, store, first, is_asked_alike=False)
+
+        assert [asked.headers.get("if-none-match") for asked in site.asked] == [None] * 4
+    assert other_fields.change == deleted.change == other_cookies.change == "unchanged"
+    assert other_fields.taken_over == deleted.taken_over == other_cookies.taken_over == ()
+    assert other_cookies.body != first.body
+
+
+async def test_a_sitemap_is_trusted_where_the_site_cant_be_asked() -> None:
+    day, store = Day(), Store()
+    with open_site({"/tea": day.page}) as site:
+        versioned = await crawl(site, store, None)
+        plain = msgspec.structs.replace(versioned, headers={"content-type": "text/html"})
+
+        kept = await crawl(site, store, plain, modified=1_000, begun_at=2_000.0)
+        assert len(site.asked) == 1
+        await crawl(site, store, plain, modified=3_000, begun_at=2_000.0)
+        await crawl(site, store, plain, begun_at=2_000.0)
+        await crawl(site, store, versioned, modified=1_000, begun_at=2_000.0)
+        assert len(site.asked) == 4
+
+    assert kept.change == "unchanged"
+    assert kept.records == versioned.records
+
+
+async def test_a_version_is_told_to_the_address_alone_that_said_it() -> None:
+    day, store = Day(), Store()
+    with open_site({"/tea": redirect("/teas/1"), "/teas/1": day.page}) as site:
+        first = await crawl(site, store, None)
+        second = await crawl(site, store, first)
+
+        assert [asked.headers.get("if-none-match") for asked in site.asked] == [None, None, None, '"1"']
+    assert second.change == "unchanged"
+    assert second.final_url == f"{site.url}/teas/1"
+
+
+async def test_a_page_is_gone_that_leads_to_another_one_now() -> None:
+    day, store = Day(), Store()
+    with open_site({"/tea": day.page}) as site:
+        first = await crawl(site, store, None)
+    other = reply(b'<p class="price">from 2</p>', headers={"Content-Type": "text/html"})
+    with open_site({"/tea": redirect("/teas"), "/teas": other}) as site:
+        moved = msgspec.structs.replace(first, url=f"{site.url}/tea", final_url=f"{site.url}/tea")
+        second = await crawl(site, store, moved)
+
+        assert second.change == "gone"
+        assert second.records == first.records
+        assert msgspec.json.decode(store.read(second.links), type=Found) == Found(links=(f"{site.url}/teas",))
+
+
+async def test_a_page_that_was_never_there_fails_as_ever() -> None:
+    day, store = Day(), Store()
+    day.status = 404
+    with open_site({"/tea": day.page}) as site, pytest.raises(TaskFailed, match="404"):
+        await crawl(site, store, None)
+
+
+@pytest.mark.parametrize(("version", "is_reused"), [("1", False), ("2", True)])
+def test_results_of_the_first_extractor_are_not_reused(version, is_reused):
+    outcome = UrlOutcome(url="https://shop.example/", headers={"etag": "a"})
+    manifest = Manifest(task="", worker="", kind="crawl-page", outcomes=(outcome,), versions={"crawl-page": version})
+
+    earlier = _build_earlier(PageBefore(result="", spec={}, begun_at=0.0), manifest, True, {})
+
+    assert bool(earlier.conditions) == is_reused

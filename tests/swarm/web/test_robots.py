@@ -1,0 +1,240 @@
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from protego import Protego
+
+from swarm.urls.canonical import canonical
+from swarm.web.robots import MAX_ROBOTS_BYTES, Rules, cut, decode_robots
+
+SITE = "https://shop.example"
+
+
+def allowed(text: str, path: str) -> bool:
+    """What a worker makes of what the root has cut."""
+    return Rules(cut(text)).allowed(SITE + path)
+
+
+def test_no_file_lets_everything_in() -> None:
+    assert cut("") == ""
+    assert allowed("", "/anything")
+
+
+def test_the_group_of_all_agents_holds_where_none_names_us() -> None:
+    text = "User-agent: *\nDisallow: /private\n\nUser-agent: otherbot\nDisallow: /\n"
+
+    assert not allowed(text, "/private/1")
+    assert allowed(text, "/public")
+
+
+def test_the_group_that_names_us_holds_alone() -> None:
+    text = "User-agent: *\nDisallow: /\n\nUser-agent: Task-Swarm\nDisallow: /private\n"
+
+    assert allowed(text, "/public")
+    assert not allowed(text, "/private")
+
+
+def test_a_group_that_names_us_without_a_rule_lets_us_in_where_all_others_are_kept_out() -> None:
+    assert allowed("User-agent: *\nDisallow: /\n\nUser-agent: task-swarm\nDisallow:\n", "/")
+    assert allowed("User-agent: *\nDisallow: /\n\nUser-agent: task-swarm\n", "/")
+
+
+def test_a_version_behind_our_name_still_names_us() -> None:
+    assert not allowed("User-agent: task-swarm/1.0\nDisallow: /x\n", "/x")
+
+
+@pytest.mark.parametrize("name", ["task", "task-swarm-images", "swarm", "a task-swarm"])
+def test_another_agent_with_a_similar_name_is_not_us(name: str) -> None:
+    assert allowed(f"User-agent: {name}\nDisallow: /\n", "/")
+
+
+def test_several_groups_that_name_us_count_as_one() -> None:
+    text = (
+        "User-agent: task-swarm\nDisallow: /a\n\nUser-agent: x\nDisallow: /\n\nUser-agent: task-swarm\nDisallow: /b\n"
+    )
+
+    assert not allowed(text, "/a")
+    assert not allowed(text, "/b")
+    assert allowed(text, "/c")
+
+
+def test_agents_on_following_lines_share_a_group() -> None:
+    assert not allowed("User-agent: x\nUser-agent: task-swarm\nUser-agent: y\nDisallow: /a\n", "/a")
+
+
+def test_the_longest_matching_rule_wins_and_allow_wins_a_tie() -> None:
+    text = "User-agent: *\nDisallow: /shop\nAllow: /shop/open\nDisallow: /tie\nAllow: /tie\nDisallow: /*.pdf$\n"
+
+    assert not allowed(text, "/shop/closed")
+    assert allowed(text, "/shop/open/1")
+    assert allowed(text, "/tie")
+    assert not allowed(text, "/a/b.pdf")
+    assert allowed(text, "/a/b.pdf?x=1")
+
+
+def test_only_our_group_and_the_sites_lists_travel_to_the_workers() -> None:
+    text = (
+        "Sitemap: https://shop.example/map.xml\n"
+        "User-agent: *\nDisallow: /p # private\nCrawl-delay: 2\n"
+        "User-agent: z\nDisallow: /z"
+    )
+
+    assert cut(text) == "User-agent: task-swarm\nDisallow: /p\nCrawl-delay: 2\nSitemap: https://shop.example/map.xml\n"
+
+
+def test_a_crawl_delay_is_read_and_capped() -> None:
+    assert Rules(cut("User-agent: *\nCrawl-delay: 2.5\n")).crawl_delay_s == 2.5
+    assert Rules(cut("User-agent: *\nCrawl-delay: 1e99\n")).crawl_delay_s == 86_400
+    assert Rules(cut("User-agent: *\nCrawl-delay: soon\n")).crawl_delay_s is None
+    assert Rules(cut("User-agent: *\nCrawl-delay: nan\n")).crawl_delay_s is None
+
+
+def test_the_file_itself_may_always_be_asked_for() -> None:
+    assert allowed("User-agent: *\nDisallow: /\n", "/robots.txt")
+
+
+@pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
+def test_any_end_of_line_will_do(end: str) -> None:
+    assert not allowed(end.join(["User-agent: *", "Disallow: /a", ""]), "/a")
+
+
+@pytest.mark.parametrize(
+    ("url", "rule", "same"),
+    [
+        ("/caf%C3%A9", "/café", True),
+        ("/café", "/caf%c3%a9", True),
+        ("/a/b", "/a%2Fb", False),
+        ("/a%2Fb", "/a/b", False),
+        ("/a%2fb", "/a%2Fb", True),
+        ("/a?b", "/a%3Fb", False),
+        ("/a%3Fb", "/a?b", False),
+        ("/a%3fb", "/a%3Fb", True),
+        ("/%62%61z", "/baz", True),
+        ("/~joe/", "/%7Ejoe/", True),
+        ("/a b", "/a%20b", True),
+        ("/a\u2028b", "/a\u2028b", True),
+    ],
+)
+def test_escaped_paths_are_the_same_where_the_rfc_says_so(url: str, rule: str, same: bool) -> None:
+    assert allowed(f"User-agent: *\nDisallow: {rule}\n", canonical(SITE + url).removeprefix(SITE)) is not same
+
+
+@pytest.mark.parametrize("between", ["Crawl-delay: 5", "Sitemap: https://shop.example/map.xml", "Noindex: /x", ""])
+def test_only_a_rule_ends_the_list_of_agents(between: str) -> None:
+    text = f"User-agent: task-swarm\n{between}\nUser-agent: otherbot\nDisallow: /a\n\nUser-agent: *\nDisallow: /b\n"
+
+    assert not allowed(text, "/a")
+    assert allowed(text, "/b")
+
+
+def test_a_crawl_delay_is_for_the_agents_right_above_it() -> None:
+    text = "User-agent: slowbot\nCrawl-delay: 60\n\nUser-agent: x\nUser-agent: *\nDisallow: /a\nCrawl-delay: 2\n"
+
+    assert Rules(cut(text)).crawl_delay_s == 2
+    assert Rules(cut(text.removesuffix("Crawl-delay: 2\n"))).crawl_delay_s is None
+
+
+TEXT = "User-agent: *\nDisallow: /ä\n"
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        b"\xef\xbb\xbf" + TEXT.encode(),
+        b"\xef\xbb" + TEXT.encode(),
+        b"\xff\xfe" + TEXT.encode(),
+        TEXT.encode("utf-16"),
+        b"\xfe\xff" + TEXT.encode("utf-16-be"),
+        TEXT.encode("utf-16-le"),
+        TEXT.encode("utf-16-be"),
+    ],
+    ids=["utf-8", "half-a-mark", "wrong-mark", "utf-16", "utf-16-be", "no-mark-le", "no-mark-be"],
+)
+def test_a_byte_order_mark_and_utf_16_are_read(body: bytes) -> None:
+    assert not allowed(decode_robots(body), "/%C3%A4/1")
+    assert allowed(decode_robots(body), "/a")
+
+
+def test_a_path_in_latin_1_is_closed_as_the_site_spells_it() -> None:
+    text = decode_robots("User-agent: *\nDisallow: /ä\nDisallow: /b\n".encode("latin-1"))
+
+    assert not allowed(text, "/%E4/1")
+    assert not allowed(text, "/b")
+    assert allowed(text, "/a")
+
+
+def test_a_file_over_the_cap_loses_its_last_half_line() -> None:
+    rules = b"User-agent: *\n" + b"Disallow: /abcdefgh\n" * 40_000
+    text = decode_robots(rules[:MAX_ROBOTS_BYTES])
+
+    assert text.endswith("Disallow: /abcdefgh\n")
+    assert not allowed(text, "/abcdefgh")
+
+
+def test_a_page_served_as_robots_txt_lets_everything_in() -> None:
+    assert allowed("<!doctype html><html><body>Disallow: everything? user-agent</body></html>", "/")
+
+
+# ── fuzz ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+DELAY = "Crawl-delay: 3"
+agents = st.sampled_from(["*", "task-swarm", "Task-Swarm", "otherbot", "zbot"])
+paths = st.text(alphabet="ab/*$", min_size=0, max_size=6).map(lambda text: "/" + text)
+lines = st.one_of(
+    agents.map(lambda agent: f"User-agent: {agent}"),
+    st.tuples(st.sampled_from(["Allow", "Disallow", "disalow", "DISALLOW "]), paths).map(
+        lambda both: f"{both[0]}: {both[1]}"
+    ),
+    st.sampled_from(["", "# a remark", DELAY, "Sitemap: https://x.example/", "Host: x", "Disallow:", "Disallow /a"]),
+)
+
+
+@given(st.lists(lines, max_size=12), st.text(alphabet="ab/", max_size=6))
+def test_cutting_changes_no_answer_of_the_parser(chosen: list[str], path: str) -> None:
+    text = "\n".join(chosen)
+    rules = Protego.parse("\n".join(line for line in chosen if line != DELAY))  # there, a delay ends a list of agents
+
+    assert allowed(text, f"/{path}") == rules.can_fetch(f"{SITE}/{path}", "task-swarm")
+    assert Rules(cut(text)).crawl_delay_s == Protego.parse(text).crawl_delay("task-swarm")
+
+
+@given(st.binary(max_size=400))
+def test_no_bytes_break_the_reading(body: bytes) -> None:
+    rules = Rules(cut(decode_robots(body)))
+
+    assert rules.allowed(f"{SITE}/a") in (True, False)
+    assert rules.crawl_delay_s is None or 0 <= rules.crawl_delay_s <= 86_400
+
+
+@given(st.text(max_size=200))
+def test_cutting_twice_is_cutting_once(text: str) -> None:
+    assert cut(cut(text)) == cut(text)
+    assert cut(cut(f"User-agent: *\n{text}")) == cut(f"User-agent: *\n{text}")
+
+
+def test_the_sites_lists_travel_with_its_rules() -> None:
+    text = (
+        "Sitemap: https://shop.example/a.xml\r\nUser-agent: other\nDisallow: /\n sitemap:https://shop.example/b.xml \n"
+    )
+
+    assert Rules(cut(text)).sitemaps == ("https://shop.example/a.xml", "https://shop.example/b.xml")
+    assert Rules(cut(text)).allowed("https://shop.example/x")
+    assert Rules(cut("Sitemap: /relative.xml\nSitemap: javascript:x\n")).sitemaps == ("/relative.xml",)
+
+
+@pytest.mark.parametrize(
+    ("line", "url"),
+    [
+        ("Sitemap: https://shop.example/a.xml # products", "https://shop.example/a.xml"),
+        ("Sitemap : https://shop.example/a.xml", "https://shop.example/a.xml"),
+        ("Sitemap: https://shop.example/käse.xml", "https://shop.example/k%C3%A4se.xml"),
+        ("Allow: /\rSite-map: a%3F.xml\r", "a%3F.xml"),
+    ],
+)
+def test_sitemap_lines_are_parsed_like_other_lines(line: str, url: str) -> None:
+    assert Rules(cut(line)).sitemaps == (url,)
+
+
+def test_all_sitemap_lines_are_read() -> None:
+    assert len(Rules(cut("".join(f"Sitemap: /{number}.xml\n" for number in range(2_000)))).sitemaps) == 2_000

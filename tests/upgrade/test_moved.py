@@ -1,0 +1,115 @@
+"""Old names of modules go on working."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from importlib import import_module
+from importlib.machinery import PathFinder
+from pathlib import Path
+from pkgutil import resolve_name
+from typing import Any
+
+import pytest
+
+from swarm.content.manifest import ContentRef, UrlOutcome
+from swarm.moved import MOVED, RENAMED, _Finder
+
+
+@pytest.mark.parametrize(("old", "new"), MOVED.items())
+def test_an_old_name_gives_the_module_of_the_new_one(old: str, new: str) -> None:
+    module = import_module(old)
+    assert module is import_module(new)
+    assert module.__name__ == new
+    assert module.__spec__ is not None
+    assert module.__spec__.name == new
+
+
+def test_a_renamed_name_is_its_successor() -> None:
+    for old, new in RENAMED.items():
+        if ":" in new:
+            assert resolve_name(old) is resolve_name(new), old
+
+
+def test_the_hook_runs_before_the_standard_finder() -> None:
+    [position] = [index for index, finder in enumerate(sys.meta_path) if isinstance(finder, _Finder)]
+    assert position < sys.meta_path.index(PathFinder)
+
+
+def test_a_moved_package_loads_once_and_keeps_its_old_names(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "new_shop").mkdir()
+    (tmp_path / "new_shop" / "cart.py").write_text("class Cart:\n    def add(self, item): return item")
+    moved = {"old_shop": "new_shop", "old_shop.cart": "new_shop.cart"}
+    renamed = {
+        "old_shop.cart:Basket": "new_shop.cart:Cart",
+        "new_shop.cart:Cart.put": "add",
+        "new_shop.cart:Cart.add(thing)": "item",
+    }
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "meta_path", [_Finder(moved, renamed), *sys.meta_path])
+
+    cart = import_module("old_shop.cart")
+
+    assert cart is import_module("new_shop.cart")
+    assert cart.Basket().put(thing="tea") == cart.Cart().add(item="tea") == "tea"
+    assert not hasattr(cart, "Trolley")
+    with pytest.raises(TypeError, match="multiple values"):
+        cart.Cart().add(thing="tea", item="coffee")
+
+
+def test_an_old_name_works_in_every_form_of_import() -> None:
+    program = (
+        "from swarm.door_client import DoorClient\n"
+        "from rendezvous import operate\n"
+        "import swarm.membership as membership\n"
+        "import swarm.door.client\n"
+        "assert swarm.door.client.DoorClient is DoorClient\n"
+        "print(operate.__name__, membership.__name__)"
+    )
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
+    assert done.stdout.split() == ["rendezvous.commands.operate", "swarm.api.credentials"], done.stderr
+
+
+def test_what_operators_ask_can_be_imported_from_where_it_once_was() -> None:
+    assert import_module("rendezvous.ledger.ops").PutKey is import_module("rendezvous.ledger.admin_ops").PutKey
+
+
+def test_the_message_layer_can_be_imported_from_where_it_once_was() -> None:
+    old, new = (import_module(f"swarm.peer.{name}") for name in ("hardened", "hardened_pubsub"))
+    assert old.build_pubsub is new.build_pubsub
+
+
+def test_what_a_worker_reports_is_named_by_its_task_first() -> None:
+    from swarm.turn_wire import Done, Failed, Released
+
+    assert Done("a task", 3, "a CID") == Done(task="a task", fence=3, cid="a CID")
+    assert Failed("a task", 3, "timeout") == Failed(task="a task", fence=3, reason="timeout")
+    assert Released("a task", 3) == Released(task="a task", fence=3)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"reason": "timeout"},
+        {"reason": "http_4xx", "detail": "gone"},
+        {"reason": None, "detail": "cached"},
+        {"reason": None, "detail": "", "took_s": 0},
+        {"reason": "timeout", "detail": "no response", "took_s": 1.5},
+        {"links": ContentRef("cid", 1)},
+        {"links": None, "change": "gone"},
+        {"links": None, "change": None, "taken_over": ("cid",), "answers": (), "reason": "timeout", "detail": "slow"},
+    ],
+)
+def test_url_outcome_accepts_the_positional_order_of_both_releases(fields: dict[str, Any]) -> None:
+    common: tuple[Any, ...] = ("https://shop.example/", None, 200, {}, None, None, None)
+    assert UrlOutcome(*common, *fields.values()) == UrlOutcome(*common, **fields)
+
+
+def test_calls_written_for_the_first_release_work(tmp_path: Path) -> None:
+    extract = resolve_name("swarm.content.parse:extract")
+    rows = extract(html=b"<h1>Tea</h1>", charset=None, selectors={"title": "h1::text"}, base_url="https://a.example/")
+    assert rows == [{"title": "Tea"}]
+
+    (tmp_path / "urls.txt").write_text("# shops\nhttps://b.example\n")
+    urls = resolve_name("swarm.cli.submit:read_urls")(["https://a.example", str(tmp_path / "urls.txt")])
+    assert list(urls) == ["https://a.example/", "https://b.example/"]
