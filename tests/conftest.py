@@ -90,6 +90,14 @@ def pytest_pycollect_makeitem(
     return (yield)
 
 
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Make ``xdist_group`` work: xdist 3.8 appends the group to ``_nodeid``, which pytest 9.2 no longer reads."""
+    for item in items:
+        if grouped_id := vars(item).get("_nodeid"):
+            item._id = type(item.id).parse(grouped_id)
+
+
 def _is_async(test: object) -> bool:
     """Whether it is a coroutine function, also below hypothesis' ``given``."""
     given = getattr(test, "hypothesis", None)

@@ -47,6 +47,8 @@ class FakeDoor:
         self.faults: list[tuple[int, dict[str, Any]] | Exception] = []
         #: Called with each job that is asked for, so that time goes by.
         self.on_look: Callable[[str], object] = lambda job: None
+        #: Called with the job ID when its results are requested.
+        self.on_results: Callable[[str], object] = lambda job: None
         #: Called with the CID of each content that is asked for.
         self.on_content: Callable[[str], object] = lambda cid: None
         #: Doors before 0.2 give one block at a time.
@@ -148,6 +150,7 @@ class FakeDoor:
                 self.on_look(job)
                 return _data(self.answer_job(job))
             case ["GET", "v1", "jobs", job, "results"] if job in self.jobs:
+                self.on_results(job)
                 ended = [task for task in self.tasks.values() if task["job"] == job and task["status"] != "pending"]
                 rows = [{**task, "task": task["id"]} for task in ended]
                 return self._page(rows, query)

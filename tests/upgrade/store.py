@@ -25,6 +25,16 @@ from typing import Any, Final
 import msgspec
 import orjson
 import uuid6
+from rendezvous.ledger.admin_ops import (
+    Enrol,
+    KeepApart,
+    Pause,
+    PutInvite,
+    PutKey,
+    Quarantine,
+    Revoke,
+    SetAllowance,
+)
 from rendezvous.ledger.money_ops import (
     Attempt,
     Buried,
@@ -40,19 +50,6 @@ from rendezvous.ledger.money_ops import (
     Sent,
     Signed,
 )
-
-from rendezvous.directory import open_directory
-from rendezvous.ledger.admin_ops import (
-    Enrol,
-    KeepApart,
-    Pause,
-    PutInvite,
-    PutKey,
-    Quarantine,
-    Revoke,
-    SetAllowance,
-)
-from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.ops import (
     Cancel,
     DoneItem,
@@ -69,10 +66,13 @@ from rendezvous.ledger.ops import (
     SubmitResult,
     TakeTurn,
 )
-from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.values import WorkerFacts, WorkerRef
-from rendezvous.policy.pauses import Scope
 from swarm.blocks import BlockStore
+
+from rendezvous.directory import open_directory
+from rendezvous.ledger.ledger import Ledger, open_ledger
+from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.policy.pauses import Scope
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, encode_manifest
 from swarm.model import Role, Settle, Status

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 import attrs
 import msgspec
-
 from rendezvous.ledger.engine import open_reading_engine
+
 from rendezvous.ledger.reader import LedgerReader
 
 #: A task that waits for its next attempt goes on by itself, whenever the data is opened.

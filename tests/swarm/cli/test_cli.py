@@ -623,8 +623,8 @@ def test_who_stops_waiting_for_results_is_told_that_nothing_was_written(
 ) -> None:
     swarm("submit", "http://site/1")
 
-    looks: list[Callable[[], object]] = [lambda: None, lambda: os.kill(os.getpid(), signal.SIGINT)]
-    door.on_look = lambda job: looks.pop(0)()
+    # Only the main thread requests results, so the signal arrives while it waits for the response.
+    door.on_results = lambda job: os.kill(os.getpid(), signal.SIGINT)
     said = swarm("results", "-o", "out.csv")
 
     assert said.code == 130
