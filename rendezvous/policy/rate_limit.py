@@ -12,6 +12,7 @@ from typing import Final
 import attrs
 
 from swarm.model import Refusal, RefusalCode
+from swarm.net.token_bucket import refill
 
 #: DESIGN §8: "1 request/s a host with a burst of 5".
 HOST_RATE_PER_S: Final = 1.0
@@ -78,8 +79,8 @@ def tokens_now(bucket: Bucket, *, now: float) -> float:
     """How many tokens there are; infinite where there is no limit."""
     if bucket.unlimited:
         return math.inf
-    elapsed_s = max(0.0, now - bucket.refilled_at)
-    return min(bucket.burst, bucket.tokens + elapsed_s * pace(bucket, now=now)) + _ROUNDING
+    elapsed_s = now - bucket.refilled_at
+    return refill(bucket.tokens, elapsed_s=elapsed_s, rate_per_s=pace(bucket, now=now), burst=bucket.burst) + _ROUNDING
 
 
 def refilled(bucket: Bucket, *, taken: int, now: float) -> Bucket:

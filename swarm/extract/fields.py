@@ -28,6 +28,7 @@ import attrs
 import orjson
 
 from swarm.errors import ConfigurationError, MalformedInput
+from swarm.extras import install_hint
 
 if TYPE_CHECKING:
     from swarm.extract.selectors import Selector
@@ -190,7 +191,7 @@ def check_here(fields: Iterable[str]) -> None:
         ConfigurationError: the extra for them isn't installed.
     """
     if wants_markdown(fields) and not has_markdown():
-        raise ConfigurationError("Markdown takes an extra", hint="pip install 'task-swarm[markdown]'")
+        raise ConfigurationError("Markdown takes an extra", hint=install_hint("html-to-markdown<4", "trafilatura"))
 
 
 def _split(text: str) -> list[tuple[str, str]]:

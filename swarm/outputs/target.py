@@ -12,6 +12,7 @@ from urllib.parse import unquote, urlsplit
 import attrs
 
 from swarm.errors import ConfigurationError
+from swarm.extras import install_hint
 from swarm.outputs.formats import FORMATS
 from swarm.outputs.outfile import check_outfile
 
@@ -128,7 +129,8 @@ def _check_library(shape: str) -> None:
     library, extra = LIBRARIES.get(shape, ("", ""))
     if library and find_spec(library) is None:
         raise ConfigurationError(
-            f"{shape} needs {library}, which isn't installed", hint=f"pip install 'task-swarm[{extra}]'"
+            f"{shape} needs {library}, which isn't installed",
+            hint=install_hint("psycopg[binary]" if extra == "postgres" else library),
         )
 
 

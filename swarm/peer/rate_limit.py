@@ -2,22 +2,16 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from typing import Final
 
-import attrs
 from libp2p.peer.id import ID
+
+from swarm.net.token_bucket import TokenBuckets
 
 __all__ = ["Pace"]
 
 #: Peers that are counted; the one that asked longest ago is forgotten first, and begins anew.
 MAX_COUNTED: Final = 4096
-
-
-@attrs.define
-class _Tokens:
-    left: float
-    at: float
 
 
 class Pace:
@@ -31,17 +25,11 @@ class Pace:
     def __init__(self, per_s: float, *, burst: float) -> None:
         self._per_s = per_s
         self._burst = burst
-        self._tokens: OrderedDict[ID, _Tokens] = OrderedDict()
+        self._buckets = TokenBuckets(MAX_COUNTED)
 
     def __len__(self) -> int:
-        return len(self._tokens)
+        return len(self._buckets)
 
     def take(self, peer: ID, *, now: float) -> float:
         """Count a request; how long it has to wait, seconds."""
-        tokens = self._tokens.setdefault(peer, _Tokens(self._burst, now))
-        self._tokens.move_to_end(peer)
-        if len(self._tokens) > MAX_COUNTED:
-            self._tokens.popitem(last=False)
-        tokens.left = min(self._burst, tokens.left + (now - tokens.at) * self._per_s) - 1
-        tokens.at = now
-        return max(0.0, -tokens.left / self._per_s)
+        return self._buckets.take(peer, rate_per_s=self._per_s, burst=self._burst, now=now, reserve=True)

@@ -15,6 +15,7 @@ from urllib.parse import parse_qsl, urlsplit, urlunsplit
 import attrs
 
 from swarm.errors import ClosedError, ConfigurationError, QueueUnreachable
+from swarm.extras import install_hint
 from swarm.net.error_text import reason_of
 from swarm.settings import nearest
 
@@ -94,9 +95,7 @@ def connect(where: RedisUrl, *, timeout_s: float = TIMEOUT_S) -> Redis:
         from redis.backoff import NoBackoff
         from redis.retry import Retry
     except ModuleNotFoundError as fault:
-        raise ConfigurationError(
-            "the Python package redis isn't installed", hint="pip install 'task-swarm[redis]'"
-        ) from fault
+        raise ConfigurationError("the Python package redis isn't installed", hint=install_hint("redis")) from fault
     # Nothing is sent twice behind a caller's back: a script may have run. A connection that died while it was idle is
     # noticed when it is taken from the pool, and replaced.
     never = Retry(NoBackoff(), retries=0)

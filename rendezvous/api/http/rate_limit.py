@@ -9,8 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import ipaddress
-import math
-from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from typing import Final
 
@@ -18,6 +16,7 @@ import attrs
 from aiohttp import web
 
 from swarm.model import Refusal, RefusalCode
+from swarm.net.token_bucket import TokenBuckets
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
@@ -40,12 +39,6 @@ class Limits:
     stray_burst: float = 20.0
 
 
-@attrs.define
-class _Bucket:
-    tokens: float
-    at: float
-
-
 class RateLimiter:
     """Token buckets by key or address.
 
@@ -57,7 +50,7 @@ class RateLimiter:
     def __init__(self, limits: Limits, *, clock: Callable[[], float]) -> None:
         self._limits = limits
         self._clock = clock
-        self._buckets: OrderedDict[Hashable, _Bucket] = OrderedDict()
+        self._buckets = TokenBuckets(MAX_BUCKETS)
 
     def charge_key(self, digest: bytes) -> Refusal | None:
         """Take one token of a key's bucket, or refuse."""
@@ -73,20 +66,9 @@ class RateLimiter:
         return self._charge(("stray", digest), self._limits.stray_rate_per_s, self._limits.stray_burst, said)
 
     def _charge(self, name: Hashable, rate_per_s: float, burst: float, said: str) -> Refusal | None:
-        now = self._clock()
-        bucket = self._buckets.get(name)
-        if bucket is None:
-            bucket = self._buckets[name] = _Bucket(burst, now)
-            if len(self._buckets) > MAX_BUCKETS:
-                self._buckets.popitem(last=False)
-        else:
-            self._buckets.move_to_end(name)
-            bucket.tokens = min(burst, bucket.tokens + (now - bucket.at) * rate_per_s)
-            bucket.at = now
-        if bucket.tokens >= 1:
-            bucket.tokens -= 1
+        wait_s = self._buckets.take(name, rate_per_s=rate_per_s, burst=burst, now=self._clock())
+        if not wait_s:
             return None
-        wait_s = (1 - bucket.tokens) / rate_per_s if rate_per_s > 0 else math.inf
         return Refusal(
             RefusalCode.RATE_LIMITED,
             f"{said} more than {rate_per_s:g} times a second; slow down",

@@ -29,6 +29,7 @@ from sqlalchemy.exc import DisconnectionError, NoSuchModuleError, SQLAlchemyErro
 
 from rendezvous.ledger.db.errors import name_of, unavailable
 from swarm.errors import ConfigurationError
+from swarm.extras import install_hint
 
 __all__ = [
     "CHANNEL",
@@ -141,7 +142,7 @@ def open_postgres(url: sa.URL, *, reading: bool) -> Engine:
     except (NoSuchModuleError, ModuleNotFoundError) as fault:
         raise ConfigurationError(
             f"the ledger {where} needs a driver that isn't installed: {getattr(fault, 'name', None) or fault}",
-            hint="pip install 'task-swarm[postgres]'",
+            hint=install_hint("psycopg[binary]"),
         ) from fault
 
     @event.listens_for(engine, "connect")
