@@ -15,8 +15,16 @@ from typing import Any, Final
 import attrs
 import structlog
 
+from swarm.storage import sqlite_file
+
 #: Who didn't ask for so long knows nothing of the time between, seconds.
 UNASKED_S: Final = 7 * 86_400.0
+
+SCHEMA_VERSION: Final = 1
+_SCHEMA: Final = """
+CREATE TABLE IF NOT EXISTS outages (origin TEXT PRIMARY KEY, since REAL, last REAL, failures INTEGER, rules TEXT)
+STRICT, WITHOUT ROWID
+"""
 
 log = structlog.get_logger()
 
@@ -50,10 +58,6 @@ class Outages:
     def __init__(self, path: Path | None = None) -> None:
         self._path = path
         self._known: dict[str, Outage] = {}
-        self._run(
-            "CREATE TABLE IF NOT EXISTS outages (origin TEXT PRIMARY KEY, since REAL, last REAL, failures INTEGER, "
-            "rules TEXT) STRICT, WITHOUT ROWID"
-        )
         for origin, *columns in self._run("SELECT origin, since, last, failures, rules FROM outages"):
             self._known[origin] = Outage(*columns)
 
@@ -83,8 +87,9 @@ class Outages:
         if self._path is None:
             return []
         try:
-            with contextlib.closing(sqlite3.connect(self._path)) as file, file:
-                return file.execute(statement, values).fetchall()
+            connection = sqlite_file.connect(self._path, schema=_SCHEMA, version=SCHEMA_VERSION)
+            with contextlib.closing(connection), connection:
+                return connection.execute(statement, values).fetchall()
         except sqlite3.Error as fault:
             log.warning("outages_not_kept", path=str(self._path), error=str(fault))
             return []

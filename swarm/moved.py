@@ -268,6 +268,7 @@ MOVED: Final = {
     "swarm.worker.records": "swarm.worker.outbox.records",
     "swarm.worker.reports": "swarm.worker.leasing.reports",
     "swarm.worker.sign": "swarm.worker.payments.sign",
+    "swarm.worker.sqlite_file": "swarm.storage.sqlite_file",
     "swarm.worker.storage": "swarm.worker.outbox.storage",
     "swarm.worker.talk": "swarm.worker.leasing.poll",
     "swarm.worker.tell": "swarm.worker.notices",

@@ -19,6 +19,7 @@ import structlog
 
 from swarm.errors import ConfigurationError, StoreFull
 from swarm.model import Cid
+from swarm.storage import sqlite_file
 
 __all__ = ["SmallBlocks"]
 
@@ -190,16 +191,11 @@ def _connect(path: Path, *, synchronous: str) -> sqlite3.Connection:
     if path.exists() and not os.access(path.parent, os.W_OK) and not path.with_name(f"{path.name}-wal").exists():
         # A backup on a disk that can only be read: nobody changes it, and SQLite has to be told so.
         return sqlite3.connect(f"{path.absolute().as_uri()}?immutable=1", uri=True, check_same_thread=False)
-    connection = sqlite3.connect(path, check_same_thread=False, timeout=BUSY_TIMEOUT_S)
-    connection.execute(f"PRAGMA page_size={PAGE_BYTES}")
-    connection.execute("PRAGMA auto_vacuum=INCREMENTAL")  # as the page size, it holds for a new file
-    connection.execute("PRAGMA journal_mode=WAL")
-    connection.execute(f"PRAGMA synchronous={synchronous}")
-    (found,) = connection.execute("PRAGMA user_version").fetchone()
-    if found > SCHEMA_VERSION:
-        raise sqlite3.DatabaseError(f"it is of version {found}, this program knows {SCHEMA_VERSION}")
-    if found < SCHEMA_VERSION:
-        connection.executescript(f"BEGIN IMMEDIATE; {_SCHEMA}; PRAGMA user_version={SCHEMA_VERSION}; COMMIT")
+    # The first two only take effect on a new file, before WAL mode is enabled.
+    pragmas = (f"page_size={PAGE_BYTES}", "auto_vacuum=INCREMENTAL", "journal_mode=WAL", f"synchronous={synchronous}")
+    connection = sqlite_file.connect(
+        path, schema=_SCHEMA, version=SCHEMA_VERSION, pragmas=pragmas, busy_timeout_s=BUSY_TIMEOUT_S
+    )
     for statement in _STAMPS:
         connection.execute(statement)
     return connection

@@ -24,8 +24,8 @@ import trio
 from swarm.errors import ConfigurationError, MalformedInput, StoreFull
 from swarm.model import TaskId
 from swarm.protocol.poll import Done, Failed
+from swarm.storage import sqlite_file
 from swarm.wire import decode, encode
-from swarm.worker import sqlite_file
 from swarm.worker.outbox.batches import Batches
 from swarm.worker.outbox.records import Record, State
 

@@ -20,7 +20,7 @@ from swarm.errors import ConfigurationError
 from swarm.eth.abi import WORD_BYTES
 from swarm.eth.vouchers import SIGNATURE_BYTES, Escrow, Voucher
 from swarm.model import Address, TaskId, Wei
-from swarm.worker import sqlite_file
+from swarm.storage import sqlite_file
 from swarm.worker.payments.voucher_checks import Account, Expected, KeptVoucher
 
 __all__ = ["VOUCHERS_FILE", "NotedAccount", "NotedVoucher", "VoucherBook", "open_voucher_book", "read_book"]

@@ -1,0 +1,81 @@
+"""Versioned SQLite files: the worker's journal and vouchers, small blocks, and robots.txt outages."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Any, Literal
+
+from swarm.errors import StoreFull
+
+__all__ = ["Written", "open_file", "write"]
+
+#: A statement and the parameter rows to execute it with.
+Written = tuple[str, Sequence[tuple[Any, ...]]]
+
+
+def connect(
+    path: Path, *, schema: str, version: int, pragmas: Iterable[str] = (), busy_timeout_s: float = 5.0
+) -> sqlite3.Connection:
+    """Open or create a database. Any thread may use the connection, but only one at a time.
+
+    Args:
+        path: The database file.
+        schema: The script to run if the file is new or has an older version.
+        version: The schema version. A newer file is rejected rather than misread.
+        pragmas: ``name=value`` settings, applied in order before the schema.
+        busy_timeout_s: The time to wait for another process's lock.
+
+    Raises:
+        sqlite3.Error: The file cannot be opened, is corrupt, or has a newer version.
+    """
+    connection = sqlite3.connect(path, check_same_thread=False, timeout=busy_timeout_s)
+    try:
+        for pragma in pragmas:
+            connection.execute(f"PRAGMA {pragma}")
+        (file_version,) = connection.execute("PRAGMA user_version").fetchone()
+        if file_version > version:
+            raise sqlite3.DatabaseError(f"schema version {file_version} is newer than the supported version {version}")
+        if file_version < version:
+            connection.executescript(f"BEGIN IMMEDIATE; {schema}; PRAGMA user_version={version}; COMMIT")
+    except BaseException:
+        connection.close()
+        raise
+    return connection
+
+
+def open_file(
+    path: Path, *, schema: str, version: int, synchronous: Literal["NORMAL", "FULL"], fold: bool = True
+) -> sqlite3.Connection:
+    """Open a WAL database with ``connect``, creating it with owner-only permissions.
+
+    Args:
+        path: The database file. Symbolic links are rejected.
+        schema: See ``connect``.
+        version: See ``connect``.
+        synchronous: ``FULL`` if commits must survive power loss, ``NORMAL`` if surviving a process crash is enough.
+        fold: Let SQLite checkpoint the WAL automatically, which delays an occasional commit.
+    """
+    os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600))
+    pragmas = ["journal_mode=WAL", f"synchronous={synchronous}"]
+    if not fold:
+        pragmas.append("wal_autocheckpoint=0")
+    return connect(path, schema=schema, version=version, pragmas=pragmas)
+
+
+def write(connection: sqlite3.Connection, path: Path, batch: Iterable[Written]) -> None:
+    """Write a batch in one blocking transaction.
+
+    Raises:
+        StoreFull: The disk is full or the file has become corrupt. Nothing was written.
+    """
+    try:
+        with connection:
+            for sql, rows in batch:
+                connection.executemany(sql, rows)
+    except sqlite3.OperationalError as exc:
+        raise StoreFull(str(path)) from exc
+    except sqlite3.DatabaseError as exc:
+        raise StoreFull(str(path), why=str(exc)) from exc
