@@ -11,12 +11,11 @@ back: its newest block is final.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import structlog
 
 from rendezvous.chain.rpc import Call, Rpc
-from rendezvous.chain.view import Rules
 from swarm.errors import RpcSaid
 
 log = structlog.get_logger()
@@ -32,6 +31,18 @@ _KIND: Final[tuple[Call, ...]] = (
 GETH_DEV: Final = 1337
 
 
+class FinalityRules(Protocol):
+    """The operator settings that determine finality."""
+
+    @property
+    def finality_blocks(self) -> int:
+        """The number of confirmations required."""
+
+    @property
+    def finalized_tag(self) -> bool:
+        """True to use the node's ``finalized`` block instead, if it has one."""
+
+
 class Finality:
     """What is final on one node's chain.
 
@@ -39,7 +50,7 @@ class Finality:
         rules: the operator's.
     """
 
-    def __init__(self, rules: Rules) -> None:
+    def __init__(self, rules: FinalityRules) -> None:
         self._blocks: Final = rules.finality_blocks
         self._asks: Final = rules.finalized_tag
         self._told: int | None = None

@@ -4,19 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import attrs
 
 from rendezvous.chain import escrow
+from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.rpc import Call, check_answers
 from rendezvous.money.ops import Book, Sender, TxState
 from swarm.errors import RpcSaid
 from swarm.eth.json_rpc import is_unknown_method
 from swarm.model import Wei
-
-if TYPE_CHECKING:
-    from rendezvous.chain.contract import PayerOnChain
 
 #: How long a block takes at most on the chains that we know, seconds.
 BLOCK_S: Final = 15.0
