@@ -20,6 +20,7 @@ from eth_utils.address import to_checksum_address
 
 from rendezvous.chain import escrow
 from rendezvous.chain.escrow import TaskState
+from swarm.eth import calldata
 from swarm.eth.vouchers import chain_task_id
 from swarm.model import Address, TaskId, Wei
 from swarm.wire import TaskView
@@ -74,13 +75,13 @@ class DemoChain:
         for address, completed in payouts.items():
             if (has_wei := self._ether(address)) != completed * REWARD_WEI:
                 raise ChainFault(f"{address} completed {completed} tasks and has {has_wei} wei")
-        free_wei = escrow.decode_balance(self._read(escrow.balance_call(self.payer)))
+        free_wei = escrow.decode_balance(self._read(calldata.balance_call(self.payer)))
         held_wei = self._ether(self.contract)
         if (free_wei, held_wei) != (refunded * REWARD_WEI,) * 2:
             raise ChainFault(f"the contract holds {held_wei} wei, {free_wei} of them free; {refunded} were refunded")
 
     def _task(self, task: TaskId) -> escrow.ChainTask:
-        return escrow.decode_task(self._read(escrow.task_call(self.payer, chain_task_id(task, 1))))
+        return escrow.decode_task(self._read(calldata.task_call(self.payer, chain_task_id(task, 1))))
 
     def _read(self, data: bytes) -> str:
         return str(call(self._http, "eth_call", {"to": self.contract, "data": "0x" + data.hex()}, "latest"))

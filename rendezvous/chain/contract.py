@@ -15,6 +15,7 @@ from rendezvous.chain.escrow import ChainTask, ContractEvent, TaskState
 from rendezvous.chain.finality import Finality
 from rendezvous.chain.rpc import Call, Portion, Rpc, check_answers
 from swarm.errors import RpcSaid
+from swarm.eth import calldata
 from swarm.eth.vouchers import NO_CHANNEL, Channel
 from swarm.model import Address, Wei
 
@@ -67,18 +68,18 @@ class PayerOnChain:
 
     async def balance_wei(self, block: int) -> Wei:
         """The payer's free balance."""
-        (balance_wei,) = await self._ask([escrow.balance_call(self.payer)], block, escrow.decode_balance, 0)
+        (balance_wei,) = await self._ask([calldata.balance_call(self.payer)], block, escrow.decode_balance, 0)
         return balance_wei
 
     async def tasks(self, tasks: Iterable[bytes], block: int) -> list[ChainTask]:
         """These tasks, in their order."""
-        asked = [escrow.task_call(self.payer, task) for task in tasks]
+        asked = [calldata.task_call(self.payer, task) for task in tasks]
         return await self._ask(asked, block, escrow.decode_task, NO_TASK)
 
     async def channels(self, payees: Iterable[Address], block: int) -> dict[Address, Channel]:
         """The channels of these payees."""
         wanted = list(dict.fromkeys(payees))
-        asked = [escrow.channel_call(self.payer, payee) for payee in wanted]
+        asked = [calldata.channel_call(self.payer, payee) for payee in wanted]
         return dict(zip(wanted, await self._ask(asked, block, escrow.decode_channel, NO_CHANNEL), strict=True))
 
     async def events(self, first: int, last: int, names: Iterable[str] = ()) -> list[ContractEvent]:

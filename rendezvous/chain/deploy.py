@@ -17,11 +17,11 @@ from rendezvous.chain import escrow
 from rendezvous.chain.contract import GAS_MARGIN_PERCENT, GAS_RESERVE
 from rendezvous.chain.fees import first_fees
 from rendezvous.chain.keys import LocalSigner
-from rendezvous.chain.rpc import shown_url
 from rendezvous.directory import ContractFile
 from swarm.errors import ConfigurationError, RpcSaid, RpcUnreachable
 from swarm.eth.amounts import show_wei
 from swarm.eth.confirmations import await_receipt
+from swarm.eth.json_rpc import redact_url
 from swarm.model import Address, Wei
 from swarm.net.error_text import reason_of
 
@@ -107,14 +107,14 @@ def open_chain(url: str, *, chain_id: int | None) -> Web3:
         found = chain.eth.chain_id
     if chain_id is not None and found != chain_id:
         raise ConfigurationError(
-            f"the node at {shown_url(url)} is of chain {found}, not {chain_id}",
+            f"the node at {redact_url(url)} is of chain {found}, not {chain_id}",
             hint="give the --rpc of the chain that you mean; nothing was sent",
         )
     return chain
 
 
 def _where(chain: Web3) -> str:
-    return shown_url(str(getattr(chain.provider, "endpoint_uri", "")))
+    return redact_url(str(getattr(chain.provider, "endpoint_uri", "")))
 
 
 @contextlib.contextmanager

@@ -17,12 +17,12 @@ from typing import Any, Final
 import attrs
 
 from swarm.errors import MalformedInput
+from swarm.eth.abi import WORD_BYTES, keccak
 from swarm.eth.vouchers import Channel
 from swarm.model import Address, Cid, Wei
 
 NO_ADDRESS: Final = "0x" + "00" * 20
 _SELECTOR_BYTES: Final = 4
-_WORD_BYTES: Final = 32
 
 
 class TaskState(enum.IntEnum):
@@ -62,7 +62,7 @@ class ContractError:
     def task(self) -> bytes | None:
         """The task that it names."""
         first = self.args[0] if self.args else None
-        return first if isinstance(first, bytes) and len(first) == _WORD_BYTES else None
+        return first if isinstance(first, bytes) and len(first) == WORD_BYTES else None
 
     def __str__(self) -> str:
         shown = ", ".join(f"0x{arg.hex()}" if isinstance(arg, bytes) else str(arg) for arg in self.args)
@@ -103,9 +103,8 @@ def _types(entry: dict[str, Any]) -> list[str]:
 @functools.cache
 def _hash_of(kind: str, name: str) -> bytes:
     from eth_utils.abi import abi_to_signature
-    from eth_utils.crypto import keccak
 
-    return bytes(keccak(text=abi_to_signature(_entries(kind)[name])))  # type: ignore[arg-type]
+    return keccak(abi_to_signature(_entries(kind)[name]).encode())  # type: ignore[arg-type]
 
 
 def call(name: str, *values: Any) -> bytes:
@@ -141,25 +140,10 @@ def bytecode() -> bytes:
 
 def deploy_data(*, exit_delay_s: int) -> bytes:
     """The data of the transaction that deploys the contract."""
-    return bytecode() + exit_delay_s.to_bytes(_WORD_BYTES)
+    return bytecode() + exit_delay_s.to_bytes(WORD_BYTES)
 
 
 # ── calls ─────────────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-def task_call(requester: Address, task: bytes) -> bytes:
-    """Ask for a task."""
-    return call("taskOf", requester, task)
-
-
-def channel_call(requester: Address, worker: Address) -> bytes:
-    """Ask for a channel."""
-    return call("channelOf", requester, worker)
-
-
-def balance_call(account: Address) -> bytes:
-    """Ask for a free balance."""
-    return call("balanceOf", account)
 
 
 def output_digest(result: Cid) -> bytes:
@@ -168,7 +152,7 @@ def output_digest(result: Cid) -> bytes:
         raw = base64.b32decode(result[1:].upper() + "=" * (-len(result[1:]) % 8))
     except ValueError as fault:
         raise MalformedInput(f"{result!r} isn't a CID") from fault
-    if len(raw) != 4 + _WORD_BYTES or raw[2:4] != b"\x12\x20":
+    if len(raw) != 4 + WORD_BYTES or raw[2:4] != b"\x12\x20":
         raise MalformedInput(f"{result!r} isn't a CID by sha2-256")
     return raw[4:]
 

@@ -23,7 +23,7 @@ from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.finality import Finality
 from rendezvous.chain.keys import LocalSigner
 from rendezvous.chain.outbox import Outbox, SenderLost
-from rendezvous.chain.rpc import Rpc, check_answers, open_rpc, shown_url
+from rendezvous.chain.rpc import Rpc, check_answers, open_rpc
 from rendezvous.chain.view import ChainView, Rules, Worry, WorryCode
 from rendezvous.funding import uncovered_tasks
 from rendezvous.ledger.cluster.election import Office
@@ -32,6 +32,7 @@ from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.money.ops import ClaimSender, Sender, SenderHeld
 from rendezvous.money.reader import MoneyReader, read_money
 from swarm.errors import ConfigurationError, LedgerUnavailable, RpcSaid, RpcUnreachable
+from swarm.eth.json_rpc import redact_url
 from swarm.model import TERMINAL, Address, Move, Wei
 from swarm.wire import EthereumSettings
 
@@ -68,7 +69,7 @@ class ChainSettings:
         alert_after_s: how long a worry lasts before it is an alert.
     """
 
-    url: str = attrs.field(repr=shown_url)
+    url: str = attrs.field(repr=redact_url)
     contract: Address
     holder: str
     rules: Rules = attrs.field(factory=Rules)
@@ -378,7 +379,7 @@ async def open_pay_desk(ledger: Ledger, signer: LocalSigner, settings: ChainSett
             check_same(sender, settings.contract, chain_id)
         elif code == "0x":
             raise ConfigurationError(
-                f"there is no contract at {settings.contract} on chain {chain_id} ({shown_url(settings.url)})",
+                f"there is no contract at {settings.contract} on chain {chain_id} ({redact_url(settings.url)})",
                 hint="deploy one, or give the right --contract and --rpc",
             )
         yield PayDesk(ledger, rpc, signer, settings, chain_id=chain_id)

@@ -9,14 +9,13 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, Final, NoReturn
-from urllib.parse import urlsplit
+from typing import Any, Final
 
 import aiohttp
 import orjson
 
 from swarm.errors import RpcSaid, RpcUnreachable
-from swarm.eth.json_rpc import NoAnswer, decode_body, is_crowded, result_of
+from swarm.eth.json_rpc import NoAnswer, build_request, decode_body, is_crowded, redact_url, response_errors, result_of
 from swarm.net.error_text import reason_of
 
 #: A node that takes longer is asked again at the next sweep, seconds.
@@ -73,19 +72,12 @@ class Portion:
         return True
 
 
-def shown_url(url: str) -> str:
-    """An RPC's URL without what may be a secret in it: user, path, query."""
-    parts = urlsplit(url)
-    port = f":{parts.port}" if parts.port else ""
-    return f"{parts.scheme}://{parts.hostname or ''}{port}"
-
-
 class Rpc:
     """One node over HTTP."""
 
     def __init__(self, url: str, session: aiohttp.ClientSession) -> None:
         self._url: Final = url
-        self._shown: Final = shown_url(url)
+        self._shown: Final = redact_url(url)
         self._session: Final = session
         self._id = 0
         self._portion: Final = Portion(BATCH_CALLS)
@@ -100,7 +92,8 @@ class Rpc:
             RpcUnreachable: no answer in time; it may have been done nevertheless.
             RpcSaid: the node's error.
         """
-        result = self._result(await self._post(self._request(method, params)))
+        with response_errors(self._shown):
+            result = result_of(await self._post(self._request(method, params)))
         if isinstance(result, RpcSaid):
             raise result
         return result
@@ -115,7 +108,8 @@ class Rpc:
         results: list[Any] = []
         while len(results) < len(calls):
             some = calls[len(results) : len(results) + self._portion.size]
-            answers = await self._exchange([self._request(method, params) for method, params in some])
+            with response_errors(self._shown):
+                answers = await self._exchange([self._request(method, params) for method, params in some])
             if not isinstance(answers, RpcSaid):
                 self._portion.note_taken()
                 results += answers
@@ -126,22 +120,26 @@ class Rpc:
     async def _exchange(self, requests: list[dict[str, Any]]) -> list[Any] | RpcSaid:
         """The results of some calls; an error where they were refused as a whole."""
         if len(requests) == 1:  # some gateways know no batches
-            return [self._result(await self._post(requests[0]))]
+            return [result_of(await self._post(requests[0]))]
         answers = await self._post(requests)
         if not isinstance(answers, list):
-            refusal = self._result(answers)
-            return refusal if isinstance(refusal, RpcSaid) else self._fail("no list of answers")
-        by_id = {answer.get("id"): self._result(answer) for answer in answers if isinstance(answer, dict)}
+            refusal = result_of(answers)
+            if not isinstance(refusal, RpcSaid):
+                raise NoAnswer("the batch response is not a list")
+            return refusal
+        by_id = {answer.get("id"): result_of(answer) for answer in answers if isinstance(answer, dict)}
         missing = [request for request in requests if request["id"] not in by_id]
         if missing and len(by_id) == 1:  # geth and Besu tell it in the place of the first answer, or of none
             (refusal,) = by_id.values()
             if isinstance(refusal, RpcSaid):
                 return refusal
-        return self._fail("an answer is missing") if missing else [by_id[request["id"]] for request in requests]
+        if missing:
+            raise NoAnswer("the batch response is incomplete")
+        return [by_id[request["id"]] for request in requests]
 
     def _request(self, method: str, params: Sequence[Any]) -> dict[str, Any]:
         self._id += 1
-        return {"jsonrpc": "2.0", "id": self._id, "method": method, "params": list(params)}
+        return build_request(self._id, method, params)
 
     async def _post(self, body: Any) -> Any:
         try:
@@ -157,20 +155,8 @@ class Rpc:
         except (aiohttp.ClientError, OSError) as fault:
             raise RpcUnreachable(self._shown, reason_of(fault)) from fault
         if len(raw) > MAX_ANSWER_BYTES:
-            self._fail(f"more than {MAX_ANSWER_BYTES} bytes")
-        try:
-            return decode_body(raw, status=status)
-        except NoAnswer as fault:
-            self._fail(str(fault))
-
-    def _result(self, answer: Any) -> Any:
-        try:
-            return result_of(answer)
-        except NoAnswer as fault:
-            self._fail(str(fault))
-
-    def _fail(self, what: str) -> NoReturn:
-        raise RpcUnreachable(self._shown, f"it answered with {what}")
+            raise NoAnswer(f"more than {MAX_ANSWER_BYTES} bytes")
+        return decode_body(raw, status=status)
 
 
 @asynccontextmanager

@@ -13,6 +13,7 @@ from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.rpc import Call, check_answers
 from rendezvous.money.ops import Book, Sender, TxState
 from swarm.errors import RpcSaid
+from swarm.eth import calldata
 from swarm.eth.json_rpc import is_unknown_method
 from swarm.model import Wei
 
@@ -158,7 +159,7 @@ async def look(chain: PayerOnChain, book: Book, *, least_tip_wei: Wei) -> ChainV
         book: what was sent.
         least_tip_wei: the least that the node's pool takes, as far as it said so.
     """
-    balance_of = {"from": chain.payer, "to": chain.contract, "data": "0x" + escrow.balance_call(chain.payer).hex()}
+    balance_of = {"from": chain.payer, "to": chain.contract, "data": "0x" + calldata.balance_call(chain.payer).hex()}
     sent = [attempt.hash for each in book.transactions for attempt in each.attempts]
     pooled = [each.hash for one in book.transactions if one.state is not TxState.FINAL for each in one.attempts]
     calls: list[Call] = [

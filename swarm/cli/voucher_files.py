@@ -15,7 +15,7 @@ import click
 import msgspec
 
 from swarm.errors import ConfigurationError, MalformedInput
-from swarm.eth.chain_reader import redeem_data
+from swarm.eth.calldata import redeem_data
 from swarm.eth.vouchers import Escrow, Voucher, voucher_signer
 from swarm.wire import AddressText, WeiText
 from swarm.worker.payments.voucher_checks import KeptVoucher

@@ -250,7 +250,7 @@ def _redeem(node: ChainReader, escrow: Escrow, vouchers: Sequence[KeptVoucher], 
     """Redeem vouchers for one contract in one transaction, those of them that anything is due for."""
     from eth_account import Account as EthAccount
 
-    from swarm.eth.chain_reader import redeem_batch_data
+    from swarm.eth.calldata import redeem_batch_data
 
     due: list[tuple[Voucher, bytes, Channel]] = []
     for voucher, signature in ((kept.voucher, kept.signature) for kept in vouchers):
@@ -295,7 +295,8 @@ def release(yes: bool, max_gas_cost: str | None, **given: Any) -> None:
 
     What was earned has to be redeemed before. Without this the payer waits for the contract's exit delay.
     """
-    from swarm.eth.chain_reader import open_chain_reader, release_data
+    from swarm.eth.calldata import release_data
+    from swarm.eth.chain_reader import open_chain_reader
     from swarm.protocol.identity import read_address, read_eth_key
 
     agree = _agreement(yes, max_gas_cost)

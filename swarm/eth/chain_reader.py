@@ -8,21 +8,28 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from itertools import starmap
 from typing import Any, Final
-from urllib.parse import urlsplit
 
 import attrs
 import httpx
 import orjson
 
 from swarm.errors import ConfigurationError, RpcSaid, RpcUnreachable
-from swarm.eth.abi import WORD_BYTES, address_word, keccak, uint_word
+from swarm.eth.abi import WORD_BYTES
+from swarm.eth.calldata import balance_call, channel_call, exit_delay_call, selector
 from swarm.eth.confirmations import await_receipt
-from swarm.eth.json_rpc import NoAnswer, decode_body, is_execution_error, is_unknown_method, result_of
-from swarm.eth.vouchers import MAX_WEI, SIGNATURE_BYTES, Channel, Voucher
+from swarm.eth.json_rpc import (
+    build_request,
+    decode_body,
+    is_execution_error,
+    is_unknown_method,
+    redact_url,
+    response_errors,
+    result_of,
+)
+from swarm.eth.vouchers import MAX_WEI, Channel
 from swarm.model import Address, Wei
 from swarm.net.error_text import reason_of
 
@@ -31,9 +38,6 @@ __all__ = [
     "Channel",
     "Redemption",
     "open_chain_reader",
-    "redeem_batch_data",
-    "redeem_data",
-    "release_data",
     "shown_node",
 ]
 
@@ -49,12 +53,6 @@ HEADROOM: Final = 2
 #: A time on the chain beyond this (Unix seconds, or a delay) is nonsense.
 MAX_TIME_S: Final = 2**40
 
-_REDEEM: Final = "redeem((address,address,uint96,bytes32,bytes32,bytes32))"
-_REDEEM_BATCH: Final = "redeemBatch((address,address,uint96,bytes32,bytes32,bytes32)[])"
-_RELEASE: Final = "release(address)"
-_CHANNEL: Final = "channelOf(address,address)"
-_BALANCE: Final = "balanceOf(address)"
-_EXIT_DELAY: Final = "EXIT_DELAY()"
 _QUANTITY: Final = re.compile(r"0x[0-9a-fA-F]{1,64}")
 #: What the contract may answer to a redemption, and what that means.
 _FAULTS: Final = {
@@ -92,49 +90,11 @@ def shown_node(url: str) -> str:
         ConfigurationError: it is no URL.
     """
     try:
-        parts = urlsplit(url)
-        port = f":{parts.port}" if parts.port else ""
+        return redact_url(url)
     except ValueError as fault:
         raise ConfigurationError(
             f"the node's URL makes no sense: {fault}", hint="give --rpc, such as http://127.0.0.1:8545"
         ) from fault
-    return f"{parts.scheme}://{parts.hostname or ''}{port}"
-
-
-def selector(signature: str) -> bytes:
-    """The four bytes that a function or an error of the contract is known by."""
-    return keccak(signature.encode())[:4]
-
-
-def redeem_data(voucher: Voucher, signature: bytes) -> bytes:
-    """The call that has a voucher paid out; anyone may send it, the payee alone is paid.
-
-    Args:
-        voucher: the promise.
-        signature: r and vs, 64 bytes.
-    """
-    return selector(_REDEEM) + _voucher_words(voucher, signature)
-
-
-def redeem_batch_data(vouchers: Sequence[tuple[Voucher, bytes]]) -> bytes:
-    """The call that has some vouchers paid out, each with its signature; one alone is cheaper by ``redeem_data``."""
-    if len(vouchers) == 1:
-        return redeem_data(*vouchers[0])
-    head = uint_word(WORD_BYTES, bits=256) + uint_word(len(vouchers), bits=256)
-    return selector(_REDEEM_BATCH) + head + b"".join(starmap(_voucher_words, vouchers))
-
-
-def _voucher_words(voucher: Voucher, signature: bytes) -> bytes:
-    words = address_word(voucher.requester) + address_word(voucher.worker)
-    words += uint_word(voucher.cumulative_wei, bits=96) + voucher.tasks_root
-    if len(signature) != SIGNATURE_BYTES or len(words) != 4 * WORD_BYTES:
-        raise ValueError("a voucher has a root of 32 bytes and a signature of 64")
-    return words + signature
-
-
-def release_data(payer: Address) -> bytes:
-    """The call by which a payee gives a payer's collateral back."""
-    return selector(_RELEASE) + address_word(payer)
 
 
 class ChainReader:
@@ -162,7 +122,7 @@ class ChainReader:
             RpcUnreachable: no answer in time, or none that makes sense.
             RpcSaid: the node's error.
         """
-        body = orjson.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
+        body = orjson.dumps(build_request(1, method, params))
         headers = {"Content-Type": "application/json", "Accept-Encoding": "identity"}
         until = time.monotonic() + WHOLE_ANSWER_S
         try:
@@ -176,10 +136,8 @@ class ChainReader:
                         raise RpcUnreachable(self.shown, f"it answered with more than {MAX_ANSWER_BYTES} bytes")
         except (httpx.HTTPError, httpx.InvalidURL) as fault:
             raise RpcUnreachable(self.shown, reason_of(fault)) from fault
-        try:
+        with response_errors(self.shown):
             result = result_of(decode_body(raw, status=response.status_code))
-        except NoAnswer as fault:
-            raise RpcUnreachable(self.shown, f"it answered with {fault}") from fault
         if isinstance(result, RpcSaid):
             raise result
         return result
@@ -213,19 +171,18 @@ class ChainReader:
         Raises:
             ConfigurationError: there is no contract.
         """
-        data = selector(_CHANNEL) + address_word(payer) + address_word(payee)
-        words = self._words(contract, data, count=3)
+        words = self._words(contract, channel_call(payer, payee), count=3)
         if max(words[:2]) > MAX_WEI or words[2] > MAX_TIME_S:
             raise RpcUnreachable(self.shown, "it tells of a channel that the contract can't have")
         return Channel(locked_wei=words[0], settled_wei=words[1], exit_at=words[2])
 
     def credit(self, contract: Address, account: Address) -> Wei:
         """What the contract holds free for an account: payments that it couldn't take."""
-        return self._words(contract, selector(_BALANCE) + address_word(account), count=1)[0]
+        return self._words(contract, balance_call(account), count=1)[0]
 
     def exit_delay_s(self, contract: Address) -> int:
         """How long vouchers stay good once a payer wants its collateral back, seconds."""
-        (delay_s,) = self._words(contract, selector(_EXIT_DELAY), count=1)
+        (delay_s,) = self._words(contract, exit_delay_call(), count=1)
         if delay_s > MAX_TIME_S:
             raise RpcUnreachable(self.shown, "it tells of an exit delay that no contract has")
         return delay_s

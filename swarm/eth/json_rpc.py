@@ -8,11 +8,14 @@ node doesn't tell. ``tests/conformance/rpc`` has answers of each kind, and what 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 import orjson
 
-from swarm.errors import RpcSaid
+from swarm.errors import RpcSaid, RpcUnreachable
 from swarm.model import Wei
 
 __all__ = [
@@ -58,6 +61,26 @@ _LEAST_TIP: Final = re.compile(r"(?:minimum needed|tip needed|pool gas tip cap) 
 
 class NoAnswer(ValueError):
     """It isn't an answer of JSON-RPC; says what it is instead."""
+
+
+def redact_url(url: str) -> str:
+    """An RPC's URL without what may be a secret in it: user, path, query."""
+    parts = urlsplit(url)
+    port = f":{parts.port}" if parts.port else ""
+    return f"{parts.scheme}://{parts.hostname or ''}{port}"
+
+
+def build_request(request_id: int, method: str, params: Sequence[Any]) -> dict[str, Any]:
+    return {"jsonrpc": "2.0", "id": request_id, "method": method, "params": list(params)}
+
+
+@contextmanager
+def response_errors(node: str) -> Iterator[None]:
+    """Convert ``NoAnswer`` to ``RpcUnreachable``. ``node`` is the node's redacted URL."""
+    try:
+        yield
+    except NoAnswer as exc:
+        raise RpcUnreachable(node, f"invalid response: {exc}") from exc
 
 
 def decode_body(raw: bytes, *, status: int) -> Any:

@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from rendezvous.chain.escrow import channel_call, decode_channel
+from rendezvous.chain.escrow import decode_channel
+from swarm.eth.calldata import channel_call
 from tests.acceptance.harness import Root, Scene, Worker, noop, until
 from tests.acceptance.test_paid import REWARD, Paid, paying_on
 from tests.preloaded import run

@@ -14,8 +14,9 @@ import attrs
 import pytest
 from eth_account import Account
 
-from rendezvous.chain.escrow import TaskState, decode_task, task_call
+from rendezvous.chain.escrow import TaskState, decode_task
 from rendezvous.chain.rpc import open_rpc
+from swarm.eth.calldata import task_call
 from swarm.eth.vouchers import chain_task_id
 from tests.acceptance.harness import Root, Scene, noop, until
 from tests.free_port import free_port

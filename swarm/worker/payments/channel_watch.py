@@ -14,7 +14,8 @@ import structlog
 import trio
 
 from swarm.errors import ConfigurationError, RpcSaid, RpcUnreachable
-from swarm.eth.chain_reader import open_chain_reader, redeem_data, shown_node
+from swarm.eth.calldata import redeem_data
+from swarm.eth.chain_reader import open_chain_reader, shown_node
 from swarm.eth.vouchers import Channel
 from swarm.worker.payments.voucher_checks import Account, KeptVoucher
 

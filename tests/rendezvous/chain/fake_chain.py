@@ -20,6 +20,7 @@ from rendezvous.chain.escrow import NO_ADDRESS, ChainTask, ContractEvent, TaskSt
 from rendezvous.chain.keys import LocalSigner
 from rendezvous.chain.rpc import Call
 from swarm.errors import RpcSaid, RpcUnreachable
+from swarm.eth import calldata
 from swarm.eth.vouchers import Channel
 from tests.rendezvous.chain.evm import (
     CHAIN_ID,
@@ -42,9 +43,9 @@ EXIT_DELAY_S = 3600
 VIEWS = frozenset(
     data[:4]
     for data in (
-        escrow.balance_call(NO_ADDRESS),
-        escrow.task_call(NO_ADDRESS, bytes(32)),
-        escrow.channel_call(NO_ADDRESS, NO_ADDRESS),
+        calldata.balance_call(NO_ADDRESS),
+        calldata.task_call(NO_ADDRESS, bytes(32)),
+        calldata.channel_call(NO_ADDRESS, NO_ADDRESS),
     )
 )
 VIEWS_MOST = 10_000
@@ -214,15 +215,15 @@ class FakeChain:
 
     def balance(self, account: str) -> int:
         """An account's free credit in the contract, wei."""
-        return escrow.decode_balance("0x" + self._view(escrow.balance_call(account)).hex())
+        return escrow.decode_balance("0x" + self._view(calldata.balance_call(account)).hex())
 
     def task(self, requester: str, task: bytes) -> ChainTask:
         """A task as the contract has it."""
-        return escrow.decode_task("0x" + self._view(escrow.task_call(requester, task)).hex())
+        return escrow.decode_task("0x" + self._view(calldata.task_call(requester, task)).hex())
 
     def channel(self, requester: str, worker: str) -> Channel:
         """A channel as the contract has it."""
-        return escrow.decode_channel("0x" + self._view(escrow.channel_call(requester, worker)).hex())
+        return escrow.decode_channel("0x" + self._view(calldata.channel_call(requester, worker)).hex())
 
     def events(self) -> list[ContractEvent]:
         """All that the contract ever said."""

@@ -7,7 +7,7 @@ import random
 
 from rendezvous.chain.keys import LocalSigner
 from swarm.errors import RpcSaid
-from swarm.eth.chain_reader import redeem_data
+from swarm.eth.calldata import redeem_data
 from swarm.eth.vouchers import Escrow, Voucher, compact_signature, voucher_digest
 from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, signer_of
 from tests.rendezvous.ledger_harness import World

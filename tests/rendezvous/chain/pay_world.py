@@ -25,6 +25,7 @@ from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money.ops import ClaimSender, Intent, IntentState, Sender
 from swarm.content.cid import raw_cid
+from swarm.eth import calldata
 from swarm.eth.vouchers import Channel, chain_task_id
 from swarm.model import Status, TaskId
 from swarm.wire import TaskView
@@ -155,20 +156,20 @@ class PayWorld(World):
 
     async def chain_task(self, task: TaskId, generation: int = 1) -> ChainTask:
         """A task as the contract has it."""
-        data = escrow.task_call(self.signer.address, chain_task_id(task, generation))
+        data = calldata.task_call(self.signer.address, chain_task_id(task, generation))
         return escrow.decode_task(
             await self.rpc.call("eth_call", {"to": self.contract, "data": "0x" + data.hex()}, "latest")
         )
 
     async def balance(self) -> int:
         """The requester's free balance in the contract."""
-        data = "0x" + escrow.balance_call(self.signer.address).hex()
+        data = "0x" + calldata.balance_call(self.signer.address).hex()
         answer = await self.rpc.call("eth_call", {"to": self.contract, "data": data}, "latest")
         return escrow.decode_balance(answer)
 
     async def channel(self, payee: str) -> Channel:
         """A worker's channel on the newest block."""
-        data = "0x" + escrow.channel_call(self.signer.address, payee).hex()
+        data = "0x" + calldata.channel_call(self.signer.address, payee).hex()
         return escrow.decode_channel(await self.rpc.call("eth_call", {"to": self.contract, "data": data}, "latest"))
 
     async def follow(self) -> int:

@@ -10,7 +10,7 @@ from eth_account import Account
 
 from rendezvous.cli import run
 from rendezvous.money.ops import IntentKind, IntentState
-from swarm.eth.chain_reader import redeem_data
+from swarm.eth.calldata import redeem_data
 from tests.rendezvous.chain.hardhat import Chain, Hardhat
 from tests.rendezvous.chain.pay_world import ALICE, BOB, REWARD, PayWorld, check_books
 from tests.rendezvous.chain.test_channels import covered, key_of, refused, send, submit, voucher_of, work

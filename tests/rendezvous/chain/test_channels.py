@@ -15,7 +15,7 @@ from rendezvous.chain.rpc import Rpc
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.money.ops import AddIntent, IntentKind, IntentState
 from swarm.errors import RpcSaid
-from swarm.eth.chain_reader import redeem_data, release_data
+from swarm.eth.calldata import redeem_data, release_data
 from swarm.eth.vouchers import Escrow, Voucher, compact_signature, sign_voucher, voucher_digest, voucher_signer
 from swarm.model import Settle, TaskId
 from tests.rendezvous.chain.hardhat import ETHER, Chain

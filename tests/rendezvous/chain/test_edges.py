@@ -27,6 +27,7 @@ from rendezvous.money.ops import (
     SenderHeld,
 )
 from swarm.errors import RpcUnreachable
+from swarm.eth import calldata
 from swarm.eth.vouchers import chain_task_id
 from swarm.model import Status, TaskId
 from tests.rendezvous.chain.edges import nonce, reopened, send_foreign, state_of
@@ -651,7 +652,7 @@ async def test_a_worker_that_takes_no_payment_is_credited(chain: Chain, world: P
     world.run_task(BOB)
     await world.settle_down()
     assert world.view(task).paid is not None
-    data = escrow.balance_call(BOB.address).hex()
+    data = calldata.balance_call(BOB.address).hex()
     credit = await chain.rpc.call("eth_call", {"to": chain.contract, "data": "0x" + data}, "latest")
     assert escrow.decode_balance(credit) == REWARD
     await chain.rpc.call("hardhat_setCode", BOB.address, "0x")

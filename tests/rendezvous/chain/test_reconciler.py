@@ -19,13 +19,13 @@ from eth_account import Account
 from rendezvous.chain import escrow
 from rendezvous.chain.keys import LocalSigner, open_signer
 from rendezvous.chain.reconcile import ChainSettings, PayDesk, open_pay_desk
-from rendezvous.chain.rpc import shown_url
 from rendezvous.chain.view import Rules, WorryCode
 from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.models.ops import DoneItem, Forget, Submit, TakeTurn
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.content.cid import raw_cid
 from swarm.errors import ConfigurationError, RpcSaid
+from swarm.eth.json_rpc import redact_url
 from swarm.eth.vouchers import chain_task_id
 from swarm.model import Settle
 from swarm.wire import TaskView
@@ -230,7 +230,7 @@ def test_a_keystore_is_unlocked_by_its_passphrase_only(tmp_path: Path) -> None:
 
 def test_a_secret_in_the_url_of_the_node_is_never_shown() -> None:
     section = ChainSettings(url="https://user:pw@node.example:8545/v3/SECRET?k=S", contract=CONTRACT, holder="root")
-    assert shown_url(section.url) == "https://node.example:8545"
+    assert redact_url(section.url) == "https://node.example:8545"
     assert "SECRET" not in repr(section)
     assert "pw" not in repr(section)
 

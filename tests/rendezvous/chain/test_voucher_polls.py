@@ -14,7 +14,7 @@ import pytest
 from eth_account import Account
 
 from swarm.content.cid import parse_cid
-from swarm.eth.chain_reader import redeem_data
+from swarm.eth.calldata import redeem_data
 from swarm.eth.vouchers import EMPTY_TASKS_ROOT, Escrow, Voucher, chain_task_id, next_tasks_root, voucher_signer
 from swarm.protocol.receipts import accepted_work, receipt_fault
 from swarm.wire import Receipt

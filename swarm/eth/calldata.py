@@ -1,0 +1,76 @@
+"""Calldata for the escrow contract's view functions and for the transactions that workers send.
+
+These calls have simple layouts, so workers can encode them without importing an ABI library.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import starmap
+from typing import Final
+
+from swarm.eth.abi import WORD_BYTES, address_word, checksummed, keccak, uint_word, word
+from swarm.eth.vouchers import SIGNATURE_BYTES, Voucher
+from swarm.model import Address
+
+_REDEEM: Final = "redeem((address,address,uint96,bytes32,bytes32,bytes32))"
+_REDEEM_BATCH: Final = "redeemBatch((address,address,uint96,bytes32,bytes32,bytes32)[])"
+_RELEASE: Final = "release(address)"
+
+
+def selector(signature: str) -> bytes:
+    """The four bytes that a function or an error of the contract is known by."""
+    return keccak(signature.encode())[:4]
+
+
+def redeem_data(voucher: Voucher, signature: bytes) -> bytes:
+    """The call that has a voucher paid out; anyone may send it, the payee alone is paid.
+
+    Args:
+        voucher: the promise.
+        signature: r and vs, 64 bytes.
+    """
+    return selector(_REDEEM) + _voucher_words(voucher, signature)
+
+
+def redeem_batch_data(vouchers: Sequence[tuple[Voucher, bytes]]) -> bytes:
+    """The call that has some vouchers paid out, each with its signature; one alone is cheaper by ``redeem_data``."""
+    if len(vouchers) == 1:
+        return redeem_data(*vouchers[0])
+    head = uint_word(WORD_BYTES, bits=256) + uint_word(len(vouchers), bits=256)
+    return selector(_REDEEM_BATCH) + head + b"".join(starmap(_voucher_words, vouchers))
+
+
+def _voucher_words(voucher: Voucher, signature: bytes) -> bytes:
+    words = address_word(voucher.requester) + address_word(voucher.worker)
+    words += uint_word(voucher.cumulative_wei, bits=96) + voucher.tasks_root
+    if len(signature) != SIGNATURE_BYTES or len(words) != 4 * WORD_BYTES:
+        raise ValueError("a voucher has a root of 32 bytes and a signature of 64")
+    return words + signature
+
+
+def release_data(payer: Address) -> bytes:
+    """The call by which a payee gives a payer's collateral back."""
+    return selector(_RELEASE) + address_word(payer)
+
+
+def task_call(requester: Address, task: bytes) -> bytes:
+    return _view_call("taskOf(address,bytes32)", requester) + word(task)
+
+
+def channel_call(requester: Address, worker: Address) -> bytes:
+    return _view_call("channelOf(address,address)", requester, worker)
+
+
+def balance_call(account: Address) -> bytes:
+    return _view_call("balanceOf(address)", account)
+
+
+def exit_delay_call() -> bytes:
+    return _view_call("EXIT_DELAY()")
+
+
+def _view_call(signature: str, *addresses: Address) -> bytes:
+    """Encode a read-only call. It moves no money, so the addresses need no checksum."""
+    words = (address_word(checksummed(bytes.fromhex(address.removeprefix("0x")))) for address in addresses)
+    return selector(signature) + b"".join(words)
