@@ -23,7 +23,14 @@ from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable, P
 from swarm.model import Cid
 from swarm.net.error_text import reason_of
 from swarm.storage.blocks import ABANDONED_AFTER_S, Room, check_block
-from swarm.storage.ipfs import NOT_FOUND, TOGETHER_BYTES, rpc_url
+from swarm.storage.kubo_rpc import (
+    IMPORT_OPTIONS,
+    import_batches,
+    imported_count,
+    is_disk_full,
+    is_not_found,
+    rpc_url,
+)
 
 __all__ = ["KuboStore", "open_kubo_store"]
 
@@ -47,8 +54,6 @@ NAMES_ONE_PIN: Final = (0, 38)
 TOGETHER: Final = 100
 #: A line of ``pin/ls`` has some 150 bytes; an error some hundred.
 MAX_ANSWER_BYTES: Final = 64 * 1024
-#: What Kubo says where its disk, or its datastore's limit, is full.
-FULL: Final = ("no space left on device", "disk quota exceeded", "file too large")
 
 
 class _Disk(msgspec.Struct):
@@ -150,20 +155,13 @@ class KuboStore(RootStore):
     async def _put(self, blocks: Collection[tuple[Cid, bytes]]) -> None:
         for cid, data in blocks:
             check_block(cid, data)
-        some: list[tuple[Cid, bytes]] = []
-        for block in blocks:
-            some.append(block)
-            if len(some) == TOGETHER or sum(len(data) for _, data in some) >= TOGETHER_BYTES:
-                await self._import(some)
-                some = []
-        if some:
-            await self._import(some)
+        for batch in import_batches(blocks, max_blocks=TOGETHER):
+            await self._import(batch)
 
     async def _import(self, blocks: Sequence[tuple[Cid, bytes]]) -> None:
         form = aiohttp.FormData()
         form.add_field("file", io.BytesIO(b"".join(encode_car(blocks))), filename="blocks.car", content_type=CAR_TYPE)
-        said = self._decode(await self._call("dag/import", {"pin-roots": "false", "stats": "true"}, form)).get("Stats")
-        stored = said.get("BlockCount") if isinstance(said, dict) else None
+        stored = imported_count(self._decode(await self._call("dag/import", IMPORT_OPTIONS, form)))
         if stored != len(blocks):
             raise IpfsUnreachable(self._address, f"it stored {stored} blocks where {len(blocks)} were put")
         if not await self._pin([cid for cid, _ in blocks]):
@@ -173,13 +171,9 @@ class KuboStore(RootStore):
         return {cid: block for cid in cids if (block := await self._get_one(cid)) is not None}
 
     async def _get_one(self, cid: Cid) -> bytes | None:
-        parse_cid(cid)
-        try:
-            block = await self._ask("block/get", {"arg": cid, "offline": "true"}, max_bytes=MAX_BLOCK_BYTES)
-        except _KuboError as fault:
-            if NOT_FOUND in str(fault):
-                return None
-            raise self._fault(fault) from fault
+        block = await self._query_block("block/get", cid, max_bytes=MAX_BLOCK_BYTES)
+        if block is None:
+            return None
         try:
             verify_block(cid, block)
         except ContentMismatch:
@@ -280,7 +274,7 @@ class KuboStore(RootStore):
         try:
             await self._ask("pin/add", options)
         except _KuboError as fault:
-            if NOT_FOUND in str(fault):
+            if is_not_found(fault):
                 return False
             if "already pinned recursively" not in str(fault):
                 raise self._fault(fault) from fault
@@ -289,13 +283,9 @@ class KuboStore(RootStore):
         return True
 
     async def _size(self, cid: Cid) -> int | None:
-        parse_cid(cid)
-        try:
-            answer = await self._ask("block/stat", {"arg": cid, "offline": "true"})
-        except _KuboError as fault:
-            if NOT_FOUND in str(fault):
-                return None
-            raise self._fault(fault) from fault
+        answer = await self._query_block("block/stat", cid)
+        if answer is None:
+            return None
         size_bytes = self._decode(answer).get("Size")
         if not isinstance(size_bytes, int):
             raise IpfsUnreachable(self._address, "it gave a block no size")
@@ -327,6 +317,16 @@ class KuboStore(RootStore):
         except (aiohttp.ClientError, TimeoutError) as fault:
             raise IpfsUnreachable(self._address, reason_of(fault)) from fault
         return pins
+
+    async def _query_block(self, command: str, cid: Cid, *, max_bytes: int = MAX_ANSWER_BYTES) -> bytes | None:
+        """Run a command on a local block. Return None if Kubo does not have the block."""
+        parse_cid(cid)
+        try:
+            return await self._ask(command, {"arg": cid, "offline": "true"}, max_bytes=max_bytes)
+        except _KuboError as fault:
+            if is_not_found(fault):
+                return None
+            raise self._fault(fault) from fault
 
     async def _call(
         self,
@@ -367,7 +367,7 @@ class KuboStore(RootStore):
         raise _KuboError(message)
 
     def _fault(self, fault: _KuboError) -> StoreFull | IpfsUnreachable:
-        if any(words in str(fault).lower() for words in FULL):
+        if is_disk_full(fault):
             return StoreFull(self._address, hint="free some space on the disk of Kubo's repository (IPFS_PATH)")
         return IpfsUnreachable(self._address, str(fault))
 

@@ -8,7 +8,6 @@ a thread. ``ipfshttpclient.connect()`` isn't used, since it refuses every Kubo o
 from __future__ import annotations
 
 import io
-import ipaddress
 import secrets
 import socket
 from collections.abc import Iterable, Iterator, Sequence
@@ -19,21 +18,25 @@ from typing import Final, Self
 from swarm.content.car import CAR_TYPE, encode_car
 from swarm.content.cid import Codec, parse_cid, verify_block
 from swarm.content.walk import FileWalk
-from swarm.errors import BlockNotFound, ConfigurationError, ContentMismatch, IpfsUnreachable
+from swarm.errors import BlockNotFound, ContentMismatch, IpfsUnreachable
 from swarm.model import Cid
 from swarm.net.error_text import reason_of
+from swarm.storage.kubo_rpc import (
+    IMPORT_OPTIONS,
+    NOT_FOUND,
+    import_batches,
+    imported_count,
+    is_not_found,
+    rpc_url,
+)
 from swarm.web.environment import find_proxy
 
 __all__ = ["CODEC_NAMES", "NOT_FOUND", "IpfsUploader", "rpc_url"]
 
 #: What the RPC calls a block's codec.
 CODEC_NAMES: Final = {Codec.RAW: "raw", Codec.DAG_PB: "dag-pb"}
-#: How Kubo says that it doesn't have a block (there is no code of its own).
-NOT_FOUND: Final = "could not find"
 #: A block is sent in pieces of this size; the default of 4 KiB costs a third of the speed (facts/ipfs.md).
 CHUNK_BYTES: Final = 256 * 1024
-#: Blocks of so many bytes go in one request; more of them would only be more to repeat where it fails.
-TOGETHER_BYTES: Final = 4 * 1024 * 1024
 #: The statuses of a call that isn't there, or isn't allowed.
 NO_SUCH_CALL: Final = frozenset({403, 404, 405})
 #: What a door answers that asks for a form.
@@ -103,22 +106,11 @@ class IpfsUploader:
             IpfsUnreachable: the address doesn't answer or refuses; those before are put, and may be put again.
             ContentMismatch: it says that it stored something else.
         """
-        together: list[tuple[Cid, bytes]] = []
-        size_bytes = 0
-        for cid, data in blocks:
-            if together and size_bytes + len(data) > TOGETHER_BYTES:
-                self._put_together(together)
-                together, size_bytes = [], 0
-            together.append((cid, data))
-            size_bytes += len(data)
-        if together:
-            self._put_together(together)
-
-    def _put_together(self, blocks: Sequence[tuple[Cid, bytes]]) -> None:
-        if self._imports and not self._import(blocks):
-            self._imports = False
-        if not self._imports:
-            self._put_singly(blocks)
+        for batch in import_batches(blocks):
+            if self._imports and not self._import(batch):
+                self._imports = False
+            if not self._imports:
+                self._put_singly(batch)
 
     def _import(self, blocks: Sequence[tuple[Cid, bytes]]) -> bool:
         """Put blocks in one request; False where the address has no such call."""
@@ -128,13 +120,11 @@ class IpfsUploader:
         if self._in_form:
             body = b"%b%b\r\n--%b--\r\n" % (self._part_head, body, self._boundary.encode())
             kind = f"multipart/form-data; boundary={self._boundary}"
-        options = {"pin-roots": "false", "stats": "true"}
         with self._faults(blocks[0][0]):
             try:
                 (said,) = self._client._client.request(
-                    "/dag/import", opts=options, data=body, headers={"Content-Type": kind}, decoder="json"
+                    "/dag/import", opts=IMPORT_OPTIONS, data=body, headers={"Content-Type": kind}, decoder="json"
                 )
-                stored = said["Stats"]["BlockCount"]
             except ipfshttpclient.exceptions.StatusError as fault:
                 status = getattr(getattr(fault.original, "response", None), "status_code", None)
                 if status in NO_SUCH_CALL:
@@ -143,8 +133,11 @@ class IpfsUploader:
                     raise
                 self._in_form = True
                 return self._import(blocks)
-            except (KeyError, TypeError, ValueError):  # it didn't count them, so nobody knows whether it took them
+            except (KeyError, TypeError, ValueError):  # not a single JSON object
                 return False
+        stored = imported_count(said)
+        if stored is None:  # without a count, the import is unconfirmed
+            return False
         if stored != len(blocks):
             raise ContentMismatch(blocks[0][0], f"{self.address} stored {stored} blocks where {len(blocks)} were put")
         return True
@@ -197,35 +190,10 @@ class IpfsUploader:
         except ipfshttpclient.exceptions.TimeoutError as fault:
             raise IpfsUnreachable(self.address, f"no answer within {self._timeout_s:g} s") from fault
         except ipfshttpclient.exceptions.ErrorResponse as fault:
-            if NOT_FOUND in str(fault):
+            if is_not_found(fault):
                 raise BlockNotFound(self.address, cid) from fault
             raise IpfsUnreachable(self.address, str(fault)) from fault
         except (ipfshttpclient.exceptions.Error, requests.RequestException) as fault:
             raise IpfsUnreachable(self.address, reason_of(fault)) from fault
         except (KeyError, TypeError, AssertionError) as fault:  # its ways to find an answer of another shape
             raise IpfsUnreachable(self.address, "it answers, but not as an IPFS RPC does") from fault
-
-
-def rpc_url(multiaddr: str) -> str:
-    """The URL of a Kubo RPC that a multiaddr names.
-
-    Raises:
-        ConfigurationError: it isn't of the form ``/ip4|ip6|dns|dns4|dns6/HOST/tcp/PORT[/http|/https]``.
-    """
-    parts = multiaddr.split("/")
-    try:
-        _, kind, host, transport, port, *scheme = parts
-        if parts[0] or transport != "tcp" or scheme not in ([], ["http"], ["https"]) or not 0 < int(port) < 65536:
-            raise ValueError
-        if kind == "ip4":
-            host = str(ipaddress.IPv4Address(host))
-        elif kind == "ip6":
-            host = f"[{ipaddress.IPv6Address(host)}]"
-        elif kind not in ("dns", "dns4", "dns6") or not host.replace("-", "").replace(".", "").isalnum():
-            raise ValueError
-    except ValueError as fault:
-        raise ConfigurationError(
-            f"{multiaddr!r} isn't the multiaddr of an IPFS RPC",
-            hint="write /ip4/127.0.0.1/tcp/5001, or /dns4/HOST/tcp/443/https",
-        ) from fault
-    return f"{scheme[0] if scheme else 'http'}://{host}:{int(port)}"
