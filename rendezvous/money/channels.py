@@ -19,6 +19,7 @@ from rendezvous.ledger.db.errors import StatementFailed
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.money.allowances import give_back
 from rendezvous.money.journal import add_intent
+from rendezvous.money.mark_paid import mark_vouchers_on_chain, mark_vouchers_paid
 from rendezvous.money.ops import AddIntent, AdoptVoucher, ChannelSeen, IntentKind, IntentState
 from rendezvous.policy.collateral import AHEAD_WITHOUT_BUDGET, collateral_target_wei
 from swarm.content.cid import parse_cid
@@ -62,15 +63,6 @@ INSERT_VOUCHER: Final = Sql(
 #: The last voucher that an amount pays for.
 LAST_WITHIN: Final = Sql("""
     SELECT max(n) FROM vouchers WHERE payer = :payer AND payee = :payee AND cumulative_wei <= :amount
-""")
-#: Flags of the tasks between two of a channel's vouchers.
-FLAG_COVERED: Final = Sql("""
-    UPDATE tasks SET on_chain = :at WHERE (id, funding_generation) IN (
-        SELECT task, generation FROM vouchers WHERE payer = :payer AND payee = :payee AND n > :after AND n <= :up_to)
-""")
-FLAG_PAID: Final = Sql("""
-    UPDATE tasks SET paid = :at WHERE (id, funding_generation) IN (
-        SELECT task, generation FROM vouchers WHERE payer = :payer AND payee = :payee AND n > :after AND n <= :up_to)
 """)
 PAYEE: Final = Sql("SELECT coalesce(payout, address) FROM workers WHERE n = :worker")
 ASKED: Final = Sql("SELECT n, state FROM intents WHERE slot = :slot AND key = :key")
@@ -286,8 +278,8 @@ class Channels:
         """Write a channel, and say of each task whether the chain's money covers it, and whether it was paid."""
         covered = self._within(channel, channel.held_wei)
         paid = self._within(channel, channel.settled_wei)
-        self._flag(FLAG_COVERED, channel, channel.covered, covered)
-        self._flag(FLAG_PAID, channel, channel.paid, paid)
+        mark_vouchers_on_chain(self._tx, channel.payer, channel.payee, old_count=channel.covered, new_count=covered)
+        mark_vouchers_paid(self._tx, channel.payer, channel.payee, old_count=channel.paid, new_count=paid)
         channel.covered, channel.paid = covered, paid
         self._tx.db.write(PUT_CHANNEL, [channel.columns()])
 
@@ -297,9 +289,3 @@ class Channels:
             return channel.accepted
         ((last,),) = self._tx.db.rows(LAST_WITHIN, payer=channel.payer, payee=channel.payee, amount=padded(amount_wei))
         return int(last or 0)
-
-    def _flag(self, statement: Sql, channel: ChannelRow, before: int, after: int) -> None:
-        if before != after:
-            at = self._tx.now if after > before else None
-            after, up_to = sorted((before, after))
-            self._tx.db.run(statement, at=at, payer=channel.payer, payee=channel.payee, after=after, up_to=up_to)

@@ -20,6 +20,7 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.money import journal
 from rendezvous.money.allowances import charge, check, give_back, open_budget, set_allowance
 from rendezvous.money.channels import Channels
+from rendezvous.money.mark_paid import clear_marks
 from rendezvous.money.ops import (
     AddIntent,
     AdoptVoucher,
@@ -79,7 +80,6 @@ FUND: Final = Sql("""
 """)
 #: Who was the last to sign with a key of its own.
 LAST_PAYER: Final = Sql("SELECT address FROM senders ORDER BY held_until DESC LIMIT 1")
-CLEAR_FLAGS: Final = Sql("UPDATE tasks SET on_chain = NULL, paid = NULL, refunded = NULL WHERE id = :task")
 
 
 def task_key(task: TaskId, generation: int) -> str:
@@ -138,7 +138,7 @@ class Hooks:
 
     def _fund(self, rows: Sequence[TaskRow]) -> None:
         tx = self._tx
-        tx.db.write(CLEAR_FLAGS, [{"task": row.id} for row in rows if row.funding_generation > 1])
+        clear_marks(tx, [row.id for row in rows if row.funding_generation > 1])
         if self._payer is None:
             return
         intents = [

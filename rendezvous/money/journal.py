@@ -7,7 +7,7 @@ and nobody takes the key over before the record is committed. The chain itself i
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any, Final, assert_never
 
 import msgspec
@@ -17,6 +17,7 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.money import ops
 from rendezvous.money.allowances import give_back
+from rendezvous.money.mark_paid import mark_task
 from rendezvous.money.ops import IntentKind, IntentState, SenderHeld, TxState, Verdict
 from swarm.model import TERMINAL, Actor, Address, Move, Reason, Status, TaskId
 
@@ -158,12 +159,6 @@ VOID_REFUND: Final = Sql("""
     UPDATE intents SET state = 'void', done_at = :now
     WHERE slot = 'settle' AND key = :key AND kind = 'fail' AND state = 'queued'
 """)
-#: The times that a task shows, by the intent that is done.
-FLAGS: Final[Mapping[str, Sql]] = {
-    IntentKind.CREATE: Sql("UPDATE tasks SET on_chain = :at WHERE id = :task AND funding_generation = :generation"),
-    IntentKind.COMPLETE: Sql("UPDATE tasks SET paid = :at WHERE id = :task AND funding_generation = :generation"),
-    IntentKind.FAIL: Sql("UPDATE tasks SET refunded = :at WHERE id = :task AND funding_generation = :generation"),
-}
 #: A channel is looked at again once a funding of it is done: what was earned meanwhile may want another one.
 UNSEE_CHANNEL: Final = Sql("UPDATE channels SET seen_number = NULL WHERE payer = :sender AND payee = :payee")
 
@@ -375,8 +370,7 @@ class _Books:
             self._run(UNSEE_CHANNEL, payee=payee)
 
     def _flag(self, kind: str, task: TaskId | None, generation: int | None, at: float | None) -> None:
-        if kind in FLAGS:
-            self._tx.db.run(FLAGS[kind], at=at, task=task, generation=generation)
+        mark_task(self._tx, kind, task, generation, at=at)
         if kind == IntentKind.FAIL:
             give_back(self._tx, task or "", generation or 0, at=at)
 

@@ -1,0 +1,65 @@
+"""The transitions that mark a task as ``on_chain``, ``paid`` or ``refunded``.
+
+Each mark is a timestamp on the task and reflects a final block:
+
+- Per-task escrow: ``journal`` calls ``mark_task`` when the transaction that funds, pays or refunds the task is final.
+- Payment channels: ``channels`` calls ``mark_vouchers_on_chain`` when collateral covers the task's voucher, and
+  ``mark_vouchers_paid`` when the voucher has been redeemed.
+
+Updates match on the funding generation, so a late transaction never marks a task that has been retried since.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.money.ops import IntentKind
+from swarm.model import Address, TaskId
+
+_SET_BY_INTENT: Final[Mapping[str, Sql]] = {
+    IntentKind.CREATE: Sql("UPDATE tasks SET on_chain = :at WHERE id = :task AND funding_generation = :generation"),
+    IntentKind.COMPLETE: Sql("UPDATE tasks SET paid = :at WHERE id = :task AND funding_generation = :generation"),
+    IntentKind.FAIL: Sql("UPDATE tasks SET refunded = :at WHERE id = :task AND funding_generation = :generation"),
+}
+_SET_ON_CHAIN: Final = Sql("""
+    UPDATE tasks SET on_chain = :at WHERE (id, funding_generation) IN (
+        SELECT task, generation FROM vouchers WHERE payer = :payer AND payee = :payee AND n > :after AND n <= :up_to)
+""")
+_SET_PAID: Final = Sql("""
+    UPDATE tasks SET paid = :at WHERE (id, funding_generation) IN (
+        SELECT task, generation FROM vouchers WHERE payer = :payer AND payee = :payee AND n > :after AND n <= :up_to)
+""")
+_CLEAR: Final = Sql("UPDATE tasks SET on_chain = NULL, paid = NULL, refunded = NULL WHERE id = :task")
+
+
+def mark_task(tx: Transaction, kind: str, task: TaskId | None, generation: int | None, *, at: float | None) -> None:
+    """Set the mark for a completed intent of this kind, if it has one. ``at=None`` clears it after a reorg."""
+    if kind in _SET_BY_INTENT:
+        tx.db.run(_SET_BY_INTENT[kind], at=at, task=task, generation=generation)
+
+
+def mark_vouchers_on_chain(tx: Transaction, payer: Address, payee: Address, *, old_count: int, new_count: int) -> None:
+    """Update ``on_chain`` for a change in the number of vouchers that a channel's funds cover."""
+    _mark_range(tx, _SET_ON_CHAIN, payer, payee, old_count=old_count, new_count=new_count)
+
+
+def mark_vouchers_paid(tx: Transaction, payer: Address, payee: Address, *, old_count: int, new_count: int) -> None:
+    """Update ``paid`` for a change in the number of vouchers that a channel has paid out."""
+    _mark_range(tx, _SET_PAID, payer, payee, old_count=old_count, new_count=new_count)
+
+
+def clear_marks(tx: Transaction, tasks: Iterable[TaskId]) -> None:
+    """Clear all marks of tasks that start a new funding generation."""
+    tx.db.write(_CLEAR, [{"task": task} for task in tasks])
+
+
+def _mark_range(
+    tx: Transaction, statement: Sql, payer: Address, payee: Address, *, old_count: int, new_count: int
+) -> None:
+    if old_count != new_count:
+        at = tx.now if new_count > old_count else None
+        after, up_to = sorted((old_count, new_count))
+        tx.db.run(statement, at=at, payer=payer, payee=payee, after=after, up_to=up_to)
