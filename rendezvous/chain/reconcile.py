@@ -31,6 +31,7 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.money.ops import ClaimSender, Sender, SenderHeld
 from rendezvous.money.reader import MoneyReader, read_money
+from swarm.backoff import backoff_delay
 from swarm.errors import ConfigurationError, LedgerUnavailable, RpcSaid, RpcUnreachable
 from swarm.eth.json_rpc import redact_url
 from swarm.model import TERMINAL, Address, Move, Wei
@@ -203,7 +204,8 @@ class PayDesk:
             worries = (_worry_of(fault),)
         self._report(worries)
         if self._failures:
-            pause_s = min(self._settings.sweep_s, self._settings.poll_s * 2 ** min(self._failures, DOUBLINGS_MOST))
+            retries = min(self._failures, DOUBLINGS_MOST)
+            pause_s = backoff_delay(self._settings.poll_s, self._settings.sweep_s, retries=retries)
         return pause_s
 
     def _stand_by(self, held: SenderHeld) -> None:

@@ -20,6 +20,7 @@ import structlog
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.store import RootStore
+from swarm.backoff import backoff
 from swarm.content.cid import verify_block
 from swarm.errors import ConfigurationError, ContentMismatch, MalformedInput, SwarmError
 from swarm.model import Cid, Move
@@ -101,20 +102,19 @@ class _Retry:
     """Growing waits; an outage is said once at its begin and once at its end."""
 
     def __init__(self) -> None:
-        self._wait_s = FIRST_RETRY_S
+        self._delays = backoff(FIRST_RETRY_S, LAST_RETRY_S)
         self._is_down = False
 
     async def after(self, fault: SwarmError) -> None:
         if not self._is_down:
             self._is_down = True
             log.warning("manifest_copies_wait", reason=str(fault))
-        await asyncio.sleep(self._wait_s)
-        self._wait_s = min(self._wait_s * 2, LAST_RETRY_S)
+        await asyncio.sleep(next(self._delays))
 
     def over(self) -> None:
         if self._is_down:
             log.info("manifest_copies_resumed")
-        self._wait_s, self._is_down = FIRST_RETRY_S, False
+        self._delays, self._is_down = backoff(FIRST_RETRY_S, LAST_RETRY_S), False
 
 
 async def _copy_window(ledger: Ledger, store: RootStore, after: int, up_to: int) -> int:

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Final
 
 import structlog
+from cachetools import FIFOCache
 
 from rendezvous.store.port import RootStore
 from swarm.errors import SwarmError
@@ -50,7 +50,7 @@ class LostBlocks:
         self._find = find
         self._clock = clock
         self._room = asyncio.Semaphore(AT_ONCE)
-        self._nowhere: OrderedDict[Cid, float] = OrderedDict()
+        self._nowhere: FIFOCache[Cid, float] = FIFOCache(MAX_NOWHERE)
 
     async def recover(self, cids: Collection[Cid]) -> Mapping[Cid, bytes]:
         """Those of these lost blocks that a peer still has; they are in the store again, where it has room."""
@@ -68,9 +68,6 @@ class LostBlocks:
     def _note_nowhere(self, cids: Collection[Cid]) -> None:
         for cid in cids:
             self._nowhere[cid] = self._clock() + NOWHERE_FOR_S
-            self._nowhere.move_to_end(cid)
-        while len(self._nowhere) > MAX_NOWHERE:
-            self._nowhere.popitem(last=False)
         if cids:
             log.warning(
                 "blocks_lost", blocks=len(cids), such_as=next(iter(cids)), reason="nobody who is there has them"

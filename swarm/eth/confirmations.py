@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
+from swarm.backoff import backoff_delay
 from swarm.errors import ConfigurationError, RpcSaid, RpcUnreachable
 
 __all__ = ["await_receipt"]
@@ -30,15 +31,15 @@ def await_receipt(look: Callable[[], Any], what: str, *, hint: str, sleep: Calla
         ConfigurationError: it isn't mined in time, or the node never said so.
     """
     deadline = time.monotonic() + MINED_S
-    pause_s, trouble = LOOK_EVERY_S, ""
+    failures, last_error = 0, ""
     while time.monotonic() < deadline:
         try:
             receipt = look()
         except (RpcSaid, RpcUnreachable) as fault:
-            pause_s, trouble = min(LOOK_SELDOM_S, 2 * pause_s), f" ({fault})"
+            failures, last_error = failures + 1, f" ({fault})"
         else:
             if receipt is not None:
                 return receipt
-            pause_s, trouble = LOOK_EVERY_S, ""
-        sleep(pause_s)
-    raise ConfigurationError(f"{what} wasn't seen to be mined within {MINED_S:.0f} s{trouble}", hint=hint)
+            failures, last_error = 0, ""
+        sleep(backoff_delay(LOOK_EVERY_S, LOOK_SELDOM_S, retries=failures))
+    raise ConfigurationError(f"{what} wasn't seen to be mined within {MINED_S:.0f} s{last_error}", hint=hint)
