@@ -4,7 +4,7 @@ New columns are text, so that no later value is of another type; who wants numbe
 beforehand: PostgreSQL reads the text as what the column is.
 """
 
-# ruff: noqa: D102 -- swarm.outputs.database.Database says what each method does
+
 
 from __future__ import annotations
 

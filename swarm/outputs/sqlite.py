@@ -1,6 +1,6 @@
 """The part of ``swarm.outputs.database`` that is SQLite's. A column holds values of any type, each as it came."""
 
-# ruff: noqa: D102 -- swarm.outputs.database.Database says what each method does
+
 
 from __future__ import annotations
 

@@ -68,25 +68,25 @@ class Holds(Protocol):
     """Holds records across a kill; ``swarm.worker.outbox.journal.Journal`` does. Its methods say what they mean."""
 
     @property
-    def owed_bytes(self) -> int: ...  # noqa: D102
+    def owed_bytes(self) -> int: ...
 
     def __len__(self) -> int: ...
 
-    def records(self, state: State) -> list[Record]: ...  # noqa: D102
+    def records(self, state: State) -> list[Record]: ...
 
-    def get(self, task: TaskId, fence: int) -> Record | None: ...  # noqa: D102
+    def get(self, task: TaskId, fence: int) -> Record | None: ...
 
-    async def put(self, record: Record) -> None: ...  # noqa: D102
+    async def put(self, record: Record) -> None: ...
 
-    async def keep(self, record: Record) -> None: ...  # noqa: D102
+    async def keep(self, record: Record) -> None: ...
 
-    def forget(self, task: TaskId, fence: int) -> None: ...  # noqa: D102
+    def forget(self, task: TaskId, fence: int) -> None: ...
 
-    def take(self, task: TaskId, fence: int, *, term: int) -> None: ...  # noqa: D102
+    def take(self, task: TaskId, fence: int, *, term: int) -> None: ...
 
-    def taken_before(self, term: int) -> list[Record]: ...  # noqa: D102
+    def taken_before(self, term: int) -> list[Record]: ...
 
-    def flush(self) -> None: ...  # noqa: D102
+    def flush(self) -> None: ...
 
 
 #: A grant and the CID of its result → the worker's signature.
