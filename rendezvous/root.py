@@ -36,11 +36,11 @@ from rendezvous.fleet import RESERVED_S
 from rendezvous.intake import open_intakes
 from rendezvous.ledger.db.engine import is_shared
 from rendezvous.ledger.ledger import open_ledger
-from rendezvous.ledger.progress import follow
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.shared_rate_limit import open_shared_pace
 from rendezvous.peer_thread import Advertised, PeerConfig, PeerThread
 from rendezvous.policy.rate_limit import HOST_BURST
+from rendezvous.sampler import sample_progress
 from rendezvous.schedules import Scheduler
 from rendezvous.settings import RootSettings
 from rendezvous.sockets import claim_bind, listen, peer_address, peer_port, rpc_multiaddr
@@ -250,7 +250,7 @@ async def open_door(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             door.sessions.recheck(door.keys),
             door.waker.run(),
             follow_neighbours(door, peer),
-            follow(ledger),
+            sample_progress(ledger),
         ]
         jobs += [door.watch.run(), door.fields.run()]
         scheduler = Scheduler(

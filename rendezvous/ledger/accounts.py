@@ -11,7 +11,7 @@ from rendezvous.ledger.models.admin_ops import Admit, Enrol, PutInvite, PutKey, 
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import KeepAcceptance, KeepSigningKey, RemoveWorker, SeeWorkers
 from rendezvous.ledger.models.rows import WorkerRow
-from rendezvous.ledger.state.rules import note
+from rendezvous.ledger.state.audit_log import note
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import give_back
 from swarm.model import Actor, Address, Refusal, RefusalCode, Role

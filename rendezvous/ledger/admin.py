@@ -22,7 +22,8 @@ from rendezvous.ledger.models.admin_ops import (
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Cancel, Ended, Replay
 from rendezvous.ledger.models.rows import TaskRow
-from rendezvous.ledger.state.rules import APART, OPERATION, note
+from rendezvous.ledger.state.audit_log import note
+from rendezvous.ledger.state.rules import APART, OPERATION
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import fail, give_back
 from rendezvous.ledger.tasks.guards import not_found

@@ -26,12 +26,9 @@ from rendezvous.ledger.jobs.cookies import SaveCookies, save_cookies
 from rendezvous.ledger.models import admin_ops, ops
 from rendezvous.ledger.models.ops import LedgerEvent, Op
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.state.hooks import load_money
-from rendezvous.ledger.state.hosts import Hosts
 from rendezvous.ledger.state.live_workers import Fleet
-from rendezvous.ledger.state.rules import Book
 from rendezvous.ledger.state.shared_rate_limit import SharedPace, Tokens, TokensWanted
-from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.state.transaction import Transaction, load_money
 from rendezvous.ledger.tasks import archive
 from rendezvous.ledger.tasks.claim import answer, assign, grant
 from rendezvous.ledger.tasks.report import settle
@@ -213,8 +210,9 @@ class LedgerCore:
     def _once(self, ops: Sequence[Op], *, now: float, tokens: Tokens | None) -> Group:
         turn, self._turn = self._turn, None
         counters = self._connection.begin() if turn is None else turn
-        tx = Transaction(self._connection, counters, self._fleet, settings=self._settings, rng=self._rng, now=now)
-        tx.hosts, tx.book = Hosts(tx, tokens), Book(tx)
+        tx = Transaction(
+            self._connection, counters, self._fleet, settings=self._settings, rng=self._rng, now=now, tokens=tokens
+        )
         answers = _do(tx, ops)
         crawl.release_waiting_links(tx)
         tx.write()

@@ -7,26 +7,17 @@ every ``STEP_S`` for the jobs that something happened to.
 
 from __future__ import annotations
 
-import asyncio
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-import structlog
-
-from rendezvous.ledger.cluster.election import Office
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation
 from rendezvous.ledger.readers.jobs import STEP_S
 from rendezvous.ledger.state.transaction import Transaction
-from swarm.errors import SwarmError
 from swarm.forecast import outlived
 from swarm.model import JobId
 
-if TYPE_CHECKING:
-    from rendezvous.ledger.ledger import Ledger
+__all__ = ["SampleJobs", "sample"]
 
-__all__ = ["SampleJobs", "follow", "sample"]
-
-log = structlog.get_logger()
 
 COUNTS: Final = Sql("""
     SELECT jobs.n, sum(tasks), sum(CASE WHEN status IN ('completed', 'failed', 'cancelled') THEN tasks ELSE 0 END),
@@ -68,22 +59,3 @@ def sample(tx: Transaction, op: SampleJobs) -> None:
         keep(job, n + 1, tx.now, counted)
     tx.db.write(KEEP, kept)
     tx.db.write(DROP, [{"job": sample["job"], "n": n} for sample in kept if (n := outlived(sample["n"])) > 0])
-
-
-async def follow(ledger: Ledger, *, every_s: float = STEP_S) -> None:
-    """Sample the jobs that something happens to, as long as this root is the one that does it; for ever."""
-    changed: set[JobId] = set()
-    unsubscribe = ledger.subscribe(lambda events: changed.update([event.job for event in events]))
-    try:
-        while True:
-            await asyncio.sleep(every_s)
-            jobs = tuple(changed)
-            changed.clear()
-            if jobs and ledger.neighbours.holds(Office.REAPER):
-                try:
-                    await ledger.call(SampleJobs(jobs=jobs))
-                except SwarmError as fault:  # the ledger says so itself
-                    log.debug("jobs_not_sampled", error=str(fault))
-                    changed.update(jobs)
-    finally:
-        unsubscribe()

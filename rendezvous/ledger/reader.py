@@ -21,7 +21,7 @@ from rendezvous.ledger.readers.schedules import ScheduleReader
 from rendezvous.ledger.readers.tasks import TaskReader
 from rendezvous.ledger.readers.workers import KeyRow, WorkerReader
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.state.hooks import load_money
+from rendezvous.ledger.state.transaction import load_money
 from rendezvous.ledger.tasks.explain import looking, why_not
 from rendezvous.policy.pauses import Pause
 from rendezvous.policy.rate_limit import FOREVER

@@ -17,7 +17,7 @@ import orjson
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, Value
 from rendezvous.ledger.models.ops import Submit, SubmitResult
-from rendezvous.ledger.state.rules import note
+from rendezvous.ledger.state.audit_log import note
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.request_options import decrypted, encrypted
 from rendezvous.ledger.tasks.submit import jobs_by_id, stored_answers, submit

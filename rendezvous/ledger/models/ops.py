@@ -8,7 +8,6 @@ tests build these; none of them sees SQL. An ``Operation[Answer]`` is answered w
 from __future__ import annotations
 
 from collections.abc import Mapping
-from importlib import import_module
 from typing import Any
 
 import msgspec
@@ -499,10 +498,3 @@ class LedgerEvent(Value, frozen=True, kw_only=True):
     tier: str
     reward_wei: int
     requires: Requires
-
-
-def __getattr__(name: str) -> Any:
-    """What operators ask could once be imported from here."""
-    if name.startswith("_"):
-        raise AttributeError(name)
-    return getattr(import_module("rendezvous.ledger.models.admin_ops"), name)

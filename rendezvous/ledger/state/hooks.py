@@ -6,22 +6,16 @@ is loaded by its name, as a database's driver is, so that whatever opens a ledge
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final, Protocol, cast
+from collections.abc import Sequence
+from typing import Protocol
 
 import attrs
 
+from rendezvous.ledger.models.ops import Submit
+from rendezvous.ledger.models.rows import TaskRow
 from swarm.model import JobId, Move, Refusal, Status, Wei
 
-if TYPE_CHECKING:
-    from rendezvous.ledger.models.ops import Submit
-    from rendezvous.ledger.models.rows import TaskRow
-    from rendezvous.ledger.state.transaction import Transaction
-
-__all__ = ["Money", "MoneyPackage", "Moved", "load_money"]
-
-_MONEY: Final = "rendezvous.money.hooks"
+__all__ = ["Money", "Moved"]
 
 
 @attrs.frozen
@@ -58,19 +52,3 @@ class Money(Protocol):
 
     def may_still_complete(self, row: TaskRow) -> bool:
         """Whether a result that crossed its task's cancelling is paid for nevertheless."""
-
-
-class MoneyPackage(Protocol):
-    """The module that is loaded."""
-
-    #: What is done for each operation that isn't the ledger's own.
-    OPERATIONS: Mapping[type, Callable[[Transaction, Any], Any]]
-    #: Opened for a transaction, when it first comes to money.
-    Hooks: Callable[[Transaction], Money]
-    #: What can be read of money, with a ``LedgerReader``.
-    MoneyReader: Callable[[Any], Any]
-
-
-def load_money() -> MoneyPackage:
-    """The package, loaded at the first call."""
-    return cast(MoneyPackage, import_module(_MONEY))

@@ -17,11 +17,12 @@ from sqlalchemy.engine import Engine
 from rendezvous.ledger.db.writer import Sql, open_writer
 from rendezvous.ledger.models.rows import TaskRow, demand_key
 from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.ledger.state.context import TransactionContext
 from rendezvous.ledger.state.shared_rate_limit import AWAY_S, EVERYWHERE, Tokens
-from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.policy.eligibility import Demand
 from rendezvous.policy.rate_limit import Bucket, begun_and_finished, new_bucket, opens_at, refilled, tokens_now
 from swarm.model import Status
+from swarm.queue.pace import Ask
 
 __all__ = ["EVERYWHERE", "HostState", "Hosts", "bucket_of", "repace"]
 
@@ -147,7 +148,7 @@ class Hosts:
         finished: grants that ended in it.
     """
 
-    def __init__(self, tx: Transaction, tokens: Tokens | None = None) -> None:
+    def __init__(self, tx: TransactionContext, tokens: Tokens | None = None) -> None:
         self._tokens: Final = tokens
         self.begun: Final[Counter[int]] = Counter()
         self.finished: Final[Counter[int]] = Counter()
@@ -312,7 +313,12 @@ class Hosts:
         """
         taken = [state for state in self._hosts.values() if state.taken and not state.bucket.unlimited]
         if self._tokens is not None and not self._tokens.asked:
-            self._tokens.want(taken)
+            asks = [
+                Ask(host=state.host, wanted=state.taken, rate_per_s=state.bucket.rate_per_s, burst=state.bucket.burst)
+                for state in taken
+                if state.host != EVERYWHERE
+            ]
+            self._tokens.want(asks)
         self.write({state.n: refilled(state.bucket, taken=state.taken, now=self._tx.now) for state in taken})
         if self._tokens is not None:
             self._follow(self._tokens)

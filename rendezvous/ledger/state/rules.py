@@ -14,8 +14,8 @@ import orjson
 
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.state.context import TransactionContext
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
-from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.policy.affinity import Context, ContextKind, ProfileState, challenged, state_of
 from rendezvous.policy.budget import MOST
 from rendezvous.policy.egress import Flag
@@ -30,7 +30,6 @@ __all__ = [
     "Book",
     "budget_of",
     "context_of",
-    "note",
     "record_of",
 ]
 
@@ -49,9 +48,6 @@ SECOND_ORDER: Final = "second_order"
 PAUSES: Final = Sql("SELECT scope, name, who, why, since FROM pauses WHERE resumed_to IS NULL")
 APPROVALS: Final = Sql("SELECT name, version FROM approvals")
 REVOCATION: Final = Sql("SELECT who, why FROM revocations WHERE owner = :owner")
-INSERT_OPERATION: Final = Sql("""
-    INSERT INTO acts (n, at, who, act, subject, why) VALUES (:n, :at, :who, :act, :subject, :why)
-""")
 RECORDS: Final = Sql("""
     SELECT worker, host, held_until, held_why, prefix, reports, careful, changed_at, quarantined_until, quarantined_by,
            quarantined_why, quarantines
@@ -125,17 +121,10 @@ def budget_of(budget: int | None, *, newcomer: int) -> int | None:
     return None if newcomer <= 0 or held >= MOST else held
 
 
-def note(tx: Transaction, *, who: str, done: str, subject: str, why: str) -> None:
-    """Log what an operator did; what was read of the rules is read again."""
-    row = {"n": tx.next(OPERATION), "at": tx.now, "who": who, "act": done, "subject": subject, "why": why}
-    tx.db.write(INSERT_OPERATION, [row])
-    tx.book.__dict__.pop("rules", None)
-
-
 class Book:
     """What is written down of rules and of workers, as one transaction reads it."""
 
-    def __init__(self, tx: Transaction) -> None:
+    def __init__(self, tx: TransactionContext) -> None:
         self._tx: Final = tx
         self._records: Final[dict[int, dict[int, Record]]] = {}
         self._flags: Final[dict[str, dict[int, Flag]]] = {}

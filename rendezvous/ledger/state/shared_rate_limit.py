@@ -15,17 +15,14 @@ import asyncio
 import contextlib
 import math
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, Protocol
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from typing import Final, Protocol
 
 import attrs
 import structlog
 
 from swarm.errors import ConfigurationError, QueueUnreachable
 from swarm.queue.pace import Ask, Given, RedisPace, open_pace
-
-if TYPE_CHECKING:
-    from rendezvous.ledger.state.hosts import HostState
 
 __all__ = ["AWAY_S", "EVERYWHERE", "SharedPace", "Tokens", "TokensWanted", "open_shared_pace"]
 
@@ -115,17 +112,12 @@ class Tokens:
         given = self.given.get(host)
         return 0 if given is None else given.taken
 
-    def want(self, taken: Iterable[HostState]) -> None:
+    def want(self, asks: Sequence[Ask]) -> None:
         """Ask for what these grants take.
 
         Raises:
             TokensWanted: always, but where they take nothing.
         """
-        asks = [
-            Ask(host=state.host, wanted=state.taken, rate_per_s=state.bucket.rate_per_s, burst=state.bucket.burst)
-            for state in taken
-            if state.host != EVERYWHERE
-        ]
         if asks:
             raise TokensWanted(asks)
 

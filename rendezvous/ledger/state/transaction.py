@@ -11,8 +11,9 @@ import functools
 import random
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from importlib import import_module
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol, cast
 
 import orjson
 
@@ -22,18 +23,17 @@ from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.ledger.models.rows import TaskRow, WorkerRow
 from rendezvous.ledger.models.views import who_acted
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.state.hooks import Money, Moved, load_money
+from rendezvous.ledger.state.hooks import Money, Moved
+from rendezvous.ledger.state.hosts import Hosts
+from rendezvous.ledger.state.live_workers import Fleet
+from rendezvous.ledger.state.rules import Book
+from rendezvous.ledger.state.shared_rate_limit import Tokens
 from rendezvous.policy import leases
 from swarm.errors import SwarmError
 from swarm.model import MOVES, TERMINAL, Actor, Move, Status, TaskId
 from swarm.wire import RequestOptions
 
-if TYPE_CHECKING:
-    from rendezvous.ledger.state.hosts import Hosts
-    from rendezvous.ledger.state.live_workers import Fleet
-    from rendezvous.ledger.state.rules import Book
-
-__all__ = ["IllegalMove", "Transaction"]
+__all__ = ["IllegalMove", "MoneyPackage", "Transaction", "load_money"]
 
 #: How long leases of a kind run is cached for so long, whatever was sampled meanwhile, seconds.
 LEASES_TTL_S: Final = 10.0
@@ -143,6 +143,22 @@ ADD_TO_DURATIONS: Final = Sql("""
 DURATIONS: Final = Sql("SELECT bucket, samples FROM durations WHERE kind = :kind")
 
 
+class MoneyPackage(Protocol):
+    """The module that is loaded."""
+
+    #: What is done for each operation that isn't the ledger's own.
+    OPERATIONS: Mapping[type, Callable[[Transaction, Any], Any]]
+    #: Opened for a transaction, when it first comes to money.
+    Hooks: Callable[[Transaction], Money]
+    #: What can be read of money, with a ``LedgerReader``.
+    MoneyReader: Callable[[Any], Any]
+
+
+def load_money() -> MoneyPackage:
+    """The package, loaded at the first call."""
+    return cast(MoneyPackage, import_module("rendezvous.money.hooks"))
+
+
 class IllegalMove(SwarmError):
     """A transition that ``swarm.model.MOVES`` doesn't know: a defect of the ledger itself."""
 
@@ -162,9 +178,6 @@ class Transaction:
         events: what listeners get of it, in order.
     """
 
-    hosts: Hosts
-    book: Book
-
     def __init__(
         self,
         db: Writer,
@@ -174,12 +187,15 @@ class Transaction:
         settings: LedgerSettings,
         rng: random.Random,
         now: float,
+        tokens: Tokens | None = None,
     ) -> None:
         self.db: Final = db
         self.fleet: Final = fleet
         self.settings: Final = settings
         self.rng: Final = rng
         self.now: Final = now
+        self.hosts: Final[Hosts] = Hosts(self, tokens)
+        self.book: Final[Book] = Book(self)
         self.events: Final[list[LedgerEvent]] = []
         self.losers: Final[set[int]] = set()
         self.requests: Final[dict[tuple[int, str], RequestOptions]] = {}

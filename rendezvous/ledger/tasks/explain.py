@@ -11,9 +11,7 @@ from rendezvous.ledger.db.writer import Sql, Writer
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
 from rendezvous.ledger.models.ops import TakeTurn
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.state.hosts import Hosts
 from rendezvous.ledger.state.live_workers import Fleet
-from rendezvous.ledger.state.rules import Book
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.report import TurnWork
 from rendezvous.ledger.tasks.scheduler import ReadyTasks
@@ -47,9 +45,7 @@ def looking(database: ReadingDatabase, *, settings: LedgerSettings, now: float) 
     """A transaction that finds the ledger as it is, with no live workers, and changes nothing."""
     counters = dict(map(tuple, database.select(COUNTERS)))
     db, rng = cast(Writer, _Looks(database)), random.Random()  # noqa: S311 -- jitter, no secret
-    tx = Transaction(db, counters, Fleet(settings.tier_shares), settings=settings, rng=rng, now=now)
-    tx.hosts, tx.book = Hosts(tx), Book(tx)
-    return tx
+    return Transaction(db, counters, Fleet(settings.tier_shares), settings=settings, rng=rng, now=now)
 
 
 def why_not(

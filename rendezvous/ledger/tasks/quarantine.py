@@ -9,7 +9,8 @@ import attrs
 
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import TaskRow, WorkerRow
-from rendezvous.ledger.state.rules import QUARANTINE, SECOND_ORDER, note, record_of
+from rendezvous.ledger.state.audit_log import note
+from rendezvous.ledger.state.rules import QUARANTINE, SECOND_ORDER, record_of
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.policy import budget
 from rendezvous.policy.egress import FLAGGED_AFTER

@@ -17,7 +17,7 @@ import orjson
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.ledger.models.rows import TaskRow, WorkerRow
-from rendezvous.ledger.state.rules import note
+from rendezvous.ledger.state.audit_log import note
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import give_back

@@ -9,7 +9,8 @@ from itertools import pairwise
 import pytest
 
 from rendezvous.ledger.cluster.election import Office
-from rendezvous.ledger.progress import SampleJobs, follow
+from rendezvous.ledger.progress import SampleJobs
+from rendezvous.sampler import sample_progress
 from swarm.forecast import Forecast, Sample
 from tests.rendezvous.ledger.test_cluster import opened, submission, until
 from tests.rendezvous.ledger_harness import ALICE, START, World, new_task
@@ -80,7 +81,7 @@ def test_of_a_long_job_few_looks_are_kept(world: World) -> None:
 
 async def test_one_of_two_roots_looks_at_the_jobs_that_either_of_them_changes(postgres_database: str) -> None:
     async with opened(postgres_database, "one") as one, opened(postgres_database, "two") as two:
-        following = [asyncio.create_task(follow(ledger, every_s=0.05)) for ledger in (one, two)]
+        following = [asyncio.create_task(sample_progress(ledger, every_s=0.05)) for ledger in (one, two)]
         await until(lambda: one.neighbours.holds(Office.REAPER) != two.neighbours.holds(Office.REAPER))
         for ledger in (one, two):
             await ledger.call(submission(new_task()))

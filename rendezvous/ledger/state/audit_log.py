@@ -1,0 +1,20 @@
+"""The audit log of operator actions."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.state.rules import OPERATION
+from rendezvous.ledger.state.transaction import Transaction
+
+INSERT_OPERATION: Final = Sql("""
+    INSERT INTO acts (n, at, who, act, subject, why) VALUES (:n, :at, :who, :act, :subject, :why)
+""")
+
+
+def note(tx: Transaction, *, who: str, done: str, subject: str, why: str) -> None:
+    """Append an entry to the audit log and invalidate the transaction's cached rules."""
+    row = {"n": tx.next(OPERATION), "at": tx.now, "who": who, "act": done, "subject": subject, "why": why}
+    tx.db.write(INSERT_OPERATION, [row])
+    tx.book.__dict__.pop("rules", None)
