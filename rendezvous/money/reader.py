@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, ParamSpec, TypeVar
 import attrs
 import sqlalchemy as sa
 
-from rendezvous.ledger.db.reading import json_keys
 from rendezvous.ledger.models.admin_ops import AllowanceView
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.money.channels import ADOPTED, ChannelRow, padded
@@ -205,10 +204,10 @@ class MoneyReader:
         carried: defaultdict[int, dict[IntentKind, int]] = defaultdict(dict)
         sql = """
             SELECT nonce, kind, count(*) AS intents FROM intents
-            WHERE sender = :sender AND nonce IN (SELECT CAST(key AS BIGINT) FROM json_each(:nonces))
+            WHERE sender = :sender AND nonce IN (SELECT value FROM json_each(:nonces))
             GROUP BY nonce, kind
         """
-        for row in self._database.rows(sql, sender=sender, nonces=json_keys(row.nonce for row in found)):
+        for row in self._database.rows(sql, sender=sender, nonces=[row.nonce for row in found]):
             carried[row.nonce][IntentKind(row.kind)] = row.intents
         return [Sent(**{**row._asdict(), "state": TxState(row.state)}, carries=carried[row.nonce]) for row in found]
 
@@ -240,9 +239,9 @@ class MoneyReader:
         sql = """
             SELECT n, kind, key, sender, amount_wei, state, created_at, task, generation, payee, output, nonce, tries,
                 delays, not_before, note
-            FROM intents WHERE sender = :sender AND nonce IN (SELECT CAST(key AS BIGINT) FROM json_each(:nonces))
+            FROM intents WHERE sender = :sender AND nonce IN (SELECT value FROM json_each(:nonces))
         """
-        found = self._database.rows(sql, sender=sender, nonces=json_keys(nonces[:NONCES_MOST]))
+        found = self._database.rows(sql, sender=sender, nonces=list(nonces[:NONCES_MOST]))
         return list(map(_intent, found))
 
     def silent_intents(self, sender: Address, *, after: int) -> list[Intent]:

@@ -159,7 +159,7 @@ class Pipeline:
 def _numbered(text: str) -> tuple[bytes, Sequence[str]]:
     """A statement as the server reads it, and the names of its parameters in their order."""
     names = list(dict.fromkeys(_PARAMETER.findall(text)))
-    return _PARAMETER.sub(lambda found: f"${names.index(found[1]) + 1}", text).encode(), names
+    return _PARAMETER.sub(lambda found: f"${names.index(found[1]) + 1}", text).replace("%%", "%").encode(), names
 
 
 def _encoded(value: Any) -> tuple[bytes | None, int]:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import re
 from collections import namedtuple
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
@@ -28,20 +27,11 @@ __all__ = ["PAGE_MOST", "Reader", "ReadingDatabase", "json_keys", "numbers_of"]
 #: The most rows of one page.
 PAGE_MOST: Final = 1_000
 
-_VALUE: Final = re.compile(r"(?<![:\w]):([a-z_]+)\b")
-
-
-@functools.cache
-def _psycopg_sql(sql: str) -> str:
-    """A statement with its values as psycopg wants them: ``%(name)s`` for ``:name``."""
-    return _VALUE.sub(r"%(\1)s", sql.replace("%", "%%"))
+_compile: Final = functools.cache(Sql)
 
 
 def json_keys(values: Iterable[object]) -> str:
-    """Many values as one, which both databases read alike: ``id IN (SELECT key FROM json_each(:ids))``.
-
-    They come out as text, each once or more: ``CAST(key AS BIGINT)`` makes numbers of them.
-    """
+    """Encode values as the keys of a JSON object. Retained for compatibility: queries now take plain lists."""
     return orjson.dumps(dict.fromkeys(map(str, values))).decode()
 
 
@@ -74,7 +64,7 @@ class ReadingDatabase:
 
     def rows(self, sql: str, **values: object) -> list[Any]:
         """All rows that a statement answers, as named tuples."""
-        cursor, found = self._run(_psycopg_sql(sql) if self._is_postgres else sql, values)
+        cursor, found = self._run(_compile(sql), values)
         row = self._row_of.get(sql)
         if row is None:
             row = self._row_of[sql] = _row_of(tuple(column[0] for column in cursor.description))
@@ -82,11 +72,9 @@ class ReadingDatabase:
 
     def select(self, statement: Sql, **values: Any) -> Sequence[Any]:
         """All rows that a statement of the writer's answers."""
-        if self._is_postgres:
-            return self._run(statement.postgres, values, has_texts=True)[1]
-        return self._run(statement.sqlite, statement.bound(values))[1]
+        return self._run(statement, values, has_texts=self._is_postgres)[1]
 
-    def _run(self, sql: str, values: Any, *, has_texts: bool = False) -> tuple[Any, Sequence[Any]]:
+    def _run(self, statement: Sql, values: Any, *, has_texts: bool = False) -> tuple[Any, Sequence[Any]]:
         try:
             with contextlib.closing(self._engine.raw_connection()) as connection:
                 cursor = connection.cursor()
@@ -95,7 +83,10 @@ class ReadingDatabase:
 
                     # else the server is to find out what a value is, and can't tell of a list
                     cursor.adapters.register_dumper(str, StrDumper)
-                cursor.execute(sql, values)
+                if self._is_postgres:
+                    cursor.execute(statement.postgres, values)
+                else:
+                    cursor.execute(statement.sqlite, statement.bound(values))
                 return cursor, cursor.fetchall()
         except self._faults as fault:
             raise unavailable(self._engine, fault) from fault

@@ -33,8 +33,9 @@ from swarm.errors import SwarmError
 
 __all__ = ["Sql", "Writer", "open_writer"]
 
-_PARAMETER: Final = re.compile(r"(?<!:):([a-z_]+)")
+_PARAMETER: Final = re.compile(r"(?<![:\w]):([a-z_]+)\b")
 _LIST: Final = re.compile(r"json_each\(:([a-z_]+)\) AS ([a-z]+)")
+_IN_LIST: Final = re.compile(r"(?<!NOT )IN \(SELECT value FROM json_each\((:[a-z_]+)\)\)")
 #: What writes one row of values; a server takes many of them as a JSON array.
 _INSERT: Final = re.compile(r"(INSERT INTO (\w+) \([^)]*\))\s+VALUES \((.*?)\)(\s+ON CONFLICT .*)?\s*", re.DOTALL)
 _UPDATE: Final = re.compile(r"(UPDATE (\w+) SET .*)(WHERE \2\..*)", re.DOTALL)
@@ -63,7 +64,7 @@ class Sql:
         self.names: Final = tuple(_PARAMETER.findall(text))
         #: SQLite takes values by their places in half the time that it takes to look them up by name.
         self.bind: Final[Callable[[Values], Sequence[Any]]] = _in_order(self.names)
-        self.postgres: Final = _PARAMETER.sub(r"%(\1)s", _LIST.sub(r"unnest(:\1) AS \2(value)", text))
+        self.postgres: Final = _to_postgres(text)
         self._text: Final = text.strip()
 
     @cached_property
@@ -98,6 +99,13 @@ class Sql:
             if type(value) is list:
                 values[name] = orjson.dumps(value).decode()
         return self.bind(values)
+
+
+def _to_postgres(text: str) -> str:
+    # With ANY, the server infers the array's type from the column, even for an empty list.
+    text = _IN_LIST.sub(r"= ANY(\1)", text)
+    text = _LIST.sub(r"unnest(:\1) AS \2(value)", text)
+    return _PARAMETER.sub(r"%(\1)s", text.replace("%", "%%"))
 
 
 def _in_order(names: Sequence[str]) -> Callable[[Values], Sequence[Any]]:

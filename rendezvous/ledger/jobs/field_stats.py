@@ -14,7 +14,7 @@ import attrs
 import msgspec
 import orjson
 
-from rendezvous.ledger.db.reading import Reader, json_keys
+from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, Value
 from rendezvous.ledger.state.transaction import Transaction
@@ -215,11 +215,11 @@ class FieldReader(Reader):
         """Those of these tasks (their numbers) that fields were asked of, in this order."""
         sql = """
             SELECT tasks.seq, job, result, detail, body FROM tasks JOIN task_bodies ON task_bodies.seq = tasks.seq
-            WHERE tasks.seq IN (SELECT CAST(key AS BIGINT) FROM json_each(:tasks))
+            WHERE tasks.seq IN (SELECT value FROM json_each(:tasks))
                 AND (status = 'completed' AND reason IS NULL AND result IS NOT NULL
                     OR status = 'failed' AND reason = 'selector_missing')
         """
-        found = {row.seq: row for row in self._database.rows(sql, tasks=json_keys(tasks))}
+        found = {row.seq: row for row in self._database.rows(sql, tasks=list(tasks))}
         pages = []
         for row in (found[task] for task in tasks if task in found):
             body = orjson.loads(row.body)
@@ -232,8 +232,8 @@ class FieldReader(Reader):
 
     def tasks_by_number(self, tasks: Sequence[int]) -> list[TaskId]:
         """Those of these tasks (their numbers) that aren't archived."""
-        sql = "SELECT id FROM tasks WHERE seq IN (SELECT CAST(key AS BIGINT) FROM json_each(:tasks))"
-        return [row.id for row in self._database.rows(sql, tasks=json_keys(tasks))]
+        sql = "SELECT id FROM tasks WHERE seq IN (SELECT value FROM json_each(:tasks))"
+        return [row.id for row in self._database.rows(sql, tasks=list(tasks))]
 
     def field_runs(self, jobs: Iterable[int]) -> dict[int, FieldRun]:
         """These jobs (their numbers), with what their fields gave."""
@@ -243,13 +243,11 @@ class FieldReader(Reader):
                 ) AS is_called_off
             FROM jobs
             LEFT JOIN crawls ON crawls.job = n LEFT JOIN job_fields ON job_fields.job = n
-            WHERE n IN (SELECT CAST(key AS BIGINT) FROM json_each(:jobs))
+            WHERE n IN (SELECT value FROM json_each(:jobs))
         """
-        wanted = json_keys(jobs)
+        wanted = list(jobs)
         warned: dict[int, set[str]] = {}
-        of_jobs = (
-            "SELECT job, field FROM field_warnings WHERE job IN (SELECT CAST(key AS BIGINT) FROM json_each(:jobs))"
-        )
+        of_jobs = "SELECT job, field FROM field_warnings WHERE job IN (SELECT value FROM json_each(:jobs))"
         for row in self._database.rows(of_jobs, jobs=wanted):
             warned.setdefault(row.job, set()).add(row.field)
         return {
@@ -278,10 +276,10 @@ class FieldReader(Reader):
                 WHERE job_counts.job = job_fields.job AND tasks > 0 AND status NOT IN ('completed', 'failed')
             ) AND NOT EXISTS (
                 SELECT 1 FROM field_warnings
-                WHERE job = n AND field IN (SELECT key FROM json_each(:bad)) AND ended IS NULL
+                WHERE job = n AND field IN (SELECT value FROM json_each(:bad)) AND ended IS NULL
             ) ORDER BY job_fields.job DESC LIMIT 1
         """
-        row = self._database.row(sql, run=run, job=job, bad=json_keys(RUN_WARNINGS))
+        row = self._database.row(sql, run=run, job=job, bad=list(RUN_WARNINGS))
         if row is None:
             return None
         counts = _unpacked(row.counts)
@@ -329,10 +327,10 @@ class FieldReader(Reader):
         """The warnings that last of these jobs (their numbers)."""
         sql = """
             SELECT job, since, warning FROM field_warnings
-            WHERE ended IS NULL AND job IN (SELECT CAST(key AS BIGINT) FROM json_each(:jobs)) ORDER BY since, field
+            WHERE ended IS NULL AND job IN (SELECT value FROM json_each(:jobs)) ORDER BY since, field
         """
         found: dict[int, tuple[FieldWarning, ...]] = {}
-        for row in self._database.rows(sql, jobs=json_keys(jobs)):
+        for row in self._database.rows(sql, jobs=list(jobs)):
             found[row.job] = (*found.get(row.job, ()), _warning(row))
         return found
 

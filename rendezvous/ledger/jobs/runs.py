@@ -13,7 +13,6 @@ import attrs
 import msgspec
 import orjson
 
-from rendezvous.ledger.db.reading import json_keys
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.jobs.field_stats import WARN, FieldReader, KeptWarning
 from rendezvous.ledger.models.base import Operation
@@ -106,11 +105,11 @@ class RunReader(CrawlReader, FieldReader):
         sql = """
             SELECT n, CASE WHEN name IS NOT NULL OR rules IS NOT NULL THEN id END AS id
             FROM jobs LEFT JOIN crawls ON crawls.job = n
-            WHERE n IN (SELECT CAST(key AS BIGINT) FROM json_each(:jobs)) AND asked_to IS NULL AND NOT EXISTS (
+            WHERE n IN (SELECT value FROM json_each(:jobs)) AND asked_to IS NULL AND NOT EXISTS (
                 SELECT 1 FROM job_counts WHERE job = n AND tasks > 0 AND status IN ('pending', 'waiting', 'active'))
             ORDER BY n
         """
-        return dict(self._database.rows(sql, jobs=json_keys(jobs)))
+        return dict(self._database.rows(sql, jobs=list(jobs)))
 
     def find_finished_job(self, job: JobId) -> FinishedJob | None:
         """Return a job unless it is still running or was cancelled."""
@@ -157,10 +156,10 @@ class RunReader(CrawlReader, FieldReader):
         sql = """
             SELECT job FROM job_fields WHERE run = :run AND job < :job AND NOT EXISTS (
                 SELECT 1 FROM field_warnings WHERE field_warnings.job = job_fields.job
-                    AND field IN (SELECT key FROM json_each(:fields)) AND coalesce(ended, '') != 'accepted')
+                    AND field IN (SELECT value FROM json_each(:fields)) AND coalesce(ended, '') != 'accepted')
             ORDER BY job DESC LIMIT 1
         """
-        row = self._database.row(sql, run=run, job=job, fields=json_keys([field, *RUN_WARNINGS]))
+        row = self._database.row(sql, run=run, job=job, fields=[field, *RUN_WARNINGS])
         if row is None:
             return FieldCounts()
         previous = self.field_runs([row.job])[row.job]
@@ -170,9 +169,9 @@ class RunReader(CrawlReader, FieldReader):
         """Return those of the tasks that have completed or failed, each with its result if it has one."""
         sql = """
             SELECT id, result FROM tasks
-            WHERE id IN (SELECT key FROM json_each(:tasks)) AND status IN ('completed', 'failed')
+            WHERE id IN (SELECT value FROM json_each(:tasks)) AND status IN ('completed', 'failed')
         """
-        return dict(self._database.rows(sql, tasks=json_keys(tasks)))
+        return dict(self._database.rows(sql, tasks=list(tasks)))
 
     def sample_tasks(self, job: int) -> list[FinishedTask]:
         """Return a repeatable sample of a job's pages, archived or not, in the order in which they were queued."""

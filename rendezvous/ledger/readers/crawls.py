@@ -9,7 +9,7 @@ import attrs
 import msgspec
 import orjson
 
-from rendezvous.ledger.db.reading import Reader, json_keys
+from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.jobs.crawl import key_of
 from rendezvous.ledger.jobs.frontier.queue import load_rules
 from rendezvous.ledger.models.views import unpack
@@ -50,7 +50,7 @@ class CrawlReader(Reader):
         """Return the crawls among these job numbers."""
         sql = """
             SELECT job, rules, left_out, asked_to FROM crawls
-            WHERE job IN (SELECT CAST(key AS BIGINT) FROM json_each(:jobs))
+            WHERE job IN (SELECT value FROM json_each(:jobs))
         """
         return {
             row.job: CrawlView(
@@ -59,7 +59,7 @@ class CrawlReader(Reader):
                 looks_back=row.asked_to is not None,
                 examples=self._skip_examples(row.job, orjson.loads(row.left_out)),
             )
-            for row in self._database.rows(sql, jobs=json_keys(jobs))
+            for row in self._database.rows(sql, jobs=list(jobs))
         }
 
     def _skip_examples(self, job: int, reasons: Iterable[str]) -> dict[str, str]:
@@ -81,15 +81,13 @@ class CrawlReader(Reader):
             WHERE owner = :owner AND n < :before AND asked_to IS NULL
                 AND NOT EXISTS (
                     SELECT 1 FROM field_warnings
-                    WHERE job = n AND ended IS NULL AND field IN (SELECT key FROM json_each(:bad)))
+                    WHERE job = n AND ended IS NULL AND field IN (SELECT value FROM json_each(:bad)))
                 AND EXISTS (SELECT 1 FROM job_counts WHERE job = n AND tasks > 0 AND status = 'completed')
                 AND NOT EXISTS (
                     SELECT 1 FROM job_counts WHERE job = n AND tasks > 0 AND status NOT IN ('completed', 'failed'))
             ORDER BY n DESC LIMIT :most
         """
-        for row in self._database.rows(
-            sql, owner=owner, before=before, bad=json_keys(RUN_WARNINGS), most=CRAWLS_COMPARED
-        ):
+        for row in self._database.rows(sql, owner=owner, before=before, bad=list(RUN_WARNINGS), most=CRAWLS_COMPARED):
             if set(msgspec.json.decode(row.rules, type=CrawlRules).start) == set(rules.start):
                 return str(row.id)
         return None
@@ -104,14 +102,14 @@ class CrawlReader(Reader):
         sql = """
             SELECT digest, result, reason, body FROM dedupes
             JOIN tasks ON tasks.seq = dedupes.seq JOIN task_bodies ON task_bodies.seq = dedupes.seq
-            WHERE digest IN (SELECT key FROM json_each(:digests)) AND status = 'completed'
+            WHERE digest IN (SELECT value FROM json_each(:digests)) AND status = 'completed'
         """
-        found = {row.digest: row for row in self._database.rows(sql, digests=json_keys(digests))}
+        found = {row.digest: row for row in self._database.rows(sql, digests=list(digests))}
         sql = """
             SELECT digest, record FROM crawl_names JOIN archive ON archive.seq = crawl_names.seq
-            WHERE digest IN (SELECT key FROM json_each(:digests)) AND reason IS NULL AND status = 'completed'
+            WHERE digest IN (SELECT value FROM json_each(:digests)) AND reason IS NULL AND status = 'completed'
         """
-        others = json_keys(digest for digest in digests if digest not in found)
+        others = [digest for digest in digests if digest not in found]
         found |= {row.digest: unpack(row.record)[0] for row in self._database.rows(sql, digests=others)}
         return {
             digests[digest]: PageBefore(

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import attrs
 
-from rendezvous.ledger.db.reading import Reader, json_keys, numbers_of
+from rendezvous.ledger.db.reading import Reader, numbers_of
 from rendezvous.ledger.state.hosts import EVERYWHERE, bucket_of
 from rendezvous.policy.rate_limit import Bucket
 from swarm.model import TaskId
@@ -90,9 +90,9 @@ class SiteReader(Reader):
             FROM hosts LEFT JOIN (
                 SELECT lanes.host AS site, count(*) AS active FROM tasks JOIN lanes ON lanes.n = tasks.lane
                 WHERE tasks.status = 'active' GROUP BY lanes.host) held ON held.site = hosts.n
-            WHERE hosts.n IN (SELECT CAST(key AS BIGINT) FROM json_each(:numbers))
+            WHERE hosts.n IN (SELECT value FROM json_each(:numbers))
         """
-        found = self._database.rows(sql, numbers=json_keys(numbers), counted=COUNTED)
+        found = self._database.rows(sql, numbers=list(numbers), counted=COUNTED)
         return [
             Site(host=row.host, bucket=bucket_of(row[4:]), ready=row.ready, active=row.active, is_apart=bool(row.apart))
             for row in found

@@ -8,7 +8,7 @@ from typing import Final
 import attrs
 import orjson
 
-from rendezvous.ledger.db.reading import PAGE_MOST, json_keys, numbers_of
+from rendezvous.ledger.db.reading import PAGE_MOST, numbers_of
 from rendezvous.ledger.jobs.runs import RunReader
 from rendezvous.ledger.readers.hosts import COUNTED
 from swarm.forecast import Sample
@@ -118,16 +118,16 @@ class JobReader(RunReader):
     def _jobs(self, numbers: Iterable[int]) -> dict[int, JobView]:
         """Jobs by their numbers, in this order, with how many tasks each has in which status; kept, not counted."""
         counts: dict[int, dict[str, int]] = {number: {} for number in numbers}
-        wanted = json_keys(counts)
+        wanted = list(counts)
         sql = """
             SELECT job, status, tasks FROM job_counts
-            WHERE tasks > 0 AND job IN (SELECT CAST(key AS BIGINT) FROM json_each(:jobs))
+            WHERE tasks > 0 AND job IN (SELECT value FROM json_each(:jobs))
         """
         for row in self._database.rows(sql, jobs=wanted):
             counts[row.job][row.status] = row.tasks
         sql = """
             SELECT n, id, owner, name, created_at, settle, acceptance FROM jobs
-            WHERE n IN (SELECT CAST(key AS BIGINT) FROM json_each(:jobs))
+            WHERE n IN (SELECT value FROM json_each(:jobs))
         """
         jobs = {row.n: row for row in self._database.rows(sql, jobs=wanted)}
         crawls, warnings = self._crawls_of(counts), self._warnings_of(counts)
@@ -244,12 +244,12 @@ class JobReader(RunReader):
                     SELECT lanes.n, lanes.host, jobs.id AS job, row_number() OVER (
                         PARTITION BY jobs.id ORDER BY coalesce(lanes.opens_at, 0) DESC) AS place
                     FROM lanes JOIN tasks ON tasks.seq = lanes.head_seq JOIN jobs ON jobs.n = tasks.job
-                    WHERE lanes.head_seq IS NOT NULL AND jobs.id IN (SELECT key FROM json_each(:jobs))
+                    WHERE lanes.head_seq IS NOT NULL AND jobs.id IN (SELECT value FROM json_each(:jobs))
                 ) heads JOIN hosts ON hosts.n = heads.host
                 WHERE place <= :sites AND hosts.rate_per_s > 0
             ) sites GROUP BY job
         """
-        found = self._database.rows(sql, jobs=json_keys(jobs), most=COUNTED, sites=SITES_LISTED)
+        found = self._database.rows(sql, jobs=list(jobs), most=COUNTED, sites=SITES_LISTED)
         return {row.job: row.lasts_s for row in found}
 
     def counts(self) -> dict[Status, int]:

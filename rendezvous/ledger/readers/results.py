@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 import orjson
 
-from rendezvous.ledger.db.reading import PAGE_MOST, Reader, json_keys
+from rendezvous.ledger.db.reading import PAGE_MOST, Reader
 from rendezvous.ledger.models.ops import SignedReceipt
 from rendezvous.ledger.models.views import unpack
 from swarm.model import Address, Cid, TaskId
@@ -43,7 +43,7 @@ class ResultReader(Reader):
     def manifests(self, cids: Iterable[Cid]) -> dict[Cid, bytes]:
         """Those of these manifests that came inline with their completions."""
         found = self._database.rows(
-            "SELECT cid, body FROM manifests WHERE cid IN (SELECT key FROM json_each(:cids))", cids=json_keys(cids)
+            "SELECT cid, body FROM manifests WHERE cid IN (SELECT value FROM json_each(:cids))", cids=list(cids)
         )
         return {row.cid: row.body for row in found}
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from rendezvous.ledger.db.reading import PAGE_MOST, Reader, json_keys, numbers_of
+from rendezvous.ledger.db.reading import PAGE_MOST, Reader, numbers_of
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.ledger.models.views import exported, ledger_event, pack, task_view, unpack
 from swarm.model import JobId, Status, TaskId
@@ -113,9 +113,9 @@ class TaskReader(Reader):
             JOIN hosts ON hosts.n = lanes.host
             JOIN demands ON demands.n = lanes.demand
             LEFT JOIN workers ON workers.n = tasks.worker
-            WHERE tasks.id IN (SELECT key FROM json_each(:tasks))
+            WHERE tasks.id IN (SELECT value FROM json_each(:tasks))
         """
-        found = self._database.rows(sql, tasks=json_keys(tasks))
+        found = self._database.rows(sql, tasks=list(tasks))
         by_id = {row.id: row for row in found}
         return [by_id[task] for task in tasks if task in by_id]
 
@@ -150,8 +150,8 @@ class TaskReader(Reader):
 
     def _archived(self, tasks: Iterable[TaskId]) -> Iterator[tuple[Any, list[EventView]]]:
         """The rows and histories of those of these tasks that are archived."""
-        sql = "SELECT record FROM archive WHERE id IN (SELECT key FROM json_each(:tasks))"
-        return (unpack(row.record) for row in self._database.rows(sql, tasks=json_keys(tasks)))
+        sql = "SELECT record FROM archive WHERE id IN (SELECT value FROM json_each(:tasks))"
+        return (unpack(row.record) for row in self._database.rows(sql, tasks=list(tasks)))
 
     def history(self, task: TaskId) -> list[EventView]:
         """All that happened to a task, in order."""
@@ -241,7 +241,7 @@ class TaskReader(Reader):
     def existing(self, tasks: Iterable[TaskId]) -> frozenset[TaskId]:
         """Those of these tasks that the ledger has."""
         found = self._database.rows(
-            "SELECT id FROM tasks WHERE id IN (SELECT key FROM json_each(:tasks))", tasks=json_keys(tasks)
+            "SELECT id FROM tasks WHERE id IN (SELECT value FROM json_each(:tasks))", tasks=list(tasks)
         )
         return frozenset(row.id for row in found)
 

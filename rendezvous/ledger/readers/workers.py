@@ -8,7 +8,7 @@ from typing import Any
 import attrs
 import orjson
 
-from rendezvous.ledger.db.reading import Reader, json_keys
+from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef, SeenWorker
 from rendezvous.ledger.models.rows import demand_of
@@ -109,11 +109,11 @@ class WorkerReader(Reader):
         """Those of these leases that a result of the worker may still end, one that was called off included."""
         sql = """
             SELECT tasks.id, tasks.fence FROM tasks JOIN workers ON workers.n = tasks.worker
-            WHERE tasks.id IN (SELECT key FROM json_each(:tasks)) AND tasks.status IN ('active', 'cancelled')
+            WHERE tasks.id IN (SELECT value FROM json_each(:tasks)) AND tasks.status IN ('active', 'cancelled')
                 AND workers.address = :address AND workers.instance = :instance
         """
         found = self._database.rows(
-            sql, tasks=json_keys(lease.task for lease in leases), address=worker.address, instance=worker.instance
+            sql, tasks=[lease.task for lease in leases], address=worker.address, instance=worker.instance
         )
         return frozenset(leases) & {LeaseRef(row.id, row.fence) for row in found}
 
@@ -129,10 +129,10 @@ class WorkerReader(Reader):
             JOIN lanes ON lanes.n = tasks.lane
             JOIN demands ON demands.n = lanes.demand
             JOIN task_bodies ON task_bodies.seq = tasks.seq
-            WHERE tasks.id IN (SELECT key FROM json_each(:tasks)) AND jobs.acceptance = 'spot-check'
+            WHERE tasks.id IN (SELECT value FROM json_each(:tasks)) AND jobs.acceptance = 'spot-check'
                 AND tasks.status IN ('active', 'cancelled')
         """
-        found = self._database.rows(sql, tasks=json_keys(tasks))
+        found = self._database.rows(sql, tasks=list(tasks))
         if not found:
             return 0, {}
         sql = "SELECT found_right FROM workers WHERE address = :address AND instance = :instance"
@@ -156,10 +156,10 @@ class WorkerReader(Reader):
         """The results of these tasks that wait, the first one first."""
         sql = """
             SELECT seq, fence, address, view FROM first_results JOIN workers ON workers.n = first_results.worker
-            WHERE seq IN (SELECT CAST(key AS BIGINT) FROM json_each(:seqs)) ORDER BY seq, fence
+            WHERE seq IN (SELECT value FROM json_each(:seqs)) ORDER BY seq, fence
         """
         found: dict[int, list[tuple[int, Address, Mapping[str, str]]]] = {}
-        for row in self._database.rows(sql, seqs=json_keys(seqs)):
+        for row in self._database.rows(sql, seqs=list(seqs)):
             found.setdefault(row.seq, []).append((row.fence, row.address, orjson.loads(row.view)))
         return found
 

@@ -39,6 +39,15 @@ def test_many_values_are_one(reading: ReadingDatabase, wanted: list[object]) -> 
     assert {row.key for row in found} == set(map(str, wanted))
 
 
+@pytest.mark.parametrize(("value", "column_type"), [('it\'s "ü" \\, {}', "TEXT"), ("NULL", "TEXT"), (2**62, "BIGINT")])
+def test_list_parameter_matches_its_members(reading: ReadingDatabase, value: str | int, column_type: str) -> None:
+    sql = f"SELECT 1 WHERE CAST(:needle AS {column_type}) IN (SELECT value FROM json_each(:items))"  # noqa: S608 -- constant
+    other = type(value)(1)
+    assert len(reading.rows(sql, needle=value, items=[other, value, value])) == 1
+    assert reading.rows(sql, needle=value, items=[other]) == []
+    assert reading.rows(sql, needle=value, items=[]) == []
+
+
 def test_a_reader_writes_nothing(reading: ReadingDatabase) -> None:
     with pytest.raises(LedgerUnavailable):
         reading.rows("DELETE FROM tasks RETURNING id")
