@@ -25,6 +25,7 @@ from sqlalchemy import (
 )
 
 from rendezvous.ledger.db import (
+    money_tables,  # noqa: F401 -- registers its tables in the metadata
     schedule_tables,  # noqa: F401 -- tables of the same metadata
 )
 from rendezvous.ledger.db.schema import Number, metadata, partial
