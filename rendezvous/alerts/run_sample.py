@@ -12,8 +12,8 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from rendezvous.ledger.jobs.runs import SAMPLE_PAGES, FinishedJob, FinishedTask
 from rendezvous.ledger.ledger import Ledger
+from rendezvous.ledger.readers.runs import SAMPLE_PAGES, FinishedJob, FinishedTask
 from rendezvous.policy.runs import FEW_PAGES, Page, Run
 from rendezvous.store import RootStore
 from swarm.content.login import (

@@ -17,9 +17,10 @@ import structlog
 from rendezvous.alerts.field_warnings import build_warnings
 from rendezvous.alerts.run_sample import load_run
 from rendezvous.ledger.jobs.field_stats import FieldRun, KeptWarning
-from rendezvous.ledger.jobs.runs import FinishedJob, SaveReview
+from rendezvous.ledger.jobs.reviews import SaveReview
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
+from rendezvous.ledger.readers.runs import FinishedJob
 from rendezvous.policy.runs import Run, Verdict, check_access, check_rows
 from rendezvous.store import RootStore
 from swarm.errors import SwarmError

@@ -20,9 +20,8 @@ from sqlalchemy.engine import Engine
 from rendezvous.ledger import accounts, admin, progress
 from rendezvous.ledger import sweep as clock
 from rendezvous.ledger.db.writer import open_writer
-from rendezvous.ledger.jobs import crawl, runs, schedules
+from rendezvous.ledger.jobs import crawl, reviews, schedules
 from rendezvous.ledger.jobs import field_stats as fields
-from rendezvous.ledger.jobs.cookies import SaveCookies, save_cookies
 from rendezvous.ledger.models import admin_ops, ops
 from rendezvous.ledger.models.ops import LedgerEvent, Op
 from rendezvous.ledger.settings import LedgerSettings
@@ -31,6 +30,7 @@ from rendezvous.ledger.state.shared_rate_limit import SharedPace, Tokens, Tokens
 from rendezvous.ledger.state.transaction import Transaction, load_money
 from rendezvous.ledger.tasks import archive
 from rendezvous.ledger.tasks.claim import answer, assign, grant
+from rendezvous.ledger.tasks.cookies import SaveCookies, save_cookies
 from rendezvous.ledger.tasks.report import settle
 from rendezvous.ledger.tasks.request_options import HoldsProxy, holds_proxy
 from rendezvous.ledger.tasks.submit import SPOT_CHECKED, submit
@@ -116,7 +116,7 @@ EACH: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     ops.ClearLanes: archive.clear_lanes,
     progress.SampleJobs: progress.sample,
     fields.KeepFields: fields.keep,
-    runs.SaveReview: runs.save_review,
+    reviews.SaveReview: reviews.save_review,
     fields.EndWarnings: fields.end_warnings,
 }
 _TOGETHER: Final = (ops.Submit, schedules.StartRun, ops.TakeTurn)

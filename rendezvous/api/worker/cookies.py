@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rendezvous.api.http.request import Empty, Posted
 from rendezvous.api.resources import Door
-from rendezvous.ledger.jobs.cookies import SaveCookies
+from rendezvous.ledger.tasks.cookies import SaveCookies
 from swarm.model import Refusal, RefusalCode
 from swarm.wire import CookieUpdate
 

@@ -9,8 +9,8 @@ import attrs
 import orjson
 
 from rendezvous.ledger.db.reading import PAGE_MOST, numbers_of
-from rendezvous.ledger.jobs.runs import RunReader
 from rendezvous.ledger.readers.hosts import COUNTED
+from rendezvous.ledger.readers.runs import RunReader
 from swarm.forecast import Sample
 from swarm.model import TERMINAL, JobId, Settle, Status, TaskId
 from swarm.wire import MAX_INT, JobView, Page

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from rendezvous.ledger.jobs.cookies import MAX_BYTES, SaveCookies
 from rendezvous.ledger.models.ops import LeaseRef
+from rendezvous.ledger.tasks.cookies import MAX_BYTES, SaveCookies
 from swarm.model import RefusalCode
 from swarm.wire import REQUEST, Cookie
 from tests.rendezvous.ledger_harness import ALICE, BOB, World, new_task

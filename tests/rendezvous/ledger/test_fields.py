@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from rendezvous.ledger.jobs.field_stats import RUNS, EndWarnings, KeepFields, KeptFields, KeptWarning, packed
-from rendezvous.ledger.jobs.runs import SaveReview
+from rendezvous.ledger.jobs.reviews import SaveReview
 from rendezvous.policy.field_counts import FieldCounts
 from swarm.wire import ROWS_LOST, FieldWarning, encode
 from tests.rendezvous.ledger_harness import ALICE, CID, World, new_task

@@ -13,12 +13,9 @@ import attrs
 import msgspec
 import orjson
 
-from rendezvous.ledger.db.writer import Sql
-from rendezvous.ledger.jobs.field_stats import WARN, FieldReader, KeptWarning
-from rendezvous.ledger.models.base import Operation
+from rendezvous.ledger.jobs.field_stats import FieldReader
 from rendezvous.ledger.models.views import unpack
 from rendezvous.ledger.readers.crawls import CrawlReader
-from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.policy.field_counts import FieldCounts
 from swarm.model import Cid, JobId, TaskId
 from swarm.wire import AGAIN, LAST, RUN_WARNINGS, CrawlRules, FieldWarning, decode
@@ -30,27 +27,6 @@ SAMPLE_PAGES: Final = 1_000
 LAST_PAGES: Final = 20
 #: The number of an owner's jobs that are searched for the previous run of a URL list.
 SEARCHED_JOBS: Final = 1_000
-
-REGISTER_RUN: Final = Sql("""
-    INSERT INTO job_fields (job, run, counts) VALUES (:job, :run, :counts)
-    ON CONFLICT (job) DO UPDATE SET run = excluded.run
-""")
-CLEAR_VERDICT: Final = Sql("DELETE FROM field_warnings WHERE job = :job AND field = :field AND ended IS NULL")
-
-
-class SaveReview(Operation[None], frozen=True, kw_only=True):
-    """Add the warnings from a job's review, replacing its previous verdict."""
-
-    job: int
-    run: str
-    warnings: tuple[KeptWarning, ...]
-
-
-def save_review(tx: Transaction, op: SaveReview) -> None:
-    """Apply ``SaveReview``."""
-    tx.db.write(REGISTER_RUN, [{"job": op.job, "run": op.run, "counts": b""}])
-    tx.db.write(CLEAR_VERDICT, [{"job": op.job, "field": name} for name in RUN_WARNINGS])
-    tx.db.write(WARN, [{**msgspec.structs.asdict(warning), "since": tx.now} for warning in op.warnings])
 
 
 @attrs.frozen(kw_only=True)
