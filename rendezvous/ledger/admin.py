@@ -25,8 +25,8 @@ from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.state.audit_log import note
 from rendezvous.ledger.state.rules import APART, OPERATION
 from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.assignee import not_found
 from rendezvous.ledger.tasks.failures import fail, give_back
-from rendezvous.ledger.tasks.guards import not_found
 from rendezvous.ledger.tasks.quarantine import requeue_held
 from rendezvous.ledger.tasks.submit import holders_of, jobs_by_id, take_key
 from rendezvous.policy.pauses import Scope

@@ -7,7 +7,7 @@ from typing import Any
 
 from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.tasks import report as turns
-from rendezvous.ledger.tasks.guards import check_lease
+from rendezvous.ledger.tasks.assignee import check_lease
 from swarm.model import Refusal, Status
 
 __all__ = ["Bug", "plant"]

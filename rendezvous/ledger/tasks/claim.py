@@ -16,9 +16,9 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.ops import Assign, Assigned, Granted, TakeTurn, TurnResult
 from rendezvous.ledger.models.rows import TaskRow, task_body
 from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.assignee import is_live, not_found
 from rendezvous.ledger.tasks.cookies import attach_secrets
 from rendezvous.ledger.tasks.failures import expire
-from rendezvous.ledger.tasks.guards import is_live, not_found
 from rendezvous.ledger.tasks.report import TurnWork, renew_lease
 from rendezvous.ledger.tasks.scheduler import HELD_COUNTS, ReadyTasks
 from rendezvous.policy.pauses import check_paused

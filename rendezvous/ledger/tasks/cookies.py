@@ -18,7 +18,7 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, WorkerRef
 from rendezvous.ledger.models.rows import TaskRow, task_body
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.ledger.tasks.guards import check_lease, not_found
+from rendezvous.ledger.tasks.assignee import check_lease, not_found
 from rendezvous.ledger.tasks.request_options import COOKIE_WRITES, decrypted, encrypted, request_of
 from swarm.model import Refusal, TaskId
 from swarm.wire import MAX_COOKIES, REQUEST, Cookie, TaskBody

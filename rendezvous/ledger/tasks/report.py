@@ -24,8 +24,7 @@ from rendezvous.ledger.models.ops import (
 )
 from rendezvous.ledger.models.rows import TaskRow, WorkerRow
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.ledger.tasks.failures import fail, give_back, hand_over, lose_by_restart
-from rendezvous.ledger.tasks.guards import (
+from rendezvous.ledger.tasks.assignee import (
     check_lease,
     is_live,
     not_found,
@@ -33,6 +32,7 @@ from rendezvous.ledger.tasks.guards import (
     repeated_release,
     repeated_result,
 )
+from rendezvous.ledger.tasks.failures import fail, give_back, hand_over, lose_by_restart
 from rendezvous.ledger.tasks.quarantine import Report, clear_strikes, note_accepted, take_report
 from rendezvous.ledger.tasks.slow_hosts import look_at_leases, note_end
 from rendezvous.ledger.tasks.spot_checks import credit, keep_first, note_right, refute

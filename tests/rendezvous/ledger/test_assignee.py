@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from rendezvous.ledger.models.ops import DoneItem, FailedItem
 from rendezvous.ledger.models.rows import TaskRow
-from rendezvous.ledger.tasks.guards import (
+from rendezvous.ledger.tasks.assignee import (
     check_lease,
     is_live,
     lease_ended,
