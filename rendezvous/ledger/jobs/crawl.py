@@ -13,17 +13,9 @@ import msgspec
 import orjson
 
 from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.jobs.frontier.deduplication import key_of
 from rendezvous.ledger.jobs.frontier.guards import Trail
-from rendezvous.ledger.jobs.frontier.queue import (
-    BATCH_SIZE,
-    MODIFIED,
-    SINCE,
-    Frontier,
-    Link,
-    key_of,
-    load_rules,
-    open_frontier,
-)
+from rendezvous.ledger.jobs.frontier.queue import BATCH_SIZE, MODIFIED, SINCE, Frontier, Link, load_rules, open_frontier
 from rendezvous.ledger.jobs.frontier.visit import Visit
 from rendezvous.ledger.models.ops import ChangeRules, Follow
 from rendezvous.ledger.models.views import unpack
@@ -126,8 +118,8 @@ def look_back(tx: Transaction) -> bool:
 
 
 def _revisit(frontier: Frontier, urls: Iterable[str]) -> None:
-    unseen = {frontier.digest(url): url for url in urls}
-    for seen in frontier.look_up(unseen):
+    unseen = {frontier.duplicates.digest(url): url for url in urls}
+    for seen in frontier.duplicates.look_up(unseen):
         unseen.pop(seen.digest, None)
     frontier.admit([Link(url=url, digest=digest, trail=Trail(depth=1)) for digest, url in unseen.items()])
     frontier.save()

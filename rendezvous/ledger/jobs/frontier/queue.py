@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import cached_property, lru_cache
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import attrs
 import msgspec
@@ -13,13 +13,14 @@ import orjson
 from uuid_utils import uuid7
 
 from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.jobs.frontier.deduplication import PUT_NAME, DuplicateFilter
 from rendezvous.ledger.jobs.frontier.guards import Trail, type_quota
 from rendezvous.ledger.jobs.frontier.quotas import QuotaStore, kind_of
 from rendezvous.ledger.models.ops import PreparedTask, Submit
 from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.request_options import request_of
-from rendezvous.ledger.tasks.submit import dedupe_digest, submit
+from rendezvous.ledger.tasks.submit import submit
 from swarm.content.login import has_credentials
 from swarm.extract.actions import is_action_url, is_logout_url
 from swarm.model import Refusal
@@ -43,18 +44,6 @@ _CRAWL: Final = Sql("""
 _UPDATE_CRAWL: Final = Sql(
     "UPDATE crawls SET reached = :reached, pages = :pages, left_out = :left_out WHERE job = :job"
 )
-_SEEN: Final = Sql("""
-    SELECT dedupes.digest, dedupes.seq, TRUE, NULL FROM json_each(:digests) AS j
-    JOIN dedupes ON dedupes.digest = j.value
-    UNION ALL
-    SELECT crawl_names.digest, crawl_names.seq, FALSE, reason FROM json_each(:digests) AS j
-    JOIN crawl_names ON crawl_names.digest = j.value
-""")
-_PUT_NAME: Final = Sql("""
-    INSERT INTO crawl_names (digest, job, seq, url, reason, quota) VALUES (:digest, :job, :seq, :url, :reason, :quota)
-    ON CONFLICT (digest) DO UPDATE
-    SET seq = excluded.seq, url = excluded.url, reason = excluded.reason, quota = excluded.quota
-""")
 _DELETE_NAMES: Final = Sql("DELETE FROM crawl_names WHERE digest IN (SELECT value FROM json_each(:digests) AS j)")
 _PUT_TRAIL: Final = Sql("""
     INSERT INTO crawl_trails (digest, trail) VALUES (:digest, :trail)
@@ -65,15 +54,6 @@ _HELD: Final = Sql("""
     JOIN crawl_trails ON crawl_trails.digest = crawl_names.digest
     WHERE job = :job AND quota = :quota ORDER BY crawl_names.digest LIMIT :most
 """)
-
-
-class Seen(NamedTuple):
-    """A URL or digest that a crawl has met: a task's URL, a name of a fetched page, or a skipped link."""
-
-    digest: str
-    seq: int
-    is_task: bool
-    skipped: str | None
 
 
 @attrs.frozen(kw_only=True)
@@ -89,14 +69,6 @@ class Link:
     awaits: str | None = None
     #: The reason for which it is currently stored as skipped.
     skipped: str | None = None
-
-
-def key_of(job: str, name: str) -> str:
-    """Return the dedupe key of a URL, or of another name of a page, in a crawl. Parameter order is ignored."""
-    if "&" in name:
-        head, mark, query = name.partition("?")
-        name = head + mark + "&".join(sorted(query.split("&"), key=lambda pair: pair.partition("=")[0]))
-    return f"job:{job}:url:{name}"
 
 
 @lru_cache(maxsize=256)
@@ -125,18 +97,10 @@ class Frontier:
         self.spec: Mapping[str, Any] = self.body.get("spec", {})
         self.trail = msgspec.json.decode(trail or "{}", type=Trail)
         self.rules, self.scope = load_rules(self._rules, self._reached)
+        self.duplicates = DuplicateFilter(tx, task, self._skips)
         self.quotas = QuotaStore(tx, task.job)
         #: New tasks expire with this one, so that the crawl has one deadline.
         self.expires_at = task.expires_at
-
-    def digest(self, name: str) -> str:
-        """Return the stored form of a URL or page name."""
-        return dedupe_digest(self.task.owner, key_of(self.task.job_id, name))
-
-    def look_up(self, digests: Iterable[str]) -> list[Seen]:
-        """Find the digests that the crawl has met."""
-        wanted = list(digests)
-        return [Seen(*columns) for columns in self.tx.db.rows(_SEEN, digests=wanted)] if wanted else []
 
     def is_enabled(self, guard: CrawlGuard) -> bool:
         """Check whether a guard is on."""
@@ -149,21 +113,18 @@ class Frontier:
             self._reached = orjson.dumps([*reached, url]).decode()
             self.rules, self.scope = load_rules(self._rules, self._reached)
 
-    def add_names(self, owners: Mapping[str, int], replaced: Iterable[str]) -> None:
-        """Store page names with their tasks. ``replaced`` has the reasons of the skipped links that they overwrite."""
-        self._skips.subtract(replaced)
-        self._write(_PUT_NAME, [(digest, self.task.job, seq, None, None, None) for digest, seq in owners.items()])
-
     def add_problems(self, problems: Mapping[str, str]) -> None:
         """Record unreadable links and link lists. They have their own keys, since the URL may also have a task."""
         new = {
-            self.digest(f"problem {url}"): url for url in problems if problems[url] in PROBLEMS and url.isprintable()
+            self.duplicates.digest(f"problem {url}"): url
+            for url in problems
+            if problems[url] in PROBLEMS and url.isprintable()
         }
-        for seen in self.look_up(new):
+        for seen in self.duplicates.look_up(new):
             del new[seen.digest]
         self._skips.update(problems[url] for url in new.values() if problems[url] != DEFAULT_SITEMAP)
         job, seq = self.task.job, self.task.seq
-        self._write(_PUT_NAME, [(digest, job, seq, url, problems[url], None) for digest, url in new.items()])
+        self._write(PUT_NAME, [(digest, job, seq, url, problems[url], None) for digest, url in new.items()])
 
     def admit(self, links: Sequence[Link]) -> int:
         """Queue each link or record why not; return the number queued."""
@@ -263,7 +224,7 @@ class Frontier:
         if released := [link.digest for link in queued if link.skipped]:
             self.tx.db.run(_DELETE_NAMES, digests=released)
         job, seq = self.task.job, self.task.seq
-        self._write(_PUT_NAME, [(link.digest, job, seq, link.url, str(reason), key) for link, reason, key in skips])
+        self._write(PUT_NAME, [(link.digest, job, seq, link.url, str(reason), key) for link, reason, key in skips])
         self._write(
             _PUT_TRAIL, [(link.digest, msgspec.json.encode(link.trail).decode()) for link in (*queued, *skipped)]
         )

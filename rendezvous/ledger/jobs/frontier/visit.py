@@ -12,21 +12,18 @@ from typing import Final
 import attrs
 from msgspec.structs import replace
 
-from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.jobs.frontier import guards
 from rendezvous.ledger.jobs.frontier.guards import Trail
-from rendezvous.ledger.jobs.frontier.queue import Frontier, Link, Seen
+from rendezvous.ledger.jobs.frontier.queue import Frontier, Link
 from rendezvous.ledger.jobs.frontier.quotas import Quota, kind_of
 from rendezvous.ledger.models.ops import Follow
-from rendezvous.ledger.models.rows import TaskRow
 from swarm.errors import MalformedInput
-from swarm.model import DISCARDED, TERMINAL, Status, TaskId
+from swarm.model import TERMINAL, TaskId
 from swarm.urls.scope import folded, strip_visitor_parameters
 from swarm.urls.skips import Skip
 
 #: These skips depend on the linking page, so a link from another page may still be followed.
 _RECONSIDERED: Final = frozenset({Skip.NOFOLLOW, Skip.DEPTH, Skip.TRAP})
-_UNARCHIVED: Final = Sql("SELECT seq FROM json_each(:seqs) AS j JOIN tasks ON tasks.seq = j.value ORDER BY seq")
 
 
 class Visit:
@@ -34,6 +31,7 @@ class Visit:
 
     def __init__(self, frontier: Frontier, report: Follow) -> None:
         self._frontier = frontier
+        self._duplicates = frontier.duplicates
         self._report = report
         self._url: str = frontier.body["urls"][0]
         self._depth: int = frontier.spec.get("depth", 0)
@@ -54,7 +52,7 @@ class Visit:
             elif frontier.scope.refuses_redirect(self._final_url):
                 self._record_rejected_target()
                 return frontier.task.id
-        original = self._find_original()
+        original = self._duplicates.find_original(report, self._final_url)
         self._verify_guesses(is_duplicate=original is not None)
         frontier.add_problems(report.problems)
         is_productive, is_repetition = self._evaluate_content()
@@ -63,47 +61,10 @@ class Visit:
 
     def _record_rejected_target(self) -> None:
         """Store the redirect target as skipped by this task, so that ``swarm why`` can tell that it was requested."""
-        digest = self._frontier.digest(self._final_url)
-        reasons = [entry.skipped for entry in self._frontier.look_up([digest])]
+        digest = self._duplicates.digest(self._final_url)
+        reasons = [entry.skipped for entry in self._duplicates.look_up([digest])]
         if all(reasons):
             self._frontier.admit([self._link(digest, self._final_url, next(iter(reasons), None))])
-
-    def _find_original(self) -> TaskRow | None:
-        """Return the task that already has this page, or register the page's names.
-
-        A canonical or stripped URL merges a page only with the page at that URL, and only if their outlines match. Two
-        pages that merely name the same canonical URL stay apart: many sites name their home page everywhere.
-        """
-        frontier, report = self._frontier, self._report
-        names = [frontier.digest(name) for name in report.names]
-        wanted, offered, own_page = list(names), list(names), []
-        if report.names and (outline := report.fingerprint.outline):
-            url = report.names[0]
-            targets = {report.fingerprint.canonical or url, self._final_url} - {url}
-            own_page = [frontier.digest(f"page {outline} {url}")]
-            wanted += map(frontier.digest, [f"copy {outline} {url}", *(f"page {outline} {to}" for to in targets)])
-            offered += [*own_page, *(frontier.digest(f"copy {outline} {to}") for to in targets)]
-        seen = frontier.look_up({*wanted, *offered})
-        original = self._first_holder([entry for entry in seen if entry.digest in wanted and not entry.skipped])
-        # A duplicate must not own names, or two pages could each give way to the other.
-        owners = dict.fromkeys(own_page, original.seq) if original else dict.fromkeys(offered, frontier.task.seq)
-        for entry in seen:
-            if not entry.is_task and not entry.skipped:
-                owners.pop(entry.digest, None)
-        frontier.add_names(owners, (entry.skipped for entry in seen if entry.skipped and entry.digest in owners))
-        return original
-
-    def _first_holder(self, matches: Sequence[Seen]) -> TaskRow | None:
-        """Pick the first task that has fetched the page. One that only has its URL may still fail or be redirected."""
-        task = self._frontier.task
-        reported = {entry.seq for entry in matches if not entry.is_task}
-        others = list({entry.seq for entry in matches} - {task.seq})
-        for other in self._frontier.tx.select(_UNARCHIVED, seqs=others) if others else ():
-            if other.job != task.job or other.reason in DISCARDED:
-                continue
-            if other.status is Status.COMPLETED or (other.seq in reported and other.status not in TERMINAL):
-                return other
-        return None
 
     def _verify_guesses(self, *, is_duplicate: bool) -> None:
         """Compare the response with what its URL suggested about its type and its parameters."""
@@ -125,7 +86,7 @@ class Visit:
         trail = frontier.trail
         text, outline = f"news {report.text}", f"outline {report.fingerprint.outline or report.text}"
         rows = {f"rows {digest}" for digest in report.fingerprint.rows or [report.rows] if digest}
-        known = self._register({text, outline, *rows} if rows else {text})
+        known = self._duplicates.register({text, outline, *rows} if rows else {text})
         if not rows <= known:
             is_new, is_productive = True, text not in known or not report.fingerprint.echoes_url
         else:  # different items may have equal rows, but on another view of a list they are the same items
@@ -185,14 +146,14 @@ class Visit:
     def _find_revisits(self, links: Sequence[str]) -> set[str]:
         """Select the links by which this view of a list passes its state to items that another view linked first."""
         carriers = guards.find_carriers(links) if self._frontier.trail.is_view else {}
-        known = self._register(f"path {path}" for path in carriers.values())
+        known = self._duplicates.register(f"path {path}" for path in carriers.values())
         return {link for link, path in carriers.items() if f"path {path}" in known}
 
     def _find_awaited(self, originals: Iterable[str]) -> dict[str, str]:
         """Map each original URL to the digest of its stripped URL, unless that has been fetched or has failed."""
         frontier = self._frontier
-        digests = {url: frontier.digest(strip_visitor_parameters(url)) for url in originals}
-        seen = [entry for entry in frontier.look_up(set(digests.values())) if not entry.skipped]
+        digests = {url: self._duplicates.digest(strip_visitor_parameters(url)) for url in originals}
+        seen = [entry for entry in self._duplicates.look_up(set(digests.values())) if not entry.skipped]
         ended = {
             task.seq
             for task in frontier.tx.tasks([entry.seq for entry in seen if entry.is_task])
@@ -210,7 +171,7 @@ class Visit:
         self._frontier.quotas.load([chain])
         self._frontier.quotas.use(chain)
         words, distances = guards.describe_steps(self._final_url, links)
-        if is_repetition and self._register({f"steps {template} {words} {distances}"}):
+        if is_repetition and self._duplicates.register({f"steps {template} {words} {distances}"}):
             # Generated series take the same step every time, while hand-made links spread over many quotas.
             return [chain, Quota.ECHO.key(f"{loop} {sorted(set(map(abs, distances)))}")]
         return [chain]
@@ -220,31 +181,17 @@ class Visit:
         prefix = f"value {self._final_url.partition('?')[0]} "
         pairs = (pair for link in links for pair in guards.changed_parameters(self._final_url, link))
         names = {prefix + pair for pair in guards.split_values(pairs)}
-        return {name.removeprefix(prefix) for name in self._register(names)}
-
-    def _register(self, names: Iterable[str]) -> set[str]:
-        """Record names for this task; return those that another task had first."""
-        frontier = self._frontier
-        digests = {frontier.digest(name): name for name in names}
-        owners = {entry.digest: entry.seq for entry in frontier.look_up(digests)}
-        frontier.add_names({digest: frontier.task.seq for digest in digests if digest not in owners}, ())
-        return {digests[digest] for digest, seq in owners.items() if seq != frontier.task.seq}
+        return {name.removeprefix(prefix) for name in self._duplicates.register(names)}
 
     def _unseen_links(self, urls: Iterable[str]) -> list[Link]:
-        """Select the URLs that are new, or were skipped for a reason that may not apply to this page."""
-        candidates: dict[str, str] = {}
-        for url in urls:
-            candidates.setdefault(self._frontier.digest(url), url)
-        limit = self._frontier.rules.depth
-        can_follow = limit is None or self._depth < limit
-        skipped = {}
-        for entry in self._frontier.look_up(candidates):
-            is_nofollow = candidates.get(entry.digest) in self._nofollow and not self._frontier.rules.follow_nofollow
-            if entry.skipped in _RECONSIDERED and can_follow and not is_nofollow:
-                skipped[entry.digest] = entry.skipped
-            else:
-                candidates.pop(entry.digest, None)
-        return [self._link(digest, url, skipped.get(digest)) for digest, url in candidates.items()]
+        unseen = self._duplicates.filter_links(urls, reconsider=self._should_reconsider)
+        return [self._link(digest, url, skipped) for digest, url, skipped in unseen]
+
+    def _should_reconsider(self, url: str, reason: str) -> bool:
+        """Check whether a link was skipped for a reason that may not apply to this page."""
+        rules = self._frontier.rules
+        is_nofollow = url in self._nofollow and not rules.follow_nofollow
+        return reason in _RECONSIDERED and not is_nofollow and (rules.depth is None or self._depth < rules.depth)
 
     def _link(self, digest: str, url: str, skipped: str | None) -> Link:
         stripped = strip_visitor_parameters(url)
