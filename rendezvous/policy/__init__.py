@@ -1,5 +1,6 @@
-"""Pure rules: may this worker have this task now, for how long, and what follows a failure. Grant or Refusal.
+"""Scheduling policy as pure functions: eligibility, rate limits, lease durations and retries.
 
-Nothing here knows SQL, HTTP or a clock: ``now`` (ledger time, seconds) and ``rng`` come in as arguments. A ``worker``
-is the ledger's number of it, a ``host`` the name of a site; a refusal is None where nothing speaks against it.
+These modules use no SQL, HTTP or clock. The ledger time in seconds (``now``) and randomness (``rng``) are arguments. By
+convention, ``worker`` is a worker's number in the ledger and ``host`` is a host name. An eligibility check returns a
+``Refusal``, or None if it passes.
 """

@@ -1,10 +1,11 @@
-"""Which worker has this profile, this session? What a site knows of a visitor stays where it began.
+"""Worker affinity for profiles and sessions, so that a site keeps seeing the same visitor.
 
-A *profile* is a named context that a worker's owner set up (the worker says so by the label ``profile:NAME``): its
-cookies never leave that worker, nor travel with a task that is given to another. It matures with its first accepted
-tasks, which come one a while; then it is ready; after several challenges it is retired, for good. A *session* is begun
-by whoever is granted its first task, and its other tasks keep to that worker while it is in use; its name is its
-owner's: two requesters may each have a session "shop".
+A *profile* is a named context that a worker's owner sets up and advertises with the label ``profile:NAME``. Its cookies
+never leave that worker. A new profile is *maturing* and gets tasks at a reduced rate. It becomes *ready* once enough of
+them are accepted, and is permanently *retired* after several challenges.
+
+A *session* is bound to the worker that gets its first task, for as long as it remains in use. Session names are scoped
+to the requester, so two requesters can each have a session called "shop".
 """
 
 from __future__ import annotations
@@ -16,25 +17,25 @@ import attrs
 
 from swarm.model import Refusal, RefusalCode
 
-#: So many accepted tasks make a profile ready …
+#: A profile is ready after this many accepted tasks.
 MATURE_AFTER: Final = 10
-#: … until then it gets one in so long, seconds.
+#: The minimum interval between the tasks of a maturing profile.
 MATURING_PACE_S: Final = 60.0
-#: So many challenges retire it.
+#: A profile is retired after this many challenges.
 RETIRED_AFTER: Final = 3
-#: A session that nothing was granted of for so long may begin anew elsewhere, seconds.
+#: A session that has had no grant for this long may restart on another worker.
 SESSION_KEPT_S: Final = 3_600.0
 
 
 class ContextKind(enum.StrEnum):
-    """What keeps tasks together."""
+    """The type of context that binds tasks to a worker."""
 
     PROFILE = "profile"
     SESSION = "session"
 
 
 class ProfileState(enum.StrEnum):
-    """How far a profile is."""
+    """The life cycle stage of a profile."""
 
     MATURING = "maturing"
     READY = "ready"
@@ -43,13 +44,13 @@ class ProfileState(enum.StrEnum):
 
 @attrs.frozen(kw_only=True)
 class Context:
-    """A profile or session that was begun.
+    """A profile or session that has been used.
 
     Args:
-        worker: who has it (the ledger's number).
-        used_at: when a task of it was last granted, ledger seconds.
-        accepted: how many tasks of it were accepted.
-        challenges: how often a site turned it away.
+        worker: the worker that it is bound to.
+        used_at: the time of its last grant.
+        accepted: the number of accepted tasks.
+        challenges: the number of times that a site blocked it.
     """
 
     worker: int
@@ -59,12 +60,15 @@ class Context:
 
 
 def session_of(owner: str | None, name: str | None) -> str | None:
-    """What a session is kept under: no owner's name has a line break. Tasks of long ago have no owner here."""
+    """Return the storage key of a session.
+
+    The key is unambiguous because owner names cannot contain a newline. Tasks from older releases have no owner.
+    """
     return name if name is None or owner is None else f"{owner}\n{name}"
 
 
 def state_of(context: Context | None) -> ProfileState:
-    """How far a profile is; one that was never used is maturing."""
+    """Return a profile's state. An unused profile is maturing."""
     if context is None:
         return ProfileState.MATURING
     if context.challenges >= RETIRED_AFTER:
@@ -73,14 +77,14 @@ def state_of(context: Context | None) -> ProfileState:
 
 
 def challenged(context: Context) -> Context:
-    """The context after a site turned it away once more."""
+    """Return the context with one more challenge counted."""
     return attrs.evolve(context, challenges=context.challenges + 1)
 
 
 def check_profile(name: str, context: Context | None, worker: int, *, now: float) -> Refusal | None:
-    """Refuse a profile that is at another worker, is retired, or matures and had a task a moment ago.
+    """Reject a profile that is retired, is bound to another worker, or is maturing and was just used.
 
-    Its context is None before its first task.
+    ``context`` is None until the profile's first task.
     """
     if context is None:
         return None
@@ -88,31 +92,31 @@ def check_profile(name: str, context: Context | None, worker: int, *, now: float
     if state is ProfileState.RETIRED:
         return Refusal(
             RefusalCode.PROFILE_RETIRED,
-            f"the profile {name} was turned away {context.challenges} times and is retired: use another name",
+            f"profile {name} was retired after being blocked {context.challenges} times; use another name",
             details={"profile": name, "challenges": context.challenges},
         )
     if context.worker != worker:
-        return Refusal(RefusalCode.PROFILE, f"the profile {name} is another worker's, and never leaves it")
-    left_s = context.used_at + MATURING_PACE_S - now
-    if state is ProfileState.MATURING and left_s > 0:
+        return Refusal(RefusalCode.PROFILE, f"profile {name} is permanently bound to another worker")
+    remaining_s = context.used_at + MATURING_PACE_S - now
+    if state is ProfileState.MATURING and remaining_s > 0:
         return Refusal(
             RefusalCode.PROFILE_MATURING,
-            f"the profile {name} is maturing ({context.accepted} of {MATURE_AFTER} tasks accepted): one task in "
-            f"{MATURING_PACE_S:.0f} s, the next in {left_s:.0f} s",
-            retry_after_s=left_s,
+            f"profile {name} is maturing ({context.accepted} of {MATURE_AFTER} tasks accepted) and is "
+            f"limited to one task every {MATURING_PACE_S:.0f} s; next task in {remaining_s:.0f} s",
+            retry_after_s=remaining_s,
             details={"profile": name, "accepted": context.accepted},
         )
     return None
 
 
 def check_session(name: str, context: Context | None, worker: int, *, now: float) -> Refusal | None:
-    """Refuse a session that another worker began and that is in use; its context is None before its first task."""
+    """Reject a session that is in use on another worker. ``context`` is None until the session's first task."""
     if context is None or context.worker == worker or now - context.used_at >= SESSION_KEPT_S:
         return None
-    left_s = context.used_at + SESSION_KEPT_S - now
+    remaining_s = context.used_at + SESSION_KEPT_S - now
     return Refusal(
         RefusalCode.SESSION_ELSEWHERE,
-        f"another worker began the session {name}: its tasks stay there while it is used",
-        retry_after_s=left_s,
+        f"session {name} is bound to another worker while it is in use",
+        retry_after_s=remaining_s,
         details={"session": name},
     )

@@ -1,7 +1,7 @@
-"""How much may a worker hold at once? A newcomer little, and more with each piece of accepted work.
+"""Claim budgets, which limit the number of tasks that a worker may hold at once.
 
-The budget doubles whenever as much was accepted as it is; it is halved when leases run out. So a newcomer that takes
-everything and does nothing holds sixteen tasks once, then eight, then four; one that works is soon without a limit.
+A budget of n doubles after n accepted tasks, and is halved when leases expire. A new worker that claims tasks and never
+runs them gets 16, then 8, then 4. A productive worker soon has no effective limit.
 """
 
 from __future__ import annotations
@@ -10,29 +10,28 @@ from typing import Final
 
 from swarm.model import Refusal, RefusalCode
 
-#: DESIGN §8: "newcomer's budget 16".
 NEWCOMER_BUDGET: Final = 16
-#: As much as a turn may say of what it holds: beyond that a budget limits nobody.
+#: A poll cannot list more leases than this, so a larger budget would have no effect.
 MOST: Final = 512
 FEWEST: Final = 1
 
 
 def grown(budget: int, accepted: int) -> int:
-    """The budget after so many accepted tasks since it last changed; the same where they aren't enough."""
+    """Return the new budget, given the number of tasks accepted since it last changed."""
     return min(2 * budget, MOST) if accepted >= budget else budget
 
 
 def shrunk(budget: int) -> int:
-    """The budget after leases ran out."""
+    """Return the new budget after leases expired."""
     return max(budget // 2, FEWEST)
 
 
 def check_budget(held: int, budget: int | None) -> Refusal | None:
-    """Refuse a worker that holds as much as it may; a budget of None is no limit."""
+    """Reject a worker that has used up its budget. None means unlimited."""
     if budget is None or held < budget:
         return None
     return Refusal(
         RefusalCode.CLAIM_BUDGET,
-        f"this worker holds {held} tasks and may hold {budget}: the more of its work is accepted, the more it may",
+        f"this worker holds {held} tasks and its limit is {budget}; the limit grows as its results are accepted",
         details={"held": held, "budget": budget},
     )

@@ -1,9 +1,9 @@
-"""How much should be locked for a worker on its channel? Pure.
+"""The amount of collateral to lock in a worker's payment channel.
 
-What the root locks can't be taken back for a day, so a newcomer gets little, and one that works gets more: the money
-for as many tasks as its claim budget lets it hold (``budget``), or for several times what it has earned, but never for
-more than its job still has. A channel is topped up once half of the budget's worth is used. So funding costs a few
-transactions in a worker's first hundreds of tasks, not one a task, and hardly any later.
+The root cannot reclaim locked funds for a day, so it locks little for a new worker and more for a productive one. The
+target covers the worker's claim budget or a multiple of its earnings, whichever is larger, but never more than the
+job's remaining tasks. A channel is topped up when less than half a budget's worth remains. Funding therefore takes a
+few transactions during a worker's first few hundred tasks, and very few after that.
 """
 
 from __future__ import annotations
@@ -13,27 +13,27 @@ from typing import Final
 from rendezvous.policy.budget import MOST
 from swarm.model import Wei
 
-#: Tasks that are paid for ahead where the operator sets no claim budget.
+#: The number of tasks to prefund if claim budgets are disabled.
 AHEAD_WITHOUT_BUDGET: Final = 16
-#: So many times as much as a worker has earned may be locked for it, up to the worth of the largest claim budget: the
-#: least that funds a worker twice within its first 200 tasks, at 10,000 gas for each further time.
+#: Collateral may reach this multiple of a worker's earnings, up to the value of the largest claim budget. This is the
+#: smallest factor that covers a worker's first 200 tasks with two deposits. Each further deposit costs 10,000 gas.
 TIMES_EARNED: Final = 20
-#: A channel is topped up when less than one in so many of the tasks that are paid for ahead is left.
+#: A channel is topped up when less than 1/n of the prefunded tasks remain.
 REFILL_BELOW_ONE_IN: Final = 2
 
 
 def collateral_target_wei(*, owed_wei: Wei, held_wei: Wei, budget: int, reward_wei: Wei, live: int) -> Wei | None:
-    """What a channel should hold in all, what was paid from it included.
+    """Return the total that a channel should be funded with, including past payouts.
 
     Args:
-        owed_wei: all that the worker ever earned on it.
-        held_wei: what is locked on it, or asked for, and was ever paid from it.
-        budget: how many tasks the worker may hold.
-        reward_wei: of its newest task: the next ones are taken to be like it.
-        live: how many tasks of that job may still be done.
+        owed_wei: the worker's cumulative earnings on the channel.
+        held_wei: the sum of locked funds, requested deposits and past payouts.
+        budget: the worker's claim budget.
+        reward_wei: the reward of its latest task, used as the estimate for the next ones.
+        live: the number of unfinished tasks in that job.
 
     Returns:
-        None where it holds enough.
+        The new total, or None if the channel needs no top-up.
     """
     if held_wei >= owed_wei + min(budget, live) * reward_wei // REFILL_BELOW_ONE_IN:
         return None

@@ -1,8 +1,8 @@
-"""Which network does a worker come from, and what does that mean for a site?
+"""Rules based on the network that a worker connects from.
 
-A *prefix* stands for one operator's network, as a site would see it: a /24 of IPv4, a /48 of IPv6. A worker and its
-prefix are flagged apart: one that moves to another network stays flagged, and its old neighbours aren't, unless several
-of them got into quarantine. A worker whose address isn't known has no prefix: nothing follows from it.
+A *prefix* approximates one network as a site sees it: a /24 in IPv4 or a /48 in IPv6. Workers and prefixes are tracked
+separately. A quarantined worker stays quarantined if it changes networks, and its prefix is flagged only if several
+workers in it are quarantined. These rules do not apply to a worker whose IP address is unknown.
 """
 
 from __future__ import annotations
@@ -15,29 +15,28 @@ import attrs
 
 from swarm.model import Refusal, RefusalCode
 
-#: DESIGN §8: "egress prefix /24 and /48".
 IPV4_BITS: Final = 24
 IPV6_BITS: Final = 48
-#: So many workers of a prefix in quarantine on a host at once say that it is the network, not the worker.
+#: If this many workers in a prefix are quarantined on a host at once, the host is assumed to block the network.
 FLAGGED_AFTER: Final = 2
 
 
 @attrs.frozen(kw_only=True)
 class Flag:
-    """What is held against a prefix on a host.
+    """A temporary exclusion of a prefix from a host.
 
     Args:
-        until: ledger time, seconds.
-        why: a sentence for the operator.
+        until: the ledger time at which it expires.
+        why: an explanation for the operator.
     """
 
     until: float
     why: str
 
 
-@functools.lru_cache(maxsize=4096)  # many workers call from few addresses, again and again
+@functools.lru_cache(maxsize=4096)  # the same few addresses recur in every poll
 def prefix_of(address: str | None) -> str | None:
-    """The prefix of an address; None where it isn't one."""
+    """Return the prefix of an IP address, or None if the address is invalid."""
     try:
         parsed = ipaddress.ip_address((address or "").partition("%")[0])
     except ValueError:
@@ -49,28 +48,28 @@ def prefix_of(address: str | None) -> str | None:
 
 
 def differs(one: str | None, other: str | None) -> bool:
-    """Whether two prefixes are known to be of different networks."""
+    """Return whether both prefixes are known and different."""
     return one is not None and other is not None and one != other
 
 
 def check_egress(flag: Flag | None, host: str, prefix: str | None, *, now: float) -> Refusal | None:
-    """Refuse a worker whose network (its prefix) is flagged on this host."""
+    """Reject a worker whose network is flagged on this host."""
     if flag is None or flag.until <= now:
         return None
     return Refusal(
         RefusalCode.EGRESS_FLAGGED,
-        f"the network {prefix} is kept off {host} for {flag.until - now:.0f} s more: {flag.why}",
+        f"network {prefix} is excluded from {host} for another {flag.until - now:.0f} s: {flag.why}",
         retry_after_s=flag.until - now,
         details={"host": host, "prefix": prefix},
     )
 
 
 def check_apart(host: str, prefix: str | None, *, crowded: bool) -> Refusal | None:
-    """Refuse a second worker of one network (``crowded``) on a host where the operator wants them apart."""
+    """Reject a worker if the host has an anti-affinity rule and its network is already busy there (``crowded``)."""
     if not crowded:
         return None
     return Refusal(
         RefusalCode.PREFIX_TAKEN,
-        f"another worker of the network {prefix} has a task of {host}, where one at a time is wanted",
+        f"{host} is limited to one worker per network, and another worker in {prefix} has a task there",
         details={"host": host, "prefix": prefix},
     )

@@ -1,7 +1,7 @@
-"""May this worker have a task of this demand on this host now?
+"""Eligibility of a worker for a task.
 
-A *demand* is what a set of tasks asks of a worker: kind, requirements, and whom they pass over. All tasks of one demand
-and one host stand in one line, so one answer serves the whole line. ``why`` and the grants run this same code.
+Tasks with the same requirements and host share a host queue, so one decision covers the whole queue. Both the scheduler
+and ``swarm why`` call ``decide``.
 """
 
 from __future__ import annotations
@@ -26,31 +26,31 @@ from swarm.wire import Requires
 
 
 class WorkerFacts(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """What a worker said it is; a value of the ledger's (``ledger.values``)."""
+    """The capabilities that a worker advertises."""
 
     kinds: frozenset[str] = frozenset()
     labels: frozenset[str] = frozenset()
     region: str | None = None
     versions: dict[str, str] = {}
-    #: The network that its calls come from, as the door sees it (``egress.prefix_of``).
+    #: The network that the API server sees it connect from (see ``egress.prefix_of``).
     prefix: str | None = None
-    #: How many tasks it runs at once; 0 where it never said.
+    #: The number of tasks that it runs concurrently, or 0 if unknown.
     slots: int = 0
 
 
 @attrs.frozen(kw_only=True)
 class Demand:
-    """What a set of tasks asks of a worker.
+    """The conditions that a worker must meet to run a group of tasks.
 
     Args:
-        tier: the share of the capacity that they belong to.
-        kind: what runs them.
-        requires: what the requester asks of the worker.
-        owner: whose tasks they are, where they name a session; None where they don't.
-        passed_over: workers that lost these tasks lately (the ledger's numbers of them).
-        suspect: these tasks may be what ended their workers (``retry.is_suspect``).
-        careful: they were taken from a worker in quarantine (``records.check_careful``).
-        parked: their jobs are paused; they stand aside, so that they aren't in the way of others.
+        tier: the capacity tier.
+        kind: the task kind, which selects the executor.
+        requires: the requester's constraints.
+        owner: the requester if the tasks use a session, otherwise None.
+        passed_over: workers that recently lost these tasks.
+        suspect: the tasks may have crashed their workers (see ``retry.is_suspect``).
+        careful: the tasks were requeued from a quarantined worker (see ``check_careful``).
+        parked: the tasks belong to paused jobs, and were set aside so that they do not block other tasks.
     """
 
     tier: str
@@ -64,39 +64,39 @@ class Demand:
 
     @property
     def has_context(self) -> bool:
-        """Whether it names a profile or a session."""
+        """True if the tasks use a profile or a session."""
         return self.requires.profile is not None or self.requires.session is not None
 
     @property
     def session(self) -> str | None:
-        """What the session that it names is kept under: each owner has names of its own (``contexts.session_of``)."""
+        """The storage key of the session, scoped to its owner."""
         return session_of(self.owner, self.requires.session)
 
 
 @attrs.frozen(kw_only=True)
 class Contexts:
-    """What is known of the profile and the session that a demand names; None before their first tasks."""
+    """The state of a task's profile and session. Each is None until its first use."""
 
     profile: Context | None = None
     session: Context | None = None
 
 
-class Candidate(msgspec.Struct, frozen=True, kw_only=True, gc=False):  # one a grant: made in a fifth of attrs' time
-    """A worker that asks for a task of a host, and what is known of it there.
+class Candidate(msgspec.Struct, frozen=True, kw_only=True, gc=False):  # built per grant; 5x faster than attrs
+    """A worker that is being considered for a task, and its status on the task's host.
 
     Args:
-        number: the ledger's number of it.
-        facts: what it said it is.
-        record: what is held against it on the host.
-        flag: what is held against its network on the host.
-        troubled: how many hosts it is kept off now.
-        crowded: see ``egress.check_apart``.
-        proven: whether some of its work was ever accepted.
-        held: how many tasks it holds.
-        budget: how many it may hold; None is no limit.
+        number: its number in the ledger.
+        facts: its advertised capabilities.
+        record: its strikes and quarantines on the host.
+        flag: the exclusion of its network from the host, if any.
+        troubled: the number of hosts that it is currently excluded from.
+        crowded: see ``check_apart``.
+        proven: at least one of its results has been accepted.
+        held: the number of tasks that it holds.
+        budget: its claim budget, or None if unlimited.
         holds_suspect: see ``check_suspect``.
-        slow_held: how many tasks of slow hosts it holds (``slow_hosts``).
-        others: whether it could have work of a host that isn't slow, now or soon.
+        slow_held: the number of tasks that it holds for slow hosts.
+        others: work for a host that is not slow is available to it now or soon.
     """
 
     number: int
@@ -115,12 +115,12 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True, gc=False):  # one a g
 
 @attrs.frozen(kw_only=True)
 class Rules:
-    """What the operator said that holds for the whole swarm.
+    """Swarm-wide rules set by the operator.
 
     Args:
-        pauses: what is paused.
-        approved: the pinned versions by name; a name that isn't there is free.
-        hours: when workers of a region work; a region that isn't there works at any time.
+        pauses: the active pauses.
+        approved: the pinned versions per component. Unlisted components may have any version.
+        hours: the working hours per region. Unlisted regions work at any time.
     """
 
     pauses: Pauses = attrs.field(factory=Pauses)
@@ -129,25 +129,25 @@ class Rules:
 
 
 def check_demand(demand: Demand, facts: WorkerFacts) -> Refusal | None:
-    """Refuse a worker that can't run the kind, or lacks what is required."""
+    """Reject a worker that does not support the task's kind or does not meet its requirements."""
     if demand.kind not in facts.kinds:
-        return Refusal(RefusalCode.KIND_UNSUPPORTED, f"this worker doesn't run tasks of the kind {demand.kind}")
+        return Refusal(RefusalCode.KIND_UNSUPPORTED, f"this worker does not support tasks of kind {demand.kind}")
     profile = demand.requires.profile
     if profile is not None and f"profile:{profile}" not in facts.labels:
-        return Refusal(RefusalCode.PROFILE, f"the task is of the profile {profile}, which this worker doesn't have")
-    missing = _missing(demand.requires, facts)
+        return Refusal(RefusalCode.PROFILE, f"the task requires profile {profile}, which this worker does not have")
+    missing = _find_unmet(demand.requires, facts)
     if missing is not None:
-        return Refusal(RefusalCode.REQUIRES_UNMET, f"the task asks for {missing}, which this worker doesn't have")
+        return Refusal(RefusalCode.REQUIRES_UNMET, f"the task requires {missing}, which this worker does not have")
     return None
 
 
-def _missing(requires: Requires, facts: WorkerFacts) -> str | None:
-    """The first requirement that isn't met; profiles and sessions have rules of their own (``contexts.py``)."""
+def _find_unmet(requires: Requires, facts: WorkerFacts) -> str | None:
+    """Describe the first unmet requirement. Profiles and sessions are checked in ``affinity``."""
     if requires.region is not None and requires.region != facts.region:
-        return f"the region {requires.region}"
+        return f"region {requires.region}"
     for label in requires.labels:
         if label not in facts.labels:
-            return f"the label {label}"
+            return f"label {label}"
     for name, version in requires.versions.items():
         if facts.versions.get(name) != version:
             return f"{name} {version}"
@@ -155,7 +155,7 @@ def _missing(requires: Requires, facts: WorkerFacts) -> str | None:
 
 
 def check_contexts(demand: Demand, contexts: Contexts, worker: int, *, now: float) -> Refusal | None:
-    """Refuse a profile or session that isn't this worker's to use now."""
+    """Reject a worker that may not use the task's profile or session right now."""
     profile, session = demand.requires.profile, demand.requires.session
     refusal = None if profile is None else check_profile(profile, contexts.profile, worker, now=now)
     if refusal is None and session is not None:
@@ -164,24 +164,27 @@ def check_contexts(demand: Demand, contexts: Contexts, worker: int, *, now: floa
 
 
 def check_passed_over(demand: Demand, worker: int, *, another: bool) -> Refusal | None:
-    """Refuse a worker that lost the task lately, while another live one that isn't passed over could run it."""
+    """Reject a worker that recently lost the task, if another live worker could run it instead.
+
+    A task that was requeued from quarantine does not go back to the same worker even if there is no other.
+    """
     if worker not in demand.passed_over or not (another or demand.careful):
         return None
     return Refusal(
         RefusalCode.PASSED_OVER,
-        f"this worker had the task before; others are asked first for up to {PASSED_OVER_S / 60:.0f} min",
+        f"this worker already tried the task; other workers are preferred for up to {PASSED_OVER_S / 60:.0f} min",
         retry_after_s=PASSED_OVER_S,
     )
 
 
 def check_suspect(demand: Demand, *, holds_suspect: bool) -> Refusal | None:
-    """Refuse a task that may have ended its workers to one that holds such a task already."""
+    """Allow a worker only one task at a time that is suspected of crashing workers."""
     if not (demand.suspect and holds_suspect):
         return None
     return Refusal(
         RefusalCode.SUSPECT_HELD,
-        "workers were lost with this task in hand, and this worker holds another such task: one at a time, so that "
-        "it shows which of them it was",
+        "this task may have crashed a worker, and this worker already holds such a task; they run one at "
+        "a time to identify the cause",
     )
 
 
@@ -200,21 +203,21 @@ def decide(
     swarm: Bucket | None = None,
     now: float,
 ) -> Refusal | None:
-    """Whether a task of this demand, host and job may go to this worker now.
+    """Return the first reason why a worker may not have a task now, or None if it may.
 
     Args:
-        demand: what the tasks ask for.
-        host: which site they go to.
-        bucket: what may be asked of that site.
-        candidate: the worker, and what is known of it on that site.
-        rules: the operator's.
-        job: the task's.
-        contexts: what is known of the profile and session that the demand names.
-        another: see ``check_passed_over``.
-        cleaner: see ``records.check_careful``.
-        slow: whether the host keeps its tasks for long (``slow_hosts``).
-        swarm: what the whole swarm may send; None where that has no limit.
-        now: ledger time, seconds.
+        demand: the task's requirements.
+        host: the task's host.
+        bucket: the host's rate limit.
+        candidate: the worker and its status on the host.
+        rules: the operator's rules.
+        job: the task's job.
+        contexts: the state of the task's profile and session.
+        another: a live worker that is not passed over could run the task.
+        cleaner: another eligible worker has a clean record on the host.
+        slow: the host is slow (see ``slow_hosts``).
+        swarm: the swarm-wide rate limit, if any.
+        now: the ledger time in seconds.
     """
     facts, prefix = candidate.facts, candidate.facts.prefix
     return (

@@ -1,4 +1,4 @@
-"""What the fields of one job gave so far: by rows, for people; by pages of a kind, to notice what has dropped."""
+"""Field statistics for one job: row counts for display, and series per URL pattern for drop detection."""
 
 from __future__ import annotations
 
@@ -11,49 +11,49 @@ from rendezvous.policy.fields import EMPTY, Drop, find_drop, kind_of, letter_of,
 
 __all__ = ["Example", "FieldCount", "FieldCounts", "Recheck", "page_letter"]
 
-#: Series of a job, over all kinds of pages and fields; a site has some twenty kinds of pages.
+#: The limit per job, across all URL patterns and fields. A typical site has about 20 patterns.
 MOST_SERIES: Final = 600
-#: One page alone may have lost a field by itself.
+#: A single page could have lost the field by coincidence.
 PAGES_RECHECKED: Final = 2
-#: Of each kind of page the last addresses are known.
+#: The number of recent URLs stored per pattern.
 LAST_PAGES: Final = 3
 EXAMPLE_CHARACTERS: Final = 80
 
 
 class Example(msgspec.Struct, frozen=True):
-    """What a field gave, and where."""
+    """A sample value of a field, and the page that it came from."""
 
     value: str
     url: str
 
 
 class FieldCount(msgspec.Struct):
-    """One field, over all rows that were looked at."""
+    """Statistics for one field over all sampled rows."""
 
-    #: How many rows gave what, by the letters of ``rendezvous.policy.fields.TYPES``.
+    #: The number of rows per type letter (see ``rendezvous.policy.fields.TYPES``).
     rows: dict[str, int] = {}
-    #: The latest of each but of nothing.
+    #: The latest value of each non-empty type.
     examples: dict[str, Example] = {}
 
 
 def page_letter(rows: Sequence[Mapping[str, Any]], name: str) -> str:
-    """What a field gave on a page: nothing only where no row has it."""
-    return _usual([letter_of(row.get(name)) for row in rows])
+    """Return a field's most common type letter on a page. It is ``EMPTY`` only if no row has the field."""
+    return _dominant_type([letter_of(row.get(name)) for row in rows])
 
 
-def _usual(letters: Sequence[str]) -> str:
-    found = [letter for letter in letters if letter != EMPTY]
-    return max(sorted(set(found)), key=found.count) if found else EMPTY
+def _dominant_type(letters: Sequence[str]) -> str:
+    present = [letter for letter in letters if letter != EMPTY]
+    return max(sorted(set(present)), key=present.count) if present else EMPTY
 
 
 class Recheck(msgspec.Struct, frozen=True):
-    """Pages that had a field are asked for once more: whether the site has changed, or only the sort of its pages.
+    """A refetch of pages that had a field, to distinguish a layout change from a different category of page.
 
     Args:
-        field: which.
-        kind: of page.
-        letter: what it gave on them.
-        tasks: those that ask.
+        field: the field's name.
+        kind: the URL pattern.
+        letter: the type that the field had on those pages.
+        tasks: the IDs of the recheck tasks.
     """
 
     field: str
@@ -63,21 +63,21 @@ class Recheck(msgspec.Struct, frozen=True):
 
 
 class FieldCounts(msgspec.Struct, omit_defaults=True):
-    """The fields of one job."""
+    """The field statistics of one job. Stored as JSON, so the attribute names must not change."""
 
     pages: int = 0
-    #: What is asked of each: ``extract`` and ``each``, as in the ``spec`` of its task.
+    #: The ``extract``, ``each`` and ``require`` options from the tasks' ``spec``.
     asked: dict[str, Any] = {}
     fields: dict[str, FieldCount] = {}
-    #: By kind of page and field: a series.
+    #: The series per URL pattern and field.
     series: dict[str, dict[str, str]] = {}
-    #: By kind of page: the addresses of the last ones.
+    #: The most recent URLs per pattern.
     latest: dict[str, list[str]] = {}
-    #: By kind of page, then by what a field gave and its name (``n price``): the last tasks, by their numbers.
+    #: The numbers of the latest tasks that had a field, keyed by URL pattern and then by type and name (``n price``).
     had: dict[str, dict[str, list[int]]] = {}
-    #: That are under way.
+    #: The rechecks in progress.
     rechecks: list[Recheck] = []
-    #: By field, where nothing had changed: not before so many pages there is another one.
+    #: The page count that each field must reach before it is rechecked again.
     next_recheck: dict[str, int] = {}
 
     def add(
@@ -89,72 +89,72 @@ class FieldCounts(msgspec.Struct, omit_defaults=True):
         task: int = 0,
         dropped: Container[str] = (),
     ) -> None:
-        """Take in a page.
+        """Add a page to the statistics.
 
         Args:
-            url: its address.
-            names: the fields that were asked for.
-            rows: what was found; none where no selector found anything.
-            task: whose page it is.
-            dropped: fields whose series have ended, since nobody shall compare with what comes now.
+            url: the page's URL.
+            names: the requested fields.
+            rows: the extracted rows. Empty if no selector matched.
+            task: the number of the page's task.
+            dropped: broken fields. Their series are not extended, so that bad data does not become a baseline.
         """
         self.pages += 1
-        given = {name: self._count(name, url, rows) for name in names}
-        kind = kind_of(url)
-        if kind not in self.series and (len(self.series) + 1) * len(given) > MOST_SERIES:
+        letters = {name: self._count(name, url, rows) for name in names}
+        pattern = kind_of(url)
+        if pattern not in self.series and (len(self.series) + 1) * len(letters) > MOST_SERIES:
             return
-        series = self.series.setdefault(kind, {})
-        for name, letter in given.items():
+        series = self.series.setdefault(pattern, {})
+        for name, letter in letters.items():
             if name not in dropped:
                 series[name] = shortened(series.get(name, "") + letter)
             if letter != EMPTY:
-                had = self.had.setdefault(kind, {})
-                had[f"{letter} {name}"] = [*had.get(f"{letter} {name}", ()), task][-PAGES_RECHECKED:]
-        self.latest[kind] = [*self.latest.get(kind, ()), url][-LAST_PAGES:]
+                recent_tasks = self.had.setdefault(pattern, {})
+                recent_tasks[f"{letter} {name}"] = [*recent_tasks.get(f"{letter} {name}", ()), task][-PAGES_RECHECKED:]
+        self.latest[pattern] = [*self.latest.get(pattern, ()), url][-LAST_PAGES:]
 
     def _count(self, name: str, url: str, rows: Sequence[Mapping[str, Any]]) -> str:
-        """Count what a field gave in the rows of a page; the letter that stands for the page."""
+        """Count a field's types in a page's rows, and return the page's type letter."""
         count = self.fields.setdefault(name, FieldCount())
         letters = [letter_of(row.get(name)) for row in rows]
         for letter in letters:
             count.rows[letter] = count.rows.get(letter, 0) + 1
-        usual = _usual(letters)
-        if usual == EMPTY:
+        dominant = _dominant_type(letters)
+        if dominant == EMPTY:
             return EMPTY
-        value = rows[letters.index(usual)][name]
+        value = rows[letters.index(dominant)][name]
         text = value if isinstance(value, str) else msgspec.json.encode(value).decode()
         text = " ".join(text[: 10 * EXAMPLE_CHARACTERS].split())
-        shown = "".join(letter for letter in text if letter.isprintable())  # a site wrote it, and terminals show it
-        count.examples[usual] = Example(shown[:EXAMPLE_CHARACTERS], url[:1_000])
-        return usual
+        printable = "".join(char for char in text if char.isprintable())  # untrusted text that is shown in terminals
+        count.examples[dominant] = Example(printable[:EXAMPLE_CHARACTERS], url[:1_000])
+        return dominant
 
     def drops(self, before: FieldCounts | None, kinds: Iterable[str]) -> Iterator[tuple[str, str, Drop]]:
-        """The fields that don't give any more what they gave, each with the kind of page.
+        """Yield (field, URL pattern, drop) for each field that went missing or changed type.
 
         Args:
-            before: the last good run.
-            kinds: of pages, as ``rendezvous.policy.fields.kind_of`` has them.
+            before: the statistics of the last good run.
+            kinds: the URL patterns to check.
         """
-        selectors, earlier_selectors = (
+        selectors, previous_selectors = (
             {} if counts is None else counts.asked.get("extract", {}) for counts in (self, before)
         )
-        for kind in kinds:
-            earlier = {} if before is None else before.series.get(kind, {})
-            for name, series in self.series.get(kind, {}).items():
-                is_other = selectors.get(name) != earlier_selectors.get(name)
-                drop = find_drop(earlier.get(name, ""), series, is_other_selector=is_other)
+        for pattern in kinds:
+            previous = {} if before is None else before.series.get(pattern, {})
+            for name, series in self.series.get(pattern, {}).items():
+                selector_changed = selectors.get(name) != previous_selectors.get(name)
+                drop = find_drop(previous.get(name, ""), series, is_other_selector=selector_changed)
                 if drop is not None:
-                    yield name, kind, drop
+                    yield name, pattern, drop
 
     def find_total_drop(self, name: str, before: FieldCounts) -> tuple[str, Drop] | None:
-        """Find a kind of page that always had a field in the last good run and never in this one."""
-        for kind, series in self.series.items():
-            now, previous = series.get(name, ""), before.series.get(kind, {}).get(name, "")
-            if set(now) == {EMPTY} and previous and EMPTY not in previous:
-                return kind, Drop(
-                    letter=_usual(previous),
+        """Find a URL pattern whose pages always had a field in the last good run and never have it in this one."""
+        for pattern, series in self.series.items():
+            current, previous = series.get(name, ""), before.series.get(pattern, {}).get(name, "")
+            if set(current) == {EMPTY} and previous and EMPTY not in previous:
+                return pattern, Drop(
+                    letter=_dominant_type(previous),
                     found=0,
-                    pages=len(now),
+                    pages=len(current),
                     found_before=len(previous),
                     pages_before=len(previous),
                     gives=EMPTY,
@@ -163,27 +163,27 @@ class FieldCounts(msgspec.Struct, omit_defaults=True):
         return None
 
     def knows(self, name: str, kind: str) -> bool:
-        """Whether it can be said how often pages of a kind had a field."""
+        """Return whether there is a series for this field and URL pattern."""
         return bool(self.series.get(kind, {}).get(name))
 
     def wants_recheck(self, name: str) -> bool:
-        """Whether pages are to be asked for once more, where a field may have dropped."""
-        is_under_way = any(recheck.field == name for recheck in self.rechecks)
-        return not is_under_way and self.pages >= self.next_recheck.get(name, 0)
+        """Return whether a suspected drop of this field may be rechecked now."""
+        is_running = any(recheck.field == name for recheck in self.rechecks)
+        return not is_running and self.pages >= self.next_recheck.get(name, 0)
 
     def postpone_recheck(self, name: str) -> None:
-        """Note that nothing had changed, or that nobody knows."""
+        """Back off after a negative or inconclusive recheck, until the page count has doubled."""
         self.next_recheck[name] = 2 * self.pages
 
     def end_series(self, name: str, kind: str, drop: Drop, before: FieldCounts | None) -> None:
-        """Leave of a field that has dropped what it gave till then, for the next run to be compared with."""
-        earlier = {} if before is None else before.series
-        if before is not None and name in before.fields:  # a run that never had it has no example of its own
+        """Truncate a broken field's series to its good part, which becomes the baseline for the next run."""
+        previous = {} if before is None else before.series
+        if before is not None and name in before.fields:  # this run may have no example of the field
             count = self.fields[name]
             count.examples = {**before.fields[name].examples, **count.examples}
         good = self.series[kind][name][: -drop.pages]
-        good = good[: good.rfind(drop.letter) + 1]  # the first broken pages may stand before those that told
-        for other, series in earlier.items():
+        good = good[: good.rfind(drop.letter) + 1]  # the breakage may have started before the window that revealed it
+        for other, series in previous.items():
             if name in series:
                 self.series.setdefault(other, {})[name] = series[name]
-        self.series[kind][name] = shortened(earlier.get(kind, {}).get(name, "") + good)
+        self.series[kind][name] = shortened(previous.get(kind, {}).get(name, "") + good)

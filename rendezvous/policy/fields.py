@@ -1,10 +1,13 @@
-"""Does a field still give what it gave? Pure rules over the pages of a job, in the order in which they were done.
+"""Statistical detection of fields that go missing or change type.
 
-What a field gave on a page is one letter (``letter_of``), so that a *series* is a text: ``nnnnn-nnnn`` is a price that
-one page lacked. Only pages of one kind are compared, by their addresses: a category has no price, and needs none.
+A field's type on a page is encoded as one letter, and a *series* is the string of those letters in completion order.
+For example, ``nnnnn-nnnn`` is a price that was missing from one page. Only pages with the same URL pattern are
+compared, because a category page is not expected to have a price.
 
-A field has dropped when the last pages gave it much more seldom than those before, by Fisher's exact test, which knows
-small numbers; and when no stretch a third as long was like that before, for pages of a site come in groups.
+A field has *dropped* if both of the following hold:
+
+- It is much rarer in the latest pages than before, according to Fisher's exact test, which is valid for small samples.
+- No earlier window of a third of that length was as sparse. This matters because similar pages arrive in clusters.
 """
 
 from __future__ import annotations
@@ -19,35 +22,35 @@ import attrs
 __all__ = ["EMPTY", "TYPES", "Drop", "find_drop", "kind_of", "letter_of", "shortened"]
 
 EMPTY: Final = "-"
-#: What a letter of a series stands for.
+#: The meaning of each letter in a series.
 TYPES: Final = {EMPTY: "nothing", "n": "number", "t": "text", "d": "date", "u": "URL", "l": "list", "o": "object"}
 
-#: So many pages are looked at together, the last ones of a series. Fewer are a bad moment of the site.
+#: The window sizes, in pages, that are tested at the end of a series. A shorter gap may be a brief site outage.
 STRETCHES: Final = (10, 14, 20, 28, 40, 56, 80, 112, 160, 224)
-#: Where no earlier run says how the pages of a site follow each other, so many at least: its list pages name 12 to 48
-#: things of one sort.
+#: Without a previous run, a drop is certain only after this many pages. A listing typically links to between 12 and 48
+#: items of the same category.
 FIRST_RUN_PAGES: Final = 40
 FIRST_RUN_SHARE: Final = 0.8
-#: … and compared with so many before them: with more, what changes slowly would look like a break.
+#: The number of preceding pages that a window is compared with. With more, gradual drift would look like a break.
 COMPARED: Final = 100
-#: A field that is found on more than this share of the pages that had it hasn't dropped.
+#: A field has not dropped if it retains more than this fraction of its previous frequency.
 KEPT: Final = 0.5
-#: How improbable it must be that nothing has changed. A job has some hundred series, each looked at hundreds of times.
+#: The significance level. It is tiny because a job has hundreds of series, and each is tested hundreds of times.
 CHANCE: Final = 1e-7
-#: A series keeps so many pages: the first, which say how a crawl of the site begins, and the last.
+#: The maximum length of a series. It retains the last pages and the first, which show how a crawl of the site starts.
 SERIES_PAGES: Final = 600
 
 _DATE: Final = re.compile(r"\d{4}-\d\d?-\d\d?(?:\D.*)?|\d{1,2}([./-])\d{1,2}\1\d{2,4}", re.DOTALL)
-#: With a currency or a unit: ``CHF 1'299.50``, ``kr 95``, ``4,5 kg``. ``Tea 145`` is a name.
+#: A number with an optional currency or unit, such as ``CHF 1'299.50``, ``kr 95`` or ``4,5 kg``, but not ``Tea 145``.
 _NUMBER: Final = re.compile(r"(?!\W*[^\W\d_][^\W\d_A-Z]{2})[^\d]{0,4}\d[\d.,'\s]*[^\d]{0,4}")
 _URL: Final = re.compile(r"https?://\S+")
-#: A directory that names one thing of many: ``a-light-in-the-attic_1000``.
-_NAMES_A_THING: Final = re.compile(r".*\d.*|.{25,}|(?:[^_-]+[_-]){3,}.*")
+#: A path segment that identifies a single item, such as ``a-light-in-the-attic_1000``.
+_ITEM_SLUG: Final = re.compile(r".*\d.*|.{25,}|(?:[^_-]+[_-]){3,}.*")
 _WORD: Final = re.compile(r"[a-zA-Z_/]{1,20}")
 
 
 def letter_of(value: Any) -> str:
-    """What a field gave: a key of ``TYPES``."""
+    """Return the type letter of a value (a key of ``TYPES``)."""
     if value is None or value in ([], {}):
         return EMPTY
     if isinstance(value, int | float):
@@ -62,25 +65,27 @@ def letter_of(value: Any) -> str:
 
 
 def kind_of(url: str) -> str:
-    """What the addresses of like pages have in common: ``shop.example/products/*``."""
+    """Return a pattern that the URLs of similar pages share, such as ``shop.example/products/*``."""
     head, _, query = url.partition("?")
     _, _, host, *parts = head.split("/")
     slash = "/" if parts and not parts[-1] else ""
     *directories, last = [part for part in parts if part] or [""]
-    stem, dot, ending = last.rpartition(".")
-    name = "*" if directories else _shape(stem or last)
-    path = [*("*" if _NAMES_A_THING.fullmatch(part) else part for part in directories), name]
-    asked = sorted(
+    stem, dot, extension = last.rpartition(".")
+    name = "*" if directories else _top_level_pattern(stem or last)
+    path = [*("*" if _ITEM_SLUG.fullmatch(part) else part for part in directories), name]
+    parameters = sorted(
         f"{key}={value}" if _WORD.fullmatch(value) else key
         for key, _, value in (part.partition("=") for part in query.split("&") if part)
     )
     return (
-        "/".join([host, *path]) + (f".{ending}" if stem and dot else slash) + (f"?{'&'.join(asked)}" if asked else "")
+        "/".join([host, *path])
+        + (f".{extension}" if stem and dot else slash)
+        + (f"?{'&'.join(parameters)}" if parameters else "")
     )
 
 
-def _shape(name: str) -> str:
-    """A page right below the root can be anything; things have longer names than categories."""
+def _top_level_pattern(name: str) -> str:
+    """Classify a top-level path segment. Items tend to have longer names than categories."""
     if name.isdigit():
         return "0"
     return "*-*" if re.search(r"[\d_-]", name) else "*"
@@ -88,16 +93,16 @@ def _shape(name: str) -> str:
 
 @attrs.frozen(kw_only=True)
 class Drop:
-    """A field that doesn't give any more what it gave.
+    """Evidence that a field went missing or changed type.
 
     Args:
-        letter: what it gave, a key of ``TYPES``.
-        found: how many of the last pages still gave that …
-        pages: … of how many.
-        found_before: the same of the pages before them.
-        pages_before: … of how many.
-        gives: what most of the last pages gave instead.
-        is_sure: False where pages of another sort, whose addresses are alike, would look the same.
+        letter: its previous type, a key of ``TYPES``.
+        found: the number of pages in the window that still have that type.
+        pages: the size of the window.
+        found_before: the number of preceding pages that had that type.
+        pages_before: the number of preceding pages compared.
+        gives: the most common type in the window.
+        is_sure: False if a different category of page with similar URLs could also explain it.
     """
 
     letter: str
@@ -113,78 +118,84 @@ def find_drop(before: str, now: str, *, is_other_selector: bool = False) -> Drop
     """Look for a drop at the end of a series.
 
     Args:
-        before: the series of the last good run; empty where there is none.
-        now: that of this run so far.
-        is_other_selector: whether the field was taken by another selector then: it may give another type.
+        before: the series of the last good run, or an empty string.
+        now: the series of the current run.
+        is_other_selector: the selector has changed since the last good run, so the type may differ.
     """
-    whole = before + now
-    if not whole or whole.count(whole[0]) == len(whole):  # as it is nearly always
+    combined = before + now
+    if not combined or combined.count(combined[0]) == len(combined):  # the common case: all pages are alike
         return None
-    dropped = _compare(before, now)
-    if dropped is None:  # it is there: is it what it was?
+    window = _find_sparse_window(before, now)
+    if window is None:  # the field is present, so check whether its type changed
         before, now = "" if is_other_selector else before.replace(EMPTY, ""), now.replace(EMPTY, "")
-        usual = _most(before or now[: -STRETCHES[0]] or now)
-        if (before + now).count(usual) == len(before + now):
+        dominant = _most_common(before or now[: -STRETCHES[0]] or now)
+        if (before + now).count(dominant) == len(before + now):
             return None
-        others = str.maketrans(dict.fromkeys(TYPES.keys() - {usual}, EMPTY))
-        dropped = _compare(before.translate(others), now.translate(others))
-        if dropped is None:
+        mask_other_types = str.maketrans(dict.fromkeys(TYPES.keys() - {dominant}, EMPTY))
+        window = _find_sparse_window(before.translate(mask_other_types), now.translate(mask_other_types))
+        if window is None:
             return None
-    found, pages, found_before, pages_before, is_sure = dropped
+    found, pages, found_before, pages_before, is_sure = window
     return Drop(
-        letter=_most((before + now)[:-pages].replace(EMPTY, "")),
+        letter=_most_common((before + now)[:-pages].replace(EMPTY, "")),
         found=found,
         pages=pages,
         found_before=found_before,
         pages_before=pages_before,
-        gives=_most(now[-pages:]),
+        gives=_most_common(now[-pages:]),
         is_sure=is_sure,
     )
 
 
-def _most(letters: str) -> str:
-    """The letter that is there most often, of equals the first; none where there is none."""
+def _most_common(letters: str) -> str:
+    """Return the most common letter (the first in a tie), or an empty string if there is none."""
     return max(dict.fromkeys(letters), key=letters.count, default="")
 
 
-def _compare(before: str, now: str) -> tuple[int, int, int, int, bool] | None:
-    """The last pages that had it much more seldom, and those before: how many had it, of how many; and ``is_sure``."""
-    whole, unsure = before + now, None
-    stretches = [pages for pages in STRETCHES if pages < len(now)]
+def _find_sparse_window(before: str, now: str) -> tuple[int, int, int, int, bool] | None:
+    """Find a final window in which the field is significantly rarer than before.
+
+    Returns:
+        ``(found, pages, found_before, pages_before, is_sure)`` as in ``Drop``, or None.
+    """
+    combined, tentative = before + now, None
+    sizes = [pages for pages in STRETCHES if pages < len(now)]
     if before and STRETCHES[0] <= len(now) <= STRETCHES[-1]:
-        stretches.append(len(now))  # a shorter one would have the first broken pages of this run before it
-    for pages in stretches:
-        begin = len(whole) - pages
-        if begin < STRETCHES[0]:
+        sizes.append(len(now))  # a shorter window would be compared with this run's first broken pages
+    for pages in sizes:
+        start = len(combined) - pages
+        if start < STRETCHES[0]:
             break
-        pages_before = min(begin, COMPARED)
-        found = pages - whole.count(EMPTY, begin)
-        found_before = pages_before - whole.count(EMPTY, begin - pages_before, begin)
+        pages_before = min(start, COMPARED)
+        found = pages - combined.count(EMPTY, start)
+        found_before = pages_before - combined.count(EMPTY, start - pages_before, start)
         if found * pages_before > KEPT * found_before * pages:
             continue
-        if _chance(found, pages, found_before, pages_before) > CHANCE:
+        if _p_value(found, pages, found_before, pages_before) > CHANCE:
             continue
         part = pages // 3
-        had = [0, *accumulate(letter != EMPTY for letter in whole[:begin])]
-        fewest = min((had[end] - had[end - part] for end in range(part, begin + 1)), default=part)
+        cumulative = [0, *accumulate(letter != EMPTY for letter in combined[:start])]
+        fewest = min((cumulative[end] - cumulative[end - part] for end in range(part, start + 1)), default=part)
         if fewest * pages <= found * part:
             continue
-        is_plain = not found and pages >= FIRST_RUN_PAGES and found_before >= FIRST_RUN_SHARE * pages_before
-        if before or is_plain:
+        is_obvious = not found and pages >= FIRST_RUN_PAGES and found_before >= FIRST_RUN_SHARE * pages_before
+        if before or is_obvious:
             return found, pages, found_before, pages_before, True
-        unsure = unsure or (found, pages, found_before, pages_before, False)
-    return unsure
+        tentative = tentative or (found, pages, found_before, pages_before, False)
+    return tentative
 
 
-def _chance(found: int, pages: int, found_before: int, pages_before: int) -> float:
-    """Fisher's exact test: how probable so few are among the last pages, if all pages are alike."""
-    all_found, ways = found + found_before, comb(pages + pages_before, pages)
-    fewer = (comb(all_found, few) * comb(pages + pages_before - all_found, pages - few) for few in range(found + 1))
-    return sum(fewer) / ways
+def _p_value(found: int, pages: int, found_before: int, pages_before: int) -> float:
+    """Return the one-sided p-value of Fisher's exact test for so few matches in the window."""
+    total_found, combinations = found + found_before, comb(pages + pages_before, pages)
+    tail = (
+        comb(total_found, count) * comb(pages + pages_before - total_found, pages - count) for count in range(found + 1)
+    )
+    return sum(tail) / combinations
 
 
 def shortened(series: str) -> str:
-    """A series that isn't too long to be kept; pages in the middle go first."""
+    """Limit the length of a series by removing pages from the middle."""
     if len(series) <= SERIES_PAGES:
         return series
     half = SERIES_PAGES // 2

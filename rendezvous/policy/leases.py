@@ -1,7 +1,6 @@
-"""How long does a lease run? Three times the 95th percentile of what tasks of that kind took, within bounds.
+"""Lease durations: three times the 95th percentile of a task kind's run time, within fixed bounds.
 
-Durations are kept as counts in buckets that grow by a fixed ratio, so that a million samples are a few dozen numbers.
-The rule knows nothing of who holds a lease or how it is renewed.
+Run times are counted in a logarithmic histogram, so a million samples take only a few dozen buckets.
 """
 
 from __future__ import annotations
@@ -10,52 +9,51 @@ import math
 from collections.abc import Mapping
 from typing import Final
 
-#: DESIGN §8: "15 s … 15 min, 60 s before there are samples".
 SHORTEST_LEASE_S: Final = 15.0
 LONGEST_LEASE_S: Final = 900.0
+#: Used until there are enough samples.
 FIRST_LEASE_S: Final = 60.0
-#: Visibility = 3 × p95 of durations.
 P95_FACTOR: Final = 3.0
-#: One task in twenty lies above the 95th percentile: with fewer samples there is none to see.
+#: The 95th percentile is meaningless with fewer than 20 samples.
 SAMPLES_NEEDED: Final = 20
-#: Beyond so many samples of a kind all its counts are halved, so that the lease follows a site that becomes slower.
+#: Above this many samples, a kind's counts are halved so that its lease adapts when a site slows down.
 SAMPLES_KEPT: Final = 10_000
-#: After a stall a lease runs at least this long: a worker's reconnect backs off up to 30 s, then it renews.
+#: The minimum remaining lease after the root stalls. A worker backs off for up to 30 s before it reconnects and renews.
 REARM_S: Final = 60.0
-#: The same where the ledger was restored lately: it may be at another address, which workers learn from each other.
+#: The same minimum after a restore. The root's URL may have changed, and workers need time to learn it from peers.
 RESTORED_REARM_S: Final = 300.0
 
 _SMALLEST_S: Final = 0.001
-#: A bucket is 10 % wide: the lease is at most 10 % longer than three times the true percentile.
+#: Buckets are 10% wide, so the percentile is overestimated by at most 10%.
 _RATIO: Final = 1.1
 
 
 def bucket_of(duration_s: float) -> int:
-    """The bucket that a duration counts in; bucket n ends at 1 ms × 1.1ⁿ."""
+    """Return the histogram bucket of a duration. Bucket n ends at 1 ms × 1.1ⁿ."""
     if duration_s <= _SMALLEST_S:
         return 0
     return math.ceil(math.log(duration_s / _SMALLEST_S, _RATIO))
 
 
 def p95_s(counts: Mapping[int, int]) -> float | None:
-    """The upper end of the bucket that the 95th percentile lies in, seconds; None without samples."""
+    """Return the upper bound of the bucket that contains the 95th percentile, or None if there are no samples."""
     rank = math.ceil(0.95 * sum(counts.values()))
     if rank == 0:
         return None
-    seen = 0
+    cumulative = 0
     for bucket in sorted(counts):
-        seen += counts[bucket]
-        if seen >= rank:
+        cumulative += counts[bucket]
+        if cumulative >= rank:
             break
     return float(_SMALLEST_S * _RATIO**bucket)
 
 
 def lease_s(counts: Mapping[int, int], *, first_s: float = FIRST_LEASE_S) -> float:
-    """How long the lease of a kind runs, seconds.
+    """Return the lease duration for a task kind.
 
     Args:
-        counts: how many tasks of the kind fell in each bucket of ``bucket_of``.
-        first_s: what applies before there are samples enough.
+        counts: the kind's run time histogram (see ``bucket_of``).
+        first_s: the duration to use until there are enough samples.
     """
     percentile_s = p95_s(counts)
     if percentile_s is None or sum(counts.values()) < SAMPLES_NEEDED:

@@ -1,11 +1,11 @@
-"""Which of the ready tasks comes first? Within a tier by priority, and by age; between tiers by their shares.
+"""Task ordering: by priority and age within a tier, and by weighted shares between tiers.
 
-Priority and age are one number, the *rank*: a step of priority counts as much as ``AGEING_S`` of waiting. It is fixed
-when a task is submitted or retried, and waiting tasks keep their order, so an index holds it and nothing has to be
-written while they age. A task of the lowest priority passes new ones of the highest after nine steps: nothing starves.
+Priority and age are combined into a *rank*, in which one priority level is worth ``AGEING_S`` of waiting. The rank is
+set when a task is submitted or retried, so it can be indexed and needs no updates as tasks age. No task starves: after
+nine such periods, a task with the lowest priority overtakes new tasks with the highest.
 
-Tiers share the grants that are contended by stride scheduling: each grant moves its tier on by the inverse of its
-share, and the tier that is furthest behind is next. A tier without ready work loses nothing and saves nothing up.
+Tiers share contended grants by stride scheduling. Each grant advances the tier's pass value by the inverse of its
+share, and the tier with the lowest value goes next. An idle tier is neither penalised nor given credit.
 """
 
 from __future__ import annotations
@@ -13,59 +13,58 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
-#: So long a wait weighs as much as one step of priority, seconds.
+#: The waiting time that is equivalent to one priority level.
 AGEING_S: Final = 600.0
-#: DESIGN §8: "tiers interactive and bulk 70/30".
 TIER_SHARES: Final[Mapping[str, float]] = {"interactive": 70.0, "bulk": 30.0}
-#: Tiers that are remembered beside the named ones: anybody who submits can name new ones.
+#: The limit on tracked tiers that have no configured share. Any requester can invent new tier names.
 UNNAMED_MOST: Final = 1_000
 
 
 def rank(priority: int, created_at: float) -> float:
-    """A task's place in line: the lowest comes first.
+    """Return a task's sort key. Lower ranks run first.
 
     Args:
-        priority: 0 to 9, the highest first.
-        created_at: ledger time, seconds.
+        priority: from 0 to 9. Higher priorities run first.
+        created_at: the ledger time in seconds.
     """
     return created_at - priority * AGEING_S
 
 
 class Shares:
-    """How far each tier has got with its share of the grants.
+    """A stride scheduler for tiers.
 
-    Not for several threads, and not kept over restarts: it says who is next, not who got how much.
+    It is not thread-safe. Its state is not persisted, because it only decides which tier goes next.
 
     Args:
-        shares: of each tier, in whatever unit; a tier that isn't named shares as the smallest one does.
+        shares: the relative weight of each tier. Unlisted tiers get the smallest weight.
     """
 
     def __init__(self, shares: Mapping[str, float]) -> None:
         positive = {tier: share for tier, share in shares.items() if share > 0}
-        self._least: Final = min(positive.values(), default=1.0)
+        self._min_share: Final = min(positive.values(), default=1.0)
         self._shares: Final = positive
         self._passes: dict[str, float] = {}
-        #: Where the tier that was last served stood: others can't be further behind.
-        self._now = 0.0
+        #: The pass value of the tier served last. No tier can lag further behind than this.
+        self._virtual_time = 0.0
 
     def __len__(self) -> int:
-        """How many tiers are remembered."""
+        """Return the number of tracked tiers."""
         return len(self._passes)
 
     def next(self, tiers: Collection[str]) -> str:
-        """Which of these tiers, which all have ready work, is served next."""
-        return min(tiers, key=self._place)
+        """Return the tier to serve next, out of those that have ready tasks."""
+        return min(tiers, key=self._sort_key)
 
-    def _place(self, tier: str) -> tuple[float, float, str]:
-        return (max(self._passes.get(tier, 0.0), self._now), -self._share(tier), tier)
+    def _sort_key(self, tier: str) -> tuple[float, float, str]:
+        return (max(self._passes.get(tier, 0.0), self._virtual_time), -self._share(tier), tier)
 
     def _share(self, tier: str) -> float:
-        return self._shares.get(tier, self._least)
+        return self._shares.get(tier, self._min_share)
 
     def served(self, tier: str) -> None:
-        """Note that a task of the tier was granted."""
-        place = max(self._passes.get(tier, 0.0), self._now)
-        self._now = place
+        """Record a grant for a tier."""
+        current = max(self._passes.get(tier, 0.0), self._virtual_time)
+        self._virtual_time = current
         if tier not in self._passes and len(self._passes) >= len(self._shares) + UNNAMED_MOST:
-            self._passes = {known: at for known, at in self._passes.items() if known in self._shares}
-        self._passes[tier] = place + 1.0 / self._share(tier)
+            self._passes = {name: value for name, value in self._passes.items() if name in self._shares}
+        self._passes[tier] = current + 1.0 / self._share(tier)

@@ -1,6 +1,6 @@
-"""Is the swarm, this host or this job paused? Who did it, why, and since when.
+"""Pauses of the swarm, a host or a job.
 
-A pause stops grants and nothing else: what is held already may be finished, renewed and reported.
+A pause only stops new grants. Workers can still renew, finish and report the tasks that they hold.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ from swarm.model import JobId, Refusal, RefusalCode
 
 
 class Scope(enum.StrEnum):
-    """What is paused."""
+    """The scope of a pause."""
 
-    #: Everything.
+    #: All tasks.
     SWARM = "swarm"
     #: The tasks of one site.
     HOST = "host"
@@ -27,14 +27,14 @@ class Scope(enum.StrEnum):
 
 @attrs.frozen(kw_only=True)
 class Pause:
-    """One pause.
+    """An active pause.
 
     Args:
-        scope: what it stops.
-        name: the host, or the job's id; empty for the swarm.
-        who: the operator.
-        why: the operator's reason, a sentence.
-        since: ledger time, Unix seconds.
+        scope: the type of target.
+        name: the host name or job ID. Empty for the swarm.
+        who: the operator's name.
+        why: the operator's reason.
+        since: the start time in Unix seconds.
     """
 
     scope: Scope
@@ -46,7 +46,7 @@ class Pause:
 
 @attrs.frozen(kw_only=True)
 class Pauses:
-    """All pauses that hold now."""
+    """All active pauses."""
 
     swarm: Pause | None = None
     hosts: Mapping[str, Pause] = attrs.field(factory=dict)
@@ -54,7 +54,7 @@ class Pauses:
 
 
 def pauses_of(pauses: Iterable[Pause]) -> Pauses:
-    """Sort pauses by what they stop."""
+    """Group pauses by scope."""
     swarm: Pause | None = None
     hosts: dict[str, Pause] = {}
     jobs: dict[JobId, Pause] = {}
@@ -69,27 +69,27 @@ def pauses_of(pauses: Iterable[Pause]) -> Pauses:
 
 
 def check_paused(pauses: Pauses, *, host: str | None = None, job: JobId | None = None) -> Refusal | None:
-    """Refuse what is paused, the widest pause first; None for host or job asks about none."""
-    found = pauses.swarm
-    if found is None and host is not None:
-        found = pauses.hosts.get(host)
-    if found is None and job is not None:
-        found = pauses.jobs.get(job)
-    if found is None:
+    """Reject a grant if the swarm, the given host or the given job is paused. The broadest pause is reported."""
+    pause = pauses.swarm
+    if pause is None and host is not None:
+        pause = pauses.hosts.get(host)
+    if pause is None and job is not None:
+        pause = pauses.jobs.get(job)
+    if pause is None:
         return None
-    what = "the swarm" if found.scope is Scope.SWARM else f"{found.scope.value} {found.name}"
+    target = "the swarm" if pause.scope is Scope.SWARM else f"{pause.scope.value} {pause.name}"
     return Refusal(
         RefusalCode.PAUSED,
-        f"{what} was paused by {found.who} at {_clock(found.since)}: {found.why or 'no reason given'}",
+        f"{target} was paused by {pause.who} at {_format_time(pause.since)}: {pause.why or 'no reason given'}",
         details={
-            "scope": found.scope.value,
-            "name": found.name,
-            "who": found.who,
-            "why": found.why,
-            "since": found.since,
+            "scope": pause.scope.value,
+            "name": pause.name,
+            "who": pause.who,
+            "why": pause.why,
+            "since": pause.since,
         },
     )
 
 
-def _clock(at: float) -> str:
+def _format_time(at: float) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(at))

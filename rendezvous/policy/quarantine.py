@@ -1,8 +1,9 @@
-"""Waits and quarantine for a worker that a host has blocked or rate-limited.
+"""Cool-off periods and quarantine for a worker that a host has blocked or rate-limited.
 
-Records are kept per (worker, host): the worker still serves other sites, and its reports slow no other worker unless
-they are confirmed. A report with ``Retry-After`` is a rate limit and only causes a wait. Any other report is a strike,
-and consecutive strikes on different pages lead to quarantine. Requests that were in flight together count once.
+Records are kept per (worker, host). The worker can still serve other sites, and its reports do not slow down other
+workers unless they are confirmed. A report with ``Retry-After`` is a rate limit and only causes a cool-off. Any other
+report is a strike, and consecutive strikes on different pages lead to quarantine. Concurrent requests count as one
+strike.
 """
 
 from __future__ import annotations
@@ -14,17 +15,18 @@ import attrs
 
 from rendezvous.policy.egress import differs
 from rendezvous.policy.retry import COOL_OFF_S, RETRY_AFTER_CAP_S
+from swarm.backoff import backoff_delay
 from swarm.model import Refusal, RefusalCode
 
-#: So many reports within the window put a worker in quarantine …
+#: A worker is quarantined after this many strikes within the window.
 QUARANTINE_AFTER: Final = 3
 WINDOW_S: Final = 1_800.0
-#: … for so long, twice as long each further time, a day at most.
+#: The length of a first quarantine. It doubles with each further one, up to a day.
 QUARANTINE_S: Final = 1_800.0
 LONGEST_QUARANTINE_S: Final = 86_400.0
-#: A worker that so many sites turn away at once has a trouble of its own.
+#: If this many hosts block a worker at once, the problem is probably the worker.
 TROUBLED_HOSTS: Final = 100
-#: Work from a quarantine is handled with care for so long at most: a fleet of newcomers must not be stuck for good.
+#: Restrictions on tasks requeued from quarantine expire, so that a fleet of new workers is not stuck forever.
 CAREFUL_S: Final = 3_600.0
 #: ``Retry-After: 0`` must not cause a tight loop.
 MIN_WAIT_S: Final = 1.0
@@ -32,18 +34,18 @@ MIN_WAIT_S: Final = 1.0
 
 @attrs.frozen(kw_only=True)
 class Record:
-    """What is held against one worker on one host.
+    """A worker's strikes and quarantines on one host. The attribute names match the ``records`` table.
 
     Args:
-        held_until: it asks nothing of the host before this ledger time, since it was turned away; None: it may.
-        held_why: a sentence for the operator.
+        held_until: the end of its cool-off, if any.
+        held_why: the reason for the cool-off.
         prefix: the network that it reported from.
-        reports: when it was turned away within the window, ledger seconds.
-        careful: it was turned away with work in hand that came from another's quarantine.
-        quarantined_until: ledger time, seconds; None where it isn't quarantined.
-        quarantined_by: the operator; None where the count did it.
-        quarantined_why: a sentence for the operator.
-        quarantines: how many there were in all.
+        reports: the times of its strikes within the window.
+        careful: it was blocked on a task that was requeued from another worker's quarantine.
+        quarantined_until: the end of its quarantine, if any.
+        quarantined_by: the operator's name, or None for an automatic quarantine.
+        quarantined_why: the reason for the quarantine.
+        quarantines: the total number of quarantines.
     """
 
     held_until: float | None = None
@@ -57,30 +59,29 @@ class Record:
     quarantines: int = 0
 
     def is_held(self, now: float) -> bool:
-        """Whether a report of its keeps it off the host."""
+        """Return whether the worker is cooling off."""
         return self.held_until is not None and self.held_until > now
 
     def is_quarantined(self, now: float) -> bool:
-        """Whether it is in quarantine on the host."""
         return self.quarantined_until is not None and self.quarantined_until > now
 
     def is_clean(self, now: float) -> bool:
-        """Whether nothing was reported within the window, and it isn't in quarantine."""
-        return not self.is_quarantined(now) and not any(now - at < WINDOW_S for at in self.reports)
+        """Return whether the worker has no recent strikes and is not quarantined."""
+        return not self.is_quarantined(now) and not any(now - strike < WINDOW_S for strike in self.reports)
 
 
-#: Of a worker and a host without any trouble.
+#: The record of a worker that the host has never blocked.
 CLEAN: Final = Record()
 
 
 def holding(records: Mapping[int, Record], host: int, *, everywhere: int | None, now: float) -> Record:
-    """What is held against a worker on a host: a quarantine that holds everywhere comes before its record there.
+    """Return the record that applies to a worker on a host. A swarm-wide quarantine takes precedence.
 
     Args:
-        records: by host (their numbers).
-        host: which one.
-        everywhere: the number that stands for all hosts; None where nobody was ever kept off all of them.
-        now: ledger time, seconds.
+        records: the worker's records by host number.
+        host: the host's number.
+        everywhere: the number that stands for all hosts, or None if there has never been a swarm-wide quarantine.
+        now: the ledger time in seconds.
     """
     overall = CLEAN if everywhere is None else records.get(everywhere, CLEAN)
     return overall if overall.is_quarantined(now) else records.get(host, CLEAN)
@@ -102,15 +103,15 @@ def reported(
     Args:
         record: the current record.
         why: an explanation for the user.
-        retry_after_s: the wait that the site requested. While the site keeps refusing, the worker waits at least as
-            long as that has lasted, which doubles the wait each time.
+        retry_after_s: the delay that the site requested. If the rate limiting persists, the worker waits for at least
+            as long as it has lasted so far, which doubles the delay each time.
         prefix: the worker's network.
         granted_at: when the task was granted. A request in flight at the previous strike is not another strike.
         careful: the task came from another worker's quarantine.
-        now: ledger time, seconds.
-        is_retry: the task was blocked before, so it is no new evidence about the site.
+        now: the ledger time in seconds.
+        is_retry: the task was blocked before, so it is not new evidence about the site.
     """
-    strikes = tuple(at for at in record.reports if now - at < WINDOW_S)
+    strikes = tuple(strike for strike in record.reports if now - strike < WINDOW_S)
     if retry_after_s is None:
         wait_s = COOL_OFF_S
         if not strikes or (granted_at > strikes[-1] and not is_retry):
@@ -135,96 +136,98 @@ def has_recovered(record: Record, *, granted_at: float) -> bool:
 
 
 def is_due(record: Record, *, now: float) -> bool:
-    """Whether the reports are enough for a quarantine."""
+    """Return whether a worker that is not yet quarantined has reached the strike limit."""
     return not record.is_quarantined(now) and len(record.reports) >= QUARANTINE_AFTER
 
 
 def quarantine_s(quarantines: int) -> float:
-    """How long a quarantine lasts that the count brings, after so many before it, seconds."""
-    return float(min(QUARANTINE_S * 2.0 ** min(quarantines, 10), LONGEST_QUARANTINE_S))
+    """Return the length of an automatic quarantine, given the number of previous quarantines."""
+    return backoff_delay(QUARANTINE_S, LONGEST_QUARANTINE_S, retries=quarantines)
 
 
 def agreed_until(mine: Record, others: Iterable[Record], *, now: float) -> float | None:
-    """Until when a host rests for all: workers of different networks were turned away, and the first is back then.
+    """Return the end of a host-wide hold, or None unless a worker in another network confirms the block.
 
-    None where nobody of another network agrees; ``others`` are the other records of the host.
+    The hold ends as soon as either this worker or all the confirming workers have cooled off. ``others`` are the other
+    workers' records for the host.
     """
-    agreeing = [
+    confirmations = [
         other.held_until
         for other in others
         if other.held_until is not None and other.held_until > now and differs(other.prefix, mine.prefix)
     ]
-    if not agreeing or mine.held_until is None:
+    if not confirmations or mine.held_until is None:
         return None
-    return min(mine.held_until, max(agreeing))
+    return min(mine.held_until, max(confirmations))
 
 
 def share_left(workers: int) -> float:
-    """What is left of a host's pace when one of so many workers on it is quarantined: none of the others gets faster.
+    """Return the fraction of a host's rate that remains after one of its workers is quarantined.
 
-    Only where another network agrees that the host turns workers away: a worker that lies slows nobody but itself.
+    This keeps the remaining workers from speeding up. It applies only if another network confirms the block, so that a
+    lying worker slows down only itself.
     """
     return (workers - 1) / workers if workers > 1 else 1.0
 
 
 def check_record(record: Record, host: str, *, now: float) -> Refusal | None:
-    """Refuse a worker that is in quarantine on this host, or that was turned away there a moment ago."""
+    """Reject a worker that is quarantined or cooling off on this host."""
     if record.is_quarantined(now):
-        left_s = (record.quarantined_until or now) - now
+        remaining_s = (record.quarantined_until or now) - now
         by = f" by {record.quarantined_by}" if record.quarantined_by else ""
         return Refusal(
             RefusalCode.QUARANTINED,
-            f"this worker is in quarantine on {host}{by} for {left_s:.0f} s more: {record.quarantined_why}",
-            retry_after_s=left_s,
+            f"this worker is quarantined on {host}{by} for another {remaining_s:.0f} s: {record.quarantined_why}",
+            retry_after_s=remaining_s,
             details={"host": host, "who": record.quarantined_by, "why": record.quarantined_why},
         )
     if record.is_held(now):
-        left_s = (record.held_until or now) - now
+        remaining_s = (record.held_until or now) - now
         return Refusal(
             RefusalCode.COOLING_OFF,
-            f"requests to {host} resume in {left_s:.0f} s ({record.held_why})",
-            retry_after_s=left_s,
+            f"requests to {host} resume in {remaining_s:.0f} s ({record.held_why})",
+            retry_after_s=remaining_s,
             details={"host": host},
         )
     return None
 
 
 def check_troubled(hosts: int) -> Refusal | None:
-    """Refuse a worker that very many sites turn away at once: so many hosts hold or quarantine it now."""
+    """Reject a worker that is cooling off or quarantined on too many hosts at once."""
     if hosts < TROUBLED_HOSTS:
         return None
     return Refusal(
         RefusalCode.QUARANTINED,
-        f"{hosts} sites turn this worker away at once: it gets nothing before some of that has passed",
+        f"{hosts} sites are blocking this worker; it gets no tasks until some of the blocks expire",
         retry_after_s=COOL_OFF_S,
         details={"hosts": hosts},
     )
 
 
 def check_careful(record: Record, *, proven: bool, cleaner: bool, now: float) -> Refusal | None:
-    """Refuse work that was taken from a quarantined worker to a brand-new one, and to one with trouble of its own.
+    """Keep a task that was requeued from quarantine away from new workers and from workers with strikes.
 
     Args:
-        record: of the worker on the host.
-        proven: whether some of its work was ever accepted.
-        cleaner: whether another live worker that may have the task has a clean record there.
-        now: ledger time, seconds.
+        record: the worker's record on the host.
+        proven: at least one of the worker's results has been accepted.
+        cleaner: another eligible live worker has a clean record on the host.
+        now: the ledger time in seconds.
     """
     if not proven:
         return Refusal(
             RefusalCode.NEWCOMER,
-            "the task was taken from a worker in quarantine, and none of this worker's work has been accepted yet",
+            "the task was requeued from a quarantined worker, and this worker has no accepted results yet",
         )
     if cleaner and not record.is_clean(now):
         return Refusal(
             RefusalCode.PASSED_OVER,
-            "the task was taken from a worker in quarantine: those with a clean record on its host are asked first",
+            "the task was requeued from a quarantined worker; workers with a clean record on its host are preferred",
         )
     return None
 
 
 def quarantined(record: Record, *, for_s: float, by: str | None, why: str, now: float) -> Record:
-    """The record with a quarantine that begins now, by an operator or by the count (None); its reports are spent."""
+    """Return the record with a new quarantine and no strikes. ``by`` is None for an automatic quarantine."""
     return attrs.evolve(
         record,
         reports=(),
@@ -237,7 +240,7 @@ def quarantined(record: Record, *, for_s: float, by: str | None, why: str, now: 
 
 
 def lifted(record: Record) -> Record:
-    """The record without its quarantine and waits; that there was one stays."""
+    """Return the record without its quarantine and cool-off. The count of past quarantines is kept."""
     return attrs.evolve(
         record, held_until=None, held_why=None, quarantined_until=None, quarantined_by=None, quarantined_why=None
     )

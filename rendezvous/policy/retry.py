@@ -1,8 +1,8 @@
-"""What follows a failure or a lost worker: another attempt after a while, or the dead letter?
+"""Retry policy for failed attempts and lost workers.
 
-Backoff is 15 s × 2ⁿ with jitter. What a worker says that a site asks for (``Retry-After``) isn't the task's affair, but
-the worker's on that host (``records.py``): another worker may have the task meanwhile. The longest that all
-attempts together can take is computed here too, since a dedupe key must outlive it. Nothing here knows a task's row.
+Retries back off exponentially from 15 s, with jitter. A site's ``Retry-After`` header delays the worker that received
+it (see ``quarantine``) rather than the task, so another worker can take the task in the meantime. This module also
+computes the longest time that all attempts can take, because a dedupe key must outlive them.
 """
 
 from __future__ import annotations
@@ -14,37 +14,38 @@ from typing import Final
 import attrs
 
 from rendezvous.policy.leases import LONGEST_LEASE_S
+from swarm.backoff import backoff_delay
 from swarm.model import Reason, Refusal, RefusalCode, is_retryable
 
-#: DESIGN §8: "Backoff 15 s × 2ⁿ with jitter".
+#: The delay after the first failure.
 BACKOFF_S: Final = 15.0
-#: The same while a crawl has no page at all: somebody may be waiting to hear that its address is wrong, and all that is
-#: lost is one page.
+#: The initial delay while a crawl has fetched no page. A user with a wrong URL should find out quickly, and only one
+#: page is at stake.
 FIRST_PAGE_BACKOFF_S: Final = 2.0
-#: Jitter lengthens only: a site that is overloaded gains nothing from a shorter wait.
+#: Jitter only lengthens the delay, because a shorter one would not help an overloaded site.
 BACKOFF_JITTER: Final = 0.25
-#: 20 attempts would otherwise wait for 45 days.
+#: Without a cap, the delay would reach 45 days within 20 attempts.
 BACKOFF_CAP_S: Final = 3600.0
-#: A site may ask for an hour; asking for a year would park the task for good.
+#: Without a cap, a site could stall a task indefinitely.
 RETRY_AFTER_CAP_S: Final = 3600.0
-#: The minimum wait after a block that came without ``Retry-After``.
+#: The minimum delay after a block without ``Retry-After``.
 COOL_OFF_S: Final = 60.0
-#: No connection to the site came about.
+#: Failures to connect to the site at all.
 OUT_OF_REACH: Final = frozenset({Reason.DNS, Reason.CONNECT})
-#: How long a worker that lost a task is passed over for it at most (DESIGN §3).
+#: Other workers are preferred for up to this long after a worker loses a task.
 PASSED_OVER_S: Final = 600.0
-#: So often a worker may start anew with a task in hand before that says anything of the task: machines are rebooted.
+#: This many worker restarts are not blamed on a task, because machines also reboot for unrelated reasons.
 FORGIVEN_RESTARTS: Final = 1
 
 
 @attrs.frozen(kw_only=True)
 class RetryRules:
-    """What an operator may set of the rules; the defaults are DESIGN §8's.
+    """Retry settings that the operator can change.
 
     Args:
-        backoff_s: the wait after the first failure, doubled by each further one.
-        cool_off_s: the shortest wait after ``blocked``.
-        extra_retryable: executors' own reasons that the operator declares retryable.
+        backoff_s: the delay after the first failure. It doubles with each further failure.
+        cool_off_s: the minimum delay after a ``blocked`` failure.
+        extra_retryable: custom failure reasons to retry.
     """
 
     backoff_s: float = BACKOFF_S
@@ -53,12 +54,12 @@ class RetryRules:
 
 
 def backoff_s(failures: int, *, rules: RetryRules, rng: random.Random) -> float:
-    """The wait after the n-th failure (from 1), seconds."""
-    return _base_s(failures, rules) * (1.0 + BACKOFF_JITTER * rng.random())
+    """Return the delay, with jitter, after the given number of failures (1 or more)."""
+    return _base_delay_s(failures, rules) * (1.0 + BACKOFF_JITTER * rng.random())
 
 
-def _base_s(failures: int, rules: RetryRules) -> float:
-    return min(rules.backoff_s * 2.0 ** (failures - 1), BACKOFF_CAP_S)
+def _base_delay_s(failures: int, rules: RetryRules) -> float:
+    return backoff_delay(rules.backoff_s, BACKOFF_CAP_S, retries=failures - 1)
 
 
 def retry_delay_s(
@@ -72,17 +73,17 @@ def retry_delay_s(
     is_first_page: bool = False,
     is_rate_limit: bool = False,
 ) -> float | None:
-    """How long to wait before the next attempt; None where there is none: the task is a dead letter.
+    """Return the delay before the next attempt, or None if the task becomes a dead letter.
 
     Args:
-        reason: a ``Reason``, or an executor's own word.
-        said_retryable: what the executor said of its own word.
-        attempts: attempts used up, this one included.
-        max_attempts: how many the task has.
-        rules: the ledger's.
-        rng: for the jitter.
-        is_first_page: of a crawl that has none, and the site is out of reach.
-        is_rate_limit: the site named its own wait, which the worker observes instead of the cool-off.
+        reason: a ``Reason``, or an executor's custom reason.
+        said_retryable: the executor's retry flag for a custom reason.
+        attempts: the number of attempts used, including this one.
+        max_attempts: the task's attempt limit.
+        rules: the retry settings.
+        rng: the source of jitter.
+        is_first_page: the site is unreachable and the crawl has fetched no page yet.
+        is_rate_limit: the site sent ``Retry-After``, which the worker observes instead of the cool-off.
     """
     if is_first_page:
         rules = attrs.evolve(rules, backoff_s=min(rules.backoff_s, FIRST_PAGE_BACKOFF_S))
@@ -96,46 +97,46 @@ def retry_delay_s(
 
 
 def counts_restart(restarts: int) -> bool:
-    """Whether a task is charged with the end of a worker that started anew while it held the task.
+    """Return whether a worker restart counts as a failed attempt.
 
-    So often it has happened to the task by now, on whatever workers.
+    ``restarts`` is the number of times that any worker has restarted while holding the task.
     """
     return restarts > FORGIVEN_RESTARTS
 
 
 def is_suspect(*, losses: int, restarts: int, attempts: int, max_attempts: int) -> bool:
-    """Whether a task may be what ends its workers: two such tasks are never given to one worker at once.
+    """Return whether a task is suspected of crashing its workers.
 
-    A worker that dies with one suspect in hand says which task it was; those that were lost along with it, and are
-    suspects for it, aren't there to be charged. After a restart every task that was in hand is a suspect; after leases
-    that ran out, which mostly means a network, only before the last attempt.
+    A worker never holds two suspects at once, so the next crash identifies the culprit without costing the other
+    suspects an attempt. After a restart, every task that the worker held is a suspect. An expired lease usually means a
+    network problem, so it makes a task a suspect only for its last attempt.
 
     Args:
-        losses: how often workers were lost with it, restarts included.
-        restarts: how many of these were restarts.
-        attempts: attempts used up.
-        max_attempts: how many the task has.
+        losses: the number of times that the task lost its worker, including restarts.
+        restarts: the number of those losses that were restarts.
+        attempts: the number of attempts used.
+        max_attempts: the task's attempt limit.
     """
     return restarts > 0 or (losses > 0 and attempts >= max_attempts - 1)
 
 
 def longest_hold_s(max_run_s: float) -> float:
-    """The longest that one grant can hold a task: renewed until ``max_run_s``, then one lease more."""
+    """Return the longest time that one grant can last: renewals until ``max_run_s``, plus one more lease."""
     return max_run_s + LONGEST_LEASE_S
 
 
-@functools.lru_cache(maxsize=64)  # most tasks of a submission ask for the same
+@functools.lru_cache(maxsize=64)  # most tasks in a submission have the same settings
 def retry_horizon_s(*, max_attempts: int, max_run_s: float, rules: RetryRules) -> float:
-    """The longest from the first grant of a task to its last: holds and waits of all attempts but the last."""
+    """Return the longest possible time between a task's first grant and its last."""
     waits_s = sum(
-        max(_base_s(failures, rules) * (1.0 + BACKOFF_JITTER), rules.cool_off_s, RETRY_AFTER_CAP_S)
+        max(_base_delay_s(failures, rules) * (1.0 + BACKOFF_JITTER), rules.cool_off_s, RETRY_AFTER_CAP_S)
         for failures in range(1, max_attempts)
     )
     return waits_s + (max_attempts - 1) * longest_hold_s(max_run_s)
 
 
 def check_dedupe_ttl(ttl_s: float, *, max_attempts: int, max_run_s: float, rules: RetryRules) -> Refusal | None:
-    """Refuse a dedupe key that would be forgotten while its task can still be run again; says the arithmetic."""
+    """Reject a dedupe TTL that could expire while the task can still be retried."""
     horizon_s = retry_horizon_s(max_attempts=max_attempts, max_run_s=max_run_s, rules=rules)
     hold_s = longest_hold_s(max_run_s)
     if ttl_s > horizon_s + hold_s:
@@ -144,6 +145,6 @@ def check_dedupe_ttl(ttl_s: float, *, max_attempts: int, max_run_s: float, rules
         RefusalCode.DEDUPE_TTL_TOO_SHORT,
         f"dedupe.ttl_s is {ttl_s:.0f}, but {max_attempts} attempts of up to {max_run_s:.0f} s can take "
         f"{horizon_s:.0f} s (retries) + {hold_s:.0f} s (longest lease) = {horizon_s + hold_s:.0f} s: "
-        f"ask for more than {horizon_s + hold_s:.0f}",
+        f"use a value above {horizon_s + hold_s:.0f}",
         details={"retry_horizon_s": horizon_s, "longest_lease_s": hold_s, "least_ttl_s": horizon_s + hold_s},
     )

@@ -1,4 +1,4 @@
-"""Rules that decide whether a finished run is bad: it lost access to the site, or it lost its rows.
+"""Detection of bad runs: finished jobs that lost access to the site or lost their rows.
 
 A few members-only pages are normal, and so are a few pages that become empty. Each rule therefore looks for a change,
 either within the run or since the baseline (the last good run), or for a run that got almost nothing.
@@ -21,9 +21,9 @@ __all__: list[str] = []
 FEW_PAGES: Final = 4
 #: Each item may link to several members-only actions, such as "edit", "report" and "add to wish list".
 MAX_BLOCKED_PER_ROW: Final = 4
-#: A property of this share of a URL pattern's pages is taken to hold for the pattern.
+#: If this fraction of a URL pattern's pages have a property, the whole pattern is assumed to have it.
 USUAL_SHARE: Final = 0.9
-#: The share of pages that are blocked after a login expired. It is below 1 because requests overtake each other.
+#: The fraction of pages that are blocked after a login expires. It is below 1 because requests finish out of order.
 EXPIRED_SHARE: Final = 0.6
 #: A crawl that keeps less than this share of its pages with rows is bad if pages were newly blocked.
 SHRUNK_SHARE: Final = 0.8
@@ -39,7 +39,7 @@ class Page:
 
     Args:
         rows: the number of rows that it yields in this run.
-        obstacle: what the site does instead of serving it, such as "returns HTTP 401"; empty if nothing.
+        obstacle: the reason why the page was not served, such as "returns HTTP 401". Empty if it was.
         needs_login: the obstacle is certainly a request to log in.
         is_removed: the response was 404 or 410, or the page moved to a new URL.
     """
@@ -136,8 +136,9 @@ def _is_cut_off(series: Sequence[Page]) -> bool:
     if is_paged and all(series[index].depth > max(depths) for index in blocked):
         return True
     return any(
-        earlier <= (1 - USUAL_SHARE) * index and len(blocked) - earlier >= EXPIRED_SHARE * (len(series) - index)
-        for earlier, index in enumerate(blocked[:-FEW_PAGES])
+        blocked_before <= (1 - USUAL_SHARE) * index
+        and len(blocked) - blocked_before >= EXPIRED_SHARE * (len(series) - index)
+        for blocked_before, index in enumerate(blocked[:-FEW_PAGES])
     )
 
 
@@ -151,8 +152,8 @@ def _has_shrunk(run: Run, baseline: Run, share: float) -> bool:
     if run.rules is None or (run.rules, run.extraction) != (baseline.rules, baseline.extraction):
         return False
     removed = run.scale * sum(page.is_removed for page in _select_by_baseline(run, baseline, _has_rows))
-    expected, found = _estimate_yield(baseline) - removed, _estimate_yield(run)
-    return found <= share * expected and expected - found > FEW_PAGES * max(run.scale, baseline.scale)
+    expected, actual = _estimate_yield(baseline) - removed, _estimate_yield(run)
+    return actual <= share * expected and expected - actual > FEW_PAGES * max(run.scale, baseline.scale)
 
 
 def _select_by_baseline(run: Run, baseline: Run, predicate: Callable[[Page], bool]) -> list[Page]:

@@ -1,8 +1,8 @@
-"""When is a schedule due, and what if that moment has passed, or the last run still goes? Pure rules.
+"""Timing rules for schedules: due times, missed runs and overlapping runs.
 
-Cron lines are read as Debian's cron reads them, in the schedule's own time zone: a run at an hour that the clock skips
-comes right after it, one at an hour that the clock repeats comes once. Lines that name no hour (``*/15 * * * *``) go on
-through both.
+Cron expressions are evaluated in the schedule's time zone and handle daylight saving time like Debian's cron. A run in
+a skipped hour starts right after that hour, and a run in a repeated hour starts once. Expressions without a fixed hour,
+such as ``*/15 * * * *``, keep their interval through both changes.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from swarm.protocol.schedules import AfterDowntime, Overlap
 
 __all__ = ["WORDS", "Step", "Timing", "due_after", "next_step"]
 
-#: Names of cron lines, as cron has them.
+#: The standard cron shorthands.
 WORDS: Final = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
@@ -27,19 +27,19 @@ WORDS: Final = {
     "@monthly": "0 0 1 * *",
     "@yearly": "0 0 1 1 *",
 }
-#: A run that comes later than this was missed, seconds: a root that restarts takes less.
+#: A run that is later than this counts as missed. An ordinary restart of the root takes less time.
 LATE_S: Final = 60.0
 
 
 @attrs.frozen(kw_only=True)
 class Timing:
-    """When a schedule runs.
+    """The timing settings of a schedule.
 
     Args:
-        cron: five fields, or one of ``WORDS``.
-        timezone: its name, such as ``Europe/Berlin``.
-        after_downtime: what becomes of runs that were missed while no root was there.
-        overlap: what becomes of a run while the last one still goes.
+        cron: a five-field cron expression, or a key of ``WORDS``.
+        timezone: a time zone name, such as ``Europe/Berlin``.
+        after_downtime: the policy for runs that were missed while no root was running.
+        overlap: the policy for a run that is due before the previous run has finished.
     """
 
     cron: str
@@ -49,68 +49,65 @@ class Timing:
 
 
 class Step(Enum):
-    """What to do with a run that is due."""
+    """The action to take for a run that is due."""
 
     START = auto()
-    #: Look again soon.
+    #: Check again shortly.
     WAIT = auto()
-    #: It was missed, and isn't made up for.
+    #: Skip the run because it was missed.
     SKIP_MISSED = auto()
-    #: The last run still goes.
+    #: Skip the run because the previous one has not finished.
     SKIP_OVERLAP = auto()
 
 
 def due_after(timing: Timing, moment: float) -> float | None:
-    """The first run after a moment; both Unix seconds.
-
-    Returns:
-        None where no day is such a one.
+    """Return the Unix time of the first run after ``moment``, or None if no date matches.
 
     Raises:
-        MalformedInput: the cron line or the time zone can't be read.
+        MalformedInput: the cron expression or the time zone is invalid.
     """
-    # CronSim names a moment that the clock repeats by its first time, which may lie before.
-    return next((due for due in _runs(timing, moment) if due > moment), None)
+    # In a repeated hour, CronSim returns the first occurrence of a time, which may be before ``moment``.
+    return next((due for due in _iter_due_times(timing, moment) if due > moment), None)
 
 
-def _runs(timing: Timing, moment: float) -> Iterator[float]:
-    from zoneinfo import ZoneInfo  # a root without schedules needs neither
+def _iter_due_times(timing: Timing, moment: float) -> Iterator[float]:
+    from zoneinfo import ZoneInfo  # imported lazily, because many roots have no schedules
 
     from cronsim import CronSim, CronSimError
 
-    line = WORDS.get(timing.cron.strip().lower(), timing.cron)
-    if len(line.split()) != 5:
+    expression = WORDS.get(timing.cron.strip().lower(), timing.cron)
+    if len(expression.split()) != 5:
         raise MalformedInput(
-            f"{timing.cron!r} isn't a cron line: minute, hour, day of the month, month and day of the week, such as "
-            f"'0 6 * * 1' for Mondays at 6; or {', '.join(WORDS)}"
+            f"invalid cron expression {timing.cron!r}: expected five fields (minute, hour, day of month, "
+            f"month, day of week), such as '0 6 * * 1' for Mondays at 06:00, or one of {', '.join(WORDS)}"
         )
     try:
         zone = ZoneInfo(timing.timezone)
-    except (LookupError, ValueError, OSError) as fault:
-        raise MalformedInput(f"there is no time zone {timing.timezone!r}; one is called Europe/Berlin") from fault
+    except (LookupError, ValueError, OSError) as exc:
+        raise MalformedInput(f"unknown time zone {timing.timezone!r}; use a name such as Europe/Berlin") from exc
     try:
-        return (due.timestamp() for due in CronSim(line, datetime.fromtimestamp(moment, zone)))
-    except CronSimError as fault:
-        raise MalformedInput(f"{timing.cron!r} isn't a cron line: {str(fault).lower()}") from fault
+        return (due.timestamp() for due in CronSim(expression, datetime.fromtimestamp(moment, zone)))
+    except CronSimError as exc:
+        raise MalformedInput(f"invalid cron expression {timing.cron!r}: {str(exc).lower()}") from exc
 
 
 def next_step(timing: Timing, due_at: float, *, waited: bool, last_goes: bool, now: float) -> tuple[Step, float | None]:
-    """What to do with a run, and when the next one is due.
+    """Return the action for a due run, and the schedule's next due time.
 
     Args:
-        timing: of its schedule.
-        due_at: when it was due.
-        waited: it was looked at before, and told to wait.
-        last_goes: the run before it hasn't ended.
-        now: ledger time; all are Unix seconds.
+        timing: the schedule's timing settings.
+        due_at: the Unix time at which the run was due.
+        waited: an earlier check postponed the run.
+        last_goes: the previous run has not finished.
+        now: the ledger time in Unix seconds.
     """
     missed = now - due_at > LATE_S and not waited
-    each = timing.after_downtime is AfterDowntime.ALL
+    catches_up = timing.after_downtime is AfterDowntime.ALL
     if missed and timing.after_downtime is AfterDowntime.SKIP:
         return Step.SKIP_MISSED, due_after(timing, now)
     if last_goes and timing.overlap is not Overlap.ALLOW:
-        # Runs that are made up for come one after another: none is there to be skipped.
-        if timing.overlap is Overlap.WAIT or (each and (missed or waited)):
+        # Catch-up runs start one after another and are never skipped.
+        if timing.overlap is Overlap.WAIT or (catches_up and (missed or waited)):
             return Step.WAIT, due_at
         return Step.SKIP_OVERLAP, due_after(timing, now)
-    return Step.START, due_after(timing, due_at if each else now)
+    return Step.START, due_after(timing, due_at if catches_up else now)

@@ -1,10 +1,10 @@
-"""May a site that answers slowly take another of a worker's slots?
+"""A limit on the worker slots that slow hosts may occupy.
 
-A site that hangs before it fails keeps a slot for as long as it hangs, whatever its pace is: at two requests a second
-and 30 s each that is sixty slots. So the tasks of slow sites together take half of a worker's slots at most, while it
-could have work of another site now or soon. Where there is none, slow sites take them all.
+A rate limit does not bound concurrency: at two requests per second, a site that hangs for 30 s ties up 60 slots. Slow
+hosts therefore share at most half of a worker's slots while work for other hosts is available or due soon. Otherwise
+they may use every slot.
 
-A site is slow while most of its tasks are held for long; one that hangs now and then isn't.
+A host is slow if most of its recent tasks were slow. An occasional hang does not count.
 """
 
 from __future__ import annotations
@@ -13,58 +13,58 @@ from typing import Final
 
 from swarm.model import Refusal, RefusalCode
 
-#: A task that was held for longer is a slow one: a page is fetched, parsed and uploaded in a fraction of that.
+#: A task that takes longer is slow. Fetching, parsing and uploading a normal page takes a fraction of this.
 SLOW_S: Final = 3.0
-#: How long a site counts as slow after the last slow task of it was seen.
+#: A host stays marked as slow for this long after its last slow task.
 SLOW_FOR_S: Final = 60.0
-#: What counts as work of others is there now, or will be so soon: a bucket fills, a crawl-delay passes.
+#: Other work counts as available if its rate limit or crawl delay allows it within this time.
 SOON_S: Final = 10.0
-#: What one more task counts in the share of slow ones: a burst of five slow ones makes a fast site slow.
+#: The weight of each task in the moving average. Five slow tasks in a row make a fast host slow.
 _WEIGHT: Final = 1 / 7
-_MOSTLY: Final = 0.5
-#: Less is none: it would only be remembered.
-_NONE: Final = 0.01
-#: Whether the odd slot is for slow sites changes so often: each of a worker's slots serves both kinds in the end.
-_ODD_S: Final = 60.0
+_SLOW_THRESHOLD: Final = 0.5
+#: Smaller averages are rounded to zero, so that the host no longer needs to be tracked.
+_MIN_SHARE: Final = 0.01
+#: With an odd number of slots, the extra slot alternates between slow and fast hosts at this interval.
+_ALTERNATION_S: Final = 60.0
 
 
 def next_share(share: float, *, slow: bool) -> float:
-    """The share of slow tasks among a site's last ones, after one more."""
+    """Update the moving average of a host's fraction of slow tasks."""
     share += _WEIGHT * ((1.0 if slow else 0.0) - share)
-    return 0.0 if share < _NONE else share
+    return 0.0 if share < _MIN_SHARE else share
 
 
 def is_slow(share: float) -> bool:
-    """Whether a site of which this share of tasks is slow counts as slow itself."""
-    return share > _MOSTLY
+    """Return whether a host with this fraction of slow tasks counts as slow."""
+    return share > _SLOW_THRESHOLD
 
 
 def slots_for_slow(slots: int, worker: int, *, now: float) -> int:
-    """How many of a worker's slots slow sites may take together, while there is other work.
+    """Return the number of a worker's slots that slow hosts may share while there is other work.
 
-    Half of them. Where that isn't a whole number it is rounded up for every other worker, and for the others in the
-    next minute: a worker of one slot serves either kind by turns.
+    This is half of the slots. Rounding alternates between workers and from minute to minute, so that a worker with one
+    slot serves both slow and fast hosts.
     """
-    return (slots + (worker + int(now / _ODD_S)) % 2) // 2
+    return (slots + (worker + int(now / _ALTERNATION_S)) % 2) // 2
 
 
 def check_slow(host: str, *, worker: int, slots: int, held: int, others: bool, now: float) -> Refusal | None:
-    """Refuse a task of a slow site to a worker that holds its share of such.
+    """Reject a task for a slow host if the worker's slots for slow hosts are full.
 
     Args:
-        host: the slow site.
-        worker: the ledger's number of the worker.
-        slots: how many slots it has; 0 where it never said.
-        held: how many tasks of slow sites it holds.
-        others: whether it could have work of a site that isn't slow, now or soon.
-        now: ledger time, seconds.
+        host: the slow host.
+        worker: the worker's number.
+        slots: the worker's total slots, or 0 if unknown.
+        held: the number of tasks that it holds for slow hosts.
+        others: work for a host that is not slow is available to it now or soon.
+        now: the ledger time in seconds.
     """
-    most = slots_for_slow(slots, worker, now=now)
-    if not others or not slots or held < most:
+    limit = slots_for_slow(slots, worker, now=now)
+    if not others or not slots or held < limit:
         return None
     return Refusal(
         RefusalCode.HOST_SLOW,
-        f"{host} keeps tasks for more than {SLOW_S:g} s; of its {slots} slots this worker gives such sites {most} now, "
-        "and keeps the others for sites that answer",
-        details={"host": host, "held": held, "most": most},
+        f"{host} takes more than {SLOW_S:g} s per task; this worker limits slow sites to {limit} of its "
+        f"{slots} slots and reserves the rest for faster sites",
+        details={"host": host, "held": held, "most": limit},
     )

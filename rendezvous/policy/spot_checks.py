@@ -1,12 +1,14 @@
-"""Which results are looked at before they count, and when does a worker get no more work for what was found?
+"""Sampling rates and penalties for spot checks.
 
-A result's rows are looked for on the page that was stored with it, which asks nothing of its site. Rows that aren't
-there were invented, or come from a machine that is broken: either way they are no result.
+A spot check verifies a result's rows against the page that was stored with it, without contacting the site. Rows that
+are not on the page were fabricated or come from a broken machine. Either way, the result is rejected.
 
-The page may be invented, too. So some pages are fetched by a second worker, and where that one saw another page by a
-third: what two of them saw counts. That is no proof against the one who is alone, since a site changes, and shows
-visitors different pages. But its pages are fetched a second time for longer, so that one who is alone again and again
-is hardly ever paid for that.
+The page itself could be fabricated too, so a second worker refetches some pages. If the two disagree, a third breaks
+the tie. Being outvoted does not prove dishonesty, because sites change and serve different pages to different visitors.
+It does extend the period in which all of the worker's pages are refetched, so a worker that is outvoted repeatedly is
+rarely paid for those pages.
+
+A worker's *streak* is the number of consecutive checks that it has passed. Penalties can make it negative.
 """
 
 from __future__ import annotations
@@ -16,78 +18,76 @@ from typing import Final
 
 import attrs
 
-#: BOINC's adaptive replication (https://boinc.berkeley.edu/trac/wiki/AdaptiveReplication): as long as fewer than ten
-#: results of a worker in a row were found right all are looked at, after n of them each with a probability of 1/n …
+#: Based on BOINC's adaptive replication (https://boinc.berkeley.edu/trac/wiki/AdaptiveReplication). Every result is
+#: checked until the streak reaches this length. With a streak of n, the probability is then 1/n.
 PROVEN_AFTER: Final = 10
-#: … ten times that here, where a look takes milliseconds and not a second run; and never fewer than one in fifty, so
-#: that no record is a licence.
+#: Row checks take only milliseconds, so they run at ten times that rate. This floor ensures that no worker is exempt.
 LEAST_SHARE: Final = 0.02
-#: Of pages that are fetched a second time, which is BOINC's own case, never fewer than one in a hundred.
+#: The minimum fraction of pages that are refetched.
 LEAST_FETCHED: Final = 0.01
-#: A page is fetched by so many workers at most before one of its results counts.
+#: The maximum number of workers that fetch a page before a result is accepted.
 MOST_WORKERS: Final = 3
-#: Who was alone with a page has to be right so many times more before it is known, each time …
+#: Each time that a worker is outvoted, it must pass this many additional checks.
 ALONE_COSTS: Final = 5
-#: … but not for ever, since it may have worked for a site that has another page for each request.
+#: The penalty is bounded, because an honest worker may have crawled a site that changes on every request.
 LEAST_RIGHT: Final = -50
-#: So many refuted results within the window end a worker's work in the whole swarm …
+#: A worker is banned from the whole swarm after this many failed spot checks within the window.
 REFUTED_AFTER: Final = 3
 WINDOW_S: Final = 7 * 86_400.0
-#: … for so long, unless an operator finds that it was a mistake.
+#: The length of the ban, unless an operator lifts it.
 BARRED_S: Final = 30 * 86_400.0
 
 
 def share_checked(found_right: int) -> float:
-    """How many of a worker's results are looked at, 0 to 1.
-
-    Args:
-        found_right: how many of them in a row were found right.
-    """
+    """Return the fraction of a worker's results whose rows are checked, given its streak."""
     return max(PROVEN_AFTER / max(found_right, PROVEN_AFTER), LEAST_SHARE)
 
 
 def share_fetched(found_right: int) -> float:
-    """How many of a worker's pages are fetched by a second one, too, 0 to 1."""
+    """Return the fraction of a worker's pages that a second worker refetches, given its streak."""
     return 1.0 if found_right < PROVEN_AFTER else max(1 / found_right, LEAST_FETCHED)
 
 
 def right_after_alone(found_right: int) -> int:
-    """What a worker's count of right results becomes when two others saw another page; below 0 it owes some."""
+    """Return a worker's streak after two other workers outvoted it."""
     return max(min(found_right, 0) - ALONE_COSTS, LEAST_RIGHT)
 
 
 def right_after_refuted(found_right: int, *, may_be_misread: bool) -> int:
-    """The same when a result wasn't what its page says: one that reads some pages otherwise remains known."""
-    known = max(found_right, 0)
-    return found_right - known + (known // 2 if may_be_misread else 0)
+    """Return a worker's streak after a failed spot check.
+
+    A positive streak is reset, or only halved if a different parser version could explain the mismatch.
+    """
+    passed = max(found_right, 0)
+    return found_right - passed + (passed // 2 if may_be_misread else 0)
 
 
 def is_suspect(found_right: int) -> bool:
-    """Whether a worker was alone with a page, and wasn't right often enough since: it isn't paid for being compared."""
+    """Return whether a worker still has a penalty for being outvoted. If so, it is not paid for refetched pages."""
     return found_right < 0
 
 
-#: What each field of a result gave, as a digest; a field that gave nothing isn't there.
+#: A digest of each non-empty field in a result.
 View = Mapping[str, str]
 
 
 def agree(one: View, other: View) -> bool:
-    """Whether two workers saw the same page: at least half of its fields gave both the same.
+    """Return whether two workers saw the same page, meaning that at least half of the fields match.
 
-    A price or a date may change between two requests.
+    An exact match is not required, because a price or a date can change between requests.
     """
-    same = sum(other.get(field) == digest for field, digest in one.items())
-    return 2 * same >= len({*one, *other})
+    matching = sum(other.get(field) == digest for field, digest in one.items())
+    return 2 * matching >= len({*one, *other})
 
 
 @attrs.frozen(kw_only=True)
 class Compared:
-    """What a result says of earlier ones of the same task.
+    """The outcome of comparing a result with earlier results for the same task.
 
     Args:
-        is_open: another worker has to fetch the page before one of them counts.
-        agreed: the places of those that saw the same page.
-        alone: of those that saw another one than two workers did.
+        is_open: another worker must fetch the page before a result is accepted.
+        agreed: the indices of the earlier results that match.
+        alone: the indices of the earlier results that were outvoted.
     """
 
     is_open: bool = False
@@ -96,13 +96,13 @@ class Compared:
 
 
 def compare(view: View, earlier: Sequence[View]) -> Compared:
-    """Compare a result with those of the workers that fetched the page before, the first one first."""
-    agreed = tuple(place for place, other in enumerate(earlier) if agree(view, other))
-    if not agreed:  # the third is taken at its word: the page is another one each time
+    """Compare a result with the task's earlier results, which are given oldest first."""
+    agreed = tuple(index for index, other in enumerate(earlier) if agree(view, other))
+    if not agreed:  # if all three differ, the page changes on every request, so accept the third
         return Compared(is_open=0 < len(earlier) < MOST_WORKERS - 1)
-    return Compared(agreed=agreed, alone=tuple(place for place in range(len(earlier)) if place not in agreed))
+    return Compared(agreed=agreed, alone=tuple(index for index in range(len(earlier)) if index not in agreed))
 
 
 def is_barred(refuted: int) -> bool:
-    """Whether so many refuted results within the window are enough for a worker to get no more work."""
+    """Return whether this many failed spot checks within the window lead to a ban."""
     return refuted >= REFUTED_AFTER
