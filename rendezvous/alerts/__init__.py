@@ -1,4 +1,4 @@
-"""What the operator should know: the alerts that last, who notices them, and where they are sent."""
+"""Operator alerts: detection, the list of active alerts, and webhook delivery."""
 
 from rendezvous.alerts.board import Alert, Alerts
 

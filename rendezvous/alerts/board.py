@@ -1,7 +1,8 @@
-"""What the operator should know and do something about. An alert begins, lasts, and ends; only its two ends are told.
+"""The registry of active alerts.
 
-Whoever sees a trouble calls ``begin`` as often as it likes and ``end`` when it is over: ``watch`` does for workers,
-queue, leases and sites, the pay desk for money. Listeners hear of each state once; none may wait.
+A detector calls ``begin`` for as long as a problem persists, and ``end`` once it is resolved. ``watch`` does this for
+workers, the queue, leases and sites, and the reconciler does it for payments. Listeners are notified once when an alert
+begins and once when it ends. They must not block.
 """
 
 from __future__ import annotations
@@ -15,20 +16,20 @@ import structlog
 
 log = structlog.get_logger()
 
-#: More at once than this aren't kept, and the log says so once: a fleet that burns is one trouble, not a thousand.
+#: Further alerts are dropped and logged once, so that a fleet-wide failure does not raise thousands of them.
 MOST: Final = 200
 
 
 class Alert(msgspec.Struct, frozen=True, kw_only=True):
-    """A trouble that lasts; ``webhook`` posts it as it is."""
+    """A problem that needs an operator's attention."""
 
-    #: A stable word.
+    #: A stable identifier for the type of problem.
     code: str
-    #: Whom it is about (a worker, a host); empty is the swarm.
+    #: The affected worker, host or other resource. Empty if the whole swarm is affected.
     subject: str = ""
     message: str
     hint: str
-    #: Ledger time, Unix seconds.
+    #: The start time, in Unix seconds on the ledger's clock.
     since: float
 
 
@@ -36,36 +37,35 @@ Listener = Callable[[Alert, bool], None]
 
 
 class Alerts:
-    """All alerts that last now, by code and subject.
+    """The active alerts, keyed by code and subject.
 
     Args:
-        wall: ledger time, Unix seconds.
+        wall: returns the ledger time in Unix seconds.
     """
 
     def __init__(self, *, wall: Callable[[], float]) -> None:
         self._wall: Final = wall
-        self._lasting: Final[dict[tuple[str, str], Alert]] = {}
+        self._active: Final[dict[tuple[str, str], Alert]] = {}
         self._listeners: Final[list[Listener]] = []
         self._is_full = False
 
     @property
     def active(self) -> tuple[Alert, ...]:
-        """Those that last, the oldest first."""
-        return tuple(sorted(self._lasting.values(), key=lambda alert: alert.since))
+        """The active alerts, oldest first."""
+        return tuple(sorted(self._active.values(), key=lambda alert: alert.since))
 
     def lasts(self, code: str, subject: str = "") -> bool:
-        """Whether there is such an alert now."""
-        return (code, subject) in self._lasting
+        return (code, subject) in self._active
 
     def subjects(self, code: str) -> frozenset[str]:
-        """Whom the alerts of a code are about."""
-        return frozenset(subject for known, subject in self._lasting if known == code)
+        """Return the subjects of the active alerts with this code."""
+        return frozenset(subject for active_code, subject in self._active if active_code == code)
 
     def subscribe(self, listener: Listener) -> Callable[[], None]:
-        """Call the listener with each alert that begins (True) or ends (False).
+        """Call ``listener(alert, True)`` when an alert begins, and ``listener(alert, False)`` when it ends.
 
         Returns:
-            A function that ends the subscription.
+            A function that cancels the subscription.
         """
         self._listeners.append(listener)
 
@@ -76,43 +76,47 @@ class Alerts:
         return unsubscribe
 
     def begin(self, code: str, message: str, *, hint: str, subject: str = "", since: float | None = None) -> None:
-        """Say that there is a trouble; one that lasts already keeps its beginning and gets the new sentence.
+        """Raise an alert. If it is already active, update its text and keep its start time.
 
         Args:
-            code: a stable word.
-            message: what is wrong.
-            hint: what to do.
-            subject: whom it is about.
-            since: since when, ledger seconds; now where it isn't given.
+            code: the type of problem.
+            message: a description of the problem.
+            hint: a suggested fix.
+            subject: the affected resource.
+            since: the start time on the ledger's clock. Defaults to now.
         """
-        known = self._lasting.get((code, subject))
-        began = self._wall() if since is None else since
+        existing = self._active.get((code, subject))
+        started_at = self._wall() if since is None else since
         alert = Alert(
-            code=code, message=message, hint=hint, since=began if known is None else known.since, subject=subject
+            code=code,
+            message=message,
+            hint=hint,
+            since=started_at if existing is None else existing.since,
+            subject=subject,
         )
-        if known is None and len(self._lasting) >= MOST:
-            if not self._is_full:  # whoever sees a trouble says so again every few seconds
-                log.warning("alerts_not_listed", active=len(self._lasting), code=code, subject=subject, message=message)
+        if existing is None and len(self._active) >= MOST:
+            if not self._is_full:  # detectors repeat their alerts every few seconds
+                log.warning("alerts_not_listed", active=len(self._active), code=code, subject=subject, message=message)
             self._is_full = True
             return
-        self._lasting[code, subject] = alert
-        if known is None:
+        self._active[code, subject] = alert
+        if existing is None:
             log.warning("alert_began", code=code, subject=subject, message=message, hint=hint)
             self._notify(alert, True)
 
     def end(self, code: str, subject: str = "") -> None:
-        """Say that a trouble is over; nothing happens where there was none."""
-        alert = self._lasting.pop((code, subject), None)
+        """Resolve an alert if it is active."""
+        alert = self._active.pop((code, subject), None)
         if alert is not None:
             self._is_full = False
             log.info("alert_ended", code=code, subject=subject, lasted_s=round(self._wall() - alert.since, 1))
             self._notify(alert, False)
 
     def keep(self, code: str, subjects: Iterable[str]) -> None:
-        """End all alerts of a code whose subject isn't one of these."""
-        kept = set(subjects)
-        for known, subject in list(self._lasting):
-            if known == code and subject not in kept:
+        """Resolve all alerts with this code, except those for the given subjects."""
+        retained = set(subjects)
+        for active_code, subject in list(self._active):
+            if active_code == code and subject not in retained:
                 self.end(code, subject)
 
     def _notify(self, alert: Alert, begins: bool) -> None:

@@ -1,9 +1,9 @@
-"""The field guard: notices that a field doesn't give any more what it gave, while the job runs.
+"""The field guard, which detects selectors that stop matching while a job is running.
 
-It follows the ledger's history, as ``rendezvous.store.copies`` does: of what was completed since its last check it
-reads the stored rows (all of slow jobs, some of quick ones), and keeps in the ledger what they gave and how far it has
-read. So no turn waits for it, a restart forgets nothing, and of several roots one counts. Rules and statistics are
-those of ``rendezvous.policy.fields``.
+The guard follows the ledger's event log. Each check reads the stored rows of newly completed tasks (a sample of them if
+the job is fast), then saves the statistics and its position in the log. Polls therefore never wait for the guard, its
+state survives a restart, and only one root in a cluster does the counting. ``rendezvous.policy.fields`` has the
+statistical rules.
 """
 
 from __future__ import annotations
@@ -47,32 +47,32 @@ __all__ = ["DROPPED", "GUARD", "FieldGuard"]
 log = structlog.get_logger()
 
 DROPPED: Final = "field_dropped"
-#: Who pauses a job for a field, as operators see it.
+#: The operator name that is recorded when the guard pauses a job.
 GUARD: Final = "field guard"
-#: Between two checks, seconds.
+#: The interval between checks.
 POLL_S: Final = 2.0
-#: … while pages are asked for once more: others are done meanwhile, perhaps in vain.
+#: The interval during a recheck. It is short because the job keeps fetching pages, possibly with a broken selector.
 SOON_S: Final = 0.3
-#: Completions that are looked through at a time, and pages of them whose rows are read: so many of a job, and in all.
+#: Limits per check: completion events scanned, pages read per job, and pages read in total.
 WINDOW: Final = 2_000
 PAGES_OF_JOB: Final = 100
 PAGES: Final = 200
-#: Of a page with many rows the first are read.
+#: Only the first rows of a long page are read.
 ROWS: Final = 200
 ROWS_BYTES: Final = 128 * 1024
-#: Jobs whose last good run is at hand.
+#: The number of jobs whose baseline (last good run) is cached.
 JOBS_REMEMBERED: Final = 100
-#: Whoever asks waits so long for what was completed by then, and for rechecks, seconds.
+#: The longest that a caller waits for the guard to catch up and finish its rechecks.
 WITHIN_S: Final = 15.0
 
 
-#: The rows of a page that failed: one without the fields that are missing.
-_FAILED: Final[Sequence[dict[str, Any]]] = ({},)
+#: A page that failed counts as a single row that lacks the missing fields.
+_FAILED_ROWS: Final[Sequence[dict[str, Any]]] = ({},)
 
 
 @attrs.frozen
 class ReadPage:
-    """What was found on a page: its first rows; or why there are none, where a required field is missing."""
+    """The first rows of a page. If required fields are missing, ``detail`` names them."""
 
     url: str
     rows: Sequence[dict[str, Any]]
@@ -80,27 +80,27 @@ class ReadPage:
 
 
 class FieldGuard:
-    """Counts what fields give, and warns.
+    """A background service that collects field statistics and raises warnings.
 
     Args:
-        ledger: has the history, and keeps the counts.
-        store: has the rows.
-        alerts: where warnings are shown.
-        rechecks: tells a new layout from pages of another sort.
+        ledger: provides the event log and stores the statistics.
+        store: provides the extracted rows.
+        alerts: receives the warnings.
+        rechecks: distinguishes a layout change from a different category of page.
     """
 
     def __init__(self, ledger: Ledger, store: RootStore, alerts: Alerts, rechecks: Rechecks) -> None:
         self._ledger: Final = ledger
         self._rechecks: Final = rechecks
-        #: Jobs (their numbers) with pages that are asked for once more.
-        self._rechecked: dict[int, JobId] = {}
+        #: Jobs with a recheck in progress, by job number.
+        self._rechecking: dict[int, JobId] = {}
         self._store: Final = store
         self._alerts: Final = alerts
-        self._wanted: Final = asyncio.Event()
-        #: How far was looked, where nothing was worth writing since.
-        self._at = 0
-        #: By job (its number).
-        self._earlier: Final[dict[int, FieldCounts | None]] = {}
+        self._wakeup: Final = asyncio.Event()
+        #: The last event checked. It runs ahead of the saved position while there is nothing to save.
+        self._position = 0
+        #: The statistics of each job's last good run, by job number.
+        self._baselines: Final[dict[int, FieldCounts | None]] = {}
         self._reviewer: Final = RunReviewer(ledger, store, self.caught_up)
 
     async def run(self) -> None:
@@ -114,102 +114,111 @@ class FieldGuard:
         await self._reviewer.review(job)
 
     async def _watch(self) -> None:
-        skips: bool | None = None
+        skip_backlog: bool | None = None
         while True:
             try:
                 if self._ledger.neighbours.holds(Office.REAPER):
-                    if skips is None:  # not at years of history
-                        skips = not await self._ledger.read(LedgerReader.checked_to)
-                    if skips:
-                        self._at = await self._ledger.read(LedgerReader.last_event_id)
-                    skips = False
+                    if skip_backlog is None:  # on the very first run, do not scan years of history
+                        skip_backlog = not await self._ledger.read(LedgerReader.checked_to)
+                    if skip_backlog:
+                        self._position = await self._ledger.read(LedgerReader.last_event_id)
+                    skip_backlog = False
                     while await self._check():
                         pass
-                await self._show()
-            except SwarmError as fault:  # the ledger or the store is away: what was missed is looked at later
-                log.debug("fields_not_checked", reason=str(fault))
+                await self._update_alerts()
+            except SwarmError as exc:  # the ledger or the store is unavailable; catch up later
+                log.debug("fields_not_checked", reason=str(exc))
             except Exception:
-                # The supervision boundary of the guard: a defect here must not end the root, nor come again and again.
+                # Supervision boundary: a bug must not stop the root. Skip ahead so that it does not recur forever.
                 log.exception("field_guard_failed")
-                skips = True
+                skip_backlog = True
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(SOON_S if self._rechecked else POLL_S):
-                    await self._wanted.wait()
-            self._wanted.clear()
+                async with asyncio.timeout(SOON_S if self._rechecking else POLL_S):
+                    await self._wakeup.wait()
+            self._wakeup.clear()
 
     async def caught_up(self, job: JobId) -> None:
-        """Wait until all that a job has completed by now was looked at, by whichever root does it; not for ever."""
-        checked_to = max(self._at, await self._ledger.read(LedgerReader.checked_to))
+        """Wait, with a timeout, until some root has checked all the tasks that a job has completed so far."""
+        checked_to = max(self._position, await self._ledger.read(LedgerReader.checked_to))
         last = await self._ledger.read(partial(LedgerReader.last_done, after=checked_to))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(WITHIN_S):
                 while (
-                    max(self._at, await self._ledger.read(LedgerReader.checked_to)) < last
-                    or job in self._rechecked.values()
+                    max(self._position, await self._ledger.read(LedgerReader.checked_to)) < last
+                    or job in self._rechecking.values()
                 ):
-                    self._wanted.set()
+                    self._wakeup.set()
                     await asyncio.sleep(0.05)
 
-    # ── a check ───────────────────────────────────────────────────────────────────────────────────────────────────
-
     async def _check(self) -> bool:
-        """Check what was completed since the last time; whether there may be more."""
+        """Check the tasks completed since the last check. Return True if more may be waiting."""
         checked_to = await self._ledger.read(LedgerReader.checked_to)
-        after, last = max(checked_to, self._at), await self._ledger.read(LedgerReader.last_event_id)
+        after, last = max(checked_to, self._position), await self._ledger.read(LedgerReader.last_event_id)
         if last <= after:
             return False
-        done = await self._ledger.read(partial(LedgerReader.done_after, after=after, up_to=last, most=WINDOW))
-        is_all = len(done) < WINDOW
-        through = last if is_all else done[-1][0]
-        if done or self._rechecked:
-            pages = await self._ledger.read(partial(LedgerReader.done_pages, tasks=_some_of(done))) if done else []
-            jobs = {page.job for page in pages} | self._rechecked.keys()
-            runs = await self._ledger.read(partial(LedgerReader.field_runs, jobs=jobs))
-            before = {run.n: await self._before(run) for run in runs.values()}
-            rows = await self._rows({page.result for page in pages if page.result is not None})
-            kinds = await asyncio.to_thread(_count, pages, rows, runs)
-            confirmed = {
-                (run.n, recheck.field) for run in runs.values() for recheck in await self._end_rechecks(run, kinds)
-            }
-            sure: defaultdict[int, list[tuple[str, str, Drop]]] = defaultdict(list)
-            for job, name, kind, drop in await asyncio.to_thread(_drops, kinds, runs, before):
-                if (job, name) in confirmed or await self._is_sure(runs[job], name, kind, drop, before[job]):
-                    sure[job].append((name, kind, drop))
-            warnings = [one for job, drops in sure.items() for one in build_warnings(runs[job], drops, before[job])]
-            kept = await asyncio.to_thread(_packed, runs.values())
-            await self._pause(runs, warnings)  # first: a warning that was written down isn't found again after a kill
-            await self._ledger.call(
-                KeepFields(after=checked_to, through=through, fields=kept, warnings=tuple(warnings))
+        completions = await self._ledger.read(partial(LedgerReader.done_after, after=after, up_to=last, most=WINDOW))
+        is_caught_up = len(completions) < WINDOW
+        through = last if is_caught_up else completions[-1][0]
+        if completions or self._rechecking:
+            pages = (
+                await self._ledger.read(partial(LedgerReader.done_pages, tasks=_sample_tasks(completions)))
+                if completions
+                else []
             )
-            self._rechecked = {run.n: run.id for run in runs.values() if run.counts.rechecks}
-        self._at = through
-        return not is_all
+            jobs = {page.job for page in pages} | self._rechecking.keys()
+            runs = await self._ledger.read(partial(LedgerReader.field_runs, jobs=jobs))
+            baselines = {run.n: await self._load_baseline(run) for run in runs.values()}
+            rows = await self._load_pages({page.result for page in pages if page.result is not None})
+            kinds = await asyncio.to_thread(_count_pages, pages, rows, runs)
+            confirmed = {
+                (run.n, recheck.field) for run in runs.values() for recheck in await self._finish_rechecks(run, kinds)
+            }
+            confirmed_drops: defaultdict[int, list[tuple[str, str, Drop]]] = defaultdict(list)
+            for job, name, kind, drop in await asyncio.to_thread(_find_drops, kinds, runs, baselines):
+                if (job, name) in confirmed or await self._confirm_drop(runs[job], name, kind, drop, baselines[job]):
+                    confirmed_drops[job].append((name, kind, drop))
+            warnings = [
+                warning
+                for job, drops in confirmed_drops.items()
+                for warning in build_warnings(runs[job], drops, baselines[job])
+            ]
+            packed_runs = await asyncio.to_thread(_pack_runs, runs.values())
+            # Pause first. If the root crashed in between, a saved warning would not be detected again.
+            await self._pause_jobs(runs, warnings)
+            await self._ledger.call(
+                KeepFields(after=checked_to, through=through, fields=packed_runs, warnings=tuple(warnings))
+            )
+            self._rechecking = {run.n: run.id for run in runs.values() if run.counts.rechecks}
+        self._position = through
+        return not is_caught_up
 
-    async def _before(self, run: FieldRun) -> FieldCounts | None:
-        """What the last good run gave; it doesn't change while this one goes on."""
-        if run.n not in self._earlier:
-            if len(self._earlier) >= JOBS_REMEMBERED:
-                self._earlier.clear()
-            found = await self._ledger.read(partial(LedgerReader.fields_before, job=run.n, run=run.run))
-            self._earlier[run.n] = None if found is None else found[1]
-        return self._earlier[run.n]
+    async def _load_baseline(self, run: FieldRun) -> FieldCounts | None:
+        """Return the statistics of the last good run. They cannot change during this run, so they are cached."""
+        if run.n not in self._baselines:
+            if len(self._baselines) >= JOBS_REMEMBERED:
+                self._baselines.clear()
+            previous = await self._ledger.read(partial(LedgerReader.fields_before, job=run.n, run=run.run))
+            self._baselines[run.n] = None if previous is None else previous[1]
+        return self._baselines[run.n]
 
-    async def _is_sure(self, run: FieldRun, name: str, kind: str, drop: Drop, before: FieldCounts | None) -> bool:
-        """Whether a drop is one, as far as can be known now; where pages can tell, they are asked for once more."""
-        is_known = before is not None and before.knows(name, kind)
-        if is_known or run.is_called_off or not self._rechecks.is_possible():
+    async def _confirm_drop(
+        self, run: FieldRun, name: str, kind: str, drop: Drop, baseline: FieldCounts | None
+    ) -> bool:
+        """Return whether a drop is already certain. Start a recheck if that could settle it."""
+        has_baseline = baseline is not None and baseline.knows(name, kind)
+        if has_baseline or run.is_called_off or not self._rechecks.is_possible():
             return drop.is_sure
         if not run.counts.wants_recheck(name) or await self._rechecks.begin(run, name, kind, drop.letter):
             return False
         return drop.is_sure
 
-    async def _end_rechecks(self, run: FieldRun, kinds: defaultdict[int, set[str]]) -> list[Recheck]:
-        """The rechecks by which a field has dropped, of those that ended; their kinds of page are added."""
-        ended = await self._rechecks.ended(run)
-        rows = await self._rows({result for results in ended.values() for result in results})
+    async def _finish_rechecks(self, run: FieldRun, kinds: defaultdict[int, set[str]]) -> list[Recheck]:
+        """Return the finished rechecks that confirm a drop, and add their URL patterns to ``kinds``."""
+        finished = await self._rechecks.ended(run)
+        pages = await self._load_pages({result for results in finished.values() for result in results})
         confirmed = []
-        for recheck, results in ended.items():
-            letters = [page_letter(page.rows, recheck.field) for result in results for page in rows.get(result, ())]
+        for recheck, results in finished.items():
+            letters = [page_letter(page.rows, recheck.field) for result in results for page in pages.get(result, ())]
             run.counts.rechecks.remove(recheck)
             if letters and recheck.letter not in letters:
                 confirmed.append(recheck)
@@ -218,81 +227,80 @@ class FieldGuard:
                 run.counts.postpone_recheck(recheck.field)
         return confirmed
 
-    async def _rows(self, results: Collection[Cid]) -> dict[Cid, list[ReadPage]]:
-        """What was found on the pages of these manifests."""
+    async def _load_pages(self, results: Collection[Cid]) -> dict[Cid, list[ReadPage]]:
+        """Load the extracted rows for each of these manifests."""
         manifests = await self._store.get_many(results) if results else {}
-        read = await asyncio.to_thread(_manifests, manifests)
-        named = {
+        decoded = await asyncio.to_thread(_decode_manifests, manifests)
+        record_cids = {
             outcome.records.cid
-            for manifest in read.values()
+            for manifest in decoded.values()
             for outcome in manifest.outcomes
             if outcome.records is not None
         }
-        blocks = await self._store.get_many(named) if named else {}
-        heads = {cid: block if is_raw(cid) else await self._head(cid) for cid, block in blocks.items()}
-        return await asyncio.to_thread(_read, read, heads)
+        blocks = await self._store.get_many(record_cids) if record_cids else {}
+        heads = {cid: block if is_raw(cid) else await self._read_head(cid) for cid, block in blocks.items()}
+        return await asyncio.to_thread(_parse_pages, decoded, heads)
 
-    async def _head(self, cid: Cid) -> bytes:
-        """The first bytes of a content of several blocks."""
+    async def _read_head(self, cid: Cid) -> bytes:
+        """Read the beginning of a file that spans several blocks."""
         walk, parts = FileWalk(cid, max_bytes=MAX_CONTENT_BYTES, length_bytes=ROWS_BYTES), []
         with contextlib.suppress(ContentMismatch, MalformedInput):
-            while (wanted := walk.wanted) is not None and (block := await self._store.get(wanted)) is not None:
+            while (next_cid := walk.wanted) is not None and (block := await self._store.get(next_cid)) is not None:
                 parts.append(walk.feed(block))
         return b"".join(parts)
 
-    async def _pause(self, runs: dict[int, FieldRun], warnings: Iterable[KeptWarning]) -> None:
+    async def _pause_jobs(self, runs: dict[int, FieldRun], warnings: Iterable[KeptWarning]) -> None:
         for job in {warning.job for warning in warnings if runs[warning.job].pauses}:
-            why = "; ".join(
+            reason = "; ".join(
                 msgspec.json.decode(warning.warning, type=FieldWarning).message
                 for warning in warnings
                 if warning.job == job
             )
-            await self._ledger.call(Pause(scope=Scope.JOB, name=runs[job].id, who=GUARD, why=why[:500]))
+            await self._ledger.call(Pause(scope=Scope.JOB, name=runs[job].id, who=GUARD, why=reason[:500]))
 
-    async def _show(self) -> None:
-        """Say what lasts."""
+    async def _update_alerts(self) -> None:
         now = self._ledger.now()
-        lasting = await self._ledger.read(lambda reader: reader.lasting_warnings(now=now))
-        subjects = {f"{warning.field} of {job}": warning for job, warning in lasting}
+        active = await self._ledger.read(lambda reader: reader.lasting_warnings(now=now))
+        subjects = {f"{warning.field} of {job}": warning for job, warning in active}
         self._alerts.keep(DROPPED, subjects)
         for subject, warning in subjects.items():
             self._alerts.begin(DROPPED, warning.message, hint=warning.repair, subject=subject, since=warning.since)
 
 
-def _some_of(done: Sequence[tuple[int, int, int]]) -> list[int]:
-    """The tasks to look at: all of a job, or some of many, evenly."""
+def _sample_tasks(completions: Sequence[tuple[int, int, int]]) -> list[int]:
+    """Select the tasks to check, sampling evenly from jobs that completed too many."""
     by_job: defaultdict[int, list[int]] = defaultdict(list)
-    for _, task, job in done:
+    for _, task, job in completions:
         by_job[job].append(task)
-    most = max(1, min(PAGES_OF_JOB, PAGES // len(by_job)))
-    some = []
+    limit = max(1, min(PAGES_OF_JOB, PAGES // len(by_job)))
+    sample = []
     for tasks in list(by_job.values())[-PAGES:]:
-        count = min(most, len(tasks))
-        some += [tasks[at * len(tasks) // count] for at in range(count)]
-    return some
+        count = min(limit, len(tasks))
+        sample += [tasks[index * len(tasks) // count] for index in range(count)]
+    return sample
 
 
-# ── beside the loop ───────────────────────────────────────────────────────────────────────────────────────────────
+# The functions below run in a thread, off the event loop.
 
 
-def _manifests(blocks: dict[Cid, bytes]) -> dict[Cid, Manifest]:
-    read = {}
+def _decode_manifests(blocks: dict[Cid, bytes]) -> dict[Cid, Manifest]:
+    manifests = {}
     for cid, body in blocks.items():
         with contextlib.suppress(MalformedInput):
-            read[cid] = decode_manifest(body)
-    return read
+            manifests[cid] = decode_manifest(body)
+    return manifests
 
 
-def _read(manifests: dict[Cid, Manifest], heads: dict[Cid, bytes]) -> dict[Cid, list[ReadPage]]:
+def _parse_pages(manifests: dict[Cid, Manifest], heads: dict[Cid, bytes]) -> dict[Cid, list[ReadPage]]:
     return {
         cid: [
-            ReadPage(outcome.url, _FAILED, outcome.detail)
+            ReadPage(outcome.url, _FAILED_ROWS, outcome.detail)
             if outcome.reason == Reason.SELECTOR_MISSING
             else ReadPage(
                 outcome.url,
                 []
                 if outcome.records is None or outcome.change == "gone"
-                else _first_rows(heads.get(outcome.records.cid, b"")),
+                else _parse_rows(heads.get(outcome.records.cid, b"")),
                 outcome.detail,
             )
             for outcome in manifest.outcomes
@@ -304,8 +312,8 @@ def _read(manifests: dict[Cid, Manifest], heads: dict[Cid, bytes]) -> dict[Cid, 
     }
 
 
-def _first_rows(head: bytes) -> list[dict[str, Any]]:
-    """The first rows of a page; a last one that was cut isn't one."""
+def _parse_rows(head: bytes) -> list[dict[str, Any]]:
+    """Parse the first rows of a page, ignoring a truncated last line."""
     rows = []
     for line in head[:ROWS_BYTES].split(b"\n", ROWS)[:ROWS]:
         with contextlib.suppress(orjson.JSONDecodeError):
@@ -315,40 +323,42 @@ def _first_rows(head: bytes) -> list[dict[str, Any]]:
     return rows
 
 
-def _count(
-    pages: Sequence[DonePage], read: dict[Cid, list[ReadPage]], runs: dict[int, FieldRun]
+def _count_pages(
+    pages: Sequence[DonePage], results: dict[Cid, list[ReadPage]], runs: dict[int, FieldRun]
 ) -> defaultdict[int, set[str]]:
-    """Take pages in; the kinds of them, by job."""
+    """Add the pages to their jobs' statistics, and return the URL patterns seen per job."""
     kinds: defaultdict[int, set[str]] = defaultdict(set)
     for page in pages:
         run = runs[page.job]
         run.counts.asked = {name: page.spec[name] for name in ("extract", "each", "require") if page.spec.get(name)}
-        found = [ReadPage(page.url, _FAILED, page.detail)] if page.result is None else read.get(page.result, ())
+        extracted = (
+            [ReadPage(page.url, _FAILED_ROWS, page.detail)] if page.result is None else results.get(page.result, ())
+        )
         globs = tuple(page.spec.get("extract_from", ()))
-        for one in found:
-            if globs and not one.rows and not matches(one.url, globs):  # crawled only for its links
+        for result in extracted:
+            if globs and not result.rows and not matches(result.url, globs):  # crawled only for its links
                 continue
             required = page.spec.get("require", ())
-            names = missing_in(one.detail, required)  # nobody knows what else was on the page
+            names = missing_in(result.detail, required)  # the page's other fields are unknown
             if not names:
-                names = page.spec["extract"] if one.rows or not required else required
-            run.counts.add(one.url, names, one.rows, task=page.task, dropped=run.warned)
-            kinds[page.job].add(kind_of(one.url))
+                names = page.spec["extract"] if result.rows or not required else required
+            run.counts.add(result.url, names, result.rows, task=page.task, dropped=run.warned)
+            kinds[page.job].add(kind_of(result.url))
     return kinds
 
 
-def _drops(
-    kinds: dict[int, set[str]], runs: dict[int, FieldRun], before: dict[int, FieldCounts | None]
+def _find_drops(
+    kinds: dict[int, set[str]], runs: dict[int, FieldRun], baselines: dict[int, FieldCounts | None]
 ) -> list[tuple[int, str, str, Drop]]:
-    """The fields that may have dropped, each with its job and the kind of page that says so most clearly."""
-    found: dict[tuple[int, str], tuple[int, str, str, Drop]] = {}
-    for job, of_job in kinds.items():
-        for name, kind, drop in runs[job].counts.drops(before[job], sorted(of_job)):
-            known = found.get((job, name))
-            if name not in runs[job].warned and (known is None or known[3].pages < drop.pages):
-                found[job, name] = job, name, kind, drop
-    return list(found.values())
+    """Return (job, field, URL pattern, drop) for each suspected drop, using the pattern with the most evidence."""
+    drops: dict[tuple[int, str], tuple[int, str, str, Drop]] = {}
+    for job, patterns in kinds.items():
+        for name, pattern, drop in runs[job].counts.drops(baselines[job], sorted(patterns)):
+            best = drops.get((job, name))
+            if name not in runs[job].warned and (best is None or best[3].pages < drop.pages):
+                drops[job, name] = job, name, pattern, drop
+    return list(drops.values())
 
 
-def _packed(runs: Iterable[FieldRun]) -> tuple[KeptFields, ...]:
+def _pack_runs(runs: Iterable[FieldRun]) -> tuple[KeptFields, ...]:
     return tuple(KeptFields(job=run.n, run=run.run, counts=packed(run.counts)) for run in runs)

@@ -1,8 +1,8 @@
-"""Has a site changed, or are its last pages only of another sort? Two pages that had a field are asked for once more.
+"""Rechecks: fetching two earlier pages again to confirm that a site's layout has changed.
 
-A shop that lists its books before its toys has authors up to there, and nothing is broken. In a first run nothing else
-tells that from a new layout. The pages are tasks of the same job, go first, and give no rows: the ledger knows that
-another task has their page (``swarm.wire.AGAIN``).
+A shop that lists books before toys stops yielding authors partway through a crawl, although nothing is broken. Without
+a previous run, only a recheck can distinguish this from a new layout. Recheck tasks belong to the same job and have the
+highest priority. They yield no rows, because ``swarm.wire.AGAIN`` marks them as duplicates of the original tasks.
 """
 
 from __future__ import annotations
@@ -27,21 +27,21 @@ __all__ = ["Rechecks"]
 
 log = structlog.get_logger()
 
-#: They go before all others.
+#: The highest priority.
 PRIORITY: Final = 9
-#: A site that can't be asked now isn't asked for long, seconds.
+#: Give up early if the site is unavailable.
 EXPIRES_S: Final = 600.0
 MAX_RUN_S: Final = 60.0
-#: What is asked of a page, of all that a ``spec`` may say.
-_ASKED: Final = ("extract", "each", "schema", REQUEST)
+#: The ``spec`` keys that a recheck copies from the original task.
+_COPIED_KEYS: Final = ("extract", "each", "schema", REQUEST)
 
 
 class Rechecks:
-    """Asks for pages once more.
+    """The submitter and tracker of recheck tasks.
 
     Args:
-        ledger: takes the tasks.
-        is_possible: whether a live worker could do them, for nothing.
+        ledger: the ledger to submit to.
+        is_possible: returns whether a live worker would run the tasks without a reward.
     """
 
     def __init__(self, ledger: Ledger, is_possible: Callable[[], bool]) -> None:
@@ -49,38 +49,37 @@ class Rechecks:
         self.is_possible: Final = is_possible
 
     async def begin(self, run: FieldRun, field: str, kind: str, letter: str) -> bool:
-        """Ask for the last pages that had a field; whether there are any."""
+        """Refetch the latest pages that had a field. Return False if no task could be submitted."""
         numbers = run.counts.had.get(kind, {}).get(f"{letter} {field}", ())
         ids = await self._ledger.read(partial(LedgerReader.tasks_by_number, tasks=numbers))
-        views = [view for id_ in ids if (view := await self._ledger.read(partial(LedgerReader.task, task=id_)))]
+        views = [view for task_id in ids if (view := await self._ledger.read(partial(LedgerReader.task, task=task_id)))]
         if not views:
             return False
-        tasks = tuple(map(_again, views))
-        answer = await self._ledger.call(
+        tasks = tuple(map(_build_recheck_task, views))
+        result = await self._ledger.call(
             Submit(owner=views[0].owner, job=run.id, job_named=True, name=None, tasks=tasks)
         )
-        if isinstance(answer, Refusal):
-            log.info("pages_not_asked_again", job=run.id, reason=answer.message)
+        if isinstance(result, Refusal):
+            log.info("pages_not_asked_again", job=run.id, reason=result.message)
             return False
         run.counts.rechecks.append(Recheck(field, kind, letter, tuple(task.id for task in tasks)))
         return True
 
     async def ended(self, run: FieldRun) -> Mapping[Recheck, list[Cid]]:
-        """The rechecks whose pages are all there, with their results: none for a page that couldn't be had."""
-        found: dict[Recheck, list[Cid]] = {}
+        """Return the finished rechecks with their results. Pages that failed are omitted."""
+        finished: dict[Recheck, list[Cid]] = {}
         for recheck in run.counts.rechecks:
             views = [await self._ledger.read(partial(LedgerReader.task, task=task)) for task in recheck.tasks]
             if all(view is None or Status(view.status) in TERMINAL for view in views):
-                found[recheck] = [view.result for view in views if view is not None and view.result is not None]
-        return found
+                finished[recheck] = [view.result for view in views if view is not None and view.result is not None]
+        return finished
 
 
-def _again(view: TaskView) -> PreparedTask:
-    """A task that asks for another one's page."""
-    spec: dict[str, Any] = {name: view.spec[name] for name in _ASKED if name in view.spec}
-    id_ = str(uuid7())
+def _build_recheck_task(view: TaskView) -> PreparedTask:
+    spec: dict[str, Any] = {name: view.spec[name] for name in _COPIED_KEYS if name in view.spec}
+    task_id = str(uuid7())
     return PreparedTask(
-        id=id_,
+        id=task_id,
         kind=KIND,
         urls=view.urls[:1],
         host=view.host,
@@ -94,6 +93,6 @@ def _again(view: TaskView) -> PreparedTask:
         max_run_s=MAX_RUN_S,
         not_before_s=0.0,
         expires_in_s=EXPIRES_S,
-        dedupe_key=f"again:{id_}",
+        dedupe_key=f"again:{task_id}",
         dedupe_ttl_s=EXPIRES_S,
     )

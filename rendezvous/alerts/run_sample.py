@@ -1,4 +1,4 @@
-"""Loading of a finished job's tasks and stored results as input for ``rendezvous.policy.runs``."""
+"""Conversion of a finished job's tasks and results into input for ``rendezvous.policy.runs``."""
 
 from __future__ import annotations
 

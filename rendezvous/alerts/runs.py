@@ -1,7 +1,8 @@
-"""The review of finished runs, which keeps a bad run from replacing a good one.
+"""Reviews of finished runs, which prevent a bad run from replacing a good one.
 
-A run is reviewed in the background soon after it ends, and on demand before its rows replace an output or it becomes a
-baseline. Reviews are repeatable, so any root can do one, and a run is reviewed again after its failures are retried.
+A run is reviewed in the background soon after it finishes, and on demand before its rows replace an output or it
+becomes a baseline. Reviews are idempotent, so any root can do one. A run is reviewed again after its failures are
+retried.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ EXAMPLE_URLS: Final = 3
 
 
 class RunReviewer:
-    """Applies ``rendezvous.policy.runs`` to finished jobs and stores the verdicts."""
+    """A service that applies ``rendezvous.policy.runs`` to finished jobs and stores the verdicts."""
 
     def __init__(self, ledger: Ledger, store: RootStore, wait_for_counts: Callable[[JobId], Awaitable[None]]) -> None:
         self._ledger: Final = ledger
@@ -48,18 +49,18 @@ class RunReviewer:
         self._last_job: int | None = None
 
     async def run(self, poll_s: float) -> None:
-        """Review jobs as they end, until cancelled."""
+        """Review jobs as they finish, until cancelled."""
         while True:
             try:
-                await self._review_ended_jobs()
-            except SwarmError as exc:  # the ledger or the store is unavailable; the review on demand remains
+                await self._review_finished_jobs()
+            except SwarmError as exc:  # the ledger or the store is unavailable; fall back to on-demand review
                 log.debug("runs_not_reviewed", reason=str(exc))
             except Exception:
-                # Supervision boundary: a defect here must not stop the root.
+                # Supervision boundary: a bug here must not stop the root.
                 log.exception("run_review_failed")
             await asyncio.sleep(poll_s)
 
-    async def _review_ended_jobs(self) -> None:
+    async def _review_finished_jobs(self) -> None:
         last_job = await self._ledger.read(LedgerReader.last_job_number)
         if self._last_job is None:
             self._running = await self._ledger.read(LedgerReader.list_running_jobs)
@@ -67,8 +68,8 @@ class RunReviewer:
             self._running.update(range(self._last_job + 1, last_job + 1))
         self._last_job = last_job
         if self._running:
-            ended = await self._ledger.read(partial(LedgerReader.list_ended_runs, jobs=self._running))
-            for number, job in ended.items():
+            finished = await self._ledger.read(partial(LedgerReader.list_ended_runs, jobs=self._running))
+            for number, job in finished.items():
                 self._running.remove(number)
                 if job is not None:
                     await self.review(job)
@@ -97,35 +98,38 @@ class RunReviewer:
             return
         previous = await self._ledger.read(lambda reader: reader.find_baseline(job))
         baseline = (await load(previous) if previous else None) or Run()
-        new: list[KeptWarning] = []
+        new_warnings: list[KeptWarning] = []
         name, verdict = ACCESS_LOST, check_access(run, baseline)
         names = fields.counts.asked.get("extract", ())
         if verdict is None and not (names and job.accepted.issuperset(names)):
             if fields.is_crawl or _repeats_urls(run, baseline):
-                new = await self._find_vanished_fields(fields)
-            warnings = {**job.warnings, **{warning.field: decode(warning.warning, FieldWarning) for warning in new}}
+                new_warnings = await self._find_vanished_fields(fields)
+            warnings = {
+                **job.warnings,
+                **{warning.field: decode(warning.warning, FieldWarning) for warning in new_warnings},
+            }
             name, verdict = ROWS_LOST, check_rows(run, baseline)
             if verdict is None and baseline.extraction in (None, run.extraction):  # new selectors may be narrower
                 verdict = _check_fields(names, warnings)
         if verdict is not None:
             pages, hint = tuple(verdict.urls[-EXAMPLE_URLS:]), f"swarm results {job.id} --accept"
             warning = FieldWarning(field=name, message=f"bad run: {verdict.message}", hint=hint, pages=pages)
-            if not new and warning == job.warnings.get(name):
+            if not new_warnings and warning == job.warnings.get(name):
                 return
-            new.append(KeptWarning(job=job.n, field=name, warning=encode(warning).decode()))
-        if new or job.warnings.keys() & RUN_WARNINGS:
-            await self._ledger.call(SaveReview(job=job.n, run=fields.run, warnings=tuple(new)))
+            new_warnings.append(KeptWarning(job=job.n, field=name, warning=encode(warning).decode()))
+        if new_warnings or job.warnings.keys() & RUN_WARNINGS:
+            await self._ledger.call(SaveReview(job=job.n, run=fields.run, warnings=tuple(new_warnings)))
 
     async def _find_vanished_fields(self, fields: FieldRun) -> list[KeptWarning]:
         """Warn of fields that went from all pages to none in a run too small for the field guard's statistics."""
-        drops, before = [], None
+        drops, baseline = [], None
         for name, count in fields.counts.fields.items():
             if name not in fields.warned and not count.examples:
                 query = partial(LedgerReader.find_field_baseline, job=fields.n, run=fields.run, field=name)
-                before = await self._ledger.read(query)
-                if found := fields.counts.find_total_drop(name, before):
-                    drops.append((name, *found))
-        return list(build_warnings(attrs.evolve(fields, pauses=False), drops, before)) if drops else []
+                baseline = await self._ledger.read(query)
+                if drop := fields.counts.find_total_drop(name, baseline):
+                    drops.append((name, *drop))
+        return list(build_warnings(attrs.evolve(fields, pauses=False), drops, baseline)) if drops else []
 
 
 def _repeats_urls(run: Run, baseline: Run) -> bool:

@@ -1,8 +1,8 @@
-"""Alerts by POST to a URL that the operator named. It never makes the root wait: what can't be delivered is logged.
+"""Delivery of alerts to the operator's webhook.
 
-Deliveries go out one after another, each tried a few times with growing waits. The body is signed where a secret is
-set: ``X-Swarm-Signature: t=SECONDS,v1=HEX``, HEX = HMAC-SHA256(secret, SECONDS + "." + body). The URL is the operator's
-own, so private addresses are as good as others; redirects aren't followed.
+Messages are posted one at a time in the background and retried with backoff. Undeliverable messages are logged. If a
+secret is configured, each request carries ``X-Swarm-Signature: t=SECONDS,v1=HEX``, where HEX is ``HMAC-SHA256(secret,
+SECONDS + "." + body)``. The operator chooses the URL, so private addresses are allowed. Redirects are not followed.
 """
 
 from __future__ import annotations
@@ -28,22 +28,21 @@ from swarm.protocol.identity import read_private
 
 log = structlog.get_logger()
 
-#: Waits before a delivery is tried again, seconds; then it is given up.
+#: The delay before each retry. The message is dropped after the last one.
 WAITS_S: Final = (1.0, 2.0, 4.0, 8.0, 16.0)
-#: Up to so much of a wait comes on top, so that many roots don't come together.
+#: Each delay is extended by up to this fraction, so that several roots do not retry in step.
 JITTER: Final = 0.25
-#: An answer that takes longer is none, seconds.
 TIMEOUT_S: Final = 10.0
-#: What waits to be delivered; then the oldest is dropped.
+#: When the queue is full, the oldest message is dropped.
 MAX_WAITING: Final = 200
 SECRET_CHARS: Final = 16
 SIGNATURE_HEADER: Final = "X-Swarm-Signature"
-#: Answers after which trying again can help.
-_AGAIN: Final = frozenset({408, 425, 429})
+#: Retried in addition to 5xx.
+_RETRYABLE_STATUSES: Final = frozenset({408, 425, 429})
 
 
 class Message(msgspec.Struct, frozen=True):
-    """What is posted. ``id`` is the same each time that a message is tried; ``at`` and ``since`` are Unix seconds."""
+    """The request body. ``id`` stays the same across retries, and ``at`` is in Unix seconds."""
 
     id: str
     swarm: str
@@ -54,37 +53,39 @@ class Message(msgspec.Struct, frozen=True):
 
 
 def read_secret(path: Path) -> bytes:
-    """The secret that messages are signed with.
+    """Read the signing secret from a file.
 
     Raises:
-        ConfigurationError: there is none, others may read it, or it is too short to be one.
+        ConfigurationError: the file is missing, readable by other users, or too short.
     """
     body = read_private(path)
     if body is None:
-        raise ConfigurationError(f"--alert-secret-file: there is no {path}", hint="write a random secret to it, 0600")
+        raise ConfigurationError(
+            f"--alert-secret-file: {path} does not exist", hint="create it with a random secret and mode 0600"
+        )
     secret = body.strip()
     if len(secret) < SECRET_CHARS:
-        raise ConfigurationError(f"--alert-secret-file: {path} has fewer than {SECRET_CHARS} characters")
+        raise ConfigurationError(f"--alert-secret-file: {path} must contain at least {SECRET_CHARS} characters")
     return secret
 
 
 def signature(secret: bytes, body: bytes, *, at: int) -> str:
-    """What the signature header says of a body posted at a Unix second."""
+    """Return the signature header's value for a body that is posted at the Unix time ``at``."""
     digest = hmac.new(secret, f"{at}.".encode() + body, hashlib.sha256).hexdigest()
     return f"t={at},v1={digest}"
 
 
 class Webhook:
-    """Posts alerts.
+    """A queue of alerts to post.
 
     Args:
-        url: where to.
-        secret: signs the messages; None leaves them unsigned.
-        swarm: its name.
-        network_id: its id.
-        wall: Unix seconds.
-        rng: spreads the waits.
-        waits_s: before a message is tried again.
+        url: the webhook's URL.
+        secret: the signing secret, or None to send unsigned messages.
+        swarm: the swarm's name.
+        network_id: the swarm's network ID.
+        wall: returns the Unix time in seconds.
+        rng: the source of jitter.
+        waits_s: the delay before each retry.
     """
 
     def __init__(
@@ -105,15 +106,15 @@ class Webhook:
         self._wall: Final = wall
         self._rng: Final = rng
         self._waits_s: Final = waits_s
-        self._waiting: Final[deque[Message]] = deque()
-        self._woken: Final = asyncio.Event()
+        self._queue: Final[deque[Message]] = deque()
+        self._wakeup: Final = asyncio.Event()
 
     def tell(self, alert: Alert, begins: bool) -> None:
-        """Have an alert delivered that begins or ends; doesn't wait."""
-        if len(self._waiting) >= MAX_WAITING:
-            dropped = self._waiting.popleft()
-            log.warning("alert_not_delivered", code=dropped.alert.code, reason="too many wait to be delivered")
-        self._waiting.append(
+        """Queue a notification that an alert began or ended. Never blocks."""
+        if len(self._queue) >= MAX_WAITING:
+            dropped = self._queue.popleft()
+            log.warning("alert_not_delivered", code=dropped.alert.code, reason="the delivery queue is full")
+        self._queue.append(
             Message(
                 id=str(uuid.uuid4()),
                 swarm=self._swarm,
@@ -123,21 +124,21 @@ class Webhook:
                 alert=alert,
             )
         )
-        self._woken.set()
+        self._wakeup.set()
 
     def __len__(self) -> int:
-        """How many messages wait."""
-        return len(self._waiting)
+        """Return the number of queued messages."""
+        return len(self._queue)
 
     async def run(self) -> None:
-        """Deliver until cancelled."""
+        """Deliver messages until cancelled."""
         timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
         async with aiohttp.ClientSession(timeout=timeout, trust_env=False) as http:
             while True:
-                while self._waiting:
-                    await self._deliver(http, self._waiting.popleft())
-                self._woken.clear()
-                await self._woken.wait()
+                while self._queue:
+                    await self._deliver(http, self._queue.popleft())
+                self._wakeup.clear()
+                await self._wakeup.wait()
 
     async def _deliver(self, http: aiohttp.ClientSession, message: Message) -> None:
         reason = None
@@ -145,14 +146,14 @@ class Webhook:
             await asyncio.sleep(wait_s * (1.0 + JITTER * self._rng.random()))
             try:
                 status = await self._post(http, msgspec.json.encode(message))
-            except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as fault:
-                reason = reason_of(fault)
+            except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as exc:
+                reason = reason_of(exc)
                 continue
             if 200 <= status < 300:
                 log.debug("alert_delivered", code=message.alert.code, state=message.state)
                 return
-            reason = f"it answered {status}"
-            if status < 500 and status not in _AGAIN:
+            reason = f"the webhook returned HTTP {status}"
+            if status < 500 and status not in _RETRYABLE_STATUSES:
                 break
         log.warning("alert_not_delivered", code=message.alert.code, state=message.state, reason=reason)
 
@@ -160,5 +161,5 @@ class Webhook:
         headers = {"Content-Type": "application/json", "User-Agent": "task-swarm-root"}
         if self._secret is not None:
             headers[SIGNATURE_HEADER] = signature(self._secret, body, at=int(self._wall()))
-        async with http.post(self._url, data=body, headers=headers, allow_redirects=False) as answer:
-            return answer.status
+        async with http.post(self._url, data=body, headers=headers, allow_redirects=False) as response:
+            return response.status
