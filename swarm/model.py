@@ -1,7 +1,7 @@
-"""The words of the project: statuses, the one transition table, reasons and refusals.
+"""The task model: statuses, the transition table, failure reasons and error codes.
 
-Pure values. Every writer of a task's status asks ``MOVES`` and no other place; the ledger puts ``sources(move)`` into
-its WHERE clauses, the state-machine test walks the same table.
+``MOVES`` is the only definition of the allowed status changes. The ledger enforces it, and the state machine tests are
+driven by it.
 """
 
 from __future__ import annotations
@@ -43,24 +43,24 @@ Address = str  #: EIP-55 checksummed Ethereum address
 Cid = str  #: CIDv1, base32, sha2-256
 Wei = int  #: a decimal string in JSON
 
-#: The product token that our User-Agent starts with and that robots.txt rules are looked up for.
+#: The product token at the start of the User-Agent header, also used to match robots.txt rules.
 AGENT: Final = "task-swarm"
 
 
 class Status(enum.StrEnum):
     """The state of a task."""
 
-    #: Delayed, or backing off after a failure; the ledger moves it on when its time has come.
+    #: Delayed, or backing off after a failure. It becomes pending when the delay ends.
     WAITING = "waiting"
     #: Ready to be granted.
     PENDING = "pending"
-    #: Granted: it has an assignee, a fence and a lease.
+    #: Granted to a worker. It has an assignee, a fence and a lease.
     ACTIVE = "active"
-    #: Its result is recorded.
+    #: Finished with a result.
     COMPLETED = "completed"
-    #: The dead letter: it has a reason and can be replayed.
+    #: A dead letter. It has a failure reason and can be replayed.
     FAILED = "failed"
-    #: Called off by its owner or the operator.
+    #: Cancelled by its owner or an operator.
     CANCELLED = "cancelled"
 
 
@@ -68,7 +68,7 @@ TERMINAL: Final = frozenset({Status.COMPLETED, Status.FAILED, Status.CANCELLED})
 
 
 class Actor(enum.StrEnum):
-    """Who may move a task."""
+    """A party that can change a task's status."""
 
     REQUESTER = "requester"
     WORKER = "worker"
@@ -79,7 +79,7 @@ class Actor(enum.StrEnum):
 
 
 class Role(enum.StrEnum):
-    """What an API key may do."""
+    """The role of an API key, which determines its permissions."""
 
     WORKER = "worker"
     REQUESTER = "requester"
@@ -87,18 +87,18 @@ class Role(enum.StrEnum):
 
 
 class Via(enum.StrEnum):
-    """How a grant came about."""
+    """The way in which a task was granted."""
 
-    #: The worker asked for this very task, which it had heard of by gossip.
+    #: The worker claimed this specific task after receiving an offer by gossip.
     OFFER = "offer"
-    #: The worker asked for any task.
+    #: The worker requested any available task.
     WANT = "want"
-    #: The door pushed it to the least loaded worker.
+    #: The root pushed the task to the least loaded worker.
     ASSIGN = "assign"
 
 
 class Move(enum.StrEnum):
-    """The transitions of a task; each writes the task row and one event in one transaction."""
+    """A task transition. It updates the task and appends one event in the same transaction."""
 
     SUBMIT = "submitted"
     WAKE = "woken"
@@ -120,7 +120,7 @@ class Move(enum.StrEnum):
 
 @attrs.frozen(kw_only=True)
 class Rule:
-    """One row of the transition table: from which statuses, to which, and by whom. None is "not there yet"."""
+    """A row of the transition table. A source of None means that the task does not exist yet."""
 
     sources: frozenset[Status | None]
     targets: frozenset[Status]
@@ -140,13 +140,13 @@ _W, _P, _A, _C, _F, _X = (
     Status.CANCELLED,
 )
 
-#: The one transition table (DESIGN §3).
+#: The transition table: source statuses, target statuses and permitted actors.
 MOVES: Final[Mapping[Move, Rule]] = {
     Move.SUBMIT: _rule({None}, {_P, _W}, {Actor.REQUESTER}),
     Move.WAKE: _rule({_W}, {_P}, {Actor.LEDGER}),
     Move.GRANT: _rule({_P}, {_A}, {Actor.WORKER}),
     Move.RENEW: _rule({_A}, {_A}, {Actor.ASSIGNEE}),
-    # a funded task's result that crossed its cancelling on the way is honoured, while the lease would have run
+    # A funded task that was cancelled can still be completed until its lease would have expired.
     Move.COMPLETE: _rule({_A, _X}, {_C}, {Actor.ASSIGNEE}),
     Move.RELEASE: _rule({_A}, {_P}, {Actor.ASSIGNEE, Actor.LEDGER, Actor.OPERATOR}),
     Move.EXPIRE_LEASE: _rule({_A}, {_P, _F}, {Actor.LEDGER}),
@@ -163,72 +163,86 @@ MOVES: Final[Mapping[Move, Rule]] = {
 
 
 def sources(move: Move) -> frozenset[Status]:
-    """The statuses that a move may start from (for a WHERE clause)."""
+    """Return the statuses that a transition may start from."""
     return frozenset(status for status in MOVES[move].sources if status is not None)
 
 
 def targets(move: Move) -> frozenset[Status]:
-    """The statuses that a move may end in."""
+    """Return the statuses that a transition may lead to."""
     return MOVES[move].targets
 
 
 class Settle(enum.StrEnum):
-    """How the tasks of a job are paid for: fixed when the job is made."""
+    """The payment method of a job. It is fixed when the job is created."""
 
-    #: Each task is funded on the chain and paid by itself (path A).
+    #: Each task is funded and paid individually on chain.
     TASK = "task"
-    #: Vouchers on a channel of each worker (path B).
+    #: Tasks are paid with vouchers on each worker's payment channel.
     CHANNEL = "channel"
 
 
 class Reason(enum.StrEnum):
-    """Why an execution or a task failed. Executors may add their own words of the same shape (DESIGN §8)."""
+    """The reason why an attempt or a task failed. Executors may define custom reasons in the same format."""
 
+    #: The host name could not be resolved.
     DNS = "dns"
+    #: The connection to the site or proxy failed, broke off, or returned invalid HTTP.
     CONNECT = "connect"
+    #: The site or proxy did not respond in time.
     TIMEOUT = "timeout"
+    #: The site returned a server error (HTTP 5xx).
     HTTP_5XX = "http_5xx"
+    #: The site returned HTTP 408 (Request Timeout).
     HTTP_408 = "http_408"
-    #: The lease ran out: the worker died, or was cut off.
+    #: The worker crashed or lost its connection to the root while it held the task.
     WORKER_LOST = "worker_lost"
-    #: The site rate-limits the worker, shows a challenge or refuses every page. Retried after a wait.
+    #: The site rate-limited the worker, showed a challenge or refused every page. The task is retried after a delay.
     BLOCKED = "blocked"
+    #: The site returned a client error, such as HTTP 404.
     HTTP_4XX = "http_4xx"
+    #: The TLS handshake failed, or the site's certificate is invalid.
     TLS = "tls"
+    #: The site's robots.txt disallows the URL.
     ROBOTS = "robots"
+    #: The response exceeded a size limit, or was too large to parse.
     TOO_LARGE = "too_large"
+    #: A required field was not found on the page.
     SELECTOR_MISSING = "selector_missing"
-    #: The address isn't one that this worker may dial (private, loopback, link-local, metadata, other scheme).
+    #: The URL has an unsupported scheme, or points to a private, loopback, link-local or cloud metadata address that
+    #: the worker may not connect to.
     ADDRESS_REFUSED = "address_refused"
+    #: The redirect limit was exceeded, usually because of a redirect loop.
     TOO_MANY_REDIRECTS = "too_many_redirects"
-    #: The site redirects to what is no web page, or to several at once.
+    #: The site redirected to an invalid or non-HTTP URL, or to several URLs at once.
     BAD_REDIRECT = "bad_redirect"
-    #: The page isn't packed as its Content-Encoding says, nor plain.
+    #: The response body could not be decoded according to its ``Content-Encoding``, and is not plain content either.
     BAD_ENCODING = "bad_encoding"
-    #: The task's ``spec`` doesn't fit its kind.
+    #: The task's ``spec`` is invalid for its kind.
     BAD_SPEC = "bad_spec"
-    #: The executor itself broke; a defect of ours or of a plugin.
+    #: The executor crashed because of a bug in the worker or a plugin. See the worker's log.
     EXECUTOR_ERROR = "executor_error"
-    #: ``max_run_s`` was used up.
+    #: The attempt ran for longer than the task's ``max_run_s``.
     RUN_TOO_LONG = "run_too_long"
-    #: ``expires_in_s`` passed before it was done.
+    #: The task did not finish within its ``expires_in_s``.
     EXPIRED = "expired"
+    #: The task's reward could not be funded on chain.
     FUNDING_FAILED = "funding_failed"
-    #: What its workers gave isn't what the page says that they stored.
+    #: The result failed a spot check: its rows are not on the page that the worker stored.
     REFUTED = "refuted"
+    #: An operator marked the task as failed.
     BY_HAND = "by_hand"
-    #: A 403 response for this page. Other pages of the site are still fetched.
+    #: The site returned HTTP 403 for this page. Its other pages are still fetched.
     FORBIDDEN = "forbidden"
 
 
-#: Of a completed task: another one of its crawl has the same page, so that its rows aren't shown twice.
+#: The task completed, but another task in the crawl fetched the same page. Its rows are omitted.
 DUPLICATE: Final = "duplicate"
-#: Of a completed task: it was redirected to a URL that the crawl's rules reject.
+#: The task completed, but it was redirected to a URL that the crawl's rules reject. Its rows are omitted.
 OUT_OF_SCOPE: Final = "out_of_scope"
-#: Completed tasks with these reasons give no rows.
+#: Completed tasks with these reasons yield no rows.
 DISCARDED: Final = frozenset({DUPLICATE, OUT_OF_SCOPE})
 
-#: Of a completed task: its page isn't there any more that an earlier crawl had.
+#: The task completed, and found that a page from the previous crawl no longer exists.
 GONE: Final = "gone"
 
 RETRYABLE_REASONS: Final = frozenset(
@@ -246,11 +260,11 @@ RETRYABLE_REASONS: Final = frozenset(
 
 
 def is_retryable(reason: str, said: bool | None = None) -> bool:
-    """Whether a failure may be tried again.
+    """Return whether a failure may be retried.
 
     Args:
-        reason: one of ``Reason``, or an executor's own word.
-        said: what the executor said of its own word; for a reason of ours it isn't asked.
+        reason: a ``Reason``, or an executor's custom reason.
+        said: the executor's retry flag. It is ignored for built-in reasons.
     """
     try:
         return Reason(reason) in RETRYABLE_REASONS
@@ -259,89 +273,161 @@ def is_retryable(reason: str, said: bool | None = None) -> bool:
 
 
 class RefusalCode(enum.StrEnum):
-    """Every stable code that the door can answer with. ``api.http.envelope`` maps each to its HTTP status."""
+    """The stable error codes of the API."""
 
-    # the request itself
+    # Invalid requests
+
+    #: The request is malformed or has an invalid parameter. The message says which.
     BAD_REQUEST = "bad_request"
+    #: The request contains text that the database cannot store, such as a NUL character.
     UNSTORABLE_TEXT = "unstorable_text"
+    #: The request body, or a task in it, exceeds the size limit.
     BODY_TOO_LARGE = "body_too_large"
+    #: The request line or a header is too long.
     HEADERS_TOO_LARGE = "headers_too_large"
+    #: The path does not support this HTTP method.
     METHOD_NOT_ALLOWED = "method_not_allowed"
+    #: The ``Expect`` header has a value other than ``100-continue``.
     EXPECTATION_FAILED = "expectation_failed"
+    #: The resource does not exist, or belongs to another requester.
     NOT_FOUND = "not_found"
+    #: The ``Idempotency-Key`` was already used for a different request. Use a new key.
     IDEMPOTENCY_MISMATCH = "idempotency_mismatch"
+    #: A task contains URLs from more than one host. Submit one task per host.
     URLS_OF_MANY_HOSTS = "urls_of_many_hosts"
+    #: A URL is invalid or is not allowed.
     BAD_URL = "bad_url"
+    #: The dedupe key could expire while its task is still being retried. Increase ``dedupe.ttl_s``.
     DEDUPE_TTL_TOO_SHORT = "dedupe_ttl_too_short"
-    # money
+
+    # Payments
+
+    #: The request needs payments, which are not set up in this swarm.
     UNPAID_SWARM = "unpaid_swarm"
+    #: The rewards exceed the requester's remaining allowance. Ask the operator to raise it.
     ALLOWANCE_EXCEEDED = "allowance_exceeded"
+    #: The rewards exceed the job's remaining budget.
     BUDGET_EXCEEDED = "budget_exceeded"
-    # who asks
+
+    # Authentication and client checks
+
+    #: The API key is missing, malformed or unknown.
     UNAUTHORIZED = "unauthorized"
+    #: An operator has revoked the API key.
     KEY_REVOKED = "key_revoked"
+    #: The caller is not permitted to do this, usually because the API key has the wrong role.
     FORBIDDEN = "forbidden"
+    #: The invite is missing, unknown, expired or used up. Ask the operator for a new join link.
     INVITE_INVALID = "invite_invalid"
+    #: The enrolment challenge has expired or was not issued by this swarm. Get a new one from ``/settings``.
     CHALLENGE_EXPIRED = "challenge_expired"
+    #: The enrolment challenge has already been used. Get a new one from ``/settings``.
     CHALLENGE_USED = "challenge_used"
+    #: A signature is invalid or covers the wrong data.
     SIGNATURE_INVALID = "signature_invalid"
+    #: The worker's version is incompatible with the root's. The message says which one to upgrade.
     VERSION_UNSUPPORTED = "version_unsupported"
+    #: The client has sent too many requests to the root. Retry later.
     RATE_LIMITED = "rate_limited"
+    #: The poll's sequence number is lower than that of an earlier poll from the same worker process.
     STALE_TURN = "stale_turn"
-    # a task that won't move
+
+    # Rejected task transitions
+
+    #: The task is not assigned to this worker, or a newer grant has superseded the worker's fence.
     INVALID_ASSIGNEE = "invalid_assignee"
+    #: The lease expired or was withdrawn before the report arrived.
     LEASE_EXPIRED = "lease_expired"
+    #: The operation is not possible in the resource's current state, such as claiming a cancelled task.
     WRONG_STATUS = "wrong_status"
+    #: This worker has already completed the task with a different result. The first result is kept.
     RESULT_DIFFERS = "result_differs"
+    #: The root could not read or verify the result's manifest. Upload it and report the result again.
     RESULT_UNREADABLE = "result_unreadable"
+    #: The result's manifest belongs to a different task or worker.
     RESULT_MISMATCH = "result_mismatch"
+    #: The result failed a spot check: its rows are not on the page that the worker stored.
     RESULT_REFUTED = "result_refuted"
-    # a grant that policy doesn't give
+
+    # Grants denied by policy
+
+    #: The worker has no executor for this kind of task.
     KIND_UNSUPPORTED = "kind_unsupported"
+    #: The worker lacks a region, label or version that the task requires.
     REQUIRES_UNMET = "requires_unmet"
+    #: The worker does not have the task's profile, or the profile is bound to another worker.
     PROFILE = "profile"
+    #: The profile is new, and gets tasks at a reduced rate until enough of them have been accepted.
     PROFILE_MATURING = "profile_maturing"
+    #: The profile was blocked too often and is permanently retired. Use another profile name.
     PROFILE_RETIRED = "profile_retired"
+    #: The task's session is in use on another worker.
     SESSION_ELSEWHERE = "session_elsewhere"
+    #: It is outside the working hours that the operator set for the worker's region.
     OUTSIDE_HOURS = "outside_hours"
+    #: Other workers are preferred for now, because this one already tried the task or was recently blocked by its host.
     PASSED_OVER = "passed_over"
+    #: The task may have crashed a worker, and this worker already holds such a task. They run one at a time.
     SUSPECT_HELD = "suspect_held"
+    #: The host's rate limit has been reached.
     HOST_PACED = "host_paced"
+    #: Requests to the host are temporarily on hold for all workers, for example because it blocked several of them.
     HOST_HELD = "host_held"
+    #: The host has a crawl delay, and another request to it is in progress.
     HOST_BUSY = "host_busy"
+    #: The host responds slowly, and the worker's remaining slots are reserved for faster hosts.
     HOST_SLOW = "host_slow"
+    #: The swarm-wide rate limit has been reached.
     SWARM_PACED = "swarm_paced"
+    #: The swarm, host or job is paused. The message says by whom and why.
     PAUSED = "paused"
+    #: The worker is temporarily excluded from this host or from all hosts, because of repeated blocks, failed spot
+    #: checks or an operator's decision.
     QUARANTINED = "quarantined"
+    #: The host recently blocked or rate-limited this worker, which must wait before its next request.
     COOLING_OFF = "cooling_off"
+    #: The worker's network is temporarily excluded from the host, because several of its workers are quarantined there.
     EGRESS_FLAGGED = "egress_flagged"
+    #: The host is limited to one worker per network, and another worker in the same network has a task there.
     PREFIX_TAKEN = "prefix_taken"
+    #: The task was requeued from a quarantined worker, and this worker has no accepted results yet.
     NEWCOMER = "newcomer"
+    #: The worker holds as many tasks as it may. The limit grows as its results are accepted.
     CLAIM_BUDGET = "claim_budget"
+    #: The worker takes no more tasks until the funding for its completed tasks is final on chain.
     FUNDING_WAITS = "funding_waits"
+    #: The version of the worker or its executor is not one that the operator has approved.
     VERSION_NOT_APPROVED = "version_not_approved"
-    # what the root leans on
+
+    # Server errors
+
+    #: The root cannot reach or write to its database. Retry later.
     LEDGER_UNAVAILABLE = "ledger_unavailable"
+    #: The root's IPFS node is not responding. Keep the result and retry later.
     IPFS_UNAVAILABLE = "ipfs_unavailable"
+    #: The root has no space left for results. Keep the result and retry later.
     STORE_FULL = "store_full"
+    #: The root has not been able to fetch the site's robots.txt yet. Retry later.
     ROBOTS_UNAVAILABLE = "robots_unavailable"
+    #: The root is shutting down. Retry shortly.
     SHUTTING_DOWN = "shutting_down"
+    #: An unexpected error occurred in the root. See the root's log.
     INTERNAL = "internal"
 
 
-#: A worker that is answered one of these stops: asking again, at whatever door, won't change it.
+#: A worker stops when it receives one of these errors, because retrying cannot help, even at another root.
 TURNS_AWAY: Final = frozenset({RefusalCode.KEY_REVOKED, RefusalCode.VERSION_UNSUPPORTED, RefusalCode.FORBIDDEN})
 
 
 @attrs.frozen
 class Refusal:
-    """A "no" that is part of the protocol: a stable code, a sentence that says what to do, and when to ask again.
+    """An expected rejection, which is returned as a value instead of being raised.
 
     Args:
-        code: the stable code.
-        message: a sentence a person can use.
-        retry_after_s: when asking again can help, seconds; None where it can't.
-        details: facts for programs.
+        code: the stable error code.
+        message: a human-readable explanation.
+        retry_after_s: the number of seconds after which a retry may succeed, or None if there is no such time.
+        details: machine-readable context.
     """
 
     code: RefusalCode
