@@ -1,4 +1,4 @@
-# The results in a Kubo, whose gateway shows them at http://127.0.0.1:8080/ipfs/CID:
+# Stores results in Kubo. Its gateway serves them at http://127.0.0.1:8080/ipfs/CID.
 #
 #   docker compose -f deploy/compose.yaml -f deploy/compose.kubo.yaml up
 services:

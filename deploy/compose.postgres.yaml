@@ -1,4 +1,4 @@
-# The ledger on PostgreSQL:
+# Stores the ledger in PostgreSQL.
 #
 #   export POSTGRES_PASSWORD=…
 #   docker compose -f deploy/compose.yaml -f deploy/compose.postgres.yaml up
@@ -10,7 +10,7 @@ services:
     depends_on: {postgres: {condition: service_healthy}}
 
   postgres:
-    image: postgres:17   # the image of the root has this version's pg_dump
+    image: postgres:17   # must match the version of pg_dump in the root's image
     environment:
       POSTGRES_USER: swarm
       POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?set it}

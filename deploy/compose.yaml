@@ -1,9 +1,9 @@
-# A whole swarm: a root, and as many workers as you say. docs/operator.md, "In a container", has more.
+# A root and any number of workers. See "Docker" in docs/operator.md.
 #
 #   docker compose -f deploy/compose.yaml up --build --scale worker=3
 #
-# Options of the root go into deploy/root.env, those of workers into deploy/worker.env, as docs/reference/settings.md
-# names them: SWARM_ROOT_CONTACT=https://example.com/about-our-crawler
+# Put settings (docs/reference/settings.md) in deploy/root.env and deploy/worker.env, for example:
+# SWARM_ROOT_CONTACT=https://example.com/about-our-crawler
 name: task-swarm
 
 services:
@@ -13,7 +13,7 @@ services:
     command: [swarm-root, run]
     environment:
       SWARM_ROOT_BIND: 0.0.0.0:8765
-      SWARM_ROOT_PUBLIC_URL: ${PUBLIC_URL:-http://root:8765}   # as workers outside, too, reach it
+      SWARM_ROOT_PUBLIC_URL: ${PUBLIC_URL:-http://root:8765}   # must be reachable by all workers
       SWARM_ROOT_READY_FILE: /link/ready.json
     env_file: [{path: root.env, required: false}]
     ports: ["127.0.0.1:8765:8765"]
@@ -21,7 +21,7 @@ services:
     healthcheck:
       test: [CMD, python, -c, "import urllib.request; urllib.request.urlopen('http://127.0.0.1:8765/readyz')"]
       interval: 10s
-      start_period: 10m   # an older ledger is brought up to date first
+      start_period: 10m   # allows time for ledger migrations
       start_interval: 1s
     restart: on-failure
     cap_drop: [ALL]
@@ -29,7 +29,7 @@ services:
 
   worker:
     image: task-swarm
-    # The link admits new workers for a day from the root's start; what they keep is in a volume of each container.
+    # The join link is valid for a day after the root starts. Each worker stores its data in an anonymous volume.
     command:
       - sh
       - -c

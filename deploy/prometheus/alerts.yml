@@ -1,5 +1,5 @@
-# What wakes an operator. What a root finds out by itself (an old queue, sites that block, dead letters of an intake,
-# money that doesn't move) has its thresholds in the root's own --alert-… options, and arrives here as SwarmAlert.
+# The root's built-in alerts (queue age, blocked sites, intake dead letters, stalled payments) are forwarded as
+# SwarmAlert. Set their thresholds with its --alert-* options. The "mend" annotation suggests a fix.
 groups:
   - name: task-swarm
     rules:
@@ -8,31 +8,31 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "The root {{ $labels.instance }} doesn't answer: no task is handed out, and nothing is lost"
-          mend: "Start it again with the options that it had: swarm-root run. Its log says why it ended."
+          summary: "Root {{ $labels.instance }} is down, so no tasks are being granted"
+          mend: "Check its log for the cause, then restart swarm-root run with the same options. Queued tasks are not lost."
 
       - alert: SwarmLedgerAway
         expr: swarm_ledger_up == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The root {{ $labels.instance }} can't read its ledger"
-          mend: "Free some room on its disk, or start its PostgreSQL; the root goes on by itself. Its log has the reason (ledger_unavailable). A damaged ledger is put back by swarm-root migrate restore."
+          summary: "Root {{ $labels.instance }} cannot read its ledger"
+          mend: "See ledger_unavailable in its log. Free disk space or start PostgreSQL, and the root resumes automatically. Restore a damaged ledger with swarm-root migrate restore."
 
       - alert: SwarmAlert
         expr: max by (code, job) (swarm_alerts) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.code }}, {{ $value }} times"
-          mend: "swarm-root alerts says whom it is about, and which command mends it."
+          summary: "Active {{ $labels.code }} alerts: {{ $value }}"
+          mend: "Run swarm-root alerts for details and suggested fixes."
 
       - alert: SwarmWithoutWorkers
         expr: max by (job) (swarm_tasks{status="pending"}) > 0 and on (job) max by (job) (swarm_slots) == 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} tasks wait, and no worker is there"
-          mend: "swarm workers shows who was there last; swarm-root invite prints a link, and swarm-worker LINK starts one with it."
+          summary: "{{ $value }} tasks are pending, but no workers are online"
+          mend: "Run swarm workers to list recent workers. To add one, create a link with swarm-root invite and run swarm-worker LINK."
 
       - alert: SwarmTasksFail
         expr: >-
@@ -42,36 +42,36 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the attempts of the last half hour failed a task for good"
-          mend: "swarm ls --status failed lists them with their reasons; swarm retry queues them again."
+          summary: "{{ $value | humanizePercentage }} of attempts in the last 30 minutes ended in permanent failure"
+          mend: "List the failures with swarm ls --status failed, and requeue them with swarm retry."
 
       - alert: SwarmStoreNearlyFull
         expr: swarm_store_free_bytes / swarm_store_size_bytes < 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the room for results is left on {{ $labels.instance }}"
-          mend: "swarm-root gc removes what no result needs; else give more with --max-disk, or a larger disk."
+          summary: "Only {{ $value | humanizePercentage }} of result storage is free on {{ $labels.instance }}"
+          mend: "Run swarm-root gc to delete unreferenced blocks, raise --max-disk, or add disk space."
 
       - alert: SwarmTurnsSlow
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(swarm_turn_duration_seconds_bucket[5m]))) > 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "One of a hundred turns takes {{ $value | humanizeDuration }} on {{ $labels.instance }}"
-          mend: "If swarm_ledger_commit_duration_seconds is as high, the disk or the database is slow; else the machine has too little CPU. A second swarm-root run on the same --ledger shares the work."
+          summary: "The 99th percentile of poll latency is {{ $value | humanizeDuration }} on {{ $labels.instance }}"
+          mend: "If swarm_ledger_commit_duration_seconds is also high, the disk or database is slow. Otherwise add CPU, or share the load with a second swarm-root run on the same --ledger."
 
       - alert: SwarmRootFails
         expr: sum by (job, instance) (increase(swarm_http_requests_total{status="500"}[10m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "The root {{ $labels.instance }} failed at {{ $value | humanize }} requests in ten minutes"
-          mend: "Its log has each with a traceback (request_failed): a defect to report. swarm-root migrate backup makes a copy of the ledger first."
+          summary: "Root {{ $labels.instance }} returned HTTP 500 for {{ $value | humanize }} requests in 10 minutes"
+          mend: "This is a bug. Copy the ledger with swarm-root migrate backup, then report the request_failed tracebacks from the log."
 
       - alert: SwarmChainStale
         expr: time() - max by (job) (swarm_chain_head_timestamp_seconds) > 900
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The newest block that the root knows is {{ $value | humanizeDuration }} old: nobody is paid"
-          mend: "See whether the node behind --rpc still follows its chain; swarm-root wallet show says what waits."
+          summary: "Payments are stalled: the latest known block is {{ $value | humanizeDuration }} old"
+          mend: "Check that the --rpc node is in sync. Run swarm-root wallet show to see pending payments."

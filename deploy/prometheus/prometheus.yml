@@ -1,5 +1,5 @@
-# Scrapes a root that runs with --metrics-bind 127.0.0.1:9464, and raises alerts.yml.
-# A root elsewhere is asked at its door, with an operator's key:
+# Scrapes a root started with --metrics-bind 127.0.0.1:9464, and evaluates alerts.yml.
+# To scrape a remote root, use its API port and an operator key:
 #   scheme: https
 #   authorization: {credentials_file: /etc/prometheus/swarm-operator.key}
 global:
