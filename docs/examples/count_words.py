@@ -1,9 +1,9 @@
-"""A worker with a function of its own: it takes tasks of the kind `crawl` and counts the words of their pages.
+"""A custom worker that counts the words on each page, for tasks of the kind `crawl`.
 
     python docs/examples/count_words.py 'https://root.example/join#INVITE.KEYID'
 
-What the function returns, a record or a list of records, is stored, uploaded and reported as those of the built-in
-kinds are. The pages come through `tools.fetch`: under robots.txt, the caps and the guard of the worker's owner.
+The worker stores, uploads and reports the records that the function returns. `tools.fetch` applies robots.txt, the
+worker's size and time limits, and its private address check.
 """
 
 from __future__ import annotations
@@ -20,24 +20,24 @@ from swarm.worker.settings import WorkerSettings
 
 
 async def crawl(task: TaskBody, tools: Tools) -> list[dict[str, Any]]:
-    """Count the words of each page of a task."""
+    """Count the words on each of the task's pages."""
     records = []
     for url in task.urls:
-        page = await tools.fetch(url)  # a page that can't be had fails the task, with its reason
+        page = await tools.fetch(url)  # a failed fetch fails the task with the same reason
         text = re.sub(r"<[^>]*>", " ", page.body.decode(page.charset or "utf-8", errors="replace"))
         records.append({"page": page.final_url, "words": len(text.split())})
     return records
 
 
 def main() -> None:
-    """Join the swarm behind the link, and work until Ctrl-C."""
-    parser = argparse.ArgumentParser(description="count the words of pages, for a task swarm")
-    parser.add_argument("link", help="the join link that the swarm's operator gave you")
-    parser.add_argument("--data", type=Path, default=Path("count-words"), help="where keys and results are kept")
-    parser.add_argument("--allow-private", action="store_true", help="let tasks reach this machine and its networks")
-    given = parser.parse_args()
-    settings = WorkerSettings(slots=4, data=given.data, allow_private=given.allow_private)
-    Worker(given.link, settings=settings, crawl=crawl).run()
+    """Join the swarm and run tasks until Ctrl-C."""
+    parser = argparse.ArgumentParser(description="Run a worker that counts the words on each page.")
+    parser.add_argument("link", help="join link from the swarm's operator")
+    parser.add_argument("--data", type=Path, default=Path("count-words"), help="directory for keys and results")
+    parser.add_argument("--allow-private", action="store_true", help="allow loopback and private addresses")
+    args = parser.parse_args()
+    settings = WorkerSettings(slots=4, data=args.data, allow_private=args.allow_private)
+    Worker(args.link, settings=settings, crawl=crawl).run()
 
 
 if __name__ == "__main__":
