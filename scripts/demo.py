@@ -1,9 +1,10 @@
-"""The main job on one machine: a chain, a root, three workers, a small site, 24 tasks; results and payments verified.
+"""Run a complete swarm on this machine and verify its results and payments.
 
-Eight tasks are submitted one at a time to idle workers, so that gossip can bring each to the one who takes it, then
-sixteen at once, each with a reward. What is told at the end was read from the ledger (by the door), from the block
-store (each result's CID and all that its manifest names), from receipts and from the chain, to the wei. Everything
-runs on loopback, in a directory of its own, and ends with the demo. ``--unpaid`` leaves the chain out.
+The demo starts a chain, a root, three workers and a small site, then submits 24 tasks with rewards. The first eight are
+submitted one at a time, so that idle workers claim them from gossip offers; the other sixteen go in one batch. The
+summary is checked against the ledger, the block store, the receipts and the on-chain balances.
+
+Everything runs on loopback in a temporary directory. ``--unpaid`` skips the chain.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from types import FrameType
 from typing import Any, TypeVar
 
 import attrs
-from demo_chain import REWARD_WEI, ChainFault, DemoChain, answers, node_command, open_chain
+from demo_chain import REWARD_WEI, ChainError, DemoChain, is_node_up, node_command, open_chain
 
 from swarm.client import Client, Result
 from swarm.errors import SwarmError
@@ -39,33 +40,33 @@ from swarm.wire import NewTask, TaskView
 T = TypeVar("T")
 
 WORKERS = ("alice", "bob", "carol")
-SINGLY, AT_ONCE = 8, 16
-#: Few, so that sixteen tasks at once are work for all three.
+SEQUENTIAL_TASKS, BATCH_TASKS = 8, 16
+#: Low, so that the batch is spread over all three workers.
 SLOTS = "2"
-#: Of eight tasks that idle workers heard of by gossip, two may be taken by a turn that was due anyway.
-BY_OFFER_AT_LEAST = 6
-PAGES = SINGLY + AT_ONCE - 1
+#: Up to two of the eight sequential tasks may be picked up by a routine poll before their offer arrives.
+MIN_GRANTS_BY_OFFER = 6
+PAGES = SEQUENTIAL_TASKS + BATCH_TASKS - 1
 EXTRACT = {"title": "h1::text", "price": ".price::text", "stock": ".stock::text"}
 
 POLL_S = 0.05
-START_S = 60.0
-TASK_S = 60.0
-FUNDED_S = 3.0
-#: Funding, then the verdict, each a block and two on top of it; a loaded machine takes longer.
-SETTLE_S = 90.0
-#: A worker's own grace for its drain is 8 s.
-STOP_S = 10.0
+START_TIMEOUT_S = 60.0
+TASK_TIMEOUT_S = 60.0
+FUNDING_DELAY_S = 3.0
+#: Funding and settlement each need a block plus two confirmations. This allows for a busy machine.
+SETTLE_TIMEOUT_S = 90.0
+#: Longer than a worker's 8 s drain period.
+STOP_TIMEOUT_S = 10.0
 STOPPED = "\nstopped; all processes of the demo have ended"
 TAIL_LINES = 15
 
 
-class Failure(Exception):
-    """The demo didn't show what it is to show; says what."""
+class DemoError(Exception):
+    """A step of the demo failed or gave the wrong result."""
 
 
 @attrs.frozen(kw_only=True)
 class Program:
-    """A process of ours and where it writes."""
+    """A child process and its output files."""
 
     name: str
     process: subprocess.Popen[bytes]
@@ -73,25 +74,22 @@ class Program:
     out: Path
 
 
-class Stage:
-    """All processes of the demo, and the directory they live in.
-
-    Resource handling: a context manager; leaving it ends every process, by its pid.
-    """
+class Supervisor:
+    """A context manager that starts the demo's processes and stops them all on exit."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.programs: list[Program] = []
         bin_directory = Path(sys.executable).parent
         homes = {f"XDG_{name}_HOME": str(directory / name.lower()) for name in ("CONFIG", "DATA", "STATE", "CACHE")}
-        kept = {name: value for name, value in os.environ.items() if not name.startswith("SWARM_")}
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith("SWARM_")}
         self.profile = directory / "profile.json"
-        self.environment = {**kept, **homes, "SWARM_PROFILE": str(self.profile), "PYTHONUNBUFFERED": "1"}
+        self.environment = {**inherited, **homes, "SWARM_PROFILE": str(self.profile), "PYTHONUNBUFFERED": "1"}
         self.environment["PATH"] = f"{bin_directory}:{self.environment.get('PATH', '')}"
-        #: A signal interrupts the main thread alone: no program is started that we then don't know of.
+        #: Signals interrupt only the main thread, so a process started on this one is always recorded.
         self._starter = ThreadPoolExecutor(1)
 
-    def __enter__(self) -> Stage:
+    def __enter__(self) -> Supervisor:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -99,7 +97,7 @@ class Stage:
         for program in reversed(self.programs):
             if program.process.poll() is None:
                 program.process.terminate()
-        deadline = time.monotonic() + STOP_S
+        deadline = time.monotonic() + STOP_TIMEOUT_S
         for program in reversed(self.programs):
             with contextlib.suppress(subprocess.TimeoutExpired):
                 program.process.wait(max(0.1, deadline - time.monotonic()))
@@ -108,7 +106,7 @@ class Stage:
                 program.process.wait()
 
     def start(self, name: str, *command: str) -> Program:
-        """Start a program in a session of its own, so that Ctrl-C reaches it through us alone."""
+        """Start a program in its own session, so that it does not receive Ctrl-C directly."""
         return self._starter.submit(self._start, name, command).result()
 
     def _start(self, name: str, command: Sequence[str]) -> Program:
@@ -127,175 +125,179 @@ class Stage:
         return program
 
     def run(self, *command: str) -> str:
-        """Run a program to its end; what it printed."""
-        done = subprocess.run(command, env=self.environment, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise Failure(f"{' '.join(command[:3])}: {done.stderr.strip()}")
-        return done.stdout.strip()
+        """Run a program to completion and return its output."""
+        result = subprocess.run(command, env=self.environment, capture_output=True, text=True, check=False)
+        if result.returncode:
+            raise DemoError(f"{' '.join(command[:3])}: {result.stderr.strip()}")
+        return result.stdout.strip()
 
-    def until(self, probe: Callable[[], T | None], within_s: float, what: str) -> T:
-        """Poll until the probe gives something, while all our programs live."""
-        deadline = time.monotonic() + within_s
+    def wait_for(self, probe: Callable[[], T | None], timeout_s: float, description: str) -> T:
+        """Poll until ``probe`` returns a value. Fail on timeout or if a program exits."""
+        deadline = time.monotonic() + timeout_s
         while True:
-            if (found := probe()) is not None:
-                return found
+            if (value := probe()) is not None:
+                return value
             for program in self.programs:
                 if program.process.poll() is not None:
-                    raise Failure(f"{program.name} ended with {program.process.returncode} while waiting for {what}")
+                    raise DemoError(f"{program.name} exited with {program.process.returncode} while waiting for {description}")
             if time.monotonic() > deadline:
-                raise Failure(f"no {what} within {within_s:.0f} s")
+                raise DemoError(f"timed out after {timeout_s:.0f} s waiting for {description}")
             time.sleep(POLL_S)
 
     def tails(self) -> str:
-        """The last lines of every program, for a failure."""
-        shown = []
+        """Return the last lines of each program's output."""
+        output = []
         for program in self.programs:
             lines = [
                 line for path in (program.out, program.log) for line in path.read_text(errors="replace").splitlines()
             ]
             code = program.process.poll()
-            shown += [
-                f"── {program.name} ({'running' if code is None else f'ended with {code}'})",
+            output += [
+                f"── {program.name} ({'running' if code is None else f'exited with {code}'})",
                 *lines[-TAIL_LINES:],
             ]
-        return "\n".join(shown)
+        return "\n".join(output)
 
 
-class Teller:
-    """Says what happens; on a terminal, progress stays on one line."""
+class Reporter:
+    """Timestamped status output. On a terminal, progress updates overwrite each other."""
 
     def __init__(self) -> None:
         self.started = time.monotonic()
-        self._is_open = False
+        self._has_progress = False
 
     @property
     def elapsed_s(self) -> float:
         return time.monotonic() - self.started
 
-    def say(self, sentence: str) -> None:
-        self._close()
-        print(f"[{self.elapsed_s:5.1f} s] {sentence}", flush=True)
+    def info(self, message: str) -> None:
+        self._clear_progress()
+        print(f"[{self.elapsed_s:5.1f} s] {message}", flush=True)
 
-    def progress(self, sentence: str) -> None:
+    def progress(self, message: str) -> None:
         if sys.stdout.isatty():
-            print(f"\r\033[K[{self.elapsed_s:5.1f} s] {sentence}", end="", flush=True)
-            self._is_open = True
+            print(f"\r\033[K[{self.elapsed_s:5.1f} s] {message}", end="", flush=True)
+            self._has_progress = True
 
-    def _close(self) -> None:
-        if self._is_open:
+    def _clear_progress(self) -> None:
+        if self._has_progress:
             print("\r\033[K", end="")
-            self._is_open = False
+            self._has_progress = False
 
 
-# ── the steps ─────────────────────────────────────────────────────────────────────────────────────────────────────
+# Steps
 
 
-def start_site(stage: Stage) -> str:
+def start_site(supervisor: Supervisor) -> str:
     site = Path(__file__).parent / "site"
-    program = stage.start("site", sys.executable, str(site), "--pages", str(PAGES), "--delay", "0.05")
-    return stage.until(lambda: first_line(program.out), START_S, "site")
+    program = supervisor.start("site", sys.executable, str(site), "--pages", str(PAGES), "--delay", "0.05")
+    return supervisor.wait_for(lambda: first_line(program.out), START_TIMEOUT_S, "site")
 
 
-def start_chain(stage: Stage) -> DemoChain:
+def start_chain(supervisor: Supervisor) -> DemoChain:
     port = free_port()
-    stage.environment["HARDHAT_DISABLE_TELEMETRY_PROMPT"] = "true"
-    stage.start("chain", *node_command(port))
+    supervisor.environment["HARDHAT_DISABLE_TELEMETRY_PROMPT"] = "true"
+    supervisor.start("chain", *node_command(port))
     return open_chain(
         port,
-        root=stage.directory / "root",
-        run=stage.run,
-        until_up=lambda http: stage.until(lambda: answers(http), START_S, "chain"),
+        root=supervisor.directory / "root",
+        run=supervisor.run,
+        wait_for_node=lambda http: supervisor.wait_for(lambda: is_node_up(http), START_TIMEOUT_S, "chain"),
     )
 
 
-def start_root(stage: Stage, chain: DemoChain | None) -> dict[str, Any]:
-    ready = stage.directory / "root.ready"
-    stage.start(
+def start_root(supervisor: Supervisor, chain: DemoChain | None) -> dict[str, Any]:
+    ready = supervisor.directory / "root.ready"
+    supervisor.start(
         "root",
-        *("swarm-root", "run", "--data", str(stage.directory / "root"), "--bind", "127.0.0.1:0"),
+        *("swarm-root", "run", "--data", str(supervisor.directory / "root"), "--bind", "127.0.0.1:0"),
         *("--ready-file", str(ready), "--host-rate", "0", "--allow-private", "on"),
         *(chain.options if chain is not None else ()),
     )
 
     def read() -> dict[str, Any] | None:
         try:
-            found: dict[str, Any] = json.loads(ready.read_text())
+            value: dict[str, Any] = json.loads(ready.read_text())
         except (FileNotFoundError, ValueError):
             return None
-        return found
+        return value
 
-    return stage.until(read, START_S, "root")
+    return supervisor.wait_for(read, START_TIMEOUT_S, "root")
 
 
-def start_workers(stage: Stage, client: Client, join_link: str, tell: Teller) -> dict[str, str]:
-    """Start the workers and wait until each hears gossip; returns address → name."""
+def start_workers(supervisor: Supervisor, client: Client, join_link: str, reporter: Reporter) -> dict[str, str]:
+    """Start the workers, wait until they receive gossip, and return their names by address."""
     names: dict[str, str] = {}
     for name in WORKERS:
-        data = stage.directory / name
-        stage.start(name, "swarm-worker", join_link, "--data", str(data), "--slots", SLOTS, "--allow-private", "on")
+        data = supervisor.directory / name
+        supervisor.start(
+            name, "swarm-worker", join_link, "--data", str(data), "--slots", SLOTS, "--allow-private", "on"
+        )
     for name in WORKERS:
-        address = stage.until(functools.partial(address_of, stage, name), START_S, f"address of {name}")
+        address = supervisor.wait_for(
+            functools.partial(address_of, supervisor, name), START_TIMEOUT_S, f"address of {name}"
+        )
         names[address] = name
 
-    def all_hear() -> bool | None:
-        hearing = {worker["address"] for worker in client.workers() if worker.get("gossip")}
-        tell.progress(f"{len(hearing & set(names))} of {len(WORKERS)} workers hear gossip")
-        return True if hearing >= set(names) else None
+    def all_subscribed() -> bool | None:
+        subscribed = {worker["address"] for worker in client.workers() if worker.get("gossip")}
+        reporter.progress(f"{len(subscribed & set(names))} of {len(WORKERS)} workers receive gossip")
+        return True if subscribed >= set(names) else None
 
-    stage.until(all_hear, START_S, "gossip at all workers")
+    supervisor.wait_for(all_subscribed, START_TIMEOUT_S, "all workers to receive gossip")
     return names
 
 
-def scrape(client: Client, stage: Stage, site: str, tell: Teller, *, reward_wei: int) -> str:
-    """Submit the tasks, eight singly and sixteen at once, and wait for their ends; returns the job."""
+def scrape(client: Client, supervisor: Supervisor, site: str, reporter: Reporter, *, reward_wei: int) -> str:
+    """Submit the tasks, wait for them to finish and return the job ID."""
     urls = [f"{site}/item/{number}" for number in range(1, PAGES + 1)]
-    shape: dict[str, Any] = {"kind": "scrape", "spec": {"extract": EXTRACT}, "reward_wei": str(reward_wei)}
-    # What fails before its funding is signed never gets to the chain; this one is to show a refund.
-    missing = NewTask(urls=(f"{site}/missing",), not_before_s=FUNDED_S if reward_wei else 0.0, **shape)
-    tasks = [*(NewTask(urls=(url,), **shape) for url in urls), missing]
+    defaults: dict[str, Any] = {"kind": "scrape", "spec": {"extract": EXTRACT}, "reward_wei": str(reward_wei)}
+    # Delay the failing task until it is funded. Otherwise it would never reach the chain, and there would be no refund.
+    missing = NewTask(urls=(f"{site}/missing",), not_before_s=FUNDING_DELAY_S if reward_wei else 0.0, **defaults)
+    tasks = [*(NewTask(urls=(url,), **defaults) for url in urls), missing]
     job: str | None = None
-    for number, task in enumerate(tasks[:SINGLY], 1):
+    for number, task in enumerate(tasks[:SEQUENTIAL_TASKS], 1):
         receipt = client.submit([task], name="demo", job=job)
         job = receipt.job
-        wait_done(client, stage, job, tell)
-        tell.progress(f"{number} of {SINGLY} tasks submitted singly are done")
+        wait_done(client, supervisor, job, reporter)
+        reporter.progress(f"{number} of {SEQUENTIAL_TASKS} sequential tasks finished")
     assert job is not None
-    tell.say(f"{SINGLY} tasks submitted one at a time, each to idle workers; now {AT_ONCE} at once")
-    client.submit(tasks[SINGLY:], job=job)
-    wait_done(client, stage, job, tell)
+    reporter.info(f"{SEQUENTIAL_TASKS} tasks ran one at a time; submitting {BATCH_TASKS} more in one batch")
+    client.submit(tasks[SEQUENTIAL_TASKS:], job=job)
+    wait_done(client, supervisor, job, reporter)
     return job
 
 
-def wait_done(client: Client, stage: Stage, job: str, tell: Teller) -> None:
+def wait_done(client: Client, supervisor: Supervisor, job: str, reporter: Reporter) -> None:
     def done() -> bool | None:
         view = client.job(job)
-        ended = sum(view.counts.get(status, 0) for status in TERMINAL)
-        tell.progress(f"{ended} of {view.total} tasks have ended")
+        finished = sum(view.counts.get(status, 0) for status in TERMINAL)
+        reporter.progress(f"{finished} of {view.total} tasks finished")
         return True if view.done else None
 
-    stage.until(done, TASK_S, "end of the tasks")
+    supervisor.wait_for(done, TASK_TIMEOUT_S, "the tasks to finish")
 
 
-def wait_settled(client: Client, stage: Stage, job: str, tell: Teller) -> None:
-    """Wait until each task is paid or refunded: funded, told the verdict, and final on the chain."""
+def wait_settled(client: Client, supervisor: Supervisor, job: str, reporter: Reporter) -> None:
+    """Wait until every task's payment or refund is final on chain."""
 
     def settled() -> bool | None:
         tasks = list(client.tasks(job=job))
         paid = sum(task.paid is not None for task in tasks)
-        tell.progress(f"{paid} of {len(tasks)} tasks are paid")
+        reporter.progress(f"{paid} of {len(tasks)} tasks are paid")
         return True if all(task.paid or task.refunded for task in tasks) else None
 
-    stage.until(settled, SETTLE_S, "payment of the tasks")
+    supervisor.wait_for(settled, SETTLE_TIMEOUT_S, "payment of the tasks")
 
 
-# ── reading back ──────────────────────────────────────────────────────────────────────────────────────────────────
+# Verification
 
 
-def read_back(client: Client, job: str) -> tuple[list[TaskView], int]:
-    """The tasks as the ledger has them, and how many results were verified.
+def verify_results(client: Client, job: str) -> tuple[list[TaskView], int]:
+    """Return the job's tasks and the number of verified results.
 
     Raises:
-        Failure: one isn't what it is to be.
+        DemoError: a result is wrong or a task failed unexpectedly.
     """
     tasks = list(client.tasks(job=job))
     results = {result.task: result for result in client.results(job)}
@@ -305,50 +307,50 @@ def read_back(client: Client, job: str) -> tuple[list[TaskView], int]:
             verify(client, task, results[task.id])
             verified += 1
         elif task.reason != "http_4xx":
-            raise Failure(f"{task.urls[0]} is {task.status} for {task.reason}")
+            raise DemoError(f"{task.urls[0]} is {task.status}: {task.reason}")
     return tasks, verified
 
 
 def verify(client: Client, task: TaskView, result: Result) -> None:
-    """Check one result: its CID, each content that it names, the records, and that it was completed once."""
+    """Check a result's CID, content and records, and that its task was completed exactly once."""
     if result.problem or result.manifest is None or result.cid != task.result:
-        raise Failure(f"the result of {task.urls[0]} can't be verified: {result.problem or 'it has none'}")
+        raise DemoError(f"cannot verify the result of {task.urls[0]}: {result.problem or 'no result'}")
     for content in result.manifest.named():
         if len(client.content(content.cid)) != content.size_bytes:
-            raise Failure(f"{content.cid} isn't {content.size_bytes} bytes long")
+            raise DemoError(f"{content.cid} is not {content.size_bytes} bytes long")
     number = task.urls[0].rsplit("/", 1)[1]
     (record,) = result.records
     if record["title"] != f"Item {number}" or not record["price"].startswith("€ "):
-        raise Failure(f"{task.urls[0]} gave {record}")
+        raise DemoError(f"unexpected record from {task.urls[0]}: {record}")
     completions = [event for event in client.history(task.id) if event.to == Status.COMPLETED]
     if len(completions) != 1 or completions[0].fence != task.fence:
-        raise Failure(f"{task.urls[0]} was completed {len(completions)} times")
+        raise DemoError(f"{task.urls[0]} was completed {len(completions)} times")
 
 
-def check_money(client: Client, chain: DemoChain, tasks: list[TaskView]) -> tuple[int, int]:
-    """Hold ledger, receipts and chain to each other; how many tasks were paid, and refunded.
+def verify_payments(client: Client, chain: DemoChain, tasks: list[TaskView]) -> tuple[int, int]:
+    """Check that the ledger, receipts and chain agree. Return the numbers of paid and refunded tasks.
 
     Raises:
-        Failure: they differ, or a receipt isn't good.
+        DemoError: they disagree, or a receipt is invalid.
     """
     completed = [task for task in tasks if Status(task.status) is Status.COMPLETED]
     payouts: dict[str, int] = {}
     for task in completed:
         receipt = client.receipt(task.id)
-        if fault := receipt_fault(receipt, signer=chain.payer):
-            raise Failure(f"the receipt of {task.urls[0]} isn't good: {fault}")
+        if error := receipt_fault(receipt, signer=chain.payer):
+            raise DemoError(f"the receipt of {task.urls[0]} is invalid: {error}")
         if (receipt.completion.result, receipt.acceptance.reward_wei) != (task.result, str(REWARD_WEI)):
-            raise Failure(f"the receipt of {task.urls[0]} is of something else")
+            raise DemoError(f"the receipt of {task.urls[0]} has the wrong result or reward")
         payouts[receipt.completion.payout] = payouts.get(receipt.completion.payout, 0) + 1
     try:
         chain.check(tasks, payouts)
-    except ChainFault as fault:
-        raise Failure(str(fault)) from fault
+    except ChainError as exc:
+        raise DemoError(str(exc)) from exc
     paid = sum(task.paid is not None for task in completed)
     return paid, sum(task.refunded is not None for task in tasks)
 
 
-def show(client: Client, tasks: list[TaskView], names: dict[str, str]) -> None:
+def print_tasks(client: Client, tasks: list[TaskView], names: dict[str, str]) -> None:
     from rich.console import Console
     from rich.table import Table
 
@@ -358,7 +360,7 @@ def show(client: Client, tasks: list[TaskView], names: dict[str, str]) -> None:
         outcome = task.result or task.reason
         colour = "green" if task.status == Status.COMPLETED else "red"
         status = f"[{colour}]{task.status}[/]"
-        # A failed task has no assignee any more; its history knows who had it.
+        # A failed task has no assignee, so look up its worker in the history.
         worker = task.assignee or next(
             (event.who for event in client.history(task.id) if event.move == Move.GRANT), None
         )
@@ -366,84 +368,84 @@ def show(client: Client, tasks: list[TaskView], names: dict[str, str]) -> None:
     Console(width=None if sys.stdout.isatty() else 200).print(table)
 
 
-# ── the whole ─────────────────────────────────────────────────────────────────────────────────────────────────────
+# Entry point
 
 
-def perform(stage: Stage, *, keep: bool, unpaid: bool) -> str:
-    """Run the demo; returns its last line."""
-    tell = Teller()
-    site = start_site(stage)
-    tell.say(f"a site of {PAGES} items and one dead link is at {site}")
-    chain = None if unpaid else start_chain(stage)
+def run_demo(supervisor: Supervisor, *, keep: bool, unpaid: bool) -> str:
+    """Run the demo and return its summary line."""
+    reporter = Reporter()
+    site = start_site(supervisor)
+    reporter.info(f"serving a site with {PAGES} items and one dead link at {site}")
+    chain = None if unpaid else start_chain(supervisor)
     if chain is not None:
-        tell.say(f"a chain mines every second at {chain.url}; {chain.payer} pays by the contract {chain.contract}")
-    ready = start_root(stage, chain)
+        reporter.info(f"chain running at {chain.url}; payer {chain.payer}, contract {chain.contract}")
+    ready = start_root(supervisor, chain)
     key_file = Path(ready["operator_key_file"])
-    tell.say(f"the root's door is open at {ready['door']}; its peer is {ready['peer_id']}")
+    reporter.info(f"root listening at {ready['door']} with peer ID {ready['peer_id']}")
     with Client(ready["door"], key_file.read_text().strip()) as client:
-        names = start_workers(stage, client, ready["join_link"], tell)
-        tell.say(f"{', '.join(WORKERS)} joined by one link, found the root's peer and hear its gossip")
-        job = scrape(client, stage, site, tell, reward_wei=0 if chain is None else REWARD_WEI)
+        names = start_workers(supervisor, client, ready["join_link"], reporter)
+        reporter.info(f"{', '.join(WORKERS)} joined with the same link and are receiving gossip")
+        job = scrape(client, supervisor, site, reporter, reward_wei=0 if chain is None else REWARD_WEI)
         money = ""
         if chain is not None:
-            tell.say("all tasks have ended; waiting until each is paid or refunded, finally")
-            wait_settled(client, stage, job, tell)
-        tell.say("reading the ledger, and each result with all that it names")
-        tasks, verified = read_back(client, job)
+            reporter.info("all tasks finished; waiting for payments and refunds to become final")
+            wait_settled(client, supervisor, job, reporter)
+        reporter.info("verifying the results and their content")
+        tasks, verified = verify_results(client, job)
         if chain is not None:
-            paid, refunded = check_money(client, chain, tasks)
-            tell.say("receipts verified; the chain has what the ledger says, to the wei")
+            paid, refunded = verify_payments(client, chain, tasks)
+            reporter.info("receipts verified; on-chain balances match the ledger exactly")
             if (paid, refunded) != (PAGES, 1):
-                raise Failure(f"{paid} tasks are paid and {refunded} refunded; it should be {PAGES} and 1")
+                raise DemoError(f"{paid} tasks are paid and {refunded} refunded; expected {PAGES} and 1")
             money = f"{paid} paid, {refunded} refunded, "
-        elapsed_s = tell.elapsed_s
+        elapsed_s = reporter.elapsed_s
         print()
-        show(client, tasks, names)
+        print_tasks(client, tasks, names)
         print(flush=True)
     statuses = [task.status for task in tasks]
     completed, failed = statuses.count(Status.COMPLETED), statuses.count(Status.FAILED)
     by_offer = sum(task.via == Via.OFFER for task in tasks)
-    if (len(tasks), completed, failed) != (SINGLY + AT_ONCE, PAGES, 1):
-        raise Failure(f"{len(tasks)} tasks, {completed} completed, {failed} failed; it should be 24, 23 and 1")
-    if by_offer < BY_OFFER_AT_LEAST:
-        raise Failure(f"only {by_offer} tasks were granted by offer; gossip should bring {BY_OFFER_AT_LEAST} or more")
+    if (len(tasks), completed, failed) != (SEQUENTIAL_TASKS + BATCH_TASKS, PAGES, 1):
+        raise DemoError(f"{len(tasks)} tasks, {completed} completed, {failed} failed; expected 24, 23 and 1")
+    if by_offer < MIN_GRANTS_BY_OFFER:
+        raise DemoError(f"only {by_offer} tasks were granted by offer; expected at least {MIN_GRANTS_BY_OFFER}")
     summary = (
         f"demo ok: {len(tasks)} tasks, {completed} completed, {failed} failed, {by_offer} by offer, "
         f"{verified} results verified, {money}{elapsed_s:.1f} s"
     )
     if keep:
         print(summary)
-        stay(stage, site, job)
+        keep_running(supervisor, site, job)
     return summary
 
 
-def stay(stage: Stage, site: str, job: str) -> None:
-    """Leave it running until Ctrl-C, and say what to try. The root has written the profile that ``swarm`` reads."""
+def keep_running(supervisor: Supervisor, site: str, job: str) -> None:
+    """Suggest commands and wait for Ctrl-C. The root has already written a profile for ``swarm``."""
     programs = Path(sys.executable).parent
     print(
         f"""
-It keeps running. In another terminal:
+The swarm is still running. Try these in another terminal:
 
-    export SWARM_PROFILE={stage.profile} PATH="{programs}:$PATH"
+    export SWARM_PROFILE={supervisor.profile} PATH="{programs}:$PATH"
     swarm status
     swarm workers
     swarm ls {job}
     swarm results {job} --format csv
     swarm submit {site}/item/1 {site}/item/2 --extract title=h1::text
 
-Logs and data are in {stage.directory}. Ctrl-C here ends it all.""",
+Logs and data are in {supervisor.directory}. Press Ctrl-C to stop.""",
         flush=True,
     )
     try:
-        stage.until(lambda: None, float("inf"), "Ctrl-C")
-    except (KeyboardInterrupt, SystemExit) as asked:
-        print("\nstopping all processes of the demo …", flush=True)
-        if isinstance(asked, SystemExit):
+        supervisor.wait_for(lambda: None, float("inf"), "Ctrl-C")
+    except (KeyboardInterrupt, SystemExit) as exc:
+        print("\nstopping the demo …", flush=True)
+        if isinstance(exc, SystemExit):
             raise
 
 
 def free_port() -> int:
-    """A port below those that the system gives to outgoing connections: one of them could take it meanwhile."""
+    """Find a free port below the ephemeral range, so that no outgoing connection can take it first."""
     while True:
         port = random.randrange(20_000, 32_000)
         with socket.socket() as probe, contextlib.suppress(OSError):
@@ -456,9 +458,9 @@ def first_line(path: Path) -> str | None:
     return line if newline else None
 
 
-def address_of(stage: Stage, name: str) -> str | None:
-    """A worker's address, from its own log."""
-    for line in (stage.directory / f"{name}.log").read_text(errors="replace").splitlines():
+def address_of(supervisor: Supervisor, name: str) -> str | None:
+    """Read a worker's address from its log."""
+    for line in (supervisor.directory / f"{name}.log").read_text(errors="replace").splitlines():
         with contextlib.suppress(ValueError):
             entry = json.loads(line)
             if entry.get("event") == "worker_started":
@@ -467,12 +469,12 @@ def address_of(stage: Stage, name: str) -> str | None:
 
 
 @contextlib.contextmanager
-def own_directory() -> Iterator[Path]:
-    """A directory that is removed after a success, and kept and named after a failure."""
+def temporary_directory() -> Iterator[Path]:
+    """Create a temporary directory, and keep it only if the demo fails."""
     directory = Path(tempfile.mkdtemp(prefix="swarm-demo-"))
     try:
         yield directory
-    except Failure:
+    except DemoError:
         print(f"data and logs are kept in {directory}", file=sys.stderr)
         raise
     except BaseException:
@@ -481,27 +483,27 @@ def own_directory() -> Iterator[Path]:
     shutil.rmtree(directory, ignore_errors=True)
 
 
-def leave(number: int, _: FrameType | None) -> None:
-    """A signal that ends us ends our programs first."""
+def exit_on_signal(number: int, _: FrameType | None) -> None:
+    """Exit through an exception, so that the child processes are stopped."""
     raise SystemExit(128 + number)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/demo", description=__doc__.splitlines()[0] if __doc__ else None)
-    parser.add_argument("--keep", action="store_true", help="keep it running afterwards, and say what to try")
-    parser.add_argument("--unpaid", action="store_true", help="without a chain: nobody is paid")
+    parser.add_argument("--keep", action="store_true", help="leave the swarm running and suggest commands to try")
+    parser.add_argument("--unpaid", action="store_true", help="run without a chain or payments")
     options = parser.parse_args()
     for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, leave)
+        signal.signal(number, exit_on_signal)
     try:
-        with own_directory() as directory, Stage(directory) as stage:
+        with temporary_directory() as directory, Supervisor(directory) as supervisor:
             try:
-                last_line = perform(stage, keep=options.keep, unpaid=options.unpaid)
-            except (Failure, ChainFault, SwarmError, OSError, subprocess.SubprocessError) as fault:
-                print(stage.tails(), file=sys.stderr)
-                raise Failure(str(fault)) from fault
-    except Failure as failure:
-        print(f"demo failed: {failure}", file=sys.stderr)
+                last_line = run_demo(supervisor, keep=options.keep, unpaid=options.unpaid)
+            except (DemoError, ChainError, SwarmError, OSError, subprocess.SubprocessError) as cause:
+                print(supervisor.tails(), file=sys.stderr)
+                raise DemoError(str(cause)) from cause
+    except DemoError as exc:
+        print(f"demo failed: {exc}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
         print(STOPPED, file=sys.stderr)
@@ -509,7 +511,7 @@ def main() -> int:
     except SystemExit:
         print(STOPPED, file=sys.stderr)
         raise
-    if not options.keep:  # it was said before it stayed
+    if not options.keep:  # with --keep, the summary was already printed
         print(last_line)
     return 0
 

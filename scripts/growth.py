@@ -1,4 +1,4 @@
-"""What programs take of a machine over time, and whether that grows: for ``scripts/soak``."""
+"""Resource sampling and leak detection for the soak and flood scripts."""
 
 from __future__ import annotations
 
@@ -12,29 +12,38 @@ from pathlib import Path
 
 import attrs
 
-__all__ = ["FEW", "Look", "Stored", "Trend", "faster", "look_at", "stored_in", "trend"]
+__all__ = [
+    "COUNT_TOLERANCE",
+    "Sample",
+    "StorageSample",
+    "Trend",
+    "find_superlinear",
+    "measure_storage",
+    "sample_process",
+    "trend",
+]
 
-#: Memory may grow by this share in the time that is judged: allocators and caches are never quite still.
-MEMORY_SHARE = 0.02
-#: Connections, and what is open for them, come and go.
-FEW = 3
-#: How many times as much a task may leave in the later time, and what may come beside it: rows, files or megabytes.
-TIMES, BESIDE = 1.1, 10
+#: Tolerated relative memory growth. Allocators and caches always fluctuate a little.
+MEMORY_TOLERANCE = 0.02
+#: Tolerated growth in threads or file descriptors, which vary with open connections.
+COUNT_TOLERANCE = 3
+#: Tolerated increase in storage per task: a factor, plus a constant number of rows, files or megabytes.
+STORAGE_FACTOR, STORAGE_SLACK = 1.1, 10
 MEGABYTE = 1e6
 
-#: How many tasks there were, and what was kept then.
-Stored = tuple[int, Mapping[str, float]]
+#: The number of finished tasks, and the storage used at that point.
+StorageSample = tuple[int, Mapping[str, float]]
 
 
 @attrs.frozen(kw_only=True)
-class Look:
-    """What a program and those that it started take at a moment.
+class Sample:
+    """The resource usage of a process tree at one moment.
 
     Args:
-        at_s: when, seconds.
-        memory_mb: what is theirs alone, without files that the kernel has in memory anyway.
-        threads: how many.
-        descriptors: open files and connections.
+        at_s: the time of the sample.
+        memory_mb: anonymous resident memory, which excludes the page cache.
+        threads: the number of threads.
+        descriptors: the number of open files and sockets.
     """
 
     at_s: float
@@ -42,69 +51,69 @@ class Look:
     threads: int
     descriptors: int
 
-    def figure(self, what: str) -> float:
-        """One of the figures, by its name."""
-        return float(getattr(self, what))
+    def get(self, metric: str) -> float:
+        """Return a metric by name."""
+        return float(getattr(self, metric))
 
 
-def look_at(pid: int, *, at_s: float) -> Look:
-    """Look at a program and at those that it started."""
+def sample_process(pid: int, *, at_s: float) -> Sample:
+    """Measure a process and its descendants."""
     memory_mb, threads, descriptors = 0.0, 0, 0
-    for each in _family(pid):
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # one that it started has ended
-            told = dict(line.split(":", 1) for line in Path(f"/proc/{each}/status").read_text().splitlines())
-            memory_mb += int(told["RssAnon"].split()[0]) * 1024 / MEGABYTE
-            threads += int(told["Threads"])
-            descriptors += sum(1 for _ in Path(f"/proc/{each}/fd").iterdir())
-    return Look(at_s=at_s, memory_mb=memory_mb, threads=threads, descriptors=descriptors)
+    for member in _process_tree(pid):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # a child has exited
+            status = dict(line.split(":", 1) for line in Path(f"/proc/{member}/status").read_text().splitlines())
+            memory_mb += int(status["RssAnon"].split()[0]) * 1024 / MEGABYTE
+            threads += int(status["Threads"])
+            descriptors += sum(1 for _ in Path(f"/proc/{member}/fd").iterdir())
+    return Sample(at_s=at_s, memory_mb=memory_mb, threads=threads, descriptors=descriptors)
 
 
-def _family(pid: int) -> Iterator[int]:
+def _process_tree(pid: int) -> Iterator[int]:
     yield pid
     for children in Path(f"/proc/{pid}/task").glob("*/children"):  # each thread has its own
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             for child in children.read_text().split():
-                yield from _family(int(child))
+                yield from _process_tree(int(child))
 
 
 @attrs.frozen(kw_only=True)
 class Trend:
-    """How a figure went over a time.
+    """The trend of one metric.
 
     Args:
-        middle: its median.
-        growth: by how much it rose from the first look to the last, without what was up or down for a moment.
-        per_hour: the same for each hour.
-        grew: whether that is more than nothing.
+        median: its median value.
+        growth: its increase from the first sample to the last, ignoring spikes.
+        per_hour: the growth per hour.
+        grew: whether the growth exceeds the tolerance.
     """
 
-    middle: float
+    median: float
     growth: float
     per_hour: float
     grew: bool
 
 
-def trend(looks: Sequence[Look], what: str) -> Trend:
-    """How one figure of these looks went: the median of the slopes between any two of them (Theil and Sen's)."""
-    points = [(look.at_s, look.figure(what)) for look in looks]
+def trend(samples: Sequence[Sample], metric: str) -> Trend:
+    """Estimate a metric's trend as the median of all pairwise slopes (the Theil-Sen estimator)."""
+    points = [(sample.at_s, sample.get(metric)) for sample in samples]
     slope = statistics.median((b - a) / (later - early) for (early, a), (later, b) in itertools.combinations(points, 2))
     growth = slope * (points[-1][0] - points[0][0])
-    middle = statistics.median(value for _, value in points)
-    allowed = MEMORY_SHARE * middle if what == "memory_mb" else FEW
-    return Trend(middle=middle, growth=growth, per_hour=slope * 3600, grew=growth > allowed)
+    median = statistics.median(value for _, value in points)
+    allowed = MEMORY_TOLERANCE * median if metric == "memory_mb" else COUNT_TOLERANCE
+    return Trend(median=median, growth=growth, per_hour=slope * 3600, grew=growth > allowed)
 
 
-def stored_in(directory: Path) -> Mapping[str, float]:
-    """What a program keeps in its directory: files, megabytes, and the rows of each table of its SQLite files."""
-    found = defaultdict[str, float](float)
+def measure_storage(directory: Path) -> Mapping[str, float]:
+    """Count a directory's files, its megabytes and the rows in each of its SQLite tables."""
+    result = defaultdict[str, float](float)
     for path in directory.rglob("*"):
-        with contextlib.suppress(FileNotFoundError):  # a file that was there for a moment
+        with contextlib.suppress(FileNotFoundError):  # a temporary file was deleted
             if path.is_file():
-                found["files"] += 1
-                found["megabytes"] += path.stat().st_size / MEGABYTE
+                result["files"] += 1
+                result["megabytes"] += path.stat().st_size / MEGABYTE
                 if path.suffix in {".sqlite", ".db"}:
-                    found.update(_rows(path))
-    return found
+                    result.update(_rows(path))
+    return result
 
 
 def _rows(path: Path) -> dict[str, int]:
@@ -113,20 +122,20 @@ def _rows(path: Path) -> dict[str, int]:
         return {name: database.execute(f'SELECT count(*) FROM "{name}"').fetchone()[0] for name in tables}  # noqa: S608
 
 
-def faster(stored: Sequence[Stored]) -> dict[str, tuple[float, float]]:
-    """What grew faster than tasks were done.
+def find_superlinear(stored: Sequence[StorageSample]) -> dict[str, tuple[float, float]]:
+    """Find storage metrics that grew faster than the number of tasks.
 
     Args:
-        stored: how many tasks were done at three moments, and what was kept then.
+        stored: three samples, in order.
 
     Returns:
-        What each task left between the first two moments, and between the last two, of what grew faster in the end.
+        For each such metric, its growth per task in the first and the second interval.
     """
     (first, at_first), (second, at_second), (third, at_third) = stored
-    found = {}
-    for what, now in at_third.items():
-        before, after = at_second.get(what, 0) - at_first.get(what, 0), now - at_second.get(what, 0)
-        as_before = before * (third - second) / max(1, second - first)
-        if after > max(0.0, as_before) * TIMES + BESIDE:
-            found[what] = (before / max(1, second - first), after / max(1, third - second))
-    return found
+    result = {}
+    for metric, now in at_third.items():
+        before, after = at_second.get(metric, 0) - at_first.get(metric, 0), now - at_second.get(metric, 0)
+        expected = before * (third - second) / max(1, second - first)
+        if after > max(0.0, expected) * STORAGE_FACTOR + STORAGE_SLACK:
+            result[metric] = (before / max(1, second - first), after / max(1, third - second))
+    return result

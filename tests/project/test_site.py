@@ -1,4 +1,4 @@
-"""The demo's site, asked by the worker's own fetcher."""
+"""Tests for the demo site, using the worker's fetcher."""
 
 from __future__ import annotations
 
@@ -25,21 +25,21 @@ CAS = trusted_cas()
 
 
 @attrs.frozen
-class Running:
+class RunningSite:
     url: str
     log: Path
 
-    def asked(self) -> list[str]:
+    def requested_paths(self) -> list[str]:
         return [json.loads(line)["path"] for line in self.log.read_text().splitlines()]
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningSite]:
     log = tmp_path_factory.mktemp("site") / "requests.jsonl"
     command = [sys.executable, str(ROOT / "scripts" / "site"), "--pages", "5", "--crawl-delay", "2", "--log", str(log)]
     with subprocess.Popen(tied(command), stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
-        yield Running(process.stdout.readline().strip(), log)
+        yield RunningSite(process.stdout.readline().strip(), log)
         process.terminate()
         assert process.wait(timeout=PATIENCE_S) == 0
 
@@ -54,17 +54,17 @@ async def get(url: str, **limits: float) -> Capture:
             return await fetcher.get(url)
 
 
-async def test_an_item_has_a_title_and_a_price(site: Running) -> None:
+async def test_item_has_title_and_price(site: RunningSite) -> None:
     capture = await get(f"{site.url}/item/3")
     selectors = {"title": "h1::text", "price": ".price::text", "next": "a[rel=next]::attr(href)"}
 
     assert extract(capture.body, capture.charset, selectors, base_url=capture.final_url) == [
         {"title": "Item 3", "price": "€ 12.11", "next": f"{site.url}/item/4"}
     ]
-    assert site.asked()[-1] == "/item/3"
+    assert site.requested_paths()[-1] == "/item/3"
 
 
-async def test_the_list_names_every_item_and_one_that_is_gone(site: Running) -> None:
+async def test_home_page_links_to_every_item_and_one_dead_link(site: RunningSite) -> None:
     capture = await get(f"{site.url}/")
     links = extract(capture.body, None, {"url": "::attr(href)"}, base_url=capture.final_url, each="li a")
 
@@ -72,11 +72,11 @@ async def test_the_list_names_every_item_and_one_that_is_gone(site: Running) -> 
     assert (await get(f"{site.url}/missing")).status == 404
 
 
-async def test_robots_txt_closes_private_and_asks_for_a_delay(site: Running) -> None:
+async def test_robots_txt_disallows_private_and_sets_crawl_delay(site: RunningSite) -> None:
     assert (await get(f"{site.url}/robots.txt")).body == b"User-agent: *\nDisallow: /private\nCrawl-delay: 2\n"
 
 
-async def test_a_flaky_page_answers_after_as_many_failures_as_it_is_told(site: Running) -> None:
+async def test_flaky_page_recovers_after_given_number_of_failures(site: RunningSite) -> None:
     statuses = [(await get(f"{site.url}/flaky/2/one")).status for _ in range(4)]
 
     assert statuses == [503, 503, 200, 200]
@@ -97,12 +97,12 @@ async def test_a_flaky_page_answers_after_as_many_failures_as_it_is_told(site: R
         ("/to?url=ftp://example.org/", "bad_redirect"),
     ],
 )
-async def test_its_bad_pages_are_bad_in_the_way_that_they_say(site: Running, path: str, reason: str) -> None:
-    with pytest.raises(TaskFailed) as failed:
+async def test_broken_pages_fail_with_expected_reason(site: RunningSite, path: str, reason: str) -> None:
+    with pytest.raises(TaskFailed) as exc_info:
         await get(site.url + path, timeout_s=1, max_bytes=100_000, max_decompressed_bytes=1_000_000)
 
-    assert failed.value.reason == reason
+    assert exc_info.value.reason == reason
 
 
-async def test_redirects_that_end_lead_to_an_item(site: Running) -> None:
+async def test_finite_redirect_chain_reaches_an_item(site: RunningSite) -> None:
     assert (await get(f"{site.url}/hop/3")).final_url == f"{site.url}/item/1"
