@@ -1,4 +1,8 @@
-"""Durations counted in buckets: what Prometheus makes quantiles of. Counting one costs half a microsecond."""
+"""A minimal histogram for Prometheus metrics.
+
+An observation costs about a quarter of the CPU time of ``prometheus_client.Histogram``, and the ledger can use this
+class without importing that library at startup.
+"""
 
 from __future__ import annotations
 
@@ -8,15 +12,15 @@ from typing import Final
 
 __all__ = ["COMMIT_BOUNDS_S", "Histogram"]
 
-#: For a commit, and a turn that waits for one, seconds: from what a disk's cache takes to a wait for a lock.
+#: Buckets for commits and the polls that wait for them, ranging from a cached disk write to a lock wait.
 COMMIT_BOUNDS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 
 
 class Histogram:
-    """How many values were at most so large. One thread counts; any may read, and is at most one value behind.
+    """A histogram with a single writer. Other threads may read it, and lag by at most one observation.
 
     Args:
-        bounds: the largest value of each bucket, rising; what is beyond the last has a bucket of its own.
+        bounds: the inclusive upper bound of each bucket, ascending. A ``+Inf`` bucket is added.
     """
 
     def __init__(self, bounds: Sequence[float]) -> None:
@@ -25,14 +29,14 @@ class Histogram:
         self.total = 0.0
 
     def observe(self, value: float) -> None:
-        """Count one value."""
+        """Record a value."""
         self._counts[bisect_left(self._bounds, value)] += 1
         self.total += value
 
     def buckets(self) -> list[tuple[str, float]]:
-        """Each bucket's bound as Prometheus writes it, and how many values were at most that."""
-        found, number = [], 0
+        """Return each bucket's ``le`` label and cumulative count."""
+        buckets, cumulative = [], 0
         for bound, count in zip((*map(str, self._bounds), "+Inf"), tuple(self._counts), strict=True):
-            number += count
-            found.append((bound, float(number)))
-        return found
+            cumulative += count
+            buckets.append((bound, float(cumulative)))
+        return buckets

@@ -1,4 +1,4 @@
-"""Signatures of requests, checked by another implementation of RFC 9421 than ours, as a site would."""
+"""Verification of request signatures with an independent RFC 9421 implementation, as a site would do it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from http_message_signatures import (
 
 from tests.sites import Asked
 
-#: What a site that knows the draft asks for.
+#: The components that the Web Bot Auth draft requires a signature to cover.
 COVERED = ('"@authority"', '"signature-agent";key="sig1"')
 
 
@@ -38,7 +38,7 @@ class Response:
 
 
 class Keys(HTTPSignatureKeyResolver):
-    """The keys of a directory, by their ids."""
+    """The keys of a key directory, by key ID."""
 
     def __init__(self, directory: bytes) -> None:
         self.by_id = {key["kid"]: key["x"] for key in json.loads(directory)["keys"]}
@@ -52,23 +52,23 @@ def verifier(directory: bytes) -> HTTPMessageVerifier:
     return HTTPMessageVerifier(signature_algorithm=algorithms.ED25519, key_resolver=Keys(directory))
 
 
-def check_request(site: str, asked: Asked, directory: bytes, *, covered: Sequence[str] = COVERED) -> dict[str, Any]:
-    """Verify a request that a site got.
+def check_request(site: str, received: Asked, directory: bytes, *, covered: Sequence[str] = COVERED) -> dict[str, Any]:
+    """Verify a request that a site received.
 
     Returns:
         The signature's parameters.
 
     Raises:
-        InvalidSignature: it isn't signed by a key of the directory, or for another site.
+        InvalidSignature: the key is not in the directory, or the signature is for another site.
     """
-    assert asked.headers["host"] == urlsplit(site).netloc
-    request = Request(site + asked.target, asked.headers, asked.method)
+    assert received.headers["host"] == urlsplit(site).netloc
+    request = Request(site + received.target, received.headers, received.method)
     (result,) = verifier(directory).verify(request, expect_tag="web-bot-auth", require_components=covered)
     return result.parameters
 
 
 def check_directory(agent: str, headers: Mapping[str, str], body: bytes) -> list[VerifyResult]:
-    """Verify what a directory was signed with, as if it had been read at ``agent``."""
+    """Verify a key directory's signatures as if it had been fetched from ``agent``."""
     request = Request(f"{agent}/.well-known/http-message-signatures-directory", {})
     return verifier(body).verify(
         Response(request, headers), expect_tag="http-message-signatures-directory", max_age=None

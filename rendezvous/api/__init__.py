@@ -1,1 +1,1 @@
-"""The door: the HTTP server that tells a newcomer where the swarm is, and lets clients and workers into the ledger."""
+"""The root's HTTP API server, used by requesters, workers and operators."""

@@ -1,7 +1,7 @@
-"""The aiohttp application, built from the route table: keys, limits, bodies, queries, envelopes.
+"""The aiohttp application, built from the route table.
 
-Every answer leaves through here. What a handler raises is a fault of ours or of the caller: known ones become their
-refusal, any other becomes 500 ``internal`` and a traceback in the log, never in the answer.
+Every request is authenticated, rate-limited and validated here before its handler runs. Known exceptions become error
+responses. Any other exception becomes a 500 ``internal`` response; its traceback is logged but never sent.
 """
 
 from __future__ import annotations
@@ -33,60 +33,60 @@ from swarm.wire import check_storable, decode, encode
 
 log = structlog.get_logger()
 
-#: When a request came, by ``time.perf_counter``.
-_BEGAN: Final = web.RequestKey("began", float)
-#: A body that takes longer than this is cut, seconds.
+#: Arrival time of a request, from ``time.perf_counter``.
+_STARTED_AT: Final = web.RequestKey("started_at", float)
+#: Time allowed for receiving a request body.
 BODY_TIMEOUT_S: Final = 30.0
-#: A client that doesn't take its answer in this time is cut, seconds: 16 MiB at 2 Mbit/s.
+#: Time allowed for sending a response: about 16 MiB at 2 Mbit/s.
 SEND_TIMEOUT_S: Final = 60.0
 
 
 def build_app(door: Door) -> web.Application:
-    """The application; more routes may be added to it (the guarded IPFS RPC)."""
-    app = web.Application(middlewares=[_unrouted])
-    app.on_response_prepare.append(partial(_count, door.metrics))
+    """Build the application. The caller may add more routes, such as the IPFS RPC."""
+    app = web.Application(middlewares=[_error_middleware])
+    app.on_response_prepare.append(partial(_record_metrics, door.metrics))
     for route in ROUTES:
-        app.router.add_route(route.method, route.path, _endpoint(route, door))
+        app.router.add_route(route.method, route.path, _make_endpoint(route, door))
     return app
 
 
-async def _count(metrics: Metrics, request: web.Request, response: web.StreamResponse) -> None:
-    """Count an answer as its head leaves, a stream's too; what has no route counts as one."""
+async def _record_metrics(metrics: Metrics, request: web.Request, response: web.StreamResponse) -> None:
+    """Record a response when its headers are sent. Unmatched paths share the route label ``none``."""
     resource = request.match_info.route.resource
     route = "none" if resource is None else resource.canonical
     method = request.method if request.method in METHODS else OTHER
     metrics.count("swarm_http_requests_total", method=method, route=route, status=str(response.status))
-    if (began := request.get(_BEGAN)) is not None:  # aiohttp refuses some before any middleware
-        metrics.observe("swarm_http_request_duration_seconds", time.perf_counter() - began, route)
+    if (started_at := request.get(_STARTED_AT)) is not None:  # aiohttp rejects some requests before middleware runs
+        metrics.observe("swarm_http_request_duration_seconds", time.perf_counter() - started_at, route)
 
 
 @web.middleware
-async def _unrouted(request: web.Request, handler: AiohttpHandler) -> web.StreamResponse:
-    """Give aiohttp's own "no" the shape of ours."""
-    request[_BEGAN] = time.perf_counter()
+async def _error_middleware(request: web.Request, handler: AiohttpHandler) -> web.StreamResponse:
+    """Convert aiohttp's HTTP errors to the API's error format."""
+    request[_STARTED_AT] = time.perf_counter()
     try:
         return await handler(request)
-    except web.HTTPException as no:
-        if no.status < 400:
+    except web.HTTPException as exc:
+        if exc.status < 400:
             raise
-        return unrouted(no, request.path)
+        return unrouted(exc, request.path)
 
 
-def _endpoint(route: Route, door: Door) -> AiohttpHandler:
+def _make_endpoint(route: Route, door: Door) -> AiohttpHandler:
     async def endpoint(request: web.Request) -> web.StreamResponse:
         try:
-            response = await _answer(route, door, request)
-        except SwarmError as fault:
-            refusal = refusal_of(fault)
-            response = _failed(route) if refusal is None else refused(refusal)
+            response = await _handle_request(route, door, request)
+        except SwarmError as exc:
+            refusal = refusal_of(exc)
+            response = _internal_error(route) if refusal is None else refused(refusal)
         except web.HTTPException:
             raise
-        except (ConnectionError, TimeoutError):  # of a stream: whoever read it has gone, or is too slow
+        except (ConnectionError, TimeoutError):  # the client of a stream disconnected or is too slow
             if request.transport is not None:
                 request.transport.abort()
             raise
-        except Exception:  # noqa: BLE001 -- supervision boundary: a defect answers 500, and the log has the rest
-            response = _failed(route)
+        except Exception:  # noqa: BLE001 -- supervision boundary: log the bug and respond with 500
+            response = _internal_error(route)
         await _send(request, response)
         return response
 
@@ -94,14 +94,14 @@ def _endpoint(route: Route, door: Door) -> AiohttpHandler:
 
 
 async def _send(request: web.Request, response: web.StreamResponse) -> None:
-    """Send a whole answer in time; who doesn't read it is cut. What a handler streams, it sends itself."""
+    """Send a response, disconnecting the client if it times out. Streaming handlers send their own."""
     if not isinstance(response, web.Response):
         return
     try:
         async with asyncio.timeout(SEND_TIMEOUT_S):
             await response.prepare(request)
             await response.write_eof()
-    except ConnectionError:  # whoever asked has gone; nothing is wrong here
+    except ConnectionError:  # the client disconnected
         if request.transport is not None:
             request.transport.abort()
     except TimeoutError:
@@ -110,35 +110,35 @@ async def _send(request: web.Request, response: web.StreamResponse) -> None:
             request.transport.abort()
 
 
-def _failed(route: Route) -> web.Response:
-    """Called inside an ``except``: the traceback goes to the log."""
+def _internal_error(route: Route) -> web.Response:
+    """Log the exception being handled and return a 500 response."""
     log.exception("request_failed", method=route.method, route=route.path)
-    return refused(Refusal(RefusalCode.INTERNAL, "the root failed at this request; its log has the reason"))
+    return refused(Refusal(RefusalCode.INTERNAL, "internal server error; see the root's log for details"))
 
 
-async def _answer(route: Route, door: Door, request: web.Request) -> web.StreamResponse:
-    caller = await _caller(route, door, request)
+async def _handle_request(route: Route, door: Door, request: web.Request) -> web.StreamResponse:
+    caller = await _authorize(route, door, request)
     if isinstance(caller, Refusal):
         return refused(caller)
-    queries = _queries(route, request)
+    queries = _parse_queries(route, request)
     if isinstance(queries, Refusal):
         return refused(queries)
     raw, body = b"", None
     if route.body is not None or route.raw:
-        read = await _read(request, route.max_body_bytes)
-        if isinstance(read, Refusal):
-            return _hang_up(refused(read))
-        raw = read
+        payload = await _read_body(request, route.max_body_bytes)
+        if isinstance(payload, Refusal):
+            return _close_connection(refused(payload))
+        raw = payload
     if route.body is not None:
         if route.body_optional and not raw:
             raw = b"{}"
-        body = _decoded(raw, route.body)
-        fault = storable_fault(raw, body)
-        if fault is not None:
-            return refused(Refusal(RefusalCode.UNSTORABLE_TEXT, f"{fault}; no ledger can keep it"))
-    path_fault = check_storable(dict(request.match_info))
-    if path_fault is not None:
-        return refused(Refusal(RefusalCode.UNSTORABLE_TEXT, f"the path: {path_fault}"))
+        body = _decode_body(raw, route.body)
+        error = storable_fault(raw, body)
+        if error is not None:
+            return refused(Refusal(RefusalCode.UNSTORABLE_TEXT, f"the request body cannot be stored: {error}"))
+    path_error = check_storable(dict(request.match_info))
+    if path_error is not None:
+        return refused(Refusal(RefusalCode.UNSTORABLE_TEXT, f"invalid path: {path_error}"))
     reply = await route.handler(door, Posted(request=request, caller=caller, raw=raw, body=body, queries=queries))
     if isinstance(reply, web.StreamResponse):
         return reply
@@ -151,8 +151,8 @@ async def _answer(route: Route, door: Door, request: web.Request) -> web.StreamR
     return data(reply, request=request, status=route.status)
 
 
-async def _caller(route: Route, door: Door, request: web.Request) -> Caller | Refusal | None:
-    """Whose call it is, charged to its key or address."""
+async def _authorize(route: Route, door: Door, request: web.Request) -> Caller | Refusal | None:
+    """Authenticate the caller, check its role and apply the rate limit. Public routes have no caller."""
     if route.who == ANYONE:
         if not route.limited:
             return None
@@ -161,94 +161,100 @@ async def _caller(route: Route, door: Door, request: web.Request) -> Caller | Re
     if isinstance(caller, Refusal):
         return door.charge_address(request) or caller
     if caller.role not in route.who:
-        needed = " or ".join(sorted(route.who))
-        return Refusal(RefusalCode.FORBIDDEN, f"this call is for a key of: {needed}; yours is of: {caller.role}")
+        roles = " or ".join(sorted(route.who))
+        return Refusal(
+            RefusalCode.FORBIDDEN,
+            f"this endpoint requires the {roles} role, but your API key has the {caller.role} role",
+        )
     return door.limiter.charge_key(caller.digest) or caller
 
 
-def _queries(route: Route, request: web.Request) -> dict[str, Any] | Refusal:
-    """The query parameters, parsed; unknown ones are refused with the nearest name."""
+def _parse_queries(route: Route, request: web.Request) -> dict[str, Any] | Refusal:
+    """Parse the query parameters. Reject an unknown one, suggesting the closest valid name."""
     known = {query.name: query for query in route.queries}
     for name in request.query:
         if name not in known:
-            close = difflib.get_close_matches(name, known, n=1)
-            hint = f"did you mean {close[0]}?" if close else f"known are: {', '.join(known) or 'none'}"
-            return Refusal(RefusalCode.BAD_REQUEST, f"there is no query parameter {name[:40]!r}; {hint}")
-    found: dict[str, Any] = {}
+            similar = difflib.get_close_matches(name, known, n=1)
+            hint = f"did you mean {similar[0]}?" if similar else f"valid parameters: {', '.join(known) or 'none'}"
+            return Refusal(RefusalCode.BAD_REQUEST, f"unknown query parameter {name[:40]!r}; {hint}")
+    values: dict[str, Any] = {}
     for query in route.queries:
-        value = _query(query, request.query.get(query.name))
+        value = _parse_query(query, request.query.get(query.name))
         if isinstance(value, Refusal):
             return value
-        found[query.name] = value
-    return found
+        values[query.name] = value
+    return values
 
 
-def _query(query: Query, text: str | None) -> Any:
-    if text is None or (query.format == "cursor" and not text):  # ``?cursor=$next`` of a script begins with none
+def _parse_query(query: Query, text: str | None) -> Any:
+    if text is None or (query.format == "cursor" and not text):  # a script's first ``?cursor=$next`` is empty
         if query.required:
-            return Refusal(RefusalCode.BAD_REQUEST, f"the query parameter {query.name} is missing: {query.help}")
+            return Refusal(RefusalCode.BAD_REQUEST, f"missing query parameter {query.name}: {query.help}")
         return query.default
-    fault = check_storable(text)
-    if fault is not None:
-        return Refusal(RefusalCode.UNSTORABLE_TEXT, f"{query.name}: {fault}")
+    error = check_storable(text)
+    if error is not None:
+        return Refusal(RefusalCode.UNSTORABLE_TEXT, f"{query.name}: {error}")
     if query.at_most is not None:
         number = whole_number(text, at_most=query.at_most)
         if number is None or number < query.at_least:
             return Refusal(
-                RefusalCode.BAD_REQUEST, f"{query.name} is a whole number from {query.at_least} to {query.at_most}"
+                RefusalCode.BAD_REQUEST, f"{query.name} must be an integer from {query.at_least} to {query.at_most}"
             )
         return number
     if query.choices and text not in query.choices:
-        return Refusal(RefusalCode.BAD_REQUEST, f"{query.name} is one of: {', '.join(query.choices)}")
+        return Refusal(RefusalCode.BAD_REQUEST, f"{query.name} must be one of: {', '.join(query.choices)}")
     if len(text) > query.max_characters:
-        return Refusal(RefusalCode.BAD_REQUEST, f"{query.name} has at most {query.max_characters} characters")
+        return Refusal(RefusalCode.BAD_REQUEST, f"{query.name} must be at most {query.max_characters} characters long")
     return text
 
 
-async def _read(request: web.Request, max_bytes: int) -> bytes | Refusal:
-    """The body, within its cap and in time."""
-    too_large = Refusal(RefusalCode.BODY_TOO_LARGE, f"the body is longer than the {max_bytes} bytes this call takes")
+async def _read_body(request: web.Request, max_bytes: int) -> bytes | Refusal:
+    """Read the request body, enforcing the size limit and the timeout."""
+    too_large = Refusal(RefusalCode.BODY_TOO_LARGE, f"the request body exceeds the limit of {max_bytes} bytes")
     if request.content_length is not None and request.content_length > max_bytes:
         return too_large
-    pieces: list[bytes] = []
+    chunks: list[bytes] = []
     size_bytes = 0
     try:
-        if request.content.is_eof():  # it came with the head, as most do: nothing is waited for
+        if request.content.is_eof():  # fast path: most bodies arrive with the headers
             body = request.content.read_nowait()
             return too_large if len(body) > max_bytes else body
         async with asyncio.timeout(BODY_TIMEOUT_S):
-            async for piece in request.content.iter_any():
-                size_bytes += len(piece)
+            async for chunk in request.content.iter_any():
+                size_bytes += len(chunk)
                 if size_bytes > max_bytes:
                     return too_large
-                pieces.append(piece)
+                chunks.append(chunk)
     except TimeoutError:
-        return Refusal(RefusalCode.BAD_REQUEST, f"the body took longer than {BODY_TIMEOUT_S:.0f} s to arrive")
-    except web.RequestPayloadError as fault:
-        raise MalformedInput(f"the body can't be read: {fault}") from fault
-    return b"".join(pieces)
+        return Refusal(RefusalCode.BAD_REQUEST, f"the request body was not received within {BODY_TIMEOUT_S:.0f} s")
+    except web.RequestPayloadError as exc:
+        raise MalformedInput(f"cannot read the request body: {exc}") from exc
+    return b"".join(chunks)
 
 
-def _decoded(raw: bytes, shape: type[msgspec.Struct]) -> msgspec.Struct:
-    """The body as its struct. ``5.0`` is a whole number, as JSON Schema has it: some languages write all of them so."""
+def _decode_body(raw: bytes, struct_type: type[msgspec.Struct]) -> msgspec.Struct:
+    """Decode a JSON body into a struct.
+
+    As in JSON Schema, ``5.0`` is a valid integer. Some languages serialize every number that way.
+    """
     try:
-        return decode(raw, shape)
-    except MalformedInput as fault:
-        if "got `float`" not in str(fault):
+        return decode(raw, struct_type)
+    except MalformedInput as exc:
+        if "got `float`" not in str(exc):
             raise
         try:
-            plain = json.dumps(json.loads(raw, parse_float=_number))
+            normalized = json.dumps(json.loads(raw, parse_float=_parse_number))
         except (ValueError, RecursionError):
-            raise fault from None
-    return decode(plain, shape)
+            raise exc from None
+    return decode(normalized, struct_type)
 
 
-def _number(text: str) -> int | float:
+def _parse_number(text: str) -> int | float:
     number = float(text)
     return int(number) if number.is_integer() else number
 
 
-def _hang_up(response: web.Response) -> web.Response:
-    """Don't read the rest of a body that was refused."""
+def _close_connection(response: web.Response) -> web.Response:
+    """Close the connection after this response instead of reading the rest of a rejected body."""
     response.force_close()
     return response

@@ -1,8 +1,7 @@
-"""``GET /settings``: what the swarm is, signed by its key; and the challenges that enrolments sign.
+"""The swarm's signed settings (``GET /settings``) and enrolment challenges.
 
-The signed bytes are kept for ``FRESH_S``, so a crowd of newcomers costs one signature. A challenge is a token that
-this key (or another root with the same key) can check without having stored it; the ledger sees to it that it serves
-once an address.
+The signed settings are cached for ``FRESH_S``, so a burst of new workers costs one signature. Challenges are stateless:
+any root with the swarm's key can verify one. The ledger ensures that each address uses a challenge only once.
 """
 
 from __future__ import annotations
@@ -40,11 +39,11 @@ from swarm.wire import (
 
 Admission = Literal["invite", "allowlist", "open"]
 
-#: How long an enrolment may take from reading the settings to posting, seconds.
+#: Time allowed between fetching the settings and posting the enrolment.
 CHALLENGE_S: Final = 300.0
-#: How long it is kept here, seconds: short, so that a worker that enrols again gets another challenge.
+#: Cache lifetime of the signed settings. It is short so that a worker that enrols again gets a new challenge.
 FRESH_S: Final = 1.0
-#: Clocks of several roots may differ by this much, seconds.
+#: Tolerated clock difference between roots.
 CLOCK_SKEW_S: Final = 30.0
 _STAMP_BYTES: Final = 8
 _NONCE_BYTES: Final = 8
@@ -62,18 +61,18 @@ _LIMITS: Final = {
 
 @attrs.frozen(kw_only=True)
 class Charter:
-    """What doesn't change while the root runs.
+    """The swarm's identity and configuration, fixed while the root runs.
 
     Args:
-        seed: the swarm's Ed25519 key, 32 bytes, secret.
-        network_id: tells this swarm from every other.
-        doors: the URLs that it answers at.
-        allowed: addresses that may enrol where admission is ``allowlist``.
-        stores: the peer ids of the Kubos that keep our blocks.
-        signature_agent: the domain that publishes the keys which sign requests to sites, ``https://bots.example``.
-        signature_agent_form: how requests name it.
-        peer_seed: this root's own key, 32 bytes, secret, where it shares the swarm's with other roots.
-        term: of its ledger: of two roots with one key the later one counts.
+        seed: the swarm's secret 32-byte Ed25519 key.
+        network_id: the swarm's unique ID.
+        doors: this root's public URLs.
+        allowed: the addresses that may enrol if admission is ``allowlist``.
+        stores: peer IDs of the Kubo nodes that store the swarm's blocks.
+        signature_agent: the origin that publishes the request signing keys, such as ``https://bots.example``.
+        signature_agent_form: the format of the ``Signature-Agent`` header.
+        peer_seed: this root's own secret 32-byte key, if several roots share the swarm's key.
+        term: the ledger's term. If two roots have the same key, the higher term wins.
     """
 
     seed: bytes = attrs.field(repr=False)
@@ -91,43 +90,43 @@ class Charter:
 
     @property
     def peer_id(self) -> str:
-        """The id of this root's peer, whose gossip workers trust."""
+        """This root's peer ID. Workers trust gossip from it."""
         return peer_id_from_seed(self.seed if self.peer_seed is None else self.peer_seed)
 
     @property
     def key_id(self) -> str:
-        """The id of the swarm's key: what a join link names."""
+        """The ID of the swarm's key, as used in join links."""
         return peer_id_from_seed(self.seed)
 
     @property
     def signer(self) -> RequestSigner | None:
-        """Signs what the root asks of sites, and the directory of keys; None where nothing is signed."""
+        """The signer for the root's outgoing requests and the key directory, or None if signing is off."""
         if self.signature_agent is None:
             return None
         return signer_for(self.seed, self.signature_agent, self.signature_agent_form)
 
     @property
     def topic(self) -> str:
-        """Where tasks are announced (DESIGN §5)."""
+        """The gossip topic for task announcements."""
         return f"/swarm/{self.network_id}/tasks/1"
 
     @property
     def rendezvous_tag(self) -> str:
-        """What peers look for in the DHT."""
+        """The DHT key under which peers find each other."""
         return f"/swarm/{self.network_id}/peers/1"
 
 
 class Site:
-    """The signed settings and the challenges in them.
+    """The source of signed settings and enrolment challenges.
 
     Args:
-        charter: what the swarm is.
-        peer: where our peer is now; None while the root runs without one.
-        clock: Unix seconds.
-        neighbours: the roots that share the ledger, this one among them.
+        charter: the swarm's identity and configuration.
+        peer: returns this root's current peer settings, or None if it has no peer.
+        clock: returns Unix time.
+        neighbours: returns all roots that share the ledger, including this one.
 
     Attributes:
-        successor: the door of the root that took our place; None while we are the swarm's.
+        successor: the URL of the root that replaced this one, if any.
     """
 
     def __init__(
@@ -139,7 +138,7 @@ class Site:
         neighbours: Callable[[], tuple[RootCard, ...]] = tuple,
     ) -> None:
         self.charter = charter
-        self._neighbours = neighbours
+        self._cluster_roots = neighbours
         self.key_id = charter.key_id
         self.peer = peer
         self.successor: str | None = None
@@ -148,38 +147,38 @@ class Site:
         self._signed: tuple[float, object, SignedSettings] | None = None
 
     def roots(self) -> tuple[str, ...]:
-        """The peers whose gossip workers trust: ours, then the other roots'."""
-        others = (root.peer_id for root in self._neighbours() if root.peer_id is not None)
+        """Return the peer IDs of all roots, this one first. Workers trust gossip from these peers."""
+        others = (root.peer_id for root in self._cluster_roots() if root.peer_id is not None)
         return tuple(dict.fromkeys((self.charter.peer_id, *others)))
 
     @property
     def payer(self) -> Address | None:
-        """Whose money rewards are paid from; None where nothing is paid."""
+        """The account that pays rewards, or None in an unpaid swarm."""
         return self.charter.ethereum.payer if self.charter.ethereum is not None else None
 
     def doors(self) -> tuple[str, ...]:
-        """Where the swarm answers: here, then at the other roots."""
-        return tuple(dict.fromkeys((*self.charter.doors, *(root.door for root in self._neighbours()))))
+        """Return the URLs of all roots, this one first."""
+        return tuple(dict.fromkeys((*self.charter.doors, *(root.door for root in self._cluster_roots()))))
 
     def signed(self) -> SignedSettings:
-        """The settings of now; made anew every ``FRESH_S`` and when our addresses change."""
+        """Return the signed settings, signing them again after ``FRESH_S`` or when an address changes."""
         now = self._clock()
         peer = self.peer()
-        says = (peer, self.roots(), self.doors())
-        if self._signed is None or not 0 <= now - self._signed[0] < FRESH_S or self._signed[1] != says:
-            made = sign_settings(self.charter.seed, encode(self._settings(peer)))
-            self._signed = (now, says, made)
+        addresses = (peer, self.roots(), self.doors())
+        if self._signed is None or not 0 <= now - self._signed[0] < FRESH_S or self._signed[1] != addresses:
+            settings = sign_settings(self.charter.seed, encode(self._settings(peer)))
+            self._signed = (now, addresses, settings)
         return self._signed[2]
 
     def new_challenge(self) -> str:
-        """A token that says when it was made, and that we made it."""
+        """Create a challenge: a timestamp and a nonce, authenticated by a MAC."""
         body = int(self._clock() * 1000).to_bytes(_STAMP_BYTES, "big") + secrets.token_bytes(_NONCE_BYTES)
         return base64.urlsafe_b64encode(body + self._mac(body)).decode().rstrip("=")
 
     def check_challenge(self, challenge: str) -> Refusal | None:
-        """Refuse a challenge that is older than ``CHALLENGE_S``, or that no root of this swarm made."""
+        """Reject a challenge that has expired or was not issued by a root of this swarm."""
         stale = Refusal(
-            RefusalCode.CHALLENGE_EXPIRED, "this challenge has expired or isn't ours; read /settings again and sign"
+            RefusalCode.CHALLENGE_EXPIRED, "the challenge is invalid or has expired; get a new one from /settings"
         )
         try:
             raw = base64.b64decode(challenge + "=" * (-len(challenge) % 4), altchars=b"-_", validate=True)

@@ -1,7 +1,7 @@
-"""What Prometheus reads, made by its own library: what the door counted, and what ledger, fleet, store and chain say.
+"""Prometheus output for the API server's counters and the state of the ledger, fleet, store and chain.
 
-Imported at the first request for it. Of the ledger only kept numbers are read, or a row by an index, and once a second
-however many ask. Where it can't be read the rest is told all the same.
+This module is imported on the first scrape. It reads only counters and indexed rows from the ledger, at most once per
+second. If the ledger is down, the remaining metrics are still reported.
 """
 
 from __future__ import annotations
@@ -30,48 +30,50 @@ if TYPE_CHECKING:
     from rendezvous.ledger.reader import LedgerReader
 
 WEI: Final = 10**18
-#: A ledger that doesn't answer in this time counts as down, seconds: Prometheus itself gives up after ten.
+#: The ledger is reported as down after this long. Prometheus's own timeout is ten seconds.
 READ_WITHIN_S: Final = 3.0
 
 
 async def expose(door: Door, accept: str) -> tuple[str, bytes]:
-    """All metrics now.
+    """Render all metrics.
 
     Args:
-        door: whose.
-        accept: the request's header: OpenMetrics is told to whoever asks for it, else Prometheus' text.
+        door: the API server.
+        accept: the ``Accept`` header, which selects OpenMetrics or the default Prometheus text format.
 
     Returns:
-        The content type, and the text.
+        The content type and the body.
     """
-    read = await door.shared_gauges.get(None, partial(_read, door))
+    gauges = await door.shared_gauges.get(None, partial(_read_gauges, door))
     registry = CollectorRegistry()
-    registry.register(_Told(door.metrics, {**read, **_looked_up(door)}, commits=door.ledger.commit_times))
+    registry.register(
+        _SnapshotCollector(door.metrics, {**gauges, **_memory_gauges(door)}, commits=door.ledger.commit_times)
+    )
     ProcessCollector(registry=registry)
     GCCollector(registry=registry)
     encode, content_type = choose_encoder(accept)
     return content_type, encode(registry)
 
 
-async def _read(door: Door) -> Values:
-    """What ledger and store say."""
-    found: Values = {"swarm_ledger_up": {(): 1.0}}
+async def _read_gauges(door: Door) -> Values:
+    """Read the gauges of the ledger and the store."""
+    gauges: Values = {"swarm_ledger_up": {(): 1.0}}
     try:
         async with asyncio.timeout(READ_WITHIN_S):
-            found |= await door.ledger.read(partial(_read_ledger, now=door.wall()))
+            gauges |= await door.ledger.read(partial(_read_ledger, now=door.wall()))
     except (SwarmError, TimeoutError):
-        found["swarm_ledger_up"] = {(): 0.0}
-    if (room := await door.store.room()) is not None:
-        found["swarm_store_size_bytes"] = {(): float(room.size_bytes)}
-        found["swarm_store_free_bytes"] = {(): float(room.free_bytes)}
-    return found
+        gauges["swarm_ledger_up"] = {(): 0.0}
+    if (capacity := await door.store.room()) is not None:
+        gauges["swarm_store_size_bytes"] = {(): float(capacity.size_bytes)}
+        gauges["swarm_store_free_bytes"] = {(): float(capacity.free_bytes)}
+    return gauges
 
 
 def _read_ledger(reader: LedgerReader, *, now: float) -> Values:
     since = reader.oldest_ready_since()
     failed = Counter[str]()
-    for one in reader.dead_letters():
-        failed[known_reason(one.reason)] += one.tasks
+    for group in reader.dead_letters():
+        failed[known_reason(group.reason)] += group.tasks
     return {
         "swarm_failed_tasks": {(reason,): float(tasks) for reason, tasks in failed.items()},
         "swarm_jobs_running": {(): float(reader.running())},
@@ -80,10 +82,10 @@ def _read_ledger(reader: LedgerReader, *, now: float) -> Values:
     }
 
 
-def _looked_up(door: Door) -> Values:
-    """What is in memory."""
+def _memory_gauges(door: Door) -> Values:
+    """Return the gauges that need no I/O."""
     live = list(door.fleet.live())
-    found: Values = {
+    gauges: Values = {
         "swarm_ledger_queue_operations": {(): float(door.ledger.waiting)},
         "swarm_workers": {
             (state,): float(workers)
@@ -98,24 +100,24 @@ def _looked_up(door: Door) -> Values:
             (code,): float(alerts) for code, alerts in Counter(alert.code for alert in door.alerts.active).items()
         },
     }
-    if (seen := door.chain_seen()) is not None:
-        found |= {
-            "swarm_chain_head_block": {(): float(seen.head)},
-            "swarm_chain_head_timestamp_seconds": {(): float(seen.timestamp)},
-            "swarm_chain_final_block": {(): float(max(0, seen.final))},
-            "swarm_chain_wallet_ether": {(): seen.wallet_wei / WEI},
-            "swarm_chain_escrow_ether": {(): seen.escrow_wei / WEI},
+    if (chain := door.chain_seen()) is not None:
+        gauges |= {
+            "swarm_chain_head_block": {(): float(chain.head)},
+            "swarm_chain_head_timestamp_seconds": {(): float(chain.timestamp)},
+            "swarm_chain_final_block": {(): float(max(0, chain.final))},
+            "swarm_chain_wallet_ether": {(): chain.wallet_wei / WEI},
+            "swarm_chain_escrow_ether": {(): chain.escrow_wei / WEI},
         }
-    return found
+    return gauges
 
 
-class _Told(Collector):
-    """All of ``METRICS`` at one moment.
+class _SnapshotCollector(Collector):
+    """A snapshot of every metric in ``METRICS``.
 
     Args:
-        metrics: what was counted.
-        gauges: what was read.
-        commits: how long the ledger's groups took.
+        metrics: the API server's counters and histograms.
+        gauges: the current gauge values.
+        commits: the ledger's commit durations.
     """
 
     def __init__(self, metrics: Metrics, gauges: Values, *, commits: Histogram) -> None:
@@ -123,16 +125,16 @@ class _Told(Collector):
         self._histograms: Final = [("swarm_ledger_commit_duration_seconds", "", commits), *metrics.histograms()]
 
     def collect(self) -> Iterator[Family]:
-        """Each metric, with what is declared and never happened as 0: a counter that begins at 1 has no rate."""
-        build = GaugeMetricFamily("swarm_build_info", "The release of this root.", labels=["version", "python"])
+        """Yield each metric. Declared series start at 0, since ``rate()`` would otherwise miss the first increment."""
+        build = GaugeMetricFamily("swarm_build_info", "Version of this root.", labels=["version", "python"])
         build.add_metric([__version__, platform.python_version()], 1.0)
         yield build
         for name, metric in METRICS.items():
             if metric.kind == "histogram":
                 yield self._histogram(name, metric)
                 continue
-            make = CounterMetricFamily if metric.kind == "counter" else GaugeMetricFamily
-            family = make(name, metric.help, labels=list(metric.labels))
+            family_type = CounterMetricFamily if metric.kind == "counter" else GaugeMetricFamily
+            family = family_type(name, metric.help, labels=list(metric.labels))
             if (values := self._values.get(name)) is not None:
                 for labels in sorted({*product(*metric.labels.values()), *values}):
                     family.add_metric(labels, values.get(labels, 0.0))
@@ -140,7 +142,7 @@ class _Told(Collector):
 
     def _histogram(self, name: str, metric: Metric) -> Family:
         family = HistogramMetricFamily(name, metric.help, labels=list(metric.labels))
-        for of, label, histogram in self._histograms:
-            if of == name:
+        for histogram_name, label, histogram in self._histograms:
+            if histogram_name == name:
                 family.add_metric([label] if metric.labels else [], histogram.buckets(), histogram.total)
         return family

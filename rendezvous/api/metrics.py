@@ -1,8 +1,8 @@
-"""What the door counts of itself, and every metric that it has, each declared once.
+"""Declarations of the root's metrics, and its in-process counters.
 
-Counting is what turns pay for, so it is an addition in a dictionary. ``exposition`` makes of it what Prometheus reads,
-and asks ledger, fleet, store and chain only then. No label has a value that workers, sites or requesters choose: its
-values are declared here, or are those of the route table.
+Counters are updated on every poll, so they are plain dictionary entries, which cost at most half as much as
+``prometheus_client``'s locked counters. ``exposition`` converts them and reads the gauges at scrape time. To bound
+cardinality, no label value is chosen by a worker, site or requester.
 """
 
 from __future__ import annotations
@@ -18,28 +18,28 @@ from rendezvous.ledger.readers.hosts import COUNTED
 from rendezvous.ledger.readers.jobs import JOBS_LOOKED_AT
 from swarm.model import Move, Reason, Status, Via
 
-#: Stands for all values of a label that aren't declared.
+#: The label for any undeclared value.
 OTHER: Final = "other"
-#: Others are told apart no further: anybody may send any word.
+#: Clients can send any method name, so all others are counted as ``OTHER``.
 METHODS: Final = frozenset({"DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT"})
 _REASONS: Final = (*(reason.value for reason in Reason), OTHER)
 _KNOWN_REASONS: Final = frozenset(_REASONS)
-#: Seconds; fewer, since each route has them.
-_REQUEST_S: Final = (0.005, 0.025, 0.1, 0.5, 2.5, 10.0)
-#: Seconds: a worker that waits is woken within milliseconds, a paced host's tasks wait for hours.
-_START_S: Final = (0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0, 300.0, 3600.0, 86_400.0)
+#: Few buckets, because they are repeated for each route.
+_REQUEST_BOUNDS_S: Final = (0.005, 0.025, 0.1, 0.5, 2.5, 10.0)
+#: An idle worker starts within milliseconds, but tasks for a rate-limited host can wait for hours.
+_START_BOUNDS_S: Final = (0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 30.0, 300.0, 3600.0, 86_400.0)
 
 
 @attrs.frozen
 class Metric:
-    """One metric.
+    """A metric declaration.
 
     Args:
         kind: ``counter``, ``gauge`` or ``histogram``.
-        help: what it says.
-        labels: each with all its values, which are there from the start; none where the route table, the operator's
-            settings or the alerts' codes have them.
-        bounds: of a histogram's buckets, seconds.
+        help: the help text.
+        labels: each label with the values to export from startup. The tuple is empty if the values come from routes,
+            settings or alert codes.
+        bounds: upper bounds of the histogram buckets, in seconds.
     """
 
     kind: str
@@ -49,124 +49,127 @@ class Metric:
 
 
 METRICS: Final[Mapping[str, Metric]] = {
-    # ── counted here, since this root's start ───────────────────────────────────────────────────────────────────
+    # Counted since this root started
     "swarm_http_requests_total": Metric(
-        "counter", "Requests answered, by route and status.", {"method": (), "route": (), "status": ()}
+        "counter", "HTTP requests, by method, route and status.", {"method": (), "route": (), "status": ()}
     ),
     "swarm_http_request_duration_seconds": Metric(
-        "histogram", "From a request's head to that of its answer, by route.", {"route": ()}, _REQUEST_S
+        "histogram", "Time from request headers to response headers, by route.", {"route": ()}, _REQUEST_BOUNDS_S
     ),
     "swarm_turns_total": Metric(
-        "counter", "Turns taken by workers, by way (session, http, call).", {"way": ("session", "http", "call")}
+        "counter", "Worker polls, by transport (session, http, call).", {"way": ("session", "http", "call")}
     ),
     "swarm_turn_duration_seconds": Metric(
-        "histogram", "How long a worker's turn took, its results' check included.", {}, COMMIT_BOUNDS_S
+        "histogram", "Time to handle a worker poll, including result verification.", {}, COMMIT_BOUNDS_S
     ),
-    "swarm_turns_repeated_total": Metric("counter", "Turns answered from memory since they were repeated."),
+    "swarm_turns_repeated_total": Metric("counter", "Retried polls that were served from the response cache."),
     "swarm_spot_checks_total": Metric(
         "counter",
-        "Results looked at before they count: right, refuted, or unclear.",
+        "Spot checks, by verdict: right (passed), refuted (failed) or unclear (inconclusive).",
         {"found": ("right", "refuted", "unclear")},
     ),
     "swarm_grants_total": Metric(
         "counter",
-        "Grants given, by how they came about (offer, want, assign).",
+        "Tasks granted to workers, by mechanism (offer, want, assign).",
         {"via": tuple(via.value for via in Via)},
     ),
-    "swarm_asks_total": Metric("counter", "Offers that workers asked for."),
-    "swarm_nudges_total": Metric("counter", "Nudges sent over sessions."),
+    "swarm_asks_total": Metric("counter", "Offered tasks that workers tried to claim."),
+    "swarm_nudges_total": Metric("counter", "Wake-ups sent over worker sessions."),
     "swarm_ledger_events_total": Metric(
         "counter",
-        "Rows of the history written since start, by move.",
+        "Task events written to the ledger, by transition.",
         {"move": tuple(move.value for move in Move)},
     ),
     "swarm_task_start_delay_seconds": Metric(
         "histogram",
-        "From the submission of a task that was ready at once to its first grant, by tier.",
+        "Time from submission to first grant for tasks that were ready immediately, by tier.",
         {"tier": ()},
-        _START_S,
+        _START_BOUNDS_S,
     ),
     "swarm_attempts_failed_total": Metric(
-        "counter", "Attempts at tasks that failed, also of those that are tried again, by reason.", {"reason": _REASONS}
+        "counter", "Failed task attempts, including those that are retried, by reason.", {"reason": _REASONS}
     ),
-    "swarm_dead_letters_total": Metric("counter", "Tasks that failed for good, by reason.", {"reason": _REASONS}),
+    "swarm_dead_letters_total": Metric("counter", "Tasks that failed permanently, by reason.", {"reason": _REASONS}),
     "swarm_announcements_total": Metric("counter", "Gossip messages sent."),
     "swarm_intake_total": Metric(
         "counter",
-        "Messages of --intake, by outcome (created, duplicate, dead).",
+        "Messages read from --intake, by outcome (created, duplicate, dead).",
         {"outcome": ("created", "duplicate", "dead")},
     ),
-    # ── read when asked ─────────────────────────────────────────────────────────────────────────────────────────
-    "swarm_ledger_up": Metric("gauge", "Whether the ledger can be read; while it can't, what is read of it is absent."),
+    # Read at scrape time
+    "swarm_ledger_up": Metric("gauge", "1 if the ledger is readable. If 0, gauges read from it are omitted."),
     "swarm_ledger_commit_duration_seconds": Metric(
-        "histogram", "How long a group of operations took to be durable.", {}, COMMIT_BOUNDS_S
+        "histogram", "Time to commit a batch of ledger operations.", {}, COMMIT_BOUNDS_S
     ),
-    "swarm_ledger_queue_operations": Metric("gauge", "Operations that wait for the ledger's writer."),
-    "swarm_tasks": Metric("gauge", "Tasks in the ledger, by status.", {"status": tuple(one.value for one in Status)}),
+    "swarm_ledger_queue_operations": Metric("gauge", "Operations queued for the ledger's writer."),
+    "swarm_tasks": Metric(
+        "gauge", "Tasks in the ledger, by status.", {"status": tuple(status.value for status in Status)}
+    ),
     "swarm_failed_tasks": Metric(
         "gauge",
-        f"Dead letters that are there, by reason; {COUNTED:,} of each at most are counted.",
+        f"Current dead letters, by reason. Capped at {COUNTED:,} per reason.",
         {"reason": _REASONS},
     ),
-    "swarm_jobs_running": Metric(
-        "gauge", f"Jobs with tasks that haven't ended; looked for among the latest {JOBS_LOOKED_AT:,}."
-    ),
+    "swarm_jobs_running": Metric("gauge", f"Jobs with unfinished tasks, among the latest {JOBS_LOOKED_AT:,} jobs."),
     "swarm_oldest_ready_task_age_seconds": Metric(
-        "gauge", "For how long the oldest ready task has waited; 0 where none is ready."
+        "gauge", "Time that the oldest ready task has been waiting, or 0 if none is ready."
     ),
     "swarm_workers": Metric(
         "gauge", "Known workers, by state (ready, busy, offline).", {"state": ("ready", "busy", "offline")}
     ),
-    "swarm_slots": Metric("gauge", "How many tasks the workers that are there run at a time."),
-    "swarm_free_slots": Metric("gauge", "How many of them are free."),
-    "swarm_gossip_workers": Metric("gauge", "Workers that hear gossip; the others are nudged over their sessions."),
-    "swarm_sessions": Metric("gauge", "Open sessions of workers."),
+    "swarm_slots": Metric("gauge", "Task slots across all live workers."),
+    "swarm_free_slots": Metric("gauge", "Free task slots across all live workers."),
+    "swarm_gossip_workers": Metric("gauge", "Workers that receive gossip. Others are woken over their sessions."),
+    "swarm_sessions": Metric("gauge", "Open worker sessions."),
     "swarm_event_streams": Metric("gauge", "Open event streams."),
-    "swarm_alerts": Metric("gauge", "What the operator should know now, by code.", {"code": ()}),
-    "swarm_store_size_bytes": Metric("gauge", "What blocks may take: --max-disk, or the disk; with --ipfs Kubo's."),
-    "swarm_store_free_bytes": Metric("gauge", "What is left of it."),
-    "swarm_chain_head_block": Metric("gauge", "The newest block that this root saw, where it pays."),
-    "swarm_chain_head_timestamp_seconds": Metric("gauge", "Its time, Unix seconds."),
-    "swarm_chain_final_block": Metric("gauge", "The newest block that counts as final."),
-    "swarm_chain_wallet_ether": Metric("gauge", "What the paying key has for gas."),
-    "swarm_chain_escrow_ether": Metric("gauge", "What it has in the contract, for rewards."),
+    "swarm_alerts": Metric("gauge", "Active alerts, by code.", {"code": ()}),
+    "swarm_store_size_bytes": Metric(
+        "gauge", "Block store capacity: --max-disk, the disk size or, with --ipfs, Kubo's limit."
+    ),
+    "swarm_store_free_bytes": Metric("gauge", "Free space in the block store."),
+    "swarm_chain_head_block": Metric("gauge", "Number of the latest block seen. Paid swarms only."),
+    "swarm_chain_head_timestamp_seconds": Metric("gauge", "Unix timestamp of the latest block seen."),
+    "swarm_chain_final_block": Metric("gauge", "Number of the latest block that is considered final."),
+    "swarm_chain_wallet_ether": Metric("gauge", "Balance of the payer's wallet, available for gas."),
+    "swarm_chain_escrow_ether": Metric("gauge", "The payer's balance in the escrow contract, available for rewards."),
 }
 
 Labels = tuple[tuple[str, str], ...]
-#: How much, by metric and the values of its labels.
+#: Sample values, keyed by metric name and then by label values.
 Values = dict[str, dict[tuple[str, ...], float]]
 
 
 class Metrics:
-    """Counters and histograms of this process. Names are those of ``METRICS``. For one thread."""
+    """This process's counters and histograms, named as in ``METRICS``. Not thread-safe."""
 
     def __init__(self) -> None:
-        #: All counters.
-        self.counts: Final[Values] = {name: defaultdict(float) for name, of in METRICS.items() if of.kind == "counter"}
+        self.counts: Final[Values] = {
+            name: defaultdict(float) for name, metric in METRICS.items() if metric.kind == "counter"
+        }
         self._histograms: dict[tuple[str, str], Histogram] = {}
 
     def count(self, name: str, by: float = 1, **labels: str) -> None:
-        """Add to a counter; labels are given in the order in which they are declared."""
+        """Increment a counter. Labels must be passed in their declared order."""
         self.counts[name][tuple(labels.values())] += by
 
     def observe(self, name: str, value: float, label: str = "") -> None:
-        """Count a value of a histogram, which has one label at most."""
+        """Record a value in a histogram. Histograms have at most one label."""
         histogram = self._histograms.get((name, label))
         if histogram is None:
             histogram = self._histograms[name, label] = Histogram(METRICS[name].bounds)
         histogram.observe(value)
 
     def samples(self) -> Iterable[tuple[str, Labels, float]]:
-        """All counters that were ever counted: name, labels with their values, count."""
+        """Yield the name, labels and value of each counter that has been incremented."""
         for name, counts in self.counts.items():
             for values, count in counts.items():
                 yield name, tuple(zip(METRICS[name].labels, values, strict=True)), count
 
     def histograms(self) -> Iterable[tuple[str, str, Histogram]]:
-        """All histograms that have a value: name, label, values."""
+        """Return the name, label and histogram of each series that has observations."""
         return ((name, label, histogram) for (name, label), histogram in self._histograms.items())
 
 
 def known_reason(reason: str | None) -> str:
-    """A failure's reason as a label: executors may have words of their own."""
+    """Return the label for a failure reason. Custom reasons from executors become ``OTHER``."""
     return reason if reason is not None and reason in _KNOWN_REASONS else OTHER

@@ -1,6 +1,6 @@
-"""``--metrics-bind``: the metrics at an address of their own, for a Prometheus that has no key.
+"""A separate, unauthenticated metrics listener (``--metrics-bind``).
 
-Nothing else answers there, so it can be bound where the operator's own machines reach it and nobody else.
+It serves only ``/metrics``, so it can be bound to a private network independently of the API.
 """
 
 from __future__ import annotations
@@ -18,24 +18,24 @@ from swarm.errors import ConfigurationError
 
 log = structlog.get_logger()
 
-#: What Prometheus is waited for at a shutdown, seconds.
+#: Time allowed for a running scrape to finish at shutdown.
 SHUTDOWN_TIMEOUT_S: Final = 1.0
 
 
 @contextlib.asynccontextmanager
 async def serve_metrics(door: Door, host: str, port: int) -> AsyncIterator[str]:
-    """Serve a door's metrics until the context is left.
+    """Serve the metrics for the duration of the context.
 
     Args:
-        door: whose.
-        host: where to listen.
-        port: 0 is a free one.
+        door: the API server.
+        host: the address to listen on.
+        port: the port, or 0 to pick a free one.
 
-    Returns:
-        The URL; of a free port, too.
+    Yields:
+        The metrics URL, with the actual port.
 
     Raises:
-        ConfigurationError: it can't listen there.
+        ConfigurationError: the address cannot be bound.
     """
 
     async def metrics(request: web.Request) -> web.Response:
@@ -49,14 +49,14 @@ async def serve_metrics(door: Door, host: str, port: int) -> AsyncIterator[str]:
     try:
         try:
             await web.TCPSite(runner, host, port, reuse_address=True).start()
-        except OSError as fault:
+        except OSError as exc:
             raise ConfigurationError(
-                f"metrics can't be served on {host}:{port}: {fault.strerror or fault}",
-                hint="stop what listens there, or give another --metrics-bind",
-            ) from fault
+                f"cannot serve metrics on {host}:{port}: {exc.strerror or exc}",
+                hint="stop the process that is using this port, or choose another --metrics-bind",
+            ) from exc
         bound = runner.addresses[0]
-        shown = f"[{bound[0]}]" if ":" in bound[0] else bound[0]
-        url = f"http://{shown}:{bound[1]}/metrics"
+        url_host = f"[{bound[0]}]" if ":" in bound[0] else bound[0]
+        url = f"http://{url_host}:{bound[1]}/metrics"
         log.info("metrics_served", url=url)
         yield url
     finally:

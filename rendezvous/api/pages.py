@@ -1,4 +1,4 @@
-"""What the swarm shows without a key: its signed settings, and what a join link is for."""
+"""Public endpoints: the signed settings, the join page and the handover to a restored root."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from swarm.model import Refusal, RefusalCode
 from swarm.protocol.signing import verify_settings
 from swarm.wire import SignedSettings
 
-#: How long an answer of ``/settings`` may be kept by whoever asked, seconds.
+#: Time for which clients may cache ``/settings``.
 CACHE_S: Final = 30.0
-#: These pages run no script, and load nothing but their style.
+#: These pages run no scripts and load only their stylesheet.
 HEADERS: Final = {
     "Content-Security-Policy": "default-src 'none'; style-src 'self'; form-action 'none'",
     "X-Content-Type-Options": "nosniff",
@@ -26,36 +26,40 @@ HEADERS: Final = {
 
 
 async def join(door: Door, call: Call) -> web.Response:
-    """What to do with a join link."""
+    """Show instructions for using a join link."""
     del call
     body = (
-        f"<p>This link admits a worker to the task swarm <b>{html.escape(door.site.charter.name)}</b>.</p>"
-        "<p>Copy the whole address, with what stands behind <code>#</code>, and run on the machine that shall work:</p>"
-        "<pre>swarm-worker 'THE WHOLE ADDRESS'</pre>"
+        f"<p>This link lets a worker join the task swarm <b>{html.escape(door.site.charter.name)}</b>.</p>"
+        "<p>Copy the full URL, including the part after <code>#</code>, and run this on the worker's machine:</p>"
+        "<pre>swarm-worker 'FULL_URL'</pre>"
     )
     return web.Response(text=page("Join the swarm", body), content_type="text/html", headers=HEADERS)
 
 
 async def settings(door: Door, call: Call) -> Shown[SignedSettings]:
-    """Where the swarm is: signed by its key, all that a worker needs beside the one URL.
+    """Get the swarm's signed settings.
 
-    The signature stands beside ``data``, so this brings its own envelope.
+    The settings contain everything that a worker needs to join. The response has a ``signature`` field next to
+    ``data``.
     """
     del call
     return Shown(value=door.site.signed(), headers={"Cache-Control": f"public, max-age={CACHE_S:.0f}"}, enveloped=True)
 
 
 async def successor(door: Door, call: Posted[SignedSettings]) -> Empty | Refusal:
-    """Show an old copy of a root the settings of the one that was restored in its place: it ends.
+    """Notify an outdated root that a restored root has replaced it.
 
-    They are signed by our own key, so we are that copy.
+    Send the new root's signed settings. If they are signed with the same key and have a higher term, this root shuts
+    down.
     """
     try:
-        told, _ = verify_settings(call.raw, key_id=door.site.key_id)
-    except (MalformedInput, UntrustedSettings) as fault:
-        return Refusal(RefusalCode.SIGNATURE_INVALID, str(fault))
-    swarm, charter = told.swarm, door.site.charter
+        verified, _ = verify_settings(call.raw, key_id=door.site.key_id)
+    except (MalformedInput, UntrustedSettings) as exc:
+        return Refusal(RefusalCode.SIGNATURE_INVALID, str(exc))
+    swarm, charter = verified.swarm, door.site.charter
     if swarm.network_id != charter.network_id or swarm.term <= charter.term:
-        return Refusal(RefusalCode.WRONG_STATUS, "these settings are of no root that was restored later than this one")
-    door.give_way(next(iter(swarm.doors), "another door"), term=swarm.term)
+        return Refusal(
+            RefusalCode.WRONG_STATUS, "these settings are not from a more recently restored root of this swarm"
+        )
+    door.give_way(next(iter(swarm.doors), "an unknown URL"), term=swarm.term)
     return Empty()

@@ -1,7 +1,7 @@
-"""Can the ledger be written? Tried by writing, since a full disk still lets itself be read.
+"""The readiness check, which performs a real write because a full disk can still be read.
 
-Whoever asks more often than every few seconds gets the last answer, and who asks while one is being tried waits for
-it: a probe that anybody may send never becomes a load on the disk.
+The result is cached for a few seconds and concurrent requests share one write, so this public endpoint cannot overload
+the disk.
 """
 
 from __future__ import annotations
@@ -19,37 +19,37 @@ from swarm.model import Refusal
 if TYPE_CHECKING:
     from rendezvous.ledger.ledger import Ledger
 
-#: How long an answer is good, seconds: supervisors ask every five to ten.
+#: Cache lifetime of the result. Supervisors typically probe every five to ten seconds.
 GOOD_FOR_S: Final = 5.0
-#: A commit takes milliseconds; supervisors give up after some seconds.
+#: A commit takes milliseconds, and supervisors time out after a few seconds.
 PATIENCE_S: Final = 3.0
 
 
 class Readiness:
-    """The last answer, and how old it is.
+    """A cached check that the ledger is writable.
 
     Args:
-        ledger: what is tried.
-        clock: monotonic seconds.
+        ledger: the ledger to check.
+        clock: returns monotonic time.
     """
 
     def __init__(self, ledger: Ledger, *, clock: Callable[[], float]) -> None:
         self._ledger = ledger
-        self._answers: Shared[Refusal | None] = Shared(for_s=GOOD_FOR_S, clock=clock)
+        self._cache: Shared[Refusal | None] = Shared(for_s=GOOD_FOR_S, clock=clock)
 
     async def check(self) -> Refusal | None:
-        """Why the ledger can't be written; None where it can."""
-        return await self._answers.get(None, self._try)
+        """Return an error if the ledger is not writable, otherwise None."""
+        return await self._cache.get(None, self._probe)
 
     async def outage(self) -> str | None:
-        """Why the ledger can't be written; it is tried only where an operation failed lately."""
+        """Describe the current ledger outage, if any. Probe only if an operation failed recently."""
         if self._ledger.trouble is not None and await self.check() is None:
             self._ledger.trouble = None
         return self._ledger.trouble
 
-    async def _try(self) -> Refusal | None:
+    async def _probe(self) -> Refusal | None:
         try:
             async with asyncio.timeout(PATIENCE_S):
                 return await or_refusal(self._ledger.call(Probe()))
         except TimeoutError:
-            return refusal_of(LedgerUnavailable("the ledger", f"nothing was written within {PATIENCE_S:g} s"))
+            return refusal_of(LedgerUnavailable("the ledger", f"a test write timed out after {PATIENCE_S:g} s"))

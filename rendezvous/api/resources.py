@@ -1,4 +1,4 @@
-"""All that the door's handlers lean on, opened by ``rendezvous.root`` and passed inward as one value."""
+"""The resources shared by all request handlers. ``rendezvous.root`` opens them."""
 
 from __future__ import annotations
 
@@ -37,61 +37,61 @@ from swarm.model import Refusal, Wei
 
 log = structlog.get_logger()
 
-#: What was read of ledger and store for Prometheus is good for so long, seconds, however many ask.
+#: Cache lifetime of the ledger and store gauges.
 GAUGES_GOOD_FOR_S: Final = 1.0
 
 
 class ChainSeen(Protocol):
-    """What the pay desk saw of the chain; ``rendezvous.chain.view`` has it."""
+    """The reconciler's latest view of the chain, implemented in ``rendezvous.chain.view``."""
 
     @property
     def head(self) -> int:
-        """The newest block's number."""
+        """The number of the latest block."""
 
     @property
     def timestamp(self) -> int:
-        """Its time, Unix seconds."""
+        """The Unix timestamp of the latest block."""
 
     @property
     def final(self) -> int:
-        """The newest final block's number; below zero where there is none."""
+        """The number of the latest final block, or a negative number if there is none."""
 
     @property
     def wallet_wei(self) -> Wei:
-        """The paying key's ether."""
+        """The payer's wallet balance."""
 
     @property
     def escrow_wei(self) -> Wei:
-        """What it has in the contract."""
+        """The payer's balance in the escrow contract."""
 
 
-#: Its former name.
+#: Alias for backward compatibility.
 Robots = RobotsCache
 
 
 @attrs.frozen(kw_only=True)
 class Door:
-    """The resources of the door.
+    """The API server's resources, passed to every handler.
 
     Args:
-        clock: monotonic seconds.
-        wall: Unix seconds.
-        is_stopping: true once the root was told to stop.
-        stop: tells it so.
-        started_at: when it started, by ``clock``.
-        base_fee_wei: what a unit of gas costs now; None where there is no chain, or it doesn't answer.
-        accept: signs that a completion counts.
-        alerts: what the operator should know now.
-        watch: raises them.
-        fields: notices fields that don't give any more what they gave.
-        tiers: the names of the tiers that have a share of their own.
-        chain_seen: what the pay desk saw last; None where there is no chain, or it wasn't seen yet.
-        key_directory: publishes the keys that sign requests to sites; None where they aren't signed.
-        previews: show what selectors find on a page.
-        checks: looks at some results before they count.
-        enrolling: held by the enrolment that is under way.
-        shared_gauges: what was read for Prometheus.
-        schedules_changed: set when a schedule may be due at another time than it was.
+        clock: returns monotonic time.
+        wall: returns Unix time.
+        is_stopping: returns whether the root is shutting down.
+        stop: starts the shutdown.
+        started_at: the value of ``clock`` at startup.
+        base_fee_wei: returns the current base fee, or None if there is no chain or it is unreachable.
+        accept: signs the acceptance of a completion.
+        alerts: the active alerts.
+        watch: raises alerts.
+        fields: detects selectors that have stopped matching.
+        tiers: the names of the configured tiers.
+        chain_seen: returns the latest view of the chain, or None if there is none.
+        key_directory: publishes the request signing keys, or None if signing is off.
+        previews: runs selectors on a sample page.
+        checks: spot-checks results before they are accepted.
+        enrolling: serializes enrolments.
+        shared_gauges: caches the ledger and store gauges.
+        schedules_changed: set when a schedule's due time may have changed.
     """
 
     ledger: Ledger
@@ -129,11 +129,11 @@ class Door:
     schedules_changed: asyncio.Event = attrs.field(factory=asyncio.Event)
 
     def give_way(self, successor: str, *, term: int) -> None:
-        """End: a root of a later term took our place, at this door."""
+        """Shut down because a root with a higher term has taken over at the URL ``successor``."""
         log.error("root_replaced", successor=successor, term=term)
         self.site.successor = successor
         self.stop()
 
     def charge_address(self, request: web.BaseRequest) -> Refusal | None:
-        """Charge a call that has no good key to the address that it comes from."""
+        """Count an unauthenticated request against its IP address's rate limit."""
         return self.limiter.charge_address(client_address(request, self.trusted_proxies))

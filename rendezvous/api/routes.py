@@ -1,6 +1,6 @@
-"""The one route table: every call of the door, who may make it, what goes in and out.
+"""The route table: every endpoint with its roles and parameters.
 
-``app.py`` builds the server from it, ``openapi.py`` the documentation; a test holds that both tell the same.
+``app.py`` builds the server from this table and ``spec/openapi.py`` the documentation. A test checks that they agree.
 """
 
 from __future__ import annotations
@@ -18,10 +18,7 @@ from rendezvous.api.requester import account, content, events, fields, queue, re
 from rendezvous.api.resources import Door
 from rendezvous.api.spec.docs_page import docs_page
 from rendezvous.api.spec.openapi import openapi
-from rendezvous.api.worker import cookies, enrol, robots, signing_keys
-from rendezvous.api.worker import diagnostics as standing
-from rendezvous.api.worker import leases as calls
-from rendezvous.api.worker import poll as conversation
+from rendezvous.api.worker import cookies, diagnostics, enrol, leases, poll, robots, signing_keys
 from swarm.content.car import CAR_TYPE
 from swarm.model import Role, Status
 from swarm.protocol.schedules import RunView, ScheduleView
@@ -42,31 +39,31 @@ _ANY_KEY: Final = frozenset(Role)
 _PAGED: Final = (tasks.LIMIT, tasks.CURSOR)
 _NUMBERED: Final = (tasks.LIMIT, tasks.NUMBER)
 _HTML: Final = "text/html"
-#: A thousand CIDs.
+#: Enough for 1,000 CIDs.
 MAX_WANTED_BYTES: Final = 128 * 1024
 
 
 async def openapi_json(door: Door, call: Call) -> web.Response:
-    """This description."""
+    """Get the OpenAPI document."""
     del door, call
-    return web.Response(body=_description(), content_type="application/json")
+    return web.Response(body=_openapi_document(), content_type="application/json")
 
 
 @functools.cache
-def _description() -> bytes:
-    """Made once: that takes 50 ms, and anybody may ask for it."""
+def _openapi_document() -> bytes:
+    """Build the document once, because that takes 50 ms and the endpoint is public."""
     return openapi(ROUTES)
 
 
 async def docs(door: Door, call: Call) -> web.Response:
-    """This description, human-readable."""
+    """Show the API reference as HTML."""
     del call
     text = docs_page(ROUTES, url=door.site.charter.doors[0])
     return web.Response(text=text, content_type=_HTML, headers=pages.HEADERS)
 
 
 ROUTES: Final[tuple[Route, ...]] = (
-    # ── open to all ─────────────────────────────────────────────────────────────────────────────────────────────
+    # Public
     Route("GET", "/settings", pages.settings, enveloped=True),
     Route("POST", "/v1/successor", pages.successor),
     Route("POST", "/v1/enrolments", enrol.enrol, status=201),
@@ -76,7 +73,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", "/openapi.json", openapi_json, media="application/json"),
     Route("GET", "/docs", docs, media=_HTML),
     Route("GET", "/join", pages.join, media=_HTML),
-    # ── for requesters ──────────────────────────────────────────────────────────────────────────────────────────
+    # Requesters
     Route(
         "POST",
         "/v1/tasks",
@@ -92,8 +89,8 @@ ROUTES: Final[tuple[Route, ...]] = (
         who=_OWNER,
         item=TaskView,
         queries=(
-            Query(name="job", help="Only tasks of this job."),
-            Query(name="status", help="Only tasks of this status.", choices=tuple(one.value for one in Status)),
+            Query(name="job", help="Filter by job ID."),
+            Query(name="status", help="Filter by status.", choices=tuple(state.value for state in Status)),
             *_PAGED,
         ),
     ),
@@ -116,8 +113,8 @@ ROUTES: Final[tuple[Route, ...]] = (
         tasks.address,
         who=_OWNER,
         queries=(
-            Query(name="url", help="The address.", required=True, max_characters=MAX_URL_CHARACTERS, format="uri"),
-            Query(name="job", help="Only this crawl."),
+            Query(name="url", help="The URL to find.", required=True, max_characters=MAX_URL_CHARACTERS, format="uri"),
+            Query(name="job", help="Search only the crawl with this job ID."),
         ),
     ),
     Route("POST", "/v1/jobs/{id}/cancel", tasks.cancel_job, who=_OWNER),
@@ -159,31 +156,33 @@ ROUTES: Final[tuple[Route, ...]] = (
         who=_ANY_KEY,
         media="text/event-stream",
         queries=(
-            Query(name="job", help="Only events of this job."),
-            Query(name="task", help="Only events of this task."),
-            Query(name="after", help="As Last-Event-ID, where a header can't be set."),
+            Query(name="job", help="Filter by job ID."),
+            Query(name="task", help="Filter by task ID."),
+            Query(name="after", help="An alternative to `Last-Event-ID` for clients that cannot set headers."),
         ),
-        headers=(Query(name="Last-Event-ID", help="The id of the last event that arrived."),),
+        headers=(Query(name="Last-Event-ID", help="Resume the stream after this event ID."),),
     ),
-    # ── for workers ─────────────────────────────────────────────────────────────────────────────────────────────
-    Route("GET", "/v1/session", conversation.session, who=_WORKER, status=101),
-    Route("POST", "/v1/turns", conversation.turns, who=_WORKER, max_body_bytes=MAX_TURN_BYTES),
-    Route("POST", "/v1/tasks/{id}/claim", calls.claim, who=_WORKER, body_optional=True),
-    Route("POST", "/v1/tasks/{id}/complete", calls.complete, who=_WORKER),
+    # Workers
+    Route("GET", "/v1/session", poll.session, who=_WORKER, status=101),
+    Route("POST", "/v1/turns", poll.turns, who=_WORKER, max_body_bytes=MAX_TURN_BYTES),
+    Route("POST", "/v1/tasks/{id}/claim", leases.claim, who=_WORKER, body_optional=True),
+    Route("POST", "/v1/tasks/{id}/complete", leases.complete, who=_WORKER),
     Route("POST", "/v1/tasks/{id}/cookies", cookies.save_cookies, who=_WORKER, max_body_bytes=MAX_TURN_BYTES),
-    Route("POST", "/v1/tasks/{id}/fail", calls.fail, who=_WORKER),
-    Route("POST", "/v1/tasks/{id}/release", calls.release, who=_WORKER),
+    Route("POST", "/v1/tasks/{id}/fail", leases.fail, who=_WORKER),
+    Route("POST", "/v1/tasks/{id}/release", leases.release, who=_WORKER),
     Route(
         "GET",
         "/v1/robots",
         robots.robots,
         who=_WORKER,
-        queries=(Query(name="origin", help="Such as https://example.com.", required=True, format="uri"),),
+        queries=(
+            Query(name="origin", help="The site's origin, such as https://example.com.", required=True, format="uri"),
+        ),
     ),
     Route("POST", "/v1/robots", robots.proxied_robots, who=_WORKER),
-    Route("GET", "/v1/standing", standing.standing, who=_WORKER),
+    Route("GET", "/v1/standing", diagnostics.standing, who=_WORKER),
     Route("PUT", "/v1/signing-key", signing_keys.keep, who=_WORKER),
-    # ── for operators ───────────────────────────────────────────────────────────────────────────────────────────
+    # Operators
     Route("GET", "/v1/workers", workers.workers, who=_OPERATOR, item=workers.WorkerView, queries=_PAGED),
     Route("GET", "/v1/workers/{id}", workers.worker, who=_OPERATOR),
     Route(
@@ -191,7 +190,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         "/v1/workers/{id}",
         workers.remove_worker,
         who=_OPERATOR,
-        queries=(Query(name="why", help="The reason, kept with who did it."),),
+        queries=(Query(name="why", help="The reason, recorded in the audit log."),),
     ),
     Route("GET", "/v1/status", status.status, who=_OPERATOR),
     Route("GET", "/v1/queue", queue.queue, who=_OPERATOR),

@@ -1,7 +1,7 @@
-"""A door in the test's own loop: the real application, the real ledger on SQLite, the real block store.
+"""An API server in the test's event loop, with a real SQLite ledger and block store.
 
-``door(tmp_path)`` opens one; ``stage.worker("alice")`` enrols a worker by its keys, ``stage.requester("carol")`` has a
-requester's key. Nothing leaves the process but loopback.
+The harness enrols workers (``worker("alice")``) and creates requesters (``requester("carol")``). All traffic stays on
+loopback.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ HELLO = Hello(version="0.1.0", kinds={"noop": "1", "fetch": "1"}, slots=8)
 
 @attrs.frozen(kw_only=True)
 class Reply:
-    """An answer of the door."""
+    """An API response."""
 
     status: int
     body: Any
@@ -61,36 +61,36 @@ class Reply:
 
 
 def check_described(method: str, path: str, reply: Reply) -> None:
-    """Hold a refusal against what its call may be refused for."""
+    """Assert that an error response uses a code that is documented for its endpoint."""
     if reply.status < 400 or not isinstance(reply.body, dict):
         return
     for route in ROUTES:
         if route.method == method and re.fullmatch(re.sub(r"{\w+}", "[^/]+", route.path), path.partition("?")[0]):
-            known = refusals(route).get(reply.status, ())
-            assert reply.code in known, f"nothing says that {method} {route.path} may be refused for {reply.code}"
+            documented = refusals(route).get(reply.status, ())
+            assert reply.code in documented, f"{reply.code} is not documented for {method} {route.path}"
 
 
 @attrs.define(kw_only=True)
 class Caller:
-    """Somebody with a key. Whatever a call is refused for stands in the door's description."""
+    """An HTTP client with an API key. It checks that every error it receives is documented."""
 
     http: aiohttp.ClientSession
     url: str
     key: str | None
 
     async def call(self, method: str, path: str, body: object = None, **headers: str) -> Reply:
-        sent = {name.replace("_", "-"): value for name, value in headers.items()}
+        request_headers = {name.replace("_", "-"): value for name, value in headers.items()}
         if self.key is not None:
-            sent.setdefault("Authorization", f"Bearer {self.key}")
+            request_headers.setdefault("Authorization", f"Bearer {self.key}")
         raw = None if body is None else io.BytesIO(body if isinstance(body, bytes) else encode(body))
         async with (
             asyncio.timeout(PATIENCE_S),
-            self.http.request(method, self.url + path, data=raw, headers=sent) as answer,
+            self.http.request(method, self.url + path, data=raw, headers=request_headers) as response,
         ):
-            content = await answer.read()
-            is_json = answer.content_type == "application/json"
+            content = await response.read()
+            is_json = response.content_type == "application/json"
             body = json.loads(content) if is_json else content
-            reply = Reply(status=answer.status, body=body, headers=answer.headers)
+            reply = Reply(status=response.status, body=body, headers=response.headers)
             check_described(method, path, reply)
             return reply
 
@@ -103,7 +103,7 @@ class Caller:
 
 @attrs.define(kw_only=True)
 class Worker(Caller):
-    """A worker of the tests: its two keys and its turns."""
+    """An enrolled test worker."""
 
     address: str
     instance: str
@@ -112,16 +112,16 @@ class Worker(Caller):
     boot: str = "boot-0001"
     n: int = 0
 
-    def turn(self, **said: Any) -> dict[str, Any]:
+    def turn(self, **fields: Any) -> dict[str, Any]:
         self.n += 1
-        turn = {"boot": self.boot, "n": self.n, "free": 8, **said}
+        poll = {"boot": self.boot, "n": self.n, "free": 8, **fields}
         if self.n == 1:
-            turn.setdefault("hello", HELLO)
-        return turn
+            poll.setdefault("hello", HELLO)
+        return poll
 
-    async def take(self, **said: Any) -> Any:
-        """One turn over HTTP."""
-        return (await self.post("/v1/turns", self.turn(**said))).data
+    async def take(self, **fields: Any) -> Any:
+        """Poll once over HTTP and return the response data."""
+        return (await self.post("/v1/turns", self.turn(**fields))).data
 
     def manifest(self, task: str, **changes: Any) -> bytes:
         return encode_manifest(Manifest(**{"task": task, "worker": self.address, "kind": "noop", **changes}))
@@ -133,7 +133,7 @@ class Worker(Caller):
 
 @attrs.define(kw_only=True)
 class Stage:
-    """An open door and those who call it."""
+    """A running API server and its test clients."""
 
     door: Door
     url: str
@@ -150,18 +150,18 @@ class Stage:
         return Caller(http=self.http, url=self.url, key=key)
 
     async def asks_and_is_cut(self, call: str, key: str) -> None:
-        """Ask for something large, read nothing of the answer, and wait until the door has cut the connection."""
+        """Request a large response without reading it, and wait for the server to disconnect."""
         host, port = self.url.removeprefix("http://").split(":")
         loop = asyncio.get_running_loop()
-        with socket.socket() as deaf:
-            deaf.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-            deaf.setblocking(False)
-            await loop.sock_connect(deaf, (host, int(port)))
-            await loop.sock_sendall(deaf, f"{call} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {key}\r\n\r\n".encode())
+        with socket.socket() as sock:
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+            sock.setblocking(False)
+            await loop.sock_connect(sock, (host, int(port)))
+            await loop.sock_sendall(sock, f"{call} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {key}\r\n\r\n".encode())
             async with asyncio.timeout(PATIENCE_S):
                 while True:
                     try:
-                        deaf.send(b"\r")
+                        sock.send(b"\r")
                     except ConnectionError:
                         return
                     await asyncio.sleep(0.05)
@@ -203,32 +203,32 @@ class Stage:
         )
 
     async def submit(self, caller: Caller, number: int = 1, **task: Any) -> list[str]:
-        """Submit tasks of their own hosts, so that pacing doesn't hold them."""
-        made = [NewTask(**{"kind": "noop", "urls": (f"http://h{one}.example/",), **task}) for one in range(number)]
-        answer = (await caller.post("/v1/tasks", {"tasks": made})).data
-        return [one["id"] for one in answer["tasks"]]
+        """Submit tasks, each for a different host so that rate limits do not delay them."""
+        tasks = [NewTask(**{"kind": "noop", "urls": (f"http://h{n}.example/",), **task}) for n in range(number)]
+        response = (await caller.post("/v1/tasks", {"tasks": tasks})).data
+        return [entry["id"] for entry in response["tasks"]]
 
 
 class Served(TestServer):
-    """The application as a root serves it."""
+    """A test server that uses the root's own runner."""
 
-    async def _make_runner(self, **how: Any) -> DoorRunner:
-        return DoorRunner(self.app, **how)
+    async def _make_runner(self, **kwargs: Any) -> DoorRunner:
+        return DoorRunner(self.app, **kwargs)
 
 
 @contextlib.asynccontextmanager
 async def door(tmp_path: Path, **settings: Any) -> AsyncIterator[Stage]:
-    """Open a door, as a root without a peer opens it."""
-    chosen = RootSettings(data=tmp_path / "root", p2p=False, **settings)
-    if chosen.ledger is None and not chosen.data.exists():
-        with open_directory(chosen.data, name=chosen.name):
-            write_empty_ledger(chosen.data / "ledger.sqlite")
+    """Start an API server with peer-to-peer networking disabled."""
+    root_settings = RootSettings(data=tmp_path / "root", p2p=False, **settings)
+    if root_settings.ledger is None and not root_settings.data.exists():
+        with open_directory(root_settings.data, name=root_settings.name):
+            write_empty_ledger(root_settings.data / "ledger.sqlite")
     async with contextlib.AsyncExitStack() as stack:
-        opened = await stack.enter_async_context(open_door(chosen, stop=asyncio.Event()))
-        server = Served(opened.app)
-        await stack.enter_async_context(server)
+        opened = await stack.enter_async_context(open_door(root_settings, stop=asyncio.Event()))
+        test_server = Served(opened.app)
+        await stack.enter_async_context(test_server)
         http = await stack.enter_async_context(aiohttp.ClientSession())
-        url = str(server.make_url("")).rstrip("/")
+        url = str(test_server.make_url("")).rstrip("/")
         operator = Caller(http=http, url=url, key=opened.directory.operator_key())
         yield Stage(door=opened.door, url=url, http=http, operator=operator)
         await opened.door.sessions.close_all()
@@ -236,11 +236,11 @@ async def door(tmp_path: Path, **settings: Any) -> AsyncIterator[Stage]:
 
 @contextlib.contextmanager
 def no_room_for(directory: Path) -> Iterator[None]:
-    """Let the ledger's log not grow by a byte, as on a full disk; what is written can be read."""
+    """Simulate a full disk: the ledger's write-ahead log cannot grow, but reads still work."""
     (log,) = directory.rglob("*-wal")
-    before = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (log.stat().st_size, before[1]))
+    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (log.stat().st_size, limits[1]))
     try:
         yield
     finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, before)
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)

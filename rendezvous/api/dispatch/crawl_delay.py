@@ -1,9 +1,9 @@
-"""What a site's robots.txt means for the pace of its host.
+"""Per-host rate limits derived from robots.txt.
 
-A crawl-delay slows the host's bucket, never quickens it. A site whose robots.txt can't be read now is held until it is
-asked again: else its tasks would be granted and given back in circles. The ledger keeps the hold: it binds every root,
-a restarted one too, and ``why`` names it on each task of the site. A fault that lies in the address itself (no such
-name, nobody listens, a bad certificate) holds nothing: each task of it fails by itself.
+A ``Crawl-delay`` can lower a host's rate limit but never raise it. If robots.txt is temporarily unavailable, the host
+is put on hold until the next attempt; otherwise its tasks would be granted and released in a loop. Holds are stored in
+the ledger, so they apply to every root, survive restarts and are reported by ``why``. DNS, connection and TLS errors
+cause no hold: each task fails individually.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ from swarm.wire import RobotsAnswer
 
 log = structlog.get_logger()
 
-#: The site's pages are out of reach as well.
-_OUT_OF_REACH: Final = frozenset({Reason.DNS, Reason.CONNECT, Reason.TLS, Reason.ADDRESS_REFUSED})
-#: Hosts whose pace was set; forgetting one costs a ledger operation.
+#: Errors that make the whole site unreachable, not only its robots.txt.
+_UNREACHABLE: Final = frozenset({Reason.DNS, Reason.CONNECT, Reason.TLS, Reason.ADDRESS_REFUSED})
+#: Number of hosts cached. A miss costs one ledger operation.
 MAX_REMEMBERED: Final = 20_000
 
 
 class HostPaces:
-    """Tells the ledger what robots.txt says of a host's pace, once.
+    """Crawl delays and holds from robots.txt, each written to the ledger once.
 
     Args:
-        ledger: where hosts are paced.
-        rate_per_s: the pace of a host that nothing is known of; 0 is no limit.
-        clock: monotonic seconds.
+        ledger: enforces the per-host rate limits.
+        rate_per_s: the default per-host rate limit, or 0 for none.
+        clock: returns monotonic time.
     """
 
     def __init__(self, ledger: Ledger, *, rate_per_s: float, clock: Callable[[], float]) -> None:
@@ -41,37 +41,37 @@ class HostPaces:
         self._rate_per_s = rate_per_s
         self._clock = clock
         self._delays: dict[str, float] = {}
-        self._held: dict[str, float] = {}
+        self._held_until: dict[str, float] = {}
 
     async def heed(self, host: str, answer: RobotsAnswer | Refusal) -> RobotsAnswer | Refusal:
-        """Slow a host down, or hold it, as its robots.txt asks.
+        """Apply the result of a robots.txt lookup to a host.
 
         Returns:
-            The answer; a refusal says in its details whether the host is ``held``: then the worker that gives its task
-            back isn't granted another of the site, and needn't wait with those of other sites.
+            The same result. A rejection has ``held`` in its details if the host is now on hold. The worker then knows
+            that it will get no more tasks for this host, and need not back off from other hosts.
         """
         if isinstance(answer, Refusal):
             return await self._hold(host, answer)
         if answer.crawl_delay_s is not None and answer.crawl_delay_s > 0:
-            await self._slow(host, answer.crawl_delay_s)
+            await self._apply_delay(host, answer.crawl_delay_s)
         return answer
 
     async def _hold(self, host: str, refusal: Refusal) -> Refusal:
         details = refusal.details or {}
-        if refusal.code is not RefusalCode.ROBOTS_UNAVAILABLE or details.get("reason") in _OUT_OF_REACH:
+        if refusal.code is not RefusalCode.ROBOTS_UNAVAILABLE or details.get("reason") in _UNREACHABLE:
             return refusal
         held = attrs.evolve(refusal, details={**details, "held": True})
         for_s = refusal.retry_after_s or 0.0
-        if self._held.get(host, 0.0) >= self._clock() + for_s - 1.0:
+        if self._held_until.get(host, 0.0) >= self._clock() + for_s - 1.0:
             return held
-        if len(self._held) >= MAX_REMEMBERED:
-            self._held.clear()
-        self._held[host] = self._clock() + for_s
+        if len(self._held_until) >= MAX_REMEMBERED:
+            self._held_until.clear()
+        self._held_until[host] = self._clock() + for_s
         await self._ledger.call(HoldHost(host=host, for_s=for_s, why=refusal.message))
         log.info("host_held", host=host, for_s=round(for_s, 1), reason=details.get("reason"))
         return held
 
-    async def _slow(self, host: str, delay_s: float) -> None:
+    async def _apply_delay(self, host: str, delay_s: float) -> None:
         if self._delays.get(host, 0.0) >= delay_s:
             return
         rate_per_s = 1.0 / delay_s

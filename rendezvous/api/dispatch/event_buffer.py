@@ -1,7 +1,7 @@
-"""The newest events of the ledger, encoded once for all who read them.
+"""A ring buffer of recent ledger events, shared by all event streams.
 
-They are kept in a ring; each reader has only a cursor, so that a slow one costs no memory. A cursor older than the ring
-is served from the ledger (``events``).
+Each event is encoded once. A reader holds only a cursor, so slow readers use no extra memory. Events older than the
+buffer are read from the ledger by ``requester.events``.
 """
 
 from __future__ import annotations
@@ -18,25 +18,25 @@ from rendezvous.api.http.envelope import like
 from rendezvous.ledger.models.ops import LedgerEvent
 from swarm.wire import EventView, encode
 
-#: A reader that nothing happens for is told so this often, seconds.
+#: Keep-alive interval for idle streams.
 PING_S: Final = 20.0
 RING: Final = 10_000
-#: Events of one chunk, and of one read from the ledger.
+#: Maximum events per chunk and per ledger read.
 CHUNK: Final = 500
-#: All readers together; each is a socket and a cursor.
+#: Maximum open streams. Each costs a socket and a cursor.
 MAX_READERS: Final = 512
-#: Of one key: nobody takes all the places.
+#: Maximum open streams per API key, so that one client cannot take them all.
 MAX_READERS_A_KEY: Final = 32
 
 
 def view_of(event: LedgerEvent | EventView) -> EventView:
-    """An event as its owner and the operator see it."""
+    """Convert an event to its API representation."""
     return like(EventView, event)
 
 
 @attrs.define
 class Kept:
-    """An event of the ring; encoded when the first reader wants it, for all of them."""
+    """A buffered event, encoded on first use."""
 
     id: int
     owner: str | None
@@ -48,23 +48,23 @@ class Kept:
 
     @property
     def chunk(self) -> bytes:
-        """The event as it is sent."""
+        """The event in server-sent events format."""
         if self._chunk is None:
             view = view_of(self.event)
             self._chunk = b"id: %d\nevent: %s\ndata: %s\n\n" % (view.id, view.move.encode(), encode(view))
         return self._chunk
 
 
-def _kept(event: LedgerEvent) -> Kept:
+def _to_buffered(event: LedgerEvent) -> Kept:
     worker = event.worker.address if event.worker else None
     return Kept(event.id, event.owner, worker, event.job, event.task, event)
 
 
 class EventStream:
-    """The newest events, encoded, and who waits for more.
+    """The buffer of recent events and the readers waiting for more.
 
     Args:
-        last_id: the newest event of the ledger at start.
+        last_id: the ID of the ledger's latest event at startup.
     """
 
     def __init__(self, last_id: int) -> None:
@@ -75,12 +75,12 @@ class EventStream:
 
     @property
     def readers(self) -> int:
-        """How many streams are open."""
+        """The number of open streams."""
         return self._readers.total()
 
     @contextlib.contextmanager
     def reading(self, key: bytes) -> Iterator[bool]:
-        """Take a place until the context is left; False where there is none."""
+        """Register a reader for the duration of the context. Yield False if a stream limit is reached."""
         if self.readers >= MAX_READERS or self._readers[key] >= MAX_READERS_A_KEY:
             yield False
             return
@@ -89,36 +89,36 @@ class EventStream:
             yield True
         finally:
             self._readers[key] -= 1
-            self._readers += Counter()  # drops those without streams
+            self._readers += Counter()  # drops keys whose count is zero
 
     def take(self, new: Sequence[LedgerEvent]) -> None:
-        """Keep what was just committed, and wake who waits; while nobody reads, the ledger has it for who comes."""
+        """Buffer newly committed events and wake the readers. Nothing is buffered if there are no readers."""
         if self._readers:
-            self._ring.extend(_kept(event) for event in new)
+            self._ring.extend(_to_buffered(event) for event in new)
         else:
             self._ring.clear()
         self.last_id = new[-1].id if new else self.last_id
         self.wake()
 
     def wake(self) -> None:
-        """Wake all waiting readers: there is more, or the root is stopping."""
+        """Wake all waiting readers, for new events or for shutdown."""
         more, self._more = self._more, asyncio.Event()
         more.set()
 
     def covers(self, cursor: int) -> bool:
-        """Whether all events after the cursor are in the ring."""
+        """Return whether the buffer holds every event after the cursor."""
         return cursor >= self.last_id or (bool(self._ring) and self._ring[0].id <= cursor + 1)
 
     def after(self, cursor: int) -> list[Kept]:
-        """Up to ``CHUNK`` events after the cursor."""
-        found: list[Kept] = []
-        for kept in reversed(self._ring):
-            if kept.id <= cursor:
+        """Return up to ``CHUNK`` events after the cursor."""
+        events: list[Kept] = []
+        for event in reversed(self._ring):
+            if event.id <= cursor:
                 break
-            found.append(kept)
-        found.reverse()
-        return found[:CHUNK]
+            events.append(event)
+        events.reverse()
+        return events[:CHUNK]
 
     def more(self) -> asyncio.Event:
-        """Set at the next commit."""
+        """Return an ``asyncio.Event`` that is set at the next commit."""
         return self._more

@@ -41,7 +41,7 @@ async def follow_all(
     links = [item.links for item in checked if isinstance(item, DoneItem) and item.links is not None]
     if not links:
         return list(checked)
-    blocks = await store.get_many([each.cid for each in links if each.size_bytes <= LONG_BYTES])
+    blocks = await store.get_many([ref.cid for ref in links if ref.size_bytes <= LONG_BYTES])
 
     async def follow(item: DoneItem | Refusal) -> DoneItem | Refusal:
         if isinstance(item, Refusal) or item.links is None:
@@ -51,11 +51,11 @@ async def follow_all(
                 body = blocks.get(item.links.cid)
                 if body is None or len(body) != item.links.size_bytes:  # long, or more than one block
                     body = await store.read(item.links.cid, MAX_FOUND_BYTES)
-                found = decode(body or b"", Found, max_bytes=MAX_FOUND_BYTES)
-            except (ContentMismatch, MalformedInput) as fault:
-                told = f"{item.links.cid} doesn't say where the page leads: {fault}"
-                return Refusal(RefusalCode.RESULT_UNREADABLE, told)
-            return msgspec.structs.replace(item, same_as=await _follow(item, found, worker=worker, ledger=ledger))
+                outlinks = decode(body or b"", Found, max_bytes=MAX_FOUND_BYTES)
+            except (ContentMismatch, MalformedInput) as exc:
+                message = f"{item.links.cid} is not a valid link list: {exc}"
+                return Refusal(RefusalCode.RESULT_UNREADABLE, message)
+            return msgspec.structs.replace(item, same_as=await _follow(item, outlinks, worker=worker, ledger=ledger))
 
     return list(await asyncio.gather(*map(follow, checked)))
 
@@ -72,39 +72,39 @@ def _is_canonical(url: str) -> bool:
         return False
 
 
-async def _follow(item: DoneItem, found: Found, *, worker: WorkerRef, ledger: Ledger) -> TaskId | None:
+async def _follow(item: DoneItem, outlinks: Found, *, worker: WorkerRef, ledger: Ledger) -> TaskId | None:
     """Add one page's links to the frontier in batches."""
     page = partial(
         Follow,
         worker=worker,
         task=item.task,
         fence=item.fence,
-        names=found.names,
-        text=found.text,
-        rows=found.rows,
-        fingerprint=found.fingerprint,
-        feeds=found.feeds,
-        actions=found.actions,
-        problems=found.problems,
+        names=outlinks.names,
+        text=outlinks.text,
+        rows=outlinks.rows,
+        fingerprint=outlinks.fingerprint,
+        feeds=outlinks.feeds,
+        actions=outlinks.actions,
+        problems=outlinks.problems,
     )
-    dated = dict(zip(found.links, found.modified, strict=False))
+    modified_at = dict(zip(outlinks.links, outlinks.modified, strict=False))
     originals: dict[str, list[str]] = {}
-    for url in _canonical(found.originals):
+    for url in _canonical(outlinks.originals):
         originals.setdefault(strip_visitor_parameters(url), []).append(url)
-    lists = [_canonical(urls) for urls in (found.sitemaps, found.links, found.nofollow)]
-    same: TaskId | None = None
+    lists = [_canonical(urls) for urls in (outlinks.sitemaps, outlinks.links, outlinks.nofollow)]
+    duplicate_of: TaskId | None = None
     for start in range(0, max(1, *map(len, lists)), LINKS_AT_ONCE):
         sitemaps, links, nofollow = (urls[start : start + LINKS_AT_ONCE] for urls in lists)
         batch = page(
             sitemaps=sitemaps,
             links=links,
             nofollow=nofollow,
-            modified=tuple(dated.get(url, 0) for url in links) if dated else (),
+            modified=tuple(modified_at.get(url, 0) for url in links) if modified_at else (),
             originals=tuple(url for link in (*links, *nofollow) for url in originals.get(link, ())),
         )
         holder = await ledger.call(batch)
-        same = same if start else holder
-    return same
+        duplicate_of = duplicate_of if start else holder
+    return duplicate_of
 
 
 def check_start(rules: CrawlRules) -> Refusal | None:
@@ -112,6 +112,6 @@ def check_start(rules: CrawlRules) -> Refusal | None:
     for url in rules.start:
         try:
             canonical(url)
-        except MalformedInput as fault:
-            return Refusal(RefusalCode.BAD_URL, f"where the crawl starts: {fault}")
+        except MalformedInput as exc:
+            return Refusal(RefusalCode.BAD_URL, f"invalid start URL: {exc}")
     return None

@@ -1,6 +1,6 @@
-"""What the ledger's events mean for those who are connected: nudges, cancels, event streams, counters.
+"""Delivery of committed ledger events to worker sessions, event streams and metrics.
 
-Called on the loop after each commit; nothing here waits. Gossip is somebody else's (``rendezvous.announce``).
+This runs on the event loop after each commit and never blocks. Gossip is sent by ``rendezvous.announce``.
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent
 from swarm.model import Move, Status, TaskId
 
-#: Moves that take a task from its holder, whoever it goes to; it is told at once.
-_CALLED_OFF: Final = frozenset({Move.CANCEL, Move.FAIL_BY_HAND, Move.QUARANTINE})
-#: How an attempt ends badly.
+#: Transitions that take a task away from its worker, which is notified immediately.
+_CANCELLING: Final = frozenset({Move.CANCEL, Move.FAIL_BY_HAND, Move.QUARANTINE})
+#: Transitions that record a failed attempt.
 _FAILED: Final = frozenset({Move.RETRY, Move.FAIL, Move.EXPIRE_LEASE})
-#: Moves that nobody has to be woken for: a group of them, as under load, is only counted.
+#: Transitions that wake no worker. Under load, most batches contain only these.
 _QUIET: Final = frozenset({Move.GRANT, Move.RENEW, Move.COMPLETE})
 
 
 class Notifier:
-    """Tells sessions and streams what was committed.
+    """The subscriber that forwards ledger events to sessions, streams and metrics.
 
     Args:
-        ready: called with the tasks that can be had now.
-        tiers: the names of those that have a share of their own.
+        ready: called with the events of tasks that became ready.
+        tiers: the names of the configured tiers.
     """
 
     def __init__(
@@ -42,36 +42,36 @@ class Notifier:
         tiers: Collection[str] = (),
     ) -> None:
         self._tiers = tiers
-        self._ready = ready
+        self._on_ready = ready
         self._fleet = fleet
         self._stream = stream
         self._metrics = metrics
 
     def take(self, events: Sequence[LedgerEvent]) -> None:
-        """Pass on what was just committed."""
+        """Handle a batch of newly committed events."""
         self._stream.take(events)
-        moves = Counter([event.move for event in events])
-        for move, number in moves.items():
-            self._metrics.count("swarm_ledger_events_total", number, move=move.value)
-        if Move.GRANT in moves:
-            self._count_starts(events)
-        if not moves.keys() - _QUIET:
+        transitions = Counter([event.move for event in events])
+        for transition, count in transitions.items():
+            self._metrics.count("swarm_ledger_events_total", count, move=transition.value)
+        if Move.GRANT in transitions:
+            self._record_start_delays(events)
+        if not transitions.keys() - _QUIET:
             return
         self._count_failures(events)
-        called_off: dict[WorkerRef, list[TaskId]] = defaultdict(list)
+        cancelled: dict[WorkerRef, list[TaskId]] = defaultdict(list)
         for event in events:
-            if event.move in _CALLED_OFF and event.worker is not None:
-                called_off[event.worker].append(event.task)
-        for ref, tasks in called_off.items():
+            if event.move in _CANCELLING and event.worker is not None:
+                cancelled[event.worker].append(event.task)
+        for ref, tasks in cancelled.items():
             worker = self._fleet.get(ref)
             if worker is not None and worker.session is not None:
                 worker.session.cancel(tuple(tasks))
         ready = [event for event in events if event.to is Status.PENDING]
         if ready:
-            self._ready(ready)
+            self._on_ready(ready)
 
-    def _count_starts(self, events: Sequence[LedgerEvent]) -> None:
-        """How long tasks waited for their first grant: theirs is the second event of those that were ready at once."""
+    def _record_start_delays(self, events: Sequence[LedgerEvent]) -> None:
+        """Record the time to first grant of tasks that were ready on submission (the grant is their second event)."""
         for event in events:
             if event.move is Move.GRANT and event.seq == 2:
                 tier = event.tier if event.tier in self._tiers else OTHER

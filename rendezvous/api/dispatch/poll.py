@@ -1,8 +1,8 @@
-"""The turn: the one thing that a worker says, and what it is answered (DESIGN §4).
+"""Worker polls: one request reports results, renews leases and asks for tasks.
 
-One worker's turns are taken one after another. Repeating (boot, n) gives the answer that was given, from memory, so a
-lost answer costs nothing. Results are verified before the ledger gets them; one that can't be verified yet counts
-as held. That a late turn of an earlier boot gets nothing is the ledger's rule.
+Polls from the same worker are handled one at a time. A repeated ``(boot, n)`` gets the cached response, so a worker can
+safely retry after losing one. Results are verified before they reach the ledger; if one cannot be verified yet, its
+lease counts as still held. The ledger grants nothing to a late poll from a previous boot.
 """
 
 from __future__ import annotations
@@ -45,31 +45,31 @@ if TYPE_CHECKING:
     from rendezvous.api.dispatch.vouchers import Vouchers
     from rendezvous.ledger.ledger import Ledger
 
-#: Boots of one worker whose last answer is remembered: the present one, and one that a late turn may come from.
+#: Boots per worker with a cached response: the current one, and the previous one for late polls.
 BOOTS_KEPT: Final = 2
 
 
 @attrs.define(eq=False)
-class _Talk:
-    """What is remembered of one worker's turns: the last number and answer of each boot."""
+class _PollState:
+    """One worker's lock, and its latest poll number and response per boot."""
 
     lock: asyncio.Lock = attrs.field(factory=asyncio.Lock)
-    answered: dict[str, tuple[int, TurnAnswer]] = attrs.field(factory=dict)
+    responses: dict[str, tuple[int, TurnAnswer]] = attrs.field(factory=dict)
 
 
 class Turns:
-    """Takes turns.
+    """The handler for worker polls.
 
     Args:
-        rules_of: the rules of robots.txt for a URL, where they are at hand.
-        on_free_slots: called when a worker has free slots left.
-        pushes: whether tasks are pushed to whoever has a session; then its turns ask for nothing.
-        roots: the peer ids whose gossip workers should trust.
-        network_id: of this swarm.
-        checks: looks at some results before they count.
-        vouchers: signs what is owed; None in an unpaid swarm.
-        grants_from: until then, by ``time.monotonic``, workers get only tasks that they name: after a restore they have
-            results of them.
+        rules_of: returns the cached robots.txt rules for a URL, if any.
+        on_free_slots: called when a worker still has free slots after a poll.
+        pushes: whether tasks are pushed. If so, polls over a session claim no tasks.
+        roots: returns the peer IDs whose gossip workers should trust.
+        network_id: the swarm's unique ID.
+        checks: spot-checks results before they are accepted.
+        vouchers: signs vouchers, or None in an unpaid swarm.
+        grants_from: until this ``time.monotonic`` value, workers get only tasks that they request by ID. After a
+            restore, this lets them reclaim tasks for which they already have results.
     """
 
     def __init__(
@@ -95,44 +95,44 @@ class Turns:
         self._store = store
         self._fleet = fleet
         self._metrics = metrics
-        self._rules_of = rules_of
+        self._get_robots_rules = rules_of
         self._on_free_slots = on_free_slots
         self._pushes = pushes
         self._roots = roots
         self._network_id = network_id
-        self._talks: dict[WorkerRef, _Talk] = {}
+        self._states: dict[WorkerRef, _PollState] = {}
 
     async def take(
         self, ref: WorkerRef, payout: Address, turn: Turn, *, seen_at: float, way: str
     ) -> TurnAnswer | Refusal:
-        """Take one turn, or answer a repeated one as before.
+        """Handle a poll, or return the cached response if it is a retry.
 
         Args:
-            ref: whose turn it is.
-            payout: who is paid for this worker's work.
-            turn: what it says.
-            seen_at: Unix seconds, for the list of workers.
-            way: ``session`` or ``http``, for the metrics.
+            ref: the polling worker.
+            payout: the worker's payout address.
+            turn: the request.
+            seen_at: the current Unix time, shown in the worker list.
+            way: the metric label, ``session`` or ``http``.
 
         Raises:
-            LedgerUnavailable: nothing was changed; the worker repeats the turn.
+            LedgerUnavailable: nothing was changed, and the worker should retry.
         """
-        began = time.monotonic()
-        talk = self._talks.setdefault(ref, _Talk())
-        async with talk.lock:
-            last = talk.answered.get(turn.boot)
+        started_at = time.monotonic()
+        state = self._states.setdefault(ref, _PollState())
+        async with state.lock:
+            last = state.responses.get(turn.boot)
             if last is not None and turn.n == last[0]:
                 self._metrics.count("swarm_turns_repeated_total")
                 return last[1]
             if last is not None and turn.n < last[0]:
                 return Refusal(
                     RefusalCode.STALE_TURN,
-                    f"turn {turn.n} comes after turn {last[0]} of the same boot; number turns upwards",
+                    f"poll {turn.n} arrived after poll {last[0]} of the same boot; poll numbers must increase",
                     details={"n": last[0]},
                 )
-            unfit = check_release(turn.hello.version, swarm.__version__) if turn.hello is not None else None
-            if unfit is not None:
-                return unfit
+            version_error = check_release(turn.hello.version, swarm.__version__) if turn.hello is not None else None
+            if version_error is not None:
+                return version_error
             worker = await self._fleet.met(ref, payout)
             if turn.hello is not None:
                 self._fleet.introduce(worker, turn.hello)
@@ -141,34 +141,34 @@ class Turns:
             worker.boot, worker.turn_n, worker.wants = turn.boot, turn.n, turn.want > 0
             if self._pushes and way == "session":
                 turn = msgspec.structs.replace(turn, offers=(), want=0)
-            if began < self._grants_from:
+            if started_at < self._grants_from:
                 turn = msgspec.structs.replace(turn, want=0)
-            rests = _only_asks(turn) and self._fleet.may_rest(worker)
+            skip_ledger = _is_idle_poll(turn) and self._fleet.may_rest(worker)
             self._fleet.took_turn(worker, free=turn.free, gossip=turn.gossip, seen_at=seen_at)
-            if rests:
+            if skip_ledger:
                 worker.hungry = True
-                answer = self._answer(turn, TurnResult(), [], ())
+                response = self._build_response(turn, TurnResult(), [], ())
             else:
-                answer = await self._take(worker, turn)
-            if turn.boot not in talk.answered and len(talk.answered) >= BOOTS_KEPT:
-                del talk.answered[next(iter(talk.answered))]
-            talk.answered[turn.boot] = (turn.n, answer)
+                response = await self._process(worker, turn)
+            if turn.boot not in state.responses and len(state.responses) >= BOOTS_KEPT:
+                del state.responses[next(iter(state.responses))]
+            state.responses[turn.boot] = (turn.n, response)
             self._metrics.count("swarm_turns_total", way=way)
-            self._metrics.observe("swarm_turn_duration_seconds", time.monotonic() - began)
-            return answer
+            self._metrics.observe("swarm_turn_duration_seconds", time.monotonic() - started_at)
+            return response
 
     def __len__(self) -> int:
-        """Of how many workers answers are remembered."""
-        return len(self._talks)
+        """Return the number of workers with cached responses."""
+        return len(self._states)
 
     def forget_silent(self) -> None:
-        """Forget the answers to workers that the fleet has forgotten; the ledger still knows what is counted."""
-        for ref in [ref for ref, talk in self._talks.items() if ref not in self._fleet and not talk.lock.locked()]:
-            del self._talks[ref]
+        """Evict the cached responses of workers that have left the fleet. Their results remain in the ledger."""
+        for ref in [ref for ref, state in self._states.items() if ref not in self._fleet and not state.lock.locked()]:
+            del self._states[ref]
 
-    async def _take(self, worker: Worker, turn: Turn) -> TurnAnswer:
+    async def _process(self, worker: Worker, poll: Turn) -> TurnAnswer:
         checked = await verify_all(
-            turn.done,
+            poll.done,
             worker=worker.ref,
             payout=worker.payout,
             network_id=self._network_id,
@@ -178,70 +178,70 @@ class Turns:
         checked = await self._checks.look(checked, worker=worker.ref)
         checked = await follow_all(checked, worker=worker.ref, store=self._store, ledger=self._ledger)
         verified = tuple(item for item in checked if isinstance(item, DoneItem))
-        refused = [
+        rejected = [
             Ended(task=done.task, fence=done.fence, outcome=item)
-            for done, item in zip(turn.done, checked, strict=True)
+            for done, item in zip(poll.done, checked, strict=True)
             if isinstance(item, Refusal)
         ]
-        if turn.hello is not None:
-            # At once: a worker says it once a boot, and the root may be killed at any time.
+        if poll.hello is not None:
+            # Save it now: a worker sends its hello only once per boot, and the root may be killed at any time.
             await self._ledger.call(SeeWorkers(seen=self._fleet.take_unsaved()))
-        if turn.voucher is not None and self._vouchers is not None:
-            await self._vouchers.adopt(worker.payout, turn.voucher)  # before anything is earned on top of it
+        if poll.voucher is not None and self._vouchers is not None:
+            await self._vouchers.adopt(worker.payout, poll.voucher)  # before new earnings are added
         result: TurnResult = await self._ledger.call(
             TakeTurn(
                 worker=worker.ref,
-                boot=turn.boot,
+                boot=poll.boot,
                 facts=worker.facts,
                 done=verified,
-                failed=tuple(like(FailedItem, failed) for failed in turn.failed),
-                released=tuple(LeaseRef(one.task, one.fence) for one in turn.released),
-                # What couldn't be verified is still in the worker's hands: its lease mustn't be granted again.
+                failed=tuple(like(FailedItem, failed) for failed in poll.failed),
+                released=tuple(LeaseRef(entry.task, entry.fence) for entry in poll.released),
+                # The worker still holds tasks that failed verification, so they must not be granted again.
                 held=(
-                    *(LeaseRef(one.task, one.fence) for one in turn.held),
-                    *(LeaseRef(one.task, one.fence) for one in refused),
+                    *(LeaseRef(entry.task, entry.fence) for entry in poll.held),
+                    *(LeaseRef(entry.task, entry.fence) for entry in rejected),
                 ),
-                renew=tuple(LeaseRef(one.task, one.fence) for one in turn.held if one.renew),
-                offers=turn.offers[: turn.free],
-                want=turn.want,
-                reserved=self._fleet.reserved(but_for=worker) if turn.want else (),
-                room=turn.free,
+                renew=tuple(LeaseRef(entry.task, entry.fence) for entry in poll.held if entry.renew),
+                offers=poll.offers[: poll.free],
+                want=poll.want,
+                reserved=self._fleet.reserved(but_for=worker) if poll.want else (),
+                room=poll.free,
             )
         )
         granted = await with_earlier(result.granted, store=self._store, ledger=self._ledger)
         result = msgspec.structs.replace(result, granted=granted)
-        self._fleet.set_free(worker, turn.free - len(result.granted))
+        self._fleet.set_free(worker, poll.free - len(result.granted))
         self._fleet.release(grant.task.id for grant in result.granted)
-        if result.granted:  # perhaps what it was told of meanwhile: then it takes no turn for that
+        if result.granted:  # these may be the tasks of a pending wake-up, in which case it will not poll again
             worker.nudged = False
-        worker.hungry = len(result.granted) < min(turn.free, len(turn.offers) + turn.want)
-        worker.idle_at = worker.last_turn if result == TurnResult() and _only_asks(turn) else None
+        worker.hungry = len(result.granted) < min(poll.free, len(poll.offers) + poll.want)
+        worker.idle_at = worker.last_turn if result == TurnResult() and _is_idle_poll(poll) else None
         if worker.free:
             self._on_free_slots()
         vouchers: tuple[SignedVoucher, ...] = ()
         if self._vouchers is not None:
             vouchers = await self._vouchers.since(
-                worker.payout, turn.vouchers_seen, earned=result.earned, news=turn.hello is not None
+                worker.payout, poll.vouchers_seen, earned=result.earned, news=poll.hello is not None
             )
-        return self._answer(turn, result, refused, vouchers)
+        return self._build_response(poll, result, rejected, vouchers)
 
-    def _answer(
-        self, turn: Turn, result: TurnResult, refused: list[Ended], vouchers: tuple[SignedVoucher, ...]
+    def _build_response(
+        self, poll: Turn, result: TurnResult, rejected: list[Ended], vouchers: tuple[SignedVoucher, ...]
     ) -> TurnAnswer:
-        for via, number in Counter([grant.via for grant in result.granted]).items():
-            self._metrics.count("swarm_grants_total", number, via=via.value)
-        if turn.offers:
-            self._metrics.count("swarm_asks_total", len(turn.offers))
-        ended = {(one.task, one.fence): one for one in (*result.ended, *refused)}
-        said = [
-            *((one.task, one.fence) for one in turn.done),
-            *((one.task, one.fence) for one in turn.failed),
-            *((one.task, one.fence) for one in turn.released),
+        for via, count in Counter([grant.via for grant in result.granted]).items():
+            self._metrics.count("swarm_grants_total", count, via=via.value)
+        if poll.offers:
+            self._metrics.count("swarm_asks_total", len(poll.offers))
+        ended = {(entry.task, entry.fence): entry for entry in (*result.ended, *rejected)}
+        reported = [
+            *((entry.task, entry.fence) for entry in poll.done),
+            *((entry.task, entry.fence) for entry in poll.failed),
+            *((entry.task, entry.fence) for entry in poll.released),
         ]
         return TurnAnswer(
-            n=turn.n,
-            outcomes=tuple(_outcome(key, ended.get(key)) for key in dict.fromkeys(said)),
-            grants=tuple(grant_of(granted, self._rules_of(granted.task.urls[0])) for granted in result.granted),
+            n=poll.n,
+            outcomes=tuple(_build_outcome(key, ended.get(key)) for key in dict.fromkeys(reported)),
+            grants=tuple(grant_of(granted, self._get_robots_rules(granted.task.urls[0])) for granted in result.granted),
             renewed=tuple(
                 Renewed(task=lease.task, fence=lease.fence, lease_s=lease.lease_s) for lease in result.renewed
             ),
@@ -257,22 +257,22 @@ class Turns:
         )
 
 
-def _only_asks(turn: Turn) -> bool:
-    """Whether a worker holds nothing, has nothing to report, and would take any task."""
-    said = turn.offers or turn.held or turn.done or turn.failed or turn.released or turn.hello or turn.voucher
-    return turn.want > 0 and not said
+def _is_idle_poll(poll: Turn) -> bool:
+    """Return whether the worker holds no leases, reports nothing and will accept any task."""
+    has_content = poll.offers or poll.held or poll.done or poll.failed or poll.released or poll.hello or poll.voucher
+    return poll.want > 0 and not has_content
 
 
 def grant_of(granted: Granted, rules: str | None = None) -> Grant:
-    """A grant as it travels, with the site's rules where they are at hand."""
+    """Convert a grant to its wire format, with the site's robots.txt rules if given."""
     task = granted.task
-    if task.request is not None:  # what the digest stood for is there
-        task = msgspec.structs.replace(task, spec={name: of for name, of in task.spec.items() if name != REQUEST})
+    if task.request is not None:  # the request options replace their digest
+        task = msgspec.structs.replace(task, spec={name: value for name, value in task.spec.items() if name != REQUEST})
     return Grant(task=task, fence=granted.fence, lease_s=granted.lease_s, via=granted.via.value, robots=rules)
 
 
-def _outcome(key: tuple[TaskId, int], ended: Ended | None) -> Outcome:
+def _build_outcome(key: tuple[TaskId, int], ended: Ended | None) -> Outcome:
     if ended is not None:
         return outcome_of(ended)
-    unknown = Refusal(RefusalCode.INTERNAL, "the ledger gave no answer for this entry; say it again")
+    unknown = Refusal(RefusalCode.INTERNAL, "the ledger returned no outcome for this task; report it again")
     return Outcome(task=key[0], fence=key[1], error=error_body(unknown))

@@ -1,7 +1,7 @@
-"""The open sessions of workers, and what the door says over them first (nudge, cancel, grants, pause, goodbye).
+"""Workers' WebSocket sessions and the messages pushed over them.
 
-Pushes go out beside a session's answers through a small queue that a slow worker can fill only once: a full one
-ends the session, since a worker that can't hear a cancel must not go on.
+Wake-ups, cancellations, grants and pauses pass through a small queue per session. If the queue fills up, the session is
+closed, because a worker that cannot receive cancellations must not continue.
 """
 
 from __future__ import annotations
@@ -25,64 +25,65 @@ log = structlog.get_logger()
 CLOSE_REPLACED: Final = 4000
 CLOSE_GOING_AWAY: Final = 1001
 CLOSE_POLICY: Final = 1008
-#: A worker that doesn't take an answer in this time is cut, seconds.
+#: A worker that does not accept a frame within this time is disconnected.
 SEND_TIMEOUT_S: Final = 20.0
-#: How long all sessions together may take to close at a shutdown, seconds.
+#: Total time allowed for closing all sessions at shutdown.
 CLOSE_TIMEOUT_S: Final = 2.0
-#: How often a session's key is looked up again, seconds.
+#: Interval between checks for revoked API keys.
 RECHECK_S: Final = 5.0
-#: Messages that aren't turns that a session may send before it is ended.
+#: Invalid messages tolerated per session.
 MAX_FAULTS: Final = 5
 MAX_QUEUED: Final = 64
-#: What a close frame has room for beside its code.
+#: The WebSocket protocol's limit for a close reason.
 MAX_REASON_BYTES: Final = 123
 
 
 class Session:
-    """One open session; ``rendezvous.fleet.Pushes``."""
+    """An open worker session. Implements ``rendezvous.fleet.Pushes``."""
 
     def __init__(self, socket: web.WebSocketResponse, caller: Caller, transport: asyncio.WriteTransport | None) -> None:
         self.socket = socket
         self.caller = caller
         self._transport = transport
-        #: None ends it.
+        #: None is the sentinel that closes the session.
         self._queue: asyncio.Queue[Frame | None] = asyncio.Queue()
-        self._end: tuple[int, str] | None = None
+        self._close_status: tuple[int, str] | None = None
 
     def nudge(self, tasks: tuple[TaskId, ...] = ()) -> None:
-        """Tell the worker to take a turn, and which tasks it may ask for."""
+        """Wake the worker so that it polls, optionally offering it specific tasks."""
         self._put(Nudge(tasks=tasks))
 
     def cancel(self, tasks: tuple[TaskId, ...]) -> None:
-        """Tell it that these tasks were called off."""
+        """Notify the worker that these tasks were cancelled."""
         self._put(CancelPush(tasks=tasks))
 
     def grant(self, push: GrantPush) -> None:
-        """Push tasks that were assigned to it."""
+        """Push tasks that were assigned to the worker."""
         self._put(push)
 
     def pause(self, reason: str | None) -> None:
-        """Tell it that the swarm was paused, or resumed (None)."""
+        """Notify the worker that the swarm was paused, or resumed if ``reason`` is None."""
         self._put(PausePush(reason=reason))
 
     def close(self, code: int, reason: str) -> None:
-        """End the session once what was sent before has left."""
-        if self._end is None:
-            self._end = (code, reason)
+        """Close the session once the current push has been sent."""
+        if self._close_status is None:
+            self._close_status = (code, reason)
             self._queue.put_nowait(None)
 
     def _put(self, frame: Frame) -> None:
         if self._queue.qsize() < MAX_QUEUED:
             self._queue.put_nowait(frame)
         else:
-            self.close(CLOSE_POLICY, "too slow: pushes were left unread")
+            self.close(CLOSE_POLICY, "too slow: the push queue is full")
 
     async def send(self, frame: Frame) -> None:
         """Send one frame.
 
         Raises:
-            TimeoutError: the worker didn't take it in time; it was cut, since a goodbye wouldn't reach it either.
-            ConnectionError: the worker has gone.
+            TimeoutError: the worker is not reading. The connection is aborted, since a close frame would not arrive
+                either.
+            ConnectionError: the worker disconnected.
         """
         try:
             async with asyncio.timeout(SEND_TIMEOUT_S):
@@ -93,17 +94,17 @@ class Session:
             raise
 
     async def push(self) -> None:
-        """Send what was queued, until the session is to end; then end it."""
+        """Send queued frames until ``close`` is called, then close the socket."""
         try:
-            while self._end is None and (frame := await self._queue.get()) is not None:
+            while self._close_status is None and (frame := await self._queue.get()) is not None:
                 await self.send(frame)
         except (TimeoutError, ConnectionError):
-            log.info("session_cut", reason="a push didn't reach the worker", worker=self.caller.owner)
-            self.close(CLOSE_POLICY, "too slow: a push was left unread")
-        code, reason = self._end or (CLOSE_GOING_AWAY, "")
-        # cut between characters: a close with half of one would be a protocol error, and its code lost
-        shown = reason.encode()[:MAX_REASON_BYTES].decode(errors="ignore").encode()
-        await self.socket.close(code=code, message=shown)
+            log.info("session_cut", reason="could not send a push to the worker", worker=self.caller.owner)
+            self.close(CLOSE_POLICY, "too slow: a push timed out")
+        code, reason = self._close_status or (CLOSE_GOING_AWAY, "")
+        # Truncate at a character boundary. Invalid UTF-8 is a protocol error, which would hide the close code.
+        message = reason.encode()[:MAX_REASON_BYTES].decode(errors="ignore").encode()
+        await self.socket.close(code=code, message=message)
 
 
 class Sessions:
@@ -116,34 +117,32 @@ class Sessions:
         return len(self._open)
 
     def add(self, one: Session) -> None:
-        """Note an open session."""
         self._open.add(one)
 
     def discard(self, one: Session) -> None:
-        """Forget a closed session."""
         self._open.discard(one)
 
     async def recheck(self, keys: Keys) -> None:
-        """Close the sessions whose key was revoked; runs until cancelled."""
+        """Periodically close sessions whose API key was revoked. Runs until cancelled."""
         while True:
             await asyncio.sleep(RECHECK_S)
-            for one in list(self._open):
+            for session in list(self._open):
                 try:
-                    caller = await keys.caller_by_digest(one.caller.digest)
-                except SwarmError as fault:
-                    log.warning("key_recheck_failed", error=str(fault))
+                    caller = await keys.caller_by_digest(session.caller.digest)
+                except SwarmError as exc:
+                    log.warning("key_recheck_failed", error=str(exc))
                     break
                 if isinstance(caller, Refusal):
-                    one.close(CLOSE_REVOKED, f"{caller.code.value}: {(caller.details or {}).get('why', '')}")
+                    session.close(CLOSE_REVOKED, f"{caller.code.value}: {(caller.details or {}).get('why', '')}")
 
     async def close_all(self) -> None:
-        """Say goodbye to every worker, together, within ``CLOSE_TIMEOUT_S``."""
+        """Close all sessions concurrently, waiting at most ``CLOSE_TIMEOUT_S``."""
         closing = [
-            asyncio.create_task(one.socket.close(code=CLOSE_GOING_AWAY, message=b"the root is stopping"))
-            for one in self._open
+            asyncio.create_task(session.socket.close(code=CLOSE_GOING_AWAY, message=b"the root is shutting down"))
+            for session in self._open
         ]
         if not closing:
             return
-        _, late = await asyncio.wait(closing, timeout=CLOSE_TIMEOUT_S)
-        for one in late:
-            one.cancel()
+        _, pending = await asyncio.wait(closing, timeout=CLOSE_TIMEOUT_S)
+        for task in pending:
+            task.cancel()

@@ -1,7 +1,8 @@
-"""Are a result's rows on the page that was stored with it? Asked of some results, before they count.
+"""Spot checks, which extract a result's rows again from its stored pages and compare them.
 
-Only of jobs that want it (``acceptance: spot-check``); for all others this costs nothing. What can't be told, such as
-of a kind that makes no rows of pages, counts as it does without a look. Some results wait for a second worker's.
+Only a sample of results is checked, and only in jobs with ``acceptance: spot-check``; other jobs have no overhead. A
+result that cannot be checked, for example because its task kind extracts no rows, is accepted. Some results are also
+held back until a second worker has fetched the same page.
 """
 
 from __future__ import annotations
@@ -38,18 +39,18 @@ from swarm.urls.canonical import host_of
 from swarm.urls.scope import matches
 from swarm.wire import MAX_MANIFEST_BYTES
 
-#: The kinds whose rows are what selectors find on a page.
+#: Task kinds whose rows are extracted by selectors.
 SCRAPE: Final = "scrape"
 CRAWL: Final = "crawl-page"
-#: How much of a value a sentence shows.
+#: Maximum length of a value quoted in a message.
 SHOWN_CHARACTERS: Final = 60
-#: What a schema says of a row, in words of its own.
+#: Fields added by schema validation, whose values do not come from the page.
 VERDICT: Final = frozenset({"_reason", "_detail"})
-#: So many values of a result are looked for on its whole page.
+#: Maximum number of values to search for in a page.
 MOST_VALUES: Final = 1_000
-#: What a worker hears of a result while others are before it; it reports it again after two seconds.
+#: The response when the checker is busy. The worker reports the result again after two seconds.
 LATER: Final = Refusal(
-    RefusalCode.RATE_LIMITED, "its rows are looked up first, after those of others: report it again", 2.0
+    RefusalCode.RATE_LIMITED, "the root is busy spot-checking other results; report this one again", 2.0
 )
 
 log = structlog.get_logger()
@@ -57,11 +58,11 @@ log = structlog.get_logger()
 
 @attrs.frozen
 class Difference:
-    """How a result differs from its pages, as a clause; empty where it doesn't.
+    """A difference between a result and its pages.
 
     Args:
-        why: the clause.
-        may_be_misread: whether all that it says is on its pages, though elsewhere.
+        why: a description of the difference, or an empty string if they match.
+        may_be_misread: whether every reported value appears somewhere on the page, which suggests a parsing difference.
     """
 
     why: str = ""
@@ -69,15 +70,15 @@ class Difference:
 
 
 class SpotChecks:
-    """Looks at results.
+    """The spot checker.
 
     Args:
-        ledger: knows which tasks want it, and how a worker's results were so far.
-        store: has results and pages.
-        metrics: counts what was found.
-        fleet: knows who could fetch a page, too.
-        chance: a number from 0 to 1.
-        clock: monotonic seconds.
+        ledger: records which tasks need checks, and each worker's previous checks.
+        store: holds results and pages.
+        metrics: counts the verdicts.
+        fleet: used to find a second worker for a page.
+        chance: returns a random number between 0 and 1.
+        clock: returns monotonic time.
     """
 
     def __init__(
@@ -99,148 +100,156 @@ class SpotChecks:
         self._parser: Final = PageParser()
 
     async def aclose(self) -> None:
-        """End what parses."""
+        """Stop the parser process."""
         await self._parser.aclose()
 
     async def look(self, reported: Sequence[DoneItem | Refusal], *, worker: WorkerRef) -> list[DoneItem | Refusal]:
-        """The same results, with what was found of those that were looked at.
+        """Spot-check a sample of the results, and return all of them with any verdicts attached.
 
         Raises:
-            SwarmError: ledger or store can't be asked now.
+            SwarmError: the ledger or the store is unavailable.
         """
         tasks = [item.task for item in reported if isinstance(item, DoneItem) and item.verified]
         if not tasks or not self._ledger.has_spot_checks:
             return list(reported)
-        found_right, asked = await self._ledger.read(lambda reader: reader.to_check(worker, tasks), brief=True)
-        looked: list[DoneItem | Refusal] = []
-        began = self._clock()
+        passed, candidates = await self._ledger.read(lambda reader: reader.to_check(worker, tasks), brief=True)
+        results: list[DoneItem | Refusal] = []
+        started_at = self._clock()
         for item in reported:
-            task, chance = None if isinstance(item, Refusal) else asked.get(item.task), self._chance()
-            if isinstance(item, Refusal) or task is None or not (task.earlier or chance < share_checked(found_right)):
-                looked.append(item)
-            elif self._clock() - began > PATIENCE_S:  # the worker's other leases wait for this turn
-                looked.append(LATER)
+            task, chance = None if isinstance(item, Refusal) else candidates.get(item.task), self._chance()
+            if isinstance(item, Refusal) or task is None or not (task.earlier or chance < share_checked(passed)):
+                results.append(item)
+            elif self._clock() - started_at > PATIENCE_S:  # the worker's other leases are waiting for this poll
+                results.append(LATER)
             else:
-                is_first = not task.earlier and chance < share_fetched(found_right)
-                looked.append(await self._look(item, task, worker=worker.address, is_first=is_first))
-        return looked
+                is_first = not task.earlier and chance < share_fetched(passed)
+                results.append(await self._check_result(item, task, worker=worker.address, is_first=is_first))
+        return results
 
-    async def _look(self, item: DoneItem, task: CheckedTask, *, worker: Address, is_first: bool) -> DoneItem | Refusal:
+    async def _check_result(
+        self, item: DoneItem, task: CheckedTask, *, worker: Address, is_first: bool
+    ) -> DoneItem | Refusal:
         rows: list[Mapping[str, Any]] = []
         try:
-            difference = await self._difference(item, task, rows)
+            difference = await self._compare_result(item, task, rows)
         except ParserBusy:
             return LATER
-        found = "unclear" if difference is None else "refuted" if difference.why else "right"
-        self._metrics.count("swarm_spot_checks_total", found=found)
+        verdict = "unclear" if difference is None else "refuted" if difference.why else "right"
+        self._metrics.count("swarm_spot_checks_total", found=verdict)
         if difference is None:
             return item
         if difference.why:
-            seen = {"why": difference.why, "may_be_misread": difference.may_be_misread}
-            log.warning("result_refuted", task_id=item.task, worker=worker, result=item.cid, **seen)
-            # where it leads may be invented, too
+            details = {"why": difference.why, "may_be_misread": difference.may_be_misread}
+            log.warning("result_refuted", task_id=item.task, worker=worker, result=item.cid, **details)
+            # Drop the links, which may be fabricated too.
             return msgspec.structs.replace(
                 item, refuted=difference.why, may_be_misread=difference.may_be_misread, links=None
             )
         item = msgspec.structs.replace(item, is_right=True)
-        others = await self._others(task) if is_first or task.earlier else set()
+        others = await self._find_other_workers(task) if is_first or task.earlier else set()
         item = beside_others(item, task, rows, worker=worker, others=others, is_first=is_first)
         for address in (address for fence, address, _ in task.earlier if fence in item.alone):
             log.warning("page_differs", task_id=item.task, worker=address)
         return item
 
-    async def _others(self, task: CheckedTask) -> set[Address]:
-        """Whose workers could fetch the page, too; nobody's where a site would know the visitor."""
+    async def _find_other_workers(self, task: CheckedTask) -> set[Address]:
+        """Return the addresses of workers that could fetch the page. Tasks with a profile or session have none."""
         if task.requires.profile is not None or task.requires.session is not None:
             return set()
         now, hosts = self._ledger.now(), (EVERYWHERE, host_of(task.urls[0]))
-        found = await self._ledger.read(lambda reader: reader.quarantines(now=now), brief=True)
-        kept_off = {one.worker for one in found if one.host in hosts}
-        return self._fleet.addresses_for(task.kind, task.requires, but_not=kept_off)
+        quarantines = await self._ledger.read(lambda reader: reader.quarantines(now=now), brief=True)
+        quarantined = {quarantine.worker for quarantine in quarantines if quarantine.host in hosts}
+        return self._fleet.addresses_for(task.kind, task.requires, but_not=quarantined)
 
-    async def _difference(self, item: DoneItem, task: CheckedTask, rows: list[Mapping[str, Any]]) -> Difference | None:
-        """How the result differs from its pages; None where nobody can tell.
+    async def _compare_result(
+        self, item: DoneItem, task: CheckedTask, rows: list[Mapping[str, Any]]
+    ) -> Difference | None:
+        """Compare a result with its pages, or return None if the check is inconclusive.
 
-        What the pages give is added to ``rows``.
+        The extracted rows are appended to ``rows``.
 
         Raises:
-            ParserBusy: ask again later.
+            ParserBusy: the check should be retried later.
         """
         if task.kind not in (SCRAPE, CRAWL) or not task.spec.get("extract"):
             return None
-        is_clear = False
+        is_conclusive = False
         try:
             body = item.manifest or await self._store.read(item.cid, MAX_MANIFEST_BYTES)
             outcomes = decode_manifest(body or b"").outcomes
             for outcome in outcomes:
                 if outcome.url not in task.urls:
-                    return Difference(f"it has a page of {outcome.url}, which the task doesn't ask for")
-                difference = None if outcome.reason is not None else await self._compare(outcome, task, rows)
+                    return Difference(f"the result includes {outcome.url}, which is not a URL of the task")
+                difference = None if outcome.reason is not None else await self._compare_page(outcome, task, rows)
                 if difference is not None and difference.why:
                     return difference
-                is_clear = is_clear or difference is not None
-        except (ContentMismatch, MalformedInput):  # what is stored was damaged since
+                is_conclusive = is_conclusive or difference is not None
+        except (ContentMismatch, MalformedInput):  # the stored data was corrupted after verification
             return None
-        return Difference() if is_clear else None
+        return Difference() if is_conclusive else None
 
-    async def _compare(
-        self, outcome: UrlOutcome, task: CheckedTask, found: list[Mapping[str, Any]]
+    async def _compare_page(
+        self, outcome: UrlOutcome, task: CheckedTask, extracted: list[Mapping[str, Any]]
     ) -> Difference | None:
-        """The same of one page."""
+        """Compare one page with its reported rows, or return None if the check is inconclusive."""
         records, content_type = outcome.records, outcome.headers.get("content-type", "")
         if {ref.cid for ref in (records, outcome.body) if ref is not None} & set(outcome.taken_over):
-            return None  # of an earlier crawl, which was looked at then
+            return None  # reused from a previous crawl, which had its own checks
         if records is None and (task.kind == SCRAPE or "html" not in content_type):
-            return None if task.kind == CRAWL else Difference("it has no rows")
+            return None if task.kind == CRAWL else Difference("the result has no rows")
         if outcome.body is None:
-            return None if outcome.change == "gone" else Difference(f"the page {outcome.url} isn't stored with it")
+            return None if outcome.change == "gone" else Difference(f"the page {outcome.url} was not stored")
         page = await self._store.read(outcome.body.cid, MAX_CONTENT_BYTES)
         if page is None:
             return None
         final_url, spec = outcome.final_url or outcome.url, task.spec
         if (globs := tuple(spec.get("extract_from", ()))) and records is None and not matches(final_url, globs):
             return None
-        how = {"charset": charset_of(content_type), "content_type": content_type or None}
-        asked: dict[str, Any] = {
-            **how,
+        decoding = {"charset": charset_of(content_type), "content_type": content_type or None}
+        request: dict[str, Any] = {
+            **decoding,
             "selectors": spec["extract"],
             "base_url": final_url,
             "each": spec.get("each"),
             **({"schema": spec["schema"]} if spec.get("schema") is not None else {}),
             **({"links": {"url": final_url, "is_sitemap": spec.get("is_sitemap", False)}} if records is None else {}),
         }
-        answer = await self._parser.parse(asked, page)
-        if answer is None or "error" in answer[0]:
+        response = await self._parser.parse(request, page)
+        if response is None or "error" in response[0]:
             return None
-        said, lines = answer
-        rows = rows_of(lines[: len(lines) - said["links_bytes"]])
-        if task.kind == CRAWL and (not said["found"] or not set(spec.get("require", ())) <= set(said["found"])):
+        header, lines = response
+        rows = rows_of(lines[: len(lines) - header["links_bytes"]])
+        if task.kind == CRAWL and (not header["found"] or not set(spec.get("require", ())) <= set(header["found"])):
             rows = []
         if records is None:
-            is_list = spec.get("is_sitemap") or not orjson.loads(lines[len(lines) - said["links_bytes"] :]).get("names")
-            return Difference(difference_of([], [] if is_list else rows), may_be_misread=True)
-        found += rows
+            is_link_list = spec.get("is_sitemap") or not orjson.loads(lines[len(lines) - header["links_bytes"] :]).get(
+                "names"
+            )
+            return Difference(difference_of([], [] if is_link_list else rows), may_be_misread=True)
+        extracted += rows
         stored = await self._store.read(records.cid, MAX_CONTENT_BYTES)
         if stored is None:
             return None
         try:
-            said_rows = rows_of(stored)
+            reported = rows_of(stored)
         except ValueError:
-            return Difference("its rows aren't JSON objects, one a line")
-        why = difference_of(said_rows, rows)
-        return Difference(why, may_be_misread=bool(why) and await self._has(page, how, strange(said_rows, rows)))
+            return Difference("the rows are not JSON objects, one per line")
+        message = difference_of(reported, rows)
+        return Difference(
+            message, may_be_misread=bool(message) and await self._page_contains(page, decoding, strange(reported, rows))
+        )
 
-    async def _has(self, page: bytes, how: Mapping[str, str | None], values: Sequence[str]) -> bool:
-        """Whether a page has these values anywhere."""
-        answer = await self._parser.parse({**how, "values": values}, page)
-        return answer is None or answer[0].get("mentions", True)
+    async def _page_contains(self, page: bytes, decoding: Mapping[str, str | None], values: Sequence[str]) -> bool:
+        """Return whether the values appear anywhere in the page."""
+        response = await self._parser.parse({**decoding, "values": values}, page)
+        return response is None or response[0].get("mentions", True)
 
 
 def rows_of(lines: bytes) -> list[dict[str, Any]]:
-    """The rows of a page.
+    """Parse rows from JSON Lines.
 
     Raises:
-        ValueError: they aren't JSON objects, one a line.
+        ValueError: a line is not a JSON object.
     """
     rows = [orjson.loads(line) for line in lines.splitlines()]
     if not all(isinstance(row, dict) for row in rows):
@@ -257,54 +266,56 @@ def beside_others(
     others: Set[Address],
     is_first: bool,
 ) -> DoneItem:
-    """A result beside those of the workers that fetched the page before; it waits where one more has to.
+    """Compare a result with other workers' results for the same task, and hold it back if another is needed.
 
     Args:
-        item: the result, which is what its page says.
-        task: what it is of.
-        rows: what it gives.
-        worker: whose it is.
-        others: whose workers could fetch the page.
-        is_first: a second worker is to fetch it, whatever it says.
+        item: a result that matches its stored page.
+        task: the result's task.
+        rows: the result's rows.
+        worker: the worker that reported it.
+        others: the workers that could fetch the page.
+        is_first: whether this is a first result that was selected for a second fetch.
     """
-    before = {address for _, address, _ in task.earlier}
-    view = view_of(rows)
-    if worker in before or not item.has_news:  # nobody else came, or there is nothing to compare
+    previous_workers = {address for _, address, _ in task.earlier}
+    digests = view_of(rows)
+    if worker in previous_workers or not item.has_news:  # no second worker took it, or there is nothing to compare
         return item
-    if item.accepted and task.on_channels:  # a voucher has paid for it: a second worker's would be paid, too
+    if item.accepted and task.on_channels:  # already paid by voucher; a second fetch would be paid again
         return item
-    compared = compare(view, [seen for _, _, seen in task.earlier])
-    if (compared.is_open or (is_first and view)) and others - before - {worker}:
-        return msgspec.structs.replace(item, waits=view, links=None)
-    agreed, alone = ([task.earlier[place][0] for place in places] for places in (compared.agreed, compared.alone))
+    comparison = compare(digests, [previous for _, _, previous in task.earlier])
+    if (comparison.is_open or (is_first and digests)) and others - previous_workers - {worker}:
+        return msgspec.structs.replace(item, waits=digests, links=None)
+    agreed, alone = ([task.earlier[index][0] for index in indexes] for indexes in (comparison.agreed, comparison.alone))
     return msgspec.structs.replace(item, agreed=tuple(agreed), alone=tuple(alone))
 
 
 def view_of(rows: Sequence[Mapping[str, Any]]) -> dict[str, str]:
-    """What each field gave in all rows, as a digest."""
+    """Return a digest of each field's values across all rows."""
     fields = dict.fromkeys(name for row in rows for name, value in row.items() if value not in (None, "", []))
-    given = {name: orjson.dumps([row.get(name) for row in rows], option=orjson.OPT_SORT_KEYS) for name in fields}
-    return {name: hashlib.blake2b(values, digest_size=8).hexdigest() for name, values in given.items()}
+    columns = {name: orjson.dumps([row.get(name) for row in rows], option=orjson.OPT_SORT_KEYS) for name in fields}
+    return {name: hashlib.blake2b(values, digest_size=8).hexdigest() for name, values in columns.items()}
 
 
 def difference_of(said: Sequence[Mapping[str, Any]], found: Sequence[Mapping[str, Any]]) -> str:
-    """The first difference between the rows of a result and those of its page, as a clause; empty without one."""
+    """Describe the first difference between reported and extracted rows, or return an empty string."""
     if len(said) != len(found):
-        return f"it has {len(said)} rows where its page has {len(found)}"
-    for one, other in zip(said, found, strict=True):
-        for name in dict.fromkeys((*other, *one)):
-            if one.get(name) != other.get(name):
-                return f"{name} is {_shown(one.get(name))} where its page says {_shown(other.get(name))}"
+        return f"the result has {len(said)} rows but the page has {len(found)}"
+    for actual, expected in zip(said, found, strict=True):
+        for name in dict.fromkeys((*expected, *actual)):
+            if actual.get(name) != expected.get(name):
+                return (
+                    f"{name} is {_format_value(actual.get(name))} but the page has {_format_value(expected.get(name))}"
+                )
     return ""
 
 
 def strange(said: Sequence[Mapping[str, Any]], found: Sequence[Mapping[str, Any]]) -> list[str]:
-    """What the rows of a result say and those of its page don't."""
+    """Return the reported values that do not occur in the extracted rows."""
     known = {value for row in found for value in leaves(row)}
     values = (value for row in said for name in row.keys() - VERDICT for value in leaves(row[name]))
     return list(islice((value for value in values if value not in known), MOST_VALUES))
 
 
-def _shown(value: Any) -> str:
+def _format_value(value: Any) -> str:
     text = orjson.dumps(value).decode()
     return text if len(text) <= SHOWN_CHARACTERS else f"{text[:SHOWN_CHARACTERS]}…"

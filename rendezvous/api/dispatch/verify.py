@@ -1,7 +1,7 @@
-"""May this result be recorded? The root must be able to read the manifest and all that it names (DESIGN §10).
+"""Verification of reported results before they reach the ledger.
 
-A completion that passes here names this task and this worker, and every content in it is complete in the root's store.
-Whether the lease still holds is the ledger's question, not this one's.
+A result passes if its manifest names the right task and worker, and all content that it references is complete in the
+root's store. The ledger checks separately that the lease is still valid.
 """
 
 from __future__ import annotations
@@ -22,168 +22,176 @@ from swarm.protocol.poll import Done
 from swarm.protocol.receipts import completion_fault
 from swarm.wire import MAX_MANIFEST_BYTES, Completion
 
-#: How many missing blocks a refusal names.
+#: Maximum number of missing blocks listed in an error.
 SHOWN_MISSING = 10
 
-#: A manifest, and how long its bytes are.
-_Read = tuple[Manifest, int]
+#: A manifest and its encoded size in bytes.
+_ParsedManifest = tuple[Manifest, int]
 
 
 async def verify_all(
     reported: Sequence[Done], *, worker: WorkerRef, payout: Address, network_id: str, store: RootStore, ledger: Ledger
 ) -> list[DoneItem | Refusal]:
-    """Check reported results, in their order, each lease once.
+    """Verify reported results, preserving their order. Each lease is verified at most once.
 
-    What single blocks hold, as nearly all pages are, is looked for at once for all of them. Anything else can cost the
-    root a walk over many blocks; nobody makes it walk for a lease it doesn't have. Those go to the ledger unverified,
-    which refuses them, or answers a repeated one as before.
+    Nearly all pages fit in a single block, and these are looked up in one batch. Other content may require walking many
+    blocks, so it is checked only if the worker holds the lease. Otherwise the result is passed on unverified, and the
+    ledger either rejects it or recognizes it as a retry.
 
     Raises:
-        SwarmError: ledger or store can't be asked now.
+        SwarmError: the ledger or the store is unavailable.
     """
     if not reported:
         return []
     leases = [LeaseRef(done.task, done.fence) for done in reported]
-    inline = [None if done.manifest is None else _read(done.cid, done.manifest) for done in reported]
-    whole = await _whole(inline, store)
-    costly = [lease for lease, is_whole in zip(leases, whole, strict=True) if not is_whole]
+    inline = [None if done.manifest is None else _parse_inline(done.cid, done.manifest) for done in reported]
+    resolved = await _check_fast_path(inline, store)
+    costly = [lease for lease, is_resolved in zip(leases, resolved, strict=True) if not is_resolved]
     held = await ledger.read(lambda reader: reader.may_end(worker, costly), brief=True) if costly else frozenset()
     allowed = {*held, *(set(leases) - set(costly))}
 
-    async def look(done: Done, read: _Read | Refusal | None) -> DoneItem | Refusal:
-        """Read what has to be read; the results of one turn side by side."""
+    async def verify_stored(done: Done, parsed: _ParsedManifest | Refusal | None) -> DoneItem | Refusal:
         try:
-            manifest = read if read is not None else await _read_stored(done.cid, store)
+            manifest = parsed if parsed is not None else await _read_stored(done.cid, store)
             if isinstance(manifest, Refusal):
                 return manifest
-            fit = item(done, manifest)
-            return fit if isinstance(fit, Refusal) else await _missing(manifest[0], store) or fit
-        except SwarmError as fault:
-            refusal = refusal_of(fault)
+            result = to_item(done, manifest)
+            return result if isinstance(result, Refusal) else await _check_missing(manifest[0], store) or result
+        except SwarmError as exc:
+            refusal = refusal_of(exc)
             if refusal is None:
                 raise
             return refusal
 
-    def item(done: Done, read: _Read | Refusal) -> DoneItem | Refusal:
-        return read if isinstance(read, Refusal) else _item(done, *read, ref=worker, payout=payout, network=network_id)
+    def to_item(done: Done, parsed: _ParsedManifest | Refusal) -> DoneItem | Refusal:
+        return (
+            parsed
+            if isinstance(parsed, Refusal)
+            else _build_item(done, *parsed, ref=worker, payout=payout, network=network_id)
+        )
 
     checked: list[DoneItem | Refusal | None] = []
-    looks: list[Awaitable[DoneItem | Refusal]] = []
-    for done, lease, read, is_whole in zip(reported, leases, inline, whole, strict=True):
+    pending: list[Awaitable[DoneItem | Refusal]] = []
+    for done, lease, parsed, is_resolved in zip(reported, leases, inline, resolved, strict=True):
         if lease not in allowed:
             unverified = DoneItem(task=done.task, fence=done.fence, cid=done.cid, size_bytes=0, verified=False)
             checked.append(unverified)
             continue
         allowed.remove(lease)
-        if read is not None and is_whole:
-            checked.append(item(done, read))
+        if parsed is not None and is_resolved:
+            checked.append(to_item(done, parsed))
         else:
             checked.append(None)
-            looks.append(look(done, read))
-    seen = iter(await asyncio.gather(*looks)) if looks else iter(())
-    return [one if one is not None else next(seen) for one in checked]
+            pending.append(verify_stored(done, parsed))
+    verified = iter(await asyncio.gather(*pending)) if pending else iter(())
+    return [item if item is not None else next(verified) for item in checked]
 
 
 async def read_manifests(stored: Mapping[Cid, bytes], store: RootStore) -> dict[Cid, tuple[Manifest, bool]]:
-    """Those of these blocks that are manifests, and whether all that each names can be read.
+    """Parse the blocks that are manifests. Return each with a flag for whether its content is complete.
 
     Raises:
-        IpfsUnreachable: the store can't be asked now.
+        IpfsUnreachable: the store is unavailable.
     """
-    found = {cid: read for cid, body in stored.items() if not isinstance(read := _read(cid, body), Refusal)}
-    whole = await _whole([*found.values()], store)
+    manifests = {
+        cid: parsed for cid, body in stored.items() if not isinstance(parsed := _parse_inline(cid, body), Refusal)
+    }
+    resolved = await _check_fast_path([*manifests.values()], store)
     return {
-        cid: (manifest, is_whole or await _missing(manifest, store) is None)
-        for (cid, (manifest, _)), is_whole in zip(found.items(), whole, strict=True)
+        cid: (manifest, is_resolved or await _check_missing(manifest, store) is None)
+        for (cid, (manifest, _)), is_resolved in zip(manifests.items(), resolved, strict=True)
     }
 
 
-def _read(cid: Cid, body: bytes) -> _Read | Refusal:
+def _parse_inline(cid: Cid, body: bytes) -> _ParsedManifest | Refusal:
     """Check a manifest against its CID, and parse it."""
     try:
         verify_block(cid, body)
         return decode_manifest(body), len(body)
-    except ContentMismatch as fault:
-        return _not_as_promised(fault)
-    except MalformedInput as fault:
-        return Refusal(RefusalCode.RESULT_UNREADABLE, f"{cid} isn't a manifest: {fault}")
+    except ContentMismatch as exc:
+        return _cid_mismatch(exc)
+    except MalformedInput as exc:
+        return Refusal(RefusalCode.RESULT_UNREADABLE, f"{cid} is not a valid manifest: {exc}")
 
 
-async def _read_stored(cid: Cid, store: RootStore) -> _Read | Refusal:
+async def _read_stored(cid: Cid, store: RootStore) -> _ParsedManifest | Refusal:
     try:
         body = await store.read(cid, MAX_MANIFEST_BYTES)
-    except (ContentMismatch, MalformedInput) as fault:
-        return _not_as_promised(fault)
+    except (ContentMismatch, MalformedInput) as exc:
+        return _cid_mismatch(exc)
     if body is None:
         return Refusal(
             RefusalCode.RESULT_UNREADABLE,
-            f"the root can't read the manifest {cid}; upload it, then complete",
+            f"the manifest {cid} is not in the root's store; upload it before completing the task",
             details={"missing": [cid]},
         )
     try:
         return decode_manifest(body), len(body)
-    except MalformedInput as fault:
-        return Refusal(RefusalCode.RESULT_UNREADABLE, f"{cid} isn't a manifest: {fault}")
+    except MalformedInput as exc:
+        return Refusal(RefusalCode.RESULT_UNREADABLE, f"{cid} is not a valid manifest: {exc}")
 
 
-def _not_as_promised(fault: SwarmError) -> Refusal:
-    return Refusal(RefusalCode.RESULT_UNREADABLE, f"the manifest isn't what its CID promises: {fault}")
+def _cid_mismatch(exc: SwarmError) -> Refusal:
+    return Refusal(RefusalCode.RESULT_UNREADABLE, f"the manifest does not match its CID: {exc}")
 
 
-async def _whole(inline: Sequence[_Read | Refusal | None], store: RootStore) -> list[bool]:
-    """Which of these results need no further look: refused already, or all that they name is here in single blocks.
+async def _check_fast_path(inline: Sequence[_ParsedManifest | Refusal | None], store: RootStore) -> list[bool]:
+    """Flag the results that need no further reads: those already rejected or fully stored as single blocks.
 
     Raises:
-        IpfsUnreachable: the store can't be asked now.
+        IpfsUnreachable: the store is unavailable.
     """
-    named = [None if read is None else () if isinstance(read, Refusal) else _single(read[0]) for read in inline]
-    contents = {content for each in named for content in each or ()}
+    referenced = [
+        None if parsed is None else () if isinstance(parsed, Refusal) else _single_block_contents(parsed[0])
+        for parsed in inline
+    ]
+    contents = {content for blocks in referenced for content in blocks or ()}
     try:
         missing = {*(await store.missing(contents) if contents else ())}
-    except (ContentMismatch, MalformedInput):  # of one of them; which one it is shows when each is looked at
-        return [each == () for each in named]
-    return [each is not None and not any(cid in missing for cid, _ in each) for each in named]
+    except (ContentMismatch, MalformedInput):  # checking the results one by one will find the corrupt one
+        return [blocks == () for blocks in referenced]
+    return [blocks is not None and not any(cid in missing for cid, _ in blocks) for blocks in referenced]
 
 
-def _single(manifest: Manifest) -> Sequence[Content] | None:
-    """What a manifest names, where each of it is one block that has no others below it."""
-    named = _contents(manifest)
-    return named if all(is_raw(cid) for cid, _ in named) else None
+def _single_block_contents(manifest: Manifest) -> Sequence[Content] | None:
+    """Return a manifest's content if every item is a single raw block, otherwise None."""
+    contents = _list_contents(manifest)
+    return contents if all(is_raw(cid) for cid, _ in contents) else None
 
 
-def _contents(manifest: Manifest) -> Sequence[Content]:
+def _list_contents(manifest: Manifest) -> Sequence[Content]:
     return tuple((ref.cid, ref.size_bytes) for ref in manifest.named())
 
 
-async def _missing(manifest: Manifest, store: RootStore) -> Refusal | None:
-    """Refuse a manifest while blocks that it names aren't in the store.
+async def _check_missing(manifest: Manifest, store: RootStore) -> Refusal | None:
+    """Reject a manifest that references blocks missing from the store.
 
     Raises:
-        IpfsUnreachable: the store can't be asked now.
+        IpfsUnreachable: the store is unavailable.
     """
     try:
-        missing = await store.missing(_contents(manifest))
-    except (ContentMismatch, MalformedInput) as fault:
-        return Refusal(RefusalCode.RESULT_UNREADABLE, f"a content that the manifest names is damaged: {fault}")
+        missing = await store.missing(_list_contents(manifest))
+    except (ContentMismatch, MalformedInput) as exc:
+        return Refusal(RefusalCode.RESULT_UNREADABLE, f"the manifest references corrupt content: {exc}")
     if not missing:
         return None
     return Refusal(
         RefusalCode.RESULT_UNREADABLE,
-        f"{len(missing)} blocks that the manifest names aren't here; upload them, then complete",
+        f"{len(missing)} blocks referenced by the manifest are missing; upload them before completing the task",
         details={"missing": missing[:SHOWN_MISSING]},
     )
 
 
-def _item(
+def _build_item(
     done: Done, manifest: Manifest, length_bytes: int, *, ref: WorkerRef, payout: Address, network: str
 ) -> DoneItem | Refusal:
-    """What the ledger is told of a result that can be read, if it is this task's and this worker's."""
+    """Build the ledger item for a result, after checking its task, worker and signature."""
     if manifest.task != done.task or manifest.worker != ref.address:
         return Refusal(
             RefusalCode.RESULT_MISMATCH,
-            f"the manifest is of task {manifest.task} by {manifest.worker}, not of {done.task} by {ref.address}",
+            f"the manifest is for task {manifest.task} by {manifest.worker}; expected {done.task} by {ref.address}",
         )
-    signed = _signed(done, ref.address, payout, network)
+    signed = _verify_proof(done, ref.address, payout, network)
     if isinstance(signed, Refusal):
         return signed
     return DoneItem(
@@ -201,11 +209,11 @@ def _item(
     )
 
 
-def _signed(done: Done, worker: Address, payout: Address, network_id: str) -> SignedCompletion | Refusal | None:
+def _verify_proof(done: Done, worker: Address, payout: Address, network_id: str) -> SignedCompletion | Refusal | None:
     if done.proof is None:
         return None
     generation, signature = done.proof.generation, done.proof.signature
-    fault = completion_fault(
+    error = completion_fault(
         Completion(
             network=network_id,
             task=done.task,
@@ -217,6 +225,6 @@ def _signed(done: Done, worker: Address, payout: Address, network_id: str) -> Si
             signature=signature,
         )
     )
-    if fault is not None:
-        return Refusal(RefusalCode.SIGNATURE_INVALID, f"{fault}; or report it without a signature")
+    if error is not None:
+        return Refusal(RefusalCode.SIGNATURE_INVALID, f"{error}; fix the signature or omit it")
     return SignedCompletion(generation=generation, payout=payout, signature=signature)

@@ -1,8 +1,8 @@
-"""What a worker's turn brings of vouchers: what it earned on its channel since the one that it says it has.
+"""Payment vouchers, delivered to workers in poll responses.
 
-Signed from the ledger's rows alone, and never above what is locked on the chain; each lists every task since the
-worker's last one, so that a lost answer is no gap. Whoever has no channel costs a look into a set, and an unpaid swarm
-nothing.
+A voucher is derived only from the ledger and never exceeds the funds locked on chain. It lists every task since the
+last voucher that the worker acknowledged, so a lost response leaves no gap. A worker without a channel costs one set
+lookup, and an unpaid swarm has no overhead.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ log = structlog.get_logger()
 
 
 class Vouchers:
-    """Signs vouchers.
+    """The voucher issuer.
 
     Args:
-        ledger: what is owed to whom.
-        signer: the key that pays.
-        ethereum: where it pays from.
-        payees: who has earned anything so far.
+        ledger: records the amounts owed.
+        signer: the payer's key.
+        ethereum: the chain and escrow contract.
+        payees: the addresses that already have earnings.
     """
 
     def __init__(
@@ -48,13 +48,13 @@ class Vouchers:
     async def since(
         self, payee: Address, seen: Mapping[Address, str], *, earned: bool, news: bool
     ) -> tuple[SignedVoucher, ...]:
-        """What a worker is to get now.
+        """Return the vouchers that a worker has not received yet.
 
         Args:
-            payee: who is paid for its work.
-            seen: the amount of the last voucher that it has, by payer.
-            earned: whether this turn brought something that is paid for by a voucher.
-            news: whether it has just come: another root may have been where it earned.
+            payee: the worker's payout address.
+            seen: the amount of the worker's latest voucher from each payer.
+            earned: whether this poll completed a task that is paid by voucher.
+            news: whether the worker has just connected, and so may have earnings from another root.
         """
         if earned:
             self._payees.add(payee)
@@ -65,21 +65,21 @@ class Vouchers:
         try:
             page = await read_money(self._ledger, MoneyReader.vouchers_since, payer, payee, since_wei=since_wei)
             known = page is not None or await self._is_known(payee)
-        except LedgerUnavailable as fault:
-            log.warning("vouchers_wait", payee=payee, reason=str(fault))
-            return ()  # the turn is done; they come with a later one
+        except LedgerUnavailable as exc:
+            log.warning("vouchers_wait", payee=payee, reason=str(exc))
+            return ()  # the poll is already committed; a later one delivers the vouchers
         if known:
             self._payees.add(payee)
         return () if page is None else (self._sign(payee, page),)
 
     async def adopt(self, payee: Address, signed: SignedVoucher) -> None:
-        """Take in a voucher that a worker shows: where it is above what the ledger knows, that was restored.
+        """Record a worker's voucher if it exceeds the ledger's balance, as can happen after a restore.
 
         Raises:
-            LedgerUnavailable: the worker says its turn again.
+            LedgerUnavailable: the worker should retry its poll.
         """
-        place = Escrow(chain_id=signed.chain_id, address=signed.contract)
-        if (place, signed.payer, signed.payee) != (self._escrow, self._signer.address, payee):
+        escrow = Escrow(chain_id=signed.chain_id, address=signed.contract)
+        if (escrow, signed.payer, signed.payee) != (self._escrow, self._signer.address, payee):
             return
         channel = await read_money(self._ledger, MoneyReader.channel, self._signer.address, payee)
         cumulative_wei = int(signed.cumulative_wei)
@@ -122,8 +122,8 @@ class Vouchers:
             since_wei=str(page.since_wei),
             tasks=tuple(
                 VoucherTask(
-                    task=each.task, generation=each.generation, result=each.result, reward_wei=str(each.reward_wei)
+                    task=entry.task, generation=entry.generation, result=entry.result, reward_wei=str(entry.reward_wei)
                 )
-                for each in page.tasks
+                for entry in page.tasks
             ),
         )

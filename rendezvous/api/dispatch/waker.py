@@ -1,10 +1,10 @@
-"""Gets idle workers to work as soon as there is some: the one way, whatever it is that made a task available.
+"""Wake-ups for idle workers, whatever made a task available.
 
-Workers ask for tasks, so they are woken over their sessions (``Waker``): as many as there are new tasks, each told
-which to ask for; and when a host's pace lets go, as many as it opens lanes. Whom no session reaches hears the same by
-gossip a moment later (``rendezvous.announce``). With ``--mode assign`` nobody asks: ``Assigner`` pushes the tasks.
+Normally workers claim tasks, and ``Waker`` wakes them over their sessions: one per new task, with the tasks to claim,
+and one per host queue that its rate limit reopens. Workers without a session are notified by gossip shortly afterwards
+(``rendezvous.announce``). With ``--mode assign``, ``Assigner`` pushes tasks instead.
 
-A nudge or push that is lost costs nothing but time: what a worker's next turn doesn't hold is granted to it again.
+A lost wake-up or push only causes a delay: a grant missing from the worker's next poll is sent again.
 """
 
 from __future__ import annotations
@@ -33,26 +33,26 @@ from swarm.wire import encode
 
 log = structlog.get_logger()
 
-#: What comes within this is looked at together, seconds.
+#: Minimum interval between rounds. Wake-ups within it are batched.
 ROUND_S: Final = 0.02
-#: After the ledger couldn't be had, seconds.
+#: Delay after a ledger error.
 RETRY_S: Final = 1.0
-#: Longest sleep while a host's pace keeps something closed: a nearer opening may have come since, seconds.
+#: Maximum sleep while hosts are rate-limited, in case another host queue becomes due sooner.
 LOOK_S: Final = 1.0
-#: Workers woken a round where hosts opened: one turn takes as many tasks as the worker has slots.
+#: Workers woken per round for reopened hosts. A few suffice, since one poll can fill all of a worker's slots.
 NUDGES_A_ROUND: Final = 4
 
 
 class Waker:
-    """Wakes idle workers, so that they ask.
+    """The service that wakes idle workers so that they poll.
 
     Args:
-        ledger: knows when lanes open.
-        fleet: knows who is idle.
-        rng: who of them is woken.
+        ledger: reports when host queues reopen.
+        fleet: tracks idle workers.
+        rng: chooses the workers to wake.
     """
 
-    #: Whether tasks are pushed, so that nobody has to ask.
+    #: True if tasks are pushed to workers instead of claimed by them.
     pushes: ClassVar[bool] = False
 
     def __init__(self, ledger: Ledger, fleet: Fleet, metrics: Metrics, *, rng: random.Random) -> None:
@@ -63,67 +63,67 @@ class Waker:
         self._woken = asyncio.Event()
 
     def ready(self, events: Sequence[LedgerEvent]) -> None:
-        """These tasks can be had now: wake as many idle workers as there are tasks."""
+        """Wake up to one idle worker for each task that became ready."""
         groups: dict[tuple[str, bytes], list[LedgerEvent]] = defaultdict(list)
         for event in events:
             groups[event.kind, encode(event.requires)].append(event)
         for group in groups.values():
             idle = self._fleet.idle(group[0].kind, group[0].requires)
             woken = idle if len(idle) <= len(group) else self._rng.sample(idle, len(group))
-            for number, worker in enumerate(woken):
-                tasks = tuple(event.task for event in group[number :: len(woken)][: worker.free])
-                if len(idle) >= max(len(group), ASKERS_AT_ONCE):  # else whoever has a free slot may as well begin
+            for index, worker in enumerate(woken):
+                tasks = tuple(event.task for event in group[index :: len(woken)][: worker.free])
+                if len(idle) >= max(len(group), ASKERS_AT_ONCE):  # otherwise any free worker may take them
                     self._fleet.reserve(worker, tasks)
-                self._nudge(worker, tasks)
+                self._wake(worker, tasks)
 
     def wake_all(self) -> None:
-        """Wake every idle worker: something opened that no event tells of."""
+        """Wake every idle worker, after a change that produces no task event."""
         for worker in self._fleet.idle():
-            self._nudge(worker)
+            self._wake(worker)
 
     def look(self) -> None:
-        """A worker has free slots: look when there is something for it."""
+        """Schedule a round, typically because a worker has free slots."""
         self._woken.set()
 
     async def run(self) -> None:
-        """Look after those who wait, until cancelled."""
-        again_in_s: float | None = None
+        """Run rounds until cancelled."""
+        delay_s: float | None = None
         while True:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(again_in_s):
+                async with asyncio.timeout(delay_s):
                     await self._woken.wait()
             self._woken.clear()
             try:
-                again_in_s = await self.round()
-            except SwarmError as fault:
-                log.warning("waker_waits", error=str(fault))
-                again_in_s = RETRY_S
+                delay_s = await self.round()
+            except SwarmError as exc:
+                log.warning("waker_waits", error=str(exc))
+                delay_s = RETRY_S
             await asyncio.sleep(ROUND_S)
 
     async def round(self) -> float | None:
-        """Wake the hungry where hosts may be asked again.
+        """Wake waiting workers if any host queues have reopened.
 
         Returns:
-            When to look again although nothing woke it, seconds; None where nothing can open by itself.
+            The delay until the next round in seconds, or None to wait until one is requested.
         """
         if not self._fleet.has_hungry():
             return None
-        asked_at = self._fleet.heard_at
-        opens_in_s, opened = await self._openings()
+        started_at = self._fleet.heard_at
+        opens_in_s, opened = await self._read_openings()
         if not opened:
             return opens_in_s
-        # Who has taken a turn meanwhile may have got what was open; it looks again itself.
-        hungry = self._fleet.hungry(since=asked_at)
-        for worker in self._rng.sample(hungry, min(opened, len(hungry), NUDGES_A_ROUND)):
-            self._nudge(worker)
+        # Skip workers that polled during the read. They may have taken the tasks, and a poll triggers its own round.
+        waiting = self._fleet.hungry(since=started_at)
+        for worker in self._rng.sample(waiting, min(opened, len(waiting), NUDGES_A_ROUND)):
+            self._wake(worker)
         return ROUND_S
 
-    async def _openings(self) -> tuple[float | None, int]:
-        """In how long the next lane opens, at most ``LOOK_S``, and how many have."""
+    async def _read_openings(self) -> tuple[float | None, int]:
+        """Return the delay until the next host queue opens (at most ``LOOK_S``) and the number already open."""
         opens_at, opened = await self._ledger.read(lambda reader: reader.openings(self._ledger.now()))
         return None if opens_at is None else min(LOOK_S, max(0.0, opens_at - self._ledger.now())), opened
 
-    def _nudge(self, worker: Worker, tasks: tuple[TaskId, ...] = ()) -> None:
+    def _wake(self, worker: Worker, tasks: tuple[TaskId, ...] = ()) -> None:
         if worker.session is not None:
             worker.nudged = True
             worker.session.nudge(tasks)
@@ -131,14 +131,14 @@ class Waker:
 
 
 class Assigner(Waker):
-    """Assigns ready tasks to whoever has least to do, all that fits in one operation of the ledger.
+    """The service that pushes ready tasks to the least loaded workers, in one ledger operation per round.
 
-    The ledger alone knows who holds how much. Workers without a session ask by their turns as ever.
+    Only the ledger knows each worker's load. Workers without a session still claim tasks by polling.
 
     Args:
-        store: has what earlier crawls stored.
-        rules_of: the rules of robots.txt for a URL, where they are at hand.
-        clock: monotonic seconds, the fleet's.
+        store: holds the results of previous crawls.
+        rules_of: returns the cached robots.txt rules for a URL, if any.
+        clock: the fleet's monotonic clock.
     """
 
     pushes = True
@@ -156,27 +156,27 @@ class Assigner(Waker):
     ) -> None:
         super().__init__(ledger, fleet, metrics, rng=rng)
         self._store = store
-        self._rules_of = rules_of
+        self._get_robots_rules = rules_of
         self._clock = clock
 
     def ready(self, events: Sequence[LedgerEvent]) -> None:
-        """Assign soon."""
+        """Schedule an assignment round."""
         del events
         self.look()
 
     def wake_all(self) -> None:
-        """Assign soon."""
+        """Schedule an assignment round."""
         self.look()
 
     async def round(self) -> float | None:
-        """Assign what fits now; returns as ``Waker.round`` does."""
+        """Assign ready tasks to free slots, and return the delay until the next round."""
         free = {worker.ref: worker for worker in sorted(self._fleet.idle(), key=lambda worker: worker.pushed_at)}
         if not free:
             return None
-        # Before the ledger's own "now", so that a lease that is counted from here ends no later at the worker.
-        asked_at = self._clock()
-        known = {
-            ref: (worker.boot, worker.turn_n, asked_at - (worker.last_turn or 0.0)) for ref, worker in free.items()
+        # Read the clock before the ledger does, so that a lease never expires later on the worker than in the ledger.
+        started_at = self._clock()
+        last_polls = {
+            ref: (worker.boot, worker.turn_n, started_at - (worker.last_turn or 0.0)) for ref, worker in free.items()
         }
         assigned = await self._ledger.call(
             Assign(
@@ -188,14 +188,16 @@ class Assigner(Waker):
                 )
             )
         )
-        every = [grant for one in assigned for grant in one.granted]
-        granted = iter(await with_earlier(every, store=self._store, ledger=self._ledger))
-        for one in assigned:
-            self._push(free[one.worker], [*islice(granted, len(one.granted))], *known[one.worker])
-        opens_in_s, _ = await self._openings()
+        all_grants = [grant for assignment in assigned for grant in assignment.granted]
+        granted = iter(await with_earlier(all_grants, store=self._store, ledger=self._ledger))
+        for assignment in assigned:
+            self._push(
+                free[assignment.worker], [*islice(granted, len(assignment.granted))], *last_polls[assignment.worker]
+            )
+        opens_in_s, _ = await self._read_openings()
         if opens_in_s is not None:
             return opens_in_s
-        # What else keeps ready tasks back (the pace of the whole swarm, others' turns at a host) opens untold.
+        # Other limits, such as the swarm-wide rate or a busy host, clear without an event, so check periodically.
         counts = await self._ledger.read(lambda reader: reader.counts())
         return LOOK_S if counts[Status.PENDING] else None
 
@@ -210,6 +212,6 @@ class Assigner(Waker):
                     boot=boot,
                     n=n,
                     after_s=max(0.0, after_s),
-                    grants=tuple(grant_of(grant, self._rules_of(grant.task.urls[0])) for grant in granted),
+                    grants=tuple(grant_of(grant, self._get_robots_rules(grant.task.urls[0])) for grant in granted),
                 )
             )

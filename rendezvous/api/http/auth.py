@@ -1,7 +1,7 @@
-"""Who calls? An API key is looked up by its hash; the answer is kept for a few seconds.
+"""API key authentication.
 
-The ledger holds hashes only: a stolen database opens no door. A key revoked elsewhere (another root, the command
-line) stops working within ``CACHE_S``; one revoked here, at once.
+The ledger stores only hashes, so a stolen database reveals no keys. Lookups are cached: a key revoked through this root
+stops working immediately, and one revoked through another root or the command line within ``CACHE_S``.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from rendezvous.ledger.ledger import Ledger
     from rendezvous.ledger.reader import KeyRow
 
-#: How long a look-up is cached, seconds: the longest a revoked key goes on working.
+#: Cache lifetime of a lookup, and so the longest that a revoked key keeps working.
 CACHE_S: Final = 5.0
 MAX_CACHED: Final = 10_000
 MAX_KEY_CHARS: Final = 128
@@ -29,17 +29,17 @@ _PREFIX: Final = {Role.WORKER: "swk_", Role.REQUESTER: "srq_", Role.OPERATOR: "s
 
 
 def new_key(role: Role) -> str:
-    """A fresh API key of 256 bits; the prefix says what it is, to readers and to secret scanners."""
+    """Generate a 256-bit API key. Its prefix identifies the role to people and secret scanners."""
     return _PREFIX[role] + secrets.token_urlsafe(32)
 
 
 def digest_of(secret: str) -> bytes:
-    """What the ledger stores of a key or an invite. They are random, so a plain hash is enough."""
+    """Hash an API key or invite for storage. Both are random, so a plain hash is sufficient."""
     return hashlib.sha256(secret.encode()).digest()
 
 
 def bearer(header: str | None) -> str | None:
-    """The key in an ``Authorization`` header, or None."""
+    """Return the bearer token of an ``Authorization`` header, or None."""
     if header is None:
         return None
     scheme, _, key = header.partition(" ")
@@ -50,65 +50,65 @@ def bearer(header: str | None) -> str | None:
 
 
 @attrs.define
-class _Known:
+class _CacheEntry:
     caller: Caller | Refusal
-    until: float
+    expires_at: float
 
 
 class Keys:
-    """API keys as the door knows them.
+    """Cached API key lookups.
 
     Args:
-        ledger: where they are stored.
-        clock: monotonic seconds.
+        ledger: stores the key hashes.
+        clock: returns monotonic time.
     """
 
     def __init__(self, ledger: Ledger, *, clock: Callable[[], float]) -> None:
         self._ledger = ledger
         self._clock = clock
-        self._known: dict[bytes, _Known] = {}
+        self._cache: dict[bytes, _CacheEntry] = {}
 
     async def caller(self, key: str | None) -> Caller | Refusal:
-        """Who this key is, or why it opens nothing."""
+        """Authenticate an API key."""
         if key is None:
             return Refusal(RefusalCode.UNAUTHORIZED, "send your API key as 'Authorization: Bearer KEY'")
         try:
             digest = digest_of(key)
         except UnicodeEncodeError:
-            return Refusal(RefusalCode.UNAUTHORIZED, "an API key is plain text; copy it again")
+            return Refusal(RefusalCode.UNAUTHORIZED, "the API key contains invalid characters; copy it again")
         return await self.caller_by_digest(digest)
 
     async def caller_by_digest(self, digest: bytes) -> Caller | Refusal:
-        """Who the key of this hash is, or why it opens nothing (any more)."""
+        """Authenticate an API key by its hash."""
         now = self._clock()
-        known = self._known.get(digest)
-        if known is not None and known.until > now:
-            return known.caller
+        entry = self._cache.get(digest)
+        if entry is not None and entry.expires_at > now:
+            return entry.caller
         row = await self._ledger.read(lambda reader: reader.key(digest), brief=True)
-        if row is None:  # not kept: guesses must not push real keys out
-            self._known.pop(digest, None)
+        if row is None:  # not cached, so that guessed keys cannot evict valid ones
+            self._cache.pop(digest, None)
             return Refusal(
-                RefusalCode.UNAUTHORIZED, "this API key isn't known here: is it another swarm's, or not whole?"
+                RefusalCode.UNAUTHORIZED, "unknown API key; check that it is complete and belongs to this swarm"
             )
         caller: Caller | Refusal
         if row.revoked:
-            caller = _revoked(row)
+            caller = _revoked_error(row)
         else:
             worker = WorkerRef(row.owner, row.instance) if row.role is Role.WORKER and row.instance else None
             caller = Caller(digest=digest, role=row.role, owner=row.owner, worker=worker, payout=row.payout)
-        if len(self._known) >= MAX_CACHED:
-            self._known.clear()
-        self._known[digest] = _Known(caller, now + CACHE_S)
+        if len(self._cache) >= MAX_CACHED:
+            self._cache.clear()
+        self._cache[digest] = _CacheEntry(caller, now + CACHE_S)
         return caller
 
     def forget(self) -> None:
-        """Look every key up again: some were replaced or revoked."""
-        self._known.clear()
+        """Clear the cache after keys were replaced or revoked."""
+        self._cache.clear()
 
 
-def _revoked(row: KeyRow) -> Refusal:
+def _revoked_error(row: KeyRow) -> Refusal:
     if row.revoked_why is None:
-        return Refusal(RefusalCode.KEY_REVOKED, "this API key was revoked; ask the operator why")
+        return Refusal(RefusalCode.KEY_REVOKED, "this API key was revoked; contact the operator")
     return Refusal(
         RefusalCode.KEY_REVOKED,
         f"this API key was revoked by {row.revoked_by}: {row.revoked_why}",

@@ -1,7 +1,7 @@
-"""Faults of clients aren't logged as ours: anyone can send junk, and no piece of it may cost the log a traceback.
+"""A log filter for errors caused by clients.
 
-aiohttp answers what isn't HTTP by itself, and logs each as an error of the server with its whole traceback: kilobytes
-for a few bytes, before any key or rate is looked at. Faults of our own are logged as before.
+aiohttp logs every malformed request as a server error with a full traceback, before authentication or rate limiting.
+Anyone could therefore fill the log by sending a few bytes at a time. Server errors are not filtered.
 """
 
 from __future__ import annotations
@@ -12,21 +12,21 @@ from typing import Final
 from aiohttp import ClientPayloadError, web
 from aiohttp.http_exceptions import HttpProcessingError
 
-_SERVER: Final = "aiohttp.server"
-#: What isn't HTTP, a body that was cut or can't be decoded, a client that has gone.
-_THEIRS: Final = (HttpProcessingError, web.RequestPayloadError, ClientPayloadError, ConnectionError)
+_LOGGER_NAME: Final = "aiohttp.server"
+#: Invalid HTTP, truncated or undecodable bodies, and disconnects.
+_CLIENT_ERRORS: Final = (HttpProcessingError, web.RequestPayloadError, ClientPayloadError, ConnectionError)
 
 
 def quieten_client_faults() -> None:
-    """Keep faults of clients out of the log, unless it shows the level debug. May be called again."""
-    logging.getLogger(_SERVER).addFilter(_is_news)
+    """Log client errors at debug level, without tracebacks. Safe to call more than once."""
+    logging.getLogger(_LOGGER_NAME).addFilter(_should_log)
 
 
-def _is_news(record: logging.LogRecord) -> bool:
-    fault = record.exc_info[1] if record.exc_info else None
-    if not isinstance(fault, _THEIRS):
+def _should_log(record: logging.LogRecord) -> bool:
+    exc = record.exc_info[1] if record.exc_info else None
+    if not isinstance(exc, _CLIENT_ERRORS):
         return True
     record.exc_info = None
-    record.msg, record.args = f"{record.getMessage()}: {type(fault).__name__}", None
+    record.msg, record.args = f"{record.getMessage()}: {type(exc).__name__}", None
     record.levelno, record.levelname = logging.DEBUG, "DEBUG"
     return logging.getLogger().isEnabledFor(logging.DEBUG)

@@ -1,7 +1,6 @@
-"""The shape of every answer: ``{"data": …}`` or ``{"error": {…}}``, and the HTTP status of every refusal.
+"""The response envelopes, ``{"data": …}`` and ``{"error": {…}}``.
 
-``STATUS_OF`` is the one table that says which status a refusal has; a test holds that no code is missing. Nothing
-here knows a route or the ledger.
+``STATUS_OF`` maps each error code to its HTTP status; a test checks that it is complete.
 """
 
 from __future__ import annotations
@@ -30,9 +29,9 @@ from swarm.wire import Answer, ErrorBody, encode
 #: Below this, compressing costs more than it saves.
 GZIP_FROM_BYTES: Final = 1_400
 JSON: Final = "application/json"
-#: Said when what the root leans on is down and nothing better is known, seconds.
+#: Default ``Retry-After`` when a dependency is down.
 RETRY_AFTER_OUTAGE_S: Final = 2.0
-#: A full store needs the operator, or the next collection.
+#: Longer, because a full store needs an operator or the next garbage collection.
 RETRY_WHEN_FULL_S: Final = 30.0
 
 A = TypeVar("A")
@@ -64,7 +63,7 @@ STATUS_OF: Final[Mapping[RefusalCode, int]] = {
     _C.VERSION_UNSUPPORTED: 400,
     _C.RATE_LIMITED: 429,
     _C.STALE_TURN: 409,
-    _C.INVALID_ASSIGNEE: 400,  # the seed's own status
+    _C.INVALID_ASSIGNEE: 400,  # 400 rather than 409 is part of the API contract
     _C.LEASE_EXPIRED: 400,
     _C.WRONG_STATUS: 409,
     _C.RESULT_DIFFERS: 409,
@@ -104,33 +103,33 @@ STATUS_OF: Final[Mapping[RefusalCode, int]] = {
 
 
 class Failure(Answer, frozen=True):
-    """The envelope of a refusal."""
+    """The body of an error response."""
 
     error: ErrorBody
 
 
 def error_body(refusal: Refusal) -> ErrorBody:
-    """A refusal as it travels."""
+    """Convert a ``Refusal`` to its wire format."""
     details = dict(refusal.details) if refusal.details else None
     return ErrorBody(
         code=refusal.code.value, message=refusal.message, retry_after_s=refusal.retry_after_s, details=details
     )
 
 
-def like(shape: type[T], source: object, **more: Any) -> T:
-    """A struct with the values of another one, field by field of the same name.
+def like(shape: type[T], source: object, **overrides: Any) -> T:
+    """Build a struct from the same-named attributes of another object.
 
     Args:
-        shape: what is made.
-        source: what has the values; a field that it lacks keeps its default.
-        more: fields that it has under another name, or not so.
+        shape: the struct type to build.
+        source: the object to copy from. Fields that it lacks keep their defaults.
+        overrides: additional or replacement field values.
     """
     fields = shape.__struct_fields__
-    return shape(**{name: getattr(source, name) for name in fields if hasattr(source, name)} | more)
+    return shape(**{name: getattr(source, name) for name in fields if hasattr(source, name)} | overrides)
 
 
 def outcome_of(ended: Ended) -> Outcome:
-    """What became of one task, as it travels."""
+    """Convert a task's outcome to its wire format."""
     if isinstance(ended.outcome, Refusal):
         return Outcome(task=ended.task, fence=ended.fence, error=error_body(ended.outcome))
     return Outcome(task=ended.task, fence=ended.fence, status=ended.outcome.value)
@@ -139,13 +138,13 @@ def outcome_of(ended: Ended) -> Outcome:
 def data(
     value: msgspec.Struct, *, request: web.BaseRequest, status: int = 200, headers: Mapping[str, str] | None = None
 ) -> web.Response:
-    """An answer in its envelope; gzip where it is big and the client takes it."""
+    """Build a success response, compressed if worthwhile."""
     body = b'{"data":' + encode(value) + b"}"
     return compressed(web.Response(body=body, status=status, content_type=JSON, headers=headers), request)
 
 
 def compressed(response: web.Response, request: web.BaseRequest) -> web.Response:
-    """The response, with gzip where it is big and the client takes it."""
+    """Enable gzip if the response is large enough and the client accepts it."""
     size_bytes = len(response.body) if isinstance(response.body, bytes) else 0
     if size_bytes >= GZIP_FROM_BYTES and "gzip" in request.headers.get("Accept-Encoding", ""):
         response.enable_compression(web.ContentCoding.gzip)
@@ -153,7 +152,7 @@ def compressed(response: web.Response, request: web.BaseRequest) -> web.Response
 
 
 def refused(refusal: Refusal, *, headers: Mapping[str, str] | None = None) -> web.Response:
-    """A refusal in its envelope, with its status and ``Retry-After``."""
+    """Build an error response with the matching status and headers."""
     response = web.Response(
         body=encode(Failure(error=error_body(refusal))),
         status=STATUS_OF[refusal.code],
@@ -168,38 +167,40 @@ def refused(refusal: Refusal, *, headers: Mapping[str, str] | None = None) -> we
 
 
 async def or_refusal(answer: Awaitable[A]) -> A | Refusal:
-    """What is awaited, or the refusal that its fault is answered with.
+    """Await a result, converting expected exceptions to a ``Refusal``.
 
     Raises:
-        SwarmError: it is a defect.
+        SwarmError: the exception has no error code, which indicates a bug.
     """
     try:
         return await answer
-    except SwarmError as fault:
-        refusal = refusal_of(fault)
+    except SwarmError as exc:
+        refusal = refusal_of(exc)
         if refusal is None:
             raise
         return refusal
 
 
 def refusal_of(fault: SwarmError) -> Refusal | None:
-    """The refusal that a fault of ours or of the client is answered with; None where it is a defect."""
+    """Return the ``Refusal`` for an exception, or None if the exception is unexpected."""
     if isinstance(fault, LedgerUnavailable):
         return Refusal(
             RefusalCode.LEDGER_UNAVAILABLE,
-            "the ledger can't be reached or written; nothing was changed, ask again",
+            "the ledger is unreachable or not writable; nothing was changed, so you can retry",
             RETRY_AFTER_OUTAGE_S,
         )
     if isinstance(fault, IpfsUnreachable):
         return Refusal(
             RefusalCode.IPFS_UNAVAILABLE,
-            "the root's IPFS node doesn't answer; keep the result and ask again",
+            "the root's IPFS node is not responding; keep the result and retry",
             RETRY_AFTER_OUTAGE_S,
         )
     if isinstance(fault, (MalformedInput, ContentMismatch)):
         return Refusal(RefusalCode.BAD_REQUEST, str(fault))
     if isinstance(fault, StoreFull):
-        return Refusal(RefusalCode.STORE_FULL, "the root's store is full; keep the result", RETRY_WHEN_FULL_S)
+        return Refusal(
+            RefusalCode.STORE_FULL, "the root's store is full; keep the result and retry later", RETRY_WHEN_FULL_S
+        )
     if isinstance(fault, ClosedError):
-        return Refusal(RefusalCode.SHUTTING_DOWN, "the root is stopping; come back in a moment", RETRY_AFTER_OUTAGE_S)
+        return Refusal(RefusalCode.SHUTTING_DOWN, "the root is shutting down; retry shortly", RETRY_AFTER_OUTAGE_S)
     return None

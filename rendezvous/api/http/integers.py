@@ -1,17 +1,12 @@
-"""Whole numbers in what clients send: query parameters, headers, cursors."""
+"""Integer parsing for query parameters, headers and cursors."""
 
 from __future__ import annotations
 
 
 def whole_number(text: str, *, at_most: int) -> int | None:
-    """Read a whole number.
+    """Parse an integer between 0 and ``at_most``, or return None.
 
-    Args:
-        text: of any length: Python refuses to read more than 4,300 digits, and a header has room for them.
-        at_most: the largest that makes sense.
-
-    Returns:
-        None where it is none, or larger.
+    The length is checked first, because ``int()`` raises above 4,300 digits and a header can be that long.
     """
     if not (text.isascii() and text.isdigit() and len(text) <= len(str(at_most))):
         return None

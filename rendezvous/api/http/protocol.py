@@ -1,7 +1,7 @@
-"""What aiohttp answers before, or instead of, the application: in the shape of every other refusal.
+"""JSON error responses for requests that aiohttp rejects itself.
 
-Bytes that aren't HTTP, lines that are too long and an ``Expect`` that nobody meets never reach a route. What is left as
-aiohttp has it: a connection that is cut while its request arrives or its answer leaves gets nothing, as before.
+Invalid HTTP, oversized header lines and unsupported ``Expect`` headers never reach a route, but their errors should
+have the same format as any other. A connection that drops during a request or response gets no error response.
 """
 
 from __future__ import annotations
@@ -20,26 +20,23 @@ _EXPECTATION_FAILED: Final = 417
 
 
 def unrouted(no: web.HTTPException, path: str) -> web.Response:
-    """Aiohttp's own "no" in the shape of ours.
-
-    Args:
-        no: of a status from 400 on.
-        path: what was asked for.
-    """
+    """Convert an aiohttp HTTP error (status 400 or above) for ``path`` to the API's error format."""
     if isinstance(no, web.HTTPMethodNotAllowed):
         allowed = ", ".join(sorted(no.allowed_methods))
-        return refused(Refusal(RefusalCode.METHOD_NOT_ALLOWED, f"{path} takes {allowed}"), headers={"Allow": allowed})
+        return refused(
+            Refusal(RefusalCode.METHOD_NOT_ALLOWED, f"{path} only supports {allowed}"), headers={"Allow": allowed}
+        )
     if isinstance(no, web.HTTPNotFound):
-        return refused(Refusal(RefusalCode.NOT_FOUND, "there is nothing here; GET /docs lists the calls"))
+        return refused(Refusal(RefusalCode.NOT_FOUND, "no such endpoint; see GET /docs"))
     if isinstance(no, web.HTTPRequestEntityTooLarge):
-        return refused(Refusal(RefusalCode.BODY_TOO_LARGE, "the body is longer than this call takes"))
+        return refused(Refusal(RefusalCode.BODY_TOO_LARGE, "the request body is too large"))
     if no.status == _EXPECTATION_FAILED:
-        return refused(Refusal(RefusalCode.EXPECTATION_FAILED, "of Expect only 100-continue is met"))
+        return refused(Refusal(RefusalCode.EXPECTATION_FAILED, "only 'Expect: 100-continue' is supported"))
     return refused(Refusal(RefusalCode.BAD_REQUEST, no.reason))
 
 
 class _Handler(RequestHandler):
-    """One connection."""
+    """A connection handler that sends errors as JSON."""
 
     __slots__ = ()
 
@@ -50,17 +47,17 @@ class _Handler(RequestHandler):
         exc: BaseException | None = None,
         message: str | None = None,
     ) -> web.StreamResponse:
-        """Answer what couldn't be parsed, or a handler that broke; the connection ends with it."""
-        super().handle_error(request, status, exc, message)  # logs, and refuses to answer twice
+        """Respond to an unparsable request or an unhandled exception, then close the connection."""
+        super().handle_error(request, status, exc, message)  # logs, and raises if a response has started
         if status >= 500:
-            refusal = Refusal(RefusalCode.INTERNAL, "the root failed at this request; its log has the reason")
+            refusal = Refusal(RefusalCode.INTERNAL, "internal server error; see the root's log for details")
         elif isinstance(exc, LineTooLong):
             limit_bytes = exc.args[1]
             refusal = Refusal(
-                RefusalCode.HEADERS_TOO_LARGE, f"a line of the request's head is longer than {limit_bytes} bytes"
+                RefusalCode.HEADERS_TOO_LARGE, f"the request line or a header exceeds {limit_bytes} bytes"
             )
         else:
-            refusal = Refusal(RefusalCode.BAD_REQUEST, "this isn't a request of HTTP/1.1")
+            refusal = Refusal(RefusalCode.BAD_REQUEST, "invalid HTTP/1.1 request")
         response = refused(refusal)
         response.force_close()
         return response
@@ -68,7 +65,7 @@ class _Handler(RequestHandler):
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
     ) -> tuple[web.StreamResponse, bool]:
-        """Send an answer; what was refused outside of the application's middlewares is put in its shape first."""
+        """Send a response, first converting HTTP errors raised outside the middleware."""
         if isinstance(resp, web.HTTPException) and resp.status >= 400 and not resp.prepared:
             resp = unrouted(resp, request.path)
         return await super().finish_response(request, resp, start_time)
@@ -80,14 +77,14 @@ class _Server(web.Server):
 
 
 class DoorRunner(web.AppRunner):
-    """Serves the application; the same as aiohttp's own but for the shape of its refusals."""
+    """An ``AppRunner`` whose protocol-level errors use the API's error format."""
 
     async def _make_server(self) -> web.Server:
-        made = await super()._make_server()
+        default = await super()._make_server()
         return _Server(
-            made.request_handler,
-            request_factory=made.request_factory,
-            handler_cancellation=made.handler_cancellation,
+            default.request_handler,
+            request_factory=default.request_factory,
+            handler_cancellation=default.handler_cancellation,
             loop=asyncio.get_running_loop(),
-            **made._kwargs,
+            **default._kwargs,
         )

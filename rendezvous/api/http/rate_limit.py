@@ -1,8 +1,7 @@
-"""How often may this key, or this address, call? Token buckets in memory, generous by default.
+"""API rate limits, implemented as in-memory token buckets with generous defaults.
 
-A call with a valid key, and each turn of a session, is charged to the key; one without is charged to its address, so
-that guessing keys is slow and a crowd behind one address isn't punished for it. This module knows no ledger and no
-route.
+Authenticated requests and session polls are limited per API key, other requests per IP address. This slows down key
+guessing without affecting valid clients that share the address.
 """
 
 from __future__ import annotations
@@ -21,30 +20,30 @@ from swarm.net.token_bucket import TokenBuckets
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
-#: Buckets kept; the one unused longest goes first. A bucket forgotten is a full one, so nobody loses by it.
+#: The least recently used bucket is evicted beyond this. It comes back full, so eviction never penalizes a client.
 MAX_BUCKETS: Final = 20_000
 
 
 @attrs.frozen(kw_only=True)
 class Limits:
-    """Rates (calls per second) and bursts (calls)."""
+    """Sustained request rates and burst sizes."""
 
-    #: An unbatched requester measured 2,700 submissions/s (facts/ledger.md §4): the default doesn't slow it.
+    #: Well above the 2,700 submissions per second measured for a requester that does not batch.
     key_rate_per_s: float = 5_000.0
     key_burst: float = 10_000.0
     address_rate_per_s: float = 100.0
     address_burst: float = 500.0
-    #: Rules of sites that a worker holds no task of: pages redirect there, but seldom to new ones.
+    #: robots.txt lookups for sites where the worker holds no task. Redirects cause these, but rarely to new sites.
     stray_rate_per_s: float = 5.0
     stray_burst: float = 20.0
 
 
 class RateLimiter:
-    """Token buckets by key or address.
+    """Token buckets per API key and per IP address.
 
     Args:
-        limits: rates and bursts.
-        clock: monotonic seconds.
+        limits: the rates and burst sizes.
+        clock: returns monotonic time.
     """
 
     def __init__(self, limits: Limits, *, clock: Callable[[], float]) -> None:
@@ -53,56 +52,55 @@ class RateLimiter:
         self._buckets = TokenBuckets(MAX_BUCKETS)
 
     def charge_key(self, digest: bytes) -> Refusal | None:
-        """Take one token of a key's bucket, or refuse."""
-        return self._charge(digest, self._limits.key_rate_per_s, self._limits.key_burst, "this key called")
+        """Count a request against an API key's limit."""
+        return self._charge(digest, self._limits.key_rate_per_s, self._limits.key_burst, "this API key")
 
     def charge_address(self, address: str) -> Refusal | None:
-        """Take one token of an address's bucket, or refuse."""
-        return self._charge(address, self._limits.address_rate_per_s, self._limits.address_burst, "this address called")
+        """Count a request against an IP address's limit."""
+        return self._charge(address, self._limits.address_rate_per_s, self._limits.address_burst, "this IP address")
 
     def charge_stray(self, digest: bytes) -> Refusal | None:
-        """Take one token of a key's bucket for sites that it holds no task of, or refuse."""
-        said = "this key asked for robots.txt of sites that it holds no task of"
-        return self._charge(("stray", digest), self._limits.stray_rate_per_s, self._limits.stray_burst, said)
+        """Count a robots.txt lookup for a site where the worker holds no task."""
+        scope = "robots.txt of sites where this worker holds no task"
+        return self._charge(("stray", digest), self._limits.stray_rate_per_s, self._limits.stray_burst, scope)
 
-    def _charge(self, name: Hashable, rate_per_s: float, burst: float, said: str) -> Refusal | None:
+    def _charge(self, name: Hashable, rate_per_s: float, burst: float, scope: str) -> Refusal | None:
         wait_s = self._buckets.take(name, rate_per_s=rate_per_s, burst=burst, now=self._clock())
         if not wait_s:
             return None
         return Refusal(
             RefusalCode.RATE_LIMITED,
-            f"{said} more than {rate_per_s:g} times a second; slow down",
+            f"rate limit of {rate_per_s:g} requests per second exceeded for {scope}",
             min(wait_s, 3600.0),
         )
 
 
 def client_address(request: web.BaseRequest, trusted: tuple[Network, ...]) -> str:
-    """The address that a call comes from.
+    """Return the client's IP address.
 
-    ``X-Forwarded-For`` is read from the right, and only as far as the hops are proxies that the operator trusts: what
-    a client writes there itself is never trusted. Where a proxy doesn't say who is behind it (``unknown``), the call
-    is the proxy's own.
+    ``X-Forwarded-For`` is read from right to left, and only through trusted proxies, so a client cannot spoof it. If a
+    proxy gives no valid address (such as ``unknown``), the proxy's own address is used.
     """
-    peer = _address_in(request.remote or "")
+    peer = _parse_hop(request.remote or "")
     if peer is None:
         return request.remote or ""
-    said = ",".join(request.headers.getall("X-Forwarded-For", [])).split(",")
-    hops = [hop for hop in map(str.strip, said) if hop]
+    entries = ",".join(request.headers.getall("X-Forwarded-For", [])).split(",")
+    hops = [hop for hop in map(str.strip, entries) if hop]
     while hops and any(peer in network for network in trusted):
-        behind = _address_in(hops.pop())
-        if behind is None:
+        forwarded = _parse_hop(hops.pop())
+        if forwarded is None:
             break
-        peer = behind
+        peer = forwarded
     return str(peer)
 
 
-def _address_in(hop: str) -> Address | None:
-    """The address of a hop, an IPv4 one in IPv6's clothes as IPv4.
+def _parse_hop(hop: str) -> Address | None:
+    """Parse the address of a hop, converting IPv4-mapped IPv6 addresses to IPv4.
 
-    It may come with a port: ``[2001:db8::1]:443``, ``203.0.113.7:51234`` (IIS, Azure), ``::ffff:203.0.113.7:51234``.
+    A port is allowed: ``[2001:db8::1]:443``, ``203.0.113.7:51234`` (IIS, Azure) or ``::ffff:203.0.113.7:51234``.
     """
-    before, _, port = hop.rpartition(":")
-    for host in (hop, before if port.isdecimal() else ""):
+    without_port, _, port = hop.rpartition(":")
+    for host in (hop, without_port if port.isdecimal() else ""):
         with contextlib.suppress(ValueError):
             address = ipaddress.ip_address(host.partition("%")[0].strip("[]"))
             return getattr(address, "ipv4_mapped", None) or address

@@ -1,7 +1,7 @@
-"""What a route is, and one call of it: the words that the route table and the handlers share.
+"""Types shared by the route table and the request handlers.
 
-A handler takes the door's resources and a ``Call`` (key checked, body parsed, queries parsed) and gives back an
-answer struct, a ``Refusal``, or a response that it streams itself. It never sees headers of authentication or JSON.
+A handler receives the API server and an authenticated, parsed ``Call``. It returns a response struct, a ``Refusal`` or
+an aiohttp response of its own.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from swarm.model import Address, Refusal, Role
 from swarm.wire import Answer
 
 DEFAULT_BODY_BYTES: Final = 64 * 1024
-#: Who may call a route that asks for no key.
+#: The roles of a public route, which needs no API key.
 ANYONE: Final[frozenset[Role]] = frozenset()
 
 
@@ -29,12 +29,12 @@ B_co = TypeVar("B_co", bound=msgspec.Struct, covariant=True)
 
 
 class Empty(Answer, frozen=True):
-    """An answer that says no more than that it was done."""
+    """A successful response with no data."""
 
 
 @attrs.frozen(kw_only=True)
 class Caller:
-    """Who calls: what the API key is bound to."""
+    """The identity associated with an API key."""
 
     digest: bytes
     role: Role
@@ -44,13 +44,13 @@ class Caller:
 
     @property
     def sees(self) -> str | None:
-        """The owner whose tasks the caller sees; None is all of them."""
+        """The owner whose tasks the caller may see, or None for all owners."""
         return None if self.role is Role.OPERATOR else self.owner
 
 
 @attrs.frozen(kw_only=True)
 class Query:
-    """One query parameter. With ``at_most`` it is an integer, else text; ``format`` says of which kind."""
+    """A query parameter: an integer if ``at_most`` is set, otherwise a string with an optional OpenAPI ``format``."""
 
     name: str
     help: str
@@ -65,7 +65,7 @@ class Query:
 
 @attrs.frozen(kw_only=True)
 class Call:
-    """One call of a route, checked."""
+    """A validated request."""
 
     request: web.Request
     caller: Caller | None
@@ -74,26 +74,26 @@ class Call:
 
     @property
     def who(self) -> Caller:
-        """The caller of a route that asks for a key."""
+        """The authenticated caller. Not available on public routes."""
         if self.caller is None:
-            raise LookupError("this route asks for no key")
+            raise LookupError("a public route has no authenticated caller")
         return self.caller
 
     def path(self, name: str) -> str:
-        """A part of the path, such as the task's id."""
+        """Return a path parameter, such as a task ID."""
         return self.request.match_info[name]
 
 
 @attrs.frozen(kw_only=True)
 class Posted(Call, Generic[B_co]):
-    """A call with a body: the struct that its handler names."""
+    """A validated request with a decoded body."""
 
     body: B_co
 
 
 @attrs.frozen(kw_only=True)
 class Shown(Generic[T]):
-    """An answer with a status or headers of its own; ``enveloped`` where it brings its own envelope."""
+    """A response with a custom status or headers. Set ``enveloped`` if the value includes its own envelope."""
 
     value: T
     status: int = 200
@@ -102,27 +102,28 @@ class Shown(Generic[T]):
 
 
 Reply = msgspec.Struct | Shown[Any] | Refusal | web.StreamResponse
-#: It takes the door's resources (``Door``), which this module doesn't know.
+#: The first argument is the API server, which cannot be imported here without a cycle.
 Handler = Callable[[Any, Any], Awaitable[Reply]]
 
 
-def _body_of(route: Route) -> type[msgspec.Struct] | None:
+def _get_body_type(route: Route) -> type[msgspec.Struct] | None:
     return next(iter(typing.get_args(typing.get_type_hints(route.handler)["call"])), None)
 
 
 @attrs.frozen
 class Route:
-    """One row of the route table.
+    """An entry in the route table.
 
     Args:
-        handler: its docstring says what the call does, its annotations what it takes as a body and what is answered.
-        who: the roles that may call it; ``ANYONE`` asks for no key.
-        raw: the body is text that the handler parses itself.
-        body_optional: an empty body stands for the struct's defaults.
-        item: the struct of a ``Page``'s items.
-        media: the content type where the answer isn't the JSON envelope.
-        limited: False where the rate limit doesn't apply (probes).
-        enveloped: ``answer`` is the whole body, its envelope included.
+        handler: its docstring is the endpoint's public documentation, and its annotations define the request and
+            response types.
+        who: the roles that may call it, or ``ANYONE`` for a public route.
+        raw: whether the handler parses the body itself.
+        body_optional: whether an empty body means the struct's defaults.
+        item: the item type, if the response is a ``Page``.
+        media: the content type, if the response is not a JSON envelope.
+        limited: whether the rate limit applies. Health checks are exempt.
+        enveloped: whether the response struct includes its own envelope.
     """
 
     method: str
@@ -139,20 +140,25 @@ class Route:
     max_body_bytes: int = DEFAULT_BODY_BYTES
     limited: bool = True
     enveloped: bool = False
-    #: The struct that the request body must be; None where there is no body.
-    body: type[msgspec.Struct] | None = attrs.field(init=False, default=attrs.Factory(_body_of, takes_self=True))
+    #: The type of the request body, if there is one.
+    body: type[msgspec.Struct] | None = attrs.field(init=False, default=attrs.Factory(_get_body_type, takes_self=True))
 
     @property
     def summary(self) -> str:
-        """What the call does, in a sentence."""
+        """The first line of the handler's docstring."""
         return (inspect.getdoc(self.handler) or "").partition("\n")[0]
 
     @property
+    def description(self) -> str:
+        """The rest of the handler's docstring, as one paragraph."""
+        return " ".join((inspect.getdoc(self.handler) or "").partition("\n")[2].split())
+
+    @property
     def answer(self) -> type[msgspec.Struct] | None:
-        """The struct of ``data``; None where the handler makes the whole response."""
-        told = typing.get_type_hints(self.handler)["return"]
-        for kind in (told, *typing.get_args(told)):
-            shown = typing.get_args(kind)[0] if typing.get_origin(kind) is Shown else kind
-            if isinstance(shown, type) and issubclass(shown, msgspec.Struct):
-                return shown
+        """The type of the response's ``data``, or None if the handler builds the response itself."""
+        annotation = typing.get_type_hints(self.handler)["return"]
+        for member in (annotation, *typing.get_args(annotation)):
+            candidate = typing.get_args(member)[0] if typing.get_origin(member) is Shown else member
+            if isinstance(candidate, type) and issubclass(candidate, msgspec.Struct):
+                return candidate
         return None

@@ -1,7 +1,7 @@
-"""``/v1/admin/…``: what the operator does by hand. Each call says why, and is kept with who made it.
+"""Operator actions under ``/v1/admin``.
 
-The ledger does it in one transaction; what has to happen at once beside it (a session that ends, a key that opens
-nothing any more) happens here, after the commit.
+The ledger applies each action in one transaction and records the operator and the reason in the audit log. Side
+effects, such as closing sessions and clearing the key cache, happen here after the commit.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from swarm.wire import Answer, Page, Request, TaskIdText
 
 T = TypeVar("T", bound=Answer)
 
-#: A task takes about 0.1 ms of the writer.
+#: Each task occupies the ledger's writer for about 0.1 ms.
 MAX_TASKS: Final = 1_000
 
 OwnerText = Annotated[str, Meta(min_length=1, max_length=64)]
 
 
 class FailCall(Request, frozen=True):
-    """Fail tasks by hand. With ``retry`` they wait for their next attempt, where they have one left."""
+    """A request to fail tasks manually. With ``retry``, tasks that have attempts left are retried."""
 
     tasks: Annotated[tuple[TaskIdText, ...], Meta(min_length=1, max_length=MAX_TASKS)]
     why: Why
@@ -39,20 +39,20 @@ class FailCall(Request, frozen=True):
 
 
 class FailedTasks(Answer, frozen=True):
-    """What became of each task."""
+    """The outcome for each task."""
 
     tasks: tuple[Outcome, ...]
 
 
 class RevokeCall(Request, frozen=True):
-    """Revoke all keys of an owner: a requester's or operator's name, or a worker's address."""
+    """A request to revoke all API keys of ``owner``: a requester name, an operator name or a worker address."""
 
     owner: OwnerText
     why: Why
 
 
 class RevokedView(Answer, frozen=True):
-    """How many keys were revoked, how many sessions ended, and how many tasks went back."""
+    """The numbers of keys revoked, sessions closed and tasks requeued."""
 
     owner: str
     keys: int
@@ -61,7 +61,7 @@ class RevokedView(Answer, frozen=True):
 
 
 class AdmitCall(Request, frozen=True):
-    """Let a revoked worker's address enrol again."""
+    """A request to allow a revoked worker address to enrol again."""
 
     owner: OwnerText
     why: Why
@@ -74,26 +74,26 @@ class Admitted(Answer, frozen=True):
 
 
 class ApproveCall(RuleCall, frozen=True):
-    """A pinned version of ``name``; with ``approved`` false it is taken off the pinned ones."""
+    """A request to pin ``version`` of ``name``, or to unpin it if ``approved`` is false."""
 
     approved: bool = True
 
 
 class ApartCall(RuleCall, frozen=True):
-    """A host whose workers of one network are kept apart; ``apart`` false lets them together."""
+    """A request to enable anti-affinity for ``host``, or to disable it if ``apart`` is false."""
 
     apart: bool = True
 
 
 class Resumed(Answer, frozen=True):
-    """What isn't paused any more: ``scope`` is swarm, host or job."""
+    """A pause that was lifted. ``scope`` is swarm, host or job."""
 
     scope: str
     name: str
 
 
 class PauseView(Resumed, frozen=True):
-    """What is paused; ``since`` is Unix seconds."""
+    """An active pause. ``since`` is a Unix timestamp."""
 
     who: str
     why: str
@@ -101,14 +101,17 @@ class PauseView(Resumed, frozen=True):
 
 
 class Unquarantined(Answer, frozen=True):
-    """A worker that may have tasks of a host again."""
+    """A quarantine that was lifted."""
 
     worker: str
     host: str
 
 
 class QuarantineView(Unquarantined, frozen=True):
-    """A worker that is kept off a host, by whom, why and for how long yet; ``requeued`` went back by this call."""
+    """A worker's quarantine on a host.
+
+    ``left_s`` is the time remaining. ``requeued`` is the number of tasks that this request requeued.
+    """
 
     left_s: float
     who: str | None
@@ -117,23 +120,23 @@ class QuarantineView(Unquarantined, frozen=True):
 
 
 class Approved(Answer, frozen=True):
-    """The pinned versions of a name; none means that every version is granted tasks."""
+    """The pinned versions of ``name``. If there are none, every version receives tasks."""
 
     name: str
     versions: tuple[str, ...]
-    #: Such as that nobody runs it.
+    #: For example, that no live worker runs a pinned version.
     warnings: tuple[str, ...] = ()
 
 
 class ApartView(Answer, frozen=True):
-    """A host, and whether workers of one network are kept apart there."""
+    """A host's anti-affinity setting. If ``apart`` is true, only one worker per network may fetch from it at a time."""
 
     host: str
     apart: bool
 
 
 class ActView(Answer, frozen=True):
-    """What an operator did; ``at`` is Unix seconds."""
+    """An audit log entry. ``at`` is a Unix timestamp."""
 
     id: int
     at: float
@@ -144,115 +147,134 @@ class ActView(Answer, frozen=True):
 
 
 def operation_view(operation: OperationView) -> ActView:
-    """What an operator did, as it travels."""
+    """Convert an audit log entry to its wire format."""
     return like(ActView, operation, id=operation.n)
 
 
 def pause_view(one: Paused) -> PauseView:
-    """A pause as it travels."""
+    """Convert a pause to its wire format."""
     return like(PauseView, one, scope=one.scope.value)
 
 
 async def fail_tasks(door: Door, call: Posted[FailCall]) -> FailedTasks:
-    """Fail tasks by hand: dead letters, or with retry waiting; who holds one is told at once."""
-    said = call.body
-    ended = await door.ledger.call(
-        FailByHand(who=call.who.owner, detail=said.why, tasks=tuple(dict.fromkeys(said.tasks)), retry=said.retry)
+    """Fail tasks manually.
+
+    The tasks become dead letters unless ``retry`` is set. Workers that hold them are notified immediately.
+    """
+    body = call.body
+    results = await door.ledger.call(
+        FailByHand(who=call.who.owner, detail=body.why, tasks=tuple(dict.fromkeys(body.tasks)), retry=body.retry)
     )
-    return FailedTasks(tasks=tuple(outcome_of(one) for one in ended))
+    return FailedTasks(tasks=tuple(outcome_of(result) for result in results))
 
 
 async def revoke(door: Door, call: Posted[RevokeCall]) -> RevokedView | Refusal:
-    """Revoke all keys of an owner; its workers' sessions end, and what they hold goes back."""
-    said = call.body
-    if said.owner == call.who.owner:
-        return Refusal(RefusalCode.BAD_REQUEST, "this would revoke the key that asks; ask with another operator's key")
-    revoked = await door.ledger.call(Revoke(owner=said.owner, who=call.who.owner, why=said.why))
+    """Revoke all API keys of an owner.
+
+    The owner's worker sessions are closed and their tasks are requeued.
+    """
+    body = call.body
+    if body.owner == call.who.owner:
+        return Refusal(RefusalCode.BAD_REQUEST, "you cannot revoke your own API key; use another operator's key")
+    revoked = await door.ledger.call(Revoke(owner=body.owner, who=call.who.owner, why=body.why))
     if not revoked.keys and not revoked.workers:
-        return Refusal(
-            RefusalCode.NOT_FOUND, f"nobody called {said.owner} has a key; swarm-root keys list shows who has"
-        )
+        return Refusal(RefusalCode.NOT_FOUND, f"{body.owner} has no API key; list the owners with swarm-root keys list")
     door.keys.forget()
-    ended = 0
+    closed = 0
     for ref in revoked.workers:
         worker = door.fleet.get(ref)
         if worker is not None and worker.session is not None:
-            worker.session.close(CLOSE_REVOKED, f"{RefusalCode.KEY_REVOKED.value}: {said.why}")
-            ended += 1
+            worker.session.close(CLOSE_REVOKED, f"{RefusalCode.KEY_REVOKED.value}: {body.why}")
+            closed += 1
         door.fleet.remove(ref)
-    return RevokedView(owner=said.owner, keys=revoked.keys, sessions=ended, requeued=revoked.requeued)
+    return RevokedView(owner=body.owner, keys=revoked.keys, sessions=closed, requeued=revoked.requeued)
 
 
 async def admit(door: Door, call: Posted[AdmitCall]) -> Admitted | Refusal:
-    """Let a revoked worker's address enrol again."""
-    said = call.body
-    if not await door.ledger.call(Admit(owner=said.owner, who=call.who.owner, why=said.why)):
-        return Refusal(RefusalCode.NOT_FOUND, f"{said.owner} isn't revoked")
-    return Admitted(owner=said.owner)
+    """Allow a revoked worker address to enrol again."""
+    body = call.body
+    if not await door.ledger.call(Admit(owner=body.owner, who=call.who.owner, why=body.why)):
+        return Refusal(RefusalCode.NOT_FOUND, f"{body.owner} is not revoked")
+    return Admitted(owner=body.owner)
 
 
-# ── other names for the calls of ``rules`` ───────────────────────────────────────────────────────────────────────
+# Older endpoints, kept as aliases for /v1/rules
 
 PauseCall = ResumeCall = QuarantineCall = UnquarantineCall = RuleCall
 HostText, MAX_QUARANTINE_S, host_named = rules.HostText, rules.MAX_QUARANTINE_S, rules.host_named
 
 
-async def _by_old_name(
-    door: Door, call: Posted[RuleCall], change: Change, kind: str, answer: type[T], **more: Any
+async def _change_rule(
+    door: Door, call: Posted[RuleCall], change: Change, kind: str, response_type: type[T], **overrides: Any
 ) -> T | Refusal:
-    """Set or end the rule that an older call means, and answer as that did."""
+    """Set or remove a rule, and respond in the older endpoint's format."""
     rule = await change(door, call.who.owner, like(RuleCall, call.body, kind=kind))
     if isinstance(rule, Refusal):
         return rule
     if kind == "pause":
-        more = {"scope": "host" if rule.host else "job" if rule.job else "swarm", "name": rule.host or rule.job or ""}
-    return like(answer, rule, **more)
+        overrides = {
+            "scope": "host" if rule.host else "job" if rule.job else "swarm",
+            "name": rule.host or rule.job or "",
+        }
+    return like(response_type, rule, **overrides)
 
 
 async def pause(door: Door, call: Posted[RuleCall]) -> PauseView | Refusal:
-    """Grant nothing any more of a host, a job, or the swarm."""
-    return await _by_old_name(door, call, put, "pause", PauseView)
+    """Pause a host, a job or the whole swarm.
+
+    No new tasks are granted. Running tasks continue.
+    """
+    return await _change_rule(door, call, put, "pause", PauseView)
 
 
 async def resume(door: Door, call: Posted[RuleCall]) -> Resumed | Refusal:
-    """End a pause."""
-    return await _by_old_name(door, call, end, "pause", Resumed)
+    """Resume a paused host, job or swarm."""
+    return await _change_rule(door, call, end, "pause", Resumed)
 
 
 async def quarantine(door: Door, call: Posted[RuleCall]) -> QuarantineView | Refusal:
-    """Keep a worker off a host; its leases there go back."""
-    return await _by_old_name(door, call, put, "quarantine", QuarantineView)
+    """Quarantine a worker on a host.
+
+    The worker's running tasks for that host are requeued.
+    """
+    return await _change_rule(door, call, put, "quarantine", QuarantineView)
 
 
 async def unquarantine(door: Door, call: Posted[RuleCall]) -> Unquarantined | Refusal:
-    """Let a worker have tasks of a host again."""
-    return await _by_old_name(door, call, end, "quarantine", Unquarantined)
+    """Lift a worker's quarantine on a host."""
+    return await _change_rule(door, call, end, "quarantine", Unquarantined)
 
 
 async def apart(door: Door, call: Posted[ApartCall]) -> ApartView | Refusal:
-    """Keep workers of one network apart on a host."""
+    """Enable or disable anti-affinity for a host.
+
+    With anti-affinity, only one worker per network may hold tasks for the host at a time.
+    """
     apart = call.body.apart
-    return await _by_old_name(door, call, put if apart else end, "apart", ApartView, apart=apart)
+    return await _change_rule(door, call, put if apart else end, "apart", ApartView, apart=apart)
 
 
 async def approve(door: Door, call: Posted[ApproveCall]) -> Approved | Refusal:
-    """Pin a version: only pinned ones are granted tasks."""
-    answer = await _by_old_name(door, call, put if call.body.approved else end, "version", Approved, versions=())
-    if isinstance(answer, Refusal):
-        return answer
+    """Pin or unpin a worker or executor version.
+
+    Once a version is pinned, only workers that run a pinned version receive tasks.
+    """
+    response = await _change_rule(door, call, put if call.body.approved else end, "version", Approved, versions=())
+    if isinstance(response, Refusal):
+        return response
     pinned = await door.ledger.read(lambda reader: reader.approvals())
-    versions = tuple(one.version for one in pinned if one.name == answer.name)
-    return msgspec.structs.replace(answer, versions=versions)
+    versions = tuple(pin.version for pin in pinned if pin.name == response.name)
+    return msgspec.structs.replace(response, versions=versions)
 
 
-# ── what was done ─────────────────────────────────────────────────────────────────────────────────────────────────
+# Audit log
 
 
 async def acts(door: Door, call: Call) -> Page:
-    """What operators did, the newest first: who, what, why, when."""
+    """List the audit log of operator actions, newest first."""
     before, limit = call.queries["cursor"], call.queries["limit"]
-    found = await door.ledger.read(lambda reader: reader.operations(before=before, limit=limit + 1))
+    operations = await door.ledger.read(lambda reader: reader.operations(before=before, limit=limit + 1))
     return Page(
-        items=tuple(map(operation_view, found[:limit])),
-        next=str(found[limit - 1].n) if len(found) > limit else None,
+        items=tuple(map(operation_view, operations[:limit])),
+        next=str(operations[limit - 1].n) if len(operations) > limit else None,
     )

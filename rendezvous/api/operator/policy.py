@@ -1,4 +1,4 @@
-"""``/v1/admin/policy``: what holds against whom, and how versions and profiles fare."""
+"""``GET /v1/admin/policy``: quarantines, profiles and success rates per version."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class KeptOff(Answer, frozen=True):
-    """A worker in quarantine on a host; ``who`` is None where the count did it."""
+    """A worker's quarantine on a host. ``who`` is the operator, or null if the quarantine was automatic."""
 
     worker: str
     host: str
@@ -32,7 +32,7 @@ class KeptOff(Answer, frozen=True):
 
 
 class ProfileRow(Answer, frozen=True):
-    """A profile, whose it is, and whether it is maturing, ready or retired."""
+    """A profile and its worker. ``state`` is maturing, ready or retired."""
 
     name: str
     worker: str
@@ -42,7 +42,7 @@ class ProfileRow(Answer, frozen=True):
 
 
 class VersionRow(Answer, frozen=True):
-    """How tasks of a kind came out by the release of the worker program and the version of the executor."""
+    """Task outcomes for one task kind, worker release (``worker``) and executor version (``version``)."""
 
     kind: str
     worker: str
@@ -53,10 +53,11 @@ class VersionRow(Answer, frozen=True):
 
 
 class PolicyView(Answer, frozen=True):
-    """A page of what the policy holds against workers, and of how versions and profiles fare.
+    """A page of quarantines, profiles and version statistics.
 
-    The lists follow each other: a page ends in one of them, and ``next`` (absent where this was the last one) goes on
-    there. ``quarantines_second_order`` are those of workers that had taken over another quarantined worker's tasks.
+    The three lists are paginated as one sequence. ``next`` is the cursor for the next page, and is absent on the last.
+    ``quarantines_second_order`` counts quarantines of workers that had taken over tasks from another quarantined
+    worker.
     """
 
     quarantines: tuple[KeptOff, ...]
@@ -68,76 +69,80 @@ class PolicyView(Answer, frozen=True):
 
 
 class Place(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Behind which row of which list a page begins; None is the list's beginning."""
+    """A decoded cursor: the last row returned from each list, or None to start at the beginning."""
 
     quarantine: tuple[float, str, str, str] | None = None
     profile: str | None = None
     version: tuple[str, str, str] | None = None
-    #: The first list of the page: 0, 1, 2.
+    #: The list in which the page starts: 0 for quarantines, 1 for profiles, 2 for versions.
     section: Annotated[int, Meta(ge=0, le=2)] = 0
 
 
 async def policy(door: Door, call: Call) -> PolicyView:
-    """Quarantines, profiles, and how versions fare."""
-    place, limit, now = place_of(call.queries["cursor"]), call.queries["limit"], door.wall()
-    return await door.ledger.read(lambda reader: _view(reader, place, limit, now=now))
+    """List quarantines, profiles and success rates per version."""
+    position, limit, now = place_of(call.queries["cursor"]), call.queries["limit"], door.wall()
+    return await door.ledger.read(lambda reader: _read_page(reader, position, limit, now=now))
 
 
 def behind(one: QuarantineView) -> Place:
-    """Where a page begins that follows this quarantine."""
+    """Return the position just after a quarantine."""
     return Place(quarantine=(one.until, one.worker.address, one.worker.instance, one.host))
 
 
 def place_of(cursor: str | None) -> Place:
-    """Where the page of a cursor begins.
+    """Decode a cursor.
 
     Raises:
-        MalformedInput: it isn't one of ours.
+        MalformedInput: the cursor is invalid.
     """
     if cursor is None:
         return Place()
     try:
-        place = decode(base64.urlsafe_b64decode(cursor.encode()), Place)
-    except (ValueError, MalformedInput) as fault:
-        raise MalformedInput("cursor isn't one of ours; use `next` of the page before") from fault
-    fault_said = check_storable(place)
-    if fault_said is not None:
-        raise MalformedInput(f"cursor isn't one of ours: {fault_said}")
-    return place
+        position = decode(base64.urlsafe_b64decode(cursor.encode()), Place)
+    except (ValueError, MalformedInput) as exc:
+        raise MalformedInput("invalid cursor; use the `next` value of the previous page") from exc
+    error = check_storable(position)
+    if error is not None:
+        raise MalformedInput(f"invalid cursor: {error}")
+    return position
 
 
 def cursor_of(place: Place) -> str:
-    """The cursor of a page that begins there."""
+    """Encode a position as a cursor."""
     return base64.urlsafe_b64encode(encode(place)).decode()
 
 
-def _view(reader: LedgerReader, place: Place, limit: int, *, now: float) -> PolicyView:
-    """A page: it is asked for one more row than it has room for, which says whether there is another."""
+def _read_page(reader: LedgerReader, position: Place, limit: int, *, now: float) -> PolicyView:
+    """Read one page, plus an extra row to find out whether another page follows."""
     counts = reader.quarantine_counts()
-    quarantines = reader.quarantines(now=now, after=place.quarantine, limit=limit + 1) if place.section == 0 else []
-    left = limit + 1 - len(quarantines)
-    profiles = reader.profiles(after=place.profile or "", limit=left) if left and place.section <= 1 else []
-    left -= len(profiles)
-    versions = reader.versions(after=place.version or ("", "", ""), limit=left) if left else []
-    onward = None
-    if left == len(versions):  # the last row is the next page's first one
+    quarantines = (
+        reader.quarantines(now=now, after=position.quarantine, limit=limit + 1) if position.section == 0 else []
+    )
+    remaining = limit + 1 - len(quarantines)
+    profiles = (
+        reader.profiles(after=position.profile or "", limit=remaining) if remaining and position.section <= 1 else []
+    )
+    remaining -= len(profiles)
+    versions = reader.versions(after=position.version or ("", "", ""), limit=remaining) if remaining else []
+    next_position = None
+    if remaining == len(versions):  # the extra row belongs to the next page
         if versions:
             versions.pop()
-            end = versions[-1] if versions else None
-            onward = Place(section=2, version=None if end is None else (end.kind, end.worker, end.version))
+            last = versions[-1] if versions else None
+            next_position = Place(section=2, version=None if last is None else (last.kind, last.worker, last.version))
         elif profiles:
             profiles.pop()
-            onward = Place(section=1, profile=profiles[-1].name if profiles else None)
+            next_position = Place(section=1, profile=profiles[-1].name if profiles else None)
         else:
             quarantines.pop()
-            onward = behind(quarantines[-1])
+            next_position = behind(quarantines[-1])
     return PolicyView(
         quarantines=tuple(
-            like(KeptOff, one, worker=id_of(one.worker), left_s=round(one.left_s, 1)) for one in quarantines
+            like(KeptOff, row, worker=id_of(row.worker), left_s=round(row.left_s, 1)) for row in quarantines
         ),
         quarantines_counted=counts.counted,
         quarantines_second_order=counts.second_order,
-        profiles=tuple(like(ProfileRow, one, worker=id_of(one.worker), state=one.state.value) for one in profiles),
-        versions=tuple(like(VersionRow, one, success_rate=round(one.success_rate, 4)) for one in versions),
-        next=None if onward is None else cursor_of(onward),
+        profiles=tuple(like(ProfileRow, row, worker=id_of(row.worker), state=row.state.value) for row in profiles),
+        versions=tuple(like(VersionRow, row, success_rate=round(row.success_rate, 4)) for row in versions),
+        next=None if next_position is None else cursor_of(next_position),
     )

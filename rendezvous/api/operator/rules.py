@@ -1,7 +1,7 @@
-"""``/v1/rules``: what operators ordered that holds until it ends: pauses, quarantines, hosts apart, pinned versions.
+"""Operator rules (``/v1/rules``): pauses, quarantines, anti-affinity and version pins.
 
-Each kind of rule is one row of ``KINDS``: what it has to name, what sets it, what ends it. The ledger keeps it, with
-who did it and why. Older calls below ``/v1/admin`` are other names for these (``admin``).
+``KINDS`` defines the fields of each kind of rule and the functions that set and remove it. The ledger stores each rule
+with its operator and reason. The older endpoints in ``admin`` are aliases for these.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from swarm.model import Refusal, RefusalCode
 from swarm.urls.canonical import host_of
 from swarm.wire import Answer, KindText, Page, Request, Sentence
 
-#: What the worker program is pinned by; any other name is a kind of task.
+#: The name that pins the worker program itself. Any other name is a task kind.
 PROGRAM: Final = "worker"
-#: A quarantine of a year is one for good, seconds.
+#: One year, which is effectively permanent.
 MAX_QUARANTINE_S: Final = 31_536_000.0
 
 Why = Annotated[Sentence, Meta(min_length=1)]
@@ -42,12 +42,13 @@ VersionText = Annotated[str, Meta(min_length=1, max_length=64)]
 
 
 class RuleCall(Request, frozen=True):
-    """A rule to set.
+    """An operator rule. The other fields depend on ``kind``.
 
-    ``pause`` grants nothing of a ``host``, of a ``job``, or of the swarm where neither is named. ``quarantine`` keeps
-    a ``worker`` off a ``host`` for ``for_s`` seconds. ``apart`` has no two workers of one network (/24, /48) hold
-    tasks of a ``host`` at once. ``version`` pins a ``version`` of ``name``, which is ``worker`` for the worker program
-    or a kind of task for its executor: workers with another one get no tasks.
+    - ``pause``: stop granting tasks for ``host``, for ``job`` or, if neither is given, for the whole swarm.
+    - ``quarantine``: give ``worker`` no tasks for ``host`` for ``for_s`` seconds.
+    - ``apart``: allow only one worker per network (/24 or /48) to hold tasks for ``host`` at a time.
+    - ``version``: pin ``version`` of ``name``, which is ``worker`` for the worker program or a task kind for its
+      executor. Workers that run other versions receive no tasks.
     """
 
     kind: str = ""
@@ -61,10 +62,10 @@ class RuleCall(Request, frozen=True):
 
 
 class RuleView(Answer, frozen=True):
-    """A rule: what it is about, who set it and why, since when (Unix seconds), and for how long yet.
+    """An operator rule, with its author (``who``) and reason (``why``).
 
-    ``requeued`` is how many tasks went back by this call; ``warnings`` tells what is odd, such as a version that nobody
-    runs.
+    ``since`` is a Unix timestamp and ``left_s`` is the time remaining. ``requeued`` is the number of tasks that this
+    request requeued. ``warnings`` lists likely mistakes, such as pinning a version that no worker runs.
     """
 
     kind: str
@@ -85,15 +86,15 @@ Change = Callable[[Door, str, RuleCall], Awaitable[RuleView | Refusal]]
 
 
 def host_named(text: str) -> str:
-    """A host as pacing knows it, from a host or a URL.
+    """Normalize a host name or URL to the host that rate limits use.
 
     Raises:
-        MalformedInput: it is neither.
+        MalformedInput: the text is neither a host name nor a URL.
     """
     return host_of(text if "://" in text else f"http://{text}/")
 
 
-# ── pauses ────────────────────────────────────────────────────────────────────────────────────────────────────────
+# Pauses
 
 
 def _scope(rule: RuleCall) -> tuple[Scope, str]:
@@ -102,205 +103,216 @@ def _scope(rule: RuleCall) -> tuple[Scope, str]:
     return (Scope.SWARM, "") if rule.host is None else (Scope.HOST, rule.host)
 
 
-async def _pause(door: Door, who: str, rule: RuleCall) -> RuleView | Refusal:
-    """Grant nothing any more; what is held goes on, and sessions are told at once."""
+async def _pause(door: Door, operator: str, rule: RuleCall) -> RuleView | Refusal:
+    """Stop granting tasks; running tasks continue. A swarm-wide pause is pushed to all sessions."""
     scope = _scope(rule)
-    refusal = await door.ledger.call(Pause(scope=scope[0], name=scope[1], who=who, why=rule.why))
+    refusal = await door.ledger.call(Pause(scope=scope[0], name=scope[1], who=operator, why=rule.why))
     if refusal is not None:
         return refusal
     paused = await door.ledger.read(lambda reader: reader.pauses())
     if scope[0] is Scope.SWARM:
         refusal = check_paused(pauses_of(paused))
         door.fleet.pause(refusal.message if refusal is not None else rule.why)
-    for one in paused:
-        if (one.scope, one.name) == scope:
-            return _pause_view(one.scope, one.name, one.who, one.why, one.since)
-    return Refusal(RefusalCode.WRONG_STATUS, "another operator ended this pause at the same moment")
+    for pause in paused:
+        if (pause.scope, pause.name) == scope:
+            return _pause_view(pause.scope, pause.name, pause.who, pause.why, pause.since)
+    return Refusal(RefusalCode.WRONG_STATUS, "another operator lifted this pause at the same time")
 
 
-async def _resume(door: Door, who: str, rule: RuleCall) -> RuleView | Refusal:
-    """End a pause; idle workers are told at once."""
+async def _resume(door: Door, operator: str, rule: RuleCall) -> RuleView | Refusal:
+    """Lift a pause and wake idle workers."""
     scope = _scope(rule)
-    refusal = await door.ledger.call(Resume(scope=scope[0], name=scope[1], who=who, why=rule.why))
+    refusal = await door.ledger.call(Resume(scope=scope[0], name=scope[1], who=operator, why=rule.why))
     if refusal is not None:
         return refusal
     if scope[0] is Scope.SWARM:
         door.fleet.pause(None)
     else:
         door.waker.wake_all()
-    return _pause_view(*scope, who, rule.why)
+    return _pause_view(*scope, operator, rule.why)
 
 
-def _pause_view(scope: Scope, name: str, who: str, why: str, since: float | None = None) -> RuleView:
-    named = {} if scope is Scope.SWARM else {scope.value: name}
-    return RuleView(kind="pause", who=who, why=why, since=since, **named)  # type: ignore[arg-type]
+def _pause_view(scope: Scope, name: str, operator: str, reason: str, since: float | None = None) -> RuleView:
+    target = {} if scope is Scope.SWARM else {scope.value: name}
+    return RuleView(kind="pause", who=operator, why=reason, since=since, **target)  # type: ignore[arg-type]
 
 
-# ── quarantines ───────────────────────────────────────────────────────────────────────────────────────────────────
+# Quarantines
 
 
-async def _quarantine(door: Door, who: str, rule: RuleCall) -> RuleView | Refusal:
-    """Keep a worker off a host; what it holds of it goes back, and it is told at once."""
-    ref, host = await _worker(door, rule.worker or ""), rule.host or ""
+async def _quarantine(door: Door, operator: str, rule: RuleCall) -> RuleView | Refusal:
+    """Quarantine a worker on a host, which requeues its tasks there and notifies it."""
+    ref, host = await _resolve_worker(door, rule.worker or ""), rule.host or ""
     if isinstance(ref, Refusal):
         return ref
-    requeued = await door.ledger.call(Quarantine(worker=ref, host=host, for_s=rule.for_s, who=who, why=rule.why))
-    return like(RuleView, rule, who=who, worker=id_of(ref), left_s=rule.for_s, requeued=len(requeued))
+    requeued = await door.ledger.call(Quarantine(worker=ref, host=host, for_s=rule.for_s, who=operator, why=rule.why))
+    return like(RuleView, rule, who=operator, worker=id_of(ref), left_s=rule.for_s, requeued=len(requeued))
 
 
-async def _worker(door: Door, wanted: str) -> WorkerRef | Refusal:
-    """A worker by its id, also one that the fleet has forgotten."""
-    found = find_worker(door, wanted)
-    if found is not None:
-        return found.ref
-    address, _, instance = wanted.partition(":")
+async def _resolve_worker(door: Door, worker_id: str) -> WorkerRef | Refusal:
+    """Look up a worker by ID, falling back to the ledger if it has left the fleet."""
+    worker = find_worker(door, worker_id)
+    if worker is not None:
+        return worker.ref
+    address, _, instance = worker_id.partition(":")
     ref = WorkerRef(address, instance)
-    known = await door.ledger.read(lambda reader: reader.worker(ref))
-    return ref if known is not None else unknown_worker(wanted)
+    stored = await door.ledger.read(lambda reader: reader.worker(ref))
+    return ref if stored is not None else unknown_worker(worker_id)
 
 
-async def _kept_off(door: Door, wanted: str, host: str) -> WorkerRef | Refusal:
-    """A worker that is kept off a host, by its id; it may be one that was taken off the list since."""
-    address, _, instance = wanted.partition(":")
+async def _find_quarantined(door: Door, worker_id: str, host: str) -> WorkerRef | Refusal:
+    """Look up a quarantined worker by ID, even if it has since been removed from the worker list."""
+    address, _, instance = worker_id.partition(":")
     now = door.ledger.now()
-    kept = await door.ledger.read(lambda reader: reader.quarantines(now=now, of=(address, host)))
-    found = [one.worker for one in kept if instance in ("", one.worker.instance)]
-    if not found:
+    quarantines = await door.ledger.read(lambda reader: reader.quarantines(now=now, of=(address, host)))
+    matches = [quarantine.worker for quarantine in quarantines if instance in ("", quarantine.worker.instance)]
+    if not matches:
         return Refusal(
-            RefusalCode.NOT_FOUND, f"{wanted[:120]} isn't in quarantine on {host}: swarm-root policy lists who is"
+            RefusalCode.NOT_FOUND,
+            f"{worker_id[:120]} is not quarantined on {host}; list quarantines with swarm-root policy",
         )
-    if len(found) > 1:
-        ids = ", ".join(sorted(map(id_of, found)))
-        return Refusal(RefusalCode.BAD_REQUEST, f"several workers of {address} are kept off {host}, name one: {ids}")
-    return found[0]
+    if len(matches) > 1:
+        ids = ", ".join(sorted(map(id_of, matches)))
+        return Refusal(
+            RefusalCode.BAD_REQUEST, f"{address} has several workers quarantined on {host}; specify one of: {ids}"
+        )
+    return matches[0]
 
 
-async def _lift(door: Door, who: str, rule: RuleCall) -> RuleView | Refusal:
-    """Let a worker have tasks of a host again."""
+async def _lift_quarantine(door: Door, operator: str, rule: RuleCall) -> RuleView | Refusal:
     host = rule.host or ""
-    ref = await _kept_off(door, rule.worker or "", host)
+    ref = await _find_quarantined(door, rule.worker or "", host)
     if isinstance(ref, Refusal):
         return ref
-    refusal = await door.ledger.call(LiftQuarantine(worker=ref, host=host, who=who, why=rule.why))
+    refusal = await door.ledger.call(LiftQuarantine(worker=ref, host=host, who=operator, why=rule.why))
     if refusal is not None:
         return refusal
     door.waker.wake_all()
-    return like(RuleView, rule, who=who, worker=id_of(ref))
+    return like(RuleView, rule, who=operator, worker=id_of(ref))
 
 
-# ── hosts apart, versions ─────────────────────────────────────────────────────────────────────────────────────────
+# Anti-affinity and version pins
 
 
-async def _keep_apart(door: Door, who: str, rule: RuleCall, *, apart: bool) -> RuleView:
-    await door.ledger.call(KeepApart(host=rule.host or "", apart=apart, who=who, why=rule.why))
-    return like(RuleView, rule, who=who)
+async def _set_anti_affinity(door: Door, operator: str, rule: RuleCall, *, apart: bool) -> RuleView:
+    await door.ledger.call(KeepApart(host=rule.host or "", apart=apart, who=operator, why=rule.why))
+    return like(RuleView, rule, who=operator)
 
 
-async def _pin(door: Door, who: str, rule: RuleCall, *, approved: bool) -> RuleView:
+async def _pin(door: Door, operator: str, rule: RuleCall, *, approved: bool) -> RuleView:
     name, version = rule.name or "", rule.version or ""
-    pin = ApproveVersion(name=name, version=version, approved=approved, who=who, why=rule.why)
+    pin = ApproveVersion(name=name, version=version, approved=approved, who=operator, why=rule.why)
     versions = await door.ledger.call(pin)
     door.waker.wake_all()
-    warnings = tuple(_nobody_runs(door, name, versions))
+    warnings = tuple(_pin_warnings(door, name, versions))
     if warnings and await note_workers_elsewhere(door):
-        warnings = tuple(_nobody_runs(door, name, versions))
-    return like(RuleView, rule, who=who, warnings=warnings)
+        warnings = tuple(_pin_warnings(door, name, versions))
+    return like(RuleView, rule, who=operator, warnings=warnings)
 
 
-def _nobody_runs(door: Door, name: str, versions: tuple[str, ...]) -> Iterator[str]:
-    """What is odd about pinned versions: a name that is mistyped pins nothing, a version that nobody has stops all."""
+def _pin_warnings(door: Door, name: str, versions: tuple[str, ...]) -> Iterator[str]:
+    """Warn about a mistyped name, which pins nothing, or a version that no worker runs, which blocks all tasks."""
     running = door.fleet.versions(name)
     if not versions or not running.isdisjoint(versions):
         return
     if running:
-        yield f"no live worker has such a version of {name}, so none gets tasks; there are {', '.join(sorted(running))}"
+        yield (
+            f"no live worker runs a pinned version of {name}, so none will get tasks; running versions: "
+            f"{', '.join(sorted(running))}"
+        )
     elif name != PROGRAM:
         kinds = ", ".join([PROGRAM, *sorted(door.fleet.kinds())])
-        yield f"no live worker runs {name}: what can be pinned now is {kinds}"
+        yield f"no live worker runs {name}; names that can be pinned: {kinds}"
 
 
-# ── the resource ──────────────────────────────────────────────────────────────────────────────────────────────────
+# Endpoints
 
-#: By kind: what a rule has to name, what else it may say, what sets it, what ends it.
+#: For each kind: required fields, optional fields, and the functions that set and remove the rule.
 KINDS: Final[Mapping[str, tuple[tuple[str, ...], tuple[str, ...], Change, Change]]] = {
     "pause": ((), ("host", "job"), _pause, _resume),
-    "quarantine": (("worker", "host"), ("for_s",), _quarantine, _lift),
-    "apart": (("host",), (), partial(_keep_apart, apart=True), partial(_keep_apart, apart=False)),
+    "quarantine": (("worker", "host"), ("for_s",), _quarantine, _lift_quarantine),
+    "apart": (("host",), (), partial(_set_anti_affinity, apart=True), partial(_set_anti_affinity, apart=False)),
     "version": (("name", "version"), (), partial(_pin, approved=True), partial(_pin, approved=False)),
 }
 
 
-#: How a rule is named that is to end.
+#: The query parameters that identify a rule to remove.
 NAMED: Final = (
-    Query(name="kind", help="Of the rule.", choices=tuple(KINDS), required=True),
-    Query(name="host", help="As it was set.", format="hostname"),
-    Query(name="job", help="As it was set.", max_characters=36),
-    Query(name="worker", help="As it was set.", max_characters=120),
-    Query(name="name", help="As it was set.", max_characters=40),
-    Query(name="version", help="As it was set.", max_characters=64),
-    Query(name="why", help="The reason, kept with who did it."),
+    Query(name="kind", help="The kind of rule.", choices=tuple(KINDS), required=True),
+    Query(name="host", help="The rule's host.", format="hostname"),
+    Query(name="job", help="The ID of the paused job.", max_characters=36),
+    Query(name="worker", help="The ID of the quarantined worker.", max_characters=120),
+    Query(name="name", help="The pinned name: `worker` or a task kind.", max_characters=40),
+    Query(name="version", help="The pinned version.", max_characters=64),
+    Query(name="why", help="The reason, recorded in the audit log."),
 )
 
 
-async def _change(place: int, door: Door, who: str, rule: RuleCall) -> RuleView | Refusal:
+async def _change(door: Door, operator: str, rule: RuleCall, *, remove: bool) -> RuleView | Refusal:
     if rule.kind not in KINDS:
-        return Refusal(RefusalCode.BAD_REQUEST, f"the kind of a rule is one of: {', '.join(KINDS)}")
-    if place == 0 and not rule.why:
-        return Refusal(RefusalCode.BAD_REQUEST, "say why: it is kept with the rule")
-    needs, may_say, *changes = KINDS[rule.kind]
-    if any(getattr(rule, field) is None for field in needs):
-        return Refusal(RefusalCode.BAD_REQUEST, f"a rule of the kind {rule.kind} has to name: {', '.join(needs)}")
-    for field in msgspec.structs.fields(rule):  # a pause that names a worker is none of the whole swarm
-        if field.name not in ("kind", "why", *needs, *may_say) and getattr(rule, field.name) != field.default:
-            return Refusal(RefusalCode.BAD_REQUEST, f"a rule of the kind {rule.kind} has no {field.name}")
+        return Refusal(RefusalCode.BAD_REQUEST, f"kind must be one of: {', '.join(KINDS)}")
+    if not remove and not rule.why:
+        return Refusal(RefusalCode.BAD_REQUEST, "a reason (why) is required; it is stored with the rule")
+    required, optional, set_rule, remove_rule = KINDS[rule.kind]
+    if any(getattr(rule, field) is None for field in required):
+        return Refusal(RefusalCode.BAD_REQUEST, f"{rule.kind} rules require: {', '.join(required)}")
+    for field in msgspec.structs.fields(rule):  # otherwise a pause that names a worker would pause the whole swarm
+        if field.name not in ("kind", "why", *required, *optional) and getattr(rule, field.name) != field.default:
+            return Refusal(RefusalCode.BAD_REQUEST, f"{rule.kind} rules do not accept {field.name}")
     if rule.host is not None and rule.job is not None:
-        return Refusal(RefusalCode.BAD_REQUEST, "name a host or a job, or neither for the whole swarm")
-    is_barred = (place, rule.kind, rule.host) == (1, "quarantine", EVERYWHERE)  # as spot checks keep a worker off
-    host = rule.host if rule.host is None or is_barred else host_named(rule.host)
-    return await changes[place](door, who, msgspec.structs.replace(rule, host=host))
+        return Refusal(RefusalCode.BAD_REQUEST, "specify a host or a job, or neither for the whole swarm")
+    # Failed spot checks quarantine a worker on all hosts, and operators must be able to lift that.
+    is_wildcard = remove and rule.kind == "quarantine" and rule.host == EVERYWHERE
+    host = rule.host if rule.host is None or is_wildcard else host_named(rule.host)
+    change = remove_rule if remove else set_rule
+    return await change(door, operator, msgspec.structs.replace(rule, host=host))
 
 
-#: Set a rule for an operator, in place of one that is there; and end one.
-put: Final[Change] = partial(_change, 0)
-end: Final[Change] = partial(_change, 1)
+#: Set a rule, replacing any existing one.
+put: Final[Change] = partial(_change, remove=False)
+#: Remove a rule.
+end: Final[Change] = partial(_change, remove=True)
 
 
 async def put_rule(door: Door, call: Posted[RuleCall]) -> RuleView | Refusal:
-    """Set a rule; workers that it concerns are told at once."""
+    """Set an operator rule.
+
+    The rule takes effect immediately and replaces any existing rule of the same kind for the same target.
+    """
     return await put(door, call.who.owner, call.body)
 
 
 async def end_rule(door: Door, call: Call) -> RuleView | Refusal:
-    """End a rule; idle workers are told at once."""
-    said = {name: value for name, value in call.queries.items() if value is not None}
+    """Remove an operator rule."""
+    params = {name: value for name, value in call.queries.items() if value is not None}
     try:
-        rule = msgspec.convert(said, RuleCall)
-    except msgspec.ValidationError as fault:
-        raise MalformedInput(str(fault)) from fault
+        rule = msgspec.convert(params, RuleCall)
+    except msgspec.ValidationError as exc:
+        raise MalformedInput(str(exc)) from exc
     return await end(door, call.who.owner, rule)
 
 
 async def rules(door: Door, call: Call) -> Page:
-    """The rules that hold: pauses, quarantines, hosts apart, versions."""
+    """List active pauses, quarantines, anti-affinity rules and version pins."""
     cursor, limit, now = call.queries["cursor"], call.queries["limit"], door.wall()
-    place = place_of(cursor)
+    position = place_of(cursor)
 
-    def look(reader: LedgerReader) -> Page:
-        found = reader.quarantines(now=now, after=place.quarantine, limit=limit + 1)
+    def read_page(reader: LedgerReader) -> Page:
+        quarantines = reader.quarantines(now=now, after=position.quarantine, limit=limit + 1)
         items = [
-            like(RuleView, one, kind="quarantine", worker=id_of(one.worker), left_s=round(one.left_s, 1))
-            for one in found[:limit]
+            like(RuleView, row, kind="quarantine", worker=id_of(row.worker), left_s=round(row.left_s, 1))
+            for row in quarantines[:limit]
         ]
-        first = [] if cursor is not None else list(_few(reader))
-        onward = cursor_of(behind(found[limit - 1])) if len(found) > limit else None
-        return Page(items=(*first, *items), next=onward)
+        other_rules = [] if cursor is not None else list(_unpaginated_rules(reader))
+        next_cursor = cursor_of(behind(quarantines[limit - 1])) if len(quarantines) > limit else None
+        return Page(items=(*other_rules, *items), next=next_cursor)
 
-    return await door.ledger.read(look)
+    return await door.ledger.read(read_page)
 
 
-def _few(reader: LedgerReader) -> Iterator[RuleView]:
-    for one in reader.pauses():
-        yield _pause_view(one.scope, one.name, one.who, one.why, one.since)
+def _unpaginated_rules(reader: LedgerReader) -> Iterator[RuleView]:
+    for pause in reader.pauses():
+        yield _pause_view(pause.scope, pause.name, pause.who, pause.why, pause.since)
     for pinned in reader.approvals():
         yield like(RuleView, pinned, kind="version", since=pinned.at)
     for host in reader.hosts_apart():

@@ -1,4 +1,4 @@
-"""The swarm as a whole: totals, alerts, probes, metrics."""
+"""Endpoints for swarm status, alerts, health checks and metrics."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger()
 
-#: Operators' operations that the status shows.
+#: Number of audit log entries in the status.
 LATEST_OPERATIONS: Final = 5
-#: Quarantines that the status shows, those that last longest first.
+#: Number of quarantines in the status, longest remaining first.
 SHOWN_QUARANTINES: Final = 20
 
 
 class StatusView(Answer, frozen=True):
-    """Totals: tasks by status, workers by state, slots."""
+    """A summary of the swarm: tasks by status, workers by state, slots, alerts and operator rules."""
 
     name: str
     version: str
     admission: str
-    #: ask or assign.
+    #: The dispatch mode: ``ask`` or ``assign``.
     mode: str
     tasks: dict[str, int]
     workers: dict[str, int]
@@ -46,11 +46,11 @@ class StatusView(Answer, frozen=True):
     free_slots: int
     sessions: int
     uptime_s: float
-    #: Accounts that did more tasks than final money on the chain covers: their workers soon ask for no more.
+    #: Number of accounts whose work exceeds their finalized funding. Their workers will soon stop claiming tasks.
     awaiting_funding: int
-    #: What the known workers counted together, each since its own start.
+    #: The sum of all known workers' counters, each since that worker started.
     counted: Stats
-    #: What is left for results on the disk that has them, or of --max-disk; None where a Kubo doesn't say.
+    #: Free space for results, on disk or within --max-disk. None if Kubo does not report it.
     store_free_bytes: int | None = None
     peer: str | None = None
     peer_addrs: tuple[str, ...] = ()
@@ -59,12 +59,15 @@ class StatusView(Answer, frozen=True):
     quarantines: tuple[QuarantineView, ...] = ()
     #: The pinned versions, by name.
     approved: tuple[Approved, ...] = ()
-    #: The latest of what operators did; ``GET /v1/admin/acts`` has all.
+    #: The latest audit log entries. ``GET /v1/admin/acts`` lists all of them.
     acts: tuple[ActView, ...] = ()
 
 
 class AlertView(Answer, frozen=True):
-    """What the operator should know, whom it is about (empty: the swarm), and what to do; ``since`` is Unix seconds."""
+    """An active alert, with a suggested fix in ``hint``.
+
+    ``subject`` is empty if the alert concerns the whole swarm. ``since`` is a Unix timestamp.
+    """
 
     code: str
     message: str
@@ -75,92 +78,98 @@ class AlertView(Answer, frozen=True):
 
 
 class Health(Answer, frozen=True):
-    """That the process answers, or that it can take work."""
+    """The result of a liveness or readiness check."""
 
     status: str
 
 
 async def status(door: Door, call: Call) -> StatusView:
-    """Totals of the swarm."""
+    """Get a summary of the swarm's tasks, workers and alerts."""
     del call
     counts = await door.ledger.read(lambda reader: reader.counts())
-    by_hand = await door.ledger.read(partial(_by_hand, now=door.wall()))
+    operator_state = await door.ledger.read(partial(_read_operator_state, now=door.wall()))
     uncovered = await door.ledger.read(lambda reader: uncovered_tasks(reader, door.site.payer))
     live = list(door.fleet.live())
-    peer, room = door.site.peer(), await door.store.room()
+    peer, capacity = door.site.peer(), await door.store.room()
     return StatusView(
         name=door.site.charter.name,
         version=__version__,
         admission=door.site.charter.admission,
         mode="assign" if door.waker.pushes else "ask",
-        tasks={one.value: counts.get(one, 0) for one in Status},
-        workers=_states(door),
+        tasks={state.value: counts.get(state, 0) for state in Status},
+        workers=_count_worker_states(door),
         slots=sum(worker.slots for worker in live),
         free_slots=sum(worker.free_slots for worker in live),
         sessions=len(door.sessions),
         uptime_s=round(door.clock() - door.started_at, 1),
         awaiting_funding=len(uncovered),
-        counted=_together([worker.stats for worker in door.fleet.all()]),
-        store_free_bytes=None if room is None else room.free_bytes,
+        counted=_sum_stats([worker.stats for worker in door.fleet.all()]),
+        store_free_bytes=None if capacity is None else capacity.free_bytes,
         peer=peer.id if peer else None,
         peer_addrs=peer.addrs if peer else (),
-        alerts=_alerts(door),
-        **by_hand,
+        alerts=_alert_views(door),
+        **operator_state,
     )
 
 
-def _alerts(door: Door) -> tuple[AlertView, ...]:
+def _alert_views(door: Door) -> tuple[AlertView, ...]:
     return tuple(like(AlertView, alert, lasts_s=round(door.wall() - alert.since, 1)) for alert in door.alerts.active)
 
 
 async def alerts(door: Door, call: Call) -> Page:
-    """What the operator should know now, and what to do about it; at most some hundreds, so one page."""
+    """List active alerts with suggested fixes.
+
+    There are at most a few hundred, so the list is not paginated.
+    """
     del call
-    return Page(items=_alerts(door))
+    return Page(items=_alert_views(door))
 
 
-def _by_hand(reader: LedgerReader, *, now: float) -> dict[str, Any]:
-    """What operators ordered."""
+def _read_operator_state(reader: LedgerReader, *, now: float) -> dict[str, Any]:
+    """Return the status fields for operator rules and the audit log."""
     versions: dict[str, list[str]] = {}
     for pinned in reader.approvals():
         versions.setdefault(pinned.name, []).append(pinned.version)
     return {
         "paused": tuple(map(pause_view, reader.pauses())),
         "quarantines": tuple(
-            like(QuarantineView, one, worker=id_of(one.worker), left_s=round(one.left_s, 1))
-            for one in reader.quarantines(now=now, limit=SHOWN_QUARANTINES)
+            like(QuarantineView, entry, worker=id_of(entry.worker), left_s=round(entry.left_s, 1))
+            for entry in reader.quarantines(now=now, limit=SHOWN_QUARANTINES)
         ),
         "approved": tuple(Approved(name=name, versions=tuple(pinned)) for name, pinned in versions.items()),
         "acts": tuple(map(operation_view, reader.operations(limit=LATEST_OPERATIONS))),
     }
 
 
-def _together(stats: Sequence[Stats]) -> Stats:
-    return Stats(**{name: sum(getattr(one, name) for one in stats) for name in Stats.__struct_fields__})
+def _sum_stats(stats: Sequence[Stats]) -> Stats:
+    return Stats(**{name: sum(getattr(entry, name) for entry in stats) for name in Stats.__struct_fields__})
 
 
-def _states(door: Door) -> dict[str, int]:
-    found = Counter(door.fleet.state(worker) for worker in door.fleet.all())
-    return {state: found.get(state, 0) for state in ("ready", "busy", "offline")}
+def _count_worker_states(door: Door) -> dict[str, int]:
+    counts = Counter(door.fleet.state(worker) for worker in door.fleet.all())
+    return {state: counts.get(state, 0) for state in ("ready", "busy", "offline")}
 
 
 async def healthz(door: Door, call: Call) -> Health:
-    """The process answers."""
+    """Check that the root is running (liveness probe)."""
     del door, call
     return Health(status="ok")
 
 
 async def readyz(door: Door, call: Call) -> Shown[Health] | Refusal:
-    """The root can take work: it isn't stopping, and its ledger can be written."""
+    """Check that the root can accept work (readiness probe).
+
+    The check fails if the root is shutting down or its ledger is not writable.
+    """
     del call
     if door.is_stopping():
-        return Refusal(RefusalCode.SHUTTING_DOWN, "the root is stopping")
+        return Refusal(RefusalCode.SHUTTING_DOWN, "the root is shutting down")
     return await door.readiness.check() or Shown(value=Health(status="ready"))
 
 
 async def metrics(door: Door, call: Call) -> web.Response:
-    """For Prometheus."""
-    from rendezvous.api.exposition import expose  # its library takes a while to import
+    """Get metrics in Prometheus or OpenMetrics format."""
+    from rendezvous.api.exposition import expose  # prometheus_client is slow to import
 
     content_type, text = await expose(door, call.request.headers.get("Accept", ""))
     return compressed(web.Response(body=text, headers={"Content-Type": content_type}), call.request)

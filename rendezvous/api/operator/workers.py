@@ -1,6 +1,6 @@
-"""``/v1/workers``: the nodes with their state and what they counted; deleting one requeues its work.
+"""Endpoints for listing and removing workers (``/v1/workers``).
 
-The nodes of other roots' doors are known from the ledger, a while later: ``note_workers_elsewhere`` asks it.
+Workers connected to other roots appear with a delay, when ``note_workers_elsewhere`` reads them from the ledger.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from swarm.wire import Answer, Page
 
 log = structlog.get_logger()
 
-_APART: Final = ":"
+_ID_SEPARATOR: Final = ":"
 
 
 class WorkerView(Answer, frozen=True):
-    """A node. ``status`` is ready, busy or offline; ``last_seen_s`` is how long ago it spoke, seconds."""
+    """A worker. ``status`` is ready, busy or offline. ``last_seen_s`` is the time since its last contact."""
 
     id: str
     address: str
@@ -45,8 +45,7 @@ class WorkerView(Answer, frozen=True):
     kinds: dict[str, str] = msgspec.field(default_factory=dict)
     labels: tuple[str, ...] = ()
     region: str | None = None
-    #: Of its results that were looked at before they counted: how many were right since the last that wasn't, and how
-    #: many weren't in the last week.
+    #: Spot checks passed since the last failure, and spot checks failed in the past week.
     found_right: int = 0
     refuted: int = 0
     gossip: bool = False
@@ -55,27 +54,20 @@ class WorkerView(Answer, frozen=True):
 
 
 class WorkerDetail(WorkerView, frozen=True):
-    """A node with the tasks that it holds."""
+    """A worker and the IDs of the tasks that it holds."""
 
     tasks: tuple[str, ...] = ()
 
 
 class Removed(Answer, frozen=True):
-    """A worker that was taken off the list, and how many leases it gave back."""
+    """A removed worker and the number of its tasks that were requeued."""
 
     id: str
     requeued: int
 
 
 def view(door: Door, one: Worker, active: int, checked: SpotChecked | None = None) -> WorkerView:
-    """A worker as the operator sees it.
-
-    Args:
-        door: knows whether it is live.
-        one: the worker.
-        active: how many tasks the ledger says it holds.
-        checked: what was found of its results.
-    """
+    """Build a worker's API representation, given its number of active tasks and its spot check record."""
     checked = checked or SpotChecked()
     hello = one.hello
     live = door.fleet.is_live(one)
@@ -103,93 +95,98 @@ def view(door: Door, one: Worker, active: int, checked: SpotChecked | None = Non
 
 
 async def held_and_checked(door: Door) -> tuple[dict[WorkerRef, int], dict[WorkerRef, SpotChecked]]:
-    """How many tasks each worker holds, and what was found of its results."""
+    """Return each worker's number of active tasks and its spot check record."""
     now = door.ledger.now()
     return await door.ledger.read(lambda reader: (reader.active_by_worker(), reader.spot_checks(now=now)))
 
 
 async def workers(door: Door, call: Call) -> Page | Refusal:
-    """The nodes: state, slots, what they counted."""
+    """List workers with their state, slots and statistics."""
     after = call.queries["cursor"] or ""
     active, checked = await held_and_checked(door)
-    seen = (view(door, one, active.get(one.ref, 0), checked.get(one.ref)) for one in door.fleet.all())
-    rest = [found for found in seen if found.id > after]
+    views = (view(door, worker, active.get(worker.ref, 0), checked.get(worker.ref)) for worker in door.fleet.all())
+    remaining = [item for item in views if item.id > after]
     limit = call.queries["limit"]
-    return Page(items=tuple(rest[:limit]), next=rest[limit - 1].id if len(rest) > limit else None)
+    return Page(items=tuple(remaining[:limit]), next=remaining[limit - 1].id if len(remaining) > limit else None)
 
 
 async def calling(door: Door, call: Call) -> Worker | Refusal:
-    """The worker that calls.
+    """Return the worker that sent a request, and record its IP address.
 
     Raises:
-        LedgerUnavailable: it isn't known here, and the ledger can't be asked.
+        LedgerUnavailable: the worker is not cached and the ledger is down.
     """
     ref = call.who.worker
     if ref is None:
-        return Refusal(RefusalCode.FORBIDDEN, "this key isn't bound to a worker; enrol first")
+        return Refusal(RefusalCode.FORBIDDEN, "this API key does not belong to a worker; enrol first")
     worker = await door.fleet.met(ref, call.who.payout or ref.address)
     door.fleet.comes_from(worker, client_address(call.request, door.trusted_proxies))
     return worker
 
 
 def id_of(ref: WorkerRef) -> str:
-    """How a worker is named in the operator's calls."""
-    return f"{ref.address}{_APART}{ref.instance}"
+    """Format a worker ID as ``ADDRESS:INSTANCE``."""
+    return f"{ref.address}{_ID_SEPARATOR}{ref.instance}"
 
 
 def find_worker(door: Door, wanted: str) -> Worker | None:
-    """By ``address:instance``, or by the address alone where it has one instance."""
-    address, _, instance = wanted.partition(_APART)
-    found = [
-        one for one in door.fleet.all() if one.ref.address == address and (not instance or one.ref.instance == instance)
+    """Find a worker by ``ADDRESS:INSTANCE``, or by address alone if that is unambiguous."""
+    address, _, instance = wanted.partition(_ID_SEPARATOR)
+    matches = [
+        worker
+        for worker in door.fleet.all()
+        if worker.ref.address == address and (not instance or worker.ref.instance == instance)
     ]
-    return found[0] if len(found) == 1 else None
+    return matches[0] if len(matches) == 1 else None
 
 
 def unknown_worker(wanted: str) -> Refusal:
-    """There is none of this id, or several of this address."""
+    """Return the error for an unknown or ambiguous worker ID."""
     return Refusal(
         RefusalCode.NOT_FOUND,
-        f"there is no one worker {wanted[:120]}: swarm workers lists the addresses; where one has several workers, "
-        "ADDRESS:INSTANCE names it, as swarm workers --json shows",
+        f"worker {wanted[:120]} is unknown or ambiguous; list addresses with swarm workers, and if "
+        "several workers share one, use the ADDRESS:INSTANCE shown by swarm workers --json",
     )
 
 
 async def note_workers_elsewhere(door: Door) -> bool:
-    """Note which workers are live at other roots' doors; whether there was anything new."""
+    """Load the workers that are live on other roots, and return whether anything changed."""
     if len(door.ledger.neighbours.roots()) < 2:
         return False
     now = door.ledger.now()
     try:
-        seen = await door.ledger.read(lambda reader: reader.workers(seen_since=now - LIVE_S))
-        elsewhere = door.fleet.note_elsewhere(seen, now=now)
-        if elsewhere:
-            await door.ledger.call(NoteElsewhere(workers=elsewhere))
-    except SwarmError as fault:
-        log.warning("workers_elsewhere_unknown", error=str(fault))
+        recent = await door.ledger.read(lambda reader: reader.workers(seen_since=now - LIVE_S))
+        remote = door.fleet.note_elsewhere(recent, now=now)
+        if remote:
+            await door.ledger.call(NoteElsewhere(workers=remote))
+    except SwarmError as exc:
+        log.warning("workers_elsewhere_unknown", error=str(exc))
         return False
-    return bool(elsewhere)
+    return bool(remote)
 
 
 async def worker(door: Door, call: Call) -> WorkerDetail | Refusal:
-    """One node."""
-    found = find_worker(door, call.path("id"))
-    if found is None:
+    """Get a worker and the tasks that it holds."""
+    worker = find_worker(door, call.path("id"))
+    if worker is None:
         return unknown_worker(call.path("id"))
-    ref, now = found.ref, door.ledger.now()
+    ref, now = worker.ref, door.ledger.now()
     leases, checked = await door.ledger.read(
         lambda reader: (reader.leases_of(ref), reader.spot_checks(now=now).get(ref))
     )
-    seen = msgspec.structs.asdict(view(door, found, len(leases), checked))
-    return WorkerDetail(**seen, tasks=tuple(lease.task for lease in leases))
+    fields = msgspec.structs.asdict(view(door, worker, len(leases), checked))
+    return WorkerDetail(**fields, tasks=tuple(lease.task for lease in leases))
 
 
 async def remove_worker(door: Door, call: Call) -> Removed | Refusal:
-    """Take a node off the list; its work is requeued. One that still runs comes back at its next turn."""
-    found = find_worker(door, call.path("id"))
-    if found is None:
+    """Remove a worker and requeue its tasks.
+
+    A worker that is still running reappears at its next poll. Revoke its API key to keep it out.
+    """
+    worker = find_worker(door, call.path("id"))
+    if worker is None:
         return unknown_worker(call.path("id"))
-    why = call.queries["why"] or ""
-    requeued: int = await door.ledger.call(RemoveWorker(worker=found.ref, who=call.who.owner, why=why))
-    door.fleet.remove(found.ref)
+    reason = call.queries["why"] or ""
+    requeued: int = await door.ledger.call(RemoveWorker(worker=worker.ref, who=call.who.owner, why=reason))
+    door.fleet.remove(worker.ref)
     return Removed(id=call.path("id"), requeued=requeued)

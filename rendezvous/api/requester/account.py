@@ -1,4 +1,4 @@
-"""``GET /v1/account``: what a requester may spend, and what the chain asks for now; ``swarm quote`` reads it."""
+"""``GET /v1/account``: a requester's allowance and the current gas price, used by ``swarm quote``."""
 
 from __future__ import annotations
 
@@ -9,14 +9,14 @@ from swarm.wire import AccountView
 
 
 async def account(door: Door, call: Call) -> AccountView:
-    """What you may spend on rewards, and what the chain asks for."""
-    who, ethereum = call.who, door.site.charter.ethereum
+    """Get your reward allowance, your spending and the chain's current base fee."""
+    caller, ethereum = call.who, door.site.charter.ethereum
     amounts: dict[str, str] = {}
     if (base_fee_wei := await door.base_fee_wei()) is not None:
         amounts["base_fee_wei"] = str(base_fee_wei)
-    if ethereum is not None and who.role is not Role.OPERATOR:
+    if ethereum is not None and caller.role is not Role.OPERATOR:
         from rendezvous.money.reader import MoneyReader, read_money
 
-        allowance = await read_money(door.ledger, MoneyReader.allowance, who.owner)
+        allowance = await read_money(door.ledger, MoneyReader.allowance, caller.owner)
         amounts |= {"allowance_wei": str(allowance.granted_wei), "spent_wei": str(allowance.spent_wei)}
-    return AccountView(owner=who.owner, role=who.role.value, ethereum=ethereum, **amounts)
+    return AccountView(owner=caller.owner, role=caller.role.value, ethereum=ethereum, **amounts)

@@ -1,4 +1,4 @@
-"""What the fields of a job give, and the end of a warning."""
+"""Endpoints for a job's field statistics and warnings."""
 
 from __future__ import annotations
 
@@ -19,37 +19,44 @@ from swarm.wire import FieldsView, Request
 
 
 class EndWarningsCall(Request, frozen=True):
-    """End warnings: the rows were repaired, or the site is like that now and later runs are compared with this one."""
+    """A request to resolve field warnings.
+
+    Set ``how`` to ``repaired`` if the rows were fixed, or to ``accepted`` if the site has changed and this run should
+    be the baseline for later ones.
+    """
 
     fields: Annotated[tuple[Annotated[str, Meta(min_length=1, max_length=64)], ...], Meta(min_length=1, max_length=100)]
     how: Literal["repaired", "accepted"]
 
 
 async def fields(door: Door, call: Call) -> FieldsView | Refusal:
-    """What its fields give, and gave in the last good run."""
+    """Get a job's field statistics, compared with the last good run."""
     job, owner = call.path("id"), call.who.sees
     if await door.ledger.read(partial(LedgerReader.has_job, job=job, owner=owner)):
         await door.fields.review(job)
-    return await _fields(door, job, owner)
+    return await _read_fields(door, job, owner)
 
 
 async def end_warnings(door: Door, call: Posted[EndWarningsCall]) -> FieldsView | Refusal:
-    """End warnings of fields; a job that they paused goes on."""
-    job, owner, said = call.path("id"), call.who.sees, call.body
-    ended = await door.ledger.call(EndWarnings(owner=owner, job=job, fields=said.fields, how=said.how))
-    if isinstance(ended, Refusal):
-        return ended
-    if ended:  # accepting the loss of every field accepts the run
+    """Resolve a job's field warnings.
+
+    If the warnings paused the job, it resumes once all of them are resolved.
+    """
+    job, owner, body = call.path("id"), call.who.sees, call.body
+    resolved = await door.ledger.call(EndWarnings(owner=owner, job=job, fields=body.fields, how=body.how))
+    if isinstance(resolved, Refusal):
+        return resolved
+    if resolved:  # accepting the loss of every field accepts the run
         await door.fields.review(job)
-    view = await _fields(door, job, owner)
-    if ended and isinstance(view, FieldsView) and not view.warnings:
+    view = await _read_fields(door, job, owner)
+    if resolved and isinstance(view, FieldsView) and not view.warnings:
         paused = pauses_of(await door.ledger.read(LedgerReader.pauses)).jobs.get(job)
         if paused is not None and paused.who == GUARD:
-            why = f"{', '.join(said.fields)}: {said.how}"
-            await door.ledger.call(Resume(scope=Scope.JOB, name=job, who=call.who.owner, why=why))
+            reason = f"{', '.join(body.fields)}: {body.how}"
+            await door.ledger.call(Resume(scope=Scope.JOB, name=job, who=call.who.owner, why=reason))
     return view
 
 
-async def _fields(door: Door, job: JobId, owner: str | None) -> FieldsView | Refusal:
-    found = await door.ledger.read(partial(LedgerReader.fields, job=job, owner=owner))
-    return found or Refusal(RefusalCode.NOT_FOUND, f"there is no job {job[:40]} of yours")
+async def _read_fields(door: Door, job: JobId, owner: str | None) -> FieldsView | Refusal:
+    view = await door.ledger.read(partial(LedgerReader.fields, job=job, owner=owner))
+    return view or Refusal(RefusalCode.NOT_FOUND, f"job {job[:40]} not found")

@@ -1,9 +1,8 @@
-"""``/v1/queue``: how much waits and where, and the waiting tasks as JSON lines, out and in.
+"""Queue statistics, export and import (``/v1/queue``).
 
-A line is a task of a submission with its ``id``, ``job`` and ``owner``, as ``swarm.queue`` has it too, and its dedupe
-key as the ledger keeps it (a digest; nobody can tell the key from it). What is imported keeps its owner, its job and
-its key, so that neither taking the same lines in again nor submitting the same task makes anything twice; it gets new
-ids and no charge.
+Exports are JSON Lines in the format of ``swarm.queue``: one task per line, with its ``id``, ``job``, ``owner`` and the
+one-way digest of its dedupe key. An import preserves the owner, job and dedupe key, so importing or submitting a task
+again creates no duplicate. Imported tasks get new IDs and are not charged to an allowance.
 """
 
 from __future__ import annotations
@@ -31,28 +30,32 @@ from swarm.model import JobId, Refusal, RefusalCode, Status, TaskId
 from swarm.queue.messages import parse_message
 from swarm.wire import MAX_TASKS_PER_SUBMISSION, Answer, Seconds, TaskIdText, check_storable, decode, encode
 
-#: A chunk of the export, bytes.
+#: Size of each chunk of an export.
 CHUNK_BYTES: Final = 64 * 1024
 CHUNK_TIMEOUT_S: Final = 20.0
-#: Hosts that the view names, the fullest first.
+#: Number of hosts in the statistics, longest queue first.
 SHOWN_HOSTS: Final = 20
-#: Lines of one import; its client sends a file in pieces.
+#: Maximum lines per import request. The client splits larger files.
 MAX_LINES: Final = 10_000
-#: Faults that an import's answer names.
+#: Maximum number of errors listed in an import response.
 SHOWN_FAULTS: Final = 20
-#: After so many lines others are let in.
+#: Yield to the event loop after this many lines.
 LINES_A_SLICE: Final = 100
 
 
 class HostQueue(Answer, frozen=True):
-    """How many ready tasks a host has."""
+    """The number of ready tasks for a host."""
 
     host: str
     ready: int
 
 
 class QueueView(Answer, frozen=True):
-    """What waits: ready, delayed or backing off, being worked on; how long the oldest ready task has, seconds."""
+    """Queue statistics.
+
+    ``pending`` tasks are ready, ``waiting`` tasks are delayed or backing off, and ``active`` tasks are running.
+    ``oldest_ready_s`` is the time that the oldest ready task has been waiting.
+    """
 
     pending: int
     waiting: int
@@ -62,7 +65,7 @@ class QueueView(Answer, frozen=True):
 
 
 class ImportFault(Answer, frozen=True):
-    """A line that was not taken."""
+    """A line that could not be imported."""
 
     line: int
     code: str
@@ -70,7 +73,7 @@ class ImportFault(Answer, frozen=True):
 
 
 class Imported(Answer, frozen=True):
-    """What became of the lines; ``faults`` names the first that were not taken."""
+    """The result of an import. ``faults`` lists the first rejected lines."""
 
     created: int
     duplicates: int
@@ -78,20 +81,20 @@ class Imported(Answer, frozen=True):
     faults: tuple[ImportFault, ...] = ()
 
 
-class _KeptKey(msgspec.Struct, frozen=True):
-    """A dedupe key as a ledger keeps it, and for how long after the task is done."""
+class _StoredKey(msgspec.Struct, frozen=True):
+    """The digest of a dedupe key, and its lifetime after the task finishes."""
 
     digest: Annotated[str, Meta(pattern=r"\A[A-Za-z0-9_-]{22}\Z")]
     ttl_s: Seconds
 
 
-class _Known(msgspec.Struct, frozen=True):
-    """Where a line comes from."""
+class _ExportMetadata(msgspec.Struct, frozen=True):
+    """The fields that an export adds to a task."""
 
     id: str | None = None
     job: TaskIdText | None = None
     owner: Annotated[str, Meta(min_length=1, max_length=64)] | None = None
-    kept_key: _KeptKey | None = None
+    kept_key: _StoredKey | None = None
 
 
 @attrs.frozen(kw_only=True)
@@ -103,7 +106,7 @@ class _Line:
 
 
 async def queue(door: Door, call: Call) -> QueueView:
-    """What waits, for how long, and for which hosts."""
+    """Get the queue's length, the age of its oldest task and its busiest hosts."""
     del call
     counts = await door.ledger.read(lambda reader: reader.counts())
     since = await door.ledger.read(lambda reader: reader.oldest_ready_since())
@@ -118,7 +121,10 @@ async def queue(door: Door, call: Call) -> QueueView:
 
 
 async def export_queue(door: Door, call: Call) -> web.StreamResponse:
-    """The pending tasks as JSON lines, each with its id, job and owner."""
+    """Export pending tasks as JSON Lines.
+
+    Each line is a task with its ``id``, ``job`` and ``owner``.
+    """
     response = web.StreamResponse(
         headers={"Content-Type": "application/jsonl", "Content-Disposition": 'attachment; filename="queue.jsonl"'}
     )
@@ -129,7 +135,7 @@ async def export_queue(door: Door, call: Call) -> web.StreamResponse:
     while after is not None:
         rows, after = await door.ledger.read(partial(LedgerReader.export_pending, after=after, now=door.wall()))
         for chunk in _chunks(encode(row) + b"\n" for row in rows):
-            async with asyncio.timeout(CHUNK_TIMEOUT_S):  # who doesn't read it is cut
+            async with asyncio.timeout(CHUNK_TIMEOUT_S):  # disconnect a client that stops reading
                 await response.write(chunk)
     await response.write_eof()
     return response
@@ -146,80 +152,85 @@ def _chunks(lines: Iterable[bytes]) -> Iterable[bytes]:
 
 
 async def import_queue(door: Door, call: Call) -> Imported | Refusal:
-    """Submit an export: JSON lines, each with its owner and job; one that can't be taken keeps no other out."""
+    """Import tasks from a queue export.
+
+    Tasks keep their owner and job. Invalid lines are reported and do not affect the others.
+    """
     lines = [(number, line) for number, line in enumerate(call.raw.split(b"\n"), 1) if line.strip()]
     if len(lines) > MAX_LINES:
-        return Refusal(RefusalCode.BODY_TOO_LARGE, f"{len(lines)} lines where at most {MAX_LINES} are taken at once")
-    fallback, paid = str(uuid7()), door.site.charter.ethereum is not None
-    read: list[_Line] = []
-    faults: list[ImportFault] = []
-    known: dict[int, TaskId] = {}
+        return Refusal(RefusalCode.BODY_TOO_LARGE, f"the import has {len(lines)} lines; the limit is {MAX_LINES}")
+    default_job, paid = str(uuid7()), door.site.charter.ethereum is not None
+    parsed: list[_Line] = []
+    errors: list[ImportFault] = []
+    original_ids: dict[int, TaskId] = {}
     for count, (number, raw) in enumerate(lines, 1):
-        line = _read(number, raw, owner=call.who.owner, fallback=fallback, paid=paid)
+        line = _parse_line(number, raw, owner=call.who.owner, default_job=default_job, paid=paid)
         if isinstance(line, Refusal):
-            faults.append(ImportFault(line=number, code=line.code.value, message=line.message))
+            errors.append(ImportFault(line=number, code=line.code.value, message=line.message))
         else:
-            read.append(line[0])
+            parsed.append(line[0])
             if line[1] is not None:
-                known[number] = line[1]
+                original_ids[number] = line[1]
         if count % LINES_A_SLICE == 0:
             await asyncio.sleep(0)
-    here = await door.ledger.read(lambda reader: reader.existing(known.values()))
-    fresh = [line for line in read if known.get(line.number) not in here]
-    created, duplicates = 0, len(read) - len(fresh)
-    for batch in _batches(fresh):
-        answer = await door.ledger.call(_submission(batch))
-        if isinstance(answer, SubmitResult):
-            new = sum(was_created for _, was_created in answer.tasks)
+    existing = await door.ledger.read(lambda reader: reader.existing(original_ids.values()))
+    new_lines = [line for line in parsed if original_ids.get(line.number) not in existing]
+    created, duplicates = 0, len(parsed) - len(new_lines)
+    for batch in _batches(new_lines):
+        result = await door.ledger.call(_build_submission(batch))
+        if isinstance(result, SubmitResult):
+            new = sum(was_created for _, was_created in result.tasks)
             created, duplicates = created + new, duplicates + len(batch) - new
         else:
-            faults += [ImportFault(line=line.number, code=answer.code.value, message=answer.message) for line in batch]
-    return Imported(created=created, duplicates=duplicates, refused=len(faults), faults=tuple(faults[:SHOWN_FAULTS]))
+            errors += [ImportFault(line=line.number, code=result.code.value, message=result.message) for line in batch]
+    return Imported(created=created, duplicates=duplicates, refused=len(errors), faults=tuple(errors[:SHOWN_FAULTS]))
 
 
-def _read(number: int, raw: bytes, *, owner: str, fallback: JobId, paid: bool) -> tuple[_Line, TaskId | None] | Refusal:
-    """A line that can be submitted, and the id that its task had; or why it can't."""
+def _parse_line(
+    number: int, raw: bytes, *, owner: str, default_job: JobId, paid: bool
+) -> tuple[_Line, TaskId | None] | Refusal:
+    """Validate an exported line, and return it with the task's original ID."""
     try:
         message = parse_message(raw)
-        where = decode(raw, _Known) if raw.lstrip().startswith(b"{") else _Known()
-    except MalformedInput as fault:
-        return Refusal(RefusalCode.BAD_REQUEST, str(fault))
-    unstorable = check_storable(where)
+        metadata = decode(raw, _ExportMetadata) if raw.lstrip().startswith(b"{") else _ExportMetadata()
+    except MalformedInput as exc:
+        return Refusal(RefusalCode.BAD_REQUEST, str(exc))
+    unstorable = check_storable(metadata)
     if unstorable is not None:
         return Refusal(RefusalCode.UNSTORABLE_TEXT, unstorable)
-    odd = _odd(where)
-    if odd is not None:
-        return Refusal(RefusalCode.BAD_REQUEST, odd)
-    job = where.job or fallback
+    error = _check_metadata(metadata)
+    if error is not None:
+        return Refusal(RefusalCode.BAD_REQUEST, error)
+    job = metadata.job or default_job
     task = prepare(message.task, job=job)
     if isinstance(task, Refusal):
         return task
-    if where.kept_key is not None:
-        kept = where.kept_key
-        too_short = check_kept_for(kept.ttl_s, message.task)
+    if metadata.kept_key is not None:
+        stored_key = metadata.kept_key
+        too_short = check_kept_for(stored_key.ttl_s, message.task)
         if too_short is not None:
             return too_short
-        task = msgspec.structs.replace(task, kept_digest=kept.digest, dedupe_ttl_s=kept.ttl_s)
+        task = msgspec.structs.replace(task, kept_digest=stored_key.digest, dedupe_ttl_s=stored_key.ttl_s)
     unpayable = check_reward(task, paid=paid)
     if unpayable is not None:
         return unpayable
-    return _Line(number=number, task=task, owner=where.owner or owner, job=job), where.id
+    return _Line(number=number, task=task, owner=metadata.owner or owner, job=job), metadata.id
 
 
-def _odd(where: _Known) -> str | None:
-    """What no export says: a job that is no UUID, an owner that no key can have."""
-    if where.owner is not None and not where.owner.isprintable():
-        return "the owner's name has characters that can't be printed"
+def _check_metadata(metadata: _ExportMetadata) -> str | None:
+    """Return an error message if the owner name or the job ID is invalid."""
+    if metadata.owner is not None and not metadata.owner.isprintable():
+        return "the owner name contains unprintable characters"
     try:
-        if where.job is not None and str(UUID(where.job)) != where.job:
+        if metadata.job is not None and str(UUID(metadata.job)) != metadata.job:
             raise ValueError
     except ValueError:
-        return f"the job {where.job!r} isn't the id of one"
+        return f"{metadata.job!r} is not a valid job ID"
     return None
 
 
 def _batches(lines: list[_Line]) -> Iterable[list[_Line]]:
-    """Lines of one owner and job together, in their order, as many as a submission may have."""
+    """Group lines by owner and job into submission-sized batches, preserving their order."""
     groups: dict[tuple[str, JobId], list[_Line]] = {}
     for line in lines:
         groups.setdefault((line.owner, line.job), []).append(line)
@@ -228,7 +239,7 @@ def _batches(lines: list[_Line]) -> Iterable[list[_Line]]:
             yield group[first : first + MAX_TASKS_PER_SUBMISSION]
 
 
-def _submission(lines: list[_Line]) -> Submit:
+def _build_submission(lines: list[_Line]) -> Submit:
     first = lines[0]
     return Submit(
         owner=first.owner,

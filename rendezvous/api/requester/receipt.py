@@ -1,6 +1,6 @@
-"""``GET /v1/tasks/{id}/receipt``: what the worker signed at completion, and that the root accepts it.
+"""``GET /v1/tasks/{id}/receipt``: the worker's signed completion and the root's signed acceptance.
 
-The root signs when a receipt is first asked for, from the ledger's row alone, and keeps its signature.
+The root signs on the first request, using only data from the ledger, and stores the signature.
 """
 
 from __future__ import annotations
@@ -14,15 +14,19 @@ from swarm.wire import Acceptance, Completion, Receipt, TaskView, decode, encode
 
 
 async def receipt(door: Door, call: Call) -> Receipt | Refusal:
-    """What its worker signed, and the root's acceptance; for its owner, its worker and the operator."""
-    task, who = call.path("id"), call.who
-    worker = who.worker.address if who.worker is not None else None
-    owner = who.owner if who.role is Role.REQUESTER else None
+    """Get the signed receipt of a completed task.
+
+    A receipt contains the worker's signed completion and the root's acceptance. It is available to the task's owner,
+    its worker and operators.
+    """
+    task, caller = call.path("id"), call.who
+    worker = caller.worker.address if caller.worker is not None else None
+    owner = caller.owner if caller.role is Role.REQUESTER else None
     signed = await door.ledger.read(lambda reader: reader.receipt(task, owner=owner, worker=worker))
     if signed is None:
         view = await door.ledger.read(lambda reader: reader.task(task, owner))
-        theirs = view if view is not None and worker in {None, view.assignee} else None
-        return Refusal(RefusalCode.NOT_FOUND, _why_there_is_none(task, theirs))
+        visible = view if view is not None and worker in {None, view.assignee} else None
+        return Refusal(RefusalCode.NOT_FOUND, _explain_missing_receipt(task, visible))
     completion = like(Completion, signed, network=door.site.charter.network_id)
     if signed.acceptance is not None:
         return Receipt(v=1, completion=completion, acceptance=decode(signed.acceptance, Acceptance))
@@ -31,15 +35,14 @@ async def receipt(door: Door, call: Call) -> Receipt | Refusal:
     return Receipt(v=1, completion=completion, acceptance=acceptance)
 
 
-def _why_there_is_none(task: str, view: TaskView | None) -> str:
-    """Why there is no receipt, for whoever may see the task."""
+def _explain_missing_receipt(task: str, view: TaskView | None) -> str:
     if view is None:
-        return f"there is no task {task[:40]} of yours"
+        return f"task {task[:40]} not found"
     if view.status != Status.COMPLETED:
-        return f"the task {task} is {view.status}: it has a receipt once it is completed"
+        return f"task {task} is {view.status}; only completed tasks have a receipt"
     if not int(view.reward_wei):
         return (
-            f"the task {task} has no receipt: it has no reward, and tasks without one have a receipt only where the "
-            "root ran with --receipts all when they were done, and the worker signed"
+            f"task {task} has no receipt because it has no reward; unpaid tasks get one only if the root "
+            "was running with --receipts all and the worker signed the result"
         )
-    return f"the task {task} has no receipt: its worker signed nothing"
+    return f"task {task} has no receipt because its worker did not sign the result"

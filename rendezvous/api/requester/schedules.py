@@ -1,4 +1,4 @@
-"""``/v1/schedules``: jobs that the root submits by itself; and what makes a job of one of their runs."""
+"""Endpoints for recurring jobs (``/v1/schedules``), and the code that starts their runs."""
 
 from __future__ import annotations
 
@@ -28,138 +28,144 @@ from swarm.model import JobId, Refusal, RefusalCode, Role
 from swarm.protocol.schedules import NewSchedule, Overlap, ScheduleChange, SchedulePart, ScheduleView
 from swarm.wire import Answer, Page, Submission, decode, encode
 
-#: Fields that say when a schedule runs.
+#: The fields that determine when a schedule runs.
 _TIMING: Final = ("cron", "timezone", "after_downtime", "overlap")
 
 
 class Started(Answer, frozen=True):
-    """A run that was started by hand."""
+    """The job of a manually started run."""
 
     job: str
 
 
 async def schedules(door: Door, call: Call) -> Page | Refusal:
-    """Your schedules, the oldest first."""
-    asked = call.queries
-    return await door.ledger.read(lambda reader: reader.schedules(call.who.sees, asked["cursor"], asked["limit"]))
+    """List your schedules, oldest first."""
+    params = call.queries
+    return await door.ledger.read(lambda reader: reader.schedules(call.who.sees, params["cursor"], params["limit"]))
 
 
 async def schedule(door: Door, call: Call) -> ScheduleView | Refusal:
-    """A schedule, by its name or id."""
+    """Get a schedule by name or ID."""
     return await _view(door, call, call.path("id"))
 
 
 async def runs(door: Door, call: Call) -> Page | Refusal:
-    """The outcome of its runs, the latest first."""
-    found = await _find(door, call)
-    if isinstance(found, Refusal):
-        return found
-    asked = call.queries
-    return await door.ledger.read(lambda reader: reader.runs(found[0], asked["cursor"], asked["limit"]))
+    """List a schedule's runs, newest first."""
+    entry = await _find(door, call)
+    if isinstance(entry, Refusal):
+        return entry
+    params = call.queries
+    return await door.ledger.read(lambda reader: reader.runs(entry[0], params["cursor"], params["limit"]))
 
 
 async def add(door: Door, call: Posted[NewSchedule]) -> ScheduleView | Refusal:
-    """Submit a job whenever a cron line says so."""
-    new = call.body
-    timing = Timing(**{name: getattr(new, name) for name in _TIMING})
-    due_after(timing, door.wall())  # refused here where it can't be read
-    ready = await _ready(door, call, new.submission)
-    if isinstance(ready, Refusal):
-        return ready
+    """Create a schedule that submits a job according to a cron expression."""
+    body = call.body
+    timing = Timing(**{name: getattr(body, name) for name in _TIMING})
+    due_after(timing, door.wall())  # raises if the timing is invalid
+    prepared = await _prepare_submission(door, call, body.submission)
+    if isinstance(prepared, Refusal):
+        return prepared
     refusal = await door.ledger.call(
         AddSchedule(
             id=str(uuid7()),
             owner=call.who.owner,
-            name=new.name,
+            name=body.name,
             timing=timing,
             charged=door.site.charter.ethereum is not None and call.who.role is Role.REQUESTER,
-            paused=new.paused,
-            submission=ready[0],
-            request=ready[1],
+            paused=body.paused,
+            submission=prepared[0],
+            request=prepared[1],
         )
     )
     door.schedules_changed.set()
-    return refusal or await _view(door, call, new.name)
+    return refusal or await _view(door, call, body.name)
 
 
 async def change(door: Door, call: Posted[ScheduleChange]) -> ScheduleView | Refusal:
-    """Change when it runs, or what it submits; pause it."""
-    found = await _find(door, call)
-    if isinstance(found, Refusal):
-        return found
-    number, view = found
-    asked = call.body
-    wanted = {name: getattr(asked, name) for name in _TIMING}
+    """Update, pause or resume a schedule."""
+    entry = await _find(door, call)
+    if isinstance(entry, Refusal):
+        return entry
+    number, view = entry
+    body = call.body
+    updates = {name: getattr(body, name) for name in _TIMING}
     timing = None
-    if any(value is not None for value in wanted.values()):
-        timing = Timing(**{name: getattr(view, name) if value is None else value for name, value in wanted.items()})
+    if any(value is not None for value in updates.values()):
+        timing = Timing(**{name: getattr(view, name) if value is None else value for name, value in updates.items()})
         due_after(timing, door.wall())
-    change = ChangeSchedule(schedule=number, timing=timing, paused=asked.paused)
-    if asked.submission is not None:
-        ready = await _ready(door, call, asked.submission)
-        if isinstance(ready, Refusal):
-            return ready
-        change = msgspec.structs.replace(change, submission=ready[0], request=ready[1])
+    change = ChangeSchedule(schedule=number, timing=timing, paused=body.paused)
+    if body.submission is not None:
+        prepared = await _prepare_submission(door, call, body.submission)
+        if isinstance(prepared, Refusal):
+            return prepared
+        change = msgspec.structs.replace(change, submission=prepared[0], request=prepared[1])
     refusal = await door.ledger.call(change)
     door.schedules_changed.set()
     return refusal or await _view(door, call, view.id)
 
 
 async def put_part(door: Door, call: Posted[SchedulePart]) -> Empty | Refusal:
-    """Further tasks of each run."""
-    found = await _find(door, call)
-    if isinstance(found, Refusal):
-        return found
+    """Add a batch of tasks to every run of a schedule.
+
+    Use this if the tasks do not fit in one submission.
+    """
+    entry = await _find(door, call)
+    if isinstance(entry, Refusal):
+        return entry
     part = call.body
-    ready = await _ready(door, call, part.submission)
-    if isinstance(ready, Refusal):
-        return ready
-    await door.ledger.call(PutPart(schedule=found[0], part=part.number, submission=ready[0]))
+    prepared = await _prepare_submission(door, call, part.submission)
+    if isinstance(prepared, Refusal):
+        return prepared
+    await door.ledger.call(PutPart(schedule=entry[0], part=part.number, submission=prepared[0]))
     return Empty()
 
 
 async def remove(door: Door, call: Call) -> Empty | Refusal:
-    """Delete a schedule; its jobs stay."""
-    found = await _find(door, call)
-    if isinstance(found, Refusal):
-        return found
-    await door.ledger.call(RemoveSchedule(schedule=found[0]))
-    door.schedules_changed.set()  # it may have been an alert
+    """Delete a schedule.
+
+    The jobs that it created are kept.
+    """
+    entry = await _find(door, call)
+    if isinstance(entry, Refusal):
+        return entry
+    await door.ledger.call(RemoveSchedule(schedule=entry[0]))
+    door.schedules_changed.set()  # clears any alert about this schedule
     return Empty()
 
 
 async def run_now(door: Door, call: Call) -> Started | Refusal:
-    """Start a run now."""
+    """Run a schedule now."""
     key = idempotency_key(call)
     if isinstance(key, Refusal):
         return key
-    found = await _find(door, call)
-    if isinstance(found, Refusal):
-        return found
-    answer = await start_now(door, found[0], key=key)
-    if answer is None:
-        return _no_schedule(call)
-    return answer if isinstance(answer, Refusal) else Started(job=answer)
+    entry = await _find(door, call)
+    if isinstance(entry, Refusal):
+        return entry
+    result = await start_now(door, entry[0], key=key)
+    if result is None:
+        return _schedule_not_found(call)
+    return result if isinstance(result, Refusal) else Started(job=result)
 
 
 async def start_now(
     door: Door, schedule: int, *, key: str | None = None, who: str | None = None, why: str = ""
 ) -> JobId | Refusal | None:
-    """Start a run of a schedule (its number) now; None where it isn't there any more.
+    """Start a run now. Return its job ID, or None if the schedule no longer exists.
 
     Args:
-        door: the resources.
-        schedule: which.
-        key: the same again is the same run.
-        who: the operator who starts another's, which is kept.
-        why: the reason.
+        door: the API server.
+        schedule: the schedule's number in the ledger.
+        key: an idempotency key.
+        who: the operator to record in the audit log, if the schedule belongs to someone else.
+        why: the reason to record.
     """
     key, paid = key or str(uuid7()), door.site.charter.ethereum is not None
     while run := await door.ledger.read(partial(LedgerReader.run_by_hand, schedule=schedule)):
-        answer = await start_run(door.ledger, run, paid=paid, by_hand=key, who=who, why=why, review=door.fields.review)
-        if not isinstance(answer, NotStarted):  # else it was changed, or removed, since it was read
+        result = await start_run(door.ledger, run, paid=paid, by_hand=key, who=who, why=why, review=door.fields.review)
+        if not isinstance(result, NotStarted):  # otherwise it was changed or deleted after the read
             door.schedules_changed.set()
-            return answer
+            return result
     return None
 
 
@@ -173,19 +179,19 @@ async def start_run(
     why: str = "",
     review: Review | None = None,
 ) -> JobId | NotStarted | Refusal:
-    """Make a job of a run, or submit the next part of it.
+    """Create the job for a run, or submit its next part.
 
     Args:
-        ledger: where it is due.
-        run: what ``LedgerReader.due_runs`` says of it.
-        paid: whether there is a contract to pay rewards from.
-        by_hand: makes it a run of now, whenever the schedule is due; the same key again is the same run.
-        who: the operator who starts another's, which is kept.
-        why: the reason.
+        ledger: the ledger that holds the schedule.
+        run: a run from ``LedgerReader.due_runs``.
+        paid: whether the swarm has an escrow contract.
+        by_hand: the idempotency key of a manual run, which starts even if the schedule is not due.
+        who: the operator to record in the audit log, if the schedule belongs to someone else.
+        why: the reason to record.
         review: checks that the baseline of a crawl was a good run.
 
     Raises:
-        LedgerUnavailable: it wasn't started, or nobody knows.
+        LedgerUnavailable: the run may or may not have started.
     """
     op = StartRun(schedule=run.schedule, due_at=run.due_at, part=run.part, has_more=run.has_more, submit=None)
     if by_hand is None and run.part == 0 and run.last_goes and run.overlap != Overlap.ALLOW:
@@ -198,10 +204,12 @@ async def start_run(
     return await ledger.call(msgspec.structs.replace(op, submit=submit, by_hand=by_hand is not None, who=who, why=why))
 
 
-async def _ready(door: Door, call: Call, submission: Submission) -> tuple[str, tuple[str, str] | None] | Refusal:
-    """A submission as it is kept, and what its requests carry; refused where each run of it would be."""
+async def _prepare_submission(
+    door: Door, call: Call, submission: Submission
+) -> tuple[str, tuple[str, str] | None] | Refusal:
+    """Validate a submission as a run would, and return its stored form and its request options."""
     if submission.job is not None:
-        return Refusal(RefusalCode.BAD_REQUEST, "each run of a schedule is a job of its own: leave job out")
+        return Refusal(RefusalCode.BAD_REQUEST, "job must be omitted, because each run of a schedule creates a new job")
     marked = mark_request(submission, key=call.request.headers.get("Authorization", ""))
     if isinstance(marked, Refusal):
         return marked
@@ -213,23 +221,23 @@ async def _ready(door: Door, call: Call, submission: Submission) -> tuple[str, t
 
 
 async def _find(door: Door, call: Call) -> tuple[int, ScheduleView] | Refusal:
-    return await _look_up(door, call, call.path("id")) or _no_schedule(call)
+    return await _look_up(door, call, call.path("id")) or _schedule_not_found(call)
 
 
 async def _view(door: Door, call: Call, key: str) -> ScheduleView | Refusal:
-    """A schedule with what it submits."""
-    found = await _look_up(door, call, key)
-    if found is None:
-        return _no_schedule(call)
-    submission = await door.ledger.read(lambda reader: reader.begins_with(found[0]))
-    return msgspec.structs.replace(found[1], submission=submission)
+    """Return a schedule together with its submission."""
+    entry = await _look_up(door, call, key)
+    if entry is None:
+        return _schedule_not_found(call)
+    submission = await door.ledger.read(lambda reader: reader.begins_with(entry[0]))
+    return msgspec.structs.replace(entry[1], submission=submission)
 
 
 async def _look_up(door: Door, call: Call, key: str) -> tuple[int, ScheduleView] | None:
-    asked: dict[str, Any] = {"key": key, "caller": call.who.owner, "owner": call.who.sees}
-    return await door.ledger.read(lambda reader: reader.schedule(**asked))
+    params: dict[str, Any] = {"key": key, "caller": call.who.owner, "owner": call.who.sees}
+    return await door.ledger.read(lambda reader: reader.schedule(**params))
 
 
-def _no_schedule(call: Call) -> Refusal:
-    name = call.request.match_info.get("id", "of this name")
-    return Refusal(RefusalCode.NOT_FOUND, f"there is no schedule {name[:64]} of yours")
+def _schedule_not_found(call: Call) -> Refusal:
+    name = call.request.match_info.get("id", "with this name")
+    return Refusal(RefusalCode.NOT_FOUND, f"schedule {name[:64]} not found")

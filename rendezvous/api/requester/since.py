@@ -42,11 +42,11 @@ async def comparing(
     """Return the rules and first tasks of a new crawl with ``since`` resolved to the baseline's job."""
     find_baseline = partial(LedgerReader.crawl_before, rules=rules, owner=owner)
     job, reviewed = await ledger.read(find_baseline), None
-    while review is not None and job is not None and job != reviewed:  # it may have ended a moment ago
+    while review is not None and job is not None and job != reviewed:  # it may have finished a moment ago
         await review(job)
         job, reviewed = await ledger.read(find_baseline), job
     if job is None and rules.since != LAST:
-        return Refusal(RefusalCode.NOT_FOUND, f"there is no crawl {rules.since} of yours to compare with")
+        return Refusal(RefusalCode.NOT_FOUND, f"crawl {rules.since} not found, so it cannot be used as a baseline")
     since = job or LAST
     compared = tuple(
         msgspec.structs.replace(task, spec={**task.spec, SINCE: since}) if task.kind == KIND else task for task in tasks
@@ -67,7 +67,7 @@ async def with_earlier(granted: Sequence[Granted], *, store: RootStore, ledger: 
     for grant in incremental:
         urls[str(grant.task.spec[SINCE])].append(grant.task.urls[0])
     pages = {job: await ledger.read(partial(LedgerReader.pages_before, job=job, urls=urls[job])) for job in urls}
-    stored = await store.get_many([page.result for found in pages.values() for page in found.values()])
+    stored = await store.get_many([page.result for by_url in pages.values() for page in by_url.values()])
     manifests = await read_manifests(stored, store)
     for job, host in {(grant.task.job, grant.host) for grant in incremental}:
         await _get_audit(job, host).collect(store=store, ledger=ledger)
@@ -77,21 +77,21 @@ async def with_earlier(granted: Sequence[Granted], *, store: RootStore, ledger: 
     for grant in incremental:
         task = grant.task
         page = pages[str(task.spec[SINCE])].get(task.urls[0])
-        read = None if page is None else manifests.get(page.result)
-        earlier = Earlier() if page is None or read is None else _build_earlier(page, *read, task.spec)
-        dated = msgspec.structs.replace(earlier, modified=task.spec.get(MODIFIED, 0))
-        if dated.is_unmodified and _get_audit(task.job, grant.host).allow_skip(task, earlier):
-            earlier = dated
+        parsed = None if page is None else manifests.get(page.result)
+        previous = Earlier() if page is None or parsed is None else _build_earlier(page, *parsed, task.spec)
+        dated = msgspec.structs.replace(previous, modified=task.spec.get(MODIFIED, 0))
+        if dated.is_unmodified and _get_audit(task.job, grant.host).allow_skip(task, previous):
+            previous = dated
             unfetched[grant.host] += 1
         spec = {name: value for name, value in task.spec.items() if name not in {SINCE, MODIFIED}}
-        task = msgspec.structs.replace(task, spec=spec, earlier=msgspec.to_builtins(earlier))
+        task = msgspec.structs.replace(task, spec=spec, earlier=msgspec.to_builtins(previous))
         updated[task.id] = msgspec.structs.replace(grant, task=task)
     if unfetched:
         await ledger.call(ReturnTokens(grants=unfetched))
     return tuple(updated.get(grant.task.id, grant) for grant in granted)
 
 
-def _build_earlier(page: PageBefore, manifest: Manifest, is_here: bool, spec: Mapping[str, Any]) -> Earlier:
+def _build_earlier(page: PageBefore, manifest: Manifest, is_stored: bool, spec: Mapping[str, Any]) -> Earlier:
     if not manifest.outcomes:
         return Earlier()
     outcome = msgspec.structs.replace(manifest.outcomes[0], is_assumed=False)
@@ -103,7 +103,7 @@ def _build_earlier(page: PageBefore, manifest: Manifest, is_here: bool, spec: Ma
         outcome=outcome,
         is_alike=all(page.spec.get(key) == spec.get(key) for key in _EXTRACTION_KEYS),
         is_asked_alike=page.spec.get(REQUEST) == spec.get(REQUEST) and not is_outdated,
-        is_here=is_here,
+        is_here=is_stored,
         begun_at=page.begun_at,
     )
 
@@ -135,8 +135,8 @@ class _LastmodAudit:
         manifests = await read_manifests(await store.get_many([cid for cid in finished.values() if cid]), store)
         for task in self.probes & finished.keys():
             self.probes.remove(task)
-            read = manifests.get(finished[task] or "")
-            if read is not None and read[0].change == "unchanged":
+            parsed = manifests.get(finished[task] or "")
+            if parsed is not None and parsed[0].change == "unchanged":
                 self.confirmed += 1
             else:  # a failure counts too: an expired login must not hide behind pages that were not fetched
                 self.is_stale = True

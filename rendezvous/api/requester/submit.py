@@ -1,8 +1,8 @@
-"""``POST /v1/tasks``: check a submission and hand it to the ledger in one operation.
+"""``POST /v1/tasks``: validation of a submission, which is then stored in one ledger operation.
 
-What is checked here needs no ledger: sizes, URLs (canonical, of one host), dedupe keys. Who has a task already is the
-ledger's answer. A kind that no live worker runs is a warning, not a refusal: the worker may come. So is a tier that the
-operator hasn't named: it has a share, too.
+Sizes, URLs and dedupe keys are checked here; the ledger detects duplicates. A task kind that no live worker supports
+only causes a warning, because such a worker may join later. So does an unknown tier, which still gets a share of the
+swarm.
 """
 
 from __future__ import annotations
@@ -49,36 +49,38 @@ from swarm.wire import (
 MAX_IDEMPOTENCY_KEY: Final = 128
 IDEMPOTENCY_KEY: Final = Query(
     name="Idempotency-Key",
-    help="Up to 128 visible ASCII characters; the same key with the same body submits once.",
+    help="Makes retries safe: repeating a request with the same key and body has no further effect. Up to 128 "
+    "printable ASCII characters.",
     max_characters=MAX_IDEMPOTENCY_KEY,
     format="visible-ascii",
 )
-#: How long the default dedupe key is kept after its task ended, unless retries could take longer: a week, seconds.
+#: A default dedupe key outlives its task by one week, or longer if retries could take longer.
 DEDUPE_TTL_S: Final = 604_800.0
-_RULES: Final = RetryRules()
-#: A task takes about 30 µs to check: after so many, others are let in.
+_RETRY_RULES: Final = RetryRules()
+#: Yield to the event loop after this many tasks. Validation takes about 30 µs per task.
 TASKS_A_SLICE: Final = 100
-#: Warnings of one answer; a job of a thousand unknown kinds needs no thousand sentences.
+#: Maximum warnings per response.
 MAX_WARNINGS: Final = 20
 
 
 async def submit(door: Door, call: Posted[Submission], *, key: str | Refusal | None = None) -> Submitted | Refusal:
-    """Submit up to 1,000 tasks or 4 MiB of one job; per task created, or duplicate of which.
+    """Submit tasks to a new or existing job.
 
-    ``key`` stands for the header ``Idempotency-Key``.
+    A request can contain up to 1,000 tasks or 4 MiB. For each task, the response gives either its new ID or the ID of
+    the task that it duplicates.
     """
     submission = call.body
-    key = key or idempotency_key(call)
+    key = key or idempotency_key(call)  # internal callers pass the key instead of the header
     if isinstance(key, Refusal):
         return key
     if submission.budget_wei is not None and submission.job is not None:
-        return Refusal(RefusalCode.BAD_REQUEST, "a job's budget is set when it is made: leave budget_wei out")
+        return Refusal(RefusalCode.BAD_REQUEST, "budget_wei can only be set when a job is created")
     if submission.settle is not None and submission.job is not None:
-        return Refusal(RefusalCode.BAD_REQUEST, "how a job is settled is fixed when it is made: leave settle out")
+        return Refusal(RefusalCode.BAD_REQUEST, "settle can only be set when a job is created")
     if submission.crawl is not None and submission.job is not None:
-        return Refusal(RefusalCode.BAD_REQUEST, "a job becomes a crawl when it is made: leave crawl out")
+        return Refusal(RefusalCode.BAD_REQUEST, "crawl can only be set when a job is created")
     if submission.acceptance is not None and submission.job is not None:
-        return Refusal(RefusalCode.BAD_REQUEST, "how results are accepted is fixed with the job: leave acceptance out")
+        return Refusal(RefusalCode.BAD_REQUEST, "acceptance can only be set when a job is created")
     paid = door.site.charter.ethereum is not None
     charged = paid and call.who.role is Role.REQUESTER
     marked = mark_request(submission, key=call.request.headers.get("Authorization", ""))
@@ -91,62 +93,62 @@ async def submit(door: Door, call: Posted[Submission], *, key: str | Refusal | N
     if isinstance(op, Refusal):
         return op
     digest = hashlib.sha256(call.raw).digest()
-    answer: SubmitResult | Refusal = await door.ledger.call(
+    result: SubmitResult | Refusal = await door.ledger.call(
         msgspec.structs.replace(op, request=request, idempotency_key=key, body_digest=digest)
     )
-    if isinstance(answer, Refusal):
-        return answer
+    if isinstance(result, Refusal):
+        return result
     return Submitted(
-        job=answer.job,
+        job=result.job,
         tasks=tuple(
-            SubmittedTask(id=task, status="created" if created else "duplicate") for task, created in answer.tasks
+            SubmittedTask(id=task, status="created" if created else "duplicate") for task, created in result.tasks
         ),
-        warnings=await _warned(door, submission.tasks),
+        warnings=await _collect_warnings(door, submission.tasks),
     )
 
 
 def idempotency_key(call: Call) -> str | Refusal | None:
-    """The key by which a repeated call is known; None where there is none."""
+    """Validate and return the ``Idempotency-Key`` header, if present."""
     key = call.request.headers.get("Idempotency-Key")
     if key is not None and not (0 < len(key) <= MAX_IDEMPOTENCY_KEY and key.isascii() and key.isprintable()):
-        return Refusal(RefusalCode.BAD_REQUEST, "Idempotency-Key is 1 to 128 visible ASCII characters")
+        return Refusal(RefusalCode.BAD_REQUEST, "Idempotency-Key must be 1 to 128 printable ASCII characters")
     return key
 
 
 async def checked(
     submission: Submission, *, owner: str, charged: bool, paid: bool, ledger: Ledger, review: Review | None = None
 ) -> Submit | Refusal:
-    """What the ledger is asked for a submission, without what its requests carry; or why it isn't taken.
+    """Validate a submission and build its ledger operation, without the request options.
 
     Args:
-        submission: as ``mark_request`` gives it.
-        owner: whose the tasks are.
+        submission: a submission returned by ``mark_request``.
+        owner: the owner of the tasks.
         charged: whether rewards are charged to the owner's allowance.
-        paid: whether there is a contract to pay rewards from.
-        ledger: knows the crawl that a new one is compared with.
-        review: checks that this crawl was a good run.
+        paid: whether the swarm has an escrow contract.
+        ledger: used to find the baseline of an incremental crawl.
+        review: checks that the baseline was a good run.
     """
     job: JobId = submission.job or str(uuid7())
     prepared: list[PreparedTask] = []
-    for number, task in enumerate(submission.tasks):
-        ready = prepare(task, job=job)
-        if isinstance(ready, Refusal):
-            return Refusal(ready.code, f"tasks[{number}]: {ready.message}", details=ready.details)
-        unpayable = check_reward(ready, paid=paid)
-        if unpayable is not None:
-            return Refusal(unpayable.code, f"tasks[{number}]: {unpayable.message}")
-        prepared.append(ready)
-        if number % TASKS_A_SLICE == TASKS_A_SLICE - 1:
+    for index, task in enumerate(submission.tasks):
+        result = prepare(task, job=job)
+        if isinstance(result, Refusal):
+            return Refusal(result.code, f"tasks[{index}]: {result.message}", details=result.details)
+        reward_error = check_reward(result, paid=paid)
+        if reward_error is not None:
+            return Refusal(reward_error.code, f"tasks[{index}]: {reward_error.message}")
+        prepared.append(result)
+        if index % TASKS_A_SLICE == TASKS_A_SLICE - 1:
             await asyncio.sleep(0)
     rules, tasks = submission.crawl, tuple(prepared)
-    nowhere = None if rules is None else check_start(rules)
-    if nowhere is not None:
-        return nowhere
+    start_error = None if rules is None else check_start(rules)
+    if start_error is not None:
+        return start_error
     if rules is not None and rules.since is not None:
-        compared = await comparing(rules, tasks, owner=owner, ledger=ledger, review=review)
-        if isinstance(compared, Refusal):
-            return compared
-        rules, tasks = compared
+        resolved = await comparing(rules, tasks, owner=owner, ledger=ledger, review=review)
+        if isinstance(resolved, Refusal):
+            return resolved
+        rules, tasks = resolved
     return Submit(
         owner=owner,
         job=job,
@@ -163,19 +165,24 @@ async def checked(
 
 
 def mark_request(submission: Submission, *, key: str) -> tuple[Submission, tuple[str, str] | None] | Refusal:
-    """The submission with a digest of what its requests carry in each ``spec``, instead of that; and both.
+    """Replace a submission's request options with their digest in each task's ``spec``.
 
-    Only who has the requester's key could find out by the digest whether a guess at a secret is right.
+    The digest is keyed with the requester's API key, so nobody else can use it to test guesses at a secret.
+
+    Returns:
+        The new submission, and the digest with the encoded options (None if there are no options).
     """
     if submission.request is None:
         return submission, None
     try:
         check_options(submission.request)
-    except MalformedInput as fault:
-        return Refusal(RefusalCode.BAD_REQUEST, f"request: {fault}")
+    except MalformedInput as exc:
+        return Refusal(RefusalCode.BAD_REQUEST, f"request: {exc}")
     if any(len(task.requires.labels) == MAX_REQUIRED_LABELS for task in submission.tasks):
-        most = MAX_REQUIRED_LABELS - 1
-        return Refusal(RefusalCode.BAD_REQUEST, f"request: tasks that have one ask for {most} labels at most")
+        limit = MAX_REQUIRED_LABELS - 1
+        return Refusal(
+            RefusalCode.BAD_REQUEST, f"request: tasks with request options can require at most {limit} labels"
+        )
     options = encode(submission.request)
     digest = hashlib.blake2b(options, digest_size=16, key=hashlib.sha256(key.encode()).digest()).hexdigest()
     if not has_credentials(submission.request):
@@ -192,52 +199,53 @@ def mark_request(submission: Submission, *, key: str) -> tuple[Submission, tuple
 
 
 def check_reward(task: PreparedTask, *, paid: bool) -> Refusal | None:
-    """Refuse a reward that this swarm can't pay."""
+    """Reject a reward that this swarm cannot pay."""
     if task.reward_wei and not paid:
         return Refusal(
             RefusalCode.UNPAID_SWARM,
-            "this swarm has no contract, so nobody can be paid: submit without rewards",
+            "this swarm has no contract and cannot pay rewards; submit the tasks without a reward",
         )
     if task.reward_wei > MAX_WEI:
-        return Refusal(RefusalCode.BAD_REQUEST, f"a reward is at most {MAX_WEI} wei")
+        return Refusal(RefusalCode.BAD_REQUEST, f"a reward can be at most {MAX_WEI} wei")
     return None
 
 
 def prepare(task: NewTask, *, job: JobId) -> PreparedTask | Refusal:
-    """Check one task of a submission and bring it into the form that the ledger stores."""
+    """Validate a task and convert it to the form that the ledger stores."""
     size_bytes = len(encode(task))
     if size_bytes > MAX_TASK_BYTES:
-        return Refusal(RefusalCode.BODY_TOO_LARGE, f"{size_bytes} bytes where a task has at most {MAX_TASK_BYTES}")
+        return Refusal(RefusalCode.BODY_TOO_LARGE, f"the task is {size_bytes} bytes; the limit is {MAX_TASK_BYTES}")
     meta_bytes = len(encode(task.meta))
     if meta_bytes > MAX_META_BYTES:
-        return Refusal(RefusalCode.BODY_TOO_LARGE, f"meta has {meta_bytes} bytes where it may have {MAX_META_BYTES}")
+        return Refusal(RefusalCode.BODY_TOO_LARGE, f"meta is {meta_bytes} bytes; the limit is {MAX_META_BYTES}")
     try:
         urls = tuple(canonical(url) for url in task.urls)
-    except MalformedInput as fault:
-        return Refusal(RefusalCode.BAD_URL, str(fault))
-    hosts = sorted({url.split("/", 3)[2] for url in urls})  # ``host_of``, of what is canonical already
+    except MalformedInput as exc:
+        return Refusal(RefusalCode.BAD_URL, str(exc))
+    hosts = sorted({url.split("/", 3)[2] for url in urls})  # a faster ``host_of`` for canonical URLs
     if len(hosts) > 1:
         return Refusal(
             RefusalCode.URLS_OF_MANY_HOSTS,
-            f"a task's URLs are of one host, these are of {len(hosts)}: {', '.join(hosts[:5])}; make a task of each",
+            f"a task's URLs must share one host, but these have {len(hosts)}: {', '.join(hosts[:5])}; "
+            "submit one task per host",
         )
     try:
         dedupe_key, dedupe_ttl_s = _default_dedupe(task, urls, job)
-    except orjson.JSONEncodeError as fault:
-        return Refusal(RefusalCode.BAD_REQUEST, f"spec or meta can't be stored: {fault}; nest it less deeply")
-    if task.kind == crawl.KIND and len(urls) == 1:  # the address alone, as its links are known by
+    except orjson.JSONEncodeError as exc:
+        return Refusal(RefusalCode.BAD_REQUEST, f"spec or meta cannot be stored: {exc}; reduce its nesting depth")
+    if task.kind == crawl.KIND and len(urls) == 1:  # deduplicate by URL only, like discovered links
         dedupe_key = crawl.key_of(job, urls[0])
     if task.dedupe is not None:
-        too_short = check_kept_for(task.dedupe.ttl_s, task)
-        if too_short is not None:
-            return too_short
+        ttl_error = check_kept_for(task.dedupe.ttl_s, task)
+        if ttl_error is not None:
+            return ttl_error
         dedupe_key, dedupe_ttl_s = f"key:{task.dedupe.key}", task.dedupe.ttl_s
     return PreparedTask(
         id=str(uuid7()),
         kind=task.kind,
         urls=urls,
         host=hosts[0],
-        spec=_own_spec(task),
+        spec=_sanitize_spec(task),
         meta=task.meta,
         priority=task.priority,
         tier=task.tier,
@@ -252,47 +260,46 @@ def prepare(task: NewTask, *, job: JobId) -> PreparedTask | Refusal:
     )
 
 
-def _own_spec(task: NewTask) -> dict[str, Any]:
-    """What a requester may say of a task: not which crawl a page is compared with, for that may be another's."""
+def _sanitize_spec(task: NewTask) -> dict[str, Any]:
+    """Remove internal keys from a spec, so that a requester cannot use someone else's crawl as a baseline."""
     if task.kind != crawl.KIND:
         return task.spec
     return {name: value for name, value in task.spec.items() if name not in (crawl.SINCE, crawl.MODIFIED)}
 
 
 def check_kept_for(ttl_s: float, task: NewTask) -> Refusal | None:
-    """Refuse to remember a task's dedupe key for less than its attempts may take, seconds."""
-    return check_dedupe_ttl(ttl_s, max_attempts=task.max_attempts, max_run_s=task.max_run_s, rules=_RULES)
+    """Reject a dedupe TTL that is shorter than the task's attempts may take."""
+    return check_dedupe_ttl(ttl_s, max_attempts=task.max_attempts, max_run_s=task.max_run_s, rules=_RETRY_RULES)
 
 
 def _default_dedupe(task: NewTask, urls: tuple[str, ...], job: JobId) -> tuple[str, float]:
-    """Within its job, a task is the same if it does the same: kind, canonical URLs, spec."""
-    orjson.dumps([task.meta])  # nested so that it still fits a manifest, where it is one level down
-    effect: list[Any] = [task.kind, urls, task.spec]
-    digest = hashlib.sha256(orjson.dumps(effect, option=orjson.OPT_SORT_KEYS)).hexdigest()
-    horizon_s = retry_horizon_s(max_attempts=task.max_attempts, max_run_s=task.max_run_s, rules=_RULES)
+    """Return the default dedupe key and TTL. Tasks in a job are equal if their kind, URLs and spec are."""
+    orjson.dumps([task.meta])  # checks the depth limit: a manifest nests meta one level deeper
+    identity: list[Any] = [task.kind, urls, task.spec]
+    digest = hashlib.sha256(orjson.dumps(identity, option=orjson.OPT_SORT_KEYS)).hexdigest()
+    horizon_s = retry_horizon_s(max_attempts=task.max_attempts, max_run_s=task.max_run_s, rules=_RETRY_RULES)
     return f"job:{job}:{digest[:32]}", max(DEDUPE_TTL_S, horizon_s + longest_hold_s(task.max_run_s) + 1.0)
 
 
-async def _warned(door: Door, tasks: Sequence[NewTask]) -> tuple[str, ...]:
-    """What should be known of tasks that were taken."""
-    unfit = [*_unfit(door, tasks)]
-    if unfit and await note_workers_elsewhere(door):
-        unfit = [*_unfit(door, tasks)]
-    return tuple(islice(dict.fromkeys([*_unknown_tiers(door, tasks), *unfit]), MAX_WARNINGS))
+async def _collect_warnings(door: Door, tasks: Sequence[NewTask]) -> tuple[str, ...]:
+    warnings = [*_worker_warnings(door, tasks)]
+    if warnings and await note_workers_elsewhere(door):
+        warnings = [*_worker_warnings(door, tasks)]
+    return tuple(islice(dict.fromkeys([*_tier_warnings(door, tasks), *warnings]), MAX_WARNINGS))
 
 
-def _unknown_tiers(door: Door, tasks: Sequence[NewTask]) -> Iterable[str]:
-    there_are = ", ".join(sorted(door.tiers))
+def _tier_warnings(door: Door, tasks: Sequence[NewTask]) -> Iterable[str]:
+    available = ", ".join(sorted(door.tiers))
     for tier in dict.fromkeys(task.tier for task in tasks):
-        if tier not in door.tiers and tier != DEFAULT_TIER:  # which most name without knowing
-            yield f"there is no tier {tier}, so its tasks have the smallest share; the tiers are {there_are}"
+        if tier not in door.tiers and tier != DEFAULT_TIER:  # most requesters use the default implicitly
+            yield f"unknown tier {tier}, so its tasks get the smallest share; available tiers: {available}"
 
 
-def _unfit(door: Door, tasks: Sequence[NewTask]) -> Iterable[str]:
+def _worker_warnings(door: Door, tasks: Sequence[NewTask]) -> Iterable[str]:
     kinds = door.fleet.kinds()
     for kind, requires in {(task.kind, encode(task.requires)): (task.kind, task.requires) for task in tasks}.values():
         if kind not in kinds:
-            yield f"no live worker runs tasks of the kind {kind}; they wait for one"
+            yield f"no live worker runs {kind} tasks; they will wait until one joins"
         elif not door.fleet.anyone_fits(kind, requires):
-            asked = encode(requires).decode()
-            yield f"no live worker has what a task of the kind {kind} requires ({asked}); it waits for one"
+            requirements = encode(requires).decode()
+            yield f"no live worker meets the requirements of a {kind} task ({requirements}); it will wait for one"

@@ -1,11 +1,12 @@
-"""``/docs``: the calls of the door for readers, by subject, each with an example for a shell; and the plain page.
+"""The HTML API reference at ``/docs``, with a curl example for each endpoint.
 
-Made of the same route table as ``/openapi.json``. Readable without scripts; its look is the dashboard's.
+It is built from the same route table as ``/openapi.json``, uses the dashboard's stylesheet and needs no JavaScript.
 """
 
 from __future__ import annotations
 
 import html
+import re
 import shlex
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -26,32 +27,33 @@ _PAGE: Final = """<!doctype html>
 
 
 def page(title: str, body: str) -> str:
-    """A page in the door's look; ``body`` is HTML."""
+    """Render a page with the shared layout. ``body`` must already be escaped."""
     return _PAGE.format(title=html.escape(title), body=body)
 
 
 def docs_page(routes: Sequence[Route], *, url: str = "") -> str:
-    """What a person reads: every call, who may make it, what it does; and the refusals.
+    """Render the API reference.
 
     Args:
         routes: the route table.
-        url: of the door, for the examples.
+        url: the root's URL, for the examples.
     """
-    return page("Calls of the swarm's door", "".join(_parts(routes, url)))
+    return page("Task swarm HTTP API", "".join(_render_sections(routes, url)))
 
 
-def _parts(routes: Sequence[Route], url: str) -> Iterator[str]:
+def _render_sections(routes: Sequence[Route], url: str) -> Iterator[str]:
     yield (
-        "<p>Answers are <code>{&quot;data&quot;: …}</code> or <code>{&quot;error&quot;: {code, message}}</code>. "
-        "Send your key as <code>Authorization: Bearer KEY</code>. <a href='openapi.json'>openapi.json</a> has every "
-        "field, for programs.</p><nav aria-label='Subjects'><ul class='facts'>"
+        "<p>Send your API key as <code>Authorization: Bearer KEY</code>. Successful responses have the form "
+        "<code>{&quot;data&quot;: …}</code>, and errors <code>{&quot;error&quot;: {code, message}}</code>. "
+        "See <a href='openapi.json'>openapi.json</a> for the full request and response schemas.</p>"
+        "<nav aria-label='Sections'><ul class='facts'>"
     )
     yield from (f"<li><a href='#{name}'>{name.capitalize()}</a></li>" for name, _, _ in SUBJECTS)
-    yield "<li><a href='#refusals'>Refusals</a></li></ul></nav>"
-    for name, about, _ in SUBJECTS:
-        yield f"<h2 id='{name}'>{name.capitalize()}</h2><p class='quiet'>{html.escape(about)}</p>"
-        yield from (_call(route, url) for route in routes if subject_of(route) == name)
-    yield "<h2 id='refusals'>Refusals</h2><table><tr><th>Code</th><th class='number'>Status</th></tr>"
+    yield "<li><a href='#refusals'>Error codes</a></li></ul></nav>"
+    for name, description, _ in SUBJECTS:
+        yield f"<h2 id='{name}'>{name.capitalize()}</h2><p class='quiet'>{html.escape(description)}</p>"
+        yield from (_render_endpoint(route, url) for route in routes if subject_of(route) == name)
+    yield "<h2 id='refusals'>Error codes</h2><table><tr><th>Code</th><th class='number'>Status</th></tr>"
     yield from (
         f"<tr><td><code>{code.value}</code></td><td class='number'>{status}</td></tr>"
         for code, status in sorted(STATUS_OF.items())
@@ -59,29 +61,36 @@ def _parts(routes: Sequence[Route], url: str) -> Iterator[str]:
     yield "</table>"
 
 
-def _call(route: Route, url: str) -> str:
-    """One call; what isn't needed at a glance is folded away."""
-    who = "anyone" if route.who == ANYONE else "a key of: " + ", ".join(sorted(route.who))
+def _render_endpoint(route: Route, url: str) -> str:
+    """Render an endpoint as a collapsible section."""
+    access = "No API key is required." if route.who == ANYONE else f"Required role: {' or '.join(sorted(route.who))}."
     parameters = "".join(
-        f"<dt><code>{html.escape(one.name)}</code>{'' if one.required else ' (optional)'}</dt>"
-        f"<dd>{html.escape(one.help)}</dd>"
-        for one in (*route.queries, *route.headers)
+        f"<dt><code>{html.escape(param.name)}</code>{'' if param.required else ' (optional)'}</dt>"
+        f"<dd>{_render_text(param.help)}</dd>"
+        for param in (*route.queries, *route.headers)
     )
-    codes = ", ".join(f"<code>{code.value}</code>" for refused in refusals(route).values() for code in refused)
+    codes = ", ".join(f"<code>{code.value}</code>" for group in refusals(route).values() for code in group)
     return (
         f"<details id='{route.handler.__name__}'><summary><code>{route.method}&nbsp;{html.escape(route.path)}</code> "
-        f"{html.escape(route.summary)}</summary><p>For {html.escape(who)}.</p>"
-        f"{f'<dl>{parameters}</dl>' if parameters else ''}<pre><code>{html.escape(_curl(route, url))}</code></pre>"
-        f"<p class='quiet'>Refused for {codes}.</p></details>"
+        f"{html.escape(route.summary)}</summary><p>{_render_text(route.description)} {access}</p>"
+        f"{f'<dl>{parameters}</dl>' if parameters else ''}"
+        f"<pre><code>{html.escape(_curl_example(route, url))}</code></pre>"
+        f"<p class='quiet'>Error codes: {codes}.</p></details>"
     )
 
 
-def _curl(route: Route, url: str) -> str:
-    """The call as one types it."""
+def _render_text(text: str) -> str:
+    """Escape text, and turn spans in backticks into ``<code>`` elements."""
+    return re.sub(r"`+([^`]+)`+", r"<code>\1</code>", html.escape(text))
+
+
+def _curl_example(route: Route, url: str) -> str:
     path = route.path
     for name, parameter in PATH_PARAMETERS.items():
         path = path.replace(f"{{{name}}}", parameter["example"])
-    needed = "&".join(f"{one.name}={one.choices[0] if one.choices else '…'}" for one in route.queries if one.required)
+    query = "&".join(
+        f"{param.name}={param.choices[0] if param.choices else '…'}" for param in route.queries if param.required
+    )
     parts = ["curl"] if route.method == "GET" else [f"curl -X {route.method}"]
     if route.who != ANYONE:
         parts.append('-H "Authorization: Bearer $KEY"')
@@ -90,4 +99,4 @@ def _curl(route: Route, url: str) -> str:
         parts.append(f"-H 'Content-Type: application/json' -d {shlex.quote(body)}")
     if route.raw:
         parts.append("--data-binary @queue.jsonl")
-    return " ".join([*parts, shlex.quote(f"{url}{path}{f'?{needed}' if needed else ''}")])
+    return " ".join([*parts, shlex.quote(f"{url}{path}{f'?{query}' if query else ''}")])

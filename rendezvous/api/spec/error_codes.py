@@ -1,6 +1,6 @@
-"""What each call of the door may be refused for: what its kind has in common, and what it has of its own.
+"""The error codes that each endpoint can return.
 
-For the documentation; the tests hold every answer that they get against it.
+These are used for documentation. The tests check every error response against them.
 """
 
 from __future__ import annotations
@@ -13,17 +13,17 @@ from rendezvous.api.http.request import ANYONE, Route
 from swarm.model import RefusalCode
 
 _C: Final = RefusalCode
-#: Why a worker may be refused a task that it asks for by its id: all conflicts but those of other calls.
+#: Errors from claiming a task by ID: every 409 code except those specific to other endpoints.
 _NOT_GRANTED: Final = frozenset(code for code, status in STATUS_OF.items() if status == STATUS_OF[_C.PAUSED]) - {
     _C.CHALLENGE_USED,
     _C.IDEMPOTENCY_MISMATCH,
     _C.RESULT_DIFFERS,
     _C.STALE_TURN,
 }
-#: What is said of a lease that the worker hasn't got.
+#: Errors for a lease that the worker does not hold.
 _NOT_HELD: Final = frozenset({_C.INVALID_ASSIGNEE, _C.LEASE_EXPIRED, _C.WRONG_STATUS})
 _MONEY: Final = frozenset({_C.ALLOWANCE_EXCEEDED, _C.BUDGET_EXCEEDED})
-#: What is wrong with a submission, wherever it is said.
+#: Errors from any endpoint that accepts a submission.
 _SUBMISSION: Final = _MONEY | {
     _C.BAD_URL,
     _C.DEDUPE_TTL_TOO_SHORT,
@@ -32,8 +32,8 @@ _SUBMISSION: Final = _MONEY | {
     _C.URLS_OF_MANY_HOSTS,
 }
 
-#: By the name of the handler.
-_OWN: Final[Mapping[str, frozenset[RefusalCode]]] = {
+#: Endpoint-specific errors, keyed by handler name.
+_BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "add": _SUBMISSION | {_C.WRONG_STATUS},
     "address": frozenset({_C.NOT_FOUND}),
     "admit": frozenset({_C.NOT_FOUND}),
@@ -92,9 +92,9 @@ _OWN: Final[Mapping[str, frozenset[RefusalCode]]] = {
 
 
 def refusals(route: Route) -> dict[int, list[RefusalCode]]:
-    """All that a call may be refused for, by status."""
+    """Return a route's possible error codes, grouped by HTTP status."""
     codes = {_C.BAD_REQUEST, _C.HEADERS_TOO_LARGE, _C.INTERNAL, _C.UNSTORABLE_TEXT}
-    codes |= _OWN.get(route.handler.__name__, frozenset())
+    codes |= _BY_HANDLER.get(route.handler.__name__, frozenset())
     if route.limited:
         codes.add(_C.RATE_LIMITED)
     if route.who != ANYONE:
@@ -103,7 +103,7 @@ def refusals(route: Route) -> dict[int, list[RefusalCode]]:
         codes.add(_C.BODY_TOO_LARGE)
     if "{" in route.path:
         codes.add(_C.NOT_FOUND)
-    found: dict[int, list[RefusalCode]] = {}
+    by_status: dict[int, list[RefusalCode]] = {}
     for code in sorted(codes):
-        found.setdefault(STATUS_OF[code], []).append(code)
-    return dict(sorted(found.items()))
+        by_status.setdefault(STATUS_OF[code], []).append(code)
+    return dict(sorted(by_status.items()))

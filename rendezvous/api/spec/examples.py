@@ -1,6 +1,6 @@
-"""An example of each request body, by the name of its handler, and of what stands in paths: for the documentation.
+"""Example path parameters and request bodies for the API documentation.
 
-A test reads each as the door does.
+Bodies are keyed by handler name. A test checks that each one is valid.
 """
 
 from __future__ import annotations
@@ -17,15 +17,17 @@ _SUBMISSION: Final = {
     "tasks": [{"kind": "scrape", "urls": ["https://example.com/tea"], "spec": {"extract": {"title": "h1::text"}}}],
 }
 
-#: By name: what it is, its schema and an example.
+#: The OpenAPI definition of each path parameter.
 PATH_PARAMETERS: Final[Mapping[str, Mapping[str, Any]]] = {
     "id": {
-        "description": "The id of what the path names: a UUID; of a worker its address, or ADDRESS:INSTANCE.",
+        "description": (
+            "The resource's UUID. A schedule can also be given by name. For a worker, use ADDRESS or ADDRESS:INSTANCE."
+        ),
         "schema": {"type": "string", "minLength": 1},
         "example": _TASK,
     },
     "cid": {
-        "description": "A content's identifier, version 1 in Base32.",
+        "description": "A content identifier (CIDv1 in base32).",
         "schema": {"type": "string", "format": "cid"},
         "example": _CID,
     },
@@ -40,7 +42,7 @@ BODIES: Final[Mapping[str, Any]] = {
     "change_rules": {"start": ["https://example.com/"], "exclude": ["*/calendar/*"], "max_pages": 5_000},
     "contents": {"cids": [_CID]},
     "enrol": {
-        "challenge": "of GET /settings",
+        "challenge": "from GET /settings",
         "address": _ADDRESS,
         "payout": _ADDRESS,
         "instance": "laptop-1",
@@ -63,14 +65,14 @@ BODIES: Final[Mapping[str, Any]] = {
         "fence": 1,
         "cookies": [{"name": "region", "value": "eu", "domain": "example.com", "path": "/", "max_age_s": 3600}],
     },
-    "put_rule": {"kind": "pause", "host": "example.com", "why": "its owner asked us to"},
-    "pause": {"host": "example.com", "why": "its owner asked us to"},
-    "resume": {"host": "example.com", "why": "its owner agreed"},
-    "quarantine": {"worker": _ADDRESS, "host": "example.com", "why": "it is blocked there", "for_s": 86_400},
+    "put_rule": {"kind": "pause", "host": "example.com", "why": "requested by the site owner"},
+    "pause": {"host": "example.com", "why": "requested by the site owner"},
+    "resume": {"host": "example.com", "why": "approved by the site owner"},
+    "quarantine": {"worker": _ADDRESS, "host": "example.com", "why": "blocked by the site", "for_s": 86_400},
     "unquarantine": {"worker": _ADDRESS, "host": "example.com"},
-    "approve": {"name": "worker", "version": "0.1.0", "why": "tried on two machines"},
-    "fail_tasks": {"tasks": [_TASK], "why": "the site is gone"},
-    "revoke": {"owner": "carol", "why": "she left"},
-    "admit": {"owner": _ADDRESS, "why": "its machine is clean again"},
-    "apart": {"host": "example.com", "why": "it counts requests by network"},
+    "approve": {"name": "worker", "version": "0.1.0", "why": "tested on two machines"},
+    "fail_tasks": {"tasks": [_TASK], "why": "the site has shut down"},
+    "revoke": {"owner": "carol", "why": "left the team"},
+    "admit": {"owner": _ADDRESS, "why": "the machine was reinstalled"},
+    "apart": {"host": "example.com", "why": "the site limits requests per network"},
 }

@@ -1,4 +1,4 @@
-"""``/openapi.json``: derived from the route table and the structs, never written by hand."""
+"""The OpenAPI document, generated from the route table and the msgspec structs."""
 
 from __future__ import annotations
 
@@ -19,57 +19,70 @@ from swarm.wire import ErrorBody
 _REF: Final = "#/components/schemas/{name}"
 _JSON: Final = "application/json"
 
-#: What calls are about, in the order that a reader wants them in: a word, what it means, and how their paths begin.
+#: OpenAPI tags in display order: name, description and path prefixes.
 SUBJECTS: Final = (
-    ("tasks", "Submit tasks, follow them, call them off.", ("/v1/tasks", "/v1/events")),
-    ("jobs", "Tasks that were submitted together: how far they are, their results, their rules.",
+    ("tasks", "Submit, inspect and cancel tasks.", ("/v1/tasks", "/v1/events")),
+    ("jobs", "Progress, results and crawl rules of jobs. A job is a group of tasks.",
      ("/v1/jobs", "/v1/addresses", "/v1/account")),
-    ("schedules", "Jobs that the root submits by itself, again and again.", ("/v1/schedules",)),
-    ("results", "The bytes of results, by their CIDs.", ("/v1/content",)),
-    ("workers", "What workers say, and the list of them.",
+    ("schedules", "Recurring jobs that the root submits automatically.", ("/v1/schedules",)),
+    ("results", "Download result content by CID.", ("/v1/content",)),
+    ("workers", "The worker protocol and worker management.",
      ("/v1/enrolments", "/v1/session", "/v1/turns", "/v1/robots", "/v1/signing-key", "/v1/workers")),
-    ("rules", "Pauses, quarantines, pinned versions and other orders of operators.", ("/v1/rules", "/v1/admin")),
-    ("queue", "All that waits, also as a file.", ("/v1/queue",)),
-    ("health", "Is the root well?", ("/v1/status", "/v1/alerts", "/metrics", "/healthz", "/readyz")),
-    ("swarm", "Where the swarm is, and this description.", ("/",)),
+    ("rules", "Pauses, quarantines, version pins and other operator actions.", ("/v1/rules", "/v1/admin")),
+    ("queue", "Inspect, export and import the task queue.", ("/v1/queue",)),
+    ("health", "Status, alerts and monitoring.", ("/v1/status", "/v1/alerts", "/metrics", "/healthz", "/readyz")),
+    ("swarm", "Swarm discovery and API documentation.", ("/",)),
 )  # fmt: skip
 
-#: Ids that an answer gives and other calls take: the call, where they are in its answer, the parameter, those calls.
+#: OpenAPI links: source operation, JSON pointer into its response, parameter name and target operations.
 _LINKS: Final = (
     ("submit", "/data/job", "id", ("job", "results", "cancel_job", "replay_job")),
     ("submit", "/data/tasks/0/id", "id", ("task", "task_events", "why", "cancel_task", "replay_task")),
     ("results", "/data/items/0/result", "cid", ("content",)),
     ("workers", "/data/items/0/address", "id", ("worker",)),
 )
-#: A response that is refused for more reasons than this has no name that tells them all.
-_NAMED_MOST: Final = 3
+#: An error response with more codes than this is named after its status and operation instead.
+_MAX_CODES_IN_NAME: Final = 3
 
 
 def openapi(routes: Sequence[Route]) -> bytes:
-    """The OpenAPI 3.1 document of a route table."""
-    shapes = {shape for route in routes for shape in (route.body, route.answer, route.item) if shape is not None}
-    ordered = sorted(shapes | {ErrorBody}, key=lambda shape: shape.__name__)
+    """Build the OpenAPI 3.1 document for a route table."""
+    structs = {struct for route in routes for struct in (route.body, route.answer, route.item) if struct is not None}
+    ordered = sorted(structs | {ErrorBody}, key=lambda struct: struct.__name__)
     refs, components = msgspec.json.schema_components(ordered, ref_template=_REF)
-    schema_of = dict(zip(ordered, refs, strict=True))
+    schemas = dict(zip(ordered, refs, strict=True))
     paths: dict[str, dict[str, Any]] = {}
-    responses = {_refused_name(route, codes): _refused(codes) for route in routes for codes in refusals(route).values()}
+    responses = {
+        _error_response_name(route, codes): _error_response(codes)
+        for route in routes
+        for codes in refusals(route).values()
+    }
     for route in routes:
-        paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, schema_of)
+        paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, schemas)
     document = {
         "openapi": "3.1.0",
         "info": {
-            "title": "Task swarm: the door",
+            "title": "Task swarm HTTP API",
             "version": __version__,
-            "description": 'Answers are `{"data": …}` or `{"error": {code, message, retry_after_s?, details?}}`.',
+            "description": (
+                "Send your API key as `Authorization: Bearer KEY`. "
+                'Successful responses have the form `{"data": …}`, '
+                'and errors `{"error": {code, message, retry_after_s?, details?}}`. '
+                "To page through a list, pass each response's `next` value as `cursor`."
+            ),
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
-        "tags": [{"name": name, "description": about} for name, about, _ in SUBJECTS],
+        "tags": [{"name": name, "description": description} for name, description, _ in SUBJECTS],
         "paths": paths,
         "components": {
-            "schemas": {**_marked(components), "Error": _error_schema(schema_of)},
+            "schemas": {**_add_byte_formats(components), "Error": _error_schema(schemas)},
             "responses": responses,
             "securitySchemes": {
-                role.value: {"type": "http", "scheme": "bearer", "description": f"The API key of a {role.value}."}
+                role.value: {
+                    "type": "http",
+                    "scheme": "bearer",
+                    "description": f"An API key with the {role.value} role.",
+                }
                 for role in Role
             },
         },
@@ -78,46 +91,50 @@ def openapi(routes: Sequence[Route]) -> bytes:
 
 
 def subject_of(route: Route) -> str:
-    """What a call is about; the first of ``SUBJECTS`` whose paths begin so."""
-    return next(name for name, _, starts in SUBJECTS if route.path.startswith(starts))
+    """Return a route's tag: the first entry of ``SUBJECTS`` with a matching path prefix."""
+    return next(name for name, _, prefixes in SUBJECTS if route.path.startswith(prefixes))
 
 
-def _marked(schema: Any) -> Any:
-    """The same, with what tools know bytes in Base64 by."""
+def _add_byte_formats(schema: Any) -> Any:
+    """Add ``format: byte`` to base64 fields, which is how OpenAPI tools recognize them."""
     if isinstance(schema, list):
-        return [_marked(one) for one in schema]
+        return [_add_byte_formats(item) for item in schema]
     if not isinstance(schema, dict):
         return schema
-    marks = {"format": "byte"} if schema.get("contentEncoding") == "base64" else {}
-    return {**{name: _marked(value) for name, value in schema.items()}, **marks}
+    extra = {"format": "byte"} if schema.get("contentEncoding") == "base64" else {}
+    return {**{name: _add_byte_formats(value) for name, value in schema.items()}, **extra}
 
 
-def _error_schema(schema_of: dict[type[msgspec.Struct], dict[str, Any]]) -> dict[str, Any]:
+def _error_schema(schemas: dict[type[msgspec.Struct], dict[str, Any]]) -> dict[str, Any]:
     return {
         "type": "object",
         "required": ["error"],
-        "description": "Why a call was refused. The codes stay; the sentences may change.",
-        "properties": {"error": schema_of[ErrorBody]},
+        "description": "An error response. Error codes are stable, but messages may change.",
+        "properties": {"error": schemas[ErrorBody]},
     }
 
 
-def _operation(route: Route, schema_of: dict[type[msgspec.Struct], dict[str, Any]]) -> dict[str, Any]:
+def _operation(route: Route, schemas: dict[type[msgspec.Struct], dict[str, Any]]) -> dict[str, Any]:
     name = route.handler.__name__
-    done: dict[str, Any] = {"description": "As asked.", "content": _content(route, schema_of)}
-    if links := {to: _link(to, *how) for of, *how, calls in _LINKS if of == name for to in calls}:
-        done["links"] = links
+    success: dict[str, Any] = {"description": "Success.", "content": _content(route, schemas)}
+    if links := {
+        target: _link(target, *args) for source, *args, targets in _LINKS if source == name for target in targets
+    }:
+        success["links"] = links
     operation: dict[str, Any] = {
         "tags": [subject_of(route)],
         "summary": route.summary,
         "operationId": name,
         "responses": {
-            str(route.status): done,
+            str(route.status): success,
             **{
-                str(status): {"$ref": f"#/components/responses/{_refused_name(route, codes)}"}
+                str(status): {"$ref": f"#/components/responses/{_error_response_name(route, codes)}"}
                 for status, codes in refusals(route).items()
             },
         },
     }
+    if route.description:
+        operation["description"] = route.description
     if route.who != ANYONE:
         operation["security"] = [{role.value: []} for role in sorted(route.who)]
     if parameters := [*_parameters(route)]:
@@ -125,46 +142,50 @@ def _operation(route: Route, schema_of: dict[type[msgspec.Struct], dict[str, Any
     if route.raw:
         operation["requestBody"] = {"content": {"text/plain": {"schema": {"type": "string"}}}}
     if route.body is not None:
-        content = {"schema": schema_of[route.body], "example": BODIES.get(name)}
+        content = {"schema": schemas[route.body], "example": BODIES.get(name)}
         operation["requestBody"] = {"required": not route.body_optional, "content": {_JSON: content}}
     return operation
 
 
-def _link(operation: str, where: str, parameter: str) -> dict[str, Any]:
-    return {"operationId": operation, "parameters": {parameter: f"$response.body#{where}"}}
+def _link(operation: str, location: str, parameter: str) -> dict[str, Any]:
+    return {"operationId": operation, "parameters": {parameter: f"$response.body#{location}"}}
 
 
-def _refused_name(route: Route, codes: Sequence[RefusalCode]) -> str:
-    """What a refused response is called among the components, such as ``Forbidden``."""
-    said = [code.value.title().replace("_", "") for code in codes]
-    return "Or".join(said) if len(said) <= _NAMED_MOST else f"Refused{STATUS_OF[codes[0]]}.{route.handler.__name__}"
+def _error_response_name(route: Route, codes: Sequence[RefusalCode]) -> str:
+    """Return the component name of an error response, such as ``Forbidden``."""
+    names = [code.value.title().replace("_", "") for code in codes]
+    return (
+        "Or".join(names)
+        if len(names) <= _MAX_CODES_IN_NAME
+        else f"Refused{STATUS_OF[codes[0]]}.{route.handler.__name__}"
+    )
 
 
-def _refused(codes: Sequence[RefusalCode]) -> dict[str, Any]:
-    """A response that says which codes it may have."""
-    says = {"properties": {"error": {"properties": {"code": {"enum": [code.value for code in codes]}}}}}
-    schema = {"allOf": [{"$ref": _REF.format(name="Error")}, says]}
-    return {"description": f"Refused: {', '.join(codes)}.", "content": {_JSON: {"schema": schema}}}
+def _error_response(codes: Sequence[RefusalCode]) -> dict[str, Any]:
+    """Describe an error response that is limited to the given codes."""
+    constraint = {"properties": {"error": {"properties": {"code": {"enum": [code.value for code in codes]}}}}}
+    schema = {"allOf": [{"$ref": _REF.format(name="Error")}, constraint]}
+    return {"description": f"Error codes: {', '.join(codes)}.", "content": {_JSON: {"schema": schema}}}
 
 
-def _content(route: Route, schema_of: dict[type[msgspec.Struct], dict[str, Any]]) -> dict[str, Any]:
+def _content(route: Route, schemas: dict[type[msgspec.Struct], dict[str, Any]]) -> dict[str, Any]:
     if route.media is not None:
         return {route.media: {}}
     if route.answer is None:
         return {_JSON: {}}
     if route.enveloped:
-        return {_JSON: {"schema": schema_of[route.answer]}}
-    shape = schema_of[route.answer]
+        return {_JSON: {"schema": schemas[route.answer]}}
+    schema = schemas[route.answer]
     if route.item is not None:
-        shape = {
+        schema = {
             "type": "object",
             "required": ["items"],
             "properties": {
-                "items": {"type": "array", "items": schema_of[route.item]},
+                "items": {"type": "array", "items": schemas[route.item]},
                 "next": {"type": ["string", "null"]},
             },
         }
-    return {_JSON: {"schema": {"type": "object", "required": ["data"], "properties": {"data": shape}}}}
+    return {_JSON: {"schema": {"type": "object", "required": ["data"], "properties": {"data": schema}}}}
 
 
 def _parameters(route: Route) -> Iterator[dict[str, Any]]:
@@ -176,7 +197,7 @@ def _parameters(route: Route) -> Iterator[dict[str, Any]]:
     yield from (_parameter(query, "header") for query in route.headers)
 
 
-def _parameter(query: Query, where: str) -> dict[str, Any]:
+def _parameter(query: Query, location: str) -> dict[str, Any]:
     schema: dict[str, Any] = {"type": "string", "maxLength": query.max_characters}
     if query.at_most is not None:
         schema = {"type": "integer", "minimum": query.at_least, "maximum": query.at_most}
@@ -188,7 +209,7 @@ def _parameter(query: Query, where: str) -> dict[str, Any]:
         schema["format"] = query.format
     return {
         "name": query.name,
-        "in": where,
+        "in": location,
         "required": query.required,
         "description": query.help,
         "schema": schema,

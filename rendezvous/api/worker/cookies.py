@@ -15,7 +15,7 @@ async def save_cookies(door: Door, call: Posted[CookieUpdate]) -> Empty | Refusa
     """Save the cookies that a site set during a task, before you report its result."""
     worker, update = call.who.worker, call.body
     if worker is None:
-        return Refusal(RefusalCode.FORBIDDEN, "this key isn't bound to a worker; enrol first")
+        return Refusal(RefusalCode.FORBIDDEN, "this API key does not belong to a worker; enrol first")
     refusal = await door.ledger.call(
         SaveCookies(worker=worker, task=call.path("id"), fence=update.fence, cookies=update.cookies)
     )

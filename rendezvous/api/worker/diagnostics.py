@@ -1,4 +1,4 @@
-"""``GET /v1/standing``: a worker asks how the root sees it, and why it gets no more tasks."""
+"""``GET /v1/standing``: a worker's status on the root, and the reasons why it gets no tasks."""
 
 from __future__ import annotations
 
@@ -14,47 +14,47 @@ from swarm.wire import Answer, ErrorBody
 if TYPE_CHECKING:
     from rendezvous.ledger.reader import LedgerReader
 
-#: Tasks that are looked at: each costs as much as ``why`` of one.
+#: Number of tasks to check. Each costs as much as one ``why`` request.
 LOOKED_AT: Final = 10
 
 
 class Standing(Answer, frozen=True):
-    """A worker, and what the rules say of it and the tasks that go out next."""
+    """A worker's status and its eligibility for the next tasks in the queue."""
 
     worker: WorkerView
-    #: How many tasks were looked at; 0 where none is ready.
+    #: Number of tasks checked, or 0 if none is ready.
     next_tasks: int
-    #: How many of them it may have.
+    #: Number of those tasks that the worker is eligible for.
     may_have: int
-    #: Why it may not have the others, each reason once.
+    #: Reasons why it cannot take the others, one per error code.
     refusals: tuple[ErrorBody, ...] = ()
-    #: Where its peer listens.
+    #: The listen addresses of the worker's peer.
     addrs: tuple[str, ...] = ()
 
 
 async def standing(door: Door, call: Call) -> Standing | Refusal:
-    """How the root sees you, and why you get no more tasks.
+    """Get your worker's status and the reasons why it is not receiving tasks.
 
-    By the code that grants; nothing is granted, and the worker isn't taken to be there for having asked.
+    This runs the scheduler's checks without granting anything, and does not mark the worker as live.
     """
     ref = call.who.worker
     if ref is None:
-        return Refusal(RefusalCode.FORBIDDEN, "this key isn't bound to a worker; enrol first")
+        return Refusal(RefusalCode.FORBIDDEN, "this API key does not belong to a worker; enrol first")
     worker, now = await door.fleet.met(ref, call.who.payout or ref.address), door.wall()
 
-    def look(reader: LedgerReader) -> tuple[int, list[Refusal | None]]:
+    def read(reader: LedgerReader) -> tuple[int, list[Refusal | None]]:
         tasks = reader.next_in_line(LOOKED_AT)
-        asked = [(worker.ref, worker.facts)]
+        candidates = [(worker.ref, worker.facts)]
         return len(reader.leases_of(ref)), [
-            refusal for task in tasks for _, refusal in reader.refusals(task, asked, now=now)
+            refusal for task in tasks for _, refusal in reader.refusals(task, candidates, now=now)
         ]
 
-    active, found = await door.ledger.read(look)
-    refusals = {refusal.code: refusal for refusal in found if refusal is not None}
+    active, verdicts = await door.ledger.read(read)
+    refusals = {refusal.code: refusal for refusal in verdicts if refusal is not None}
     return Standing(
         worker=view(door, worker, active),
-        next_tasks=len(found),
-        may_have=found.count(None),
+        next_tasks=len(verdicts),
+        may_have=verdicts.count(None),
         refusals=tuple(map(error_body, refusals.values())),
         addrs=worker.hello.addrs if worker.hello is not None else (),
     )

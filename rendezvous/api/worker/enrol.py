@@ -1,7 +1,7 @@
-"""``POST /v1/enrolments``: a newcomer proves its two keys, and gets an API key.
+"""``POST /v1/enrolments``: a new worker proves ownership of its two keys and receives an API key.
 
-The order is cheap first: admission, challenge, signatures (in a thread: elliptic curves), then the ledger, which sees
-to it that a challenge serves once an address and an invite no oftener than it may. The key is shown once.
+Checks run from cheapest to most expensive: admission, challenge, signatures (in a thread, as they are CPU-bound), then
+the ledger. The ledger allows one use of a challenge per address and enforces each invite's use limit.
 """
 
 from __future__ import annotations
@@ -25,11 +25,12 @@ log = structlog.get_logger()
 
 
 async def enrol(door: Door, call: Posted[Enrolment]) -> Shown[Enrolled] | Refusal:
-    """Enrol a worker: EIP-712 over the challenge, co-signed by the libp2p key; answers its API key.
+    """Enrol a worker and issue its API key.
 
-    One after another: a worker that got no answer in time asks again, and the key of its last request has to be the one
-    that stays.
+    Sign the challenge from ``GET /settings`` with the worker's Ethereum key (EIP-712) and its libp2p key. The API key
+    is returned only once.
     """
+    # Serialize enrolments: if a worker times out and retries, the key from its last request must be the valid one.
     async with door.enrolling:
         return await _enrol(door, call)
 
@@ -37,31 +38,29 @@ async def enrol(door: Door, call: Posted[Enrolment]) -> Shown[Enrolled] | Refusa
 async def _enrol(door: Door, call: Posted[Enrolment]) -> Shown[Enrolled] | Refusal:
     enrolment = call.body
     charter = door.site.charter
-    unfit = check_release(enrolment.hello.version, swarm.__version__) if enrolment.hello is not None else None
-    if unfit is not None:
-        return unfit
+    version_error = check_release(enrolment.hello.version, swarm.__version__) if enrolment.hello is not None else None
+    if version_error is not None:
+        return version_error
     if charter.admission == "invite" and enrolment.invite is None:
         return Refusal(
             RefusalCode.INVITE_INVALID,
-            "this swarm admits by invite; ask its operator for a join link and use all of it",
+            "this swarm requires an invite; ask the operator for a join link and use the full URL",
         )
     if charter.admission == "allowlist" and enrolment.address not in charter.allowed:
         return Refusal(
             RefusalCode.FORBIDDEN,
-            f"this swarm admits listed addresses only; ask its operator to list {enrolment.address}",
+            f"this swarm has an allowlist; ask the operator to add {enrolment.address}",
         )
-    stale = door.site.check_challenge(enrolment.challenge)
-    if stale is not None:
-        return stale
-    fault = await asyncio.to_thread(
+    challenge_error = door.site.check_challenge(enrolment.challenge)
+    if challenge_error is not None:
+        return challenge_error
+    signature_error = await asyncio.to_thread(
         enrolment_fault, enrolment, network_id=charter.network_id, root_peer=door.site.key_id
     )
-    if fault is not None:
-        return Refusal(RefusalCode.SIGNATURE_INVALID, fault)
+    if signature_error is not None:
+        return Refusal(RefusalCode.SIGNATURE_INVALID, signature_error)
     if not int(enrolment.payout, 16):
-        return Refusal(
-            RefusalCode.BAD_REQUEST, "payout is the zero address, which nobody can be paid at: give one of your own"
-        )
+        return Refusal(RefusalCode.BAD_REQUEST, "payout cannot be the zero address; use an address that you control")
     ref = WorkerRef(enrolment.address, enrolment.instance)
     key = new_key(Role.WORKER)
     invite = enrolment.invite if charter.admission == "invite" else None

@@ -1,9 +1,14 @@
-"""The guarded part of Kubo's RPC: what a worker needs to put its results here, and nothing else.
+"""An authenticated subset of Kubo's RPC API, through which workers upload results.
 
-Kubo's own port is never exposed (it leaves debug paths open); these calls answer like it, so that ``ipfshttpclient``
-and other clients of Kubo work: unknown options are ignored, errors have Kubo's JSON shape. Each asks for a key, and
-each is bounded in bytes, memory and time. Where this differs: one content has one CID (raw leaves of 1 MiB, whatever
-is asked), a content that isn't whole is an error instead of cut short, and statuses other than 500 are used.
+Kubo's own port is never exposed, because it has open debug endpoints. These endpoints are compatible with Kubo clients
+such as ``ipfshttpclient``: unknown options are ignored and errors use Kubo's JSON format. Each requires an API key and
+is bounded in size, memory and time.
+
+Differences from Kubo:
+
+- Content is always split into raw leaves of 1 MiB, so it has exactly one CID.
+- Incomplete content is an error instead of a truncated response.
+- Errors use specific HTTP statuses instead of always 500.
 """
 
 from __future__ import annotations
@@ -32,32 +37,32 @@ from swarm.storage.ipfs import NOT_FOUND
 
 log = structlog.get_logger()
 
-#: Whether a request carries a key that may use these calls.
+#: Returns whether a request's API key may use these endpoints.
 Authenticate = Callable[[web.Request], Awaitable[bool]]
-#: Our peer's id and addresses; None while there is none.
+#: Returns the root's peer ID and addresses, or None if it has no peer.
 Identity = Callable[[], tuple[str, Sequence[str]] | None]
 
-#: One request's files together. A result is cut into blocks by the worker; ``add`` is for small tools.
+#: Maximum upload per request. Workers split results into blocks themselves; ``add`` is for small tools.
 MAX_ADD_BYTES: Final = 64 * 1024 * 1024
-#: Files of one request: empty ones weigh nothing, and each is remembered until the answer.
+#: Maximum files per request. Empty files escape the size limit but use memory until the response is sent.
 MAX_FILES: Final = 1_024
-#: Blocks of one import are kept with one write when they come to so much; so one request holds no more in memory.
+#: Imported blocks are written in batches of this size, which bounds the memory per request.
 KEPT_TOGETHER_BYTES: Final = 4 * 1024 * 1024
-#: What an empty block takes in memory.
+#: Memory used by an empty block.
 BLOCK_OVERHEAD_BYTES: Final = 256
-#: One request's upload, whatever its size: 64 MiB at 2 Mbit/s.
+#: Time allowed for any upload: 64 MiB at 2 Mbit/s.
 UPLOAD_TIMEOUT_S: Final = 300.0
-#: A client that doesn't take a block in this time is cut, seconds.
+#: A client that does not accept a block within this time is disconnected.
 SEND_TIMEOUT_S: Final = 60.0
 PIECE_BYTES: Final = 64 * 1024
-#: The level of the RPC that these calls have been at since; ``ipfshttpclient.connect()`` takes 0.4.23 to below 0.8.
+#: The Kubo version to report. ``ipfshttpclient.connect()`` requires at least 0.4.23 and less than 0.8.
 RPC_VERSION: Final = "0.7.0"
 CODECS: Final = {"raw": raw_cid, "dag-pb": dag_pb_cid, "protobuf": dag_pb_cid}
 MAX_OFFSET: Final = 2**63 - 1
 
 
 class _RpcError(Exception):
-    """What the caller did wrong, for the answer."""
+    """A client error and its HTTP status."""
 
     def __init__(self, message: str, *, status: int = 400) -> None:
         super().__init__(message)
@@ -67,13 +72,13 @@ class _RpcError(Exception):
 def add_ipfs_routes(
     app: web.Application, store: RootStore, *, authenticate: Authenticate, identity: Identity = lambda: None
 ) -> None:
-    """Add the calls to an application.
+    """Add the RPC endpoints to an application.
 
     Args:
-        app: the door.
-        store: where blocks are kept.
-        authenticate: whether a request's key may use them.
-        identity: who our peer is, for ``id``.
+        app: the API server's application.
+        store: the block store.
+        authenticate: checks a request's API key.
+        identity: provides the response to ``id``.
     """
     rpc = _Rpc(store, identity)
     for command, handler in {
@@ -97,18 +102,18 @@ def _guarded(handler: Handler, authenticate: Authenticate) -> Handler:
             if not await authenticate(request):
                 raise _RpcError("send a worker's API key as 'Authorization: Bearer KEY'", status=403)
             return await handler(request)
-        except _RpcError as fault:
-            return _failed(str(fault), fault.status)
-        except PeerError as fault:
-            return _failed(str(fault), 400)
+        except _RpcError as exc:
+            return _error_response(str(exc), exc.status)
+        except PeerError as exc:
+            return _error_response(str(exc), 400)
         except TimeoutError:
-            return _failed(f"the upload took longer than {UPLOAD_TIMEOUT_S:g} s", 408)
-        except StoreFull as fault:
-            log.warning("store_full", reason=str(fault))
-            return _failed("the root's store is full: no space left on device", 507)
-        except UnreachableError as fault:
-            log.warning("ipfs_call_failed", path=request.path, reason=str(fault))
-            return _failed("the root can't reach what it keeps blocks in; ask again", 503)
+            return _error_response(f"the upload took longer than {UPLOAD_TIMEOUT_S:g} s", 408)
+        except StoreFull as exc:
+            log.warning("store_full", reason=str(exc))
+            return _error_response("the root's store is full: no space left on device", 507)
+        except UnreachableError as exc:
+            log.warning("ipfs_call_failed", path=request.path, reason=str(exc))
+            return _error_response("the root's block store is unreachable; retry later", 503)
 
     return guarded
 
@@ -119,39 +124,39 @@ class _Rpc:
         self._identity = identity
 
     async def add(self, request: web.Request) -> web.StreamResponse:
-        """Cut files into blocks and keep them; a line of JSON for each."""
-        _refuse_other_import(request)
-        only_hash = _flag(request, "only-hash")
+        """Split files into blocks and store them. Respond with one JSON line per file."""
+        _check_add_options(request)
+        only_hash = _parse_flag(request, "only-hash")
         lines: list[dict[str, object]] = []
-        left_bytes = MAX_ADD_BYTES
+        remaining_bytes = MAX_ADD_BYTES
         async with asyncio.timeout(UPLOAD_TIMEOUT_S):
-            async for part in _files(request):
+            async for part in _iter_files(request):
                 builder = FileBuilder()
-                async for piece in _pieces(part):
-                    left_bytes -= len(piece)
-                    if left_bytes < 0:
-                        raise _RpcError(f"more than {MAX_ADD_BYTES} bytes; put blocks instead", status=413)
-                    for cid, block in builder.feed(piece):
-                        await self._keep(cid, block, only_hash=only_hash)
+                async for chunk in _iter_chunks(part):
+                    remaining_bytes -= len(chunk)
+                    if remaining_bytes < 0:
+                        raise _RpcError(f"the upload exceeds {MAX_ADD_BYTES} bytes; use block/put", status=413)
+                    for cid, block in builder.feed(chunk):
+                        await self._store_block(cid, block, only_hash=only_hash)
                 for cid, block in builder.finish():
-                    await self._keep(cid, block, only_hash=only_hash)
+                    await self._store_block(cid, block, only_hash=only_hash)
                 name = (part.filename or builder.root).encode(errors="replace").decode()
                 lines.append({"Name": name, "Hash": builder.root, "Size": str(builder.total_bytes)})
-        return _answered(*lines)
+        return _json_response(*lines)
 
-    async def _keep(self, cid: Cid, block: bytes, *, only_hash: bool) -> None:
+    async def _store_block(self, cid: Cid, block: bytes, *, only_hash: bool) -> None:
         if not only_hash:
             await self._store.put(cid, block)
 
     async def cat(self, request: web.Request) -> web.StreamResponse:
-        """A content or a range of it, whole or not at all."""
-        cid = _cid(request)
-        offset_bytes, length_bytes = _number(request, "offset") or 0, _number(request, "length")
+        """Stream content or a byte range of it. Fail if any block is missing."""
+        cid = _parse_cid_arg(request)
+        offset_bytes, length_bytes = _parse_size(request, "offset") or 0, _parse_size(request, "length")
         missing = await self._store.missing([(cid, None)])
         if missing:
             raise _not_found(missing[0])
         walk = FileWalk(cid, max_bytes=MAX_OFFSET, offset_bytes=offset_bytes, length_bytes=length_bytes)
-        content = await self._next(walk)
+        content = await self._read_next(walk)
         size_bytes = max(0, (walk.size_bytes or 0) - offset_bytes)
         if length_bytes is not None:
             size_bytes = min(size_bytes, length_bytes)
@@ -162,24 +167,24 @@ class _Rpc:
         try:
             await _send(response, content)
             while walk.wanted is not None:
-                await _send(response, await self._next(walk))
-        except (_RpcError, PeerError, UnreachableError, TimeoutError) as fault:
-            # The head is out already: cut the connection, so that nobody takes a part for the whole.
-            log.warning("cat_cut", cid=cid, reason=str(fault) or "the client doesn't read")
+                await _send(response, await self._read_next(walk))
+        except (_RpcError, PeerError, UnreachableError, TimeoutError) as exc:
+            # The headers are already sent. Abort, so that the client cannot mistake a partial body for a complete one.
+            log.warning("cat_cut", cid=cid, reason=str(exc) or "the client stopped reading")
             if request.transport is not None:
                 request.transport.abort()
         return response
 
-    async def _next(self, walk: FileWalk) -> bytes:
-        wanted = walk.wanted or ""
-        block = await self._store.get(wanted)
+    async def _read_next(self, walk: FileWalk) -> bytes:
+        cid = walk.wanted or ""
+        block = await self._store.get(cid)
         if block is None:
-            raise _not_found(wanted)
+            raise _not_found(cid)
         return walk.feed(block)
 
     async def block_get(self, request: web.Request) -> web.StreamResponse:
-        """One block."""
-        cid = _cid(request)
+        """Return one block."""
+        cid = _parse_cid_arg(request)
         block = await self._store.get(cid, was_here=True)
         if block is None:
             raise _not_found(cid)
@@ -188,60 +193,61 @@ class _Rpc:
         )
 
     async def block_put(self, request: web.Request) -> web.StreamResponse:
-        """Keep blocks as they are; a line of JSON for each."""
-        named = request.query.get("cid-codec") or request.query.get("format") or "raw"
-        cid_of = CODECS.get(named)
+        """Store blocks unchanged. Respond with one JSON line per block."""
+        codec = request.query.get("cid-codec") or request.query.get("format") or "raw"
+        cid_of = CODECS.get(codec)
         if cid_of is None:
-            raise _RpcError(f"codec {named[:40]!r} isn't taken, but raw and dag-pb are")
+            raise _RpcError(f"unsupported codec {codec[:40]!r}; use raw or dag-pb")
         if request.query.get("mhtype", "sha2-256") != "sha2-256" or request.query.get("mhlen", "-1") not in (
             "-1",
             "32",
         ):
-            raise _RpcError("another hash isn't taken, but sha2-256 is")
+            raise _RpcError("unsupported hash function; use sha2-256")
         lines: list[dict[str, object]] = []
-        left_bytes = MAX_ADD_BYTES
+        remaining_bytes = MAX_ADD_BYTES
         async with asyncio.timeout(UPLOAD_TIMEOUT_S):
-            async for part in _files(request):
-                block = await _read(part, min(MAX_BLOCK_BYTES, left_bytes))
-                left_bytes -= len(block)
+            async for part in _iter_files(request):
+                block = await _read_block(part, min(MAX_BLOCK_BYTES, remaining_bytes))
+                remaining_bytes -= len(block)
                 cid = cid_of(block)
                 await self._store.put(cid, block)
                 lines.append({"Key": cid, "Size": len(block)})
-        return _answered(*lines)
+        return _json_response(*lines)
 
     async def dag_import(self, request: web.Request) -> web.StreamResponse:
-        """Keep the blocks of CARs as they are; the roots aren't told, since all blocks are kept alike.
+        """Store the blocks of CAR files. CAR roots are not reported, because all blocks are stored alike.
 
-        Kubo takes files of a form; a CAR that is the whole body is taken too, since a form costs more than its blocks.
+        Unlike Kubo, this also accepts a CAR as the raw body, since multipart parsing costs more than storing the
+        blocks.
         """
         blocks = block_bytes = 0
-        left_bytes = MAX_ADD_BYTES
-        taken: list[tuple[Cid, bytes]] = []
-        taken_bytes = 0
+        remaining_bytes = MAX_ADD_BYTES
+        batch: list[tuple[Cid, bytes]] = []
+        batch_bytes = 0
         async with asyncio.timeout(UPLOAD_TIMEOUT_S):
-            async for pieces in _cars(request):
+            async for chunks in _iter_cars(request):
                 car = CarReader()
-                async for piece in pieces:
-                    left_bytes -= len(piece)
-                    if left_bytes < 0:
-                        raise _RpcError(f"more than {MAX_ADD_BYTES} bytes in one request", status=413)
-                    for cid, block in car.feed(piece):
-                        taken.append((cid, block))
-                        taken_bytes += BLOCK_OVERHEAD_BYTES + len(block)
+                async for chunk in chunks:
+                    remaining_bytes -= len(chunk)
+                    if remaining_bytes < 0:
+                        raise _RpcError(f"the upload exceeds {MAX_ADD_BYTES} bytes", status=413)
+                    for cid, block in car.feed(chunk):
+                        batch.append((cid, block))
+                        batch_bytes += BLOCK_OVERHEAD_BYTES + len(block)
                         blocks += 1
                         block_bytes += len(block)
-                    if taken_bytes >= KEPT_TOGETHER_BYTES:
-                        await self._store.put_many(taken)
-                        taken, taken_bytes = [], 0
+                    if batch_bytes >= KEPT_TOGETHER_BYTES:
+                        await self._store.put_many(batch)
+                        batch, batch_bytes = [], 0
                 car.close()
-            if taken:
-                await self._store.put_many(taken)
-        return _answered({"Stats": {"BlockCount": blocks, "BlockBytesCount": block_bytes}})
+            if batch:
+                await self._store.put_many(batch)
+        return _json_response({"Stats": {"BlockCount": blocks, "BlockBytesCount": block_bytes}})
 
     async def id(self, _request: web.Request) -> web.StreamResponse:
-        """Who we are."""
+        """Return the root's peer identity."""
         peer_id, addresses = self._identity() or ("", ())
-        return _answered(
+        return _json_response(
             {
                 "ID": peer_id,
                 "PublicKey": "",
@@ -252,81 +258,81 @@ class _Rpc:
         )
 
     async def version(self, _request: web.Request) -> web.StreamResponse:
-        """What level of the RPC this is."""
+        """Return the emulated Kubo version."""
         system = f"{platform.machine()}/{platform.system().lower()}"
-        return _answered({"Version": RPC_VERSION, "Commit": "", "Repo": "", "System": system, "Golang": ""})
+        return _json_response({"Version": RPC_VERSION, "Commit": "", "Repo": "", "System": system, "Golang": ""})
 
 
-# ── what is asked ─────────────────────────────────────────────────────────────────────────────────────────────────
+# Request parsing
 
 
-def _cid(request: web.Request) -> Cid:
-    given = request.query.getall("arg", [])
-    if len(given) != 1:
-        raise _RpcError('argument "arg" is required, once')
-    cid = given[0].removeprefix("/ipfs/")
+def _parse_cid_arg(request: web.Request) -> Cid:
+    args = request.query.getall("arg", [])
+    if len(args) != 1:
+        raise _RpcError('argument "arg" is required exactly once')
+    cid = args[0].removeprefix("/ipfs/")
     parse_cid(cid)
     return cid
 
 
-def _number(request: web.Request, name: str) -> int | None:
+def _parse_size(request: web.Request, name: str) -> int | None:
     text = request.query.get(name)
     if text is None:
         return None
     size_bytes = whole_number(text, at_most=MAX_OFFSET)
     if size_bytes is None:
-        raise _RpcError(f"{name} isn't a number of bytes")
+        raise _RpcError(f"{name} must be a number of bytes")
     return size_bytes
 
 
-def _flag(request: web.Request, name: str) -> bool:
+def _parse_flag(request: web.Request, name: str) -> bool:
     return request.query.get(name, "false").lower() in ("", "1", "true", "t")
 
 
-def _refuse_other_import(request: web.Request) -> None:
-    """Refuse options that would give another CID, but for raw-leaves: clients send it unasked."""
+def _check_add_options(request: web.Request) -> None:
+    """Reject options that would change the CID. ``raw-leaves`` is ignored, because clients send it by default."""
     if request.query.get("cid-version", "1") != "1":
-        raise _RpcError("another CID version isn't taken, but 1 is")
+        raise _RpcError("unsupported CID version; use 1")
     if request.query.get("chunker", "size-1048576") != "size-1048576":
-        raise _RpcError("another chunker isn't taken, but size-1048576 is")
+        raise _RpcError("unsupported chunker; use size-1048576")
     if request.query.get("hash", "sha2-256") != "sha2-256":
-        raise _RpcError("another hash isn't taken, but sha2-256 is")
+        raise _RpcError("unsupported hash function; use sha2-256")
     for name in ("trickle", "wrap-with-directory", "nocopy", "inline"):
-        if _flag(request, name):
-            raise _RpcError(f"{name} isn't taken")
+        if _parse_flag(request, name):
+            raise _RpcError(f"unsupported option: {name}")
 
 
-async def _cars(request: web.Request) -> AsyncIterator[AsyncIterator[bytes]]:
-    """The CARs of a body, each in pieces."""
+async def _iter_cars(request: web.Request) -> AsyncIterator[AsyncIterator[bytes]]:
+    """Yield an iterator of chunks for each CAR in the body."""
     if request.content_type == CAR_TYPE:
-        yield _whole(request)
+        yield _iter_body(request)
     else:
-        async for part in _files(request):
-            yield _pieces(part)
+        async for part in _iter_files(request):
+            yield _iter_chunks(part)
 
 
-async def _whole(request: web.Request) -> AsyncIterator[bytes]:
+async def _iter_body(request: web.Request) -> AsyncIterator[bytes]:
     try:
-        async for piece in request.content.iter_any():
-            yield piece
-    except (aiohttp.ClientPayloadError, web.RequestPayloadError) as fault:
-        raise _RpcError(f"the body is cut off: {fault}") from fault
+        async for chunk in request.content.iter_any():
+            yield chunk
+    except (aiohttp.ClientPayloadError, web.RequestPayloadError) as exc:
+        raise _RpcError(f"the request body is truncated: {exc}") from exc
 
 
-async def _files(request: web.Request) -> AsyncIterator[BodyPartReader]:
-    """The files of a multipart body, at least one."""
+async def _iter_files(request: web.Request) -> AsyncIterator[BodyPartReader]:
+    """Yield the files of a multipart body, which must contain at least one."""
     if request.content_type != "multipart/form-data":
         raise _RpcError("file argument 'data' is required, as multipart/form-data")
-    with _parsing():
+    with _multipart_errors():
         reader = await request.multipart()
     count = 0
     while True:
-        with _parsing():
+        with _multipart_errors():
             part = await reader.next()
         if part is None:
             break
         if not isinstance(part, BodyPartReader) or part.headers.get("Content-Type") == "application/x-directory":
-            raise _RpcError("directories aren't taken, but files are")
+            raise _RpcError("directories are not supported; upload files")
         count += 1
         if count > MAX_FILES:
             raise _RpcError(f"more than {MAX_FILES} files in one request", status=413)
@@ -335,16 +341,16 @@ async def _files(request: web.Request) -> AsyncIterator[BodyPartReader]:
         raise _RpcError("file argument 'data' is required")
 
 
-async def _pieces(part: BodyPartReader) -> AsyncIterator[bytes]:
+async def _iter_chunks(part: BodyPartReader) -> AsyncIterator[bytes]:
     while not part.at_eof():
-        with _parsing():
-            piece = await part.read_chunk(PIECE_BYTES)
-        yield piece
+        with _multipart_errors():
+            chunk = await part.read_chunk(PIECE_BYTES)
+        yield chunk
 
 
 @contextmanager
-def _parsing() -> Iterator[None]:
-    """What aiohttp raises where a multipart body breaks its form: each of its readers has its own way."""
+def _multipart_errors() -> Iterator[None]:
+    """Convert the various exceptions that aiohttp raises for a malformed multipart body."""
     try:
         yield
     except (
@@ -355,23 +361,23 @@ def _parsing() -> Iterator[None]:
         HttpProcessingError,
         aiohttp.ClientPayloadError,
         web.RequestPayloadError,
-    ) as fault:
-        raise _RpcError(f"the body isn't multipart/form-data: {fault}") from fault
+    ) as exc:
+        raise _RpcError(f"invalid multipart/form-data body: {exc}") from exc
 
 
-async def _read(part: BodyPartReader, max_bytes: int) -> bytes:
+async def _read_block(part: BodyPartReader, max_bytes: int) -> bytes:
     data = bytearray()
-    async for piece in _pieces(part):
-        data += piece
+    async for chunk in _iter_chunks(part):
+        data += chunk
         if len(data) > max_bytes:
-            raise _RpcError(f"a block of more than {max_bytes} bytes; other peers wouldn't take it", status=413)
+            raise _RpcError(f"the block exceeds {max_bytes} bytes; other peers would reject it", status=413)
     return bytes(data)
 
 
-# ── what is answered ──────────────────────────────────────────────────────────────────────────────────────────────
+# Responses
 
 
-def _answered(*lines: dict[str, object]) -> web.Response:
+def _json_response(*lines: dict[str, object]) -> web.Response:
     return web.Response(body=b"".join(orjson.dumps(line) + b"\n" for line in lines), content_type="application/json")
 
 
@@ -380,7 +386,7 @@ async def _send(response: web.StreamResponse, content: bytes) -> None:
         await response.write(content)
 
 
-def _failed(message: str, status: int) -> web.Response:
+def _error_response(message: str, status: int) -> web.Response:
     body = {"Message": message, "Code": 0, "Type": "error"}
     return web.Response(status=status, body=orjson.dumps(body) + b"\n", content_type="application/json")
 

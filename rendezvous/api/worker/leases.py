@@ -1,7 +1,7 @@
-"""The seed's single calls: claim, complete, fail, release. Each is a turn of one, behind the same guard.
+"""Single-task endpoints: claim, complete, fail and release.
 
-They say nothing of a worker's other leases, so nothing is given back or sent again by them. A second worker gets 400
-``invalid_assignee`` here as in a turn: there is no other way to a task.
+Each runs as a partial poll, which leaves the worker's other leases alone. The checks are the same as for a full poll,
+so a second worker gets 400 ``invalid_assignee`` here too.
 """
 
 from __future__ import annotations
@@ -25,21 +25,21 @@ from swarm.model import Refusal, RefusalCode
 from swarm.protocol.poll import CompletionProof, Done, Grant, Outcome
 from swarm.wire import MAX_INLINE_MANIFEST_BYTES, CidText, Fence, Hello, ReasonText, Request, Seconds, Sentence
 
-#: The boot of leases that were claimed without naming one.
+#: The default boot ID for claims.
 SINGLE_CALLS: Final = "single-calls"
 
 BootText = Annotated[str, Meta(min_length=8, max_length=64)]
 
 
 class Claim(Request, frozen=True):
-    """Ask for one task. ``hello`` says what the worker runs, where no turn or enrolment has."""
+    """A claim for one task. Send ``hello`` if no poll or enrolment has declared the worker's capabilities."""
 
     boot: BootText = SINGLE_CALLS
     hello: Hello | None = None
 
 
 class Complete(Request, frozen=True):
-    """Report the result of a task."""
+    """The result of a task. ``fence`` comes from the grant, and ``cid`` identifies the manifest."""
 
     fence: Fence
     cid: CidText
@@ -49,7 +49,7 @@ class Complete(Request, frozen=True):
 
 
 class Fail(Request, frozen=True):
-    """Report that a task failed."""
+    """A failed attempt at a task. ``fence`` comes from the grant."""
 
     fence: Fence
     reason: ReasonText
@@ -60,35 +60,38 @@ class Fail(Request, frozen=True):
 
 
 class Release(Request, frozen=True):
-    """Give a lease back, uncounted."""
+    """A lease to release. ``fence`` comes from the grant."""
 
     fence: Fence
 
 
 async def claim(door: Door, call: Posted[Claim]) -> Grant | Refusal:
-    """Claim one task."""
+    """Claim a task by its ID."""
     worker = await calling(door, call)
     if isinstance(worker, Refusal):
         return worker
-    asked = call.body
-    if asked.hello is not None:
-        door.fleet.introduce(worker, asked.hello)
+    body = call.body
+    if body.hello is not None:
+        door.fleet.introduce(worker, body.hello)
     task_id = call.path("id")
-    result = await _turn(door, worker, boot=asked.boot, facts=worker.facts, offers=(task_id,), explain=True)
+    result = await _partial_poll(door, worker, boot=body.boot, facts=worker.facts, offers=(task_id,), explain=True)
     if result.granted:
         (granted,) = await with_earlier(result.granted, store=door.store, ledger=door.ledger)
         return grant_of(granted)
-    return result.refused.get(task_id) or _no_task(task_id)
+    return result.refused.get(task_id) or _task_not_found(task_id)
 
 
 async def complete(door: Door, call: Posted[Complete]) -> Outcome | Refusal:
-    """Report a task's result."""
+    """Report a task's result.
+
+    Upload all content that the manifest references first.
+    """
     worker = await calling(door, call)
     if isinstance(worker, Refusal):
         return worker
     task_id = call.path("id")
     if len(task_id) != 36:
-        return _no_task(task_id)
+        return _task_not_found(task_id)
     checked = await verify_all(
         (like(Done, call.body, task=task_id),),
         worker=worker.ref,
@@ -101,7 +104,7 @@ async def complete(door: Door, call: Posted[Complete]) -> Outcome | Refusal:
     (item,) = await follow_all(checked, worker=worker.ref, store=door.store, ledger=door.ledger)
     if isinstance(item, Refusal):
         return item
-    return await _end(door, worker, done=(item,))
+    return await _report(door, worker, done=(item,))
 
 
 async def fail(door: Door, call: Posted[Fail]) -> Outcome | Refusal:
@@ -110,30 +113,30 @@ async def fail(door: Door, call: Posted[Fail]) -> Outcome | Refusal:
     if isinstance(worker, Refusal):
         return worker
     item = like(FailedItem, call.body, task=call.path("id"))
-    return await _end(door, worker, failed=(item,))
+    return await _report(door, worker, failed=(item,))
 
 
 async def release(door: Door, call: Posted[Release]) -> Outcome | Refusal:
-    """Give a lease back, uncounted."""
+    """Release a lease without counting it as an attempt."""
     worker = await calling(door, call)
     if isinstance(worker, Refusal):
         return worker
     lease = LeaseRef(call.path("id"), call.body.fence)
-    return await _end(door, worker, released=(lease,))
+    return await _report(door, worker, released=(lease,))
 
 
-async def _end(door: Door, worker: Worker, **said: Any) -> Outcome | Refusal:
-    (ended,) = (await _turn(door, worker, boot="", facts=WorkerFacts(), **said)).ended
-    return ended.outcome if isinstance(ended.outcome, Refusal) else outcome_of(ended)
+async def _report(door: Door, worker: Worker, **fields: Any) -> Outcome | Refusal:
+    (result,) = (await _partial_poll(door, worker, boot="", facts=WorkerFacts(), **fields)).ended
+    return result.outcome if isinstance(result.outcome, Refusal) else outcome_of(result)
 
 
-async def _turn(door: Door, worker: Worker, **said: Any) -> TurnResult:
-    result: TurnResult = await door.ledger.call(TakeTurn(worker=worker.ref, partial=True, **said))
+async def _partial_poll(door: Door, worker: Worker, **fields: Any) -> TurnResult:
+    result: TurnResult = await door.ledger.call(TakeTurn(worker=worker.ref, partial=True, **fields))
     door.metrics.count("swarm_turns_total", way="call")
     for grant in result.granted:
         door.metrics.count("swarm_grants_total", via=grant.via.value)
     return result
 
 
-def _no_task(task_id: str) -> Refusal:
-    return Refusal(RefusalCode.NOT_FOUND, f"there is no task {task_id[:40]}")
+def _task_not_found(task_id: str) -> Refusal:
+    return Refusal(RefusalCode.NOT_FOUND, f"task {task_id[:40]} not found")

@@ -1,8 +1,8 @@
-"""``GET /v1/session`` and ``POST /v1/turns``: a worker's turns over one WebSocket, or one by one.
+"""The two transports for polls: a WebSocket session (``GET /v1/session``) and plain HTTP (``POST /v1/turns``).
 
-A session's turns are taken in the order they arrive. A CAR that comes before a turn has blocks of the results that the
-turn reports; it isn't answered, since the turn is: what couldn't be kept is missing there. What the door says first is
-``session``'s.
+A session handles its messages in order. A worker may send a CAR with result blocks before the poll that reports them.
+The CAR gets no response: any block that could not be stored is reported as missing in the poll response. Messages
+initiated by the root are in ``dispatch.sessions``.
 """
 
 from __future__ import annotations
@@ -36,115 +36,126 @@ from swarm.wire import MAX_TURN_BYTES, decode
 
 log = structlog.get_logger()
 
-#: A half-open connection is noticed within half as long again (facts/skeleton.md §4), seconds.
+#: Ping interval. A half-open connection is detected within 1.5 times this.
 HEARTBEAT_S: Final = 20.0
-#: aiohttp refuses a message of exactly its limit.
+#: aiohttp rejects a message whose size equals the limit.
 _MARGIN_BYTES: Final = 64
 
 
 async def session(door: Door, call: Call) -> web.StreamResponse | Refusal:
-    """Turns over a WebSocket, and CARs before them; the door may speak first."""
+    """Open a WebSocket session for polling.
+
+    The worker sends polls, optionally preceded by CAR files with result blocks. The root responds to each poll, and
+    also pushes wake-ups, grants, cancellations and pauses.
+    """
     worker = await calling(door, call)
     if isinstance(worker, Refusal):
         return worker
     if not web.WebSocketResponse().can_prepare(call.request):
-        return Refusal(RefusalCode.BAD_REQUEST, "this is a WebSocket; send an upgrade, or use POST /v1/turns")
+        return Refusal(
+            RefusalCode.BAD_REQUEST, "this endpoint requires a WebSocket upgrade; otherwise use POST /v1/turns"
+        )
     socket = web.WebSocketResponse(heartbeat=HEARTBEAT_S, compress=False, max_msg_size=MAX_TURN_BYTES + _MARGIN_BYTES)
-    if door.store.is_local:  # who uploads to a Kubo that is away is told so, and asks for no more tasks
+    if door.store.is_local:  # with Kubo, workers upload over HTTP so that they notice outages and stop claiming
         socket.headers["Accept"] = CAR_TYPE
     await socket.prepare(call.request)
-    one = Session(socket, call.who, call.request.transport)
+    session = Session(socket, call.who, call.request.transport)
     if worker.session is not None:
         worker.session.close(CLOSE_REPLACED, "another session of this worker was opened")
-    worker.session = one
-    door.sessions.add(one)
-    pushing = asyncio.create_task(one.push())
+    worker.session = session
+    door.sessions.add(session)
+    push_task = asyncio.create_task(session.push())
     try:
-        await _converse(door, one, worker)
+        await _serve_session(door, session, worker)
     finally:
-        door.sessions.discard(one)
-        if worker.session is one:
+        door.sessions.discard(session)
+        if worker.session is session:
             door.fleet.hang_up(worker)
             if socket.close_code == WSCloseCode.OK:
                 door.fleet.leave(worker)
-        if not pushing.done():
-            one.close(CLOSE_GOING_AWAY, "")
+        if not push_task.done():
+            session.close(CLOSE_GOING_AWAY, "")
         with contextlib.suppress(TimeoutError, ConnectionError, asyncio.CancelledError):
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
-                await pushing
+                await push_task
     return socket
 
 
-async def _converse(door: Door, one: Session, worker: Worker) -> None:
-    faults = 0
+async def _serve_session(door: Door, session: Session, worker: Worker) -> None:
+    errors = 0
     with structlog.contextvars.bound_contextvars(worker=worker.ref.address):
-        async for message in one.socket:
+        async for message in session.socket:
             try:
                 if isinstance(message.data, bytes) and is_car(message.data):
-                    await _keep(door, one, message.data)
+                    await _store_car(door, session, message.data)
                     continue
-                turn = _read(message)
-            except MalformedInput as fault:
-                faults += 1
-                if faults > MAX_FAULTS:
-                    one.close(CLOSE_POLICY, "too many messages that aren't turns")
+                poll = _parse_poll(message)
+            except MalformedInput as exc:
+                errors += 1
+                if errors > MAX_FAULTS:
+                    session.close(CLOSE_POLICY, "too many invalid messages")
                     return
-                answer: Frame = TurnRefused(n=0, error=error_body(Refusal(RefusalCode.BAD_REQUEST, str(fault))))
+                response: Frame = TurnRefused(n=0, error=error_body(Refusal(RefusalCode.BAD_REQUEST, str(exc))))
             else:
-                answer = await _answer(door, one, worker, turn)
+                response = await _handle_poll(door, session, worker, poll)
             try:
-                await one.send(answer)
+                await session.send(response)
             except (TimeoutError, ConnectionError):
-                log.info("session_cut", reason="an answer didn't reach the worker")
+                log.info("session_cut", reason="could not send a response to the worker")
                 return
 
 
-async def _keep(door: Door, one: Session, car: bytes) -> None:
-    """Keep the blocks of a CAR.
+async def _store_car(door: Door, session: Session, car: bytes) -> None:
+    """Store the blocks of a CAR.
 
     Raises:
-        MalformedInput: it isn't one.
+        MalformedInput: the data is not a valid CAR.
     """
     blocks = read_car(car)
-    if door.limiter.charge_key(one.caller.digest) is not None:
+    if door.limiter.charge_key(session.caller.digest) is not None:
         return
     try:
         await door.store.put_many(blocks)
-    except SwarmError as fault:
-        log.warning("blocks_not_kept", blocks=len(blocks), reason=str(fault))
+    except SwarmError as exc:
+        log.warning("blocks_not_kept", blocks=len(blocks), reason=str(exc))
 
 
-def _read(message: WSMessage) -> Turn:
+def _parse_poll(message: WSMessage) -> Turn:
     if message.type not in {WSMsgType.BINARY, WSMsgType.TEXT}:
-        raise MalformedInput(f"a message of type {message.type.name}; turns are text or binary")
+        raise MalformedInput(f"unexpected message type {message.type.name}; polls must be text or binary")
     raw = message.data.encode() if isinstance(message.data, str) else message.data
-    turn = decode(raw, Turn, max_bytes=MAX_TURN_BYTES)
-    fault = storable_fault(raw, turn)
-    if fault is not None:
-        raise MalformedInput(fault)
-    return turn
+    poll = decode(raw, Turn, max_bytes=MAX_TURN_BYTES)
+    error = storable_fault(raw, poll)
+    if error is not None:
+        raise MalformedInput(error)
+    return poll
 
 
-async def _answer(door: Door, one: Session, worker: Worker, turn: Turn) -> Frame:
+async def _handle_poll(door: Door, session: Session, worker: Worker, poll: Turn) -> Frame:
     if door.is_stopping():
-        stopping = Refusal(RefusalCode.SHUTTING_DOWN, "the root is stopping; come back in a moment", 2.0)
-        return TurnRefused(n=turn.n, error=error_body(stopping))
-    refusal = door.limiter.charge_key(one.caller.digest)
+        stopping = Refusal(RefusalCode.SHUTTING_DOWN, "the root is shutting down; retry shortly", 2.0)
+        return TurnRefused(n=poll.n, error=error_body(stopping))
+    refusal = door.limiter.charge_key(session.caller.digest)
     if refusal is not None:
-        return TurnRefused(n=turn.n, error=error_body(refusal))
+        return TurnRefused(n=poll.n, error=error_body(refusal))
     try:
-        answer = await or_refusal(door.turns.take(worker.ref, worker.payout, turn, seen_at=door.wall(), way="session"))
+        response = await or_refusal(
+            door.turns.take(worker.ref, worker.payout, poll, seen_at=door.wall(), way="session")
+        )
     except Exception:
-        # The supervision boundary of a session: a defect at one turn must not cut the worker's others off.
-        log.exception("turn_failed", n=turn.n)
-        answer = Refusal(RefusalCode.INTERNAL, "the root failed at this turn; it is logged there, say it again", 1.0)
-    if isinstance(answer, Refusal):
-        return TurnRefused(n=turn.n, error=error_body(answer))
-    return answer
+        # Supervision boundary: a bug in one poll must not close the session.
+        log.exception("turn_failed", n=poll.n)
+        response = Refusal(RefusalCode.INTERNAL, "internal server error (see the root's log); retry the poll", 1.0)
+    if isinstance(response, Refusal):
+        return TurnRefused(n=poll.n, error=error_body(response))
+    return response
 
 
 async def turns(door: Door, call: Posted[Turn]) -> TurnAnswer | Refusal:
-    """One turn."""
+    """Poll over HTTP: report results, renew leases and claim tasks.
+
+    Retries are safe: repeating the latest ``boot`` and ``n`` returns the same response.
+    """
     worker = await calling(door, call)
     if isinstance(worker, Refusal):
         return worker

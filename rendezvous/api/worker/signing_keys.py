@@ -1,4 +1,4 @@
-"""The keys that sign requests to sites: workers tell theirs, and sites read them all."""
+"""Endpoints through which workers register request signing keys and sites fetch them."""
 
 from __future__ import annotations
 
@@ -13,37 +13,35 @@ from swarm.model import Refusal, RefusalCode
 from swarm.web.signature import is_proven
 from swarm.wire import SigningKey
 
-#: A worker's clock may differ by this much from ours, seconds.
+#: Maximum clock difference between a worker and the root.
 MAX_SKEW_S: Final = 60.0
 
-_OFF: Final = Refusal(
-    RefusalCode.NOT_FOUND, "this swarm doesn't sign its requests to sites; swarm-root run --signature-agent does"
+_SIGNING_DISABLED: Final = Refusal(
+    RefusalCode.NOT_FOUND, "request signing is disabled; enable it with swarm-root run --signature-agent"
 )
 
 
 async def directory(door: Door, call: Call) -> web.Response | Refusal:
-    """The keys that sign the swarm's requests to sites (Web Bot Auth)."""
+    """List the public keys that sign the swarm's requests to sites (Web Bot Auth)."""
     del call
-    return _OFF if door.key_directory is None else await door.key_directory.serve()
+    return _SIGNING_DISABLED if door.key_directory is None else await door.key_directory.serve()
 
 
 async def keep(door: Door, call: Posted[SigningKey]) -> Empty | Refusal:
-    """The key that you sign your requests to sites with."""
+    """Register the key that your worker uses to sign requests to sites."""
     key = call.body
     if door.key_directory is None:
-        return _OFF
+        return _SIGNING_DISABLED
     if call.who.worker is None:
-        return Refusal(RefusalCode.FORBIDDEN, "this key isn't bound to a worker; enrol first")
+        return Refusal(RefusalCode.FORBIDDEN, "this API key does not belong to a worker; enrol first")
     if not is_proven(key, door.key_directory.agent):
-        return Refusal(
-            RefusalCode.SIGNATURE_INVALID, f"the key has to sign the directory of {door.key_directory.agent}"
-        )
+        return Refusal(RefusalCode.SIGNATURE_INVALID, f"the key must sign the directory of {door.key_directory.agent}")
     ahead_s = key.created - door.wall()
     if abs(ahead_s) > MAX_SKEW_S:
         return Refusal(
             RefusalCode.SIGNATURE_INVALID,
-            f"the worker's clock is {abs(ahead_s):.0f} s {'fast' if ahead_s > 0 else 'slow'}: no site would take its "
-            "signatures; set it, by NTP best of all",
+            f"the worker's clock is {abs(ahead_s):.0f} s {'fast' if ahead_s > 0 else 'slow'}, so sites "
+            "would reject its signatures; synchronize it with NTP",
         )
     await door.ledger.call(KeepSigningKey(worker=call.who.worker, key=key))
     return Empty()
