@@ -15,8 +15,8 @@ import structlog
 
 from rendezvous.alerts import Alerts
 from rendezvous.alerts.watch import SCHEDULE_FAILED
+from rendezvous.api.dispatch.since import Review
 from rendezvous.api.requester.schedules import start_run
-from rendezvous.api.requester.since import Review
 from rendezvous.ledger.cluster.election import Office
 from rendezvous.ledger.jobs.schedules import DueRun, NotStarted, StartRun
 from rendezvous.ledger.ledger import Ledger

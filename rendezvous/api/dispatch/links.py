@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from rendezvous.api.requester.since import comparing, with_earlier  # noqa: F401 -- released names
+from rendezvous.api.dispatch.since import comparing, with_earlier  # noqa: F401 -- released names
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Follow

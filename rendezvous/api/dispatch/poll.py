@@ -18,11 +18,11 @@ import msgspec
 
 import swarm
 from rendezvous.api.dispatch.links import follow_all
+from rendezvous.api.dispatch.since import with_earlier
 from rendezvous.api.dispatch.spot_checks import SpotChecks
 from rendezvous.api.dispatch.verify import verify_all
 from rendezvous.api.http.envelope import error_body, like, outcome_of
 from rendezvous.api.metrics import Metrics
-from rendezvous.api.requester.since import with_earlier
 from rendezvous.fleet import Fleet, Worker
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import (

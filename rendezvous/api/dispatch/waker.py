@@ -20,8 +20,8 @@ from typing import ClassVar, Final
 import structlog
 
 from rendezvous.api.dispatch.poll import grant_of
+from rendezvous.api.dispatch.since import with_earlier
 from rendezvous.api.metrics import Metrics
-from rendezvous.api.requester.since import with_earlier
 from rendezvous.fleet import ASKERS_AT_ONCE, Fleet, Worker
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import Assign, Assignable, Granted, LedgerEvent

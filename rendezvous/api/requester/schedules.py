@@ -8,8 +8,8 @@ from typing import Any, Final
 import msgspec
 from uuid_utils import uuid7
 
+from rendezvous.api.dispatch.since import Review
 from rendezvous.api.http.request import Call, Empty, Posted
-from rendezvous.api.requester.since import Review
 from rendezvous.api.requester.submit import checked, idempotency_key, mark_request
 from rendezvous.api.resources import Door
 from rendezvous.ledger.jobs.schedules import (

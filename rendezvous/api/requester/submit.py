@@ -18,9 +18,9 @@ import orjson
 from uuid_utils import uuid7
 
 from rendezvous.api.dispatch.links import check_start
+from rendezvous.api.dispatch.since import Review, comparing
 from rendezvous.api.http.request import Call, Posted, Query
 from rendezvous.api.operator.workers import note_workers_elsewhere
-from rendezvous.api.requester.since import Review, comparing
 from rendezvous.api.resources import Door
 from rendezvous.ledger.jobs import crawl
 from rendezvous.ledger.ledger import Ledger

@@ -12,11 +12,11 @@ from msgspec import Meta
 
 from rendezvous.api.dispatch.links import follow_all
 from rendezvous.api.dispatch.poll import grant_of
+from rendezvous.api.dispatch.since import with_earlier
 from rendezvous.api.dispatch.verify import verify_all
 from rendezvous.api.http.envelope import like, outcome_of
 from rendezvous.api.http.request import Posted
 from rendezvous.api.operator.workers import calling
-from rendezvous.api.requester.since import with_earlier
 from rendezvous.api.resources import Door
 from rendezvous.fleet import Worker
 from rendezvous.ledger.models.base import WorkerFacts

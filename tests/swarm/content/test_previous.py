@@ -8,7 +8,7 @@ import msgspec
 import pytest
 import trio
 
-from rendezvous.api.requester.since import _build_earlier
+from rendezvous.api.dispatch.since import _build_earlier
 from rendezvous.ledger.readers.crawls import PageBefore
 from swarm.content.manifest import Manifest, UrlOutcome
 from swarm.content.outlinks import Found
