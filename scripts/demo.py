@@ -139,7 +139,9 @@ class Supervisor:
                 return value
             for program in self.programs:
                 if program.process.poll() is not None:
-                    raise DemoError(f"{program.name} exited with {program.process.returncode} while waiting for {description}")
+                    raise DemoError(
+                        f"{program.name} exited with {program.process.returncode} while waiting for {description}"
+                    )
             if time.monotonic() > deadline:
                 raise DemoError(f"timed out after {timeout_s:.0f} s waiting for {description}")
             time.sleep(POLL_S)
