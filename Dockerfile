@@ -1,4 +1,4 @@
-# Every program of the swarm, run as a user without rights; what they keep is in the volume /data.
+# An image with all three commands. They run as an unprivileged user and store data in the /data volume.
 #
 #   docker build -t task-swarm .
 #   docker run --rm -v swarm:/data task-swarm swarm crawl https://example.com/ -e title=h1::text
@@ -6,7 +6,7 @@ FROM debian:13-slim AS build
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates python3
 COPY . /src
 WORKDIR /src
-# The environment of scripts/setup, then without what built it, and with the project itself instead of a link to /src.
+# Run scripts/setup, replace the editable install with a regular one, and remove the build tools.
 RUN SWARM_VENV=/opt/swarm scripts/setup \
     && /opt/swarm/bin/python -m pip wheel --no-deps --no-build-isolation --wheel-dir /wheel . \
     && /opt/swarm/bin/uv pip sync --python /opt/swarm --require-hashes --compile-bytecode locks/root.txt \

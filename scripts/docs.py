@@ -4,8 +4,6 @@ Commands, settings, HTTP calls, metrics, error codes and failure reasons are eac
 are made of those declarations, so that no page can tell something else.
 """
 
-# ruff: noqa: E402 -- defaults are made at import, so the home directory is set before
-
 from __future__ import annotations
 
 import os

@@ -1,7 +1,7 @@
-"""Write the lock files, or say whether they are stale.  Usage: python scripts/lock.py [--check | --upgrade]
+"""Write or check the lock files. Usage: python scripts/lock.py [--check | --upgrade]
 
-A lock pins every dependency with its hashes and names no host. Its first line holds a digest of what pyproject.toml
-asks for, so that ``--check`` needs no network: a lock is stale when somebody changed the one and not the other.
+A lock pins every dependency by hash and names no index. Its first line is a digest of the requirements in
+pyproject.toml, so ``--check`` needs no network.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 PROJECT = ROOT / "pyproject.toml"
 
-#: Lock → what uv is told to resolve. ``root`` is the base: all commands. All pin what ``dev`` pins.
+#: uv arguments per lock. ``root`` covers all commands, and ``dev`` constrains the versions.
 LOCKS = {
     "dev": [PROJECT.name, "--all-extras"],
     "demo": [
@@ -35,25 +35,24 @@ LOCKS = {
     "build": ["--group", f"{PROJECT.name}:build", "--constraint", "locks/dev.txt"],
     "slither": ["--group", f"{PROJECT.name}:slither"],
 }
-#: The oldest Python that the locks must serve; newer ones get the same versions (``--universal``).
+#: The oldest supported Python. Newer versions get the same pins (``--universal``).
 OLDEST_PYTHON = "3.11"
 
 
-def wanted_digest() -> str:
-    """A digest of every requirement in pyproject.toml, and of how locks are made."""
+def hash_requirements() -> str:
     project = tomllib.loads(PROJECT.read_text())
-    asked = [
+    inputs = [
         project["project"]["requires-python"],
         sorted(project["project"]["dependencies"]),
         {extra: sorted(names) for extra, names in project["project"]["optional-dependencies"].items()},
         project["dependency-groups"],
         LOCKS,
     ]
-    return hashlib.sha256(json.dumps(asked, sort_keys=True).encode()).hexdigest()
+    return hashlib.sha256(json.dumps(inputs, sort_keys=True).encode()).hexdigest()
 
 
 def header(name: str) -> str:
-    return f"# {name}: written by scripts/lock.py for pyproject.toml {wanted_digest()[:16]}\n"
+    return f"# {name}: written by scripts/lock.py for pyproject.toml {hash_requirements()[:16]}\n"
 
 
 def path_of(name: str) -> Path:
@@ -69,12 +68,12 @@ def stale_locks() -> list[str]:
 def write_locks() -> None:
     uv = shutil.which("uv", path=f"{Path(sys.executable).parent}:/usr/local/bin:/usr/bin")
     if uv is None:
-        sys.exit("error: uv isn't in this environment\n       ./scripts/setup dev puts it there")
+        sys.exit("error: uv is not installed\n       run ./scripts/setup dev to install it")
     (ROOT / "locks").mkdir(exist_ok=True)
     for name, resolved in LOCKS.items():
         command = [uv, "pip", "compile", *resolved, "--universal", "--python-version", OLDEST_PYTHON, "--no-header"]
         command += ["--generate-hashes", "--no-emit-index-url", "--no-annotate", "--quiet", *sys.argv[1:]]
-        # The present file is the output file, so that only what must move moves; `--upgrade` moves all.
+        # uv keeps the pins in an existing output file unless --upgrade is given.
         command += ["--output-file", str(path_of(name))]
         subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.DEVNULL)
         path_of(name).write_text(header(name) + path_of(name).read_text())
@@ -85,9 +84,7 @@ def main() -> None:
     if sys.argv[1:] != ["--check"]:
         write_locks()
     elif stale := stale_locks():
-        sys.exit(
-            f"error: pyproject.toml asks for more than locks/ holds: {', '.join(stale)}\n       python scripts/lock.py"
-        )
+        sys.exit(f"error: lock files are out of date: {', '.join(stale)}\n       python scripts/lock.py")
 
 
 if __name__ == "__main__":

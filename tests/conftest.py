@@ -20,29 +20,27 @@ from hypothesis import HealthCheck, settings
 
 from tests.postgres import Postgres, postgres_cluster
 
-# A run tries the same values as the one before, so that what fails was broken by a change; nor does a slow machine fail
-# what is right. With ``--hypothesis-profile=search`` it looks for others.
+# Fixed examples and no deadlines make runs reproducible. ``--hypothesis-profile=search`` tries new examples.
 settings.register_profile(
     "fixed", derandomize=True, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.register_profile("search", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("fixed")
 
-# An installed program finds its modules compiled; without that each start takes five seconds instead of one.
+# Without cached bytecode, each subprocess takes five seconds to start instead of one.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
-# A shell starts what runs in the background with Ctrl-C ignored, and so would all programs that tests interrupt.
+# Background jobs ignore SIGINT, and the subprocesses that tests interrupt would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-#: What a test may read of the machine's own settings: where the Kubo binary is.
 ALLOWED_SETTINGS = frozenset({"SWARM_KUBO"})
 
 
 @pytest.fixture(autouse=True)
 def _clean_environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No test sees the SWARM_* and proxy settings of whoever runs it."""
+    """Hide the user's SWARM_* and proxy variables."""
     for name in list(os.environ):
         if (name.startswith("SWARM_") and name not in ALLOWED_SETTINGS) or name.lower().endswith("_proxy"):
             monkeypatch.delenv(name)
@@ -50,13 +48,15 @@ def _clean_environment(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture(autouse=True)
 def _clean_logs(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """A command that a test runs in this process sets up logging for this test alone, and to what pytest captures."""
+    """Undo the logging configuration of commands that run in the test process."""
     configure = structlog.configure
-    monkeypatch.setattr(structlog, "configure", lambda **how: configure(**{**how, "cache_logger_on_first_use": False}))
+    monkeypatch.setattr(
+        structlog, "configure", lambda **options: configure(**{**options, "cache_logger_on_first_use": False})
+    )
     root = logging.getLogger()
     level = root.level
     yield
-    for handler in [one for one in root.handlers if one.get_name() == "swarm"]:
+    for handler in [candidate for candidate in root.handlers if candidate.get_name() == "swarm"]:
         root.removeHandler(handler)
     root.setLevel(level)
     structlog.reset_defaults()
@@ -81,12 +81,12 @@ def postgres_database(postgres: Postgres) -> Iterator[str]:
 def pytest_pycollect_makeitem(
     collector: pytest.Module | pytest.Class, name: str, obj: object
 ) -> Generator[None, object, object]:
-    """Mark async tests before they are collected: pytest-asyncio looks at no later moment."""
+    """Mark async tests before collection, which is when pytest-asyncio reads the marks."""
     if name.startswith("test") and inspect.isroutine(obj) and _is_async(obj):
         marks = {mark.name for mark in getattr(obj, "pytestmark", ())}
         marks |= {mark.name for mark in collector.iter_markers()}
         if not marks & {"trio", "asyncio"}:
-            getattr(pytest.mark, loop_of(collector.path))(obj)  # a mark is kept on the function itself
+            getattr(pytest.mark, _event_loop_for(collector.path))(obj)  # a mark is kept on the function itself
     return (yield)
 
 
@@ -99,12 +99,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def _is_async(test: object) -> bool:
-    """Whether it is a coroutine function, also below hypothesis' ``given``."""
+    """Return whether a test is a coroutine function, looking through Hypothesis's ``given``."""
     given = getattr(test, "hypothesis", None)
     return inspect.iscoroutinefunction(given.inner_test if given else test)
 
 
-def loop_of(path: Path) -> str:
-    """``asyncio`` or ``trio``, by the room that the test file is in."""
-    room = path.relative_to(Path(__file__).parent).parts[0]
-    return "asyncio" if room == "rendezvous" else "trio"
+def _event_loop_for(path: Path) -> str:
+    package = path.relative_to(Path(__file__).parent).parts[0]
+    return "asyncio" if package == "rendezvous" else "trio"

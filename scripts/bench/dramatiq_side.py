@@ -1,7 +1,7 @@
-"""dramatiq with Redis, on a free port of the loopback: the yardstick.
+"""The dramatiq and Redis baseline.
 
-Its defaults: two processes of eight threads. It has no way to send many messages at once, so that batched and unbatched
-submissions are one and the same for it.
+dramatiq runs with its defaults, two processes of eight threads. It has no batch submission, so one figure serves for
+both comparisons.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from figures import Figures, cpu_s
 from tests.acceptance.harness import Running, Scene, until
 from tests.free_port import free_port
 
-#: With Python's lock, more threads send no faster.
+#: More threads are no faster because of the GIL.
 SENDERS = 2
 WARM_UP = 200
 DRAIN_S = 120.0
@@ -29,7 +29,7 @@ PERSISTENCE = {"aof": ("--appendonly", "yes", "--appendfsync", "always"), "none"
 
 
 class Dramatiq:
-    """One Redis; workers are started for each measurement, since they tell their latencies when they end."""
+    """A Redis server. Each measurement starts new workers, because they report latencies on exit."""
 
     def __init__(self, scene: Scene, name: str, port: int, server: Running) -> None:
         self._scene = scene
@@ -51,11 +51,7 @@ class Dramatiq:
         return self._redis.hlen("dramatiq:default.msgs") == 0
 
     def measure(self, tasks: int) -> Figures:
-        """Send no-ops and wait until the last is done.
-
-        Args:
-            tasks: how many.
-        """
+        """Send no-op messages and wait for the last to finish."""
         self._runs += 1
         spool = Path(self._scene.directory, f"{self._name}-{self._runs}")
         spool.mkdir()
@@ -77,8 +73,8 @@ class Dramatiq:
         took_s = time.time() - started_at
         after = {"redis": cpu_s(self._server.pid), "workers": cpu_s(workers.pid), "driver": time.process_time()}
         workers.stop()
-        seen = [line.split() for path in spool.iterdir() for line in path.read_text().splitlines()]
-        latencies_s = [float(took) for sent_at, took in seen if float(sent_at) >= started_at]
+        samples = [line.split() for path in spool.iterdir() for line in path.read_text().splitlines()]
+        latencies_s = [float(took) for sent_at, took in samples if float(sent_at) >= started_at]
         done = tasks // SENDERS * SENDERS
         if len(latencies_s) != done:
             raise RuntimeError(f"dramatiq ran {len(latencies_s)} of {done} messages")
@@ -92,11 +88,9 @@ class Dramatiq:
 
 @contextlib.contextmanager
 def open_dramatiq(scene: Scene, persistence: str) -> Iterator[Dramatiq]:
-    """Start a Redis of its own.
+    """Start a temporary Redis server.
 
-    Args:
-        scene: ends it.
-        persistence: ``aof`` (every write is on disk before it is answered, as in our ledger) or ``none``.
+    ``persistence`` is ``aof`` (each write is synced before it is acknowledged, as in the ledger) or ``none``.
     """
     port = free_port()
     directory = scene.directory / f"redis-{persistence}"
@@ -110,10 +104,10 @@ def open_dramatiq(scene: Scene, persistence: str) -> Iterator[Dramatiq]:
     )
     client = redis.Redis(port=port)
 
-    def answers() -> bool:
+    def responds() -> bool:
         with contextlib.suppress(redis.ConnectionError):
             return bool(client.ping())
         return False
 
-    until(answers, "Redis to answer", guard=[server])
+    until(responds, "Redis to answer", guard=[server])
     yield Dramatiq(scene, f"dramatiq-{persistence}", port, server)

@@ -1,4 +1,4 @@
-"""What one measurement gave, and how measurements are put beside each other."""
+"""Benchmark results and their ratios."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ import attrs
 class Figures:
     """One run of one system.
 
-    Args:
-        tasks: how many were run.
-        took_s: from the first submission's start to the last result, seconds.
-        latencies_s: of each task, from just before its submission was sent to its result, seconds.
-        cpu_us: processor time a task of each part, microseconds.
+    Attributes:
+        tasks: The number of tasks.
+        took_s: Time from the first submission to the last result.
+        latencies_s: Time from submission to result, per task.
+        cpu_us: CPU microseconds per task, by component.
     """
 
     tasks: int
@@ -34,24 +34,23 @@ class Figures:
         cpu = ", ".join(f"{part} {spent:.0f}" for part, spent in self.cpu_us.items())
         return (
             f"{self.per_s:8.0f}/s   p50 {quantile(self.latencies_s, 50) * 1e3:7.1f} ms"
-            f"   p99 {quantile(self.latencies_s, 99) * 1e3:7.1f} ms   µs a task: {cpu}"
+            f"   p99 {quantile(self.latencies_s, 99) * 1e3:7.1f} ms   µs per task: {cpu}"
         )
 
 
 def quantile(values: Sequence[float], percent: int) -> float:
-    """The value below which ``percent`` of the values lie."""
     ordered = sorted(values)
     return ordered[min(len(ordered) - 1, len(ordered) * percent // 100)]
 
 
 def ratio(ours: Sequence[Figures], theirs: Sequence[Figures]) -> str:
-    """Our runs over the runs beside them, in pairs: the median and the range."""
+    """Format the median and range of the throughput ratios of paired runs."""
     pairs = [a.per_s / b.per_s for a, b in zip(ours, theirs, strict=True)]
     return f"x {statistics.median(pairs):.2f} ({min(pairs):.2f}–{max(pairs):.2f})"
 
 
 def cpu_s(pid: int) -> float:
-    """Processor time of a process and of all that it started, those that have ended included, seconds."""
+    """Return the CPU time of a process and its descendants, including those that have exited."""
     fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
     own = sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
     started = Path(f"/proc/{pid}/task").glob("*/children")  # each thread has its own

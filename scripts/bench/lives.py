@@ -1,4 +1,4 @@
-"""What the ledger's benches have in common: tasks, turns, groups of them, and ledgers that are made anew."""
+"""Operations, timers and empty ledgers for the ledger benchmarks."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from swarm.wire import Requires
 
 NOTHING = Requires()
 NOOP = WorkerFacts(kinds=frozenset({"noop"}))
-#: No host's pace and no newcomer's budget: what is measured is the ledger, not how it holds back.
+#: Rate limits and claim budgets would hide the ledger's own cost.
 UNLIMITED = LedgerSettings(host_rate_per_s=0, newcomer_budget=0)
 CID = "bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy"
 
@@ -51,12 +51,12 @@ def submission(*tasks: PreparedTask) -> Submit:
     return Submit(owner="owner", job=str(uuid_utils.uuid7()), job_named=False, name=None, tasks=tasks)
 
 
-def turn(worker: WorkerRef, **said: Any) -> TakeTurn:
-    return TakeTurn(worker=worker, boot="boot-boot", facts=NOOP, partial=True, **said)
+def turn(worker: WorkerRef, **fields: Any) -> TakeTurn:
+    return TakeTurn(worker=worker, boot="boot-boot", facts=NOOP, partial=True, **fields)
 
 
 def completing_turn(worker: WorkerRef, granted: tuple[Granted, ...]) -> TakeTurn:
-    done = tuple(DoneItem(task=one.task.id, fence=one.fence, cid=CID, size_bytes=100) for one in granted)
+    done = tuple(DoneItem(task=grant.task.id, fence=grant.fence, cid=CID, size_bytes=100) for grant in granted)
     return turn(worker, done=done)
 
 
@@ -65,17 +65,17 @@ def worker(number: int) -> WorkerRef:
 
 
 class Spent:
-    """Wall and processor time (of this process) of named steps."""
+    """Wall and CPU time of named steps."""
 
     def __init__(self) -> None:
         self.steps: dict[str, tuple[float, float]] = {}
 
     @contextlib.contextmanager
     def measure(self, step: str) -> Iterator[None]:
-        began = time.perf_counter(), time.process_time()
+        started_at = time.perf_counter(), time.process_time()
         yield
         wall, cpu = self.steps.get(step, (0.0, 0.0))
-        self.steps[step] = (wall + time.perf_counter() - began[0], cpu + time.process_time() - began[1])
+        self.steps[step] = (wall + time.perf_counter() - started_at[0], cpu + time.process_time() - started_at[1])
 
     def wall_s(self) -> float:
         return sum(wall for wall, _ in self.steps.values())
@@ -85,11 +85,11 @@ class Spent:
 
     def line(self, tasks: int) -> str:
         each = "  ".join(f"{step} {tasks / wall:7.0f}/s" for step, (wall, _) in self.steps.items())
-        return f"{tasks / self.wall_s():7.0f} lives/s   {each}   {self.cpu_s() / tasks * 1e6:6.1f} µs cpu a life"
+        return f"{tasks / self.wall_s():7.0f} tasks/s   {each}   {self.cpu_s() / tasks * 1e6:6.1f} µs CPU per task"
 
 
 def live(core: LedgerCore, *, callers: int, size: int, rounds: int) -> Spent:
-    """Lives through the core, without threads or loop: each step of all callers is one group."""
+    """Run task life cycles through the core, with one transaction per step for all callers."""
     spent = Spent()
 
     def apply(step: str, ops: list[Any]) -> list[Any]:
@@ -107,12 +107,12 @@ def live(core: LedgerCore, *, callers: int, size: int, rounds: int) -> Spent:
 
 
 def in_schema(location: str, schema: str) -> str:
-    """A place for a ledger of its own in a PostgreSQL database."""
+    """Return a PostgreSQL URL that selects a schema."""
     return f"{location}{'&' if '?' in location else '?'}options=-csearch_path%3D{schema}"
 
 
 def new_schema(location: str, schema: str) -> str:
-    """An empty ledger in a schema that is made anew; where it is."""
+    """Recreate a schema with an empty ledger and return its URL."""
     engine = sa.create_engine(sa.make_url(location).set(drivername="postgresql+psycopg"))
     with engine.begin() as connection:
         connection.exec_driver_sql(f'DROP SCHEMA IF EXISTS "{schema}" CASCADE')
@@ -122,7 +122,7 @@ def new_schema(location: str, schema: str) -> str:
 
 
 def migrated(location: str) -> str:
-    """The same place, with the ledger's tables."""
+    """Create the ledger's tables and return its location."""
     engine = open_engine(location)
     migrate(engine)
     engine.dispose()

@@ -1,9 +1,6 @@
-"""A site of many alike pages, which costs next to nothing to serve: for ``scripts/bench/pages``.
+"""A minimal HTTP server for ``scripts/bench/pages``. Usage: page_site.py PAGES
 
-    page_site.py PAGES
-    http://127.0.0.1:40123
-
-Page N is ``/page/N``: 29.5 kB of products in a table, as shops have them. No two pages are the same.
+Prints its URL and serves distinct 29.5 kB product pages at ``/page/N``.
 """
 
 from __future__ import annotations
@@ -32,7 +29,6 @@ WORDS = (
 
 
 def page(number: int, filler: str) -> bytes:
-    """One page: its records first, then what else a page consists of."""
     products = "".join(
         f'<li class="product"><h2>Product {number}-{place}</h2><p class="price">€ {number % 90 + place}.00</p></li>'
         for place in range(PRODUCTS)
@@ -45,7 +41,6 @@ def page(number: int, filler: str) -> bytes:
 
 
 def filler_text(rng: random.Random) -> str:
-    """Markup and words, as much as a page needs."""
     cells = (
         f'<tr id="row-{row}"><td class="name"><a href="/about/{row}">{" ".join(rng.choices(WORDS, k=6))}</a></td></tr>'
         for row in range(PAGE_BYTES // 60)
@@ -54,23 +49,21 @@ def filler_text(rng: random.Random) -> str:
 
 
 class Site(asyncio.Protocol):
-    """Answers each request of a connection at once."""
-
-    def __init__(self, answers: dict[bytes, bytes]) -> None:
-        self._answers = answers
-        self._read = b""
+    def __init__(self, responses: dict[bytes, bytes]) -> None:
+        self._responses = responses
+        self._buffer = b""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
 
     def data_received(self, data: bytes) -> None:
-        *requests, self._read = (self._read + data).split(b"\r\n\r\n")
+        *requests, self._buffer = (self._buffer + data).split(b"\r\n\r\n")
         for request in requests:
-            self._transport.write(self._answers.get(request.split(b" ", 2)[1], answer(b"", b"404 Not Found")))
+            self._transport.write(self._responses.get(request.split(b" ", 2)[1], build_response(b"", b"404 Not Found")))
 
 
-def answer(body: bytes, status: bytes = b"200 OK") -> bytes:
+def build_response(body: bytes, status: bytes = b"200 OK") -> bytes:
     return b"HTTP/1.1 %s\r\nContent-Type: text/html; charset=utf-8\r\nContent-Length: %d\r\n\r\n%s" % (
         status,
         len(body),
@@ -81,8 +74,8 @@ def answer(body: bytes, status: bytes = b"200 OK") -> bytes:
 async def main() -> None:
     """Serve until killed."""
     filler = filler_text(random.Random(0))
-    answers = {b"/page/%d" % number: answer(page(number, filler)) for number in range(int(sys.argv[1]))}
-    server = await asyncio.get_running_loop().create_server(lambda: Site(answers), "127.0.0.1", 0)
+    responses = {b"/page/%d" % number: build_response(page(number, filler)) for number in range(int(sys.argv[1]))}
+    server = await asyncio.get_running_loop().create_server(lambda: Site(responses), "127.0.0.1", 0)
     print(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}", flush=True)
     await server.serve_forever()
 

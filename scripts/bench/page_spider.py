@@ -1,9 +1,4 @@
-"""What Scrapy does of ``scripts/bench/pages``: the same pages, the same selectors, as many requests in flight.
-
-    python page_spider.py SITE PAGES IN_FLIGHT OUTPUT
-
-Runs in Scrapy's own environment.
-"""
+"""The Scrapy spider for ``scripts/bench/pages``. Usage: page_spider.py SITE PAGES IN_FLIGHT OUTPUT"""
 
 from __future__ import annotations
 
@@ -16,8 +11,6 @@ from scrapy.crawler import CrawlerProcess
 
 
 class Pages(scrapy.Spider):
-    """Asks for all pages at once, and takes the products of each."""
-
     name = "pages"
 
     async def start(self) -> AsyncIterator[scrapy.Request]:
@@ -29,7 +22,7 @@ class Pages(scrapy.Spider):
             yield {"name": product.css("h2::text").get(), "price": product.css(".price::text").get()}
 
 
-def run(spider: type[scrapy.Spider], in_flight: str, output: str, **about: str) -> None:
+def run(spider: type[scrapy.Spider], in_flight: str, output: str, **arguments: str) -> None:
     """Run a spider without a pause between requests, and write its rows to a file."""
     process = CrawlerProcess(
         {
@@ -42,7 +35,7 @@ def run(spider: type[scrapy.Spider], in_flight: str, output: str, **about: str) 
             "TELNETCONSOLE_ENABLED": False,
         }
     )
-    process.crawl(spider, **about)
+    process.crawl(spider, **arguments)
     process.start()
 
 

@@ -1,4 +1,4 @@
-"""Scrapy, in an environment of its own: what the benchmarks compare the swarm with."""
+"""The Scrapy baseline, installed in a separate environment."""
 
 from __future__ import annotations
 
@@ -16,23 +16,19 @@ RUN_S = 600.0
 
 
 def run_spider(tools: Path, spider: Path, *arguments: str, output: Path) -> tuple[float, float]:
-    """Run a spider, which writes its rows to ``output``.
-
-    Returns:
-        How long it crawled, without the start of the program, and the processor time that it took, seconds.
-    """
+    """Run a spider and return its crawl time without start-up and its CPU time, in seconds."""
     output.unlink(missing_ok=True)
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
     command = [tools / "python", spider, *arguments, output]
-    ran = subprocess.run(tied(command), capture_output=True, text=True, check=True, timeout=RUN_S)
+    process = subprocess.run(tied(command), capture_output=True, text=True, check=True, timeout=RUN_S)
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    told = re.search(r"'elapsed_time_seconds': ([0-9.]+)", ran.stderr)
-    assert told, ran.stderr
-    return float(told[1]), after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+    elapsed = re.search(r"'elapsed_time_seconds': ([0-9.]+)", process.stderr)
+    assert elapsed, process.stderr
+    return float(elapsed[1]), after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
 
 
 def install() -> Path:
-    """The programs of the environment with Scrapy and py-spy; made where it isn't there, or the pins have changed."""
+    """Install the pinned Scrapy and py-spy if necessary, and return their ``bin`` directory."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
     environment = cache / "task-swarm" / "scrapy"
     stamp, wanted = environment / ".task-swarm", " ".join(PINNED)

@@ -1,8 +1,6 @@
-"""What Scrapy does of ``scripts/bench/crawl``: the same shop, by its links and its sitemap.
+"""The Scrapy spider for ``scripts/bench/crawl``. Usage: shop_spider.py SITE IN_FLIGHT OUTPUT
 
-    python shop_spider.py SITE IN_FLIGHT OUTPUT
-
-Runs in Scrapy's own environment. The calendar without an end is left out by hand: Scrapy would never come back from it.
+The endless calendar is excluded, because Scrapy would never finish it.
 """
 
 from __future__ import annotations
@@ -18,8 +16,6 @@ from scrapy.spiders import CrawlSpider, Rule
 
 
 class Shop(CrawlSpider):
-    """Follows links as its documentation shows."""
-
     name = "shop"
     rules = (Rule(LinkExtractor(deny=("/calendar/", "colour=", "PHPSESSID=")), callback="parse_page", follow=True),)
 

@@ -1,8 +1,5 @@
 #!/usr/bin/env python3
-"""Keep windows of a root's dashboard open on the overview, as browsers do, until this program is ended.
-
-Usage: windows.py URL KEY [WINDOWS]
-"""
+"""Poll the dashboard's overview as open browser windows do. Usage: windows.py URL KEY [WINDOWS]"""
 
 from __future__ import annotations
 
@@ -13,31 +10,31 @@ from collections.abc import AsyncIterator
 
 import aiohttp
 
-#: As the pages' script asks, seconds.
+#: The dashboard's refresh interval.
 REFRESH_S = 2.0
 
 
 @contextlib.asynccontextmanager
 async def logged_in(url: str, key: str) -> AsyncIterator[aiohttp.ClientSession]:
-    """A browser of an operator's."""
+    """Open a session that is logged in to the dashboard."""
     async with aiohttp.ClientSession(url, cookie_jar=aiohttp.CookieJar(unsafe=True)) as browser:
         await browser.post("/login", data={"key": key}, allow_redirects=False)
         yield browser
 
 
 async def watch(browser: aiohttp.ClientSession) -> None:
-    """An open window."""
+    """Refresh the overview forever."""
     tag = ""
     while True:
-        async with browser.get("/", headers={"If-None-Match": tag}) as answer:
-            answer.raise_for_status()
-            await answer.read()
-            tag = answer.headers["ETag"]
+        async with browser.get("/", headers={"If-None-Match": tag}) as response:
+            response.raise_for_status()
+            await response.read()
+            tag = response.headers["ETag"]
         await asyncio.sleep(REFRESH_S)
 
 
 async def main(url: str, key: str, windows: str = "20") -> None:
-    """Open them one after another within the time between two looks, as people do."""
+    """Open the windows, spread over one refresh interval."""
     async with logged_in(url, key) as browser, asyncio.TaskGroup() as group:
         for _ in range(int(windows)):
             group.create_task(watch(browser))

@@ -4,8 +4,6 @@ New columns are text, so that no later value is of another type; who wants numbe
 beforehand: PostgreSQL reads the text as what the column is.
 """
 
-
-
 from __future__ import annotations
 
 import contextlib

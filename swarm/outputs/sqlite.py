@@ -1,7 +1,5 @@
 """The part of ``swarm.outputs.database`` that is SQLite's. A column holds values of any type, each as it came."""
 
-
-
 from __future__ import annotations
 
 import contextlib

@@ -1,4 +1,4 @@
-"""What docs/contract.md says the contract costs is what is measured."""
+"""The gas figures in docs/contract.md match the measurements."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ def sum_rows() -> list[str]:
     return [f"| {name} | {gas:,} |" for name, gas in pairs]
 
 
-def test_the_document_says_what_each_operation_costs() -> None:
+def test_documented_gas_per_operation() -> None:
     assert "\n".join(gas_rows()) in DOCUMENT
 
 
-def test_the_document_says_what_a_task_costs_by_each_path() -> None:
+def test_documented_gas_per_task() -> None:
     assert "\n".join(sum_rows()) in DOCUMENT

@@ -1,4 +1,4 @@
-"""What every change keeps true of the project itself: locks, scripts, documents."""
+"""Consistency of locks, scripts and documentation."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ LOCKS = sorted((ROOT / "locks").glob("*.txt"))
 
 
 @pytest.mark.parametrize("lock", LOCKS, ids=lambda path: path.stem)
-def test_a_lock_pins_everything_by_hash_and_names_no_host(lock: Path) -> None:
+def test_lock_pins_by_hash_and_names_no_index(lock: Path) -> None:
     text = lock.read_text()
     pins = re.split(r"^(?=\S)", text, flags=re.MULTILINE)
 
@@ -29,15 +29,15 @@ def test_users_get_the_versions_that_are_tested() -> None:
     assert pins["root"].items() <= pins["demo"].items() <= pins["dev"].items()
 
 
-def test_the_commands_of_the_readme_can_be_run() -> None:
-    commands = re.findall(r"^    (\./scripts/\w+)", (ROOT / "README.md").read_text(), flags=re.MULTILINE)
+def test_readme_commands_are_executable() -> None:
+    commands = re.findall(r"^(?:    |\$ )?(\./scripts/\w+)", (ROOT / "README.md").read_text(), flags=re.MULTILINE)
 
     assert {"./scripts/demo", "./scripts/test"} <= set(commands)
     for command in [*commands, ".ci/run", "scripts/setup", "scripts/kubo"]:
         assert os.access(ROOT / command, os.X_OK), command
 
 
-def test_links_between_documents_lead_somewhere() -> None:
+def test_documentation_links_resolve() -> None:
     for document in [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]:
         for target in re.findall(r"\]\((?!\w+:)([^)#]+)", document.read_text()):
             assert (document.parent / target).exists(), f"{document.relative_to(ROOT)} names {target}"

@@ -1,4 +1,4 @@
-"""``scripts/setup`` says what it does. Python and pip are played: what they install takes minutes."""
+"""``scripts/setup``, with a fake Python and pip because a real installation takes minutes."""
 
 from __future__ import annotations
 
@@ -9,24 +9,24 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-PLAYED = """#!/bin/sh
-echo "$@" >>"{told}"
+FAKE_PYTHON = """#!/bin/sh
+echo "$@" >>"{calls}"
 case " $* " in *"{broken}"*) echo "no such package" >&2; exit 1;; esac
 """
 
 
 @pytest.fixture
 def venv(tmp_path: Path) -> Path:
-    """An environment that is there, with a Python that only notes what it is told."""
+    """An environment whose Python only logs its arguments."""
     (tmp_path / "bin").mkdir()
     (tmp_path / "bin" / "swarm").touch(mode=0o755)
-    play(tmp_path)
+    install_fake_python(tmp_path)
     return tmp_path
 
 
-def play(venv: Path, *, broken: str = "nothing at all") -> None:
+def install_fake_python(venv: Path, *, broken: str = "nothing at all") -> None:
     python = venv / "bin" / "python"
-    python.write_text(PLAYED.format(told=venv / "told", broken=broken))
+    python.write_text(FAKE_PYTHON.format(calls=venv / "calls", broken=broken))
     python.chmod(0o755)
 
 
@@ -41,42 +41,42 @@ def setup(venv: Path) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_set_up_says_a_line_for_each_step_and_nothing_the_second_time(venv: Path) -> None:
-    done = setup(venv)
-    assert done.returncode == 0, done.stderr
-    steps = [line.split()[0] for line in done.stderr.splitlines()]
+def test_setup_prints_each_step_and_is_silent_when_up_to_date(venv: Path) -> None:
+    result = setup(venv)
+    assert result.returncode == 0, result.stderr
+    steps = [line.split()[0] for line in result.stderr.splitlines()]
     assert steps == ["installing", "installing", "installing", "compiling", "ready:"]
 
     again = setup(venv)
     assert (again.returncode, again.stdout + again.stderr) == (0, "")
 
 
-def test_set_up_compiles_the_project(venv: Path) -> None:
+def test_setup_compiles_the_project(venv: Path) -> None:
     setup(venv)
-    assert "-m compileall -q swarm rendezvous" in (venv / "told").read_text().splitlines()
+    assert "-m compileall -q swarm rendezvous" in (venv / "calls").read_text().splitlines()
 
 
-def test_a_checkout_that_cant_be_written_is_set_up_all_the_same(venv: Path) -> None:
-    play(venv, broken="compileall")
-    done = setup(venv)
-    assert done.returncode == 0
-    assert "each start compiles it anew" in done.stderr
+def test_setup_succeeds_in_read_only_checkout(venv: Path) -> None:
+    install_fake_python(venv, broken="compileall")
+    result = setup(venv)
+    assert result.returncode == 0
+    assert "start-up will be slower" in result.stderr
 
 
-def test_a_set_up_that_fails_says_at_what_and_is_tried_again(venv: Path) -> None:
-    play(venv, broken="locks/root.txt")
+def test_failed_setup_reports_the_error_and_can_be_retried(venv: Path) -> None:
+    install_fake_python(venv, broken="locks/root.txt")
     failed = setup(venv)
     assert failed.returncode == 1
     assert "no such package" in failed.stderr
-    assert f"the whole log is {venv}/pip.log" in failed.stderr
+    assert f"full log: {venv}/pip.log" in failed.stderr
 
-    play(venv)
+    install_fake_python(venv)
     assert setup(venv).returncode == 0
 
 
-def test_help_says_how_it_is_called_and_does_nothing() -> None:
-    done = subprocess.run(
+def test_help_prints_usage() -> None:
+    result = subprocess.run(
         [ROOT / "scripts" / "setup", "--help"], capture_output=True, text=True, timeout=60, check=True
     )
-    assert "Usage: scripts/setup [root|demo|dev]" in done.stdout
-    assert "set -euo" not in done.stdout
+    assert "Usage: scripts/setup [root|demo|dev]" in result.stdout
+    assert "set -euo" not in result.stdout

@@ -1,4 +1,4 @@
-"""``pip install`` of the project gives all commands, and all that they read."""
+"""The wheel is complete."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 
 
-def test_the_wheel_has_every_command_and_every_file_of_the_packages(tmp_path: Path) -> None:
+def test_wheel_contains_all_commands_and_package_files(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", str(tmp_path)]
     subprocess.run(command, cwd=ROOT, check=True, capture_output=True)
     (path,) = tmp_path.iterdir()

@@ -1,4 +1,4 @@
-"""Data as an older release stored it, unpacked for each test (``scripts/old_data`` made it)."""
+"""Fixtures that unpack the data recorded by ``scripts/old_data``."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.acceptance.harness import Scene
-from tests.upgrade.told import Told
+from tests.upgrade.snapshot import Snapshot
 
 HERE = Path(__file__).parent
 
@@ -22,7 +22,7 @@ def scene(tmp_path: Path) -> Iterator[Scene]:
 
 @pytest.fixture
 def stored(scene: Scene) -> Path:
-    """The data directory, where the scene's root has its own."""
+    """The root's data directory in format 1."""
     directory = scene.directory / "root-data"
     with tarfile.open(HERE / "format_1.tar.xz") as packed:
         packed.extractall(directory, filter="tar")
@@ -30,5 +30,5 @@ def stored(scene: Scene) -> Path:
 
 
 @pytest.fixture
-def told() -> Told:
-    return Told.read(HERE / "format_1.told.jsonl.gz")
+def snapshot() -> Snapshot:
+    return Snapshot.read(HERE / "format_1.snapshot.jsonl.gz")

@@ -1,10 +1,9 @@
-"""Stores a swarm's data with tasks in every state, by the very code that it is run with.
+"""Generator of a root's data with tasks in every state.
 
     PYTHONPATH=CHECKOUT python store.py DIRECTORY TASKS [LEDGER]
 
-``scripts/old_data`` runs it with an older release's code. It writes DIRECTORY, a root's data directory, and beside it
-``DIRECTORY.told.jsonl.gz``: what that release's own reader says of all that it stored, one line a thing. It uses only
-what programs of users may use, so that every release can be asked for its data.
+``scripts/old_data`` runs this with an older release's code, so it uses the names of the first release. It writes
+DIRECTORY, and that release's view of the data to ``DIRECTORY.snapshot.jsonl.gz``.
 """
 
 from __future__ import annotations
@@ -82,11 +81,11 @@ PAYER: Final = "0x" + "9" * 40
 CONTRACT: Final = "0x" + "8" * 40
 REWARD_WEI: Final = 10**15
 BATCH: Final = 500
-#: Nothing expires, wakes or is forgotten by itself before somebody opens it, seconds.
+#: Long enough that nothing expires, becomes due or is archived before the data is opened.
 LONG_S: Final = 100 * 365 * 86_400.0
 KINDS: Final = frozenset({"noop", "scrape"})
 
-#: What share of the tasks is brought into which state.
+#: Fraction of the tasks in each state.
 SHARES: Final = {
     "done": 0.40,
     "pending": 0.25,
@@ -106,7 +105,7 @@ SHARES: Final = {
 
 
 class Clock:
-    """Ledger time that stands still unless it is moved, so that nothing ends by itself while the data is made."""
+    """A manual clock, so that nothing expires while the data is generated."""
 
     def __init__(self) -> None:
         self.at = time.time()
@@ -116,13 +115,7 @@ class Clock:
 
 
 class Store:
-    """A swarm's data while it is made.
-
-    Args:
-        ledger: the open ledger.
-        blocks: where contents go.
-        rng: chooses ids; the same seed, the same data but for times.
-    """
+    """A builder of ledger contents. The same ``rng`` seed gives the same data, except for times."""
 
     def __init__(self, ledger: Ledger, blocks: BlockStore, clock: Clock, rng: random.Random) -> None:
         self._ledger = ledger
@@ -137,10 +130,8 @@ class Store:
         self.keys: dict[str, str] = {}
         self.fences: dict[str, int] = {}
 
-    # ── accounts and rules ────────────────────────────────────────────────────────────────────────────────────────
-
     async def accounts(self) -> None:
-        """Keys of each role, invites, allowances, and workers that are known."""
+        """Create keys for each role, invites, allowances and workers."""
         for role, owner in ((Role.REQUESTER, "alice"), (Role.REQUESTER, "bob"), (Role.REQUESTER, "revoked")):
             await self._ledger.call(PutKey(digest=self._key(owner), role=role, owner=owner))
         for name in ("newcomers", "used"):
@@ -176,7 +167,7 @@ class Store:
         await self._ledger.call(Revoke(owner="revoked", who="operator", why="left"))
 
     async def rules(self, paused_job: str) -> None:
-        """Pauses, quarantines, paces."""
+        """Create pauses, quarantines and rate limits."""
         for scope, name in ((Scope.HOST, "paused.test"), (Scope.JOB, paused_job)):
             await self._ledger.call(Pause(scope=scope, name=name, who="operator", why="asked to"))
         worker, host = self.workers[0], "quarantined.test"
@@ -189,16 +180,14 @@ class Store:
         self.keys[name] = f"{self._rng.getrandbits(160):040x}"
         return _digest(self.keys[name])
 
-    # ── tasks ─────────────────────────────────────────────────────────────────────────────────────────────────────
-
     async def submit(
         self, count: int, *, name: str, owner: str = "alice", paid: Settle | None = None, **task: Any
     ) -> str:
-        """One job of so many tasks; its id."""
+        """Submit a job and return its ID."""
         job = str(uuid6.uuid7())
         for start in range(0, count, BATCH):
             tasks = tuple(self._task(name, paid=paid, **task) for _ in range(min(BATCH, count - start)))
-            answer = await self._ledger.call(
+            result = await self._ledger.call(
                 Submit(
                     owner=owner,
                     job=job,
@@ -212,12 +201,12 @@ class Store:
                     body_digest=b"body",
                 )
             )
-            assert isinstance(answer, SubmitResult), answer
+            assert isinstance(result, SubmitResult), result
         return job
 
-    def _task(self, name: str, *, paid: Settle | None, **more: Any) -> PreparedTask:
+    def _task(self, name: str, *, paid: Settle | None, **overrides: Any) -> PreparedTask:
         number = next(self._numbers)
-        host = more.pop("host", f"{name.replace('_', '-')}-{number % 7}.test")
+        host = overrides.pop("host", f"{name.replace('_', '-')}-{number % 7}.test")
         values: dict[str, Any] = {
             "id": str(uuid6.uuid7()),
             "kind": "noop",
@@ -235,32 +224,32 @@ class Store:
             "expires_in_s": LONG_S,
             "dedupe_key": f"number {number}",
             "dedupe_ttl_s": LONG_S,
-            **more,
+            **overrides,
         }
         return PreparedTask(**values)
 
     async def claim(self, count: int) -> AsyncIterator[tuple[WorkerRef, tuple[Granted, ...]]]:
-        """Have the workers take so many tasks in turn."""
+        """Claim tasks, alternating between the workers."""
         for worker in itertools.cycle(self.workers):
             if count <= 0:
                 return
-            taken = await self._turn(worker, want=min(BATCH, count))
+            taken = await self._poll(worker, want=min(BATCH, count))
             assert taken.granted, f"{count} tasks aren't granted"
             count -= len(taken.granted)
             self.fences.update({grant.task.id: grant.fence for grant in taken.granted})
             yield worker, taken.granted
 
-    async def _turn(self, worker: WorkerRef, **turn: Any) -> Any:
+    async def _poll(self, worker: WorkerRef, **fields: Any) -> Any:
         return await self._ledger.call(
-            TakeTurn(worker=worker, boot=_boot(worker), facts=WorkerFacts(kinds=KINDS), partial=True, **turn)
+            TakeTurn(worker=worker, boot=_boot(worker), facts=WorkerFacts(kinds=KINDS), partial=True, **fields)
         )
 
     async def complete(self, count: int, *, signs: bool = False) -> None:
-        """Have so many tasks done, each with a page and a record as blocks."""
+        """Complete tasks, storing a page and a row for each."""
         async for worker, granted in self.claim(count):
             done = tuple(self._result(worker, grant, signs) for grant in granted)
-            turned = await self._turn(worker, done=done)
-            assert {ended.outcome for ended in turned.ended} == {Status.COMPLETED}, turned
+            response = await self._poll(worker, done=done)
+            assert {ended.outcome for ended in response.ended} == {Status.COMPLETED}, response
 
     def _result(self, worker: WorkerRef, grant: Granted, signs: bool) -> DoneItem:
         task = grant.task
@@ -283,19 +272,16 @@ class Store:
             signed=signed if signs else None,
         )
 
-    async def fail(self, count: int, reason: str, **how: Any) -> None:
-        """Have so many tasks fail."""
+    async def fail(self, count: int, reason: str, **options: Any) -> None:
         async for worker, granted in self.claim(count):
             failed = tuple(
-                FailedItem(task=grant.task.id, fence=grant.fence, reason=reason, detail="as asked", **how)
+                FailedItem(task=grant.task.id, fence=grant.fence, reason=reason, detail="as asked", **options)
                 for grant in granted
             )
-            await self._turn(worker, failed=failed)
-
-    # ── money ─────────────────────────────────────────────────────────────────────────────────────────────────────
+            await self._poll(worker, failed=failed)
 
     async def settle(self, *, buried: bool = False) -> None:
-        """Make true on a chain, which nobody but the ledger has seen, what it wants so far."""
+        """Record the queued intents as mined and final, without a chain."""
         claim = ClaimSender(
             address=PAYER,
             holder="root",
@@ -333,7 +319,7 @@ class Store:
             assert all(written), written
 
     async def accept_receipts(self) -> None:
-        """Keep the root's signature of a receipt."""
+        """Store the root's signature for one receipt."""
         worker = self.workers[0]
         async for task in self._tasks(status=Status.COMPLETED):
             if task.reward_wei != "0" and task.assignee == worker.address:
@@ -343,7 +329,7 @@ class Store:
                 return
 
     async def see_channels(self) -> None:
-        """Let a channel hold what half of its vouchers need, and a part of that be redeemed."""
+        """Record each channel as funded for half of its vouchers, and partly redeemed."""
         for worker in self.workers:
             channel = await self._ledger.read(lambda reader, payee=worker.address: reader.channel(PAYER, payee))
             if channel is not None:
@@ -352,20 +338,18 @@ class Store:
                 seen = ChannelSeen(payee=worker.address, locked_wei=half - redeemed, settled_wei=redeemed)
                 await self._ledger.call(SeeChannels(payer=PAYER, number=9, seen=(seen,)))
 
-    # ── telling ───────────────────────────────────────────────────────────────────────────────────────────────────
-
-    async def _tasks(self, **which: Any) -> AsyncIterator[Any]:
+    async def _tasks(self, **filters: Any) -> AsyncIterator[Any]:
         cursor: str | None = None
         while True:
-            page = await self._ledger.read(lambda reader, at=cursor: reader.tasks(cursor=at, limit=BATCH, **which))
+            page = await self._ledger.read(lambda reader, at=cursor: reader.tasks(cursor=at, limit=BATCH, **filters))
             for task in page.items:
                 yield task
             cursor = page.next
             if cursor is None:
                 return
 
-    async def tell(self) -> AsyncIterator[dict[str, Any]]:
-        """All that the ledger's reader says, one thing after another."""
+    async def dump(self) -> AsyncIterator[dict[str, Any]]:
+        """Yield the ledger's contents as its reader returns them."""
         read = self._ledger.read
         yield {"at": self._clock()}
         yield {"keys": self.keys}
@@ -400,70 +384,70 @@ def _boot(worker: WorkerRef) -> str:
 
 
 async def store(directory: Path, tasks: int, location: str | None) -> None:
-    """Make the directory, and tell what is in it."""
+    """Write the data directory and its snapshot."""
     counts = {state: max(3, round(tasks * share)) for state, share in SHARES.items()}
     settings = LedgerSettings(host_rate_per_s=0, newcomer_budget=0, payer=PAYER, first_lease_s=LONG_S)
     clock = Clock()
     with open_directory(directory, name="stored") as root:
         blocks = BlockStore(root.blocks, max_bytes=None)
         async with open_ledger(location or root.ledger_url, settings, clock=clock) as ledger:
-            made = Store(ledger, blocks, clock, random.Random(tasks))
-            await made.accounts()
-            for step in _steps(made, counts):
+            builder = Store(ledger, blocks, clock, random.Random(tasks))
+            await builder.accounts()
+            for step in _steps(builder, counts):
                 await step
                 clock.at += 0.1
-            with gzip.open(f"{directory}.told.jsonl.gz", "wb", compresslevel=9) as told:
-                async for line in made.tell():
-                    told.write(msgspec.json.encode(line) + b"\n")
+            with gzip.open(f"{directory}.snapshot.jsonl.gz", "wb", compresslevel=9) as snapshot:
+                async for line in builder.dump():
+                    snapshot.write(msgspec.json.encode(line) + b"\n")
 
 
-def _steps(made: Store, counts: dict[str, int]) -> Iterator[Any]:
-    """What happens, in order: what is to be claimed is submitted before what isn't."""
+def _steps(builder: Store, counts: dict[str, int]) -> Iterator[Any]:
+    """Yield the steps in order. Tasks to be claimed are submitted before those that stay pending."""
 
-    def say(state: str) -> int:
+    def announce(state: str) -> int:
         print(f"{counts[state]:7} {state}", flush=True)
         return counts[state]
 
-    count = say("done")
+    count = announce("done")
     scrape = {"extract": {"title": "h1::text"}}
-    yield made.submit(count, name="done", kind="scrape", spec=scrape)
-    yield made.complete(count)
-    count = say("failed")
-    yield made.submit(count, name="failed", owner="bob")
-    yield made.fail(count, "http_4xx")
-    count = say("backing_off")
-    yield made.submit(count, name="backing_off", owner="bob")
-    yield made.fail(count, "executor_error", retryable=True)
-    count = say("paid")
-    yield made.submit(count, name="paid", paid=Settle.TASK)
-    yield made.settle()
-    yield made.complete(count, signs=True)
-    yield made.settle(buried=True)
-    count = say("refunded")
-    yield made.submit(count, name="refunded", paid=Settle.TASK)
-    yield made.settle()
-    yield made.fail(count, "http_4xx")
-    yield made.settle()
-    count = say("owed")
-    yield made.submit(count, name="owed", paid=Settle.TASK)
-    yield made.settle()
-    yield made.complete(count, signs=True)
-    count = say("vouchers")
-    yield made.submit(count, name="vouchers", paid=Settle.CHANNEL, owner="bob")
-    yield made.complete(count, signs=True)
-    yield made.see_channels()
-    yield made.accept_receipts()
-    count = say("leased")
-    yield made.submit(count, name="leased")
-    yield _all(made.claim(count))
-    count = say("cancelled")
-    yield _cancelled(made, count)
-    yield made.submit(say("delayed"), name="delayed", not_before_s=LONG_S / 2)
-    yield made.submit(say("funded"), name="funded", paid=Settle.TASK)
-    yield made.settle()
-    yield made.submit(say("unfunded"), name="unfunded", paid=Settle.TASK)
-    yield made.submit(say("pending"), name="pending")
-    yield _paused(made, say("paused"))
+    yield builder.submit(count, name="done", kind="scrape", spec=scrape)
+    yield builder.complete(count)
+    count = announce("failed")
+    yield builder.submit(count, name="failed", owner="bob")
+    yield builder.fail(count, "http_4xx")
+    count = announce("backing_off")
+    yield builder.submit(count, name="backing_off", owner="bob")
+    yield builder.fail(count, "executor_error", retryable=True)
+    count = announce("paid")
+    yield builder.submit(count, name="paid", paid=Settle.TASK)
+    yield builder.settle()
+    yield builder.complete(count, signs=True)
+    yield builder.settle(buried=True)
+    count = announce("refunded")
+    yield builder.submit(count, name="refunded", paid=Settle.TASK)
+    yield builder.settle()
+    yield builder.fail(count, "http_4xx")
+    yield builder.settle()
+    count = announce("owed")
+    yield builder.submit(count, name="owed", paid=Settle.TASK)
+    yield builder.settle()
+    yield builder.complete(count, signs=True)
+    count = announce("vouchers")
+    yield builder.submit(count, name="vouchers", paid=Settle.CHANNEL, owner="bob")
+    yield builder.complete(count, signs=True)
+    yield builder.see_channels()
+    yield builder.accept_receipts()
+    count = announce("leased")
+    yield builder.submit(count, name="leased")
+    yield _all(builder.claim(count))
+    count = announce("cancelled")
+    yield _cancelled(builder, count)
+    yield builder.submit(announce("delayed"), name="delayed", not_before_s=LONG_S / 2)
+    yield builder.submit(announce("funded"), name="funded", paid=Settle.TASK)
+    yield builder.settle()
+    yield builder.submit(announce("unfunded"), name="unfunded", paid=Settle.TASK)
+    yield builder.submit(announce("pending"), name="pending")
+    yield _paused(builder, announce("paused"))
 
 
 async def _all(steps: AsyncIterator[Any]) -> None:
@@ -471,19 +455,18 @@ async def _all(steps: AsyncIterator[Any]) -> None:
         pass
 
 
-async def _cancelled(made: Store, count: int) -> None:
-    job = await made.submit(count, name="cancelled", owner="bob")
-    await made._ledger.call(Cancel(owner="bob", who="bob", job=job))
+async def _cancelled(builder: Store, count: int) -> None:
+    job = await builder.submit(count, name="cancelled", owner="bob")
+    await builder._ledger.call(Cancel(owner="bob", who="bob", job=job))
 
 
-async def _paused(made: Store, count: int) -> None:
-    await made.rules(await made.submit(count, name="paused"))
+async def _paused(builder: Store, count: int) -> None:
+    await builder.rules(await builder.submit(count, name="paused"))
 
 
 def main() -> None:
-    """Read the command line."""
     directory, tasks, *location = sys.argv[1:]
-    os.fsync = lambda _file: None  # nobody needs the data of a run that is cut off, and each block costs two
+    os.fsync = lambda _file: None  # saves two syncs per block; an interrupted run is discarded
     with contextlib.suppress(KeyboardInterrupt):
         asyncio.run(store(Path(directory).absolute(), int(tasks), location[0] if location else None))
 

@@ -18,7 +18,7 @@ from rendezvous.ledger.db.migrate import migrate
 from tests.acceptance.harness import Root, Scene, until
 from tests.preloaded import run
 from tests.upgrade import store_crawls as recorded
-from tests.upgrade.told import Told, check, without_new_fields
+from tests.upgrade.snapshot import Snapshot, check, without_new_fields
 
 HERE = Path(__file__).parent
 
@@ -82,12 +82,12 @@ def test_tasks_in_every_state_survive_on_sqlite(tmp_path: Path) -> None:
     engine = open_engine(ledger)
     migrate(engine)
     engine.dispose()
-    check(Told.read(HERE / "format_2.told.jsonl.gz"), ledger)
+    check(Snapshot.read(HERE / "format_2.snapshot.jsonl.gz"), ledger)
 
 
 def test_tasks_in_every_state_survive_on_postgresql(postgres_database: str) -> None:
     _restore(HERE / "format_2.pgdump", postgres_database)
-    check(Told.read(HERE / "format_2.pgdump.told.jsonl.gz"), postgres_database)
+    check(Snapshot.read(HERE / "format_2.pgdump.snapshot.jsonl.gz"), postgres_database)
 
 
 def test_crawls_and_schedules_survive_on_sqlite(scene: Scene) -> None:

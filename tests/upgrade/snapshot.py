@@ -1,4 +1,4 @@
-"""What an older release said of its data, compared with what today's says (``store.py`` wrote it)."""
+"""Comparison of a ledger with the snapshot that ``store.py`` recorded in an older release."""
 
 from __future__ import annotations
 
@@ -13,91 +13,86 @@ from rendezvous.ledger.engine import open_reading_engine
 
 from rendezvous.ledger.reader import LedgerReader
 
-#: A task that waits for its next attempt goes on by itself, whenever the data is opened.
-GOES_ON: Final = ("status", "not_before")
+#: Fields that change when a task's retry becomes due.
+RETRY_FIELDS: Final = ("status", "not_before")
 
 
 @attrs.frozen
-class Told:
-    """Each thing by its name; tasks and their moves by id."""
+class Snapshot:
+    """Recorded ledger contents: sections by name, and tasks and their transitions by task ID."""
 
-    things: Mapping[str, Any]
+    sections: Mapping[str, Any]
     tasks: Mapping[str, Mapping[str, Any]]
     moves: Mapping[str, list[str]]
 
     @classmethod
-    def read(cls, file: Path) -> Told:
-        """Read what ``store.py`` wrote."""
-        things: dict[str, Any] = {}
+    def read(cls, file: Path) -> Snapshot:
+        sections: dict[str, Any] = {}
         tasks: dict[str, Any] = {}
         moves: dict[str, list[str]] = {}
         with gzip.open(file, "rb") as lines:
             for line in lines:
-                said = msgspec.json.decode(line)
-                if "task" in said:
-                    tasks[said["task"]["id"]] = said["task"]
-                    moves[said["task"]["id"]] = said["moves"]
+                entry = msgspec.json.decode(line)
+                if "task" in entry:
+                    tasks[entry["task"]["id"]] = entry["task"]
+                    moves[entry["task"]["id"]] = entry["moves"]
                 else:
-                    things |= said
-        return cls(things, tasks, moves)
+                    sections |= entry
+        return cls(sections, tasks, moves)
 
     def job(self, name: str) -> str:
-        """The id of a job."""
-        return next(str(job["id"]) for job in self.things["jobs"] if job["name"] == name)
+        """Return the ID of the job with this name."""
+        return next(str(job["id"]) for job in self.sections["jobs"] if job["name"] == name)
 
     def tasks_of(self, name: str) -> list[str]:
-        """The ids of a job's tasks."""
+        """Return the IDs of a job's tasks."""
         job = self.job(name)
-        return [task for task, said in self.tasks.items() if said["job"] == job]
+        return [task for task, entry in self.tasks.items() if entry["job"] == job]
 
 
-def check(told: Told, location: str) -> None:
-    """Everything that was told is in the ledger, and nothing else.
-
-    Raises:
-        AssertionError: something is missing, more, or another.
-    """
+def check(snapshot: Snapshot, location: str) -> None:
+    """Assert that the ledger matches the snapshot exactly."""
     engine = open_reading_engine(location)
     reader = LedgerReader(engine)
     try:
-        _check_tasks(told, reader)
-        _check_things(told, reader)
+        _check_tasks(snapshot, reader)
+        _check_sections(snapshot, reader)
     finally:
         engine.dispose()
 
 
-def _check_tasks(told: Told, reader: LedgerReader) -> None:
-    backing_off = told.job("backing_off")
+def _check_tasks(snapshot: Snapshot, reader: LedgerReader) -> None:
+    backing_off = snapshot.job("backing_off")
     seen: set[str] = set()
     cursor: str | None = None
     while True:
         page = reader.tasks(cursor=cursor, limit=500)
-        for task in map(plain, page.items):
+        for task in map(to_json, page.items):
             assert task["id"] not in seen, task
             seen.add(task["id"])
-            before = told.tasks[task["id"]]
-            ignored = GOES_ON if task["job"] == backing_off else ()
+            before = snapshot.tasks[task["id"]]
+            ignored = RETRY_FIELDS if task["job"] == backing_off else ()
             changed = {
-                name: (said, task.get(name))
-                for name, said in before.items()
-                if name not in ignored and without_new_fields(task.get(name), said) != said
+                name: (entry, task.get(name))
+                for name, entry in before.items()
+                if name not in ignored and without_new_fields(task.get(name), entry) != entry
             }
             assert not changed, (task["id"], changed)
         cursor = page.next
         if cursor is None:
             break
-    assert seen == told.tasks.keys()
+    assert seen == snapshot.tasks.keys()
     moves: dict[str, list[str]] = {}
     after = 0
     while events := reader.events_after(after):
         for event in events:
             moves.setdefault(event.task, []).append(event.move)
         after = events[-1].id
-    assert all(moves[task][: len(said)] == said for task, said in told.moves.items())
+    assert all(moves[task][: len(entry)] == entry for task, entry in snapshot.moves.items())
 
 
-def _check_things(told: Told, reader: LedgerReader) -> None:
-    at, payer = told.things["at"], told.things["sender"]["address"]
+def _check_sections(snapshot: Snapshot, reader: LedgerReader) -> None:
+    at, payer = snapshot.sections["at"], snapshot.sections["sender"]["address"]
     now = {
         "pauses": reader.pauses(),
         "quarantines": reader.quarantines(now=at),
@@ -107,14 +102,15 @@ def _check_things(told: Told, reader: LedgerReader) -> None:
         "intents": reader.intents(payer),
         "channels": reader.channels(payer),
     }
-    for name, found in now.items():
-        assert without_new_fields(plain(found), told.things[name]) == told.things[name], name
+    for name, actual in now.items():
+        assert without_new_fields(to_json(actual), snapshot.sections[name]) == snapshot.sections[name], name
     jobs = {job.id: job for job in reader.jobs(limit=1_000).items}
-    assert {job: found.total for job, found in jobs.items()} == {job["id"]: job["total"] for job in told.things["jobs"]}
+    assert {job: actual.total for job, actual in jobs.items()} == {
+        job["id"]: job["total"] for job in snapshot.sections["jobs"]
+    }
 
 
-def plain(value: Any) -> Any:
-    """A value as its JSON reads."""
+def to_json(value: Any) -> Any:
     return msgspec.json.decode(msgspec.json.encode(value))
 
 
