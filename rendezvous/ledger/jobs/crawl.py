@@ -1,7 +1,7 @@
-"""Ledger operations of a crawl: follow a page's links, change the rules, and revisit the pages of an earlier crawl.
+"""Crawl operations: queueing a page's links, changing the rules, and revisiting the pages of a previous crawl.
 
-A page's links are queued before the page is completed. A crawl whose tasks have all ended is therefore complete, and a
-page that is retried after a crash finds its links already queued.
+A page's links are queued before its task completes. A crawl is therefore complete once all its tasks have finished, and
+a page that is retried after a crash finds its links already queued.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ from swarm.wire import AGAIN, REQUEST
 
 __all__ = ["KIND", "MODIFIED", "SINCE", "change_rules", "follow", "key_of", "look_back"]
 
-#: The kind of task whose links are followed. ``crawl`` is taken by users' own functions.
+#: The task kind whose links are followed. The kind ``crawl`` is reserved for user-defined functions.
 KIND: Final = "crawl-page"
-#: The deadline of pages that are queued because the rules changed.
+#: The lifetime of tasks that are queued because the rules changed.
 WEEK_S: Final = 604_800.0
 
 BODY: Final = Sql("SELECT body FROM task_bodies WHERE seq = :seq")
@@ -41,9 +41,9 @@ SKIPPED: Final = Sql("""
     SELECT crawl_names.digest, crawl_names.seq, url, crawl_names.reason, trail FROM crawl_names
     JOIN tasks ON tasks.seq = crawl_names.seq LEFT JOIN crawl_trails ON crawl_trails.digest = crawl_names.digest
     WHERE crawl_names.job = :job AND crawl_names.reason IS NOT NULL AND crawl_names.digest > :after
-    ORDER BY crawl_names.digest LIMIT :most
+    ORDER BY crawl_names.digest LIMIT :limit
 """)
-#: A crawl that has only the pages of an earlier one left, or is working through them.
+#: A crawl that is revisiting the previous crawl's pages, or has no other work left. ``asked_to`` is its cursor.
 LOOKING_BACK: Final = Sql("""
     SELECT job, asked_to, EXISTS (
             SELECT 1 FROM job_counts WHERE job_counts.job = crawls.job AND tasks > 0 AND status = 'cancelled')
@@ -52,26 +52,26 @@ LOOKING_BACK: Final = Sql("""
         WHERE job_counts.job = crawls.job AND tasks > 0 AND status NOT IN ('completed', 'failed', 'cancelled')))
     ORDER BY job LIMIT 1
 """)
-#: Those of some tasks that a skipped link waits for.
+#: Selects the given tasks that a skipped link is waiting for.
 AWAITED: Final = Sql("""
     SELECT tasks.seq, dedupe FROM json_each(:ids) AS j JOIN tasks ON tasks.id = j.value
     JOIN task_bodies ON task_bodies.seq = tasks.seq
     WHERE EXISTS (SELECT 1 FROM crawl_names WHERE crawl_names.job = tasks.job AND quota = dedupe)
 """)
 FIRST_TASK: Final = Sql("SELECT seq FROM tasks WHERE job = :job ORDER BY seq LIMIT 1")
-#: The pages of an earlier crawl, without duplicates.
+#: The pages of a previous crawl, without duplicates.
 TASKS_BEFORE: Final = Sql("""
     SELECT tasks.seq, body, NULL FROM tasks JOIN task_bodies ON task_bodies.seq = tasks.seq
     WHERE job = :job AND tasks.seq > :after AND status = 'completed' AND reason IS NULL
     UNION ALL
     SELECT seq, NULL, record FROM archive WHERE job = :job AND seq > :after AND status = 'completed'
-    ORDER BY 1 LIMIT :most
+    ORDER BY 1 LIMIT :limit
 """)
 ASKED_TO: Final = Sql("UPDATE crawls SET asked_to = :asked_to WHERE job = :job")
 
 
 def follow(tx: Transaction, op: Follow) -> TaskId | None:
-    """Add a page's links to the frontier. See ``Follow`` for the result."""
+    """Add a page's unseen, in-scope links to the frontier. See ``Follow`` for the return value."""
     task = tx.tasks_by_id([op.task]).get(op.task)
     if task is None or task.status is not Status.ACTIVE or task.fence != op.fence or task.holder != op.worker:
         return None
@@ -80,15 +80,17 @@ def follow(tx: Transaction, op: Follow) -> TaskId | None:
     rechecked: TaskId | None = body.get("meta", {}).get(AGAIN)
     if frontier is None or rechecked is not None:
         return rechecked
-    holder = Visit(frontier, op).process()
+    original = Visit(frontier, op).process()
     frontier.save()
-    return holder
+    return original
 
 
 def release_waiting_links(tx: Transaction) -> None:
-    """Reconsider the links that waited for a page that was completed, or failed, in this transaction."""
-    ended = [event.task for event in tx.events if event.kind == KIND and event.to in (Status.COMPLETED, Status.FAILED)]
-    for seq, digest in tx.db.rows(AWAITED, ids=ended) if ended else ():
+    """Reconsider the links that were waiting for a page that completed or failed in this transaction."""
+    finished = [
+        event.task for event in tx.events if event.kind == KIND and event.to in (Status.COMPLETED, Status.FAILED)
+    ]
+    for seq, digest in tx.db.rows(AWAITED, ids=finished) if finished else ():
         if frontier := open_frontier(tx, tx.tasks([seq])[0]):
             while frontier.release(digest) == BATCH_SIZE:
                 pass
@@ -96,24 +98,24 @@ def release_waiting_links(tx: Transaction) -> None:
 
 
 def look_back(tx: Transaction) -> bool:
-    """Queue a batch of an earlier crawl's pages that nothing linked to this time, once all other tasks have ended.
+    """Queue a batch of the previous crawl's pages that this crawl did not reach, once its other tasks have finished.
 
     Returns:
-        Whether more work may be due.
+        True if more work may be due.
     """
-    found = tx.db.rows(LOOKING_BACK)
-    if not found:
+    rows = tx.db.rows(LOOKING_BACK)
+    if not rows:
         return False
-    job, asked_to, is_cancelled = found[0]
-    before: Sequence[Any] = ()
+    job, cursor, is_cancelled = rows[0]
+    batch: Sequence[Any] = ()
     for first in tx.select(FIRST_TASK, job=job):  # none if the job has been archived
         frontier = open_frontier(tx, first)
         if frontier is None or is_cancelled or first.expires_at <= tx.now:
             break
-        for earlier in jobs_by_id(tx, [str(frontier.rules.since)]).values():
-            before = tx.db.rows(TASKS_BEFORE, job=earlier.n, after=asked_to, most=BATCH_SIZE)
-        _revisit(frontier, _pages_of(before))
-    tx.db.write(ASKED_TO, [{"asked_to": None if len(before) < BATCH_SIZE else before[-1][0], "job": job}])
+        for previous in jobs_by_id(tx, [str(frontier.rules.since)]).values():
+            batch = tx.db.rows(TASKS_BEFORE, job=previous.n, after=cursor, limit=BATCH_SIZE)
+        _revisit(frontier, _iter_page_urls(batch))
+    tx.db.write(ASKED_TO, [{"asked_to": None if len(batch) < BATCH_SIZE else batch[-1][0], "job": job}])
     return True
 
 
@@ -125,36 +127,36 @@ def _revisit(frontier: Frontier, urls: Iterable[str]) -> None:
     frontier.save()
 
 
-def _pages_of(before: Iterable[Sequence[Any]]) -> Iterator[str]:
+def _iter_page_urls(batch: Iterable[Sequence[Any]]) -> Iterator[str]:
     """Yield the page URLs of ``TASKS_BEFORE`` rows."""
-    for _, body, record in before:
+    for _, body, record in batch:
         archived = None if record is None else unpack(record)[0]
         if archived is not None and archived.reason is not None:
             continue
-        kept = orjson.loads(body if archived is None else archived.body)
-        if not kept.get("spec", {}).get("is_sitemap"):
-            yield kept["urls"][0]
+        task_body = orjson.loads(body if archived is None else archived.body)
+        if not task_body.get("spec", {}).get("is_sitemap"):
+            yield task_body["urls"][0]
 
 
 def change_rules(tx: Transaction, op: ChangeRules) -> tuple[int, str | None] | Refusal:
     """Replace a crawl's rules, and apply them to a batch of its skipped links."""
     job = jobs_by_id(tx, [op.job]).get(op.job)
-    found = tx.db.rows(RULES, job=job.n) if job is not None and op.owner in (None, job.owner) else ()
-    if job is None or not found:
-        return Refusal(RefusalCode.NOT_FOUND, f"you have no crawl {op.job[:40]}")
+    rows = tx.db.rows(RULES, job=job.n) if job is not None and op.owner in (None, job.owner) else ()
+    if job is None or not rows:
+        return Refusal(RefusalCode.NOT_FOUND, f"crawl {op.job[:40]} not found")
     for first in tx.select(FIRST_TASK, job=job.n):
         spec = orjson.loads(tx.db.rows(BODY, seq=first.seq)[0][0]).get("spec", {})
         if REQUEST in spec and request_of(tx, job.n, spec) is None:
             return Refusal(
                 RefusalCode.WRONG_STATUS,
-                "this crawl's headers and cookies were deleted when it ended: crawl again with the new rules, "
+                "this crawl's headers and cookies were deleted when it finished; crawl again with the new rules, "
                 f"and add --since {op.job} to compare",
             )
-    rules = msgspec.structs.replace(op.rules, since=load_rules(*found[0])[0].since)
+    rules = msgspec.structs.replace(op.rules, since=load_rules(*rows[0])[0].since)
     tx.db.write(SET_RULES, [{"rules": msgspec.json.encode(rules).decode(), "job": job.n}])
     skipped: dict[int, list[tuple[str, str, str, str | None]]] = {}
     last = None
-    for last, seq, url, reason, trail in tx.db.rows(SKIPPED, job=job.n, after=op.after, most=BATCH_SIZE):
+    for last, seq, url, reason, trail in tx.db.rows(SKIPPED, job=job.n, after=op.after, limit=BATCH_SIZE):
         if reason not in PROBLEMS:
             skipped.setdefault(seq, []).append((last, url, reason, trail))
     frontiers = (open_frontier(tx, task) for task in tx.tasks(list(skipped)))

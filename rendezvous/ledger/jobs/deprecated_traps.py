@@ -1,4 +1,8 @@
-"""Deprecated: the former trap guard, kept only for programs that import it. See ``rendezvous.ledger.jobs.frontier``."""
+"""The former crawler trap detector, kept only for backward compatibility.
+
+Nothing in this project uses it. It exists so that the released import ``rendezvous.ledger.crawl_traps`` keeps working
+(see ``swarm.moved``). The current implementation is in ``rendezvous.ledger.jobs.frontier``.
+"""
 
 from __future__ import annotations
 
@@ -13,12 +17,12 @@ from swarm.urls.scope import family_of, is_variant, pattern_of
 
 __all__ = ["KNOWN_IN_A_ROW", "Traps", "is_like", "leads_on"]
 
-#: After so many pages of one pattern in a row that said nothing new, hardly any more of them are asked for.
+#: A URL pattern is throttled after this many consecutive pages without new content.
 KNOWN_IN_A_ROW: Final = 12
-#: Lists can be filtered and sorted in more ways than there are things on them: after so many pages in a row of one path
-#: that brought neither new rows nor new links, hardly any more of them are asked for.
+#: A path is throttled after this many consecutive variants without new rows or links. A list can have more combinations
+#: of filters and sort orders than it has items.
 FRUITLESS_IN_A_ROW: Final = 40
-#: ``/a/b/a/b/a/b/``: relative links that lead nowhere.
+#: Matches paths such as ``/a/b/a/b/a/b/``, which result from broken relative links.
 _REPEATED: Final = re.compile(r"(/(?=[^/?]*[^/?\d])[^/?]+(?:/[^/?]+)?)\1\1(?=[/?]|$)")
 
 PATTERNS: Final = Sql("""
@@ -37,26 +41,26 @@ class LeftOut:
 
 
 def is_like(url: str, other: str) -> bool:
-    """Whether two addresses are counted together."""
+    """Return whether two URLs are counted together."""
     return pattern_of(url) == pattern_of(other) or (family_of(url) is not None and family_of(url) == family_of(other))
 
 
 def leads_on(page: str, link: str) -> bool:
-    """Whether a link leads out of where its page stands: what is below it may go on without an end."""
+    """Return whether a link leaves its page's directory and URL pattern, either of which could be endless."""
     directory = page.partition("?")[0].rpartition("/")[0]
     is_below = directory.count("/") > len("//") and link.startswith(f"{directory}/")
     return not is_below and pattern_of(link) != pattern_of(page)
 
 
 class Traps:
-    """What is known of a page's address, and of those that it leads to.
+    """Trap counters for a page and its links. Deprecated.
 
     Args:
-        tx: the transaction.
-        job: the crawl.
-        page: the page's address.
-        urls: those that it leads to.
-        text: a digest of what it says.
+        tx: the current transaction.
+        job: the crawl's job number.
+        page: the page's URL.
+        urls: the page's links.
+        text: a digest of the page's text.
     """
 
     def __init__(self, tx: Transaction, job: int, page: str, urls: Iterable[str], *, text: str = "") -> None:
@@ -67,50 +71,51 @@ class Traps:
         self._family: Final = f"{page.partition('?')[0]}?"
         names = {pattern_of(url) for url in (page, *urls)} | {self._family, self._text}
         self._digests: Final = {dedupe_digest("", name): name for name in names}
-        self._known: Final[dict[str, int]] = dict.fromkeys(names, 0)
-        for digest, known in tx.db.rows(PATTERNS, patterns=list(self._digests), job=job):
-            self._known[self._digests[digest]] = known
-        self._before: Final = dict(self._known)
+        self._counts: Final[dict[str, int]] = dict.fromkeys(names, 0)
+        for digest, count in tx.db.rows(PATTERNS, patterns=list(self._digests), job=job):
+            self._counts[self._digests[digest]] = count
+        self._stored_counts: Final = dict(self._counts)
 
     def has(self, url: str) -> bool:
-        """Whether one of the addresses is left out.
+        """Return whether a link should be skipped.
 
-        So are all where many pages said the very same: relative links of an error page lead to more of them.
+        All links are skipped if many pages had the same text, because an error page's relative links lead to more error
+        pages.
         """
-        if self._known[self._text] >= KNOWN_IN_A_ROW or _REPEATED.search(url, len("https://")) is not None:
+        if self._counts[self._text] >= KNOWN_IN_A_ROW or _REPEATED.search(url, len("https://")) is not None:
             return True
-        if self._is_closed(pattern_of(url), KNOWN_IN_A_ROW):
+        if self._is_throttled(pattern_of(url), KNOWN_IN_A_ROW):
             return True
-        return is_variant(url, self._page) and self._is_closed(self._family, FRUITLESS_IN_A_ROW)
+        return is_variant(url, self._page) and self._is_throttled(self._family, FRUITLESS_IN_A_ROW)
 
-    def _is_closed(self, name: str, most: int) -> bool:
-        """Whether too many of a name were known; what is left out is counted on, and at powers of two let in."""
-        times = self._known[name]
-        if times < most:
+    def _is_throttled(self, name: str, limit: int) -> bool:
+        """Count a link against an exhausted pattern. Links are still let through when the count is a power of two."""
+        count = self._counts[name]
+        if count < limit:
             return False
-        self._known[name] = times + 1
-        return times.bit_count() > 1
+        self._counts[name] = count + 1
+        return count.bit_count() > 1
 
     def note_page(self, *, is_known: bool) -> bool:
-        """Count the page; whether addresses like it say something new again, after some were left out."""
+        """Count the page, and return whether a throttled pattern has produced new content again."""
         self._count(self._text, KNOWN_IN_A_ROW, is_known=is_known)
         return self._count(pattern_of(self._page), KNOWN_IN_A_ROW, is_known=is_known) >= KNOWN_IN_A_ROW and not is_known
 
     def note_variant(self, *, is_known: bool) -> bool:
-        """Count the page as one of the ways to look at a list; answers as ``note_page``."""
+        """Count the page as a variant of a list. The return value is as for ``note_page``."""
         return self._count(self._family, FRUITLESS_IN_A_ROW, is_known=is_known) >= FRUITLESS_IN_A_ROW and not is_known
 
-    def _count(self, name: str, most: int, *, is_known: bool) -> int:
-        """Count up to where addresses are left out: from there on it is those that are counted."""
-        before = self._known[name]
-        self._known[name] = max(before, min(before + 1, most)) if is_known else 0
-        return before
+    def _count(self, name: str, limit: int, *, is_known: bool) -> int:
+        """Increment a counter up to its limit, or reset it. Only skipped links raise it further."""
+        previous = self._counts[name]
+        self._counts[name] = max(previous, min(previous + 1, limit)) if is_known else 0
+        return previous
 
     def keep(self) -> None:
-        """Write down what was counted."""
+        """Save the changed counters."""
         rows = [
-            {"job": self._job, "pattern": digest, "known": self._known[name]}
+            {"job": self._job, "pattern": digest, "known": self._counts[name]}
             for digest, name in self._digests.items()
-            if self._known[name] != self._before[name]
+            if self._counts[name] != self._stored_counts[name]
         ]
         self._tx.db.write(PUT_PATTERN, rows)

@@ -1,7 +1,7 @@
-"""What the fields of jobs gave, kept for their next runs, and the warnings that a field has dropped.
+"""Storage for field statistics and field warnings.
 
-``rendezvous.alerts.fields`` counts; here it is only written down, so that a restart forgets nothing. A warning lasts
-until somebody repaired the rows, or accepted that the site is like that now.
+``rendezvous.alerts.fields`` computes them. They are stored here to survive restarts and to serve as the baseline for
+the next run. A warning stays active until the rows are repaired or the change is accepted.
 """
 
 from __future__ import annotations
@@ -37,13 +37,13 @@ __all__ = [
     "packed",
 ]
 
-#: The counter of how far the history was looked through for results.
+#: The counter that holds the field guard's position in the event log.
 LOOKED_TO: Final = "fields"
-#: How a warning ended: what the field gives now is what it is to be compared with next time.
+#: The resolution of a warning that makes the field's new behaviour the baseline.
 ACCEPTED: Final = "accepted"
-#: Runs of one crawl whose fields are kept.
+#: The number of past runs per crawl whose statistics are retained.
 RUNS: Final = 20
-#: After so long nobody needs to be told of a warning any more, seconds.
+#: Warnings older than this no longer raise an alert.
 WARNED_FOR_S: Final = 604_800.0
 
 KEEP_FIELDS: Final = Sql("""
@@ -65,17 +65,17 @@ ACCEPT_ALL: Final = Sql("UPDATE field_warnings SET ended = 'accepted' WHERE job 
 
 
 class KeptFields(Value, frozen=True, kw_only=True):
-    """What the fields of a job (its number) gave by now."""
+    """The stored field statistics of a job."""
 
     job: int
-    #: The same for all runs of one crawl.
+    #: The key that all runs of a crawl share.
     run: str
-    #: ``rendezvous.policy.field_counts.FieldCounts``, packed.
+    #: A compressed ``FieldCounts``.
     counts: bytes
 
 
 class KeptWarning(Value, frozen=True, kw_only=True):
-    """A field of a job (its number) that has dropped; ``warning`` is a ``swarm.wire.FieldWarning`` as JSON."""
+    """A stored field warning. ``warning`` is a ``swarm.wire.FieldWarning`` as JSON."""
 
     job: int
     field: str
@@ -83,9 +83,9 @@ class KeptWarning(Value, frozen=True, kw_only=True):
 
 
 class KeepFields(Operation[None], frozen=True, kw_only=True):
-    """Write down what was looked at, and how far. Answer: None."""
+    """An operation that saves the field guard's statistics, warnings and position."""
 
-    #: The event that the look before ended at, and that this one did.
+    #: The last event of the previous check, and the last event of this check.
     after: int
     through: int
     fields: tuple[KeptFields, ...] = ()
@@ -93,7 +93,7 @@ class KeepFields(Operation[None], frozen=True, kw_only=True):
 
 
 class EndWarnings(Operation[int | Refusal], frozen=True, kw_only=True):
-    """End warnings of a job. Answer: how many there were; or ``Refusal``."""
+    """An operation that resolves a job's warnings and returns the number resolved."""
 
     owner: str | None
     job: JobId
@@ -102,54 +102,51 @@ class EndWarnings(Operation[int | Refusal], frozen=True, kw_only=True):
 
 
 def keep(tx: Transaction, op: KeepFields) -> None:
-    """Write down what was looked at; nothing where another root did so meanwhile."""
+    """Save the result of a check, unless another root has advanced the position in the meantime."""
     if tx.counter(LOOKED_TO) != op.after:
         return
     if op.through > op.after:
         tx.next(LOOKED_TO, op.through - op.after)
-    tx.db.write(KEEP_FIELDS, [{"job": one.job, "run": one.run, "counts": one.counts} for one in op.fields])
-    tx.db.write(FORGET_RUNS, [{"run": one.run, "runs": RUNS} for one in op.fields])
+    tx.db.write(KEEP_FIELDS, [{"job": item.job, "run": item.run, "counts": item.counts} for item in op.fields])
+    tx.db.write(FORGET_RUNS, [{"run": item.run, "runs": RUNS} for item in op.fields])
     tx.db.write(
         WARN,
-        [{"job": one.job, "field": one.field, "since": tx.now, "warning": one.warning} for one in op.warnings],
+        [{"job": item.job, "field": item.field, "since": tx.now, "warning": item.warning} for item in op.warnings],
     )
 
 
 def end_warnings(tx: Transaction, op: EndWarnings) -> int | Refusal:
-    """End warnings as repaired or accepted. A bad run can only be accepted, which accepts its fields too."""
+    """Resolve warnings as repaired or accepted. A bad run can only be accepted, which also accepts its fields."""
     job = jobs_by_id(tx, [op.job]).get(op.job)
     if job is None or op.owner not in (None, job.owner):
-        return Refusal(RefusalCode.NOT_FOUND, f"there is no job {op.job[:40]} of yours")
+        return Refusal(RefusalCode.NOT_FOUND, f"job {op.job[:40]} not found")
     fields = [field for field in dict.fromkeys(op.fields) if op.how == ACCEPTED or field not in RUN_WARNINGS]
-    ended = [field for field in fields if tx.db.run(END_WARNING, how=op.how, job=job.n, field=field)]
-    if any(field in RUN_WARNINGS for field in ended):
+    resolved = [field for field in fields if tx.db.run(END_WARNING, how=op.how, job=job.n, field=field)]
+    if any(field in RUN_WARNINGS for field in resolved):
         tx.db.run(ACCEPT_ALL, job=job.n)
-    return len(ended)
-
-
-# ── reading ───────────────────────────────────────────────────────────────────────────────────────────────────────
+    return len(resolved)
 
 
 def packed(counts: FieldCounts) -> bytes:
-    """Counts as the ledger keeps them: mostly one letter after the same, which packs well."""
+    """Compress statistics for storage. Series mostly repeat one letter, so they compress well."""
     return zlib.compress(msgspec.json.encode(counts), 1)
 
 
-def _unpacked(counts: bytes) -> FieldCounts:
+def _unpack_counts(counts: bytes) -> FieldCounts:
     return msgspec.json.decode(zlib.decompress(counts), type=FieldCounts) if counts else FieldCounts()
 
 
 @attrs.frozen(kw_only=True)
 class DonePage:
-    """A task that fields were asked of, and that was done, or failed since its page has none that is required.
+    """An extraction task that completed, or that failed because a required field was missing.
 
     Args:
-        task: its number.
-        job: its job's.
-        url: its first address.
-        spec: what was asked.
-        result: its manifest; None where it failed.
-        detail: why it did.
+        task: the task's number.
+        job: the job's number.
+        url: the task's first URL.
+        spec: the task's spec.
+        result: the manifest's CID, or None if the task failed.
+        detail: the error message if it failed.
     """
 
     task: int
@@ -162,17 +159,17 @@ class DonePage:
 
 @attrs.frozen(kw_only=True)
 class FieldRun:
-    """A job, as one run of a crawl or list that may be run again.
+    """A job, viewed as one run of a repeatable crawl or URL list.
 
     Args:
-        n: its number.
-        id: its id.
-        run: the same for all runs.
-        counts: what its fields gave by now.
-        pauses: whether a warning pauses it.
-        is_crawl: its pages lead to others.
-        is_called_off: nobody wants more of its tasks.
-        warned: the fields that there was a warning of, whether it lasts or not.
+        n: the job's number.
+        id: the job's ID.
+        run: the key that all runs share.
+        counts: the field statistics so far.
+        pauses: a warning should pause the job.
+        is_crawl: the job follows links.
+        is_called_off: the job has cancelled tasks.
+        warned: the fields that have an active or resolved warning.
     """
 
     n: int
@@ -186,15 +183,15 @@ class FieldRun:
 
 
 class FieldReader(Reader):
-    """The fields of jobs."""
+    """Queries for field statistics and warnings."""
 
     def checked_to(self) -> int:
-        """The last event whose result was looked at; 0 before the first."""
+        """Return the ID of the last event that the field guard checked, or 0."""
         row = self._database.row("SELECT value FROM counters WHERE name = :name", name=LOOKED_TO)
         return 0 if row is None else int(row.value)
 
     def last_done(self, after: int) -> int:
-        """The last event by which a task was done (``DonePage``), if it came after this one; else 0."""
+        """Return the ID of the latest event after ``after`` that produced a ``DonePage``, or 0."""
         sql = """
             SELECT max(id) AS event FROM events WHERE id > :after
                 AND (move = 'completed' OR move = 'failed' AND events.reason = 'selector_missing')
@@ -202,41 +199,41 @@ class FieldReader(Reader):
         return self._database.row(sql, after=after).event or 0
 
     def done_after(self, after: int, up_to: int, most: int) -> list[tuple[int, int, int]]:
-        """What was done (``DonePage``) after one event, up to another: the event, the task's number and its job's."""
+        """Return (event ID, task number, job number) for each event in a range that produced a ``DonePage``."""
         sql = """
             SELECT events.id, events.seq, tasks.job FROM events JOIN tasks ON tasks.seq = events.seq
             WHERE events.id > :after AND events.id <= :up_to
                 AND (move = 'completed' OR move = 'failed' AND events.reason = 'selector_missing')
-            ORDER BY events.id LIMIT :most
+            ORDER BY events.id LIMIT :limit
         """
-        return [tuple(row) for row in self._database.rows(sql, after=after, up_to=up_to, most=most)]
+        return [tuple(row) for row in self._database.rows(sql, after=after, up_to=up_to, limit=most)]
 
     def done_pages(self, tasks: Sequence[int]) -> list[DonePage]:
-        """Those of these tasks (their numbers) that fields were asked of, in this order."""
+        """Return the extraction tasks among these task numbers, in the given order."""
         sql = """
             SELECT tasks.seq, job, result, detail, body FROM tasks JOIN task_bodies ON task_bodies.seq = tasks.seq
             WHERE tasks.seq IN (SELECT value FROM json_each(:tasks))
                 AND (status = 'completed' AND reason IS NULL AND result IS NOT NULL
                     OR status = 'failed' AND reason = 'selector_missing')
         """
-        found = {row.seq: row for row in self._database.rows(sql, tasks=list(tasks))}
+        rows = {row.seq: row for row in self._database.rows(sql, tasks=list(tasks))}
         pages = []
-        for row in (found[task] for task in tasks if task in found):
+        for row in (rows[task] for task in tasks if task in rows):
             body = orjson.loads(row.body)
             spec = body.get("spec", {})
             if isinstance(spec.get("extract"), dict) and not spec.get("is_sitemap"):
-                failed = row.detail or "" if row.result is None else ""
+                detail = row.detail or "" if row.result is None else ""
                 url = body["urls"][0]
-                pages.append(DonePage(task=row.seq, job=row.job, url=url, spec=spec, result=row.result, detail=failed))
+                pages.append(DonePage(task=row.seq, job=row.job, url=url, spec=spec, result=row.result, detail=detail))
         return pages
 
     def tasks_by_number(self, tasks: Sequence[int]) -> list[TaskId]:
-        """Those of these tasks (their numbers) that aren't archived."""
+        """Return the IDs of the tasks with these numbers, omitting archived tasks."""
         sql = "SELECT id FROM tasks WHERE seq IN (SELECT value FROM json_each(:tasks))"
         return [row.id for row in self._database.rows(sql, tasks=list(tasks))]
 
     def field_runs(self, jobs: Iterable[int]) -> dict[int, FieldRun]:
-        """These jobs (their numbers), with what their fields gave."""
+        """Load the jobs with these numbers and their field statistics."""
         sql = """
             SELECT n, id, owner, name, rules, counts, on_drop, EXISTS (
                     SELECT 1 FROM job_counts WHERE job_counts.job = n AND tasks > 0 AND status = 'cancelled'
@@ -245,29 +242,30 @@ class FieldReader(Reader):
             LEFT JOIN crawls ON crawls.job = n LEFT JOIN job_fields ON job_fields.job = n
             WHERE n IN (SELECT value FROM json_each(:jobs))
         """
-        wanted = list(jobs)
+        numbers = list(jobs)
         warned: dict[int, set[str]] = {}
-        of_jobs = "SELECT job, field FROM field_warnings WHERE job IN (SELECT value FROM json_each(:jobs))"
-        for row in self._database.rows(of_jobs, jobs=wanted):
+        warnings_sql = "SELECT job, field FROM field_warnings WHERE job IN (SELECT value FROM json_each(:jobs))"
+        for row in self._database.rows(warnings_sql, jobs=numbers):
             warned.setdefault(row.job, set()).add(row.field)
         return {
             row.n: FieldRun(
                 n=row.n,
                 id=row.id,
-                run=_run_of(row),
-                counts=_unpacked(row.counts or b""),
+                run=_run_key(row),
+                counts=_unpack_counts(row.counts or b""),
                 pauses=row.on_drop == "pause",
                 is_crawl=row.rules is not None,
                 is_called_off=bool(row.is_called_off),
                 warned=frozenset(warned.get(row.n, ())),
             )
-            for row in self._database.rows(sql, jobs=wanted)
+            for row in self._database.rows(sql, jobs=numbers)
         }
 
     def fields_before(self, job: int, run: str) -> tuple[JobId, FieldCounts] | None:
-        """Return the last good run before a job that was not cancelled.
+        """Return the ID and statistics of the last good run before a job, ignoring cancelled runs.
 
-        Series of fields that dropped in it end before that; those that were accepted so have none.
+        The series of a field that broke in that run ends before the break. A field whose change was accepted has no
+        series.
         """
         sql = """
             SELECT n, jobs.id, counts FROM job_fields JOIN jobs ON jobs.n = job_fields.job
@@ -282,7 +280,7 @@ class FieldReader(Reader):
         row = self._database.row(sql, run=run, job=job, bad=list(RUN_WARNINGS))
         if row is None:
             return None
-        counts = _unpacked(row.counts)
+        counts = _unpack_counts(row.counts)
         sql = "SELECT field FROM field_warnings WHERE job = :job AND ended = :accepted"
         for (field,) in self._database.rows(sql, job=row.n, accepted=ACCEPTED):
             for series in counts.series.values():
@@ -290,7 +288,7 @@ class FieldReader(Reader):
         return row.id, counts
 
     def lasting_warnings(self, *, now: float) -> list[tuple[JobId, FieldWarning]]:
-        """The warnings of jobs that weren't run again since, with the jobs' ids."""
+        """Return the active warnings, with their job IDs, for jobs that have not been run again."""
         sql = """
             SELECT jobs.id, since, warning FROM field_warnings
             JOIN jobs ON jobs.n = field_warnings.job JOIN job_fields ON job_fields.job = field_warnings.job
@@ -298,61 +296,61 @@ class FieldReader(Reader):
                 SELECT 1 FROM job_fields later WHERE later.run = job_fields.run AND later.job > job_fields.job)
             ORDER BY since LIMIT 100
         """
-        found = self._database.rows(sql, after=now - WARNED_FOR_S)
-        return [(row.id, _warning(row)) for row in found]
+        rows = self._database.rows(sql, after=now - WARNED_FOR_S)
+        return [(row.id, _decode_warning(row)) for row in rows]
 
     def fields(self, job: JobId, owner: str | None = None) -> FieldsView | None:
-        """What the fields of a job gave, and in the last good run; None where it doesn't exist or isn't the owner's."""
+        """Return a job's field statistics beside those of the last good run, or None if the owner has no such job."""
         row = self._database.row("SELECT n, owner FROM jobs WHERE id = :job", job=job)
         if row is None or owner not in (None, row.owner):
             return None
         run = self.field_runs([row.n])[row.n]
-        earlier = self.fields_before(row.n, run.run)
+        baseline = self.fields_before(row.n, run.run)
         return FieldsView(
             job=job,
             pages=run.counts.pages,
             fields=tuple(
                 FieldView(
                     name=name,
-                    now=_seen(count),
-                    before=_seen(earlier[1].fields[name]) if earlier and name in earlier[1].fields else None,
+                    now=_summarise(count),
+                    before=_summarise(baseline[1].fields[name]) if baseline and name in baseline[1].fields else None,
                 )
                 for name, count in run.counts.fields.items()
             ),
-            before=None if earlier is None else earlier[0],
+            before=None if baseline is None else baseline[0],
             warnings=self._warnings_of([row.n]).get(row.n, ()),
         )
 
     def _warnings_of(self, jobs: Iterable[int]) -> dict[int, tuple[FieldWarning, ...]]:
-        """The warnings that last of these jobs (their numbers)."""
+        """Return the active warnings by job number."""
         sql = """
             SELECT job, since, warning FROM field_warnings
             WHERE ended IS NULL AND job IN (SELECT value FROM json_each(:jobs)) ORDER BY since, field
         """
-        found: dict[int, tuple[FieldWarning, ...]] = {}
+        by_job: dict[int, tuple[FieldWarning, ...]] = {}
         for row in self._database.rows(sql, jobs=list(jobs)):
-            found[row.job] = (*found.get(row.job, ()), _warning(row))
-        return found
+            by_job[row.job] = (*by_job.get(row.job, ()), _decode_warning(row))
+        return by_job
 
 
-def _warning(row: Any) -> FieldWarning:
+def _decode_warning(row: Any) -> FieldWarning:
     return msgspec.structs.replace(decode(row.warning, FieldWarning), since=row.since)
 
 
-def _run_of(row: Any) -> str:
-    """What all runs of a crawl or a list have in common: where it begins, else what it is called."""
+def _run_key(row: Any) -> str:
+    """Return the key that all runs share. It is based on a crawl's start URLs or a list's name."""
     if row.rules is not None:
         start = sorted(msgspec.json.decode(row.rules, type=CrawlRules).start)
         return dedupe_digest(row.owner, f"crawl {' '.join(start)}")
     return dedupe_digest(row.owner, f"list {row.name or row.id}")
 
 
-def _seen(count: FieldCount) -> FieldSeen:
+def _summarise(count: FieldCount) -> FieldSeen:
     rows = sorted(count.rows.items(), key=lambda item: -item[1])
     example = next((count.examples[letter] for letter, _ in rows if letter in count.examples), None)
     return FieldSeen(
         rows=sum(count.rows.values()),
-        types={TYPES.get(letter, TYPES[EMPTY]): times for letter, times in rows},
+        types={TYPES.get(letter, TYPES[EMPTY]): total for letter, total in rows},
         example=None if example is None else example.value,
         url=None if example is None else example.url,
     )

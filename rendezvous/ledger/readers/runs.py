@@ -35,7 +35,7 @@ class FinishedJob:
 
     Args:
         rules: None for a URL list.
-        warnings: all that it has had, by field.
+        warnings: its active and resolved warnings, by field.
         accepted: the fields whose warnings its owner accepted.
     """
 
@@ -77,7 +77,7 @@ class RunReader(CrawlReader, FieldReader):
         return {row.job for row in self._database.rows(sql)}
 
     def list_ended_runs(self, jobs: Iterable[int]) -> dict[int, JobId | None]:
-        """Return those of the jobs that have ended, each with its ID if it is a crawl or has a name."""
+        """Return the finished jobs among these numbers. Each maps to its ID if it is a crawl or has a name."""
         sql = """
             SELECT n, CASE WHEN name IS NOT NULL OR rules IS NOT NULL THEN id END AS id
             FROM jobs LEFT JOIN crawls ON crawls.job = n
@@ -115,8 +115,10 @@ class RunReader(CrawlReader, FieldReader):
     def find_baseline(self, job: FinishedJob) -> FinishedJob | None:
         """Return the last good run before a job: a crawl with the same start URLs, or a list with the same name."""
         if job.rules is not None:
-            found = self.crawl_before(msgspec.structs.replace(job.rules, since=LAST), owner=job.owner, before=job.n)
-            return None if found is None else self.find_finished_job(found)
+            baseline_id = self.crawl_before(
+                msgspec.structs.replace(job.rules, since=LAST), owner=job.owner, before=job.n
+            )
+            return None if baseline_id is None else self.find_finished_job(baseline_id)
         sql = """
             SELECT id FROM (SELECT * FROM jobs WHERE owner = :owner AND n < :job ORDER BY n DESC LIMIT :limit) AS recent
             WHERE name = :name AND NOT EXISTS (SELECT 1 FROM crawls WHERE job = n) ORDER BY n DESC
@@ -142,7 +144,7 @@ class RunReader(CrawlReader, FieldReader):
         return FieldCounts() if field in previous.warned else previous.counts
 
     def list_finished_results(self, tasks: Iterable[TaskId]) -> dict[TaskId, Cid | None]:
-        """Return those of the tasks that have completed or failed, each with its result if it has one."""
+        """Return the result, if any, of each of these tasks that has completed or failed."""
         sql = """
             SELECT id, result FROM tasks
             WHERE id IN (SELECT value FROM json_each(:tasks)) AND status IN ('completed', 'failed')

@@ -1,7 +1,7 @@
-"""What ended long ago takes less room: one compressed record a task, instead of rows in five tables.
+"""Archival of old tasks: one compressed record per task replaces its rows in five tables.
 
-Readers answer from the record as they did from the rows. Tasks that money hangs on stay as they are, and so do failed
-ones, which may be tried again. Lanes and demands that nothing is in any more go, too.
+Readers return the same data from the record as from the rows. Tasks that involve payments are not archived, and neither
+are failed tasks, which may be replayed. Unused host queues and requirements are deleted too.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from rendezvous.ledger.state.transaction import Transaction
 
 __all__ = ["clear_lanes", "forget"]
 
-#: Those that money is still to move for stay.
+#: Excludes tasks with a pending payment.
 FORGETTABLE: Final = Sql("""
     SELECT seq FROM json_each(:ids) AS j JOIN tasks ON tasks.id = j.value
     WHERE status IN ('completed', 'failed', 'cancelled') AND finished_at < :before AND NOT EXISTS (
@@ -23,7 +23,7 @@ FORGETTABLE: Final = Sql("""
 KEEP_RECORD: Final = Sql("""
     INSERT INTO archive (seq, id, job, status, record) VALUES (:seq, :id, :job, :status, :record)
 """)
-#: By which a later crawl finds what this one had.
+#: Preserves the URL digests, which a later crawl uses to find this crawl's pages.
 KEEP_ADDRESSES: Final = Sql("""
     INSERT INTO crawl_names (digest, job, seq)
     SELECT dedupe, tasks.job, tasks.seq FROM json_each(:seqs) AS j
@@ -44,7 +44,7 @@ FORGET_EVENTS: Final = Sql("""
 FORGET_BODIES: Final = Sql("DELETE FROM task_bodies WHERE seq IN (SELECT value FROM json_each(:seqs) AS j)")
 FORGET_TASKS: Final = Sql("DELETE FROM tasks WHERE seq IN (SELECT value FROM json_each(:seqs) AS j)")
 
-#: Something may have come into a lane since it was found empty: then it is live there, or an event tells of it.
+#: A task may have entered a queue since it was found empty. If so, it is unfinished or has a newer event.
 CLEAR_LANES: Final = Sql("""
     DELETE FROM lanes WHERE head_seq IS NULL AND n IN (SELECT value FROM json_each(:lanes) AS j)
     AND n NOT IN (SELECT lane FROM tasks WHERE status = 'active')
@@ -55,16 +55,16 @@ CLEAR_DEMANDS: Final = Sql("DELETE FROM demands WHERE n NOT IN (SELECT demand FR
 
 
 def forget(tx: Transaction, op: Forget) -> int:
-    """Take the rows of finished tasks out of the tables, and put their records into the archive."""
+    """Replace the rows of finished tasks with their archive records, and return the number of tasks."""
     tx.write()
     rows = tx.select(FORGETTABLE, ids=list(op.tasks), before=op.ended_before) if op.tasks else []
     if not rows:
         return 0
-    record_of = dict(zip(op.tasks, op.records, strict=False))
+    records_by_id = dict(zip(op.tasks, op.records, strict=False))
     records = [
-        {"seq": row.seq, "id": row.id, "job": row.job, "status": row.status.value, "record": record_of[row.id]}
+        {"seq": row.seq, "id": row.id, "job": row.job, "status": row.status.value, "record": records_by_id[row.id]}
         for row in rows
-        if row.id in record_of
+        if row.id in records_by_id
     ]
     tx.db.write(KEEP_RECORD, records)
     seqs = [row.seq for row in rows]
@@ -75,7 +75,7 @@ def forget(tx: Transaction, op: Forget) -> int:
 
 
 def clear_lanes(tx: Transaction, op: ClearLanes) -> None:
-    """Delete lanes that nothing is in, and demands without lanes."""
+    """Delete empty host queues, and requirements that no queue uses."""
     tx.write()
     if op.lanes:
         tx.db.run(CLEAR_LANES, lanes=list(op.lanes), last_event=op.last_event)

@@ -1,7 +1,9 @@
-"""May this worker end or renew this lease? The one guard of all paths; and what a repeated report is answered.
+"""The assignee check: only the worker that holds a task's lease may complete, fail or release it.
 
-An active or completed task moves only for its assignee, at the fence of the grant, while the lease runs on the ledger's
-clock. A report that comes again, because its answer was lost, is answered with the status that it brought about.
+Every report goes through ``check_lease``. The worker and the fence must match the latest grant, and the lease must not
+have expired on the ledger's clock.
+
+Reports are idempotent. A worker that resends a report after a lost response gets the status that the original produced.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ __all__ = [
     "repeated_result",
 ]
 
-_ENDED: Final = {
+_TERMINAL_PHRASES: Final = {
     Status.COMPLETED: "has completed",
     Status.FAILED: "has failed",
     Status.CANCELLED: "was cancelled",
@@ -30,54 +32,56 @@ _ENDED: Final = {
 
 
 def not_found(task: str) -> Refusal:
-    """There is no such task, or it isn't the asker's."""
-    return Refusal(RefusalCode.NOT_FOUND, f"there is no task {task}")
+    """Return the error for a task that does not exist or is not visible to the caller."""
+    return Refusal(RefusalCode.NOT_FOUND, f"task {task} not found")
 
 
 def is_live(row: TaskRow, *, now: float) -> bool:
-    """Whether a lease runs on the task."""
+    """Return whether a task has an unexpired lease."""
     return row.status is Status.ACTIVE and row.lease_until is not None and row.lease_until > now
 
 
 def check_lease(row: TaskRow, worker: int, fence: int, *, now: float) -> Refusal | None:
-    """Refuse to move a task for anyone but the holder of its live lease.
+    """Reject a report unless it comes from the holder of the task's unexpired lease.
 
     Args:
         row: the task.
-        worker: the ledger's number of who asks.
-        fence: of the grant that the worker speaks of.
-        now: ledger time, seconds.
+        worker: the reporting worker's number.
+        fence: the fence in the report.
+        now: the ledger time in seconds.
     """
-    mine = row.worker == worker and row.fence == fence
-    if row.status is Status.ACTIVE and mine:
+    is_assignee = row.worker == worker and row.fence == fence
+    if row.status is Status.ACTIVE and is_assignee:
         return None if is_live(row, now=now) else lease_ended(row)
-    if not mine:
+    if not is_assignee:
         return _invalid_assignee(row, worker, fence)
-    ran_out = row.status is Status.FAILED and row.lease_until is not None
-    if ran_out or row.status in (Status.PENDING, Status.WAITING):
+    has_expired = row.status is Status.FAILED and row.lease_until is not None
+    if has_expired or row.status in (Status.PENDING, Status.WAITING):
         return lease_ended(row)
-    return Refusal(RefusalCode.WRONG_STATUS, f"the task {_ENDED[row.status]}", details={"status": row.status.value})
+    return Refusal(
+        RefusalCode.WRONG_STATUS, f"the task {_TERMINAL_PHRASES[row.status]}", details={"status": row.status.value}
+    )
 
 
 def lease_ended(row: TaskRow) -> Refusal:
-    """The worker's own lease ran out, or was taken back."""
+    """Return the error for a lease that expired or was withdrawn."""
     return Refusal(
         RefusalCode.LEASE_EXPIRED,
-        "the lease of this task ended before the report came: discard the result, or keep it for a new grant",
+        "the lease ended before this report arrived; discard the result, or keep it for a new grant",
         details={"status": row.status.value, "fence": row.fence},
     )
 
 
 def _invalid_assignee(row: TaskRow, worker: int, fence: int) -> Refusal:
-    fenced = fence < row.fence
-    why = "another grant was given since (a stale fence)" if fenced else "it is granted to another worker"
-    if not fenced and row.status is not Status.ACTIVE:
-        why = "this worker doesn't hold it"
+    is_stale = fence < row.fence
+    reason = "a newer grant exists (stale fence)" if is_stale else "the task is granted to another worker"
+    if not is_stale and row.status is not Status.ACTIVE:
+        reason = "this worker does not hold the task"
     return Refusal(
         RefusalCode.INVALID_ASSIGNEE,
-        f"invalid assignee: {why}",
+        f"invalid assignee: {reason}",
         details={
-            "reason": "fenced" if fenced else "not_assignee",
+            "reason": "fenced" if is_stale else "not_assignee",
             "status": row.status.value,
             "fence": row.fence,
             "own": row.worker == worker,
@@ -86,29 +90,29 @@ def _invalid_assignee(row: TaskRow, worker: int, fence: int) -> Refusal:
 
 
 def repeated_result(row: TaskRow, worker: int, item: DoneItem) -> Status | Refusal | None:
-    """What a result is answered whose task this worker has completed already; None where it hasn't."""
+    """Return the response to a result if this worker has already completed the task, otherwise None."""
     if row.status is not Status.COMPLETED or row.worker != worker:
         return None
     if row.result == item.cid:
         return row.status
-    return _differs(row.result) if row.fence == item.fence else None
+    return _result_differs(row.result) if row.fence == item.fence else None
 
 
-def _differs(stored: Cid | None) -> Refusal:
+def _result_differs(stored: Cid | None) -> Refusal:
     return Refusal(
         RefusalCode.RESULT_DIFFERS,
-        "this task was completed by this worker with another result; the first one stays",
+        "this worker already completed the task with a different result; the first result is kept",
         details={"result": stored},
     )
 
 
 def repeated_failure(row: TaskRow, worker: int, item: FailedItem) -> Status | None:
-    """The status that this very failure brought about earlier; None where it is news."""
-    same = row.worker == worker and row.fence == item.fence and row.reason == item.reason
-    return row.status if same and row.status in (Status.WAITING, Status.FAILED) else None
+    """Return the task's status if this failure was already recorded, otherwise None."""
+    is_repeat = row.worker == worker and row.fence == item.fence and row.reason == item.reason
+    return row.status if is_repeat and row.status in (Status.WAITING, Status.FAILED) else None
 
 
 def repeated_release(row: TaskRow, worker: int, fence: int) -> Status | None:
-    """The status that this very release brought about earlier; None where it is news."""
-    same = row.worker == worker and row.fence == fence and row.lease_until is None
-    return row.status if same and row.status is Status.PENDING else None
+    """Return the task's status if this release was already recorded, otherwise None."""
+    is_repeat = row.worker == worker and row.fence == fence and row.lease_until is None
+    return row.status if is_repeat and row.status is Status.PENDING else None

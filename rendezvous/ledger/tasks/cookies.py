@@ -1,8 +1,8 @@
-"""The cookie jars of jobs.
+"""Per-job cookie jars.
 
-Cookies are protected like request options (``requests``): they are encrypted, leave the ledger only in grants, and are
-deleted when the job ends. Tasks of a job with different request options have separate jars, because they may carry
-different logins.
+Cookies are protected in the same way as ``request_options``: they are encrypted, leave the ledger only in grants, and
+are deleted when the job finishes. Tasks of a job with different request options have separate jars, because they may
+use different logins.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ __all__: list[str] = []
 
 log = structlog.get_logger()
 
-#: Per job. Cookies for further domains last only for their task.
+#: The limit per job. Cookies for further domains last only as long as their task.
 MAX_DOMAINS: Final = 10_000
 #: Per domain and per grant. By default, nginx and Apache reject a Cookie header above 8 KiB.
 MAX_BYTES: Final = 7 * 1024
@@ -39,7 +39,7 @@ _LOAD: Final = Sql("""
     SELECT cookies, saved_at FROM json_each(:domains) AS j
     JOIN job_cookies ON job = :job AND digest = :digest AND domain = j.value
 """)
-_HAS_ROOM: Final = Sql("""
+_HAS_CAPACITY: Final = Sql("""
     SELECT 1 WHERE EXISTS (SELECT 1 FROM job_cookies WHERE job = :job AND digest = :digest AND domain = :domain)
     OR (SELECT count(*) FROM job_cookies WHERE job = :job) < :limit
 """)
@@ -81,16 +81,19 @@ def save_cookies(tx: Transaction, op: SaveCookies) -> Refusal | None:
     host = _get_host(row)
     for domain in dict.fromkeys(cookie.domain.lstrip(".") for cookie in op.cookies):
         if domain in _list_domains(host) or ("." in host and domain.endswith(f".{host}")):
-            _merge(tx, row.job, digest, domain, [one for one in op.cookies if one.domain.lstrip(".") == domain])
+            changes = [cookie for cookie in op.cookies if cookie.domain.lstrip(".") == domain]
+            _merge(tx, row.job, digest, domain, changes)
     return None
 
 
 def _merge(tx: Transaction, job: int, digest: str, domain: str, changes: Iterable[Cookie]) -> None:
     key = {"job": job, "digest": digest, "domain": domain}
-    if not tx.db.rows(_HAS_ROOM, **key, limit=MAX_DOMAINS):
+    if not tx.db.rows(_HAS_CAPACITY, **key, limit=MAX_DOMAINS):
         log.warning("cookie_jar_full", domain=domain, limit=MAX_DOMAINS)
         return
-    merged = {(one.domain, one.path, one.name): one for one in (*_load(tx, job, digest, [domain]), *changes)}
+    merged = {
+        (cookie.domain, cookie.path, cookie.name): cookie for cookie in (*_load(tx, job, digest, [domain]), *changes)
+    }
     cookies = encrypted(tx, msgspec.json.encode(_trim(merged.values())).decode())
     tx.db.write(_SAVE, [{**key, "cookies": cookies, "saved_at": tx.now}])
     tx.next(COOKIE_WRITES)

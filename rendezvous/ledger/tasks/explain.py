@@ -1,4 +1,4 @@
-"""Why doesn't this worker get that task? The code that grants, on what readers see; nothing is granted here."""
+"""The backend of ``swarm why``: a read-only run of the scheduler that explains why a task is not being granted."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ __all__ = ["looking", "why_not"]
 COUNTERS: Final = Sql("SELECT name, value FROM counters")
 
 
-class _Looks:
-    """What a transaction reads of a database; what it would write is left out."""
+class _ReadOnlyWriter:
+    """A stand-in for ``Writer`` that runs queries and discards writes."""
 
     has_server = False
 
@@ -31,8 +31,8 @@ class _Looks:
         self.rows: Final = database.select
 
     def ask(self, statement: Sql, **values: Any) -> Callable[[], Sequence[Any]]:
-        found = self.rows(statement, **values)
-        return lambda: found
+        rows = self.rows(statement, **values)
+        return lambda: rows
 
     def each(self, statement: Sql, batch: Sequence[dict[str, Any]]) -> list[Sequence[Any]]:
         return [self.rows(statement, **values) for values in batch]
@@ -42,9 +42,9 @@ class _Looks:
 
 
 def looking(database: ReadingDatabase, *, settings: LedgerSettings, now: float) -> Transaction:
-    """A transaction that finds the ledger as it is, with no live workers, and changes nothing."""
+    """Return a transaction that sees the current ledger, has no live workers, and changes nothing."""
     counters = dict(map(tuple, database.select(COUNTERS)))
-    db, rng = cast(Writer, _Looks(database)), random.Random()  # noqa: S311 -- jitter, no secret
+    db, rng = cast(Writer, _ReadOnlyWriter(database)), random.Random()  # noqa: S311 -- only used for jitter
     return Transaction(db, counters, Fleet(settings.tier_shares), settings=settings, rng=rng, now=now)
 
 
@@ -56,7 +56,7 @@ def why_not(
     settings: LedgerSettings,
     now: float,
 ) -> list[tuple[WorkerRef, Refusal | None]]:
-    """See ``LedgerReader.refusals``."""
+    """Return each worker with the reason why it may not have the task, or None if it may."""
     tx = looking(database, settings=settings, now=now)
     row = tx.tasks_by_id([task]).get(task)
     if row is None or not workers:

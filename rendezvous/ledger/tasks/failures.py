@@ -1,6 +1,6 @@
-"""How an attempt, a lease or a task ends without a result: failed, given back, lost, expired.
+"""Transitions that end an attempt without a result: failure, release, worker loss and expiry.
 
-Each of these is used from several places: a worker's turn, the clock, the operator. None of them knows who asked.
+They are shared by polls, the periodic sweep and operator commands. The caller is responsible for authorisation.
 """
 
 from __future__ import annotations
@@ -23,11 +23,12 @@ HAS_NO_PAGE: Final = Sql("""
     SELECT 1 FROM crawls WHERE job = :job AND NOT EXISTS (
         SELECT 1 FROM job_counts WHERE job_counts.job = crawls.job AND tasks > 0 AND status = 'completed')
 """)
-#: A retry queues one priority lower, behind a crawl's demoted links too: untried pages must not wait for failing ones.
+#: A retry is queued one priority lower, behind even a crawl's demoted links, so that failing pages do not delay new
+#: ones.
 _MOVE_TO_BACK: Final = Sql("UPDATE tasks SET rank = :rank WHERE seq = :seq")
-#: An address that every worker refuses must not visit the whole of a large fleet.
+#: Keeps a URL that every worker refuses from being passed around a large fleet.
 _MAX_HANDOVERS: Final = 16
-_STARTED_ANEW: Final = "the worker started anew"
+_RESTARTED: Final = "the worker restarted"
 
 
 def fail(
@@ -42,20 +43,20 @@ def fail(
     again: bool = False,
     is_rate_limit: bool = False,
 ) -> None:
-    """Count an attempt as failed: the task waits for the next one, or is a dead letter.
+    """Record a failed attempt, then schedule a retry or make the task a dead letter.
 
     Args:
-        tx: the transaction.
+        tx: the current transaction.
         row: the task.
-        by: who ends it; the operator may fail tasks that nobody holds.
-        reason: a ``Reason``, or an executor's own word.
-        detail: an explanation, as text.
-        said_retryable: what the executor said of its own word.
+        by: the actor. An operator may also fail a task that has no assignee.
+        reason: a ``Reason``, or an executor's custom reason.
+        detail: the error message.
+        said_retryable: the executor's retry flag for a custom reason.
         who: the operator's name.
-        again: try it again while it has an attempt left, whatever the rules say of the reason.
-        is_rate_limit: the response had ``Retry-After``.
+        again: retry while attempts remain, even if the reason is not retryable.
+        is_rate_limit: the response had a ``Retry-After`` header.
     """
-    by_hand = Move.FAIL_BY_HAND if by is Actor.OPERATOR else None
+    manual = Move.FAIL_BY_HAND if by is Actor.OPERATOR else None
     row.attempts += 1
     row.reason, row.detail = reason, detail or None
     row.lease_until = None
@@ -70,15 +71,15 @@ def fail(
         is_rate_limit=is_rate_limit,
     )
     if delay_s is None:
-        tx.move(row, by_hand or Move.FAIL, Status.FAILED, by, who=who, reason=reason, detail=row.detail)
+        tx.move(row, manual or Move.FAIL, Status.FAILED, by, who=who, reason=reason, detail=row.detail)
     else:
         row.wake_at = tx.now + delay_s
         tx.db.write(_MOVE_TO_BACK, [{"rank": rank(row.priority - 1, row.wake_at), "seq": row.seq}])
-        tx.move(row, by_hand or Move.RETRY, Status.WAITING, by, who=who, reason=reason, detail=row.detail)
+        tx.move(row, manual or Move.RETRY, Status.WAITING, by, who=who, reason=reason, detail=row.detail)
 
 
 def give_back(tx: Transaction, row: TaskRow, by: Actor, *, who: str | None = None, detail: str | None = None) -> None:
-    """Make an active task pending again; the attempt isn't counted."""
+    """Return an active task to the queue without counting the attempt."""
     row.lease_until = None
     tx.move(row, Move.RELEASE, Status.PENDING, by, who=who, detail=detail)
 
@@ -102,20 +103,20 @@ def hand_over(tx: Transaction, row: TaskRow, worker: int, *, detail: str) -> boo
 
 
 def lose(tx: Transaction, row: TaskRow) -> None:
-    """The lease ran out. Counted once a boot of a worker, which is then passed over for this task for a while.
+    """Handle an expired lease. The worker is passed over for this task for a while.
 
-    A worker that is cut off again and again is counted once; one that dies of the task comes back as another boot,
-    however long its supervisor waits.
+    The attempt is counted once per worker boot. A worker that keeps losing its connection thus costs one attempt. A
+    task that crashes its worker costs one each time, however long the supervisor takes to restart it.
     """
-    ran_out = {(loss.worker, loss.boot or row.boot) for loss in row.losses() if not loss.restarted}
+    already_counted = {(loss.worker, loss.boot or row.boot) for loss in row.losses() if not loss.restarted}
     if row.worker is not None:
         note_lost(tx, row.worker)
-    if row.worker is not None and (row.worker, row.boot) not in ran_out:
+    if row.worker is not None and (row.worker, row.boot) not in already_counted:
         row.attempts += 1
         row.add_loss(Loss(row.worker, tx.now, boot=row.boot))
     row.reason = Reason.WORKER_LOST.value
     if row.attempts >= row.max_attempts:
-        row.detail = _names(tx, row.losses())
+        row.detail = _describe_losses(tx, row.losses())
         tx.move(row, Move.EXPIRE_LEASE, Status.FAILED, Actor.LEDGER, reason=Reason.WORKER_LOST, detail=row.detail)
         return
     row.detail = None
@@ -124,48 +125,46 @@ def lose(tx: Transaction, row: TaskRow) -> None:
 
 
 def lose_by_restart(tx: Transaction, row: TaskRow) -> None:
-    """The worker started anew while it held the task, and doesn't say that it gave it back: it died.
+    """Handle a worker that restarted without releasing the task, which means that it crashed.
 
-    The first time costs the task nothing, on whatever worker. From the second time on each counts as an attempt, and
-    the worker is passed over for this task as after a lease that ran out; a task that kills its workers ends that way
-    however soon they are started again.
+    The task's first such crash is free. Each further one, on any worker, is treated like an expired lease. A task that
+    kills its workers therefore fails eventually, even if they restart before their leases expire.
     """
     if row.worker is None:
         return
     row.add_loss(Loss(row.worker, tx.now, restarted=True, boot=row.boot))
-    if not counts_restart(_restarts(row.losses())):
+    if not counts_restart(_count_restarts(row.losses())):
         reconsider_passed_over(tx, row)
-        give_back(tx, row, Actor.LEDGER, detail=_STARTED_ANEW)
+        give_back(tx, row, Actor.LEDGER, detail=_RESTARTED)
         return
     row.attempts += 1
     row.lease_until = tx.now
     row.reason = Reason.WORKER_LOST.value
     if row.attempts >= row.max_attempts:
-        row.detail = _names(tx, row.losses())
+        row.detail = _describe_losses(tx, row.losses())
         tx.move(row, Move.FAIL, Status.FAILED, Actor.LEDGER, reason=Reason.WORKER_LOST, detail=row.detail)
         return
     row.detail = None
     reconsider_passed_over(tx, row)
-    tx.move(row, Move.RELEASE, Status.PENDING, Actor.LEDGER, reason=Reason.WORKER_LOST, detail=_STARTED_ANEW)
+    tx.move(row, Move.RELEASE, Status.PENDING, Actor.LEDGER, reason=Reason.WORKER_LOST, detail=_RESTARTED)
 
 
-def _restarts(losses: Iterable[Loss]) -> int:
+def _count_restarts(losses: Iterable[Loss]) -> int:
     return sum(loss.restarted for loss in losses)
 
 
-def _names(tx: Transaction, losses: Iterable[Loss]) -> str:
-    """Who was lost, and how often, as a clause."""
-    times = Counter(loss.worker for loss in losses)
-    refs = [(tx.worker_by_number(worker).ref, count) for worker, count in times.items()]
+def _describe_losses(tx: Transaction, losses: Iterable[Loss]) -> str:
+    counts = Counter(loss.worker for loss in losses)
+    refs = [(tx.worker_by_number(worker).ref, count) for worker, count in counts.items()]
     return "lost by " + ", ".join(
         f"{ref.address} ({ref.instance})" + (f" {count} times" if count > 1 else "") for ref, count in refs
     )
 
 
 def reconsider_passed_over(tx: Transaction, row: TaskRow) -> None:
-    """Pass over the workers that lost it lately, and no others; keep a suspect apart from other suspects."""
+    """Recompute the workers that a task passes over and its suspect status, and move it to the matching queue."""
     losses = row.losses()
-    restarts = _restarts(losses)
+    restarts = _count_restarts(losses)
     charged = [loss for loss in losses if not loss.restarted or counts_restart(restarts)]
     recent = [loss for loss in charged if tx.now - loss.at < PASSED_OVER_S]
     row.passed_until = min((loss.at + PASSED_OVER_S for loss in recent), default=None)
@@ -178,6 +177,6 @@ def reconsider_passed_over(tx: Transaction, row: TaskRow) -> None:
 
 
 def expire(tx: Transaction, row: TaskRow) -> None:
-    """Its owner's ``expires_in_s`` has passed: a dead letter, whatever it was doing."""
+    """Make a task a dead letter because its ``expires_in_s`` has passed."""
     row.reason, row.detail = Reason.EXPIRED.value, None
     tx.move(row, Move.EXPIRE, Status.FAILED, Actor.LEDGER, reason=Reason.EXPIRED)

@@ -1,6 +1,6 @@
-"""What is held against workers on hosts, and what becomes of the work that they held; and how much each may hold.
+"""Handling of block reports, automatic quarantines and claim budgets.
 
-The rules are ``rendezvous.policy.quarantine``, ``egress`` and ``budget``; here they meet the tables.
+This module applies the ``quarantine``, ``egress`` and ``budget`` rules from ``rendezvous.policy`` to the ledger.
 """
 
 from __future__ import annotations
@@ -31,16 +31,16 @@ from swarm.model import Actor, Move, Status, TaskId
 
 __all__ = ["Report", "note_accepted", "note_lost", "requeue_held", "take_report"]
 
-#: Who the log names for what the count did.
+#: The actor name for automatic actions in the audit log.
 POLICY = "policy"
-#: An idle worker polls this often. It would oversleep a shorter wait, unless the host's reopening wakes it.
+#: An idle worker polls this often. For a shorter delay the host is put on hold, so that its reopening wakes the worker.
 _HEARTBEAT_S = 10.0
 
 WORKERS_ON_HOST = Sql("""
     SELECT count(DISTINCT tasks.worker) FROM tasks JOIN lanes ON lanes.n = tasks.lane
     WHERE tasks.status = 'active' AND lanes.host = :host
 """)
-#: What holds now on a host.
+#: The active cool-offs and quarantines on a host.
 RECORDS_OF_HOST = Sql("""
     SELECT worker, host, held_until, held_why, prefix, reports, careful, changed_at, quarantined_until, quarantined_by,
            quarantined_why, quarantines
@@ -51,13 +51,13 @@ UPDATE_BUDGET = Sql("UPDATE workers SET budget = :budget, accepted = :accepted W
 
 @attrs.frozen(kw_only=True)
 class Report:
-    """A worker says that a host turned it away.
+    """A worker's report that a host blocked or rate-limited it.
 
     Args:
-        row: the task, which has ended as failed by now.
-        worker: who says so.
-        why: its reason and details.
-        retry_after_s: what it says that the host asked for, seconds.
+        row: the task. Its failure has already been recorded.
+        worker: the reporting worker.
+        why: the failure's reason and message.
+        retry_after_s: the delay that the host requested, according to the worker.
         is_retry: the task's previous attempt was blocked too.
     """
 
@@ -71,12 +71,9 @@ class Report:
 def requeue_held(
     tx: Transaction, worker: int, host: int, *, by: Actor, who: str | None, why: str
 ) -> tuple[TaskId, ...]:
-    """Take what a worker holds of a host away from it; the attempts aren't counted.
+    """Requeue a worker's tasks for one host without counting the attempts, and return their IDs.
 
-    For a while it goes to no newcomer and not to this worker again, and by preference to a clean record.
-
-    Returns:
-        The tasks that went back.
+    For a while, the tasks go neither to this worker nor to new workers, and workers with a clean record are preferred.
     """
     held = [row for row in tx.held(worker) if row.host == host]
     for row in held:
@@ -88,7 +85,7 @@ def requeue_held(
 
 
 def take_report(tx: Transaction, report: Report) -> None:
-    """The worker waits there; others do where one of another network agrees."""
+    """Start a cool-off or quarantine for the worker, and hold the host if another network confirms the block."""
     row, worker, host = report.row, report.worker, report.row.host
     previous = tx.book.records(worker.n).get(host, CLEAN)
     record = reported(
@@ -101,14 +98,14 @@ def take_report(tx: Transaction, report: Report) -> None:
         now=tx.now,
         is_retry=report.is_retry,
     )
-    found = tx.db.rows(RECORDS_OF_HOST, host=host, now=tx.now)
-    others = [record_of(columns) for columns in found if columns[0] != worker.n]
+    rows = tx.db.rows(RECORDS_OF_HOST, host=host, now=tx.now)
+    others = [record_of(columns) for columns in rows if columns[0] != worker.n]
     until = agreed_until(record, others, now=tx.now)
     if until is not None and until > (tx.hosts.host(host).bucket.held_until or 0.0):
-        said = f"workers of different networks were turned away ({report.why})"
-        tx.hosts.hold(row.host_name, for_s=until - tx.now, why=said)
+        reason = f"workers in different networks were blocked ({report.why})"
+        tx.hosts.hold(row.host_name, for_s=until - tx.now, why=reason)
     if is_due(record, now=tx.now):
-        _quarantine(tx, worker, row, record, agreed=until is not None)
+        _quarantine(tx, worker, row, record, confirmed=until is not None)
         _flag_egress(tx, worker, row, others)
     else:
         tx.book.keep_record(worker.n, host, record)
@@ -137,61 +134,63 @@ def clear_strikes(tx: Transaction, worker: WorkerRow, row: TaskRow) -> None:
         tx.book.keep_record(worker.n, row.host, attrs.evolve(record, reports=()))
 
 
-def _quarantine(tx: Transaction, worker: WorkerRow, row: TaskRow, record: Record, *, agreed: bool) -> None:
-    """The count says so.
+def _quarantine(tx: Transaction, worker: WorkerRow, row: TaskRow, record: Record, *, confirmed: bool) -> None:
+    """Quarantine a worker that has reached the strike limit.
 
-    Where another network agrees, nobody takes over what the worker asked of the host. Else it is the word of one
-    worker, which slows nobody else.
+    If another network confirms the block, the host's rate is reduced by this worker's share. An unconfirmed report does
+    not slow down other workers.
     """
     for_s = quarantine_s(record.quarantines)
-    why = f"refused {len(record.reports)} times in a row ({record.held_why})"
+    reason = f"refused {len(record.reports)} times in a row ({record.held_why})"
     tx.next(QUARANTINE)
     if record.careful:
         tx.next(SECOND_ORDER)
     tx.write()
-    if agreed:
+    if confirmed:
         ((busy,),) = tx.db.rows(WORKERS_ON_HOST, host=row.host)
         tx.hosts.ease(row.host, share=share_left(busy), for_s=for_s)
-    tx.book.keep_record(worker.n, row.host, quarantined(record, for_s=for_s, by=None, why=why, now=tx.now))
+    tx.book.keep_record(worker.n, row.host, quarantined(record, for_s=for_s, by=None, why=reason, now=tx.now))
     subject = f"{worker.ref.address}:{worker.ref.instance} on {row.host_name}"
-    note(tx, who=POLICY, done="quarantined", subject=subject, why=why)
-    requeue_held(tx, worker.n, row.host, by=Actor.LEDGER, who=None, why=f"its worker is in quarantine: {why}")
+    note(tx, who=POLICY, done="quarantined", subject=subject, why=reason)
+    requeue_held(tx, worker.n, row.host, by=Actor.LEDGER, who=None, why=f"its worker is quarantined: {reason}")
 
 
 def _flag_egress(tx: Transaction, worker: WorkerRow, row: TaskRow, others: list[Record]) -> None:
-    """Where several workers of one network are in quarantine, it is the network."""
-    same = [
+    """Exclude a network from a host if several of its workers are quarantined there."""
+    same_network = [
         other
         for other in others
         if other.is_quarantined(tx.now) and other.quarantined_by is None and other.prefix == worker.prefix
     ]
-    if worker.prefix is None or len(same) + 1 < FLAGGED_AFTER:
+    if worker.prefix is None or len(same_network) + 1 < FLAGGED_AFTER:
         return
-    why = f"{len(same) + 1} workers of it are in quarantine there"
-    tx.book.flag(worker.prefix, row.host, until=max(other.quarantined_until or tx.now for other in same), why=why)
-    note(tx, who=POLICY, done="egress_flagged", subject=f"{worker.prefix} on {row.host_name}", why=why)
+    reason = f"{len(same_network) + 1} of its workers are quarantined there"
+    tx.book.flag(
+        worker.prefix, row.host, until=max(other.quarantined_until or tx.now for other in same_network), why=reason
+    )
+    note(tx, who=POLICY, done="egress_flagged", subject=f"{worker.prefix} on {row.host_name}", why=reason)
 
 
-# ── claim budgets ─────────────────────────────────────────────────────────────────────────────────────────────────
+# Claim budgets
 
 
 def note_accepted(tx: Transaction, worker: WorkerRow) -> None:
-    """A worker's work was accepted: it isn't brand-new any more, and in time may hold more."""
-    first = not worker.accepted
-    grown = worker.budget
+    """Mark a worker as proven after an accepted result, and grow its claim budget when due."""
+    is_first = not worker.accepted
+    new_budget = worker.budget
     if tx.settings.newcomer_budget > 0 and (worker.budget or 0) < budget.MOST:
-        held = worker.budget or tx.settings.newcomer_budget
+        current = worker.budget or tx.settings.newcomer_budget
         accepted = tx.fleet.accepted[worker.n] = tx.fleet.accepted.get(worker.n, 0) + 1
-        if budget.grown(held, accepted) != held:
-            grown = budget.grown(held, accepted)
+        if budget.grown(current, accepted) != current:
+            new_budget = budget.grown(current, accepted)
             tx.fleet.accepted[worker.n] = 0
-    if first or grown != worker.budget:
-        worker.accepted, worker.budget = 1, grown
+    if is_first or new_budget != worker.budget:
+        worker.accepted, worker.budget = 1, new_budget
         _write_budget(tx, worker)
 
 
 def note_lost(tx: Transaction, number: int) -> None:
-    """Leases of a worker ran out: it may hold less. Those that ran out together count once."""
+    """Halve a worker's claim budget after it lost leases, at most once per transaction."""
     if tx.settings.newcomer_budget <= 0 or number in tx.losers:
         return
     tx.losers.add(number)

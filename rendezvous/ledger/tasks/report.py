@@ -1,7 +1,7 @@
-"""A worker's turn, first half: what it ended, what it holds, what it lost. The second half is ``claim.py``.
+"""The first half of a poll: recording results, failures, releases and lease renewals.
 
-All turns of a group go through here one after another, on tasks that were read at once; then what they moved is written
-at once.
+A batch of polls is processed in order, with its tasks read together and its changes written together. ``claim``
+implements the second half.
 """
 
 from __future__ import annotations
@@ -41,10 +41,10 @@ from swarm.model import DUPLICATE, GONE, OUT_OF_SCOPE, Actor, Move, Reason, Refu
 
 __all__ = ["TurnWork", "renew_lease", "settle"]
 
-#: How many boots of a worker are remembered: a late turn of an earlier one must not take the present one's leases.
+#: The number of boot IDs stored per worker. A late poll from an earlier boot must not take the current boot's leases.
 BOOTS_KEPT: Final = 8
 
-#: What tells whether a lease is as its worker says, for a quarter of what its whole row costs.
+#: Only the columns needed to verify a lease, which cost a quarter as much as the full row.
 LEASES: Final = Sql("""
     SELECT tasks.worker, tasks.seq, tasks.id, tasks.fence, tasks.boot, tasks.lease_until, tasks.granted_at
     FROM json_each(:workers) AS j JOIN tasks ON tasks.worker = j.value AND tasks.status = 'active'
@@ -62,18 +62,18 @@ PUT_RECEIPT: Final = Sql("""
 
 
 class TurnWork(msgspec.Struct, eq=False):
-    """One turn on its way through a group.
+    """The state of one poll while its batch is processed.
 
     Args:
-        op: what the worker said.
-        worker: who it is.
-        outdated: it comes from an earlier boot than the worker's latest: it may end what it holds, and gets nothing.
-        leases: what the worker held before this turn; read for whole turns only, and without ``kept``.
-        kept: tasks that it holds just as it says, and has nothing to ask about.
-        again: live leases whose grant was lost on its way.
-        earned: whether it brought something that is paid for by a voucher.
-        manifests: those of its results that came with them, as rows.
-        granted: what it gets: the task and its body, how long the lease runs (seconds), and whether it is sent again.
+        op: the worker's request.
+        worker: the worker's row.
+        outdated: the poll comes from an earlier boot. It may report its tasks, but gets no new ones.
+        leases: the tasks that the worker held before this poll, excluding ``kept``. Not loaded for partial polls.
+        kept: the tasks whose leases match the poll and need no processing.
+        again: the live leases whose grants were lost in transit and must be resent.
+        earned: the poll reported a result that is paid with a voucher.
+        manifests: the inline manifests to insert.
+        granted: (task, body, lease duration in seconds, is resent) for each grant.
     """
 
     op: TakeTurn
@@ -95,12 +95,12 @@ class TurnWork(msgspec.Struct, eq=False):
 
 
 def settle(tx: Transaction, ops: Sequence[TakeTurn]) -> list[TurnWork]:
-    """Do all of these turns but their grants."""
-    asked = tx.ask_tasks(task for op in ops for task in _named(op))
+    """Process everything in a batch of polls except the granting of new tasks."""
+    fetch_tasks = tx.ask_tasks(task for op in ops for task in _referenced_tasks(op))
     turns = [TurnWork(op, worker) for op, worker in zip(ops, tx.workers([op.worker for op in ops]), strict=True)]
-    tasks = asked()
+    tasks = fetch_tasks()
     for turn in turns:
-        _note_worker(tx, turn)
+        _register_worker(tx, turn)
     _read_leases(tx, [turn for turn in turns if not turn.op.partial and not turn.outdated], tasks)
     tasks |= {row.id: row for turn in turns for row in turn.leases}
     tasks |= tx.tasks_by_id(
@@ -108,26 +108,26 @@ def settle(tx: Transaction, ops: Sequence[TakeTurn]) -> list[TurnWork]:
     )
     reports: list[Report] = []
     for turn in turns:
-        reports += _settle_one(tx, turn, tasks)
+        reports += _process_poll(tx, turn, tasks)
     tx.db.write(INSERT_MANIFEST, [manifest for turn in turns for manifest in turn.manifests])
     tx.write()
-    for report in reports:  # once all that the group ended has ended
+    for report in reports:  # only after all of the batch's outcomes are recorded
         take_report(tx, report)
     return turns
 
 
-def _named(op: TakeTurn) -> Iterator[TaskId]:
-    """The tasks that a turn is about; of those that it merely holds it may be enough to know the lease."""
+def _referenced_tasks(op: TakeTurn) -> Iterator[TaskId]:
+    """Yield the tasks whose full rows a poll needs. For tasks that are merely held, the lease may be enough."""
     for items in (op.done, op.failed, op.released, op.renew):
         if items:
             yield from [item.task for item in items]
     yield from op.offers
 
 
-def _note_worker(tx: Transaction, turn: TurnWork) -> None:
-    """Note who is there; a boot that wasn't seen yet is the worker's present one from now on."""
+def _register_worker(tx: Transaction, turn: TurnWork) -> None:
+    """Mark the worker as live. A boot ID that has not been seen before becomes its current boot."""
     op, worker = turn.op, turn.worker
-    if op.facts.kinds:  # a single call says nothing of itself
+    if op.facts.kinds:  # single-task API calls carry no worker facts
         tx.fleet.note_turn(op.worker, op.facts, now=tx.now)
     if op.facts.prefix is not None and op.facts.prefix != worker.prefix:
         worker.prefix = op.facts.prefix
@@ -140,7 +140,7 @@ def _note_worker(tx: Transaction, turn: TurnWork) -> None:
 
 
 def _read_leases(tx: Transaction, turns: Sequence[TurnWork], tasks: Container[TaskId]) -> None:
-    """Read what workers hold: whole, but for what is just as they say and isn't among the ``tasks`` that they name."""
+    """Load the workers' leased tasks, except for those that match the poll and are not in ``tasks``."""
     if not turns:
         return
     held: dict[int, list[Any]] = {}
@@ -149,32 +149,32 @@ def _read_leases(tx: Transaction, turns: Sequence[TurnWork], tasks: Container[Ta
     for turn in turns:
         op, leases = turn.op, held.get(turn.worker.n, ())
         if op.held:
-            said, since = set(op.held), tx.now - SLOW_S
+            reported, since = set(op.held), tx.now - SLOW_S
             turn.kept = frozenset(
                 task
                 for _, task, fence, boot, until, granted_at in leases
                 if boot == op.boot and (until or 0.0) > tx.now and (granted_at or 0.0) >= since
-                if task not in tasks and LeaseRef(task, fence) in said
+                if task not in tasks and LeaseRef(task, fence) in reported
             )
         turn.leases = tx.tasks([lease[0] for lease in leases if lease[1] not in turn.kept])
         look_at_leases(tx, turn.worker.ref, turn.leases)
 
 
-def _settle_one(tx: Transaction, turn: TurnWork, tasks: dict[TaskId, TaskRow]) -> Iterator[Report]:
+def _process_poll(tx: Transaction, turn: TurnWork, tasks: dict[TaskId, TaskRow]) -> Iterator[Report]:
     op, worker = turn.op, turn.worker
     for done in op.done:
-        outcome = _done(tx, turn, tasks.get(done.task), done)
+        outcome = _handle_result(tx, turn, tasks.get(done.task), done)
         turn.ended.append(Ended(task=done.task, fence=done.fence, outcome=outcome))
     for failed in op.failed:
         row = tasks.get(failed.task)
         is_retry = row is not None and row.reason == Reason.BLOCKED
-        outcome, is_news = _failed(tx, turn, row, failed)
+        outcome, is_new = _handle_failure(tx, turn, row, failed)
         turn.ended.append(Ended(task=failed.task, fence=failed.fence, outcome=outcome))
-        if row is not None and is_news and (failed.reason == Reason.BLOCKED or failed.retry_after_s is not None):
-            why = f"{failed.reason}: {failed.detail}" if failed.detail else failed.reason
-            yield Report(row=row, worker=worker, why=why, retry_after_s=failed.retry_after_s, is_retry=is_retry)
+        if row is not None and is_new and (failed.reason == Reason.BLOCKED or failed.retry_after_s is not None):
+            reason = f"{failed.reason}: {failed.detail}" if failed.detail else failed.reason
+            yield Report(row=row, worker=worker, why=reason, retry_after_s=failed.retry_after_s, is_retry=is_retry)
     for released in op.released:
-        outcome = _released(tx, worker, tasks.get(released.task), released)
+        outcome = _handle_release(tx, worker, tasks.get(released.task), released)
         turn.ended.append(Ended(task=released.task, fence=released.fence, outcome=outcome))
     for row in turn.leases:
         if row.status is Status.ACTIVE and row.boot != op.boot and LeaseRef(row.id, row.fence) not in op.held:
@@ -182,13 +182,13 @@ def _settle_one(tx: Transaction, turn: TurnWork, tasks: dict[TaskId, TaskRow]) -
     renewing = set(op.renew)
     for ref in dict.fromkeys((*op.held, *op.renew)):
         if ref.task not in turn.kept:
-            _hold(tx, tasks.get(ref.task), turn, ref, renew=ref in renewing)
+            _handle_held_lease(tx, tasks.get(ref.task), turn, ref, renew=ref in renewing)
     if turn.leases:
-        spoken_of = {ref.task for items in (op.done, op.failed, op.released, op.held, op.renew) for ref in items}
-        turn.again = [row for row in turn.leases if row.id not in spoken_of and is_live(row, now=tx.now)]
+        mentioned = {ref.task for items in (op.done, op.failed, op.released, op.held, op.renew) for ref in items}
+        turn.again = [row for row in turn.leases if row.id not in mentioned and is_live(row, now=tx.now)]
 
 
-def _done(tx: Transaction, turn: TurnWork, row: TaskRow | None, item: DoneItem) -> Status | Refusal:
+def _handle_result(tx: Transaction, turn: TurnWork, row: TaskRow | None, item: DoneItem) -> Status | Refusal:
     worker = turn.worker
     if row is None:
         return not_found(item.task)
@@ -196,36 +196,35 @@ def _done(tx: Transaction, turn: TurnWork, row: TaskRow | None, item: DoneItem) 
     if stored is not None:
         return stored
     refusal = check_lease(row, worker.n, item.fence, now=tx.now)
-    if refusal is not None and not _crossed_its_cancelling(tx, row, worker.n, item.fence):
+    if refusal is not None and not _is_honoured_after_cancel(tx, row, worker.n, item.fence):
         return refusal
-    if not item.verified:  # granted only since the door looked: an honest worker can't know of it yet
-        return Refusal(RefusalCode.RESULT_UNREADABLE, "the result wasn't looked at yet; report it again")
+    if not item.verified:  # granted after the API server's check, so an honest worker cannot have a result yet
+        return Refusal(RefusalCode.RESULT_UNREADABLE, "the result has not been verified yet; report it again")
     if item.signed is not None and item.signed.generation != row.funding_generation:
         return Refusal(
             RefusalCode.SIGNATURE_INVALID,
-            f"the completion is signed for generation {item.signed.generation}, the task's is "
-            f"{row.funding_generation}: sign what the grant says",
+            f"the completion is signed for generation {item.signed.generation}, but the task is at "
+            f"generation {row.funding_generation}; sign the generation in the grant",
         )
     if item.refuted is not None:
         return refute(tx, worker, row, item.refuted, may_be_misread=item.may_be_misread)
     if item.waits is not None and row.status is Status.ACTIVE:
-        _keep_manifest(turn, item)
-        turn.earned = turn.earned or row.on_channels  # by the time of a later turn
+        _queue_manifest(turn, item)
+        turn.earned = turn.earned or row.on_channels  # the voucher follows in a later poll
         return keep_first(tx, worker, row, item)
-    _sample(tx, row, turn, done=True)
+    _record_statistics(tx, row, turn, done=True)
     first = note_right(tx, worker, row, item) if item.is_right else None
     if first is None:
         _complete(tx, turn, row, worker, item)
         return Status.COMPLETED
     credit(tx, row, first.worker)
     _complete(tx, turn, row, first.worker, msgspec.structs.replace(first.item, same_as=item.same_as))
-    return Status.PENDING  # not by this result
+    return Status.PENDING  # the earlier result completed the task, not this one
 
 
 def _complete(tx: Transaction, turn: TurnWork, row: TaskRow, worker: WorkerRow, item: DoneItem) -> None:
-    """Complete a task by a result of its worker's."""
     if item.signed is not None:
-        _keep_receipt(tx, row, worker, item, item.signed)
+        _save_receipt(tx, row, worker, item, item.signed)
     row.attempts += 1
     row.is_unpaid = not item.has_news or (item.accepted and row.on_channels)
     row.result = item.cid
@@ -236,8 +235,8 @@ def _complete(tx: Transaction, turn: TurnWork, row: TaskRow, worker: WorkerRow, 
         row.reason, row.detail = OUT_OF_SCOPE, "it redirects to a URL that --scope or --exclude rejects"
     elif item.same_as is not None:
         row.detail = f"task {item.same_as} has the same page"
-    row.accepted = tx.now  # whoever looks at results did so before
-    _keep_manifest(turn, item)
+    row.accepted = tx.now  # any spot check has already passed
+    _queue_manifest(turn, item)
     tx.move(row, Move.COMPLETE, Status.COMPLETED, Actor.ASSIGNEE)
     turn.earned = turn.earned or (row.on_channels and row.reward_wei != "0" and not row.is_unpaid)
     note_accepted(tx, worker)
@@ -246,13 +245,13 @@ def _complete(tx: Transaction, turn: TurnWork, row: TaskRow, worker: WorkerRow, 
         tx.book.note_profile(row.demand, accepted=True)
 
 
-def _keep_manifest(turn: TurnWork, item: DoneItem) -> None:
+def _queue_manifest(turn: TurnWork, item: DoneItem) -> None:
     if item.manifest is not None:
         turn.manifests.append({"cid": item.cid, "body": item.manifest})
 
 
-def _crossed_its_cancelling(tx: Transaction, row: TaskRow, worker: int, fence: int) -> bool:
-    """Whether a result counts though its task was cancelled: its lease would still run, and it is paid for."""
+def _is_honoured_after_cancel(tx: Transaction, row: TaskRow, worker: int, fence: int) -> bool:
+    """Return whether a cancelled task may still complete: it has a funded reward and its lease would still be live."""
     return (
         row.status is Status.CANCELLED
         and (row.worker, row.fence) == (worker, fence)
@@ -263,7 +262,7 @@ def _crossed_its_cancelling(tx: Transaction, row: TaskRow, worker: int, fence: i
     )
 
 
-def _keep_receipt(tx: Transaction, row: TaskRow, worker: WorkerRow, item: DoneItem, signed: SignedCompletion) -> None:
+def _save_receipt(tx: Transaction, row: TaskRow, worker: WorkerRow, item: DoneItem, signed: SignedCompletion) -> None:
     receipt = {
         "task": row.id,
         "generation": row.funding_generation,
@@ -278,20 +277,22 @@ def _keep_receipt(tx: Transaction, row: TaskRow, worker: WorkerRow, item: DoneIt
     tx.db.write(PUT_RECEIPT, [receipt])
 
 
-def _failed(tx: Transaction, turn: TurnWork, row: TaskRow | None, item: FailedItem) -> tuple[Status | Refusal, bool]:
-    """What a failure is answered, and whether it ended something."""
+def _handle_failure(
+    tx: Transaction, turn: TurnWork, row: TaskRow | None, item: FailedItem
+) -> tuple[Status | Refusal, bool]:
+    """Return the response to a failure report, and whether it was recorded as a new failed attempt."""
     worker = turn.worker
     if row is None:
         return not_found(item.task), False
-    known = repeated_failure(row, worker.n, item) or check_lease(row, worker.n, item.fence, now=tx.now)
-    if known is not None:
-        return known, False
+    outcome = repeated_failure(row, worker.n, item) or check_lease(row, worker.n, item.fence, now=tx.now)
+    if outcome is not None:
+        return outcome, False
     detail = item.detail
     if item.reason == Reason.ADDRESS_REFUSED:
         detail = f"{detail} (worker {worker.ref.address})"
         if hand_over(tx, row, worker.n, detail=detail):
             return row.status, False
-    _sample(tx, row, turn, done=False)
+    _record_statistics(tx, row, turn, done=False)
     is_rate_limit = item.retry_after_s is not None
     fail(
         tx,
@@ -307,23 +308,23 @@ def _failed(tx: Transaction, turn: TurnWork, row: TaskRow | None, item: FailedIt
     return row.status, True
 
 
-def _released(tx: Transaction, worker: WorkerRow, row: TaskRow | None, ref: LeaseRef) -> Status | Refusal:
+def _handle_release(tx: Transaction, worker: WorkerRow, row: TaskRow | None, ref: LeaseRef) -> Status | Refusal:
     if row is None:
         return not_found(ref.task)
-    known = repeated_release(row, worker.n, ref.fence) or check_lease(row, worker.n, ref.fence, now=tx.now)
-    if known is not None:
-        return known
+    outcome = repeated_release(row, worker.n, ref.fence) or check_lease(row, worker.n, ref.fence, now=tx.now)
+    if outcome is not None:
+        return outcome
     give_back(tx, row, Actor.ASSIGNEE)
     return row.status
 
 
-def _hold(tx: Transaction, row: TaskRow | None, turn: TurnWork, ref: LeaseRef, *, renew: bool) -> None:
-    """What becomes of a lease that the worker says it holds."""
-    mine = row is not None and row.worker == turn.worker.n and row.fence == ref.fence
-    if row is None or not mine or row.status is not Status.ACTIVE:
-        if row is not None and mine and row.status is Status.CANCELLED:
+def _handle_held_lease(tx: Transaction, row: TaskRow | None, turn: TurnWork, ref: LeaseRef, *, renew: bool) -> None:
+    """Verify a lease that the worker claims to hold. Renew it if requested, or report it as lost or cancelled."""
+    is_assignee = row is not None and row.worker == turn.worker.n and row.fence == ref.fence
+    if row is None or not is_assignee or row.status is not Status.ACTIVE:
+        if row is not None and is_assignee and row.status is Status.CANCELLED:
             turn.cancelled.append(row.id)
-        elif row is None or not mine or row.status is not Status.COMPLETED:
+        elif row is None or not is_assignee or row.status is not Status.COMPLETED:
             turn.lost.append(ref.fence)
         return
     if not is_live(row, now=tx.now):
@@ -333,10 +334,10 @@ def _hold(tx: Transaction, row: TaskRow | None, turn: TurnWork, ref: LeaseRef, *
 
 
 def renew_lease(tx: Transaction, row: TaskRow) -> float:
-    """Let a live lease run for another while; after ``max_run_s`` what is left of it is all there is.
+    """Extend a live lease, unless the task has already run for ``max_run_s``.
 
     Returns:
-        How long it runs from now, seconds.
+        The remaining duration of the lease in seconds.
     """
     until, granted_at = row.lease_until or tx.now, row.granted_at or tx.now
     if tx.now - granted_at < row.max_run_s:
@@ -346,8 +347,8 @@ def renew_lease(tx: Transaction, row: TaskRow) -> float:
     return until - tx.now
 
 
-def _sample(tx: Transaction, row: TaskRow, turn: TurnWork, *, done: bool) -> None:
-    """Note how long an execution took, and how the versions that ran it fared."""
+def _record_statistics(tx: Transaction, row: TaskRow, turn: TurnWork, *, done: bool) -> None:
+    """Record an attempt's duration, and its outcome per worker version."""
     kind = row.demand.kind
     if row.granted_at is not None:
         tx.sample(kind, tx.now - row.granted_at)

@@ -1,7 +1,8 @@
-"""What the requests of jobs carry of their own: kept beside the job until its last task has ended.
+"""Storage for a job's request options, such as headers, cookies and proxies.
 
-It may be secret, so that no view, event or export has it: only the grant of a task, for its worker. In the tables it is
-encrypted by a key that copies of the ledger don't have. The task itself has a digest of it in its ``spec``.
+The options may be secret. They are sent only in grants, never in views, events or exports, and are deleted when the job
+finishes. They are encrypted with a key that copies of the ledger do not include. A task's ``spec`` holds only their
+digest.
 """
 
 from __future__ import annotations
@@ -27,8 +28,8 @@ KEEP_REQUEST: Final = Sql("""
     ON CONFLICT (job, digest) DO NOTHING
 """)
 REQUEST_OF: Final = Sql("SELECT options FROM job_requests WHERE job = :job AND digest = :digest")
-#: A crawl's page has made tasks of its links before it ends, so that a job without live tasks has ended; but for a
-#: crawl that has yet to ask for the pages of an earlier one.
+#: A page's links are queued before its task completes, so a job without unfinished tasks has finished. The exception is
+#: a crawl that has yet to revisit the pages of a previous crawl.
 FORGET_REQUESTS, _FORGET_COOKIES = (
     Sql(f"""
         DELETE FROM {table} WHERE job IN (
@@ -64,30 +65,29 @@ def holds_proxy(tx: Transaction, op: HoldsProxy) -> bool:
 
 
 def kept_request(tx: Transaction, job: int, digest: str, options: str) -> tuple[int, str, str]:
-    """The row of ``KEEP_REQUEST``; ``options`` are JSON."""
+    """Return the parameters for ``KEEP_REQUEST``. ``options`` is JSON."""
     return job, digest, encrypted(tx, options)
 
 
 def encrypted(tx: Transaction, options: str) -> str:
-    """What is as secret, as it is kept."""
+    """Encrypt a secret for storage in the ledger."""
     return _cipher(tx).encrypt(options.encode()).decode()
 
 
 def decrypted(tx: Transaction, options: str) -> bytes:
-    """The same, readable."""
     return _cipher(tx).decrypt(options)
 
 
 def request_of(tx: Transaction, job: int, spec: Mapping[str, Any]) -> RequestOptions | None:
-    """What the requests of a task carry; None where that is nothing, or was deleted."""
+    """Return a task's request options, or None if it has none or they were deleted."""
     digest = spec.get(REQUEST)
     if not isinstance(digest, str):
         return None
     if (job, digest) not in tx.requests:
-        found = tx.db.rows(REQUEST_OF, job=job, digest=digest)
-        if not found:
+        rows = tx.db.rows(REQUEST_OF, job=job, digest=digest)
+        if not rows:
             return None
-        tx.requests[job, digest] = msgspec.json.decode(decrypted(tx, found[0][0]), type=RequestOptions)
+        tx.requests[job, digest] = msgspec.json.decode(decrypted(tx, rows[0][0]), type=RequestOptions)
     return tx.requests[job, digest]
 
 

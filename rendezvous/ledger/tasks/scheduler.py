@@ -1,10 +1,10 @@
-"""What can be granted, and to whom? The ready tasks of one transaction, best first.
+"""The scheduler, which selects ready tasks for workers within one transaction.
 
-Only lanes that are open and have a ready task are read, best first, and only for demands that somebody meets; so a
-claim costs the same with a thousand tasks pending or a million, whatever stands before them in other lanes.
+Tasks wait in *host queues* (the ``lanes`` table), one per host and set of requirements (the ``demands`` table). The
+scheduler reads only open, non-empty queues whose requirements a polling worker meets, best first. The cost of a claim
+therefore does not depend on the number of pending tasks.
 
-Whether a worker may have a task, ``policy.eligibility.decide`` alone says: for what it names, for what it is given
-unasked, and for ``why``.
+All eligibility decisions come from ``policy.eligibility.decide``, whether for claims, pushed tasks or ``swarm why``.
 """
 
 from __future__ import annotations
@@ -31,17 +31,16 @@ from swarm.model import JobId, Refusal, RefusalCode
 
 __all__ = ["HELD_COUNTS", "ReadyTasks"]
 
-#: How many tasks of one lane are read ahead, at most, where its host gives as many.
+#: The maximum number of tasks to read ahead from one queue.
 WINDOW: Final = 1_024
-#: Of a server the following tasks of so many lanes are asked for together: those that aren't needed cost some 10 µs
-#: each, another exchange 100 to 1,000, while other roots wait.
+#: With a database server, this many queues are read per round trip. An unneeded queue costs about 10 µs, whereas
+#: another round trip costs 100 to 1,000 µs while other roots wait.
 LANES_AT_ONCE: Final = 32
-#: How many tasks of paused jobs one transaction sets aside, at most: some ten milliseconds of the writer.
+#: The number of tasks of paused jobs that one transaction may set aside. This takes the writer tens of milliseconds.
 PARKED_MOST: Final = 1_000
-#: A host that may be asked at any time.
-_OPEN: Final = Bucket(tokens=0.0, refilled_at=0.0, rate_per_s=0.0, burst=1.0)
+_UNLIMITED: Final = Bucket(tokens=0.0, refilled_at=0.0, rate_per_s=0.0, burst=1.0)
 
-#: One step through the index a demand, however many lanes each has.
+#: A loose index scan: one step per set of requirements, regardless of the number of queues.
 READY_DEMANDS: Final = Sql("""
     WITH RECURSIVE ready (demand) AS (
         SELECT min(demand) FROM lanes WHERE head_seq IS NOT NULL AND opens_at IS NULL
@@ -51,7 +50,7 @@ READY_DEMANDS: Final = Sql("""
     )
     SELECT demands.n, demands.key FROM ready JOIN demands ON demands.n = ready.demand
 """)
-#: Open lanes with their first tasks, and their hosts.
+#: The open queues with their head tasks and hosts.
 READY_LANES: Final = Sql("""
     SELECT lanes.n, head_rank, head_seq, hosts.n, hosts.host, tokens, refilled_at, rate_per_s, burst, held_until,
            held_why, paused, unfinished, share, share_until
@@ -74,60 +73,64 @@ HOLDERS: Final = Sql("""
 
 
 @attrs.define(eq=False)
-class _Lane:
-    """A lane on its way through a group: the tasks that were read of it, and how many of them were looked at."""
+class _QueueCursor:
+    """A cursor over a host queue: the (rank, seq) of the tasks loaded so far, and the number consumed."""
 
     n: int
     host: HostState
-    demand_n: int
-    read: list[tuple[float, int]]
-    looked_at: int = 1
+    requirements_n: int
+    loaded: list[tuple[float, int]]
+    consumed: int = 1
     exhausted: bool = False
 
     @property
     def needs_more(self) -> bool:
-        """Whether all that was read was looked at, and there may be more."""
-        return self.looked_at == len(self.read) and not self.exhausted
+        """True if all loaded tasks are consumed and the queue may have more."""
+        return self.consumed == len(self.loaded) and not self.exhausted
 
 
-#: A lane's next task: (rank, seq, lane); the lowest is first.
-_Place = tuple[float, int, int]
+#: The next task of a queue, as (rank, seq, queue number).
+_HeapEntry = tuple[float, int, int]
 
 
 @attrs.define(eq=False)
-class _Asker:
-    """What the tables say of a worker that asks."""
+class _Claimant:
+    """The ledger's view of a worker that is requesting tasks."""
 
     tx: Transaction
-    turn: TurnWork
+    poll: TurnWork
     held: int
     budget: int | None
 
     @cached_property
-    def barred(self) -> frozenset[int]:
-        """The hosts (their numbers) that it gets nothing of, whoever else does."""
-        tx, prefix = self.tx, self.turn.op.facts.prefix
-        records, flags = tx.book.records(self.turn.worker.n), tx.book.flags(prefix)
-        turned_away = {host for host, record in records.items() if check_record(record, "", now=tx.now) is not None}
-        return frozenset(turned_away | {h for h, flag in flags.items() if check_egress(flag, "", prefix, now=tx.now)})
+    def excluded_hosts(self) -> frozenset[int]:
+        """The numbers of the hosts that this worker or its network is excluded from."""
+        tx, prefix = self.tx, self.poll.op.facts.prefix
+        records, flags = tx.book.records(self.poll.worker.n), tx.book.flags(prefix)
+        blocked = {host for host, record in records.items() if check_record(record, "", now=tx.now) is not None}
+        flagged = {host for host, flag in flags.items() if check_egress(flag, "", prefix, now=tx.now)}
+        return frozenset(blocked | flagged)
 
     @property
     def troubled(self) -> int:
-        """The number of hosts that block it, or 0 if most hosts do not: any long list has many that block crawlers."""
-        return len(self.barred) if 2 * len(self.barred) > self.tx.counter("host") else 0
+        """The number of hosts that block this worker, or 0 unless they are the majority.
+
+        Any long URL list includes many hosts that block all crawlers.
+        """
+        return len(self.excluded_hosts) if 2 * len(self.excluded_hosts) > self.tx.counter("host") else 0
 
     @cached_property
-    def lines(self) -> list[tuple[int, Demand]]:
-        """The host (its number) and demand of each task that it holds."""
-        return [(row.host, row.demand) for row in self.tx.held(self.turn.worker.n)]
+    def held_tasks(self) -> list[tuple[int, Demand]]:
+        """The host number and requirements of each task that the worker holds."""
+        return [(row.host, row.demand) for row in self.tx.held(self.poll.worker.n)]
 
 
 class ReadyTasks:
-    """What can be granted in this transaction, best first.
+    """The tasks that can be granted in one transaction, best first.
 
     Attributes:
-        taken: tasks (their numbers) that were picked or set aside in it.
-        retry_after_s: when there is more for those who get nothing: the swarm's own bucket is empty.
+        taken: the numbers of the tasks that have been picked or set aside.
+        retry_after_s: the time until the swarm-wide bucket has a token again, if it is empty.
     """
 
     def __init__(self, tx: Transaction, turns: Sequence[TurnWork], *, wanted: int) -> None:
@@ -135,183 +138,190 @@ class ReadyTasks:
         self.retry_after_s: float | None = None
         self._tx: Final = tx
         tx.hosts.open_due()
-        self._askers: Final = self._read_askers(turns)
+        self._claimants: Final = self._load_claimants(turns)
         self._swarm: Final = tx.hosts.swarm()
-        self._slow: Final = frozenset(host for host, until in tx.book.slow.items() if until > tx.now)
-        most_barred = max(len(asker.barred) for asker in self._askers.values())
-        #: So many lanes are read of each demand: the first ones may be closed to who asks.
-        self._wanted: Final = wanted + most_barred + len(self._slow)
-        #: By host and prefix, where workers of one network are kept apart: who holds tasks.
+        self._slow_hosts: Final = frozenset(host for host, until in tx.book.slow.items() if until > tx.now)
+        max_excluded = max(len(claimant.excluded_hosts) for claimant in self._claimants.values())
+        #: The number of queues to read per set of requirements, allowing for those that are closed to a claimant.
+        self._read_limit: Final = wanted + max_excluded + len(self._slow_hosts)
+        #: The workers that hold tasks, per (host, prefix), for hosts with an anti-affinity rule.
         self._holders: Final[dict[tuple[int, str], set[int]]] = {}
         for host, prefix, worker in tx.db.rows(HOLDERS, hosts=list(tx.book.apart)) if tx.book.apart else ():
             self._holders.setdefault((host, prefix), set()).add(worker)
-        #: Whether one host can be another matter than the next to who asks.
-        self._hosts_differ: Final = bool(most_barred or self._slow or tx.book.apart)
-        #: What was decided: by worker, demand and host (their numbers; 0 for any host). Grants that bear on others
-        #: begin it anew.
-        self._decided: Final[dict[tuple[int, int, int], bool]] = {}
-        #: Who may have tasks of a demand (its key) and has a clean record on a host, where that was asked.
-        self._clean: Final[dict[tuple[str, int], set[int]]] = {}
-        self._demands: list[tuple[int, Demand]] | None = None
-        self._heaps: Final[dict[int, list[_Place]]] = {}
-        self._lanes: Final[dict[int, _Lane]] = {}
+        #: True if a claimant's eligibility may differ from host to host.
+        self._needs_host_checks: Final = bool(max_excluded or self._slow_hosts or tx.book.apart)
+        #: Cached decisions per (worker, requirements, host), where host 0 means any host. A grant that may affect other
+        #: decisions clears the cache.
+        self._eligibility: Final[dict[tuple[int, int, int], bool]] = {}
+        #: Cached per (requirements key, host): the capable workers that have a clean record.
+        self._clean_workers: Final[dict[tuple[str, int], set[int]]] = {}
+        self._requirements: list[tuple[int, Demand]] | None = None
+        self._heaps: Final[dict[int, list[_HeapEntry]]] = {}
+        self._queues: Final[dict[int, _QueueCursor]] = {}
         self._parked = 0
-        #: Who asks now, and the places that it passed: others may have them, so they go back when another asks.
-        self._asking: TurnWork | None = None
-        self._passed: list[tuple[list[_Place], _Place]] = []
-        #: The lane of the last task that was taken: who asks next looks what is behind it.
-        self._behind: tuple[list[_Place], _Lane] | None = None
+        #: The poll being served, and the entries that it skipped. They return to their heaps for the next poll.
+        self._current_poll: TurnWork | None = None
+        self._skipped: list[tuple[list[_HeapEntry], _HeapEntry]] = []
+        #: The queue of the last task taken. It is advanced lazily, when another task is needed.
+        self._to_advance: tuple[list[_HeapEntry], _QueueCursor] | None = None
 
-    def _read_askers(self, turns: Sequence[TurnWork]) -> dict[int, _Asker]:
+    def _load_claimants(self, turns: Sequence[TurnWork]) -> dict[int, _Claimant]:
         newcomer = self._tx.settings.newcomer_budget
         budgets = {turn.worker.n: budget_of(turn.worker.budget, newcomer=newcomer) for turn in turns}
         limited = [number for number, budget in budgets.items() if budget is not None]
         held = dict(map(tuple, self._tx.db.rows(HELD_COUNTS, workers=limited))) if limited else {}
         return {
-            turn.worker.n: _Asker(self._tx, turn, held.get(turn.worker.n, 0), budgets[turn.worker.n]) for turn in turns
+            turn.worker.n: _Claimant(self._tx, turn, held.get(turn.worker.n, 0), budgets[turn.worker.n])
+            for turn in turns
         }
 
-    # ── may it? ───────────────────────────────────────────────────────────────────────────────────────────────────
+    # Eligibility
 
     def refusal(self, turn: TurnWork, row: TaskRow) -> Refusal | None:
-        """Whether policy gives this very task to this worker now."""
+        """Return the reason why a worker may not have this task now, or None if it may."""
         state = self._tx.hosts.host(row.host)
         refusal = self._decide(turn, row.demand, state, job=row.job_id)
         if refusal is None and self._swarm is not None and self._swarm.left < 1:
-            return Refusal(RefusalCode.SWARM_PACED, "the swarm has had its share for now", retry_after_s=1.0)
+            return Refusal(RefusalCode.SWARM_PACED, "the swarm has reached its rate limit", retry_after_s=1.0)
         if refusal is None and state.left < 1:
-            return Refusal(RefusalCode.HOST_PACED, f"{state.host} has had its share for now", retry_after_s=1.0)
+            return Refusal(RefusalCode.HOST_PACED, f"{state.host} has reached its rate limit", retry_after_s=1.0)
         return refusal
 
-    def _may(self, turn: TurnWork, number: int, demand: Demand, host: HostState | None = None) -> bool:
-        """Whether this worker may have tasks of the demand, of some host or of this one; its pace aside."""
+    def _is_eligible(self, turn: TurnWork, number: int, demand: Demand, host: HostState | None = None) -> bool:
+        """Check eligibility for a set of requirements, on one host or in general, ignoring rate limits."""
         key = (turn.worker.n, number, 0 if host is None else host.n)
-        known = self._decided.get(key)
-        if known is None:
-            known = self._decided[key] = self._decide(turn, demand, host, job=None, paced=False) is None
-        return known
+        eligible = self._eligibility.get(key)
+        if eligible is None:
+            eligible = self._eligibility[key] = self._decide(turn, demand, host, job=None, rate_limited=False) is None
+        return eligible
 
     def _decide(
-        self, turn: TurnWork, demand: Demand, host: HostState | None, *, job: JobId | None, paced: bool = True
+        self, turn: TurnWork, demand: Demand, host: HostState | None, *, job: JobId | None, rate_limited: bool = True
     ) -> Refusal | None:
-        tx, asker, facts = self._tx, self._askers[turn.worker.n], turn.op.facts
-        number, slow = 0 if host is None else host.n, host is not None and host.n in self._slow
+        tx, claimant, facts = self._tx, self._claimants[turn.worker.n], turn.op.facts
+        number, slow = 0 if host is None else host.n, host is not None and host.n in self._slow_hosts
         return decide(
             demand,
             "" if host is None else host.host,
-            host.bucket if host is not None and paced else _OPEN,
+            host.bucket if host is not None and rate_limited else _UNLIMITED,
             Candidate(
                 number=turn.worker.n,
                 facts=facts,
                 record=tx.book.record(turn.worker.n, number),
                 flag=tx.book.flags(facts.prefix).get(number),
-                troubled=asker.troubled,
+                troubled=claimant.troubled,
                 crowded=self._is_crowded(turn, number),
                 proven=bool(turn.worker.accepted),
-                held=asker.held,
-                budget=asker.budget,
-                holds_suspect=demand.suspect and any(held.suspect for _, held in asker.lines),
-                slow_held=sum(held in self._slow for held, _ in asker.lines) if slow else 0,
+                held=claimant.held,
+                budget=claimant.budget,
+                holds_suspect=demand.suspect and any(held.suspect for _, held in claimant.held_tasks),
+                slow_held=sum(held in self._slow_hosts for held, _ in claimant.held_tasks) if slow else 0,
                 others=slow and self._has_other_work(turn),
             ),
             rules=tx.book.rules,
             job=job,
             contexts=tx.book.contexts(demand),
-            another=bool(demand.passed_over) and self._another(demand),
-            cleaner=demand.careful and host is not None and self._has_cleaner(turn, demand, host.n),
+            another=bool(demand.passed_over) and self._has_other_worker(demand),
+            cleaner=demand.careful and host is not None and self._has_cleaner_worker(turn, demand, host.n),
             slow=slow,
-            swarm=self._swarm.bucket if self._swarm is not None and paced else None,
+            swarm=self._swarm.bucket if self._swarm is not None and rate_limited else None,
             now=tx.now,
         )
 
     def _is_crowded(self, turn: TurnWork, host: int) -> bool:
-        """Whether another worker of this network holds a task of the host, and they are to be apart there."""
+        """Return whether the host has an anti-affinity rule and another worker in this network has a task there."""
         if not self._holders or turn.op.facts.prefix is None:
             return False
         return bool(self._holders.get((host, turn.op.facts.prefix), set()) - {turn.worker.n})
 
-    def _another(self, demand: Demand) -> bool:
-        """Whether a live worker that gets work, and that the demand doesn't pass over, meets it."""
-        lost = {self._tx.worker_by_number(number).ref for number in demand.passed_over}
-        return self._tx.fleet.meets(demand, but_not=lost | self._tx.book.kept_off, now=self._tx.now)
+    def _has_other_worker(self, demand: Demand) -> bool:
+        """Return whether a live worker that is neither passed over nor banned meets the requirements."""
+        passed_over = {self._tx.worker_by_number(number).ref for number in demand.passed_over}
+        return self._tx.fleet.meets(demand, but_not=passed_over | self._tx.book.kept_off, now=self._tx.now)
 
-    def _has_cleaner(self, turn: TurnWork, demand: Demand, host: int) -> bool:
-        """Whether another live worker that may have such tasks has a clean record on the host."""
+    def _has_cleaner_worker(self, turn: TurnWork, demand: Demand, host: int) -> bool:
+        """Return whether another capable live worker has a clean record on the host."""
         tx, key = self._tx, (demand_key(demand), host)
-        clean = self._clean.get(key)
+        clean = self._clean_workers.get(key)
         if clean is None:
-            able = tx.workers(tx.fleet.who_meet(demand, now=tx.now))
-            clean = {one.n for one in able if one.accepted and tx.book.record(one.n, host).is_clean(tx.now)}
-            self._clean[key] = clean
+            capable = tx.workers(tx.fleet.who_meet(demand, now=tx.now))
+            clean = {
+                worker.n for worker in capable if worker.accepted and tx.book.record(worker.n, host).is_clean(tx.now)
+            }
+            self._clean_workers[key] = clean
         return len(clean) > (turn.worker.n in clean)
 
     def _has_other_work(self, turn: TurnWork) -> bool:
-        """Whether this worker could have work of a host that isn't slow, now or soon."""
-        return any(self._may(turn, number, demand) for number, demand in other_work(self._tx))
+        """Return whether work for a host that is not slow is available to this worker now or soon."""
+        return any(self._is_eligible(turn, number, demand) for number, demand in other_work(self._tx))
 
-    # ── taking ────────────────────────────────────────────────────────────────────────────────────────────────────
+    # Picking tasks
 
     def take(self, turn: TurnWork, seq: int, host: HostState, demand: Demand) -> None:
-        """Note that a task is granted in this transaction, and what that means for the next one."""
-        tx, asker = self._tx, self._askers[turn.worker.n]
+        """Mark a task as granted, and update the tokens, budgets and caches that later picks depend on."""
+        tx, claimant = self._tx, self._claimants[turn.worker.n]
         self.taken.add(seq)
         host.take()
         tx.fleet.shares.served(demand.tier)
-        asker.held += 1
+        claimant.held += 1
         if self._swarm is not None:
             self._swarm.take()
-        if not (self._hosts_differ or demand.suspect or demand.has_context):
+        if not (self._needs_host_checks or demand.suspect or demand.has_context):
             return
-        self._decided.clear()
-        asker.lines.append((host.n, demand))
+        self._eligibility.clear()
+        claimant.held_tasks.append((host.n, demand))
         if host.n in tx.book.apart and turn.op.facts.prefix is not None:
             self._holders.setdefault((host.n, turn.op.facts.prefix), set()).add(turn.worker.n)
         if demand.has_context:
             tx.book.begin_contexts(demand, turn.worker.n)
 
     def best(self, turn: TurnWork) -> int | None:
-        """Take the best task that this worker may have; None where there is none."""
-        asker = self._askers[turn.worker.n]
+        """Take the best task that this worker may have and return its number, or None if there is none."""
+        claimant = self._claimants[turn.worker.n]
         if self._swarm is not None and self._swarm.left < 1:
             self.retry_after_s = (1.0 - self._swarm.left) / self._swarm.bucket.rate_per_s
             return None
-        if asker.budget is not None and asker.held >= asker.budget:
+        if claimant.budget is not None and claimant.held >= claimant.budget:
             return None
-        if turn is not self._asking:
-            self._asking = turn
-            for heap, place in self._passed:
-                heapq.heappush(heap, place)
-            self._passed.clear()
-        demands = [(number, demand) for number, demand in self._ready_demands() if self._may(turn, number, demand)]
+        if turn is not self._current_poll:
+            self._current_poll = turn
+            for heap, entry in self._skipped:
+                heapq.heappush(heap, entry)
+            self._skipped.clear()
+        eligible = [
+            (number, demand) for number, demand in self._ready_requirements() if self._is_eligible(turn, number, demand)
+        ]
         while True:
-            if self._behind is not None:
-                behind, self._behind = self._behind, None
-                self._push_next(*behind)
-            tops = [(heap, demand) for number, demand in demands if (heap := self._heap(number))]
-            if not tops or self._parked >= PARKED_MOST:  # the next transaction sets more aside
+            if self._to_advance is not None:
+                to_advance, self._to_advance = self._to_advance, None
+                self._push_next(*to_advance)
+            heads = [(heap, demand) for number, demand in eligible if (heap := self._heap(number))]
+            if not heads or self._parked >= PARKED_MOST:  # the next transaction sets more aside
                 return None
-            heap, demand = tops[0] if len(tops) == 1 else self._next_of(tops)
-            place = heapq.heappop(heap)
-            _, seq, lane = place
-            line = self._lanes[lane]
-            if line.host.left < 1:
-                continue  # the host has given all it may: the lane is out of this transaction
-            if (self._hosts_differ or demand.careful) and not self._may(turn, line.demand_n, demand, line.host):
-                self._passed.append((heap, place))
+            heap, demand = heads[0] if len(heads) == 1 else self._choose_heap(heads)
+            entry = heapq.heappop(heap)
+            _, seq, queue_n = entry
+            queue = self._queues[queue_n]
+            if queue.host.left < 1:
+                continue  # the host is out of tokens, so drop its queue from this transaction
+            if (self._needs_host_checks or demand.careful) and not self._is_eligible(
+                turn, queue.requirements_n, demand, queue.host
+            ):
+                self._skipped.append((heap, entry))
                 continue
-            self._behind = (heap, line)
+            self._to_advance = (heap, queue)
             if seq not in self.taken and not self._park(seq):
-                self.take(turn, seq, line.host, demand)
+                self.take(turn, seq, queue.host, demand)
                 return seq
 
-    def _next_of(self, tops: Sequence[tuple[list[_Place], Demand]]) -> tuple[list[_Place], Demand]:
-        """The first in line of the tier that is to be served next."""
-        tiers = {demand.tier for _, demand in tops}
+    def _choose_heap(self, heads: Sequence[tuple[list[_HeapEntry], Demand]]) -> tuple[list[_HeapEntry], Demand]:
+        """Return the heap with the best task in the tier that is served next."""
+        tiers = {demand.tier for _, demand in heads}
         tier = self._tx.fleet.shares.next(tiers) if len(tiers) > 1 else min(tiers)
-        return min((top for top in tops if top[1].tier == tier), key=lambda top: top[0][0])
+        return min((head for head in heads if head[1].tier == tier), key=lambda head: head[0][0])
 
     def _park(self, seq: int) -> bool:
-        """Set a task of a paused job aside; False where its job isn't paused."""
+        """Set a task aside if its job is paused, and return whether it was."""
         paused = self._tx.book.rules.pauses.jobs
         if not paused:
             return False
@@ -323,57 +333,61 @@ class ReadyTasks:
         self._tx.hosts.place_now(row, parked=True)
         return True
 
-    # ── reading on ────────────────────────────────────────────────────────────────────────────────────────────────
+    # Loading queues
 
-    def _ready_demands(self) -> Iterable[tuple[int, Demand]]:
-        if self._demands is None:
-            found = [(number, demand_of(key)) for number, key in self._tx.db.rows(READY_DEMANDS)]
-            self._demands = [(number, demand) for number, demand in found if not demand.parked]
-            wanted = [each for each in self._demands if any(self._may(a.turn, *each) for a in self._askers.values())]
-            batch = [{"demand": number, "most": self._wanted} for number, _ in wanted]
-            for (number, _), lanes in zip(wanted, self._tx.db.each(READY_LANES, batch), strict=True):
-                self._keep_lanes(number, lanes)
-        return self._demands
+    def _ready_requirements(self) -> Iterable[tuple[int, Demand]]:
+        if self._requirements is None:
+            ready = [(number, demand_of(key)) for number, key in self._tx.db.rows(READY_DEMANDS)]
+            self._requirements = [(number, demand) for number, demand in ready if not demand.parked]
+            claimable = [
+                item
+                for item in self._requirements
+                if any(self._is_eligible(claimant.poll, *item) for claimant in self._claimants.values())
+            ]
+            batch = [{"demand": number, "most": self._read_limit} for number, _ in claimable]
+            for (number, _), rows in zip(claimable, self._tx.db.each(READY_LANES, batch), strict=True):
+                self._build_heap(number, rows)
+        return self._requirements
 
-    def _heap(self, number: int) -> list[_Place]:
-        """The places in line of a demand."""
-        if number not in self._heaps:  # nobody could have it a moment ago
-            self._keep_lanes(number, self._tx.db.rows(READY_LANES, demand=number, most=self._wanted))
+    def _heap(self, number: int) -> list[_HeapEntry]:
+        """Return the heap of queue heads for a set of requirements."""
+        if number not in self._heaps:  # no claimant was eligible when the heaps were first loaded
+            self._build_heap(number, self._tx.db.rows(READY_LANES, demand=number, most=self._read_limit))
         return self._heaps[number]
 
-    def _keep_lanes(self, demand: int, found: Iterable[Sequence[Any]]) -> None:
+    def _build_heap(self, demand: int, rows: Iterable[Sequence[Any]]) -> None:
         heap = self._heaps[demand] = []
-        for lane, rank, seq, *host in found:
-            self._lanes[lane] = _Lane(lane, self._tx.hosts.keep(host), demand, [(rank, seq)])
-            heap.append((rank, seq, lane))  # in order, which makes it a heap
+        for queue_n, rank, seq, *host in rows:
+            self._queues[queue_n] = _QueueCursor(queue_n, self._tx.hosts.keep(host), demand, [(rank, seq)])
+            heap.append((rank, seq, queue_n))  # the rows are sorted, so the list is a valid heap
 
-    def _push_next(self, heap: list[_Place], line: _Lane) -> None:
-        """Put the lane's following task on the heap."""
-        if line.needs_more and self._ahead(line):
-            self._read_on([line, *self._also_needed(heap)])
-        if line.looked_at < len(line.read):
-            rank, seq = line.read[line.looked_at]
-            line.looked_at += 1
-            heapq.heappush(heap, (rank, seq, line.n))
+    def _push_next(self, heap: list[_HeapEntry], queue: _QueueCursor) -> None:
+        """Push a queue's next task onto the heap."""
+        if queue.needs_more and self._read_ahead_size(queue):
+            self._load_more([queue, *self._queues_to_prefetch(heap)])
+        if queue.consumed < len(queue.loaded):
+            rank, seq = queue.loaded[queue.consumed]
+            queue.consumed += 1
+            heapq.heappush(heap, (rank, seq, queue.n))
 
-    def _ahead(self, line: _Lane) -> int:
-        """How many more of a lane's tasks can be of use."""
-        if line.host.left < 1:
+    def _read_ahead_size(self, queue: _QueueCursor) -> int:
+        """Return the number of further tasks from a queue that could be used."""
+        if queue.host.left < 1:
             return 0
-        many = bool(self._tx.book.rules.pauses.jobs)  # may be set aside
-        return WINDOW if many else int(min(self._wanted, WINDOW, line.host.left))
+        may_park = bool(self._tx.book.rules.pauses.jobs)
+        return WINDOW if may_park else int(min(self._read_limit, WINDOW, queue.host.left))
 
-    def _also_needed(self, heap: list[_Place]) -> list[_Lane]:
-        """The lanes whose following tasks are asked for together with those of one, which was taken from the heap."""
+    def _queues_to_prefetch(self, heap: list[_HeapEntry]) -> list[_QueueCursor]:
+        """Return other queues that are worth loading in the same round trip."""
         if not self._tx.db.has_server or self._tx.book.rules.pauses.jobs:
             return []
-        lines = [self._lanes[lane] for _, _, lane in heapq.nsmallest(LANES_AT_ONCE, heap)]
-        return [line for line in lines if line.needs_more and self._ahead(line)]
+        queues = [self._queues[queue_n] for _, _, queue_n in heapq.nsmallest(LANES_AT_ONCE, heap)]
+        return [queue for queue in queues if queue.needs_more and self._read_ahead_size(queue)]
 
-    def _read_on(self, lines: Sequence[_Lane]) -> None:
-        """Read more of these lanes: each its share of what is wanted, or as many again as were looked at already."""
-        share = WINDOW if len(lines) == 1 else 2 * self._wanted // len(lines)
-        most = [line.looked_at + min(self._ahead(line), max(share, line.looked_at)) for line in lines]
-        batch = [{"lane": line.n, "most": far} for line, far in zip(lines, most, strict=True)]
-        for line, far, read in zip(lines, most, self._tx.db.each(READY_TASKS, batch), strict=True):
-            line.read, line.exhausted = read, len(read) < far
+    def _load_more(self, queues: Sequence[_QueueCursor]) -> None:
+        """Load more tasks for each queue: its share of the tasks wanted, or as many again as it has consumed."""
+        share = WINDOW if len(queues) == 1 else 2 * self._read_limit // len(queues)
+        limits = [queue.consumed + min(self._read_ahead_size(queue), max(share, queue.consumed)) for queue in queues]
+        batch = [{"lane": queue.n, "most": limit} for queue, limit in zip(queues, limits, strict=True)]
+        for queue, limit, loaded in zip(queues, limits, self._tx.db.each(READY_TASKS, batch), strict=True):
+            queue.loaded, queue.exhausted = loaded, len(loaded) < limit

@@ -1,9 +1,9 @@
-"""What becomes of results that were looked at: a refuted one isn't accepted, and its task runs elsewhere.
+"""The effects of spot checks on tasks and workers.
 
-One that waits for a second worker's isn't either, until that one has seen the same page: then it completes the task.
+A result that fails its check is rejected, and another worker retries the task. A result that is selected for refetching
+is held back, and completes the task once a second worker has seen the same page.
 
-Whether a result is right the door finds out (``rendezvous.api.dispatch.spot_checks``); the rules are
-``rendezvous.policy.spot_checks``.
+``rendezvous.api.dispatch.spot_checks`` performs the checks, and ``rendezvous.policy.spot_checks`` has the rules.
 """
 
 from __future__ import annotations
@@ -51,44 +51,43 @@ INSERT_REFUTATION: Final = Sql("""
     INSERT INTO refutations (worker, seq, fence, at, why) VALUES (:worker, :seq, :fence, :at, :why)
     ON CONFLICT DO NOTHING
 """)
-#: Nobody is compared with them any more.
 FORGET_FIRST: Final = Sql("DELETE FROM first_results WHERE seq = :seq")
 REFUTED: Final = Sql("SELECT count(*) FROM refutations WHERE worker = :worker AND at > :since")
 
 
 @attrs.frozen
 class First:
-    """A result that waited, and whose it is."""
+    """A result that was held back for confirmation, and the worker that produced it."""
 
     worker: WorkerRow
     item: DoneItem
 
 
 def note_right(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem) -> First | None:
-    """A result was looked at, and is what its page says; who fetched the page before is judged by it.
+    """Record a passed spot check, and update the streaks of the workers that fetched the page earlier.
 
     Returns:
-        What completes the task, where somebody else saw the same page before.
+        The earlier result that this one confirms and that should complete the task, if any.
     """
-    first, right = None, [worker.n]
-    for fence, number, result, found_right in tx.db.rows(FIRSTS, seq=row.seq) if item.agreed else ():
+    first, passed = None, [worker.n]
+    for fence, number, result, streak in tx.db.rows(FIRSTS, seq=row.seq) if item.agreed else ():
         if fence in item.alone:
-            _set_right(tx, number, right_after_alone(found_right))
+            _set_streak(tx, number, right_after_alone(streak))
         elif fence in item.agreed:
-            right.append(number)
-            if first is None and not is_suspect(found_right):
-                first = _first(tx, row, number, result)
-    tx.db.write(ONE_MORE_RIGHT, [{"n": number} for number in right])
+            passed.append(number)
+            if first is None and not is_suspect(streak):
+                first = _load_held_result(tx, row, number, result)
+    tx.db.write(ONE_MORE_RIGHT, [{"n": number} for number in passed])
     tx.db.write(FORGET_FIRST, [{"seq": row.seq}])
     return first
 
 
-def _set_right(tx: Transaction, worker: int, found_right: int) -> None:
-    tx.db.write(SET_RIGHT, [{"n": worker, "right": found_right}])
+def _set_streak(tx: Transaction, worker: int, streak: int) -> None:
+    tx.db.write(SET_RIGHT, [{"n": worker, "right": streak}])
 
 
-def _first(tx: Transaction, row: TaskRow, worker: int, result: str | None) -> First | None:
-    """A result that waited; None where nobody can be paid for it any more."""
+def _load_held_result(tx: Transaction, row: TaskRow, worker: int, result: str | None) -> First | None:
+    """Decode a held result. Return None if it can no longer be paid."""
     item = None if result is None else msgspec.json.decode(result, type=DoneItem)
     if item is None or (item.signed is not None and item.signed.generation != row.funding_generation):
         return None
@@ -96,13 +95,13 @@ def _first(tx: Transaction, row: TaskRow, worker: int, result: str | None) -> Fi
 
 
 def credit(tx: Transaction, row: TaskRow, worker: WorkerRow) -> None:
-    """Give a task that is about to be completed to the worker whose result it is."""
+    """Reassign a task that is about to complete to the worker that produced its result."""
     row.worker, row.address, row.instance = worker.n, worker.ref.address, worker.ref.instance
     tx.db.write(CREDIT, [{"worker": worker.n, "seq": row.seq}])
 
 
 def keep_first(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem) -> Status:
-    """Have another worker fetch a page, too, before a result of it counts; this one's attempt is no failure."""
+    """Hold a result back and requeue the task for another worker to confirm. The attempt is not counted."""
     first = {
         "seq": row.seq,
         "fence": row.fence,
@@ -114,54 +113,56 @@ def keep_first(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem)
     tx.db.write(INSERT_FIRST, [first])
     row.passed_until = tx.now + PASSED_OVER_S
     tx.hosts.place(row, passed_over=row.demand.passed_over | {worker.n})
-    give_back(tx, row, Actor.LEDGER, detail="another worker fetches the page, too, before a result counts")
+    give_back(tx, row, Actor.LEDGER, detail="waiting for another worker to confirm the result")
     return row.status
 
 
 def refute(tx: Transaction, worker: WorkerRow, row: TaskRow, why: str, *, may_be_misread: bool = False) -> Refusal:
-    """Take a task from the worker whose result isn't what its page says.
+    """Reject a result that does not match its stored page.
 
-    The attempt counts, so that a page on which nobody can be right ends as a dead letter. The worker is looked at like
-    a newcomer from now on, and holds less at once; after several such results it gets nothing any more.
+    The attempt is counted, so that a page on which every worker fails becomes a dead letter. The worker's streak is
+    reset and its claim budget is halved. After several failed checks it is banned.
 
-    One that may read pages by another version is looked at more often, and nothing else is held against it.
+    If a different parser version could explain the mismatch, the worker is only checked more often.
     """
-    refusal = Refusal(RefusalCode.RESULT_REFUTED, f"the result isn't what its page says: {why}")
-    if row.status is Status.ACTIVE:  # it wasn't called off
-        _try_elsewhere(tx, worker, row, why)
-    ((found_right,),) = tx.db.rows(FOUND_RIGHT, n=worker.n)
-    _set_right(tx, worker.n, right_after_refuted(found_right, may_be_misread=may_be_misread))
+    refusal = Refusal(RefusalCode.RESULT_REFUTED, f"the result does not match its stored page: {why}")
+    if row.status is Status.ACTIVE:  # not cancelled in the meantime
+        _retry_elsewhere(tx, worker, row, why)
+    ((streak,),) = tx.db.rows(FOUND_RIGHT, n=worker.n)
+    _set_streak(tx, worker.n, right_after_refuted(streak, may_be_misread=may_be_misread))
     if may_be_misread:
         return refusal
-    refuted = {"worker": worker.n, "seq": row.seq, "fence": row.fence, "at": tx.now, "why": why}
-    tx.db.write(INSERT_REFUTATION, [refuted])
+    failed_check = {"worker": worker.n, "seq": row.seq, "fence": row.fence, "at": tx.now, "why": why}
+    tx.db.write(INSERT_REFUTATION, [failed_check])
     note_lost(tx, worker.n)
-    ((times,),) = tx.db.rows(REFUTED, worker=worker.n, since=tx.now - WINDOW_S)
-    if is_barred(times):
-        _bar(tx, worker, f"{times} of its results weren't what their pages say; the last one: {why}")
+    ((failures,),) = tx.db.rows(REFUTED, worker=worker.n, since=tx.now - WINDOW_S)
+    if is_barred(failures):
+        _ban(tx, worker, f"{failures} of its results failed spot checks; most recently: {why}")
     return refusal
 
 
-def _try_elsewhere(tx: Transaction, worker: WorkerRow, row: TaskRow, why: str) -> None:
-    """Count the attempt as failed, and have another worker run the task while it has one left."""
+def _retry_elsewhere(tx: Transaction, worker: WorkerRow, row: TaskRow, reason: str) -> None:
+    """Count a failed attempt, and requeue the task for another worker if attempts remain."""
     row.attempts += 1
     row.lease_until = None
-    row.reason, row.detail = Reason.REFUTED.value, why
+    row.reason, row.detail = Reason.REFUTED.value, reason
     if row.attempts >= row.max_attempts:
-        tx.move(row, Move.FAIL, Status.FAILED, Actor.LEDGER, reason=row.reason, detail=why)
+        tx.move(row, Move.FAIL, Status.FAILED, Actor.LEDGER, reason=row.reason, detail=reason)
     else:
         row.passed_until = tx.now + PASSED_OVER_S
         tx.hosts.place(row, passed_over=row.demand.passed_over | {worker.n})
-        tx.move(row, Move.RELEASE, Status.PENDING, Actor.LEDGER, reason=row.reason, detail=why)
+        tx.move(row, Move.RELEASE, Status.PENDING, Actor.LEDGER, reason=row.reason, detail=reason)
 
 
-def _bar(tx: Transaction, worker: WorkerRow, why: str) -> None:
-    """Put a worker in quarantine on every host."""
+def _ban(tx: Transaction, worker: WorkerRow, reason: str) -> None:
+    """Quarantine a worker on all hosts."""
     everywhere = tx.hosts.named(EVERYWHERE).n
     record = tx.book.records(worker.n).get(everywhere, CLEAN)
     if record.is_quarantined(tx.now):
         return
-    tx.book.keep_record(worker.n, everywhere, quarantined(record, for_s=BARRED_S, by=None, why=why, now=tx.now))
-    note(tx, who=POLICY, done="quarantined", subject=f"{worker.ref.address}:{worker.ref.instance} everywhere", why=why)
+    tx.book.keep_record(worker.n, everywhere, quarantined(record, for_s=BARRED_S, by=None, why=reason, now=tx.now))
+    note(
+        tx, who=POLICY, done="quarantined", subject=f"{worker.ref.address}:{worker.ref.instance} everywhere", why=reason
+    )
     for row in tx.held(worker.n):
-        give_back(tx, row, Actor.LEDGER, detail=f"its worker is in quarantine: {why}")
+        give_back(tx, row, Actor.LEDGER, detail=f"its worker is quarantined: {reason}")

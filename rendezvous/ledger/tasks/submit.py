@@ -1,7 +1,7 @@
-"""New tasks: all submissions of a group at once. Submit → SubmitResult or Refusal.
+"""Task submission, with dedupe keys and idempotency.
 
-A dedupe key belongs to one task at a time: until that task ends, and for ``dedupe_ttl_s`` after it completed. A failed
-or cancelled task frees its key. An ``Idempotency-Key`` answers a repeated submission with the stored answer.
+A dedupe key belongs to one task at a time, until ``dedupe_ttl_s`` after that task completes. A failed or cancelled task
+frees its key immediately. A submission that repeats an ``Idempotency-Key`` gets the stored response.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ INSERT_JOB: Final = Sql("""
     INSERT INTO jobs (n, id, owner, name, created_at, settle, acceptance)
     VALUES (:n, :id, :owner, :name, :created_at, :settle, :acceptance)
 """)
-#: Kept number: of jobs some of whose results are looked at before they count.
+#: The counter of jobs that use spot checks.
 SPOT_CHECKED: Final = "spot_checked"
-#: The numbers of its tasks are kept here from then on (``crawl``).
+#: The frontier maintains these counts from then on.
 INSERT_CRAWL: Final = Sql("""
     INSERT INTO crawls (job, rules, reached, charged, pages, left_out, asked_to)
     VALUES (:job, :rules, '[]', :charged, :pages, '{}', :asked_to)
@@ -49,7 +49,7 @@ STORED_ANSWER: Final = Sql("SELECT body_digest, answer FROM idempotency WHERE ow
 STORE_ANSWER: Final = Sql("""
     INSERT INTO idempotency (owner, key, body_digest, answer, at) VALUES (:owner, :key, :body_digest, :answer, :at)
 """)
-#: Who has these keys. Whether a key still holds is its task's status and time to say.
+#: The task that last took each key. Its status and finish time determine whether it still holds the key.
 HOLDERS: Final = Sql("""
     SELECT digest, dedupes.seq, tasks.id, status, finished_at, dedupe_ttl_s
     FROM json_each(:digests) AS j JOIN dedupes ON dedupes.digest = j.value
@@ -67,9 +67,9 @@ INSERT_TASKS: Final = Sql("""
 INSERT_BODIES: Final = Sql("""
     INSERT INTO task_bodies (seq, body, dedupe, dedupe_ttl_s) VALUES (:seq, :body, :dedupe, :dedupe_ttl_s)
 """)
-#: What a new task's row has of a ``TaskRow``: all parameters but the last one.
+#: Reads all parameters of ``INSERT_TASKS`` except the rank from a ``TaskRow``.
 _first_columns: Final = attrgetter(*INSERT_TASKS.names[:-1])
-#: Rows to write, in the order of their statement's parameters.
+#: Pending rows per statement, with values in parameter order.
 _Rows = defaultdict[Sql, list[tuple[Any, ...]]]
 
 
@@ -83,8 +83,8 @@ class Job:
     settle: str | None
 
 
-class _New(msgspec.Struct, gc=False):
-    """One task on its way in."""
+class _NewTask(msgspec.Struct, gc=False):
+    """A task that is being inserted. ``op`` is the index of its submission."""
 
     op: int
     task: PreparedTask
@@ -94,15 +94,15 @@ class _New(msgspec.Struct, gc=False):
 
 
 def jobs_by_id(tx: Transaction, ids: Iterable[JobId]) -> dict[JobId, Job]:
-    """Those of these jobs that exist."""
+    """Load jobs by ID, omitting those that do not exist."""
     return {columns[1]: Job(*columns) for columns in tx.db.rows(JOBS, ids=list(dict.fromkeys(ids)))}
 
 
-# ── dedupe keys ───────────────────────────────────────────────────────────────────────────────────────────────────
+# Dedupe keys
 
 
 def dedupe_digest(owner: str, key: str) -> str:
-    """What stands for (owner, key) in the ledger: 128 bits, which nobody finds a second key for."""
+    """Return the stored form of an owner's dedupe key. At 128 bits, finding a second preimage is infeasible."""
     digest = hashlib.blake2b(f"{owner}\0{key}".encode(), digest_size=16).digest()
     return urlsafe_b64encode(digest)[:22].decode()
 
@@ -112,22 +112,22 @@ def _digest_of(owner: str, task: PreparedTask) -> str:
 
 
 def holders_of(tx: Transaction, digests: Iterable[str]) -> dict[str, tuple[int, TaskId]]:
-    """Which of these keys are taken, and by which tasks; a key that its task left free isn't."""
-    return _ask_holders(tx, digests)()
+    """Return the number and ID of the task that currently holds each key. Free keys are omitted."""
+    return _query_holders(tx, digests)()
 
 
-def _ask_holders(tx: Transaction, digests: Iterable[str]) -> Callable[[], dict[str, tuple[int, TaskId]]]:
-    """The same, in one exchange with what is asked next."""
-    wanted = list(dict.fromkeys(digests))
-    if not wanted:
+def _query_holders(tx: Transaction, digests: Iterable[str]) -> Callable[[], dict[str, tuple[int, TaskId]]]:
+    """Start the ``holders_of`` query, so that it shares a round trip with the next statement."""
+    unique = list(dict.fromkeys(digests))
+    if not unique:
         return dict
-    found = tx.db.ask(HOLDERS, digests=wanted)
+    fetch_rows = tx.db.ask(HOLDERS, digests=unique)
 
     def holders() -> dict[str, tuple[int, TaskId]]:
         held: dict[str, tuple[int, TaskId]] = {}
-        for digest, seq, task, status, finished_at, ttl_s in found():
-            outlived = status == Status.COMPLETED and (finished_at or 0.0) + (ttl_s or 0.0) <= tx.now
-            if status not in (None, Status.FAILED, Status.CANCELLED) and not outlived:
+        for digest, seq, task, status, finished_at, ttl_s in fetch_rows():
+            has_expired = status == Status.COMPLETED and (finished_at or 0.0) + (ttl_s or 0.0) <= tx.now
+            if status not in (None, Status.FAILED, Status.CANCELLED) and not has_expired:
                 held[digest] = (seq, task)
         return held
 
@@ -135,126 +135,128 @@ def _ask_holders(tx: Transaction, digests: Iterable[str]) -> Callable[[], dict[s
 
 
 def take_key(tx: Transaction, digest: str, seq: int) -> None:
-    """Give a key that nobody has to a task."""
+    """Assign a free dedupe key to a task."""
     tx.db.write(TAKE_KEYS, [{"digest": digest, "seq": seq}])
 
 
-# ── submissions ───────────────────────────────────────────────────────────────────────────────────────────────────
+# Submissions
 
 
 def submit(tx: Transaction, ops: Sequence[Submit]) -> list[SubmitResult | Refusal]:
-    """Take the submissions of one group."""
-    repeated: dict[int, int] = {}  # within the group
-    first_of: dict[tuple[str, str], int] = {}
+    """Process a batch of submissions, and return the result of each."""
+    repeated: dict[int, int] = {}  # idempotency keys that repeat within this batch
+    first_by_key: dict[tuple[str, str], int] = {}
     for index, op in enumerate(ops):
         if op.idempotency_key is not None:
-            first = first_of.setdefault((op.owner, op.idempotency_key), index)
+            first = first_by_key.setdefault((op.owner, op.idempotency_key), index)
             if first != index:
                 repeated[index] = first
-    answers = stored_answers(tx, {index: ops[index] for index in first_of.values()})
-    fresh = [index for index in range(len(ops)) if index not in answers and index not in repeated]
-    free = {index: ops[index] for index in fresh if not _pays(ops[index])}
-    if free:
-        answers |= _insert(tx, free)
+    responses = stored_answers(tx, {index: ops[index] for index in first_by_key.values()})
+    fresh = [index for index in range(len(ops)) if index not in responses and index not in repeated]
+    unpaid = {index: ops[index] for index in fresh if not _is_paid(ops[index])}
+    if unpaid:
+        responses |= _insert(tx, unpaid)
     for index in fresh:
-        if _pays(ops[index]):  # alone: whether there is room hangs on what was charged just before
-            refusal = _refusal_to_pay(tx, ops[index])
-            answers |= _insert(tx, {index: ops[index]}) if refusal is None else {index: refusal}
+        if _is_paid(ops[index]):  # one at a time, because the available funds depend on earlier charges
+            refusal = _check_funds(tx, ops[index])
+            responses |= _insert(tx, {index: ops[index]}) if refusal is None else {index: refusal}
     for index, first in repeated.items():
-        answers[index] = answers[first] if ops[first].body_digest == ops[index].body_digest else _mismatch()
-    return [answers[index] for index in range(len(ops))]
+        responses[index] = (
+            responses[first] if ops[first].body_digest == ops[index].body_digest else _idempotency_mismatch()
+        )
+    return [responses[index] for index in range(len(ops))]
 
 
-def _pays(op: Submit) -> bool:
+def _is_paid(op: Submit) -> bool:
     return op.budget_wei is not None or any(task.reward_wei for task in op.tasks)
 
 
-def _refusal_to_pay(tx: Transaction, op: Submit) -> Refusal | None:
-    """Refuse a submission whose new tasks cost more than there is, before anything of it is written."""
+def _check_funds(tx: Transaction, op: Submit) -> Refusal | None:
+    """Reject a submission whose new tasks cost more than the available funds, before anything is written."""
     rewards = {_digest_of(op.owner, task): task.reward_wei for task in reversed(op.tasks)}
     held = holders_of(tx, rewards)
     job = jobs_by_id(tx, [op.job]).get(op.job)
     if job is not None and job.owner != op.owner:
-        return None  # refused below, as not being there
+        return None  # rejected later as not found
     total_wei = sum(reward for digest, reward in rewards.items() if digest not in held)
     return tx.money.check(op.job, total_wei, op)
 
 
-def _mismatch() -> Refusal:
+def _idempotency_mismatch() -> Refusal:
     return Refusal(
         RefusalCode.IDEMPOTENCY_MISMATCH,
-        "this Idempotency-Key was used for another request: repeat that one unchanged, or take a new key",
+        "this Idempotency-Key was used for a different request; resend that request unchanged, or use a new key",
     )
 
 
 def stored_answers(tx: Transaction, ops: Mapping[int, Submit]) -> dict[int, SubmitResult | Refusal]:
-    """The answers that were given to these submissions before."""
-    answers: dict[int, SubmitResult | Refusal] = {}
+    """Return the stored responses for submissions whose idempotency keys were used before."""
+    responses: dict[int, SubmitResult | Refusal] = {}
     batch = [{"owner": op.owner, "key": op.idempotency_key} for op in ops.values()]
-    for (index, op), found in zip(ops.items(), tx.db.each(STORED_ANSWER, batch), strict=True):
-        for digest, answer in found:
+    for (index, op), rows in zip(ops.items(), tx.db.each(STORED_ANSWER, batch), strict=True):
+        for digest, response in rows:
             if bytes(digest) != op.body_digest:
-                answers[index] = _mismatch()
+                responses[index] = _idempotency_mismatch()
                 continue
-            stored = orjson.loads(answer)
+            stored = orjson.loads(response)
             tasks = tuple((task, created) for task, created in stored["tasks"])
-            answers[index] = SubmitResult(job=stored["job"], tasks=tasks)
-    return answers
+            responses[index] = SubmitResult(job=stored["job"], tasks=tasks)
+    return responses
 
 
 def _insert(tx: Transaction, ops: Mapping[int, Submit]) -> dict[int, SubmitResult | Refusal]:
-    answers: dict[int, SubmitResult | Refusal] = {}
+    responses: dict[int, SubmitResult | Refusal] = {}
     digests = {index: [_digest_of(op.owner, task) for task in op.tasks] for index, op in ops.items()}
-    asked = _ask_holders(tx, (digest for of_op in digests.values() for digest in of_op))
-    keep_hosts = tx.hosts.ask(task.host for op in ops.values() for task in op.tasks)
+    fetch_holders = _query_holders(tx, (digest for op_digests in digests.values() for digest in op_digests))
+    cache_hosts = tx.hosts.ask(task.host for op in ops.values() for task in op.tasks)
     rows: _Rows = defaultdict(list)
-    jobs = _jobs(tx, ops, answers, rows)
-    keep_hosts()
-    new = [
-        _New(index, task, job, digest, tx.next("task"))
+    jobs = _resolve_jobs(tx, ops, responses, rows)
+    cache_hosts()
+    new_tasks = [
+        _NewTask(index, task, job, digest, tx.next("task"))
         for index, job in jobs.items()
         for task, digest in zip(ops[index].tasks, digests[index], strict=True)
     ]
-    holders = _take_keys(new, asked(), rows)
-    tx.db.write_together(rows)  # while a server does that, the rest is made
+    holders = _take_keys(new_tasks, fetch_holders(), rows)
+    tx.db.write_together(rows)  # a database server executes these while the remaining rows are built
     rows.clear()
-    _create(tx, [item for item in new if item.seq not in holders], rows)
+    _create_tasks(tx, [item for item in new_tasks if item.seq not in holders], rows)
     results: dict[int, list[tuple[TaskId, bool]]] = {index: [] for index in jobs}
-    for item in new:
+    for item in new_tasks:
         holder = holders.get(item.seq)
         results[item.op].append((item.task.id, True) if holder is None else (holder, False))
     for index, job in jobs.items():
         op = ops[index]
-        answers[index] = SubmitResult(job=job.id, tasks=tuple(results[index]))
+        responses[index] = SubmitResult(job=job.id, tasks=tuple(results[index]))
         if op.idempotency_key is not None:
-            answer = orjson.dumps({"job": job.id, "tasks": results[index]}).decode()
-            rows[STORE_ANSWER].append((op.owner, op.idempotency_key, op.body_digest, answer, tx.now))
+            response = orjson.dumps({"job": job.id, "tasks": results[index]}).decode()
+            rows[STORE_ANSWER].append((op.owner, op.idempotency_key, op.body_digest, response, tx.now))
     tx.db.write_together(rows)
-    return answers
+    return responses
 
 
-def _jobs(
-    tx: Transaction, ops: Mapping[int, Submit], answers: dict[int, SubmitResult | Refusal], rows: _Rows
+def _resolve_jobs(
+    tx: Transaction, ops: Mapping[int, Submit], responses: dict[int, SubmitResult | Refusal], rows: _Rows
 ) -> dict[int, Job]:
-    """Each submission's job: found, or made. A submission to a job that isn't its owner's is refused."""
-    known = jobs_by_id(tx, (op.job for op in ops.values()))
+    """Find or create each submission's job. Reject submissions to another owner's job."""
+    existing = jobs_by_id(tx, (op.job for op in ops.values()))
     jobs: dict[int, Job] = {}
     for index, op in ops.items():
-        job = known.get(op.job)
+        job = existing.get(op.job)
         if (job is None and op.job_named) or (job is not None and job.owner != op.owner):
-            answers[index] = Refusal(RefusalCode.NOT_FOUND, f"there is no job {op.job}")
+            responses[index] = Refusal(RefusalCode.NOT_FOUND, f"job {op.job} not found")
             continue
         if job is None:
             settle = op.settle.value if op.settle is Settle.CHANNEL else None
-            job = known[op.job] = Job(tx.next("job"), op.job, op.owner, settle)
+            job = existing[op.job] = Job(tx.next("job"), op.job, op.owner, settle)
             acceptance = None if op.acceptance in (None, "trust") else op.acceptance
             rows[INSERT_JOB].append((job.n, job.id, job.owner, op.name, tx.now, settle, acceptance))
             if acceptance is not None:
                 tx.next(SPOT_CHECKED)
             if op.crawl is not None:
                 rules = msgspec.json.encode(op.crawl).decode()
-                asked_to = None if op.crawl.since in (None, LAST) else 0
-                rows[INSERT_CRAWL].append((job.n, rules, int(op.charged), len(op.tasks), asked_to))
+                revisit_cursor = None if op.crawl.since in (None, LAST) else 0
+                rows[INSERT_CRAWL].append((job.n, rules, int(op.charged), len(op.tasks), revisit_cursor))
             if op.on_drop is not None:
                 rows[INSERT_FIELDS].append((job.n, "", b"", op.on_drop))
         if op.request is not None:
@@ -263,30 +265,32 @@ def _jobs(
     return jobs
 
 
-def _take_keys(new: Sequence[_New], holders: Mapping[str, tuple[int, TaskId]], rows: _Rows) -> dict[int, TaskId]:
-    """Take the dedupe keys of new tasks that nobody holds.
+def _take_keys(
+    new_tasks: Sequence[_NewTask], holders: Mapping[str, tuple[int, TaskId]], rows: _Rows
+) -> dict[int, TaskId]:
+    """Assign the free dedupe keys to new tasks.
 
     Returns:
-        For each task (its seq) that doesn't get its key, the id of the one that has it.
+        A mapping from each duplicate task's number to the ID of the task that holds its key.
     """
-    first: dict[str, _New] = {}
-    for item in new:
+    first: dict[str, _NewTask] = {}
+    for item in new_tasks:
         first.setdefault(item.digest, item)
     held = {digest: task for digest, (_, task) in holders.items()}
     rows[TAKE_KEYS] = [(digest, item.seq) for digest, item in first.items() if digest not in held]
     return {
         item.seq: held.get(item.digest) or first[item.digest].task.id
-        for item in new
+        for item in new_tasks
         if item.digest in held or first[item.digest] is not item
     }
 
 
-def _create(tx: Transaction, new: Sequence[_New], rows: _Rows) -> None:
-    """Create the tasks that got their keys, with the first event of each."""
-    if not new:
+def _create_tasks(tx: Transaction, new_tasks: Sequence[_NewTask], rows: _Rows) -> None:
+    """Insert the tasks, each with its first event."""
+    if not new_tasks:
         return
-    hosts = tx.hosts.numbers(item.task.host for item in new)
-    key_of = functools.cache(_key_of)  # most tasks of a submission share theirs, and making one costs 5 µs
+    hosts = tx.hosts.numbers(item.task.host for item in new_tasks)
+    key_of = functools.cache(_requirements_key)  # building a key costs 5 µs, and most tasks in a submission share one
     keys = [
         key_of(
             item.task.tier,
@@ -294,10 +298,10 @@ def _create(tx: Transaction, new: Sequence[_New], rows: _Rows) -> None:
             msgspec.json.encode(item.task.requires),
             None if item.task.requires.session is None else item.job.owner,
         )
-        for item in new
+        for item in new_tasks
     ]
-    lanes = tx.hosts.lanes((key, hosts[item.task.host]) for key, item in zip(keys, new, strict=True))
-    for item, key in zip(new, keys, strict=True):
+    queues = tx.hosts.lanes((key, hosts[item.task.host]) for key, item in zip(keys, new_tasks, strict=True))
+    for item, key in zip(new_tasks, keys, strict=True):
         task, job = item.task, item.job
         host = hosts[task.host]
         row = TaskRow(
@@ -311,7 +315,7 @@ def _create(tx: Transaction, new: Sequence[_New], rows: _Rows) -> None:
             created_at=tx.now,
             expires_at=tx.now + task.expires_in_s,
             status=Status.WAITING if task.not_before_s > 0 else Status.PENDING,
-            lane=lanes[key, host],
+            lane=queues[key, host],
             wake_at=tx.now + task.not_before_s if task.not_before_s > 0 else None,
             job_id=job.id,
             owner=job.owner,
@@ -325,6 +329,6 @@ def _create(tx: Transaction, new: Sequence[_New], rows: _Rows) -> None:
         rows[INSERT_BODIES].append((row.seq, encode_body(task), item.digest, task.dedupe_ttl_s))
 
 
-def _key_of(tier: str, kind: str, requires: bytes, owner: str | None) -> str:
-    asked = msgspec.json.decode(requires, type=Requires)
-    return demand_key(Demand(tier=tier, kind=kind, requires=asked, owner=owner))
+def _requirements_key(tier: str, kind: str, requires: bytes, owner: str | None) -> str:
+    decoded = msgspec.json.decode(requires, type=Requires)
+    return demand_key(Demand(tier=tier, kind=kind, requires=decoded, owner=owner))

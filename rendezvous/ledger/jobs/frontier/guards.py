@@ -17,7 +17,7 @@ import msgspec
 from rendezvous.ledger.jobs.frontier.quotas import Quota, kind_of, shorten
 from swarm.urls.scope import extension_of, is_variant, pattern_of, strip_visitor_parameters
 
-#: So many unproductive pages in a row count as a loop even if they don't resemble each other.
+#: This many consecutive unproductive pages count as a loop even if they do not resemble each other.
 MAX_TRAIL: Final = 8
 _EXPORTS: Final = frozenset({"json", "jsonl", "csv", "tsv", "ics", "bib", "patch", "diff"})
 _EXPORT_FORMAT: Final = re.compile(r"[?&](?:format|export|output)=(\w+)")
@@ -30,13 +30,13 @@ _MAX_DAY: Final = 31
 
 
 class Trail(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """How a crawl reached a link. Stored as JSON."""
+    """The path by which a crawl reached a link. Stored as JSON."""
 
     depth: int = 0
-    #: How the linking page marked it.
+    #: Hints from the markup of the linking page.
     is_nofollow: bool = False
     is_action: bool = False
-    #: It was derived from another page by adding query parameters.
+    #: The URL is the linking page's URL with additional query parameters.
     is_view: bool = False
     #: Hashes of the URL patterns and templates of the pages since the last productive one.
     patterns: tuple[str, ...] = ()
@@ -50,7 +50,7 @@ class Trail(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def trap_quotas(self) -> tuple[str, ...]:
-        """The quotas that a new row on this page, or behind it, renews."""
+        """The quotas that are renewed if this page, or a page that it leads to, has a new row."""
         keys = (*self.sponsors, *(key for key in self.quotas if kind_of(key).value.guard == "traps"))
         return tuple(dict.fromkeys(keys))
 
@@ -132,7 +132,10 @@ def leads_to_view(page: str, link: str, *, from_view: bool) -> bool:
 
 
 def view_quota(page: str, link: str, known_parameters: set[str]) -> str | None:
-    """Return the quota of a link that recombines known values. It is per parameter: sorting can't cut paging."""
+    """Return the quota of a link that recombines known values.
+
+    Quotas are per parameter, so that sort links cannot use up the quota for pagination.
+    """
     changed = changed_parameters(page, link)
     values = split_values(changed)
     is_subset = not changed and "&" in link and _is_same_path(page, link)
@@ -164,7 +167,7 @@ def drop_identifiers(originals: Iterable[str]) -> set[str]:
     return {
         url
         for group in groups.values()
-        if len({strip_visitor_parameters(each, keep_session=True) for each in group}) == 1
+        if len({strip_visitor_parameters(variant, keep_session=True) for variant in group}) == 1
         for url in group
     }
 

@@ -32,9 +32,9 @@ from swarm.wire import CrawlGuard, CrawlRules
 #: stored result instead.
 SINCE: Final = "since"
 MODIFIED: Final = "modified"
-#: robots.txt names an index, which names sitemaps.
+#: For example, robots.txt lists a sitemap index, which lists sitemaps.
 MAX_NESTED_SITEMAPS: Final = 3
-#: Stored links that are read at a time.
+#: The number of stored links to read at a time.
 BATCH_SIZE: Final = 500
 
 _CRAWL: Final = Sql("""
@@ -52,7 +52,7 @@ _PUT_TRAIL: Final = Sql("""
 _HELD: Final = Sql("""
     SELECT crawl_names.digest, url, reason, trail FROM crawl_names
     JOIN crawl_trails ON crawl_trails.digest = crawl_names.digest
-    WHERE job = :job AND quota = :quota ORDER BY crawl_names.digest LIMIT :most
+    WHERE job = :job AND quota = :quota ORDER BY crawl_names.digest LIMIT :limit
 """)
 
 
@@ -79,13 +79,13 @@ def load_rules(rules: str, reached: str) -> tuple[CrawlRules, Scope]:
 
 
 def open_frontier(tx: Transaction, task: TaskRow) -> Frontier | None:
-    """Load the frontier of a task's job; None if the job isn't a crawl."""
-    found = tx.db.rows(_CRAWL, job=task.job, seq=task.seq)
-    return Frontier(tx, task, found[0]) if found else None
+    """Load the frontier of a task's job, or return None if the job is not a crawl."""
+    rows = tx.db.rows(_CRAWL, job=task.job, seq=task.seq)
+    return Frontier(tx, task, rows[0]) if rows else None
 
 
 class Frontier:
-    """A crawl, seen from one of its tasks. New tasks copy that task's settings. Call ``save`` at the end."""
+    """A crawl's frontier, opened for one task whose settings new tasks inherit. Call ``save`` when done."""
 
     def __init__(self, tx: Transaction, task: TaskRow, columns: Sequence[Any]) -> None:
         self._rules, self._reached, self._charged, self._pages, skips, body, trail = columns
@@ -127,7 +127,7 @@ class Frontier:
         self._write(PUT_NAME, [(digest, job, seq, url, problems[url], None) for digest, url in new.items()])
 
     def admit(self, links: Sequence[Link]) -> int:
-        """Queue each link or record why not; return the number queued."""
+        """Queue each link or record why it was skipped, and return the number queued."""
         checked = [self._check_rules(link) for link in links]
         self.quotas.load(key for link, reason in checked if reason is None for key in link.trail.quotas)
         queue: list[Link] = []
@@ -164,7 +164,7 @@ class Frontier:
         """Reconsider links that wait for a quota or for another URL; return their number."""
         held = [
             Link(url=url, digest=digest, skipped=reason, trail=msgspec.json.decode(trail, type=Trail))
-            for digest, url, reason, trail in self.tx.db.rows(_HELD, job=self.task.job, quota=holder, most=limit)
+            for digest, url, reason, trail in self.tx.db.rows(_HELD, job=self.task.job, quota=holder, limit=limit)
         ]
         self.admit(held)
         return len(held)

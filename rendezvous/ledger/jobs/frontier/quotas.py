@@ -1,8 +1,8 @@
 """Request quotas for suspicious URL patterns.
 
 A suspicious link is queued while its quota lasts, and held afterwards. A *hit* is evidence that the pattern is useful:
-it renews the quota and releases held links. A pattern is therefore cut only after a whole quota of its pages was
-fetched without a hit.
+it renews the quota and releases the held links. A pattern is therefore abandoned only after a whole quota of its pages
+was fetched without a hit.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ class Terms(NamedTuple):
     guard: CrawlGuard
     reason: Skip
     requests: int
-    #: Each hit enlarges the quota by this much. Infinity clears the pattern for good.
+    #: Each hit enlarges the quota by this much. Infinity removes the limit permanently.
     growth: float
-    #: Whether queueing a link uses the quota. Otherwise only a useless response does.
+    #: If true, queueing a link uses the quota. Otherwise only a useless response does.
     is_prepaid: bool = True
 
 
@@ -86,7 +86,7 @@ class QuotaStore:
         self._changed: set[str] = set()
 
     def load(self, keys: Iterable[str]) -> None:
-        """Read quotas in one query. The other methods need theirs loaded."""
+        """Load quotas in one query. A quota must be loaded before it is passed to the other methods."""
         if missing := list(set(keys) - self._usage.keys()):
             self._usage |= dict.fromkeys(missing, (0, 0))
             self._usage |= {

@@ -1,4 +1,4 @@
-"""Evaluation of a fetched page: whether it is a duplicate, whether it was productive, and which links are suspicious.
+"""Processing of a fetched page: duplicate detection, productivity scoring and link classification.
 
 A page may be reported several times: in batches, or again after a lost lease. Content therefore counts as new unless
 *another* task had it first.
@@ -40,11 +40,11 @@ class Visit:
         self._modified = dict(zip(report.links, report.modified, strict=False))
         try:
             self._final_url = folded(report.names[0] if report.names else self._url)
-        except MalformedInput:  # workers aren't trusted
+        except MalformedInput:  # worker input is untrusted
             self._final_url = self._url
 
     def process(self) -> TaskId | None:
-        """Record the page and admit its links. The result is that of ``Follow``."""
+        """Record the page and admit its links. See ``Follow`` for the return value."""
         frontier, report = self._frontier, self._report
         if self._final_url != folded(self._url) and not frontier.spec.get("is_sitemap"):
             if self._depth == 0:
@@ -154,12 +154,12 @@ class Visit:
         frontier = self._frontier
         digests = {url: self._duplicates.digest(strip_visitor_parameters(url)) for url in originals}
         seen = [entry for entry in self._duplicates.look_up(set(digests.values())) if not entry.skipped]
-        ended = {
+        finished = {
             task.seq
             for task in frontier.tx.tasks([entry.seq for entry in seen if entry.is_task])
             if task.status in TERMINAL
         }
-        settled = {entry.digest for entry in seen if not entry.is_task or entry.seq in ended}
+        settled = {entry.digest for entry in seen if not entry.is_task or entry.seq in finished}
         return {url: digest for url, digest in digests.items() if digest not in settled}
 
     def _loop_quotas(self, template: str, links: Sequence[str], *, is_repetition: bool) -> list[str]:
