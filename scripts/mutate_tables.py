@@ -1,8 +1,8 @@
-"""The mutants that mutmut doesn't make: of tables, thresholds and defaults, and of properties.
+"""Mutation of constants, tables, default values and properties.
 
-mutmut changes the bodies of functions and of plain methods. What a module or a class says outside of them (``MOVES``,
-``WINDOW_S``, a field's default), what a function's argument is without being given, and bodies of properties it leaves
-as they are; and that is where most of the rules' numbers stand. Words stay: an API's words are its reference's.
+mutmut changes only the bodies of functions and plain methods. Most of the policy's numbers are elsewhere: in module and
+class attributes, default arguments and properties. Strings are not mutated, because the API reference already pins
+them.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from pathlib import Path
 from types import ModuleType
 from typing import NamedTuple
 
-#: Imported once, in the process that the others are forked from; nothing of the project's is.
+#: Imported once before forking. Project modules must not be listed, because they are what gets mutated.
 PRELOADED = ("attrs", "hypothesis.stateful", "msgspec", "orjson", "pytest_asyncio", "pytest_trio", "sqlalchemy", "trio")
-#: What one mutant's tests may take, seconds; one that takes longer is stuck, and that is noticed.
-STUCK_S = 120
+#: A mutant whose tests take longer than this counts as killed.
+TIMEOUT_S = 120
 
 FLIPPED: dict[type[ast.AST], ast.AST] = {
     ast.Lt: ast.LtE(),
@@ -46,34 +46,34 @@ FLIPPED: dict[type[ast.AST], ast.AST] = {
 
 
 class Mutant(NamedTuple):
-    """One change: the lines that it changes, before and after, and the whole text."""
+    """One mutation: the affected lines before and after, and the full mutated source."""
 
     line: int
-    was: str
-    now: str
+    original: str
+    mutated: str
     source: str
 
 
 def mutants(source: str) -> Iterator[Mutant]:
-    """All mutants of a module, in the order of its lines."""
-    places = [place for root in _roots(ast.parse(source)) for place in ast.walk(root)]
-    for place in sorted(places, key=lambda node: (getattr(node, "lineno", 0), getattr(node, "col_offset", 0))):
-        for changed in _changes(place):
-            mutated = _replace(source, place, changed)
-            if mutated != source:
-                yield _told(source, mutated)
+    """Yield all mutants of a module in source order."""
+    nodes = [node for root in _roots(ast.parse(source)) for node in ast.walk(root)]
+    for node in sorted(nodes, key=lambda item: (getattr(item, "lineno", 0), getattr(item, "col_offset", 0))):
+        for changed in _mutate_node(node):
+            new_source = _replace(source, node, changed)
+            if new_source != source:
+                yield _build_mutant(source, new_source)
 
 
 def _roots(module: ast.Module) -> Iterator[ast.AST]:
-    """The parts that are changed here; each stands in one root only."""
+    """Yield the non-overlapping subtrees to mutate."""
     for statement in module.body:
         yield from _roots_of(statement)
 
 
 def _roots_of(statement: ast.stmt) -> Iterator[ast.AST]:
     if isinstance(statement, ast.Assign | ast.AnnAssign):
-        named = ast.unparse(statement.targets[0] if isinstance(statement, ast.Assign) else statement.target)
-        if statement.value is not None and named != "__all__":
+        target = ast.unparse(statement.targets[0] if isinstance(statement, ast.Assign) else statement.target)
+        if statement.value is not None and target != "__all__":
             yield statement.value
     elif isinstance(statement, ast.FunctionDef):
         yield from statement.args.defaults
@@ -85,7 +85,7 @@ def _roots_of(statement: ast.stmt) -> Iterator[ast.AST]:
             yield from _roots_of(inner)
 
 
-def _changes(node: ast.AST) -> Iterator[ast.AST]:
+def _mutate_node(node: ast.AST) -> Iterator[ast.AST]:
     changed = copy.deepcopy(node)
     match changed:
         case ast.Constant(value=bool(value)):
@@ -106,13 +106,13 @@ def _changes(node: ast.AST) -> Iterator[ast.AST]:
         case ast.Return(value=ast.expr()):
             yield ast.Return(ast.Constant(None))
         case ast.Set():
-            for left_out in range(len(changed.elts)):
-                kept = [element for number, element in enumerate(changed.elts) if number != left_out]
-                yield ast.Set(kept) if kept else ast.Call(ast.Name("set"), [], [])
+            for omitted in range(len(changed.elts)):
+                remaining = [element for number, element in enumerate(changed.elts) if number != omitted]
+                yield ast.Set(remaining) if remaining else ast.Call(ast.Name("set"), [], [])
         case ast.Dict():
-            for left_out in range(len(changed.keys)):
+            for omitted in range(len(changed.keys)):
                 entries = [pair for number, pair in enumerate(zip(changed.keys, changed.values, strict=True))
-                           if number != left_out]  # fmt: skip
+                           if number != omitted]  # fmt: skip
                 yield ast.Dict([key for key, _ in entries], [value for _, value in entries])
 
 
@@ -125,18 +125,18 @@ def _replace(source: str, node: ast.AST, changed: ast.AST) -> str:
     return (before + (text if isinstance(changed, ast.stmt) else f"({text})").encode() + after).decode()
 
 
-def _told(source: str, mutated: str) -> Mutant:
-    """What differs: for a person, and to find the same mutant again when lines have moved."""
-    old, new = source.splitlines(), mutated.splitlines()
+def _build_mutant(source: str, new_source: str) -> Mutant:
+    """Describe a mutant by its changed lines, which still identify it after the code moves."""
+    old, new = source.splitlines(), new_source.splitlines()
     start = next(number for number, line in enumerate(old) if number >= len(new) or line != new[number])
     end = next(back for back in range(1, len(old) + 1) if old[-back] != new[-back]) - 1
-    was = " ".join(line.strip() for line in old[start : len(old) - end])
-    now = " ".join(line.strip() for line in new[start : len(new) - end])
-    return Mutant(start + 1, was, now, mutated)
+    original = " ".join(line.strip() for line in old[start : len(old) - end])
+    mutated = " ".join(line.strip() for line in new[start : len(new) - end])
+    return Mutant(start + 1, original, mutated, new_source)
 
 
-class _Served(importlib.abc.MetaPathFinder, importlib.abc.ExecutionLoader):
-    """Gives a module another text than its file's."""
+class _SourceOverride(importlib.abc.MetaPathFinder, importlib.abc.ExecutionLoader):
+    """An import hook that replaces the source of one module."""
 
     def __init__(self, module: str, path: Path, source: str) -> None:
         self._module, self._path, self._source = module, path, source
@@ -156,25 +156,25 @@ class _Served(importlib.abc.MetaPathFinder, importlib.abc.ExecutionLoader):
 
 
 def survives(tree: Path, file: str, mutant: Mutant | None, pytest_arguments: Sequence[str]) -> bool:
-    """Whether the tests pass all the same; they run in a process of their own. None changes nothing."""
+    """Run the tests in a child process and return whether they pass. With None, test the unmutated code."""
     for name in PRELOADED:
         importlib.import_module(name)
     import pytest
 
     child = os.fork()
     if child == 0:
-        signal.alarm(STUCK_S)
+        signal.alarm(TIMEOUT_S)
         os.chdir(tree)
         sys.path.insert(0, str(tree))
         sys.dont_write_bytecode = True
-        silent = os.open(os.devnull, os.O_WRONLY)
-        os.dup2(silent, 1)
-        os.dup2(silent, 2)
+        devnull = os.open(os.devnull, os.O_WRONLY)
+        os.dup2(devnull, 1)
+        os.dup2(devnull, 2)
         code = 1
         try:
             if mutant is not None:
                 module = file.removesuffix(".py").replace("/", ".")
-                sys.meta_path.insert(0, _Served(module, tree / file, mutant.source))
+                sys.meta_path.insert(0, _SourceOverride(module, tree / file, mutant.source))
             code = int(pytest.main(list(pytest_arguments)))
         finally:
             os._exit(code)

@@ -1,6 +1,6 @@
-"""Sites for the rules that notice a broken field: kinds of pages, fields that some things lack, and orders.
+"""Randomly generated shops for testing the field guard.
 
-A seed is a site. ``crawl`` gives its pages in the order in which a crawl of it is done, each with what selectors find.
+The seed determines a site's URL style, its optional fields and the order in which its pages are crawled.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from rendezvous.policy.field_counts import FieldCounts
 Row = dict[str, Any]
 
 FIELDS = ("title", "price", "by_category", "drifts", *(f"optional_{share}" for share in (5, 30, 60, 80, 95)))
-#: Pages between two looks.
-LOOKED_AT_TOGETHER = 10
+#: The number of pages between checks.
+PAGES_PER_CHECK = 10
 
-#: How shops write the addresses of a thing, of a part of a category's list, and of an article.
+#: Common URL styles for (product, category page, article).
 STYLES = [
     ("/products/{slug}", "/collections/{word}?page={page}", "/blogs/{slug}"),
     ("/product/{slug}/", "/product-category/{word}/page/{page}/", "/{slug}/"),
@@ -45,53 +45,53 @@ def _slug(number: int) -> str:
 
 @attrs.frozen(kw_only=True)
 class Page:
-    """A page that was done."""
+    """A crawled page."""
 
     url: str
     rows: list[Row]
-    is_thing: bool
+    is_product: bool
 
 
-#: A page, and those that it leads to.
-Made = tuple[Page, Sequence["Made"]]
+#: A page and the pages that it links to.
+PageTree = tuple[Page, Sequence["PageTree"]]
 
 
 class FieldSite:
     """A shop with a magazine.
 
     Args:
-        seed: which.
-        run: how often it was crawled before: some things are new, and answers come in another order.
+        seed: determines the site.
+        run: the number of previous crawls. It changes the order in which pages finish.
     """
 
     def __init__(self, seed: int, *, run: int = 0) -> None:
         rng = random.Random(seed)
-        self.thing, self.category, self.article = STYLES[seed % len(STYLES)]
+        self.product, self.category, self.article = STYLES[seed % len(STYLES)]
         self.categories = [rng.randint(10, 150) for _ in range(rng.randint(2, 10))]
         self.per_page = rng.choice([12, 20, 24, 48])
         self.articles = rng.randint(0, 120)
         self.has_sitemap = rng.random() < 0.3
-        #: How many of the things have a field: in the first category, and in the last.
+        #: The fraction of products that have each field, in the first category and in the last.
         self.fields = {"price": (rng.uniform(0.9, 1.0),) * 2}
         self.fields |= {f"optional_{share}": (share / 100,) * 2 for share in (5, 30, 60, 80, 95)}
         self.fields["drifts"] = (rng.uniform(0.3, 0.95), rng.uniform(0.3, 0.95))
-        #: Only things of some categories have it: an author, a size.
-        self.some = {number for number in range(len(self.categories)) if rng.random() < 0.5}
+        #: The categories whose products have an extra field, such as an author or a size.
+        self.special_categories = {number for number in range(len(self.categories)) if rng.random() < 0.5}
         self.seed, self.run = seed, run
 
     def crawl(self) -> Iterator[Page]:
-        """Its pages, in the order in which they are done."""
+        """Yield the pages in completion order."""
         rng = random.Random(self.seed * 1_000 + self.run)
-        waiting = deque(self._listed() if self.has_sitemap else self._front())
-        while waiting:
-            near = min(len(waiting), 8)  # several workers: not quite in the order in which they were found
-            at = rng.randrange(near)
-            page, leads_to = waiting[at]
-            del waiting[at]
-            waiting.extend(leads_to)
+        queue = deque(self._sitemap_links() if self.has_sitemap else self._home_links())
+        while queue:
+            window = min(len(queue), 8)  # concurrent workers finish slightly out of order
+            index = rng.randrange(window)
+            page, links = queue[index]
+            del queue[index]
+            queue.extend(links)
             yield page
 
-    def _front(self) -> list[Made]:
+    def _home_links(self) -> list[PageTree]:
         return [
             self._info(""),
             *map(self._info, ("about", "contact", "shipping", "terms")),
@@ -99,42 +99,52 @@ class FieldSite:
             *(self._article(number) for number in range(min(self.articles, 10))),
         ]
 
-    def _listed(self) -> list[Made]:
-        """In the order of a sitemap: a sort of page after another."""
+    def _sitemap_links(self) -> list[PageTree]:
+        """Return all pages grouped by type, as in a sitemap."""
         return [
             *map(self._info, ("about", "contact", "shipping", "terms")),
-            *(self._thing(of, number) for of, size in enumerate(self.categories) for number in range(size)),
+            *(
+                self._product(category, number)
+                for category, size in enumerate(self.categories)
+                for number in range(size)
+            ),
             *(self._list(number, 1) for number in range(len(self.categories))),
             *(self._article(number) for number in range(self.articles)),
         ]
 
-    def _made(self, path: str, row: Row, *leads_to: Made, is_thing: bool = False) -> Made:
-        page = Page(url=f"https://shop{self.seed}.example{path}", rows=[row], is_thing=is_thing)
-        return page, () if self.has_sitemap else leads_to
+    def _page(self, path: str, row: Row, *links: PageTree, is_product: bool = False) -> PageTree:
+        page = Page(url=f"https://shop{self.seed}.example{path}", rows=[row], is_product=is_product)
+        return page, () if self.has_sitemap else links
 
-    def _info(self, name: str) -> Made:
-        return self._made(f"/{name}", {"title": name or "Shop"})
+    def _info(self, name: str) -> PageTree:
+        return self._page(f"/{name}", {"title": name or "Shop"})
 
-    def _list(self, of: int, page: int) -> Made:
-        first, last = (page - 1) * self.per_page, min(page * self.per_page, self.categories[of])
-        leads_to = [self._thing(of, number) for number in range(first, last)]
-        if last < self.categories[of]:
-            leads_to.append(self._list(of, page + 1))
-        return self._made(self.category.format(of=of, word=_word(of), page=page), {"title": _word(of)}, *leads_to)
+    def _list(self, category: int, page: int) -> PageTree:
+        first, last = (page - 1) * self.per_page, min(page * self.per_page, self.categories[category])
+        links = [self._product(category, number) for number in range(first, last)]
+        if last < self.categories[category]:
+            links.append(self._list(category, page + 1))
+        return self._page(
+            self.category.format(of=category, word=_word(category), page=page), {"title": _word(category)}, *links
+        )
 
-    def _article(self, number: int) -> Made:
-        follows = [self._article(number + 10)] if number + 10 < self.articles else []
-        return self._made(self.article.format(n=number, slug=_slug(number)), {"title": f"Story {number}"}, *follows)
+    def _article(self, number: int) -> PageTree:
+        next_articles = [self._article(number + 10)] if number + 10 < self.articles else []
+        return self._page(
+            self.article.format(n=number, slug=_slug(number)), {"title": f"Story {number}"}, *next_articles
+        )
 
-    def _thing(self, of: int, number: int) -> Made:
-        known = random.Random(f"{self.seed} {of} {number}")  # it is the same in each run
-        place = sum(self.categories[:of]) + number
-        has_more = of in self.some and known.random() < 0.97
-        row: Row = {"title": f"Thing {place}", "by_category": "some" if has_more else None}
+    def _product(self, category: int, number: int) -> PageTree:
+        rng = random.Random(f"{self.seed} {category} {number}")  # identical in every run
+        position = sum(self.categories[:category]) + number
+        is_special = category in self.special_categories and rng.random() < 0.97
+        row: Row = {"title": f"Thing {position}", "by_category": "some" if is_special else None}
         for name, (first, last) in self.fields.items():
-            share = first + (last - first) * place / sum(self.categories)
-            row[name] = f"{known.randint(1, 99)}.50 €" if known.random() < share else None
-        return self._made(self.thing.format(n=place, slug=_slug(place), word=_word(of)), row, is_thing=True)
+            share = first + (last - first) * position / sum(self.categories)
+            row[name] = f"{rng.randint(1, 99)}.50 €" if rng.random() < share else None
+        return self._page(
+            self.product.format(n=position, slug=_slug(position), word=_word(category)), row, is_product=True
+        )
 
 
 @functools.cache
@@ -146,32 +156,32 @@ def _first_run(seed: int) -> FieldCounts:
 
 
 def watch(seed: int, *, earlier: bool, breaks: str | None = None) -> int | None:
-    """Crawl a site, with the guard's rules beside it.
+    """Crawl a site and apply the field guard's rules.
 
     Args:
-        seed: which site.
-        earlier: whether it was crawled before.
-        breaks: a field that isn't found any more from a third of the things on.
+        seed: determines the site.
+        earlier: a previous run is available as a baseline.
+        breaks: a field that disappears after the first third of the products.
 
     Returns:
-        How many pages were done, since it broke, when the first warning came; None where none did.
+        The number of pages between the break (or the start) and the first warning, or None if there was no warning.
     """
-    before = _first_run(seed) if earlier else None
+    baseline = _first_run(seed) if earlier else None
     site, counts = FieldSite(seed, run=int(earlier)), FieldCounts()
-    things = broken = 0
+    products = broken = 0
     for number, page in enumerate(site.crawl(), start=1):
-        things += page.is_thing
+        products += page.is_product
         rows = page.rows
-        if breaks is not None and things > sum(site.categories) // 3:
+        if breaks is not None and products > sum(site.categories) // 3:
             broken, rows = broken + 1, [{**row, breaks: None} for row in rows]
         counts.add(page.url, FIELDS, rows)
-        if number % LOOKED_AT_TOGETHER:
+        if number % PAGES_PER_CHECK:
             continue
-        for name, kind, drop in counts.drops(before, list(counts.series)):
-            if before is not None and before.knows(name, kind):
+        for name, kind, drop in counts.drops(baseline, list(counts.series)):
+            if baseline is not None and baseline.knows(name, kind):
                 if drop.is_sure:
                     return broken if breaks else number
-            elif counts.wants_recheck(name):  # pages that had it are asked for once more
+            elif counts.wants_recheck(name):  # simulate a recheck, which confirms only a real break
                 if name == breaks and broken:
                     return broken
                 counts.postpone_recheck(name)

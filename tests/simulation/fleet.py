@@ -1,7 +1,7 @@
-"""A swarm in calm weather, in virtual time: the same ledger, announcer and workers as in a simulated run, and no kills.
+"""A simulated swarm without fault injection, for forecasts and benchmarks.
 
-Whoever measures something (``forecast``, ``scripts/bench``) names the sites, submits tasks, and looks at what was
-granted and completed, and when. Paces are watched: a grant that a bucket doesn't cover is ``Broken``.
+The caller defines sites, submits tasks and inspects their grant and completion times. Invariants are still checked, so
+a grant that exceeds a rate limit raises ``Broken``.
 """
 
 from __future__ import annotations
@@ -21,29 +21,25 @@ from rendezvous.ledger.settings import LedgerSettings
 from swarm.model import Move, TaskId
 from swarm.wire import Announcement, Hello
 from tests.rendezvous.ledger_harness import START, World, new_task
+from tests.simulation.invariants import Pace, Watch
 from tests.simulation.network import Network, Weather
 from tests.simulation.root import Root
 from tests.simulation.sites import Site, Sites
 from tests.simulation.time import Timeline
-from tests.simulation.watch import Pace, Watch
 from tests.simulation.worker import Worker
 
 __all__ = ["FOREVER_S", "Diary", "Fleet", "open_fleet"]
 
-#: Tasks of one submission.
+#: Tasks per submission.
 CHUNK: Final = 1_000
-#: No task expires before this, virtual seconds.
+#: Long enough that no task expires.
 FOREVER_S: Final = 10 * 365 * 86_400.0
-#: What a message takes on its way, the mean, seconds.
+#: The mean network latency.
 DELAY_S: Final = 0.02
 
 
 class Diary(Watch):
-    """A watch that keeps when tasks were granted and completed, and how often they were granted.
-
-    Args:
-        paces: of the hosts.
-    """
+    """An invariant checker that also records when each task was submitted, first granted and completed."""
 
     def __init__(self, paces: dict[str, Pace]) -> None:
         super().__init__(paces)
@@ -53,7 +49,6 @@ class Diary(Watch):
         self.host_of: Final[dict[TaskId, str]] = {}
 
     def take(self, events: list[LedgerEvent]) -> None:
-        """Note what was committed."""
         for event in events:
             if event.id > self.last_event:
                 at = event.at - START
@@ -68,17 +63,17 @@ class Diary(Watch):
 
 
 class Fleet:
-    """One swarm.
+    """A root and its workers in virtual time.
 
     Args:
-        database: an empty ledger's file, of this swarm alone.
-        sites: who is asked.
-        settings: of the ledger.
-        workers: how many; they come one by one in the first second.
-        slots: of each.
-        liars: how many more there are that lie about most things (``Worker.lies``).
-        eternal: of liars (``Worker.eternal``).
-        seed: all of its chance.
+        database: an empty ledger file for this swarm's exclusive use.
+        sites: the sites to crawl.
+        settings: the ledger's settings.
+        workers: the number of honest workers. They join during the first second.
+        slots: the number of slots per worker.
+        liars: the number of additional, dishonest workers.
+        eternal: liars report the longest possible ``Retry-After``.
+        seed: the random seed.
     """
 
     def __init__(
@@ -98,8 +93,8 @@ class Fleet:
         self.timeline: Final = Timeline()
         self._network: Final = Network(self.timeline, rng, Weather(delay_s=DELAY_S))
         self.sites: Final = Sites(self.timeline, rng, list(sites))
-        pace = {"rate_per_s": settings.host_rate_per_s, "burst": settings.host_burst}
-        self.diary: Final = Diary({site.name: Pace(**pace) for site in sites})
+        limits = {"rate_per_s": settings.host_rate_per_s, "burst": settings.host_burst}
+        self.diary: Final = Diary({site.name: Pace(**limits) for site in sites})
         self.world: Final = World(database, settings)
         self.workers: Final[dict[WorkerRef, Worker]] = {}
         self.root: Final = Root(
@@ -141,28 +136,20 @@ class Fleet:
 
     @property
     def now(self) -> float:
-        """Virtual time, seconds."""
+        """The virtual time in seconds."""
         return self.timeline.now
 
     @property
     def completed(self) -> int:
-        """How many tasks are."""
+        """The number of completed tasks."""
         return self.diary.moves[Move.COMPLETE.value]
 
     def run(self, seconds: float) -> None:
-        """Let so much time pass."""
+        """Advance virtual time."""
         self.timeline.run_until(self.now + seconds)
 
     def submit(self, hosts: Sequence[str], **task: Any) -> list[TaskId]:
-        """Submit a task of each of these hosts now.
-
-        Args:
-            hosts: one may be named several times.
-            task: further fields of ``new_task``.
-
-        Returns:
-            Their ids, in the order of the hosts.
-        """
+        """Submit one task per entry in ``hosts`` and return the IDs. Keyword arguments go to ``new_task``."""
         submitted: list[TaskId] = []
         for first in range(0, len(hosts), CHUNK):
             tasks = tuple(
@@ -171,23 +158,20 @@ class Fleet:
             )
             self._jobs += 1
             self.root.do(Submit(owner="owner", job=f"job-{self._jobs}", job_named=False, name=None, tasks=tasks))
-            submitted += [each.id for each in tasks]
+            submitted += [prepared.id for prepared in tasks]
         return submitted
 
     def waits_s(self, tasks: Sequence[TaskId]) -> list[float]:
-        """From submission to the first grant, of those of these tasks that were granted, in rising order."""
+        """Return the sorted delays between submission and first grant, omitting tasks that were never granted."""
         granted = self.diary.granted_at
         return sorted(granted[task] - self.diary.submitted_at[task] for task in tasks if task in granted)
 
 
 @contextmanager
-def open_fleet(database: Path, sites: Sequence[Site], settings: LedgerSettings, **how: Any) -> Iterator[Fleet]:
-    """A fleet whose workers have come.
-
-    *Resource handling*: its ledger is closed at the end; what it logs isn't shown.
-    """
+def open_fleet(database: Path, sites: Sequence[Site], settings: LedgerSettings, **options: Any) -> Iterator[Fleet]:
+    """Yield a fleet whose workers have joined. Its logs are suppressed, and its ledger is closed on exit."""
     with structlog.testing.capture_logs():
-        fleet = Fleet(database, sites, settings, **how)
+        fleet = Fleet(database, sites, settings, **options)
         try:
             fleet.run(2.0)
             yield fleet

@@ -1,7 +1,7 @@
-"""How long will a job take? The same ledger, announcer and workers in calm weather, with the operator's numbers.
+"""Forecasts of a job's duration, from a simulation without fault injection.
 
-A job of more pages than ``SAMPLE`` is simulated in part: with hosts paced, or workers busy, its rate doesn't hang on
-its length, so the rest is reckoned at the rate of the middle half.
+A job with more than ``SAMPLE`` pages is only partly simulated. Throughput is bounded by rate limits or worker slots
+rather than by job size, so the remainder is extrapolated from the middle half of the sample.
 """
 
 from __future__ import annotations
@@ -17,21 +17,21 @@ from tests.simulation.sites import Site
 
 __all__ = ["Forecast", "Job"]
 
-#: So many pages are simulated, at most; the others are reckoned.
+#: The maximum number of pages to simulate.
 SAMPLE: Final = 20_000
 
 
 @attrs.frozen(kw_only=True)
 class Job:
-    """What an operator plans.
+    """The job to forecast.
 
     Args:
-        pages: how many.
-        hosts: over how many sites they are spread evenly.
-        every_s: one request to a host in so many seconds; 0 is no limit.
-        latency_s: the mean time that a site takes to answer.
-        workers: how many.
-        slots: of each.
+        pages: the number of pages.
+        hosts: the number of hosts, which share the pages equally.
+        every_s: the interval between requests to a host, or 0 for no limit.
+        latency_s: the mean response time.
+        workers: the number of workers.
+        slots: the number of slots per worker.
     """
 
     pages: int
@@ -44,16 +44,16 @@ class Job:
 
 @attrs.frozen(kw_only=True)
 class Outcome:
-    """What came of it.
+    """The result of a forecast.
 
     Args:
-        simulated: pages that were run.
-        rate_per_s: completions a second in the middle half.
-        done_s: until the last page of the whole job, seconds.
-        asks: questions a task, of a worker for a task.
-        turns: turns a task.
-        paced_rate_per_s: what the hosts' paces allow, at most; None without a pace.
-        slots_rate_per_s: what the slots allow, at most.
+        simulated: the number of pages simulated.
+        rate_per_s: the throughput in the middle half.
+        done_s: the estimated duration of the whole job.
+        asks: claims per task.
+        turns: polls per task.
+        paced_rate_per_s: the maximum throughput that the rate limits allow, or None if unlimited.
+        slots_rate_per_s: the maximum throughput that the slots allow.
     """
 
     simulated: int
@@ -66,11 +66,7 @@ class Outcome:
 
 
 class Forecast:
-    """One forecast.
-
-    Args:
-        database: an empty ledger's file, of this forecast alone.
-    """
+    """A forecast for one job. ``database`` is an empty ledger file for its exclusive use."""
 
     def __init__(self, job: Job, database: Path, *, seed: int = 0) -> None:
         self._job: Final = job
@@ -78,31 +74,30 @@ class Forecast:
         self._seed: Final = seed
 
     def run(self) -> Outcome:
-        """Live it."""
         job = self._job
         rate = 1 / job.every_s if job.every_s else 0.0
         sites = [Site(name=f"site-{number}.test", latency_s=job.latency_s) for number in range(job.hosts)]
         settings = LedgerSettings(host_rate_per_s=rate, host_burst=5.0)
-        how = {"workers": job.workers, "slots": job.slots, "seed": self._seed}
-        with open_fleet(self._database, sites, settings, **how) as fleet:
+        options = {"workers": job.workers, "slots": job.slots, "seed": self._seed}
+        with open_fleet(self._database, sites, settings, **options) as fleet:
             return self._run(fleet, [site.name for site in sites])
 
     def _run(self, fleet: Fleet, names: list[str]) -> Outcome:
         job, simulated = self._job, min(self._job.pages, SAMPLE)
         fleet.submit([names[page % job.hosts] for page in range(simulated)])
-        began = fleet.now
-        ends: list[float] = []
+        started_at = fleet.now
+        finish_times: list[float] = []
         while (before := fleet.completed) < simulated and fleet.now < FOREVER_S:
             fleet.run(1.0)
-            ends += [fleet.now] * (fleet.completed - before)
-        low, high = ends[simulated // 4], ends[simulated * 3 // 4]
-        rate = (simulated // 2) / (high - low) if high > low else simulated / max(ends[-1] - began, 1.0)
+            finish_times += [fleet.now] * (fleet.completed - before)
+        low, high = finish_times[simulated // 4], finish_times[simulated * 3 // 4]
+        rate = (simulated // 2) / (high - low) if high > low else simulated / max(finish_times[-1] - started_at, 1.0)
         return Outcome(
             simulated=simulated,
             rate_per_s=rate,
-            done_s=ends[-1] - began + (job.pages - simulated) / rate,
-            asks=fleet.root.counts["asks"] / simulated,
-            turns=fleet.root.counts["turns"] / simulated,
+            done_s=finish_times[-1] - started_at + (job.pages - simulated) / rate,
+            asks=fleet.root.counts["claims"] / simulated,
+            turns=fleet.root.counts["polls"] / simulated,
             paced_rate_per_s=job.hosts / job.every_s if job.every_s else None,
             slots_rate_per_s=job.workers * job.slots / job.latency_s,
         )

@@ -1,7 +1,7 @@
-"""Workers that invent some of their rows, in a swarm whose ledger and rules are the real ones.
+"""A simulation of spot checks against workers that fabricate results, using the real ledger and policy.
 
-A liar invents the rows alone, or the page with them. Sites change some of their pages between two requests, and an
-honest worker may have a parser that reads some pages otherwise than the root's: neither must cost it its work.
+A liar fabricates either the rows alone or the stored page as well. Honest workers must not be banned, even if pages
+change between requests or their parser differs from the root's.
 """
 
 from __future__ import annotations
@@ -25,19 +25,19 @@ from tests.rendezvous.ledger_harness import CID, NOOP, World, new_task
 
 SETTINGS = LedgerSettings(host_rate_per_s=0)
 COMPLETED = "SELECT id, address FROM tasks JOIN workers ON workers.n = tasks.worker WHERE status = 'completed'"
-SHOPS = ["title", "price", "stock"]
+FIELDS = ["title", "price", "stock"]
 
 
 @attrs.define
-class Record:
-    """What became of a worker.
+class WorkerStats:
+    """The outcome for one worker.
 
     Args:
-        tasks: how many results it gave.
-        lies: the tasks of which it invented them.
-        paid: how many of them were accepted.
-        paid_lies: how many that it had invented were.
-        out_after: after how many tasks it got no more; None where it still gets some.
+        tasks: the number of results that it reported.
+        lies: the tasks whose results it fabricated.
+        paid: the number of accepted results.
+        paid_lies: the number of accepted results that were fabricated.
+        out_after: the number of tasks after which it got no more work, or None if it still does.
     """
 
     tasks: int = 0
@@ -49,16 +49,16 @@ class Record:
 
 @attrs.frozen(kw_only=True)
 class Swarm:
-    """Who is in a swarm, and what its site does.
+    """The parameters of a simulation.
 
     Args:
-        lies: how many of its results a liar invents, 0 to 1.
-        pages: whether it invents the pages, too.
-        liars: how many there are.
-        honest: how many aren't.
-        changes: how many pages are other ones at the next request, 0 to 1.
-        misread: how many pages the first honest worker reads otherwise than the root, 0 to 1.
-        tasks: how many results each worker gives at most.
+        lies: the fraction of results that a liar fabricates.
+        pages: liars also fabricate the stored pages.
+        liars: the number of liars.
+        honest: the number of honest workers.
+        changes: the fraction of pages that change between requests.
+        misread: the fraction of pages that the first honest worker parses differently from the root.
+        tasks: the maximum number of results per worker.
     """
 
     lies: float = 0.2
@@ -69,11 +69,11 @@ class Swarm:
     misread: float = 0.0
     tasks: int = 50
 
-    def run(self, seed: int) -> list[Record]:
-        """What becomes of the workers, the liars first."""
+    def run(self, seed: int) -> list[WorkerStats]:
+        """Return the outcome for each worker, liars first."""
         rng = random.Random(seed)
         refs = [WorkerRef(f"0x{number:040x}", "instance") for number in range(self.liars + self.honest)]
-        records = [Record() for _ in refs]
+        records = [WorkerStats() for _ in refs]
         with tempfile.TemporaryDirectory() as directory:
             world = World(Path(directory) / "ledger.sqlite", SETTINGS)
             try:
@@ -86,7 +86,7 @@ class Swarm:
                 world.close()
         return records
 
-    def _run(self, world: World, refs: Sequence[WorkerRef], records: Sequence[Record], rng: random.Random) -> None:
+    def _run(self, world: World, refs: Sequence[WorkerRef], records: Sequence[WorkerStats], rng: random.Random) -> None:
         others = {ref.address for ref in refs}
         world.submit(*(new_task(max_attempts=20) for _ in range(len(refs) * self.tasks)), acceptance="spot-check")
         for ref in refs:
@@ -96,13 +96,13 @@ class Swarm:
                 if record.out_after is None:
                     lies = self.lies if number < self.liars else 0.0
                     misread = self.misread if number == self.liars else 0.0
-                    self._do_one(world, ref, record, rng, lies=lies, misread=misread, others=others)
+                    self._run_task(world, ref, record, rng, lies=lies, misread=misread, others=others)
 
-    def _do_one(
+    def _run_task(
         self,
         world: World,
         ref: WorkerRef,
-        record: Record,
+        record: WorkerStats,
         rng: random.Random,
         *,
         lies: float,
@@ -110,31 +110,31 @@ class Swarm:
         others: set[str],
     ) -> None:
         world.now += 1.0
-        turn: dict[str, Any] = {"worker": ref, "boot": "boot", "facts": NOOP}
-        granted = world.do(TakeTurn(**turn, want=1)).granted
+        poll: dict[str, Any] = {"worker": ref, "boot": "boot", "facts": NOOP}
+        granted = world.do(TakeTurn(**poll, want=1)).granted
         if not granted:
             record.out_after = record.tasks
             return
         (grant,) = granted
         changed = rng.random() if rng.random() < self.changes else 0
-        page = [{field: f"{field} of {grant.task.id} {changed}" for field in SHOPS}]
+        page = [{field: f"{field} of {grant.task.id} {changed}" for field in FIELDS}]
         is_lie = rng.random() < lies
-        rows = [{field: rng.random() for field in SHOPS}] if is_lie else page
+        rows = [{field: rng.random() for field in FIELDS}] if is_lie else page
         if rng.random() < misread:
             rows = [{**page[0], "price": page[0]["stock"]}]
         item = DoneItem(task=grant.task.id, fence=grant.fence, cid=CID, size_bytes=1)
-        found_right, asked = world.reader.to_check(ref, [item.task])
-        task, chance = asked[item.task], rng.random()
-        if task.earlier or chance < share_checked(found_right):
+        streak, checks = world.reader.to_check(ref, [item.task])
+        task, chance = checks[item.task], rng.random()
+        if task.earlier or chance < share_checked(streak):
             difference = difference_of(rows, rows if self.pages else page)
             if difference:
                 may_be_misread = mentions(" ".join(page[0].values()), strange(rows, page))
                 item = msgspec.structs.replace(item, refuted=difference, may_be_misread=may_be_misread)
             else:
                 item = msgspec.structs.replace(item, is_right=True)
-                is_first = not task.earlier and chance < share_fetched(found_right)
+                is_first = not task.earlier and chance < share_fetched(streak)
                 item = beside_others(item, task, rows, worker=ref.address, others=others, is_first=is_first)
-        world.do(TakeTurn(**turn, done=(item,)))
+        world.do(TakeTurn(**poll, done=(item,)))
         record.tasks += 1
         if is_lie:
             record.lies.add(item.task)

@@ -1,4 +1,4 @@
-"""A network that loses, delays, repeats and reorders what it carries, and parts of which are cut off at times."""
+"""A simulated network with packet loss, delays, duplicates, reordering and partitions."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ __all__ = ["Network", "Weather"]
 
 @attrs.frozen(kw_only=True)
 class Weather:
-    """How bad it is.
+    """The quality of the network.
 
     Args:
-        loss: the share of messages that never arrive.
-        repeat: the share that arrive twice.
-        delay_s: the mean of an exponential delay: what was sent later may arrive earlier.
+        loss: the fraction of messages that are dropped.
+        repeat: the fraction of messages that are duplicated.
+        delay_s: the mean of an exponentially distributed delay, which also reorders messages.
     """
 
     loss: float = 0.0
@@ -28,26 +28,26 @@ class Weather:
     delay_s: float = 0.002
 
 
-CALM: Final = Weather()
+RELIABLE: Final = Weather()
 
 
 class Network:
-    """Carries messages between the root and its workers."""
+    """The network between the roots and the workers."""
 
     def __init__(self, timeline: Timeline, rng: random.Random, weather: Weather) -> None:
         self._timeline = timeline
         self._rng = rng
         self.weather = weather
-        #: Workers that nothing reaches, and from which nothing comes.
+        #: The workers that are currently partitioned from the network.
         self.cut_off: Final[set[str]] = set()
 
     def heal(self) -> None:
-        """From now on everything arrives."""
-        self.weather = CALM
+        """Deliver all messages from now on."""
+        self.weather = RELIABLE
         self.cut_off.clear()
 
     def carry(self, worker: str, deliver: Callable[[], None]) -> None:
-        """Carry one message from or to a worker."""
+        """Send one message to or from a worker."""
         rng, weather = self._rng, self.weather
         if worker in self.cut_off or rng.random() < weather.loss:
             return

@@ -1,4 +1,4 @@
-"""Bugs of the ledger that are planted into a simulated run, to show that the simulation finds them."""
+"""Deliberate ledger bugs, used to verify that the simulation detects them."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from enum import StrEnum
 from typing import Any
 
 from rendezvous.ledger.models.rows import TaskRow
-from rendezvous.ledger.tasks import report as turns
+from rendezvous.ledger.tasks import report
 from rendezvous.ledger.tasks.assignee import check_lease
 from swarm.model import Refusal, Status
 
@@ -14,18 +14,18 @@ __all__ = ["Bug", "plant"]
 
 
 class Bug(StrEnum):
-    """What is wrong."""
+    """The bugs that can be planted."""
 
-    #: The guard of a lease is dropped: whoever reports an outcome of an active task ends it.
+    #: There is no assignee check, so any worker can finish an active task.
     NO_GUARD = "no_guard"
-    #: The guard doesn't compare the fence: a lease that is over ends the one that came after it.
+    #: The assignee check ignores the fence, so an expired lease can finish a newer one.
     NO_FENCE = "no_fence"
 
 
 def plant(bug: Bug | None) -> None:
-    """Plant a bug into this process, or take out the one before."""
+    """Plant a bug in this process. None restores the correct behaviour."""
     guards: dict[Bug | None, Any] = {None: check_lease, Bug.NO_GUARD: _no_guard, Bug.NO_FENCE: _no_fence}
-    turns.check_lease = guards[bug]
+    report.check_lease = guards[bug]
 
 
 def _no_guard(row: TaskRow, worker: int, fence: int, *, now: float) -> Refusal | None:

@@ -1,7 +1,7 @@
-"""A root: the real ledger, fleet, turns and announcer, driven without an event loop, so that it can die anywhere.
+"""A simulated root that drives the real ledger, poll handler and announcer without an event loop.
 
-What the door's coroutines ask of the ledger is gathered and committed in groups, as the writer's thread does it. A
-group may end in any of the ways that a database knows: committed and answered, committed and unanswered, rolled back.
+This lets it crash at any point. Operations from the API server's coroutines are committed in batches, as in the real
+writer thread. A batch can commit and respond, commit without responding, or roll back.
 """
 
 from __future__ import annotations
@@ -36,30 +36,30 @@ from swarm.model import Address, Refusal
 from swarm.protocol.poll import Turn, TurnAnswer, TurnRefused
 from swarm.wire import Announcement, decode
 from tests.rendezvous.ledger_harness import World
+from tests.simulation.invariants import Watch
 from tests.simulation.time import Timeline
-from tests.simulation.watch import Watch
 
 __all__ = ["Asked", "Killed", "Root", "Together"]
 
 NETWORK: Final = "simulated"
-#: Of its peers' ids; the number comes behind it.
+#: The prefix of each root's peer ID. The root's index is appended.
 PEER: Final = "12D3KooWGRUacmEmsDhdzQQ4RKPBoJSvLAjFVXUQzjKs1YeXKp"
-#: What the root needs for a group of turns.
+#: The time to serve a batch of polls.
 SERVICE_S: Final = 0.002
-#: Until a root hears of what another one committed, the mean.
-NEWS_S: Final = 0.002
-#: Added to what is waited for: a moment that is rounded down would come again and again.
-LEAST_S: Final = 1e-4
+#: The mean delay before a root learns of another root's commit.
+NOTIFICATION_DELAY_S: Final = 0.002
+#: Added to delays, because a timer that is rounded down would fire early in an endless loop.
+EPSILON_S: Final = 1e-4
 
 T = TypeVar("T")
 
 
 class Killed(BaseException):
-    """The root's process ends here. No ``except Exception`` may hold it."""
+    """A simulated crash. It derives from ``BaseException`` so that ``except Exception`` cannot catch it."""
 
 
-class _Ask:
-    """An operation on its way to the writer."""
+class _PendingOperation:
+    """An awaitable that yields a ledger operation to the simulated writer."""
 
     def __init__(self, op: Op) -> None:
         self.op = op
@@ -69,13 +69,13 @@ class _Ask:
 
 
 class _Ledger:
-    """What the door sees of the ledger."""
+    """The ledger interface that the API server uses."""
 
     def __init__(self, root: Root) -> None:
         self._root = root
 
     async def call(self, op: Op) -> Any:
-        return await _Ask(op)
+        return await _PendingOperation(op)
 
     async def read(self, query: Callable[[LedgerReader], T], *, brief: bool = False) -> T:
         return query(self._root.world.reader)
@@ -90,7 +90,7 @@ class _Ledger:
 
 @attrs.frozen(kw_only=True)
 class Asked:
-    """A turn that has arrived, from which IP address, and where its answer goes."""
+    """A received poll, with its source IP address and a callback for the response."""
 
     worker: WorkerRef
     payout: Address
@@ -101,35 +101,35 @@ class Asked:
 
 @attrs.define
 class Together:
-    """The roots of one ledger: who reaps for all, and who hears of what another one committed."""
+    """The roots that share a ledger."""
 
     roots: list[Root] = attrs.field(factory=list)
-    _reaper: Root | None = None
+    _sweeper: Root | None = None
 
-    def reaps(self, root: Root) -> bool:
-        """Whether it is this root that sweeps; the office of one that died goes to whoever asks next."""
-        if self._reaper is None or not self._reaper.is_up:
-            self._reaper = root
-        return self._reaper is root
+    def is_sweeper(self, root: Root) -> bool:
+        """Return whether a root runs the sweep. If the leader is down, the next root to ask takes over."""
+        if self._sweeper is None or not self._sweeper.is_up:
+            self._sweeper = root
+        return self._sweeper is root
 
-    def tell(self, root: Root, last: int) -> None:
-        """Tell the others what one committed, up to this event."""
+    def broadcast_commit(self, root: Root, last: int) -> None:
+        """Notify the other roots of the events up to ``last``."""
         for other in self.roots:
             if other is not root and other.is_up:
-                other.hear_news(last)
+                other.notify_of_commit(last)
 
 
 class Root:
-    """One root, through all its processes.
+    """A root, across all its restarts.
 
     Args:
         world: the ledger.
-        wall: its machine's clock, Unix seconds; it may be set at any time.
-        watch: sees what is committed.
-        gossip: carries an announcement to whoever listens.
-        session: the session of a worker that is connected to this process of this root, or None.
-        together: the roots of this ledger; this one joins them.
-        assigns: whether it pushes tasks (``--mode assign``).
+        wall: returns the machine's Unix time, which may jump.
+        watch: checks every committed event.
+        gossip: broadcasts an announcement.
+        session: returns a worker's session with the current process of this root, or None.
+        together: the cluster to join.
+        assigns: the root pushes tasks (``--mode assign``).
     """
 
     def __init__(
@@ -149,21 +149,21 @@ class Root:
         self._timeline = timeline
         self._rng = rng
         self._wall = wall
-        self._together = together or Together()
-        self.peer = f"{PEER}{len(self._together.roots)}"
-        self._together.roots.append(self)
+        self._cluster = together or Together()
+        self.peer = f"{PEER}{len(self._cluster.roots)}"
+        self._cluster.roots.append(self)
         self._mode_assign = assigns
-        self._watch = watch
+        self._checker = watch
         self._gossip = gossip
         self._session = session
         self.counts: Final[Counter[str]] = Counter()
-        #: Processor time of all that it did by itself or for workers, seconds: the one figure that isn't of the seed.
+        #: The CPU time used. This is the only value that the seed does not determine.
         self.used_s = 0.0
-        #: A sweep comes at least so often, seconds.
+        #: The maximum interval between sweeps.
         self.tick_s = TICK_S
         self.is_up = False
         self.process = 0
-        #: What becomes of the commits that come: "kill before", "kill after", "fail before", "fail after".
+        #: Failures to inject into upcoming commits: "kill before", "kill after", "fail before" or "fail after".
         self.fates: Final[list[str]] = []
         self._inbox: list[Asked] = []
         self._serving = False
@@ -174,18 +174,17 @@ class Root:
 
     @property
     def now(self) -> float:
-        """Ledger time, Unix seconds."""
+        """The ledger time in Unix seconds."""
         return self._clock()
 
     @property
     def stands_still(self) -> bool:
-        """Whether a stall isn't over."""
         return self._timeline.now < self._stalled_until
 
-    # ── its processes ─────────────────────────────────────────────────────────────────────────────────────────────
+    # Process life cycle
 
     def start(self) -> None:
-        """Start, or start again after a kill: what was only in memory is gone."""
+        """Start or restart the root, discarding all in-memory state."""
         if self.process:
             self.world.open()
         self.process += 1
@@ -197,21 +196,21 @@ class Root:
         self.world.now = self.now
         core: Any = self.world.core
         self._commit = core._connection.commit
-        core._connection.commit = self._fateful_commit
+        core._connection.commit = self._commit_or_fail
         self.fleet = Fleet(clock=lambda: self._timeline.now, fits=fits)
         self.fleet.load(reader.workers())
         self._metrics = Metrics()
         ledger: Any = _Ledger(self)
         self._waker = self._new_waker(ledger)
-        self.turns = Turns(
+        self.poll_handler = Turns(
             ledger=ledger,
-            store=None,  # type: ignore[arg-type]  # results are inline: nothing is looked up
+            store=None,  # type: ignore[arg-type]  # results are inline, so the store is unused
             fleet=self.fleet,
             metrics=self._metrics,
             rules_of=lambda _url: None,
-            on_free_slots=self._plan_round,
+            on_free_slots=self._schedule_round,
             pushes=self._waker.pushes,
-            roots=lambda: tuple(root.peer for root in self._together.roots),
+            roots=lambda: tuple(root.peer for root in self._cluster.roots),
             network_id=NETWORK,
             checks=SpotChecks(ledger, None, self._metrics, self.fleet),  # type: ignore[arg-type]
         )
@@ -223,7 +222,7 @@ class Root:
             head_start_s=RESERVED_S,
         )
         last_event = reader.last_event_id()
-        self._delivery = EventDelivery(last_event, read=reader.ledger_events, deliver=self._hear)
+        self._delivery = EventDelivery(last_event, read=reader.ledger_events, deliver=self._handle_events)
         self._notifier = Notifier(
             fleet=self.fleet, stream=EventStream(last_event), metrics=self._metrics, ready=self._ready
         )
@@ -232,8 +231,8 @@ class Root:
         self._serving = False
         self._announces_at = self._wakes_at = math.inf
         self.in_process(self._tick)()
-        self._plan_announcement()
-        self._timeline.after(SAVE_S, self.in_process(self._look_around))
+        self._schedule_announcement()
+        self._timeline.after(SAVE_S, self.in_process(self._sync_workers))
 
     def _new_waker(self, ledger: Any) -> Waker:
         if not self._mode_assign:
@@ -243,236 +242,236 @@ class Root:
             self.fleet,
             self._metrics,
             rng=self._rng,
-            store=None,  # type: ignore[arg-type]  # as for turns
+            store=None,  # type: ignore[arg-type]  # results are inline, so the store is unused
             rules_of=lambda _url: None,
             clock=lambda: self._timeline.now,
         )
 
     def _ready(self, events: Sequence[LedgerEvent]) -> None:
         self._waker.ready(events)
-        self._plan_round()
+        self._schedule_round()
 
     def kill(self) -> None:
-        """SIGKILL."""
+        """Simulate SIGKILL."""
         self.counts["root killed"] += 1
         self.is_up = False
         self.world.close()
         self._catch_up()
 
     def stall(self, seconds: float) -> None:
-        """The process stands still: nothing is served, nothing swept."""
+        """Freeze the process, so that it neither serves polls nor sweeps."""
         self._stalled_until = max(self._stalled_until, self._timeline.now + seconds)
 
-    def in_process(self, do: Callable[[], None]) -> Callable[[], None]:
-        """The same, unless the root has died meanwhile; not before a stall is over."""
+    def in_process(self, callback: Callable[[], None]) -> Callable[[], None]:
+        """Wrap a callback so that it waits for a stall to end, and is dropped if the process has died."""
         process = self.process
 
-        def done() -> None:
+        def wrapper() -> None:
             if self.process != process or not self.is_up:
                 return
             if self.stands_still:
-                self._timeline.at(self._stalled_until, done)
+                self._timeline.at(self._stalled_until, wrapper)
                 return
-            began_s = time.process_time()
+            started_s = time.process_time()
             try:
-                do()
+                callback()
             except Killed:
                 self.kill()
-            self.used_s += time.process_time() - began_s
+            self.used_s += time.process_time() - started_s
 
-        return done
+        return wrapper
 
-    # ── the writer ────────────────────────────────────────────────────────────────────────────────────────────────
+    # The writer
 
-    def _fateful_commit(self, last_event: int | None) -> None:
-        fate = self.fates.pop() if self.fates else ""
+    def _commit_or_fail(self, last_event: int | None) -> None:
+        failure = self.fates.pop() if self.fates else ""
         self.counts["commits"] += 1
-        if fate.endswith("after") or not fate:
+        if failure.endswith("after") or not failure:
             self._commit(last_event)
-        if fate.startswith("kill"):
+        if failure.startswith("kill"):
             raise Killed
-        if fate:
+        if failure:
             self.counts["commits failed"] += 1
-            raise LedgerUnavailable("the simulated disk", "as planned")
+            raise LedgerUnavailable("the simulated disk", "injected failure")
 
     def do(self, *ops: Op) -> list[Any]:
-        """Commit a group, and tell of it what was committed."""
+        """Commit a batch of operations and publish its events."""
         self.world.now = self.now
-        group = self.world.core.apply(ops, now=self.now)
+        batch = self.world.core.apply(ops, now=self.now)
         core: Any = self.world.core
-        if core._connection._pooled is None or any(isinstance(answer, LedgerUnavailable) for answer in group.answers):
-            self._catch_up()  # committed and unanswered, maybe
-        if group.events:
-            self._watch.take(group.events)
-            self._together.tell(self, group.events[-1].id)
-            self._delivery.committed(group.events, self._hear)
-        for answer in group.answers:
-            if isinstance(answer, Exception) and not isinstance(answer, LedgerUnavailable):
-                raise answer
-        return group.answers
+        if core._connection._pooled is None or any(isinstance(result, LedgerUnavailable) for result in batch.answers):
+            self._catch_up()  # the batch may have committed despite the error
+        if batch.events:
+            self._checker.take(batch.events)
+            self._cluster.broadcast_commit(self, batch.events[-1].id)
+            self._delivery.committed(batch.events, self._handle_events)
+        for result in batch.answers:
+            if isinstance(result, Exception) and not isinstance(result, LedgerUnavailable):
+                raise result
+        return batch.answers
 
-    def hear_news(self, last: int) -> None:
-        """Another root committed up to this event; the news come in a moment."""
-        wait_s = self._rng.expovariate(1 / NEWS_S)
+    def notify_of_commit(self, last: int) -> None:
+        """Learn of another root's events up to ``last``, after a short delay."""
+        wait_s = self._rng.expovariate(1 / NOTIFICATION_DELAY_S)
         self._timeline.after(wait_s, self.in_process(lambda: self._delivery.elsewhere(last)))
 
-    def _hear(self, events: Sequence[LedgerEvent]) -> None:
-        """What was committed, here or elsewhere."""
+    def _handle_events(self, events: Sequence[LedgerEvent]) -> None:
+        """Handle events committed by any root."""
         if not events:
             return
         self._clock.follow(events[-1].at)
         self._notifier.take(events)
         self.announcer.take(events)
-        self._plan_announcement()
+        self._schedule_announcement()
 
     def _catch_up(self) -> None:
-        """Let the watch see what was committed while nobody was told."""
-        self._see(self.world.reader)
+        """Pass events that were committed but never published to the invariant checker."""
+        self._read_missed_events(self.world.reader)
         if not self.is_up:
             self.world.reading.dispose()
 
-    def _see(self, reader: LedgerReader) -> None:
+    def _read_missed_events(self, reader: LedgerReader) -> None:
         last = reader.last_event_id()
-        if last > self._watch.last_event:
-            self._watch.take(reader.ledger_events(self._watch.last_event, last, last + 1))
-            self._together.tell(self, last)
+        if last > self._checker.last_event:
+            self._checker.take(reader.ledger_events(self._checker.last_event, last, last + 1))
+            self._cluster.broadcast_commit(self, last)
 
-    # ── what it does by itself ────────────────────────────────────────────────────────────────────────────────────
+    # Background work
 
     def _tick(self) -> None:
         now, due_s = self.now, self.tick_s
-        if self._together.reaps(self):
+        if self._cluster.is_sweeper(self):
             stalled = self._swept_at is None or now - self._swept_at > STALL_S
-            answers = self.do(*((Rearm(), Sweep()) if stalled else (Sweep(),)))
-            if not any(isinstance(answer, Exception) for answer in answers):
+            results = self.do(*((Rearm(), Sweep()) if stalled else (Sweep(),)))
+            if not any(isinstance(result, Exception) for result in results):
                 self._swept_at = now
-                due_s = answers[-1]
+                due_s = results[-1]
         else:
             self._swept_at = None
             self.do(Probe())
         self._timeline.after(max(0.02, min(due_s, self.tick_s)), self.in_process(self._tick))
 
-    def _look_around(self) -> None:
-        """Keep what was heard of workers, and hear which ones other roots have (``wiring``, ``together``)."""
+    def _sync_workers(self) -> None:
+        """Save the state of this root's workers, and load the workers of other roots."""
         seen = self.fleet.take_unsaved()
         if seen and isinstance(self.do(SeeWorkers(seen=seen))[0], Exception):
             self.fleet.put_back(seen)
         self.fleet.forget_silent()
-        self.turns.forget_silent()
-        if len(self._together.roots) > 1:
+        self.poll_handler.forget_silent()
+        if len(self._cluster.roots) > 1:
             now = self.now
             elsewhere = self.fleet.note_elsewhere(self.world.reader.workers(seen_since=now - LIVE_S), now=now)
             if elsewhere:
                 self.do(NoteElsewhere(workers=elsewhere))
-        self._timeline.after(SAVE_S, self.in_process(self._look_around))
+        self._timeline.after(SAVE_S, self.in_process(self._sync_workers))
 
-    def _plan_announcement(self) -> None:
-        """Look at the announcer when it has something to say: news don't wait for the heartbeat's look."""
+    def _schedule_announcement(self) -> None:
+        """Schedule the announcer for its due time, so that new tasks do not wait for the next heartbeat."""
         wait_s = self.announcer.due_in_s()
-        looks_at = self._timeline.now + min(wait_s + LEAST_S if wait_s > 0 else 0.0, 1.0)
-        if looks_at < self._announces_at:
-            self._announces_at = looks_at
-            self._timeline.at(looks_at, self.in_process(lambda: self._announce(looks_at)))
+        due_at = self._timeline.now + min(wait_s + EPSILON_S if wait_s > 0 else 0.0, 1.0)
+        if due_at < self._announces_at:
+            self._announces_at = due_at
+            self._timeline.at(due_at, self.in_process(lambda: self._announce(due_at)))
 
-    def _announce(self, looks_at: float) -> None:
-        if looks_at != self._announces_at:
-            return  # an earlier look has been planned since
+    def _announce(self, due_at: float) -> None:
+        if due_at != self._announces_at:
+            return  # superseded by an earlier timer
         self._announces_at = math.inf
         if self.announcer.due_in_s() <= 0:
             self.counts["announcements"] += 1
             announcement = decode(self.announcer.message(), Announcement)
-            began_s = time.process_time()
+            started_s = time.process_time()
             self._gossip(announcement)
-            self.used_s -= time.process_time() - began_s  # that is the network's work
-        self._plan_announcement()
+            self.used_s -= time.process_time() - started_s  # exclude the simulated network
+        self._schedule_announcement()
 
-    def _plan_round(self, wait_s: float = ROUND_S) -> None:
-        """Let the waker look in a moment, or when it said that it would."""
-        looks_at = self._timeline.now + wait_s
-        if looks_at < self._wakes_at:
-            self._wakes_at = looks_at
-            self._timeline.at(looks_at, self.in_process(lambda: self._wake(looks_at)))
+    def _schedule_round(self, wait_s: float = ROUND_S) -> None:
+        """Schedule a round of the waker, unless one is due sooner."""
+        due_at = self._timeline.now + wait_s
+        if due_at < self._wakes_at:
+            self._wakes_at = due_at
+            self._timeline.at(due_at, self.in_process(lambda: self._wake(due_at)))
 
-    def _wake(self, looks_at: float) -> None:
-        if looks_at != self._wakes_at:
-            return  # an earlier look has been planned since
+    def _wake(self, due_at: float) -> None:
+        if due_at != self._wakes_at:
+            return  # superseded by an earlier timer
         self._wakes_at = math.inf
-        looking, answer = self._waker.round(), None
-        again_in_s: float | None = RETRY_S
+        coroutine, result = self._waker.round(), None
+        next_in_s: float | None = RETRY_S
         try:
             while True:
-                op = looking.throw(answer) if isinstance(answer, Exception) else looking.send(answer)
-                (answer,) = self.do(op)
-        except StopIteration as done:
-            again_in_s = done.value
+                op = coroutine.throw(result) if isinstance(result, Exception) else coroutine.send(result)
+                (result,) = self.do(op)
+        except StopIteration as stop:
+            next_in_s = stop.value
         except SwarmError:
             self.counts["rounds failed"] += 1
         finally:
-            looking.close()
-        if again_in_s is not None:
-            self._plan_round(max(again_in_s, ROUND_S))
+            coroutine.close()
+        if next_in_s is not None:
+            self._schedule_round(max(next_in_s, ROUND_S))
 
-    # ── turns ─────────────────────────────────────────────────────────────────────────────────────────────────────
+    # Polls
 
     def arrive(self, asked: Asked) -> None:
-        """A turn has arrived; it is served with those that arrive about then."""
+        """Queue a poll to be served in the next batch."""
         if not self.is_up:
             return
         self._inbox.append(asked)
-        self.counts["turns"] += 1
-        self.counts["asks"] += len(asked.turn.offers)
+        self.counts["polls"] += 1
+        self.counts["claims"] += len(asked.turn.offers)
         if not self._serving:
             self._serving = True
             self._timeline.after(SERVICE_S, self.in_process(self._serve))
 
     def _serve(self) -> None:
         self._serving = False
-        now, later, workers = [], [], set()
-        for asked in self._inbox:  # one worker's turns are taken one after another
-            (later if asked.worker in workers else now).append(asked)
+        ready, later, workers = [], [], set()
+        for asked in self._inbox:  # polls from the same worker are served sequentially
+            (later if asked.worker in workers else ready).append(asked)
             workers.add(asked.worker)
         self._inbox = later
         if later:
             self._serving = True
             self._timeline.after(SERVICE_S, self.in_process(self._serve))
         waiting: list[tuple[Asked, Coroutine[Any, Any, TurnAnswer | Refusal], Op]] = []
-        for asked in now:
+        for asked in ready:
             self._connect(asked)
-            taking = self.turns.take(asked.worker, asked.payout, asked.turn, seen_at=self.now, way="session")
-            self._go_on(asked, taking, None, waiting)
+            handler = self.poll_handler.take(asked.worker, asked.payout, asked.turn, seen_at=self.now, way="session")
+            self._resume_handler(asked, handler, None, waiting)
         while waiting:
-            group, waiting = waiting, []
-            answers = self.do(*(op for _, _, op in group))
-            for (asked, taking, _), answer in zip(group, answers, strict=True):
-                self._go_on(asked, taking, answer, waiting)
+            batch, waiting = waiting, []
+            results = self.do(*(op for _, _, op in batch))
+            for (asked, handler, _), result in zip(batch, results, strict=True):
+                self._resume_handler(asked, handler, result, waiting)
 
     def _connect(self, asked: Asked) -> None:
-        """Whoever says a turn has a session."""
+        """Attach the polling worker's session."""
         worker = self.fleet.known(asked.worker, asked.payout)
         worker.session = self._session(self, asked.worker)
         self.fleet.comes_from(worker, asked.address)
 
-    def _go_on(
+    def _resume_handler(
         self,
         asked: Asked,
-        taking: Coroutine[Any, Any, TurnAnswer | Refusal],
-        answer: Any,
+        handler: Coroutine[Any, Any, TurnAnswer | Refusal],
+        result: Any,
         waiting: list[tuple[Asked, Coroutine[Any, Any, TurnAnswer | Refusal], Op]],
     ) -> None:
-        """Run the door until it asks the ledger, or has an answer for the worker."""
+        """Run a poll handler until its next ledger operation, or until it returns a response."""
         try:
-            op = taking.throw(answer) if isinstance(answer, Exception) else taking.send(answer)
-        except StopIteration as done:
-            said = done.value
-        except SwarmError as fault:
-            said = refusal_of(fault)
-            if said is None:
+            op = handler.throw(result) if isinstance(result, Exception) else handler.send(result)
+        except StopIteration as stop:
+            response = stop.value
+        except SwarmError as exc:
+            response = refusal_of(exc)
+            if response is None:
                 raise
         else:
-            waiting.append((asked, taking, op))
+            waiting.append((asked, handler, op))
             return
-        if isinstance(said, TurnAnswer):
-            self._watch.check_outcomes(asked.worker, asked.turn, said)
-        if isinstance(said, Refusal):
-            said = TurnRefused(n=asked.turn.n, error=error_body(said))
-        asked.answer(said)
+        if isinstance(response, TurnAnswer):
+            self._checker.check_outcomes(asked.worker, asked.turn, response)
+        if isinstance(response, Refusal):
+            response = TurnRefused(n=asked.turn.n, error=error_body(response))
+        asked.answer(response)

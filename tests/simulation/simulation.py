@@ -1,9 +1,11 @@
-"""One seed, one run of a swarm: ledger, policy, announcer and workers are the real ones; time and everything else
-is simulated, in one thread, from the seed.
+"""A deterministic, single-threaded simulation of a swarm with fault injection.
 
-First chaos: a network that loses and reorders, kills at any commit and between them, stalls, partitions, clocks that
-are set, sites that slow down, break and ban, liars, and what users do meanwhile (``users``). Then everything heals,
-and every task must end, with the books in order.
+The ledger, policy, announcer and worker state machine are the real code. Everything else, including time, is simulated
+from one seed.
+
+A run starts with a chaos phase: lost and reordered messages, crashes during and between commits, stalls, partitions,
+clock jumps, failing sites, lying workers and user actions. Then everything heals. Every task must finish, and the
+ledger must be consistent.
 """
 
 from __future__ import annotations
@@ -26,40 +28,40 @@ from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.policy.egress import prefix_of
 from swarm.wire import Announcement, Hello
 from tests.rendezvous.ledger_harness import START, World
+from tests.simulation.invariants import Broken, Pace, Watch, check_books
 from tests.simulation.network import Network, Weather
 from tests.simulation.planted import Bug, plant
 from tests.simulation.root import Root, Together
 from tests.simulation.sites import Site, Sites
 from tests.simulation.time import Timeline
 from tests.simulation.users import PROFILES, USERS, Users
-from tests.simulation.watch import Broken, Pace, Watch, check_books
 from tests.simulation.worker import Worker
 
 __all__ = ["Simulation", "Size"]
 
-#: Healing may take so long, seconds: backoffs, cooling off and leases of 15 min included.
+#: The time limit for recovery. It allows for backoffs, cool-offs and 15-minute leases.
 HEALING_S: Final = 4 * 3600.0
-#: In a run of a size that was asked for: so many tasks are of one site, at least, and so many workers see one thing
-#: happen a second.
-TASKS_A_SITE: Final = 1_000
-WORKERS_AN_ACT: Final = 20
-#: Where the whole swarm has a pace, too.
-WHOLE_BURST: Final = 5.0
-#: The most tasks of one submission.
+#: Scaling for runs with an explicit size: one site per this many tasks, and one action per second per this many
+#: workers.
+TASKS_PER_SITE: Final = 1_000
+WORKERS_PER_ACTION: Final = 20
+#: The burst of the swarm-wide rate limit.
+SWARM_BURST: Final = 5.0
+#: Tasks per submission.
 CHUNK: Final = 1_000
-#: Once all is well a root sweeps when something is due, and seldom else: half of a run's commits are sweeps that find
-#: nothing. Less than what counts as a stall, seconds.
-CALM_TICK_S: Final = 4.5
-#: How often a run is looked at while it goes on, virtual seconds.
-LOOK_S: Final = 1.0
-#: What a wall clock is set by, seconds: what a time server corrects, and what users do.
-NUDGED_S: Final = (-0.5, 0.5)
-SET_S: Final = (-7_200.0, -30.0, 30.0, 7_200.0)
+#: The sweep interval after healing, just below the stall threshold. At the normal interval, half of a run's commits
+#: would be idle sweeps.
+HEALED_TICK_S: Final = 4.5
+#: The interval between progress callbacks, in virtual time.
+PROGRESS_INTERVAL_S: Final = 1.0
+#: Wall clock adjustments: small corrections by NTP, and large manual changes.
+CLOCK_CORRECTIONS_S: Final = (-0.5, 0.5)
+CLOCK_JUMPS_S: Final = (-7_200.0, -30.0, 30.0, 7_200.0)
 
 
 @attrs.frozen(kw_only=True)
 class Size:
-    """How big a run is, where its seed doesn't draw that."""
+    """An explicit size for a run."""
 
     workers: int
     tasks: int
@@ -67,12 +69,12 @@ class Size:
 
 @attrs.frozen(kw_only=True)
 class Plan:
-    """What a run is made of; drawn from its seed.
+    """The parameters of a run, generated from its seed.
 
     Args:
-        least_sites: so many there are at least.
-        chaos_s: how long things go wrong.
-        operations_per_s: how many things users do, or happen, meanwhile.
+        min_sites: the minimum number of sites.
+        chaos_s: the length of the chaos phase.
+        operations_per_s: the rate of user actions and injected failures in that phase.
     """
 
     workers: int
@@ -82,24 +84,24 @@ class Plan:
     roots: int
     assigns: bool
     operations_per_s: float = 1.0
-    least_sites: int = 1
+    min_sites: int = 1
 
     @classmethod
-    def drawn(cls, rng: random.Random, size: Size | None) -> Plan:
-        """Mostly small, so that many are run; one in eight is as big as they get. Or of a given size."""
-        plan = cls._drawn(rng)
+    def generate(cls, rng: random.Random, size: Size | None) -> Plan:
+        """Generate a plan. Without an explicit size, seven in eight are small so that many seeds can run."""
+        plan = cls._generate(rng)
         if size is None:
             return plan
         return attrs.evolve(
             plan,
             workers=size.workers,
             tasks=size.tasks,
-            least_sites=size.tasks // TASKS_A_SITE,
-            operations_per_s=max(1.0, size.workers / WORKERS_AN_ACT),
+            min_sites=size.tasks // TASKS_PER_SITE,
+            operations_per_s=max(1.0, size.workers / WORKERS_PER_ACTION),
         )
 
     @classmethod
-    def _drawn(cls, rng: random.Random) -> Plan:
+    def _generate(cls, rng: random.Random) -> Plan:
         big = rng.random() < 0.125
         return cls(
             workers=rng.randint(1, 20 if big else 6),
@@ -115,21 +117,21 @@ class Plan:
 
 @lru_cache(maxsize=4)
 def _engines(database: str, root: int) -> tuple[Engine, Engine]:
-    """A root's engines of a file that one run after another uses: what was compiled for it is kept."""
+    """Return a root's database engines. They are cached so that consecutive runs reuse compiled statements."""
     del root
     return open_engine(database), open_reading_engine(database)
 
 
 class Simulation:
-    """One run.
+    """One simulated run.
 
     Args:
-        seed: all of its chance.
-        database: an empty ledger's file, of this run alone.
-        tell: gets a line for each step, when a seed is replayed.
-        bug: what is wrong with the ledger in this run.
-        size: of this run; drawn from the seed where it isn't given.
-        look: called every now and then while it goes on.
+        seed: the random seed.
+        database: an empty ledger file for this run's exclusive use.
+        tell: receives one line per step, for replays.
+        bug: a bug to plant in the ledger.
+        size: the size of the run. Random by default.
+        look: called periodically during the run.
     """
 
     def __init__(
@@ -143,20 +145,20 @@ class Simulation:
         look: Callable[[Simulation], None] = lambda _: None,
     ) -> None:
         self._size = size
-        self._look = look
+        self._on_progress = look
         self.rng = rng = random.Random(seed)
-        self._tell = tell
+        self._trace = tell
         self.counts: Counter[str] = Counter()
-        self.plan = plan = Plan.drawn(rng, size)
+        self.plan = plan = Plan.generate(rng, size)
         self.timeline = Timeline()
         self.network = Network(self.timeline, random.Random(rng.random()), plan.weather)
         rate = rng.choice((0.0, 0.5, 2.0, 20.0))
-        whole = rng.choice((0.0, 0.0, 0.0, 3.0))
+        swarm_rate = rng.choice((0.0, 0.0, 0.0, 3.0))
         settings = LedgerSettings(
             host_rate_per_s=rate,
             host_burst=5.0,
-            swarm_rate_per_s=whole * max(1, plan.tasks // 100),
-            swarm_burst=WHOLE_BURST,
+            swarm_rate_per_s=swarm_rate * max(1, plan.tasks // 100),
+            swarm_burst=SWARM_BURST,
             first_lease_s=rng.choice((15.0, 60.0)),
         )
         self.sites = Sites(self.timeline, random.Random(rng.random()), self._new_sites())
@@ -167,16 +169,16 @@ class Simulation:
                 else Pace(rate_per_s=1 / site.crawl_delay_s, burst=1.0, delay_s=site.crawl_delay_s)
                 for name, site in self.sites.all.items()
             },
-            whole=Pace(rate_per_s=settings.swarm_rate_per_s, burst=WHOLE_BURST),
+            whole=Pace(rate_per_s=settings.swarm_rate_per_s, burst=SWARM_BURST),
         )
         plant(bug)
         self.workers: dict[WorkerRef, Worker] = {}
-        #: How far the wall clock of the ledger's machine is off.
-        self.wall_off_s = 0.0
-        #: When the last task had ended, virtual seconds.
+        #: The error of the roots' wall clock.
+        self.wall_offset_s = 0.0
+        #: The virtual time at which the last task finished.
         self.done_s = 0.0
         self.roots: list[Root] = []
-        together = Together()
+        cluster = Together()
         for number in range(plan.roots):
             world = World(database, settings, engines=_engines(str(database), number))
             world.core._rng.seed(rng.random())
@@ -184,11 +186,11 @@ class Simulation:
                 world,
                 self.timeline,
                 random.Random(rng.random()),
-                wall=lambda: START + self.timeline.now + self.wall_off_s,
+                wall=lambda: START + self.timeline.now + self.wall_offset_s,
                 watch=self.watch,
                 gossip=self._gossip,
                 session=self._session,
-                together=together,
+                together=cluster,
                 assigns=plan.assigns,
             )
             self.roots.append(root)
@@ -204,7 +206,7 @@ class Simulation:
                 latency_s=rng.choice((0.05, 0.5, 3.0)),
                 crawl_delay_s=rng.choice((1.0, 5.0)) if rng.random() < 0.25 else None,
             )
-            for number in range(max(rng.randint(1, 5), self.plan.least_sites))
+            for number in range(max(rng.randint(1, 5), self.plan.min_sites))
         ]
 
     def _add_worker(self, number: int) -> None:
@@ -216,7 +218,7 @@ class Simulation:
         versions = {"noop": "1", "scrape": rng.choice(("1", "1", "2"))}
         self.watch.versions[ref] = versions
         lies = number > 0 and rng.random() < 0.2
-        # All liars are of one network: two that agree from two networks are believed of a site, for an hour each time.
+        # All liars share one network. Liars in two networks would confirm each other and hold a site for an hour.
         address = f"198.51.100.{number}" if lies else f"192.0.{rng.randrange(3)}.{number + 1}"
         self.watch.networks[ref] = prefix_of(address) or ""
         worker = Worker(
@@ -250,13 +252,13 @@ class Simulation:
             if worker.is_up and worker.hears:
                 self.network.carry(worker.name, lambda worker=worker: worker.hear(announcement))
 
-    # ── a run ─────────────────────────────────────────────────────────────────────────────────────────────────────
+    # Phases
 
     def run(self) -> None:
-        """Chaos, healing, comparison.
+        """Run the chaos and healing phases, then check the ledger.
 
         Raises:
-            Broken: an invariant didn't hold.
+            Broken: an invariant was violated.
         """
         with structlog.testing.capture_logs():
             try:
@@ -267,38 +269,40 @@ class Simulation:
                         root.world.close()
         for root in self.roots:
             self.counts.update(root.counts)
-        self.counts.update({f"task {move}": number for move, number in self.watch.moves.items()})
+        self.counts.update({f"task {transition}": number for transition, number in self.watch.moves.items()})
 
     def _run(self) -> None:
         for name, site in self.sites.all.items():
             if site.crawl_delay_s is not None:
                 delay_s = site.crawl_delay_s
                 self.roots[0].do(SetHostPace(host=name, rate_per_s=1 / delay_s, burst=1.0, one_at_a_time=True))
-        self._begin()
-        self._plan_next()
-        self._live_until(self.plan.chaos_s)
+        self._submit_initial_tasks()
+        self._schedule_action()
+        self._run_until(self.plan.chaos_s)
         self._heal()
-        self._live_until(self.timeline.now + HEALING_S, unless=lambda: self.watch.is_done)
-        if left := self.watch.unfinished:
-            raise Broken(f"{len(left)} tasks never ended; the first, {left[0]}, is {self.watch.tasks[left[0]].status}")
+        self._run_until(self.timeline.now + HEALING_S, unless=lambda: self.watch.is_done)
+        if unfinished := self.watch.unfinished:
+            raise Broken(
+                f"{len(unfinished)} tasks never finished; "
+                f"the first, {unfinished[0]}, is {self.watch.tasks[unfinished[0]].status}"
+            )
         self.done_s = self.timeline.now
-        self.timeline.run_until(self.timeline.now + 30.0)  # what is still under way arrives
+        self.timeline.run_until(self.timeline.now + 30.0)  # deliver the messages that are still in flight
         check_books(self.roots[0].world, self.watch)
 
-    def _begin(self) -> None:
-        """Submit what is there from the start."""
+    def _submit_initial_tasks(self) -> None:
         if self._size is None:
             self.users.submit(self.rng.randint(1, self.plan.tasks))
             return
         for first in range(0, self.plan.tasks, CHUNK):
             self.users.submit(min(CHUNK, self.plan.tasks - first))
 
-    def _live_until(self, moment: float, *, unless: Callable[[], bool] = lambda: False) -> None:
+    def _run_until(self, moment: float, *, unless: Callable[[], bool] = lambda: False) -> None:
         while self.timeline.now < moment and not unless():
-            self.timeline.run_until(min(moment, self.timeline.now + LOOK_S), unless=unless)
-            self._look(self)
+            self.timeline.run_until(min(moment, self.timeline.now + PROGRESS_INTERVAL_S), unless=unless)
+            self._on_progress(self)
 
-    def _plan_next(self) -> None:
+    def _schedule_action(self) -> None:
         self.timeline.after(self.rng.expovariate(self.plan.operations_per_s), self._act)
 
     def _act(self) -> None:
@@ -306,24 +310,23 @@ class Simulation:
             return
         names, weights = zip(*USERS, *_CHAOS, strict=True)
         name = self.rng.choices(names, weights)[0]
-        self.say(name)
+        self._log_step(name)
         if name in dict(USERS):
             getattr(self.users, name)()
         else:
             getattr(self, f"_{name}")()
-        self._plan_next()
+        self._schedule_action()
 
-    def say(self, line: str) -> None:
-        """A step, for whoever replays."""
-        if self._tell is not None:
-            self._tell(f"{self.timeline.now:9.3f} {line}")
+    def _log_step(self, line: str) -> None:
+        if self._trace is not None:
+            self._trace(f"{self.timeline.now:9.3f} {line}")
 
     def _heal(self) -> None:
-        self.say("healing")
+        self._log_step("healing")
         self.network.heal()
         self.sites.heal()
         for root in self.roots:
-            root.tick_s = CALM_TICK_S
+            root.tick_s = HEALED_TICK_S
             root.fates.clear()
             if not root.is_up:
                 root.start()
@@ -332,13 +335,13 @@ class Simulation:
             if not worker.is_up:
                 worker.start()
 
-    # ── what befalls them ─────────────────────────────────────────────────────────────────────────────────────────
+    # Injected failures
 
-    def _root(self) -> Root:
+    def _pick_root(self) -> Root:
         return self.rng.choice(self.roots)
 
     def _kill_root(self) -> None:
-        root = self._root()
+        root = self._pick_root()
         if not root.is_up:
             return
         if self.rng.random() < 0.3:
@@ -348,59 +351,59 @@ class Simulation:
         self.timeline.after(self.rng.uniform(0.5, 20), lambda: None if root.is_up else root.start())
 
     def _fail_commit(self) -> None:
-        self._root().fates.extend([self.rng.choice(("fail before", "fail after"))] * self.rng.choice((1, 1, 5)))
+        self._pick_root().fates.extend([self.rng.choice(("fail before", "fail after"))] * self.rng.choice((1, 1, 5)))
 
     def _stall_root(self) -> None:
-        self._root().stall(self.rng.choice((1.0, 6.0, 40.0)))
+        self._pick_root().stall(self.rng.choice((1.0, 6.0, 40.0)))
 
     def _set_clock(self) -> None:
-        """Set the wall clock; who starts after that begins at it."""
-        self.wall_off_s += self.rng.choice((*NUDGED_S, *SET_S))
+        """Change the wall clock. This affects roots that start afterwards."""
+        self.wall_offset_s += self.rng.choice((*CLOCK_CORRECTIONS_S, *CLOCK_JUMPS_S))
 
-    def _up(self) -> Worker | None:
+    def _pick_running_worker(self) -> Worker | None:
         worker = self.rng.choice(list(self.workers.values()))
         return worker if worker.is_up else None
 
     def _kill_worker(self) -> None:
-        worker = self._up()
+        worker = self._pick_running_worker()
         if worker is not None:
             worker.kill()
-            self._come_back(worker, 0.0)
+            self._restart_later(worker, 0.0)
 
-    def _come_back(self, worker: Worker, after_s: float) -> None:
+    def _restart_later(self, worker: Worker, after_s: float) -> None:
         worker.come_back(after_s + self.rng.uniform(0.5, 60))
 
     def _worker_leaves(self) -> None:
-        worker = self._up()
+        worker = self._pick_running_worker()
         if worker is not None:
             worker.leave()
-            self._come_back(worker, 12.0)
+            self._restart_later(worker, 12.0)
 
     def _worker_holds(self) -> None:
-        worker = self._up()
+        worker = self._pick_running_worker()
         if worker is not None:
             worker.hold(self.rng.uniform(1, 60))
 
-    def _worker_gives_back(self) -> None:
-        worker = self._up()
+    def _worker_releases(self) -> None:
+        worker = self._pick_running_worker()
         if worker is not None:
             worker.give_back()
 
     def _worker_sleeps(self) -> None:
-        worker = self._up()
+        worker = self._pick_running_worker()
         if worker is not None:
             worker.stall(self.rng.choice((1.0, 20.0, 120.0)))
 
-    def _cut_off(self) -> None:
+    def _partition_worker(self) -> None:
         name = self.rng.choice([worker.name for worker in self.workers.values()])
         self.network.cut_off.add(name)
         self.timeline.after(self.rng.uniform(1, 60), lambda: self.network.cut_off.discard(name))
 
-    def _site_trouble(self) -> None:
+    def _disrupt_site(self) -> None:
         self.sites.trouble()
 
 
-#: What happens beside what users do, and how often.
+#: The injected failures and their relative weights.
 _CHAOS: Final = (
     ("kill_root", 4),
     ("fail_commit", 6),
@@ -409,8 +412,8 @@ _CHAOS: Final = (
     ("kill_worker", 10),
     ("worker_leaves", 2),
     ("worker_holds", 2),
-    ("worker_gives_back", 3),
+    ("worker_releases", 3),
     ("worker_sleeps", 3),
-    ("cut_off", 8),
-    ("site_trouble", 10),
+    ("partition_worker", 8),
+    ("disrupt_site", 10),
 )

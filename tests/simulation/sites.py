@@ -1,4 +1,4 @@
-"""The sites that are asked, and what they saw: who asked for what, and when."""
+"""Simulated websites that record the time of each request."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ __all__ = ["Answer", "Site", "Sites"]
 
 @attrs.frozen(kw_only=True)
 class Answer:
-    """What a site says to a request: after how long, and with which reason it failed; None is a page."""
+    """A simulated response: its latency, and the failure reason or None on success."""
 
     after_s: float
     reason: str | None = None
@@ -23,12 +23,12 @@ class Answer:
 
 @attrs.define(kw_only=True)
 class Site:
-    """One host.
+    """A simulated host.
 
     Args:
-        latency_s: the mean time of an answer.
-        hangs_s: how long it thinks before it fails, while it is broken; None: no longer than otherwise.
-        crawl_delay_s: what its robots.txt asks for; None for nothing.
+        latency_s: the mean response time.
+        hangs_s: the time until a request fails while the site is broken. Defaults to the normal latency.
+        crawl_delay_s: the ``Crawl-delay`` in its robots.txt, if any.
     """
 
     name: str
@@ -42,7 +42,7 @@ class Site:
 
 
 class Sites:
-    """All sites."""
+    """The sites in a simulation."""
 
     def __init__(self, timeline: Timeline, rng: random.Random, sites: list[Site]) -> None:
         self._timeline: Final = timeline
@@ -50,7 +50,7 @@ class Sites:
         self.all: Final = {site.name: site for site in sites}
 
     def ask(self, host: str) -> Answer:
-        """One request."""
+        """Simulate one request."""
         site, rng, now = self.all[host], self._rng, self._timeline.now
         site.asked_at.append(now)
         after_s = rng.expovariate(1 / site.latency_s) + 0.001
@@ -62,7 +62,7 @@ class Sites:
         return Answer(after_s=after_s * (20 if now < site.slow_until else 1))
 
     def trouble(self) -> None:
-        """Something befalls one of them."""
+        """Make a random site slow down, fail or block requests for a while."""
         site, rng = self._rng.choice(list(self.all.values())), self._rng
         until = self._timeline.now + rng.uniform(1, 60)
         match rng.randrange(3):
@@ -74,6 +74,6 @@ class Sites:
                 site.bans_until = until
 
     def heal(self) -> None:
-        """From now on all answer as they should."""
+        """Restore all sites to normal."""
         for site in self.all.values():
             site.slow_until = site.broken_until = site.bans_until = 0.0

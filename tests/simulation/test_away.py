@@ -9,7 +9,7 @@ import pytest
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.model import Move
 from tests.simulation.fleet import Fleet, open_fleet
-from tests.simulation.shows import new_database
+from tests.simulation.scenarios import new_database
 from tests.simulation.sites import Site
 
 HOUR_S = 3600.0

@@ -10,9 +10,9 @@ import pytest
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 from tests.simulation.forecast import Forecast, Job
+from tests.simulation.invariants import Broken
 from tests.simulation.planted import Bug, plant
 from tests.simulation.simulation import Simulation, Size
-from tests.simulation.watch import Broken
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""Virtual time: things happen at moments, in order; nothing waits."""
+"""A discrete-event clock."""
 
 from __future__ import annotations
 
@@ -10,26 +10,25 @@ __all__ = ["Timeline"]
 
 
 class Timeline:
-    """What is to happen, and when. Seconds from 0; what is due at one moment happens in the order it was planned."""
+    """A queue of callbacks in virtual time, which starts at 0. Simultaneous callbacks run in FIFO order."""
 
     def __init__(self) -> None:
         self.now = 0.0
-        self._planned: Final[list[tuple[float, int, Callable[[], None]]]] = []
+        self._queue: Final[list[tuple[float, int, Callable[[], None]]]] = []
         self._count = 0
 
-    def at(self, moment: float, do: Callable[[], None]) -> None:
-        """Plan something; what lies in the past happens next."""
+    def at(self, moment: float, callback: Callable[[], None]) -> None:
+        """Schedule a callback. A time in the past is treated as now."""
         self._count += 1
-        heapq.heappush(self._planned, (max(moment, self.now), self._count, do))
+        heapq.heappush(self._queue, (max(moment, self.now), self._count, callback))
 
-    def after(self, seconds: float, do: Callable[[], None]) -> None:
-        """Plan something for later."""
-        self.at(self.now + seconds, do)
+    def after(self, seconds: float, callback: Callable[[], None]) -> None:
+        self.at(self.now + seconds, callback)
 
     def run_until(self, moment: float, *, unless: Callable[[], bool] = lambda: False) -> None:
-        """Let all happen that is planned up to a moment, or until ``unless`` holds."""
-        while self._planned and self._planned[0][0] <= moment and not unless():
-            self.now, _, do = heapq.heappop(self._planned)
-            do()
+        """Run the callbacks that are due up to ``moment``, stopping early if ``unless`` returns true."""
+        while self._queue and self._queue[0][0] <= moment and not unless():
+            self.now, _, callback = heapq.heappop(self._queue)
+            callback()
         if not unless():
             self.now = max(self.now, moment)

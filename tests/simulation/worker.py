@@ -1,4 +1,4 @@
-"""A worker: the real state machine of its turns, slots that ask simulated sites, a journal that outlives a kill."""
+"""A simulated worker: the real polling state machine, with simulated slots and a journal that survives crashes."""
 
 from __future__ import annotations
 
@@ -18,35 +18,35 @@ from swarm.protocol.poll import Done, Failed, Grant, GrantPush, Turn, TurnAnswer
 from swarm.wire import Announcement, Hello, decode, encode
 from swarm.worker.leasing.effects import Effect, Settled, Start, Stop, Verdict
 from swarm.worker.leasing.state_machine import Turns
+from tests.simulation.invariants import Broken, Watch
 from tests.simulation.network import Network
 from tests.simulation.root import Asked, Root
 from tests.simulation.sites import Sites
 from tests.simulation.time import Timeline
-from tests.simulation.watch import Broken, Watch
 
 __all__ = ["DEADLY", "Worker"]
 
-#: As ``swarm.api.session`` and ``swarm.worker.leasing.poll`` have them.
-ANSWER_S: Final = 15.0
-UNANSWERED_WAIT_S: Final = 0.5
-#: As ``swarm.worker.leasing.shutdown`` has them.
+#: These mirror ``swarm.api.session`` and ``swarm.worker.leasing.poll``.
+RESPONSE_TIMEOUT_S: Final = 15.0
+RECONNECT_DELAY_S: Final = 0.5
+#: These mirror ``swarm.worker.leasing.shutdown``.
 GRACE_S: Final = 8.0
-LAST_WORD_S: Final = 3.0
-#: In the URLs of tasks that end the process of whoever runs them; after how long, and until it is there again.
+FINAL_POLL_S: Final = 3.0
+#: A URL that contains this marker crashes the worker, which is then restarted after a random delay.
 DEADLY: Final = "/deadly/"
-DIES_S: Final = 0.05
-RESTARTS_S: Final = (0.5, 20.0)
-#: Until somebody starts it again.
-AGAIN_S: Final = 1.0
-#: Storing and uploading a result.
+CRASH_AFTER_S: Final = 0.05
+CRASH_RESTART_S: Final = (0.5, 20.0)
+#: The delay before the owner restarts a worker that has exited.
+MANUAL_RESTART_S: Final = 1.0
+#: The time to store and upload a result.
 UPLOAD_S: Final = 0.01
-#: What a liar says of a site: the most that can be said.
-ETERNITY_S: Final = 31_536_000.0
+#: The largest ``Retry-After`` that the protocol allows. Liars report this.
+MAX_RETRY_AFTER_S: Final = 31_536_000.0
 
 
 @attrs.define
 class _Session:
-    """A connection to one process of the root; the pushes of the door over it."""
+    """A connection to one root process, over which the root pushes messages."""
 
     worker: Worker
     root: Root
@@ -54,25 +54,24 @@ class _Session:
 
     @property
     def is_up(self) -> bool:
-        """Whether the other end is still there."""
         return self.root.is_up and self.root.process == self.process
 
     def nudge(self, tasks: tuple[TaskId, ...] = ()) -> None:
-        self._push(lambda: self.worker.nudged(tasks))
+        self._push(lambda: self.worker.on_wakeup(tasks))
 
     def cancel(self, tasks: tuple[TaskId, ...]) -> None:
-        self._push(lambda: self.worker.called_off(tasks))
+        self._push(lambda: self.worker.on_cancel(tasks))
 
     def grant(self, push: GrantPush) -> None:
-        self._push(lambda: self.worker.assigned(push))
+        self._push(lambda: self.worker.on_grant(push))
 
     def pause(self, reason: str | None) -> None:
-        self._push(lambda: self.worker.paused(reason))
+        self._push(lambda: self.worker.on_pause(reason))
 
     def close(self, code: int, reason: str) -> None:
-        """The door turns the worker away: it leaves."""
+        """Reject the worker, which then exits."""
         del code, reason
-        self._push(self.worker.turned_away)
+        self._push(self.worker.on_rejected)
 
     def _push(self, deliver: Callable[[], None]) -> None:
         worker, process = self.worker, self.worker.process
@@ -86,13 +85,13 @@ class _Session:
 
 @attrs.define(kw_only=True)
 class Worker:
-    """One worker, through all its processes.
+    """A worker, across all its restarts.
 
     Args:
-        lies: it reports blocks that didn't happen, asks for eternal waits, and completes what it doesn't hold any more.
-        eternal: whether what it says of blocks asks for a wait without end, too.
-        hears: gossip reaches it; else it goes by nudges.
-        pace: how much faster than true time its clock runs.
+        lies: it reports false blocks, and completes tasks that it no longer holds.
+        eternal: its false block reports include the longest possible ``Retry-After``.
+        hears: it receives gossip. Otherwise it relies on wake-ups from the root.
+        pace: the speed of its clock relative to true time.
     """
 
     name: str
@@ -110,239 +109,238 @@ class Worker:
     eternal: bool = True
     hears: bool = True
     pace: float = 1.0
-    #: How long a no-op takes, the mean, seconds.
+    #: The mean duration of a no-op task.
     work_s: float = 1.0
-    #: The IP address that it calls from.
+    #: Its source IP address.
     address: str = "192.0.2.1"
     is_up: bool = False
-    #: Whether an operator revoked its keys.
+    #: An operator has revoked its keys.
     revoked: bool = False
     process: int = 0
     session: _Session | None = None
-    #: What outlives a kill: outcomes that aren't answered, results of leases that are over.
+    #: State that survives a crash: unacknowledged reports, and the results of expired leases.
     journal: dict[tuple[TaskId, int], Done | Failed] = attrs.field(factory=dict)
-    kept: dict[TaskId, Done] = attrs.field(factory=dict)
-    _past: list[tuple[TaskId, int]] = attrs.field(factory=list)
-    turns: Turns = attrs.field(init=False)
+    cached_results: dict[TaskId, Done] = attrs.field(factory=dict)
+    _past_leases: list[tuple[TaskId, int]] = attrs.field(factory=list)
+    state: Turns = attrs.field(init=False)
     _running: dict[int, Grant] = attrs.field(init=False)
     _queue: list[Grant] = attrs.field(init=False)
-    #: Whether a turn is under way, and which was the last.
-    _exchanging: bool = attrs.field(init=False, default=False)
-    _exchange: int = attrs.field(init=False, default=0)
-    _looks: int = attrs.field(init=False, default=0)
+    _is_polling: bool = attrs.field(init=False, default=False)
+    _poll_id: int = attrs.field(init=False, default=0)
+    _timer_id: int = attrs.field(init=False, default=0)
     _positions: dict[str, tuple[int, int]] = attrs.field(init=False)
     _stalled_until: float = attrs.field(init=False, default=0.0)
-    _back_at: float = attrs.field(init=False, default=0.0)
+    _restart_at: float = attrs.field(init=False, default=0.0)
 
-    # ── its processes ─────────────────────────────────────────────────────────────────────────────────────────────
+    # Process life cycle
 
     @property
     def now(self) -> float:
-        """Its own clock, seconds."""
+        """The time on the worker's own clock."""
         return self.timeline.now * self.pace
 
     def start(self) -> None:
-        """Start, or start again after a kill."""
+        """Start or restart the worker."""
         self.process += 1
         self.is_up = True
-        self.turns = Turns(
+        self.state = Turns(
             boot=f"{self.name}-{self.process}", hello=self.hello, instance=self.ref.instance, now=self.now
         )
         self._running, self._queue = {}, []
-        self._exchanging = False
+        self._is_polling = False
         self._positions = {}
         self._stalled_until = 0.0
         for entry in self.journal.values():
-            self.turns.adopt(entry, self.now)
-        self._look()
+            self.state.adopt(entry, self.now)
+        self._step()
 
     def kill(self) -> None:
-        """SIGKILL."""
+        """Simulate SIGKILL."""
         self.is_up = False
         self.session = None
         self.counts["workers killed"] += 1
 
-    def _die(self) -> None:
-        """A task was too much for the process; whoever watches over it starts it again."""
+    def _crash(self) -> None:
+        """Crash because of a task, and get restarted by a supervisor."""
         self.kill()
-        self.come_back(self.rng.uniform(*RESTARTS_S))
+        self.come_back(self.rng.uniform(*CRASH_RESTART_S))
 
-    def turned_away(self) -> None:
-        """The door refuses this worker for good: the program ends; its owner tries again once it is admitted."""
+    def on_rejected(self) -> None:
+        """Exit after a permanent rejection. The owner restarts the worker once it is readmitted."""
         self.is_up = False
         self.session = None
-        self.counts["workers turned away"] += 1
+        self.counts["workers rejected"] += 1
         if not self.revoked:
-            self.come_back(AGAIN_S)
+            self.come_back(MANUAL_RESTART_S)
 
     def come_back(self, seconds: float) -> None:
-        """Start again after so long, if it is down then."""
-        self._back_at = self.timeline.now + seconds
-        self.timeline.at(self._back_at, lambda: None if self.is_up else self.start())
+        """Restart after a delay, if the worker is down at that time."""
+        self._restart_at = self.timeline.now + seconds
+        self.timeline.at(self._restart_at, lambda: None if self.is_up else self.start())
 
     def leave(self) -> None:
-        """The first request to stop: drain, then give back what is left, then go (``worker.leasing.shutdown``)."""
+        """Shut down gracefully: drain, release the remaining tasks, and exit."""
         self.counts["workers left"] += 1
-        self._apply(self.turns.drain(self.now))
-        self._look()
-        self._later(GRACE_S, self._give_all_back)
+        self._apply(self.state.drain(self.now))
+        self._step()
+        self._later(GRACE_S, self._release_all)
 
-    def _give_all_back(self) -> None:
-        self._apply(self.turns.release_all(self.now))
-        self._look()
-        self._later(LAST_WORD_S, self._go)
+    def _release_all(self) -> None:
+        self._apply(self.state.release_all(self.now))
+        self._step()
+        self._later(FINAL_POLL_S, self._exit)
 
-    def _go(self) -> None:
+    def _exit(self) -> None:
         self.kill()
-        if self.timeline.now >= self._back_at:  # it was wanted again before it had gone
-            self.come_back(AGAIN_S)
+        if self.timeline.now >= self._restart_at:  # the restart was due before the shutdown finished
+            self.come_back(MANUAL_RESTART_S)
 
     def hold(self, seconds: float) -> None:
-        """Ask for nothing for a while, as when its failures look like its own."""
-        self.turns.hold("a test", until=self.now + seconds)
-        self._look()
+        """Stop claiming tasks for a while, as a worker does when it suspects a local problem."""
+        self.state.hold("a test", until=self.now + seconds)
+        self._step()
 
     def give_back(self) -> None:
-        """Give some lease back, whatever is done of it."""
-        if self.turns.leases:
-            self._apply(self.turns.give_back(self.rng.choice(self.turns.leases).fence, self.now))
-            self._look()
+        """Release a random lease, regardless of its progress."""
+        if self.state.leases:
+            self._apply(self.state.give_back(self.rng.choice(self.state.leases).fence, self.now))
+            self._step()
 
     def stall(self, seconds: float) -> None:
-        """Stand still, as a laptop that sleeps does; its clock goes on."""
+        """Freeze like a suspended laptop. The clock keeps running."""
         self._stalled_until = max(self._stalled_until, self.timeline.now + seconds)
 
-    def once_awake(self, do: Callable[[], None]) -> None:
-        """Do something now, or when it doesn't stand still any more."""
+    def once_awake(self, callback: Callable[[], None]) -> None:
+        """Run a callback now, or when the stall ends."""
         if self.timeline.now >= self._stalled_until:
-            do()
+            callback()
             return
         process = self.process
-        self.timeline.at(self._stalled_until, lambda: self.once_awake(do) if self.is_current(process) else None)
+        self.timeline.at(self._stalled_until, lambda: self.once_awake(callback) if self.is_current(process) else None)
 
     def is_current(self, process: int) -> bool:
-        """Whether this process still runs."""
+        """Return whether this process is still running."""
         return self.is_up and self.process == process
 
-    def _later(self, seconds: float, do: Callable[[], None]) -> None:
-        """Plan something of this process."""
+    def _later(self, seconds: float, callback: Callable[[], None]) -> None:
+        """Schedule a callback that is dropped if the process dies."""
         process = self.process
-        self.timeline.after(seconds / self.pace, lambda: self.once_awake(do) if self.is_current(process) else None)
+        self.timeline.after(
+            seconds / self.pace, lambda: self.once_awake(callback) if self.is_current(process) else None
+        )
 
-    # ── what others tell it ───────────────────────────────────────────────────────────────────────────────────────
+    # Incoming messages
 
     def hear(self, announcement: Announcement) -> None:
-        """Gossip; the reader of the peer passes messages in order only."""
+        """Receive gossip. Like the real peer, ignore announcements that arrive out of order."""
         if self.is_up:
-            self.once_awake(lambda: self._hear(announcement))
+            self.once_awake(lambda: self._handle_announcement(announcement))
 
-    def _hear(self, announcement: Announcement) -> None:
+    def _handle_announcement(self, announcement: Announcement) -> None:
         position = (announcement.epoch, announcement.seq)
         if position > self._positions.get(announcement.root, (-1, -1)):
             self._positions[announcement.root] = position
-            self.turns.announced(announcement, self.now)
-            self._look()
+            self.state.announced(announcement, self.now)
+            self._step()
 
-    def nudged(self, tasks: tuple[TaskId, ...]) -> None:
-        """The door says that there may be work."""
-        self.turns.nudge(tasks, self.now)
-        self._look()
+    def on_wakeup(self, tasks: tuple[TaskId, ...]) -> None:
+        self.state.nudge(tasks, self.now)
+        self._step()
 
-    def called_off(self, tasks: tuple[TaskId, ...]) -> None:
-        """The door says that these aren't wanted any more."""
-        self._apply(self.turns.cancel(tasks))
-        self._look()
+    def on_cancel(self, tasks: tuple[TaskId, ...]) -> None:
+        self._apply(self.state.cancel(tasks))
+        self._step()
 
-    def assigned(self, push: GrantPush) -> None:
-        """The door pushes tasks."""
-        self._apply(self.turns.assigned(push, self.now))
-        self._look()
+    def on_grant(self, push: GrantPush) -> None:
+        self._apply(self.state.assigned(push, self.now))
+        self._step()
 
-    def paused(self, reason: str | None) -> None:
-        """The swarm was paused or resumed."""
-        self.turns.pause(reason)
-        self._look()
+    def on_pause(self, reason: str | None) -> None:
+        self.state.pause(reason)
+        self._step()
 
-    # ── turns ─────────────────────────────────────────────────────────────────────────────────────────────────────
+    # Polling
 
-    def _look(self) -> None:
-        """Say what there is to say, stop what isn't covered any more, and look again in time."""
-        self._apply(self.turns.overdue(self.now))
-        if not self._exchanging:
+    def _step(self) -> None:
+        """Stop tasks whose leases have expired, send a poll if one is due, and schedule the next step."""
+        self._apply(self.state.overdue(self.now))
+        if not self._is_polling:
             if self.session is None or not self.session.is_up:
                 self._connect()
-            turn = self.turns.take_turn(self.now) if self.session is not None else None
+            turn = self.state.take_turn(self.now) if self.session is not None else None
             if turn is not None:
-                self._say(turn)
-        wait_s = self.turns.overdue_in_s(self.now)
-        if not self._exchanging:
-            wait_s = min(wait_s, self.turns.wait_s(self.now) if self.session is not None else UNANSWERED_WAIT_S)
-        self._later(min(max(wait_s, 0.001), 10.0), self._look_once())
+                self._send_poll(turn)
+        wait_s = self.state.overdue_in_s(self.now)
+        if not self._is_polling:
+            wait_s = min(wait_s, self.state.wait_s(self.now) if self.session is not None else RECONNECT_DELAY_S)
+        self._later(min(max(wait_s, 0.001), 10.0), self._new_timer())
 
     def _connect(self) -> None:
-        """Go to any door that is open."""
-        doors = [root for root in self.roots if root.is_up]
+        """Connect to a random running root."""
+        available = [root for root in self.roots if root.is_up]
         self.session = None
-        if doors:
-            root = self.rng.choice(doors)
+        if available:
+            root = self.rng.choice(available)
             self.session = _Session(self, root, root.process)
-            self.turns.reconnected()
+            self.state.reconnected()
 
-    def _look_once(self) -> Callable[[], None]:
-        """Only the last planned look happens."""
-        self._looks += 1
-        mine = self._looks
-        return lambda: self._look() if self._looks == mine else None
+    def _new_timer(self) -> Callable[[], None]:
+        """Return a callback that runs a step unless a newer timer has replaced it."""
+        self._timer_id += 1
+        timer_id = self._timer_id
+        return lambda: self._step() if self._timer_id == timer_id else None
 
-    def _say(self, turn: Turn) -> None:
+    def _send_poll(self, turn: Turn) -> None:
         assert self.session is not None
-        self._exchanging = True
-        self._exchange += 1
-        process, exchange = self.process, self._exchange
+        self._is_polling = True
+        self._poll_id += 1
+        process, poll_id = self.process, self._poll_id
 
-        def answer(said: TurnAnswer | TurnRefused) -> None:
-            self.network.carry(self.name, lambda: self.once_awake(lambda: self._answered(process, exchange, said)))
+        def respond(response: TurnAnswer | TurnRefused) -> None:
+            self.network.carry(
+                self.name, lambda: self.once_awake(lambda: self._on_response(process, poll_id, response))
+            )
 
-        said = decode(encode(self._forged(turn) if self.lies else turn), Turn)  # what can't travel is found here
-        asked = Asked(worker=self.ref, payout=self.ref.address, address=self.address, turn=said, answer=answer)
+        sent = decode(encode(self._forge(turn) if self.lies else turn), Turn)  # catches serialisation errors
+        incoming = Asked(worker=self.ref, payout=self.ref.address, address=self.address, turn=sent, answer=respond)
         root = self.session.root
-        self.network.carry(self.name, lambda: root.arrive(asked))
-        self._later(ANSWER_S, lambda: self._unanswered(exchange))
+        self.network.carry(self.name, lambda: root.arrive(incoming))
+        self._later(RESPONSE_TIMEOUT_S, lambda: self._on_timeout(poll_id))
 
-    def _forged(self, turn: Turn) -> Turn:
-        """The turn with a completion by a lease that this worker once had."""
-        said = {entry.fence for entry in (*turn.done, *turn.failed, *turn.released)}
-        said |= {lease.fence for lease in self.turns.leases}
-        past = [lease for lease in self._past if lease[1] not in said]
+    def _forge(self, turn: Turn) -> Turn:
+        """Add a completion for one of this worker's former leases to a poll."""
+        in_use = {entry.fence for entry in (*turn.done, *turn.failed, *turn.released)}
+        in_use |= {lease.fence for lease in self.state.leases}
+        past = [lease for lease in self._past_leases if lease[1] not in in_use]
         if not past:
             return turn
-        mine = {lease.task for lease in self.turns.leases}
-        again = [lease for lease in past if lease[0] in mine]  # by an older lease of what it holds, where there is one
-        task, fence = self.rng.choice(again or past)
-        done = self._done(task, fence, "noop")
+        held = {lease.task for lease in self.state.leases}
+        regranted = [lease for lease in past if lease[0] in held]  # prefer an old lease of a task that it holds again
+        task, fence = self.rng.choice(regranted or past)
+        done = self._build_result(task, fence, "noop")
         return msgspec.structs.replace(turn, done=(*turn.done, done))
 
-    def _done(self, task: TaskId, fence: int, kind: str) -> Done:
+    def _build_result(self, task: TaskId, fence: int, kind: str) -> Done:
         manifest = Manifest(task=task, worker=self.ref.address, kind=kind, versions={"run": str(fence)})
         body = encode_manifest(manifest)
         return Done(task=task, fence=fence, cid=raw_cid(body), manifest=body, ran_s=1.0)
 
-    def _answered(self, process: int, exchange: int, said: TurnAnswer | TurnRefused) -> None:
-        if not self.is_up or self.process != process or self._exchange != exchange or not self._exchanging:
-            return  # of another session
-        self._exchanging = False
-        if isinstance(said, TurnRefused):
-            self._apply(self.turns.refused(said.error, self.now))
+    def _on_response(self, process: int, poll_id: int, response: TurnAnswer | TurnRefused) -> None:
+        if not self.is_up or self.process != process or self._poll_id != poll_id or not self._is_polling:
+            return  # a stale response
+        self._is_polling = False
+        if isinstance(response, TurnRefused):
+            self._apply(self.state.refused(response.error, self.now))
         else:
-            self._apply(self.turns.answered(said, self.now))
-        self._look()
+            self._apply(self.state.answered(response, self.now))
+        self._step()
 
-    def _unanswered(self, exchange: int) -> None:
-        if self._exchanging and self._exchange == exchange:
-            self._exchanging = False
+    def _on_timeout(self, poll_id: int) -> None:
+        if self._is_polling and self._poll_id == poll_id:
+            self._is_polling = False
             self.session = None
-            self.turns.unanswered(self.now, wait_s=UNANSWERED_WAIT_S)
-            self._look()
+            self.state.unanswered(self.now, wait_s=RECONNECT_DELAY_S)
+            self._step()
 
     def _apply(self, effects: Iterable[Effect]) -> None:
         for effect in effects:
@@ -351,77 +349,79 @@ class Worker:
             elif isinstance(effect, Stop):
                 self._running.pop(effect.fence, None)
                 self._queue = [grant for grant in self._queue if grant.fence != effect.fence]
-                self._fill()
+                self._fill_slots()
             elif isinstance(effect, Settled):
                 entry = effect.entry
                 if isinstance(entry, (Done, Failed)):
                     self.journal.pop((entry.task, entry.fence), None)
                 if effect.verdict is Verdict.STALE and isinstance(entry, Done):
-                    self.kept[entry.task] = entry
+                    self.cached_results[entry.task] = entry
             else:
                 self.journal.pop((effect.entry.task, effect.entry.fence), None)
-                self.kept[effect.entry.task] = effect.entry
+                self.cached_results[effect.entry.task] = effect.entry
 
-    # ── slots ─────────────────────────────────────────────────────────────────────────────────────────────────────
+    # Running tasks
 
     def _begin(self, grant: Grant) -> None:
-        self._past.append((grant.task.id, grant.fence))
-        kept = self.kept.pop(grant.task.id, None)
-        if kept is not None and self.turns.stored(grant.fence):
-            self.counts["kept results used"] += 1
-            self._later(UPLOAD_S, lambda: self._report(msgspec.structs.replace(kept, fence=grant.fence)))
+        self._past_leases.append((grant.task.id, grant.fence))
+        cached = self.cached_results.pop(grant.task.id, None)
+        if cached is not None and self.state.stored(grant.fence):
+            self.counts["cached results used"] += 1
+            self._later(UPLOAD_S, lambda: self._report(msgspec.structs.replace(cached, fence=grant.fence)))
             return
         self._queue.append(grant)
-        self._fill()
+        self._fill_slots()
 
-    def _fill(self) -> None:
+    def _fill_slots(self) -> None:
         while self._queue and len(self._running) < self.slots:
             grant = self._queue.pop(0)
-            if self.turns.started(grant.fence):
+            if self.state.started(grant.fence):
                 self._running[grant.fence] = grant
                 self._run(grant, 0)
         if len(self._running) > self.slots:
             raise Broken(f"{self.name} runs {len(self._running)} tasks in {self.slots} slots")
 
-    def _run(self, grant: Grant, place: int) -> None:
-        """Ask for the task's URLs, one after another."""
+    def _run(self, grant: Grant, index: int) -> None:
+        """Fetch the task's URLs one after another."""
         urls = grant.task.urls
-        if grant.task.kind == "noop" or place == len(urls):
+        if grant.task.kind == "noop" or index == len(urls):
             wait_s = self.rng.expovariate(1 / self.work_s) if grant.task.kind == "noop" else 0.0
             self._later(wait_s, lambda: self._finish(grant, None, None))
             return
-        self._apply(self.turns.asks(grant.fence, self.now))  # as before each request (``swarm.worker.tools``)
+        self._apply(self.state.asks(grant.fence, self.now))  # like ``swarm.worker.tools`` before each request
         if grant.fence not in self._running:
             return
         self.watch.check_request(grant.task.id, grant.fence, self.ref)
-        if DEADLY in urls[place]:
-            self._later(DIES_S, self._die)
+        if DEADLY in urls[index]:
+            self._later(CRASH_AFTER_S, self._crash)
             return
-        answer = self.sites.ask(urls[place].split("/")[2])
+        response = self.sites.ask(urls[index].split("/")[2])
         if self.lies and self.rng.random() < 0.7:
-            self._later(answer.after_s, lambda: self._finish(grant, "blocked", ETERNITY_S if self.eternal else None))
-        elif answer.reason is not None:
-            self._later(answer.after_s, lambda: self._finish(grant, answer.reason, answer.retry_after_s))
+            self._later(
+                response.after_s, lambda: self._finish(grant, "blocked", MAX_RETRY_AFTER_S if self.eternal else None)
+            )
+        elif response.reason is not None:
+            self._later(response.after_s, lambda: self._finish(grant, response.reason, response.retry_after_s))
         else:
-            self._later(answer.after_s, lambda: self._run(grant, place + 1))
+            self._later(response.after_s, lambda: self._run(grant, index + 1))
 
     def _finish(self, grant: Grant, reason: str | None, retry_after_s: float | None) -> None:
         if self._running.pop(grant.fence, None) is None:
-            return  # it was stopped
-        if self.turns.executed(grant.fence):
+            return  # the task was stopped
+        if self.state.executed(grant.fence):
             task, fence = grant.task.id, grant.fence
             report: Done | Failed
             if reason is not None:
                 report = Failed(task=task, fence=fence, reason=reason, retry_after_s=retry_after_s, ran_s=1.0)
             else:
-                report = self._done(task, fence, grant.task.kind)
+                report = self._build_result(task, fence, grant.task.kind)
             self._later(UPLOAD_S, lambda: self._report(report))
-        self._fill()
+        self._fill_slots()
 
     def _report(self, report: Done | Failed) -> None:
         self.journal[report.task, report.fence] = report
-        if not self.turns.report(report, self.now):
+        if not self.state.report(report, self.now):
             del self.journal[report.task, report.fence]
             if isinstance(report, Done):
-                self.kept[report.task] = report
-        self._look()
+                self.cached_results[report.task] = report
+        self._step()

@@ -1,7 +1,7 @@
-"""What must hold at every moment, checked on what the ledger committed and on what the sites saw.
+"""Invariants of a simulated swarm, checked against ledger events and site requests.
 
-``Watch`` follows the history as it is committed, so that a fault is seen when it happens; ``check_books`` reads the
-whole ledger at the end.
+``Watch`` checks each event as it is committed, so that a violation is reported when it happens. ``check_books`` checks
+the whole ledger at the end.
 """
 
 from __future__ import annotations
@@ -21,21 +21,17 @@ from tests.rendezvous.ledger_harness import World, check_consistency
 
 __all__ = ["Broken", "Pace", "Watch", "check_books"]
 
-#: Ledger times are floats: a bucket may be over by so many tokens from rounding.
+#: The tolerance for floating-point errors in times and token counts.
 ROUNDING: Final = 1e-6
 
 
 class Broken(AssertionError):
-    """An invariant doesn't hold."""
+    """An invariant was violated."""
 
 
 @attrs.define(kw_only=True)
 class Pace:
-    """What may be granted of a host: its bucket as policy describes it, replayed.
-
-    Args:
-        delay_s: of a host that wants its requests one after another; None elsewhere.
-    """
+    """An independent model of a host's token bucket. ``delay_s`` is its crawl delay, if any."""
 
     rate_per_s: float
     burst: float
@@ -49,12 +45,12 @@ class Pace:
         self.tokens = self.burst
 
     def grant(self, task: TaskId, fence: int, at: float) -> str | None:
-        """Take a grant into account; a sentence where it may not be."""
+        """Record a grant. Return an error message if it violates the limit."""
         if self.delay_s is not None:
             if self.held:
-                return f"{task} was granted while {next(iter(self.held))} of the same host wasn't finished"
+                return f"{task} was granted while {next(iter(self.held))} was active on the same host"
             if self.ended_at is not None and at < self.ended_at + self.delay_s - ROUNDING:
-                return f"{task} was granted {at - self.ended_at:.3f} s after the last one, of {self.delay_s} s"
+                return f"{task} was granted after {at - self.ended_at:.3f} s; the crawl delay is {self.delay_s} s"
         self.held[task] = fence
         if self.rate_per_s <= 0:
             return None
@@ -68,139 +64,137 @@ class Pace:
             self.at = at
 
     def loosen(self, *, rate_per_s: float, burst: float) -> None:
-        """From now on another pace may hold, or this one."""
+        """Allow both the old and the new limit while it is unknown which one applies."""
         self.rate_per_s, self.burst = max(self.rate_per_s, rate_per_s), max(self.burst, burst)
 
     def repace(self, *, rate_per_s: float, burst: float, at: float) -> None:
-        """From now on another pace holds."""
+        """Switch to a new limit."""
         self._refill(at)
         self.rate_per_s, self.burst, self.tokens = rate_per_s, burst, min(self.tokens, burst)
 
     def end(self, task: TaskId, at: float) -> None:
-        """A grant is over."""
+        """Record the end of a grant."""
         if self.held.pop(task, None) is not None:
             self.ended_at = at
 
 
 @attrs.define(kw_only=True)
-class _Seen:
+class _TaskState:
     status: Status
     fence: int = 0
     worker: WorkerRef | None = None
     completions: int = 0
     requires: Requires = attrs.field(factory=Requires)
-    #: Fences that were taken back by an operator: their holder hears of it only at its next turn.
-    by_hand: set[int] = attrs.field(factory=set)
+    #: The fences of leases that were withdrawn. The worker only finds out at its next poll.
+    withdrawn: set[int] = attrs.field(factory=set)
 
 
 class Watch:
-    """Follows what is committed.
+    """A checker for committed events.
 
     Args:
-        paces: of the hosts.
-        whole: of the whole swarm; None is no limit.
+        paces: the rate limit of each host.
+        whole: the swarm-wide rate limit, if any.
     """
 
     def __init__(self, paces: dict[str, Pace], *, whole: Pace | None = None) -> None:
         self.paces = paces
-        self._whole: Final = whole or Pace(rate_per_s=0.0, burst=0.0)
-        self.tasks: Final[dict[TaskId, _Seen]] = {}
+        self._swarm_limit: Final = whole or Pace(rate_per_s=0.0, burst=0.0)
+        self.tasks: Final[dict[TaskId, _TaskState]] = {}
         self.moves: Final[Counter[str]] = Counter()
         self.last_event = 0
         self._last_fence = 0
-        #: The results that were said for each lease.
-        self._said: Final[dict[tuple[TaskId, int], set[Cid]]] = {}
+        #: The results reported for each lease.
+        self._reported: Final[dict[tuple[TaskId, int], set[Cid]]] = {}
         self._unfinished: Final[dict[TaskId, None]] = {}
-        #: Pauses and quarantines that hold: of swarm, host and job; of a worker on a host, until when.
+        #: Active pauses as (scope, name), and the end of each quarantine per (worker, host).
         self.paused: Final[set[tuple[str, str]]] = set()
         self.quarantined: Final[dict[tuple[WorkerRef, str], float]] = {}
-        #: Pinned versions by name; hosts where workers of one network are kept apart; what workers are.
+        #: Pinned versions, hosts with anti-affinity, and each worker's versions and network.
         self.pinned: Final[dict[str, str]] = {}
         self.apart: Final[set[str]] = set()
         self.versions: Final[dict[WorkerRef, dict[str, str]]] = {}
         self.networks: Final[dict[WorkerRef, str]] = {}
-        #: Who had the last task of each profile and session, and when.
+        #: The last worker to use each profile and session. Sessions also have the time of that use.
         self._profiles: Final[dict[str, WorkerRef]] = {}
         self._sessions: Final[dict[str, tuple[WorkerRef, float]]] = {}
 
     @property
     def unfinished(self) -> list[TaskId]:
-        """The tasks that haven't ended."""
         return list(self._unfinished)
 
     @property
     def is_done(self) -> bool:
-        """Whether all tasks have ended."""
         return not self._unfinished
 
     def take(self, events: list[LedgerEvent]) -> None:
-        """Check what was committed."""
+        """Check newly committed events."""
         for event in events:
             if event.id <= self.last_event:
                 continue
             self.last_event = event.id
             self.moves[event.move.value] += 1
-            self._take(event)
+            self._check_event(event)
 
-    def _take(self, event: LedgerEvent) -> None:
-        seen = self.tasks.get(event.task)
-        if seen is None:
-            seen = self.tasks[event.task] = _Seen(status=event.to, requires=event.requires)
-        elif event.source is not seen.status:
-            raise Broken(f"{event.task} went {event.source} → {event.to}, and was {seen.status}")
+    def _check_event(self, event: LedgerEvent) -> None:
+        state = self.tasks.get(event.task)
+        if state is None:
+            state = self.tasks[event.task] = _TaskState(status=event.to, requires=event.requires)
+        elif event.source is not state.status:
+            raise Broken(f"{event.task} went {event.source} → {event.to}, but its status was {state.status}")
         if event.source is Status.ACTIVE and event.to is not Status.ACTIVE:
             self.paces[event.host].end(event.task, event.at)
             if event.by is Actor.OPERATOR or event.move in (Move.QUARANTINE, Move.CANCEL):
-                seen.by_hand.add(seen.fence)
+                state.withdrawn.add(state.fence)
         if event.move is Move.GRANT:
-            self._granted(event, seen)
-        seen.status = event.to
+            self._check_grant(event, state)
+        state.status = event.to
         if event.to in TERMINAL:
             self._unfinished.pop(event.task, None)
         else:
             self._unfinished[event.task] = None
         if event.move is Move.COMPLETE:
-            seen.completions += 1
-            if seen.completions > 1:
+            state.completions += 1
+            if state.completions > 1:
                 raise Broken(f"{event.task} was completed twice")
-            if event.worker != seen.worker or event.fence != seen.fence:
+            if event.worker != state.worker or event.fence != state.fence:
                 raise Broken(f"{event.task} was completed by {event.worker}, fence {event.fence}: not its assignee")
 
-    def _granted(self, event: LedgerEvent, seen: _Seen) -> None:
+    def _check_grant(self, event: LedgerEvent, state: _TaskState) -> None:
         assert event.worker is not None
         assert event.fence is not None
         if event.fence <= self._last_fence:
             raise Broken(f"fence {event.fence} of {event.task} comes after {self._last_fence}")
         self._last_fence = event.fence
-        seen.fence, seen.worker = event.fence, event.worker
-        self._check_contexts(event, seen)
+        state.fence, state.worker = event.fence, event.worker
+        self._check_contexts(event, state)
         self._check_worker(event)
-        fault = self.paces[event.host].grant(event.task, event.fence, event.at)
-        if fault is not None:
-            raise Broken(f"{event.host}: {fault}")
-        fault = self._whole.grant(event.task, event.fence, event.at)
-        if fault is not None:
-            raise Broken(f"the whole swarm: {fault}")
+        error = self.paces[event.host].grant(event.task, event.fence, event.at)
+        if error is not None:
+            raise Broken(f"{event.host}: {error}")
+        error = self._swarm_limit.grant(event.task, event.fence, event.at)
+        if error is not None:
+            raise Broken(f"the whole swarm: {error}")
         for pause in (("swarm", ""), ("host", event.host), ("job", event.job)):
             if pause in self.paused:
                 raise Broken(f"{event.task} was granted while {' '.join(pause)} was paused")
         if self.quarantined.get((event.worker, event.host), 0.0) > event.at:
-            raise Broken(f"{event.task} was granted to {event.worker}, which is in quarantine on {event.host}")
+            raise Broken(f"{event.task} was granted to {event.worker}, which is quarantined on {event.host}")
 
-    def _check_contexts(self, event: LedgerEvent, seen: _Seen) -> None:
-        """A profile never leaves its worker; a session does so when it wasn't used for a while."""
+    def _check_contexts(self, event: LedgerEvent, state: _TaskState) -> None:
+        """Check that a profile never changes workers, and that a session does so only after being idle."""
         assert event.worker is not None
-        profile, session = seen.requires.profile, seen.requires.session
+        profile, session = state.requires.profile, state.requires.session
         if profile is not None and self._profiles.setdefault(profile, event.worker) != event.worker:
             raise Broken(f"{profile} went from {self._profiles[profile]} to {event.worker}")
         if session is not None:
-            before, at = self._sessions.get(session, (event.worker, event.at))
-            if before != event.worker and event.at < at + SESSION_KEPT_S - ROUNDING:
-                raise Broken(f"{session} went from {before} to {event.worker} after {event.at - at:.0f} s")
+            previous, at = self._sessions.get(session, (event.worker, event.at))
+            if previous != event.worker and event.at < at + SESSION_KEPT_S - ROUNDING:
+                raise Broken(f"{session} went from {previous} to {event.worker} after {event.at - at:.0f} s")
             self._sessions[session] = (event.worker, event.at)
 
     def _check_worker(self, event: LedgerEvent) -> None:
-        """The versions that the operator pinned, and the networks that are kept apart."""
+        """Check pinned versions and anti-affinity."""
         assert event.worker is not None
         pinned = self.pinned.get(event.kind)
         if pinned is not None and self.versions[event.worker].get(event.kind) != pinned:
@@ -211,59 +205,61 @@ class Watch:
         for other in self.paces[event.host].held:
             holder = self.tasks[other].worker
             if holder != event.worker and holder is not None and self.networks.get(holder) == network:
-                raise Broken(f"{event.task} was granted to {event.worker} while {holder} of its network holds {other}")
+                raise Broken(
+                    f"{event.task} was granted to {event.worker} while {holder} in the same network holds {other}"
+                )
 
-    def check_submission(self, submission: Submit, answer: SubmitResult) -> None:
-        """A submission is answered: what it says that there is, is there, in its job or under its key."""
-        missing = [task for task, _ in answer.tasks if task not in self.tasks]
-        if missing or len(answer.tasks) != len(submission.tasks):
-            raise Broken(f"of {len(submission.tasks)} submitted tasks {len(missing)} aren't there: {missing}")
+    def check_submission(self, submission: Submit, result: SubmitResult) -> None:
+        """Check that every task in a submission's response exists."""
+        missing = [task for task, _ in result.tasks if task not in self.tasks]
+        if missing or len(result.tasks) != len(submission.tasks):
+            raise Broken(f"{len(missing)} of {len(submission.tasks)} submitted tasks are missing: {missing}")
 
-    def check_outcomes(self, worker: WorkerRef, turn: Turn, answer: TurnAnswer) -> None:
-        """A worker is answered; a completion that was taken is of the task's last lease, and that was the worker's.
+    def check_outcomes(self, worker: WorkerRef, turn: Turn, response: TurnAnswer) -> None:
+        """Check that each accepted completion came from the holder of the task's latest lease.
 
-        The very result that was taken may be said again by an older lease: a kept result is used for a new one.
+        The accepted result may also be reported under an older lease, because a worker reuses a cached result for a new
+        lease.
         """
         for done in turn.done:
-            self._said.setdefault((done.task, done.fence), set()).add(done.cid)
-        for outcome in answer.outcomes:
-            seen = self.tasks.get(outcome.task)
-            if outcome.status != Status.COMPLETED.value or seen is None:
+            self._reported.setdefault((done.task, done.fence), set()).add(done.cid)
+        for outcome in response.outcomes:
+            state = self.tasks.get(outcome.task)
+            if outcome.status != Status.COMPLETED.value or state is None:
                 continue
-            if (seen.worker, seen.fence) == (worker, outcome.fence):
+            if (state.worker, state.fence) == (worker, outcome.fence):
                 continue
-            taken = self._said.get((outcome.task, seen.fence), set())
-            if seen.worker != worker or not taken & self._said.get((outcome.task, outcome.fence), set()):
+            accepted = self._reported.get((outcome.task, state.fence), set())
+            if state.worker != worker or not accepted & self._reported.get((outcome.task, outcome.fence), set()):
                 raise Broken(
-                    f"{worker} completed {outcome.task} by lease {outcome.fence}; {seen.worker} has it by {seen.fence}"
+                    f"{worker} completed {outcome.task} with fence {outcome.fence}, but {state.worker} "
+                    f"holds it with fence {state.fence}"
                 )
 
     def check_request(self, task: TaskId, fence: int, worker: WorkerRef) -> None:
-        """A worker is about to ask a site for something on behalf of a lease."""
-        seen = self.tasks[task]
-        if seen.worker == worker:
-            # Its newest lease, be it over: nobody else works on it. Or an older one, where a held-up turn of an earlier
-            # boot of the same worker, which has ended, was granted the task again.
+        """Check that a worker does not send a request for a task that another worker has taken over."""
+        state = self.tasks[task]
+        if state.worker == worker:
+            # No other worker has the task. The lease may have expired, or may be an older one if a delayed poll from
+            # this worker's previous boot was granted the task again.
             return
-        if fence in seen.by_hand:
+        if fence in state.withdrawn:
             return
-        raise Broken(
-            f"{worker} asks for {task} by the lease {fence} after {seen.worker} was granted it by {seen.fence}"
-        )
+        raise Broken(f"{worker} fetched {task} with fence {fence} after {state.worker} was granted fence {state.fence}")
 
 
 def check_books(world: World, watch: Watch) -> None:
-    """Check the whole ledger: kept numbers, lanes, histories, leases, and the effect of each key at most once."""
+    """Check the ledger's counters, queues, histories and leases, and that no dedupe key completed twice."""
     check_consistency(world)
     with world.reading.connect() as connection:
         rows = connection.exec_driver_sql("SELECT id, status FROM tasks").all()
-        doubled = connection.exec_driver_sql(
+        duplicates = connection.exec_driver_sql(
             "SELECT b.dedupe, count(*) FROM tasks t JOIN task_bodies b ON b.seq = t.seq "
             "WHERE t.status = 'completed' GROUP BY b.dedupe HAVING count(*) > 1"
         ).all()
     stored: dict[TaskId, str] = dict(tuple(row) for row in rows)
-    for task, seen in watch.tasks.items():
-        if stored.get(task) != seen.status.value:
-            raise Broken(f"{task} is {stored.get(task)} in the ledger, its history says {seen.status.value}")
-    if doubled:
-        raise Broken(f"the effects of {len(doubled)} keys were recorded more than once")
+    for task, state in watch.tasks.items():
+        if stored.get(task) != state.status.value:
+            raise Broken(f"{task} is {stored.get(task)} in the ledger, but its events say {state.status.value}")
+    if duplicates:
+        raise Broken(f"{len(duplicates)} dedupe keys were completed more than once")

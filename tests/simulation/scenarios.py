@@ -1,6 +1,6 @@
-"""What is measured of a calm fleet in virtual time: tiers, a retry storm, a liar, questions a task.
+"""Performance scenarios in virtual time: tiers, a retry storm, lying workers and claim contention.
 
-``scripts/bench`` prints these at full size; ``test_shows`` guards small ones.
+``scripts/bench`` runs them at full size, and ``test_scenarios`` runs small versions.
 """
 
 from __future__ import annotations
@@ -33,35 +33,35 @@ __all__ = [
 ]
 
 UNPACED: Final = LedgerSettings(host_rate_per_s=0.0)
-STORMY: Final = "storm.test"
+FAILING_HOST: Final = "storm.test"
 
 
 def new_database(path: Path) -> Path:
-    """An empty ledger's file."""
+    """Create an empty ledger file."""
     engine = open_engine(str(path))
     migrate(engine)
     engine.dispose()
     return path
 
 
-def quantile(rising: Sequence[float], share: float) -> float:
-    """The value below which this share of them lies."""
-    return rising[min(int(len(rising) * share), len(rising) - 1)]
+def quantile(values: Sequence[float], share: float) -> float:
+    """Return a quantile of sorted values."""
+    return values[min(int(len(values) * share), len(values) - 1)]
 
 
-# ── tiers ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+# Tiers
 
 
 @attrs.frozen(kw_only=True)
 class Waits:
-    """How the interactive tier fared.
+    """Waiting times in the interactive tier.
 
     Args:
-        granted: how many of its tasks were, of those submitted.
-        submitted: how many there were.
-        p50_s: from submission to the grant.
-        p95_s: the same.
-        bulk: how many bulk tasks were completed meanwhile.
+        granted: the number of interactive tasks granted.
+        submitted: the number of interactive tasks submitted.
+        p50_s: the median time from submission to grant.
+        p95_s: the 95th percentile of that time.
+        bulk: the number of bulk tasks completed in the same period.
     """
 
     granted: int
@@ -82,15 +82,11 @@ def wait_in_tiers(
     hosts: int = 20,
     seed: int = 0,
 ) -> Waits:
-    """Submit interactive tasks one by one, at random moments, into a swarm that has so many bulk tasks to do.
-
-    Args:
-        every_s: between two interactive tasks, the mean.
-    """
+    """Submit interactive tasks at random intervals (mean ``every_s``) to a swarm with a backlog of bulk tasks."""
     sites = [Site(name=f"site-{number}.test", latency_s=0.5) for number in range(hosts)]
     names = [site.name for site in sites]
     with open_fleet(database, sites, UNPACED, workers=workers, slots=slots, seed=seed) as fleet:
-        fleet.run(20.0)  # every worker has said what it is, and hears gossip
+        fleet.run(20.0)  # let all workers register and subscribe to gossip
         fleet.submit([names[number % hosts] for number in range(bulk)], tier="bulk", priority=9)
         fleet.run(5.0)
         done = fleet.completed
@@ -110,20 +106,20 @@ def wait_in_tiers(
     )
 
 
-# ── a retry storm ─────────────────────────────────────────────────────────────────────────────────────────────────
+# Retry storm
 
 
 @attrs.frozen(kw_only=True)
 class Storm:
-    """What a fleet did in the same time, with one host broken or not.
+    """The result of a retry storm or its control run.
 
     Args:
-        others: completions of the other hosts.
-        requests: what the stormy host was asked.
-        retries: how often its tasks were put back.
-        most: the most requests to it that came within ``window_s``.
-        allowed: what its bucket gives in so long a window.
-        window_s: seconds.
+        others: the number of tasks completed on the other hosts.
+        requests: the number of requests to the failing host.
+        retries: the number of retries.
+        most: the peak number of requests to the failing host within ``window_s``.
+        allowed: the number that its rate limit allows within ``window_s``.
+        window_s: the length of the window.
     """
 
     others: int
@@ -147,44 +143,43 @@ def live_storm(
     window_s: float = 10.0,
     seed: int = 0,
 ) -> Storm:
-    """Ask ten hosts as fast as they may be asked; one of them fails at everything, or doesn't.
+    """Crawl several hosts at their rate limits. If ``broken``, one of them fails every request.
 
-    Args:
-        hangs_s: how long it takes to fail; None: as long as an answer.
+    ``hangs_s`` is the time that a failure takes. It defaults to the normal response time.
     """
-    names = [STORMY, *(f"site-{number}.test" for number in range(others))]
+    names = [FAILING_HOST, *(f"site-{number}.test" for number in range(others))]
     settings = LedgerSettings(host_rate_per_s=rate_per_s, host_burst=5.0)
     sites = [Site(name=name, latency_s=0.3) for name in names]
     with open_fleet(database, sites, settings, workers=workers, slots=slots, seed=seed) as fleet:
         if broken:
-            fleet.sites.all[STORMY].broken_until = float("inf")
-            fleet.sites.all[STORMY].hangs_s = hangs_s
-        each = int(rate_per_s * seconds * 1.2)
-        fleet.submit([name for _ in range(each) for name in names], max_attempts=20)
+            fleet.sites.all[FAILING_HOST].broken_until = float("inf")
+            fleet.sites.all[FAILING_HOST].hangs_s = hangs_s
+        per_host = int(rate_per_s * seconds * 1.2)
+        fleet.submit([name for _ in range(per_host) for name in names], max_attempts=20)
         fleet.run(seconds)
-        asked_at = fleet.sites.all[STORMY].asked_at
+        request_times = fleet.sites.all[FAILING_HOST].asked_at
         done = Counter(fleet.diary.host_of[task] for task in fleet.diary.completed_at)
         return Storm(
             others=sum(done[name] for name in names[1:]),
-            requests=len(asked_at),
+            requests=len(request_times),
             retries=fleet.diary.moves[Move.RETRY.value],
-            most=most_within(asked_at, window_s),
+            most=most_within(request_times, window_s),
             allowed=settings.host_burst + rate_per_s * window_s,
             window_s=window_s,
         )
 
 
 def most_within(moments: Sequence[float], window_s: float) -> int:
-    """The most of these moments, in rising order, that lie within so long a window."""
-    most = first = 0
+    """Return the largest number of sorted timestamps that fall within one window."""
+    peak = first = 0
     for last, moment in enumerate(moments):
         while moments[first] < moment - window_s:
             first += 1
-        most = max(most, last - first + 1)
-    return most
+        peak = max(peak, last - first + 1)
+    return peak
 
 
-# ── a liar ────────────────────────────────────────────────────────────────────────────────────────────────────────
+# Lying workers
 
 
 def honest_work(
@@ -198,35 +193,34 @@ def honest_work(
     workers: int = 6,
     seed: int = 0,
 ) -> int:
-    """How many tasks honest workers complete, beside liars or alone; hosts are asked as fast as they may be.
+    """Return the number of tasks that honest workers complete while crawling at the rate limit alongside liars.
 
-    Args:
-        eternal: whether a liar asks for a wait without end, or just says that it was turned away.
+    If ``eternal``, the liars' false block reports include the longest possible ``Retry-After``.
     """
     sites = [Site(name=f"site-{number}.test", latency_s=3.0) for number in range(hosts)]
     settings = LedgerSettings(host_rate_per_s=rate_per_s, host_burst=5.0)
     with open_fleet(
         database, sites, settings, workers=workers, slots=4, liars=liars, eternal=eternal, seed=seed
     ) as fleet:
-        each = int(rate_per_s * seconds * 1.2)
-        fleet.submit([site.name for _ in range(each) for site in sites])
+        per_host = int(rate_per_s * seconds * 1.2)
+        fleet.submit([site.name for _ in range(per_host) for site in sites])
         fleet.run(seconds)
         honest = {worker.ref for worker in fleet.workers.values() if not worker.lies}
         return sum(fleet.diary.tasks[task].worker in honest for task in fleet.diary.completed_at)
 
 
-# ── questions ─────────────────────────────────────────────────────────────────────────────────────────────────────
+# Claim contention
 
 
 @attrs.frozen(kw_only=True)
 class Questions:
-    """How many workers asked for a task.
+    """Measurements of the contention for tasks.
 
     Args:
-        asks: (worker, task) pairs, a task.
-        p50_s: from submission to the grant.
-        p95_s: the same.
-        root_ms: processor time of ledger, turns and announcements, a task.
+        asks: claims per task.
+        p50_s: the median time from submission to grant.
+        p95_s: the 95th percentile of that time.
+        root_ms: the root's CPU time per task, for the ledger, polls and announcements.
     """
 
     asks: float
@@ -238,11 +232,11 @@ class Questions:
 def count_questions(
     database: Path, *, tasks: int = 60, workers: int = 200, every_s: float = 2.0, seed: int = 0
 ) -> Questions:
-    """Submit tasks to workers that have nothing to do: one by one, or (0) all at once, until they are done."""
+    """Submit tasks to idle workers at random intervals, or all at once if ``every_s`` is 0."""
     sites = [Site(name=f"site-{number}.test", latency_s=0.2) for number in range(20)]
     with open_fleet(database, sites, UNPACED, workers=workers, slots=8, seed=seed) as fleet:
         fleet.run(20.0)
-        before, used_s = fleet.root.counts["asks"], fleet.root.used_s
+        before, used_s = fleet.root.counts["claims"], fleet.root.used_s
         hosts = [f"site-{number % 20}.test" for number in range(tasks)]
         if every_s:
             submitted = []
@@ -257,7 +251,7 @@ def count_questions(
         fleet.run(15.0)
         waits_s = fleet.waits_s(submitted)
         return Questions(
-            asks=(fleet.root.counts["asks"] - before) / tasks,
+            asks=(fleet.root.counts["claims"] - before) / tasks,
             p50_s=quantile(waits_s, 0.5),
             p95_s=quantile(waits_s, 0.95),
             root_ms=used_s / tasks * 1e3,

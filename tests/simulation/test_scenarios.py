@@ -9,7 +9,7 @@ from rendezvous.policy.eligibility import Demand
 from rendezvous.policy.order import AGEING_S
 from swarm.wire import Requires
 from tests.simulation.fleet import open_fleet
-from tests.simulation.shows import UNPACED, count_questions, honest_work, live_storm, new_database, wait_in_tiers
+from tests.simulation.scenarios import UNPACED, count_questions, honest_work, live_storm, new_database, wait_in_tiers
 from tests.simulation.sites import Site
 
 SITE = Site(name="site.test", latency_s=0.2)
@@ -76,9 +76,9 @@ def test_tasks_that_come_together_go_to_as_many_idle_workers(tmp_path: Path) -> 
 def test_many_idle_workers_stay_live_though_few_of_them_ask_the_ledger(tmp_path: Path) -> None:
     with open_fleet(new_database(tmp_path / "ledger.sqlite"), [SITE], UNPACED, workers=60, slots=8) as fleet:
         fleet.run(30.0)
-        turns, commits = fleet.root.counts["turns"], fleet.root.counts["commits"]
+        turns, commits = fleet.root.counts["polls"], fleet.root.counts["commits"]
         fleet.run(60.0)
-        said, asked = fleet.root.counts["turns"] - turns, fleet.root.counts["commits"] - commits
+        said, asked = fleet.root.counts["polls"] - turns, fleet.root.counts["commits"] - commits
         live = fleet.world.core._fleet.who_meet(Demand(tier="", kind="scrape", requires=Requires()), now=fleet.root.now)
 
     assert said >= 300
