@@ -30,7 +30,7 @@ KEEP_REQUEST: Final = Sql("""
 REQUEST_OF: Final = Sql("SELECT options FROM job_requests WHERE job = :job AND digest = :digest")
 #: A page's links are queued before its task completes, so a job without unfinished tasks has finished. The exception is
 #: a crawl that has yet to revisit the pages of a previous crawl.
-FORGET_REQUESTS, _FORGET_COOKIES = (
+DELETE_REQUESTS, _DELETE_COOKIES = (
     Sql(f"""
         DELETE FROM {table} WHERE job IN (
             SELECT job FROM (SELECT DISTINCT job FROM {table}) AS stored WHERE NOT EXISTS (
@@ -93,10 +93,10 @@ def request_of(tx: Transaction, job: int, spec: Mapping[str, Any]) -> RequestOpt
 
 def forget_requests(tx: Transaction) -> None:
     """Delete the request options and cookies of finished jobs."""
-    tx.db.write(FORGET_REQUESTS, [{}])
+    tx.db.write(DELETE_REQUESTS, [{}])
     tx.requests.clear()
     if writes := tx.counter(COOKIE_WRITES):
-        tx.db.write(_FORGET_COOKIES, [{}])
+        tx.db.write(_DELETE_COOKIES, [{}])
         if not tx.db.rows(_ANY_COOKIES):
             tx.next(COOKIE_WRITES, by=-writes)
 
