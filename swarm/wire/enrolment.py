@@ -1,0 +1,126 @@
+"""Messages for joining a swarm: its signed settings and worker enrolment."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal
+
+import msgspec
+from msgspec import Meta
+
+from swarm.wire.base import (
+    MAX_LABELS,
+    MAX_SLOTS,
+    AddressText,
+    Answer,
+    Count,
+    KindText,
+    Label,
+    MultiaddrText,
+    NameText,
+    PeerIdText,
+    Request,
+    SignatureText,
+)
+from swarm.wire.payments import EthereumSettings
+
+
+class PeerSettings(Answer, frozen=True):
+    """Connection details of the root's libp2p peer."""
+
+    id: str
+    addrs: tuple[str, ...]
+    #: The multiaddr of the IPFS API for uploading results, or None to use the root's restricted IPFS endpoint.
+    ipfs: str | None
+    topic: str
+    #: True if peers need the swarm's pre-shared key to connect. Older roots omit it.
+    closed: bool = False
+
+
+class DhtSettings(Answer, frozen=True):
+    """The interval, in seconds, at which a worker looks up providers of the rendezvous tag."""
+
+    interval_s: Annotated[float, Meta(gt=0, le=86_400)] = 10.0
+
+
+#: ``dictionary`` is ``Signature-Agent: sig1="https://bots.example"``. ``string`` omits the label, as in drafts before
+#: October 2025.
+SignatureAgentForm = Literal["dictionary", "string"]
+
+
+class SwarmSettings(Answer, frozen=True):
+    """The swarm's identity, root URLs (``doors``) and limits."""
+
+    name: str
+    network_id: str
+    rendezvous_tag: str
+    admission: Literal["invite", "allowlist", "open"]
+    roots: tuple[str, ...]
+    doors: tuple[str, ...]
+    versions: dict[str, str] = {}
+    limits: dict[str, int] = {}
+    dht: DhtSettings = DhtSettings()
+    #: Peer IDs of the Kubo nodes that store the roots' blocks. Workers serve them blocks but ignore their gossip.
+    stores: tuple[str, ...] = ()
+    #: The origin on whose behalf requests are signed, such as ``https://bots.example``. None disables signing.
+    signature_agent: str | None = None
+    signature_agent_form: SignatureAgentForm = "dictionary"
+    #: Incremented whenever the ledger is restored from a backup. If two roots share a key, the higher term wins.
+    term: Count = 0
+
+
+class Settings(Answer, frozen=True):
+    """The ``data`` of ``GET /settings``: everything a worker needs besides the root's URL."""
+
+    peer: PeerSettings | None
+    ethereum: EthereumSettings | None
+    swarm: SwarmSettings
+    challenge: str
+
+
+class Signature(Answer, frozen=True):
+    """The swarm key's signature over the exact bytes of ``data``."""
+
+    key: str
+    value: bytes
+
+
+class SignedSettings(Answer, frozen=True):
+    """The response of ``GET /settings``. ``data`` is kept raw because the signature covers its exact bytes."""
+
+    data: msgspec.Raw
+    signature: Signature
+
+
+class Hello(Request, frozen=True):
+    """A worker's version and capabilities, sent at enrolment and in the first poll after each start."""
+
+    version: Label
+    kinds: Annotated[dict[KindText, Label], Meta(max_length=64)]
+    slots: Annotated[int, Meta(ge=1, le=MAX_SLOTS)] = 8
+    labels: Annotated[tuple[Label, ...], Meta(max_length=MAX_LABELS)] = ()
+    region: NameText | None = None
+    peer_id: PeerIdText | None = None
+    addrs: Annotated[tuple[MultiaddrText, ...], Meta(max_length=16)] = ()
+
+
+class Enrolment(Request, frozen=True):
+    """A new worker's request for an API key. Its Ethereum and peer keys both sign the same EIP-712 digest."""
+
+    challenge: Annotated[str, Meta(max_length=256)]
+    address: AddressText
+    payout: AddressText
+    instance: Annotated[str, Meta(min_length=8, max_length=64)]
+    peer_id: PeerIdText
+    signature: SignatureText
+    peer_signature: Annotated[bytes, Meta(max_length=128)]
+    invite: Annotated[str, Meta(max_length=128)] | None = None
+    hello: Hello | None = None
+
+
+class Enrolled(Answer, frozen=True):
+    """A worker's API key, which is returned only once, and the identity it is bound to."""
+
+    api_key: str
+    address: str
+    payout: str
+    instance: str

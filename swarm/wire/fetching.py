@@ -1,0 +1,90 @@
+"""Messages that control how pages are fetched: request options, cookies, signing keys and robots.txt."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, Literal
+
+from msgspec import Meta
+
+from swarm.wire.base import Answer, Count, Fence, Request, Seconds, Url
+
+#: Chrome's limit per domain.
+MAX_COOKIES: Final = 180
+#: Longer than any job. Also the lifetime of a session cookie.
+MAX_COOKIE_AGE_S: Final = 365 * 86_400
+#: Header characters other than the semicolon.
+_CookieText = Annotated[str, Meta(max_length=4_096, pattern=r"^[\t\x20-\x3a\x3c-\x7e\x80-\xff]*$(?!\n)")]
+
+
+class Cookie(Answer, frozen=True, kw_only=True):
+    """A cookie that a site set."""
+
+    name: Annotated[str, Meta(max_length=256, pattern=r"^[\x20-\x3a\x3c-\x7e\x80-\xff]+$(?!\n)")]
+    value: _CookieText | None
+    #: With a leading dot, the cookie also applies to subdomains.
+    domain: Annotated[str, Meta(min_length=1, max_length=260)]
+    path: Annotated[str, Meta(max_length=1_024)]
+    #: The remaining lifetime; 0 deletes the cookie.
+    max_age_s: Seconds
+    secure: bool = False
+
+    def __repr__(self) -> str:
+        return "Cookie(…)"
+
+
+class CookieUpdate(Request, frozen=True):
+    """The cookies that a site set or deleted under one lease."""
+
+    fence: Fence
+    cookies: Annotated[tuple[Cookie, ...], Meta(max_length=MAX_COOKIES)]
+
+
+class RequestOptions(Request, frozen=True):
+    """The HTTP options for a job's requests.
+
+    They may contain secrets, so the root returns them only to workers, as part of a grant.
+    """
+
+    method: Literal["GET", "POST"] = "GET"
+    headers: Annotated[dict[str, Annotated[str, Meta(max_length=8_192)]], Meta(max_length=32)] = {}
+    cookies: Annotated[dict[str, Annotated[str, Meta(max_length=4_096)]], Meta(max_length=32)] = {}
+    #: For POST only.
+    body: Annotated[bytes, Meta(max_length=64 * 1024)] = b""
+    #: ``http://[user:password@]host:port``; all requests of the job go through it.
+    proxy: Url | None = None
+    #: One URL per site that may receive these options. Defaults to the site of the task's URL.
+    sites: Annotated[tuple[Url, ...], Meta(max_length=100)] = ()
+    #: Whether cookies that sites set are sent with the job's later requests.
+    cookie_jar: bool = True
+
+    def __repr__(self) -> str:
+        return "RequestOptions(…)"
+
+
+class SigningKey(Request, frozen=True):
+    """The Ed25519 public key that a worker signs HTTP requests with, and its signature for the key directory."""
+
+    key: Annotated[bytes, Meta(min_length=32, max_length=32)]
+    #: The signature's validity period, in Unix seconds.
+    created: Count
+    expires: Count
+    signature: Annotated[bytes, Meta(min_length=64, max_length=64)]
+
+
+class ProxiedRobotsRequest(Request, frozen=True):
+    """A worker's request for an origin's robots.txt, to be fetched through the proxy of one of its tasks."""
+
+    origin: Url
+    proxy: Url
+
+    def __repr__(self) -> str:
+        return f"ProxiedRobotsRequest({self.origin!r}, …)"
+
+
+class RobotsAnswer(Answer, frozen=True):
+    """An origin's robots.txt rules. ``rules`` is a robots.txt reduced to the group that applies to the swarm."""
+
+    origin: str
+    rules: str
+    fresh_s: Seconds
+    crawl_delay_s: Seconds | None = None

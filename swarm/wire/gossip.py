@@ -1,0 +1,50 @@
+"""Task offers that roots publish over GossipSub."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from msgspec import Meta
+
+from swarm.wire.base import (
+    DEFAULT_TIER,
+    MAX_CLOSED_PER_MESSAGE,
+    MAX_DOOR_CHARS,
+    MAX_OFFERS_PER_MESSAGE,
+    Answer,
+    Count,
+    KindText,
+    PeerIdText,
+    TaskIdText,
+    TierText,
+    WeiText,
+)
+from swarm.wire.tasks import Requires
+
+
+class Offer(Answer, frozen=True):
+    """An advertisement for a task that can be claimed soon. The full task is sent with the grant."""
+
+    id: TaskIdText
+    kind: KindText
+    host: Annotated[str, Meta(max_length=260)]
+    priority: Annotated[int, Meta(ge=0, le=9)] = 5
+    tier: TierText = DEFAULT_TIER
+    reward_wei: WeiText = "0"
+    requires: Requires = Requires()
+
+
+class Announcement(Answer, frozen=True):
+    """A root's gossip message. ``(term, epoch, seq)`` strictly increases, so stale messages can be detected."""
+
+    v: Annotated[int, Meta(ge=1, le=1_000)]
+    root: PeerIdText
+    epoch: Count
+    seq: Count
+    offers: Annotated[tuple[Offer, ...], Meta(max_length=MAX_OFFERS_PER_MESSAGE)] = ()
+    closed: Annotated[tuple[TaskIdText, ...], Meta(max_length=MAX_CLOSED_PER_MESSAGE)] = ()
+    live_workers: Count = 0
+    spread_s: Annotated[float, Meta(ge=0, le=600)] = 0.0
+    #: The root's URL, for workers that have lost contact with it, and the term of its ledger.
+    door: Annotated[str, Meta(max_length=MAX_DOOR_CHARS)] | None = None
+    term: Count = 0

@@ -1,0 +1,161 @@
+"""Job status, progress and field statistics."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from swarm.model import Settle
+from swarm.wire.base import Answer
+from swarm.wire.tasks import AcceptedBy, CrawlRules
+
+
+class CrawlView(Answer, frozen=True):
+    """A crawl's rules, and the number of links it skipped for each reason."""
+
+    rules: CrawlRules
+    left_out: dict[str, int] = {}
+    #: True while pages of the previous crawl remain to be rechecked.
+    looks_back: bool = False
+    #: One skipped URL for each reason in ``left_out``.
+    examples: dict[str, str] = {}
+
+
+class AddressView(Answer, frozen=True):
+    """The status of one URL in a crawl."""
+
+    url: str
+    job: str
+    message: str
+    #: The task that fetches the URL or, if it was skipped, the task whose page links to it.
+    task: str | None = None
+    status: str | None = None
+    reason: str | None = None
+
+
+#: Reserved values of ``FieldWarning.field`` that mark a whole run as bad: the site locked it out, or it lost its rows.
+ACCESS_LOST: Final = "_access"
+ROWS_LOST: Final = "_rows"
+RUN_WARNINGS: Final = (ACCESS_LOST, ROWS_LOST)
+
+
+class FieldWarning(Answer, frozen=True, kw_only=True):
+    """A warning that a field stopped returning its usual values. ``since`` is a Unix timestamp."""
+
+    field: str
+    message: str
+    #: The suggested command.
+    hint: str
+    since: float = 0.0
+    #: Examples of affected pages.
+    pages: tuple[str, ...] = ()
+    #: True if the job was paused for review.
+    is_paused: bool = False
+    #: False if pages without the field failed and were therefore not stored.
+    is_stored: bool = True
+    #: The selector stopped matching, as opposed to returning another type.
+    is_missing: bool = False
+
+    @property
+    def is_bad_run(self) -> bool:
+        """True if this warning keeps the run from replacing an output or becoming a baseline."""
+        return self.field in RUN_WARNINGS
+
+    @property
+    def repair(self) -> str:
+        """The suggested fix, worded as a clause."""
+        if self.is_bad_run:
+            return f"if the result is correct, accept it with {self.hint}"
+        if self.is_stored:
+            return f"fix the selector and run {self.hint} to extract the field from the stored pages"
+        return f"fix the selector and run {self.hint} to fetch the pages again (failed pages are not stored)"
+
+
+class JobView(Answer, frozen=True):
+    """A job with its task counts by status. ``done`` is true once all tasks have finished."""
+
+    id: str
+    owner: str
+    created_at: float
+    total: int
+    counts: dict[str, int]
+    done: bool
+    name: str | None = None
+    settle: Settle = Settle.TASK
+    crawl: CrawlView | None = None
+    warnings: tuple[FieldWarning, ...] = ()
+    acceptance: AcceptedBy = "trust"
+
+
+class FieldSeen(Answer, frozen=True):
+    """Statistics for one field in one run."""
+
+    #: The number of rows examined. Fast jobs are sampled.
+    rows: int
+    #: Row counts by value type: number, text, date, URL, list, object or nothing.
+    types: dict[str, int]
+    example: str | None = None
+    #: The page that the example came from.
+    url: str | None = None
+
+    @property
+    def found(self) -> str:
+        """The percentage of rows that have a value, formatted for display. Empty if there are no rows."""
+        return f"{1 - self.types.get('nothing', 0) / self.rows:.0%}" if self.rows else ""
+
+    @property
+    def gives(self) -> str:
+        """The value types, most frequent first."""
+        return ", ".join(name for name in self.types if name != "nothing")
+
+
+class FieldView(Answer, frozen=True):
+    """Statistics for one field in this run and, if there is one, in the last good run."""
+
+    name: str
+    now: FieldSeen
+    before: FieldSeen | None = None
+
+
+class FieldsView(Answer, frozen=True):
+    """Statistics for all fields of a job."""
+
+    job: str
+    #: The number of pages examined.
+    pages: int = 0
+    fields: tuple[FieldView, ...] = ()
+    #: The job ID of the last good run.
+    before: str | None = None
+    warnings: tuple[FieldWarning, ...] = ()
+
+
+class JobSample(Answer, frozen=True):
+    """A job's finished, total and failed task counts ``ago_s`` seconds ago."""
+
+    ago_s: float
+    ended: int
+    total: int
+    failed: int = 0
+
+
+class SiteWait(Answer, frozen=True):
+    """A job's backlog on one host: the task count, an example task and the minimum time needed."""
+
+    host: str
+    tasks: int
+    task: str
+    lasts_s: float
+
+
+class JobProgress(Answer, frozen=True):
+    """A job's throughput and estimated time remaining."""
+
+    id: str
+    #: Oldest first. Older samples are sparser.
+    samples: tuple[JobSample, ...]
+    #: Largest backlog first. At most 1,000 tasks are counted.
+    sites: tuple[SiteWait, ...] = ()
+    #: The recent rate of finished tasks, or None if there is too little data.
+    rate_per_s: float | None = None
+    #: The bounds of the estimated time remaining, or None if there is no estimate.
+    least_s: float | None = None
+    most_s: float | None = None

@@ -1,0 +1,95 @@
+"""Chain settings, requester accounts and signed receipts."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+from msgspec import Meta
+
+from swarm.wire.base import (
+    MAX_INT,
+    AddressText,
+    Answer,
+    CidText,
+    Count,
+    Fence,
+    NameText,
+    SignatureText,
+    TaskIdText,
+    WeiText,
+)
+
+#: The placeholder signature of a value that has not been signed yet.
+UNSIGNED: Final = "0x" + "00" * 65
+
+
+class EthereumSettings(Answer, frozen=True):
+    """The chain, contract and payer of a paid swarm."""
+
+    network: str
+    chain_id: int
+    contract: str
+    #: The address that funds tasks and signs vouchers. The contract calls it the requester.
+    payer: str | None = None
+    #: A JSON-RPC URL that workers may use to read the chain.
+    rpc: str | None = None
+
+
+class AccountView(Answer, frozen=True):
+    """The caller's reward allowance and the current base fee. ``ethereum`` is absent in an unpaid swarm."""
+
+    owner: str
+    role: str
+    ethereum: EthereumSettings | None = None
+    #: The requester's allowance, and the amount spent or committed. Operators have no limit.
+    allowance_wei: WeiText | None = None
+    spent_wei: WeiText | None = None
+    #: The base fee of the latest block, or None if the chain is unreachable.
+    base_fee_wei: WeiText | None = None
+
+
+class Completion(Answer, frozen=True, kw_only=True):
+    """A worker's statement, signed with its Ethereum key, that it produced a result for a task under a lease."""
+
+    #: The swarm's ``network_id``.
+    network: NameText
+    task: TaskIdText
+    generation: Annotated[int, Meta(ge=1, le=MAX_INT)]
+    result: CidText
+    fence: Fence
+    worker: AddressText
+    payout: AddressText
+    signature: SignatureText = UNSIGNED
+
+
+class PaidBy(Answer, frozen=True, kw_only=True):
+    """The chain and contract that pay the reward."""
+
+    chain_id: Annotated[int, Meta(ge=1, le=MAX_INT)]
+    contract: AddressText
+
+
+class Acceptance(Answer, frozen=True, kw_only=True):
+    """A root's signed statement that it accepted a completion for a given reward.
+
+    A paid swarm signs with the payer's key, whose address is public on the chain. An unpaid swarm signs with the swarm
+    key, which its join links identify.
+    """
+
+    reward_wei: WeiText
+    #: Unix seconds.
+    accepted_at: Count
+    #: An Ethereum address or a peer ID.
+    signer: Annotated[str, Meta(min_length=40, max_length=64)]
+    #: In hex: 65 bytes for an Ethereum key, 64 for an Ed25519 key.
+    signature: Annotated[str, Meta(pattern=r"^0x([0-9a-f]{130}|[0-9a-f]{128})$(?!\n)")] = UNSIGNED
+    ethereum: PaidBy | None = None
+
+
+class Receipt(Answer, frozen=True, kw_only=True):
+    """Proof that a task was completed and accepted. Both parties sign it, and anyone can verify it offline."""
+
+    #: The format version, currently 1.
+    v: Annotated[int, Meta(ge=1, le=1_000)]
+    completion: Completion
+    acceptance: Acceptance

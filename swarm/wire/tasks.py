@@ -1,0 +1,226 @@
+"""Task submissions, and tasks as workers and requesters see them."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Final, Literal
+
+from msgspec import Meta
+
+from swarm.model import Settle
+from swarm.wire.base import (
+    DEFAULT_TIER,
+    MAX_INT,
+    MAX_REQUIRED_LABELS,
+    MAX_TASKS_PER_SUBMISSION,
+    Answer,
+    Count,
+    Glob,
+    KindText,
+    Label,
+    NameText,
+    Request,
+    Seconds,
+    TaskIdText,
+    TierText,
+    Url,
+    WeiText,
+)
+from swarm.wire.fetching import Cookie, RequestOptions
+
+
+class Requires(Request, frozen=True):
+    """Requirements that a worker must meet to run a task. There are none by default."""
+
+    profile: NameText | None = None
+    session: NameText | None = None
+    region: NameText | None = None
+    labels: Annotated[tuple[Label, ...], Meta(max_length=MAX_REQUIRED_LABELS)] = ()
+    versions: Annotated[dict[Label, Label], Meta(max_length=16)] = {}
+
+
+class Dedupe(Request, frozen=True):
+    """A task's deduplication key, and how long it stays in effect."""
+
+    key: Annotated[str, Meta(min_length=1, max_length=256)]
+    ttl_s: Seconds
+
+
+class NewTask(Request, frozen=True):
+    """A task to submit. All its URLs must have the same host."""
+
+    kind: KindText
+    urls: Annotated[tuple[Url, ...], Meta(min_length=1, max_length=100)]
+    spec: dict[str, Any] = {}
+    meta: dict[str, Any] = {}
+    priority: Annotated[int, Meta(ge=0, le=9)] = 5
+    tier: TierText = DEFAULT_TIER
+    requires: Requires = Requires()
+    reward_wei: WeiText = "0"
+    max_attempts: Annotated[int, Meta(ge=1, le=20)] = 3
+    max_run_s: Annotated[float, Meta(gt=0, le=3600)] = 300.0
+    not_before_s: Annotated[float, Meta(ge=0, le=2_592_000)] = 0.0
+    expires_in_s: Annotated[float, Meta(gt=0, le=2_592_000)] = 604_800.0
+    dedupe: Dedupe | None = None
+
+
+#: The value of ``CrawlRules.since`` that selects the latest complete crawl with the same start URLs.
+LAST: Final = "last"
+
+#: The safeguards of a crawl that can be disabled.
+CrawlGuard = Literal["traps", "file-types", "parameters", "duplicates", "actions", "logout"]
+
+
+class CrawlRules(Request, frozen=True):
+    """The rules that decide which links a crawl follows."""
+
+    #: The start URLs, which ``scope`` is relative to. See ``swarm.urls.scope``.
+    start: Annotated[tuple[Url, ...], Meta(min_length=1, max_length=100)]
+    scope: Literal["page", "prefix", "host", "domain"] = "host"
+    include: Annotated[tuple[Glob, ...], Meta(max_length=100)] = ()
+    exclude: Annotated[tuple[Glob, ...], Meta(max_length=100)] = ()
+    #: The maximum number of links between a start URL and a page.
+    depth: Annotated[int, Meta(ge=0, le=1_000)] | None = None
+    max_pages: Annotated[int, Meta(ge=1, le=MAX_INT)] = 100_000
+    #: The job ID of a previous crawl, or ``LAST``. Its pages are fetched again to detect changes.
+    since: Annotated[str, Meta(pattern=r"^(?:last|[0-9a-f-]{36})$(?!\n)")] | None = None
+    follow_nofollow: bool = False
+    disabled_guards: Annotated[tuple[CrawlGuard, ...], Meta(max_length=16)] = ()
+
+
+#: A key in a task's ``spec``: the digest of its request options, so that tasks with different options are distinct.
+REQUEST: Final = "_request"
+#: A key in the ``meta`` of a recheck task: the ID of the task that already fetched the page.
+AGAIN: Final = "_again"
+#: The label of workers that support ``RequestOptions``.
+REQUESTS: Final = "requests"
+#: The label of workers that support ``extract_from`` and report ``nofollow`` and rewritten links.
+CRAWL_OPTIONS: Final = "crawl-options"
+
+OnDrop = Literal["warn", "pause"]
+#: Results are either trusted or spot-checked before acceptance (``rendezvous.policy.spot_checks``).
+AcceptedBy = Literal["trust", "spot-check"]
+
+
+class Submission(Request, frozen=True):
+    """Up to 1,000 tasks. They are added to ``job``, which must have the same owner, or to a new job."""
+
+    tasks: Annotated[tuple[NewTask, ...], Meta(min_length=1, max_length=MAX_TASKS_PER_SUBMISSION)]
+    job: TaskIdText | None = None
+    name: NameText | None = None
+    #: The limit on a new job's total rewards, including later submissions.
+    budget_wei: WeiText | None = None
+    #: How a new job is paid for: per task (the default), or by vouchers on payment channels. Cannot be changed later.
+    settle: Settle | None = None
+    #: Makes a new job a crawl: links found by its ``crawl-page`` tasks become new tasks.
+    crawl: CrawlRules | None = None
+    #: The options for these tasks, stored until the job's last task has finished.
+    request: RequestOptions | None = None
+    #: The action when a selector of a new job stops matching. A warning is always issued.
+    on_drop: OnDrop | None = None
+    #: How a new job's results are accepted. Workers are trusted by default. Cannot be changed later.
+    acceptance: AcceptedBy | None = None
+
+
+class SubmittedTask(Answer, frozen=True):
+    """The outcome for one submitted task: it was created, or it is a duplicate of task ``id``."""
+
+    id: str
+    status: Literal["created", "duplicate"]
+
+
+class Submitted(Answer, frozen=True):
+    """The response to a submission. Tasks are listed in the order they were submitted."""
+
+    job: str
+    tasks: tuple[SubmittedTask, ...]
+    warnings: tuple[str, ...] = ()
+
+
+class TaskBody(Answer, frozen=True):
+    """A task as a worker receives it in a grant."""
+
+    id: str
+    job: str
+    kind: str
+    urls: tuple[str, ...]
+    spec: dict[str, Any] = {}
+    meta: dict[str, Any] = {}
+    max_run_s: Seconds = 300.0
+    attempt: Count = 1
+    #: Counts how often the task has been funded. A completion is signed for one generation.
+    generation: Annotated[int, Meta(ge=1, le=MAX_INT)] | None = None
+    #: The reward, if it is paid by voucher. The worker checks its voucher against this amount.
+    voucher_wei: WeiText | None = None
+    #: The page's state in the previous crawl (see ``swarm.content.previous``).
+    earlier: dict[str, Any] | None = None
+    request: RequestOptions | None = None
+    #: The job's cookies for this host; None if the job has no cookie jar.
+    cookies: tuple[Cookie, ...] | None = None
+
+
+class TaskView(Answer, frozen=True):
+    """A task as shown to its owner and to operators. Times are Unix timestamps from the ledger's clock."""
+
+    id: str
+    job: str
+    owner: str
+    kind: str
+    urls: tuple[str, ...]
+    host: str
+    status: str
+    priority: int
+    tier: str
+    created_at: float
+    spec: dict[str, Any] = {}
+    meta: dict[str, Any] = {}
+    requires: Requires = Requires()
+    reward_wei: str = "0"
+    attempts: int = 0
+    max_attempts: int = 3
+    not_before: float | None = None
+    expires_at: float | None = None
+    assignee: str | None = None
+    instance: str | None = None
+    fence: int = 0
+    via: str | None = None
+    lease_s: float | None = None
+    reason: str | None = None
+    detail: str | None = None
+    result: str | None = None
+    result_bytes: int | None = None
+    finished_at: float | None = None
+    on_chain: float | None = None
+    accepted: float | None = None
+    paid: float | None = None
+    refunded: float | None = None
+
+
+class ResultView(Answer, frozen=True):
+    """A finished task, with the CID of its result or the reason it has none."""
+
+    task: str
+    urls: tuple[str, ...]
+    status: str
+    result: str | None = None
+    meta: dict[str, Any] = {}
+    reason: str | None = None
+    detail: str | None = None
+    finished_at: float | None = None
+
+
+class EventView(Answer, frozen=True):
+    """An event in a task's history. ``id`` is its position in this root's event stream."""
+
+    id: int
+    task: str
+    seq: int
+    to: str
+    by: str
+    at: float
+    move: str
+    source: str | None = None
+    who: str | None = None
+    fence: int | None = None
+    reason: str | None = None
+    detail: str | None = None
+    job: str | None = None
