@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from typing import Final
 
 from html_to_markdown import ConversionOptions, PreprocessingOptions, convert
 from selectolax.lexbor import LexborNode
 
 from swarm.extract.main_content import select_content
-from swarm.extract.page_data import absolute
 
 _PLAIN_TYPE: Final = re.compile(r"\s*text/(?:plain|(?:x-)?markdown|x-rst)\b", re.IGNORECASE)
 _HTML_DOCUMENT: Final = re.compile(r"\s*<(?:!doctype html|html)", re.IGNORECASE)
@@ -35,7 +35,7 @@ _OPTIONS: Final = ConversionOptions(
 )
 
 
-def to_markdown(body: str, *, base_url: str, content_type: str) -> str | None:
+def to_markdown(body: str, *, resolve_url: Callable[[str], str], content_type: str) -> str | None:
     """Return the main content of a response as Markdown, or None if it has none."""
     if not _HTML_DOCUMENT.match(body):
         if _PLAIN_TYPE.match(content_type):
@@ -47,7 +47,7 @@ def to_markdown(body: str, *, base_url: str, content_type: str) -> str | None:
         return None
     _limit_depth(content)
     _flatten_code(content)
-    _resolve_links(content, base_url)
+    _resolve_links(content, resolve_url)
     _normalize_text(content)
     _normalize_tables(content)
     markdown = convert(content.inner_html or "", _OPTIONS).content or ""
@@ -81,7 +81,7 @@ def _flatten_code(content: LexborNode) -> None:
         element.unwrap(delete_empty=True)
 
 
-def _resolve_links(content: LexborNode, base_url: str) -> None:
+def _resolve_links(content: LexborNode, resolve_url: Callable[[str], str]) -> None:
     """Make links absolute, and remove images and the permalink signs of headings."""
     for image in content.css("img"):
         image.decompose()
@@ -92,7 +92,7 @@ def _resolve_links(content: LexborNode, base_url: str) -> None:
         elif not href or not text or href.lower().startswith(("javascript:", "data:")):
             link.unwrap(delete_empty=True)
         else:
-            link.attrs["href"] = absolute(href, base_url)
+            link.attrs["href"] = resolve_url(href)
             if "title" in link.attrs:
                 del link.attrs["title"]
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import contextlib
 import html
 from collections.abc import Iterator
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urljoin
 
 import orjson
 
-from swarm.errors import MalformedInput
+from swarm.extract.errors import ExtractionError
 
 if TYPE_CHECKING:
     from swarm.extract.html_tree import HtmlPage
@@ -26,14 +26,6 @@ _GUARDS: Final = (")]}',", ")]}'", "while(1);", "for(;;);")
 _NEXT: Final = frozenset({"next", "nexturl", "nexthref", "nextlink", "nextpage", "nextpageurl", "odatanextlink"})
 NEXT_WITHIN: Final = 3
 _LINKED_DATA: Final = 'script[type*="application/ld+json" i]'
-
-
-class ExtractionError(MalformedInput):
-    """A response that fields cannot be extracted from. Its task fails with ``reason``."""
-
-    def __init__(self, message: str, *, reason: str) -> None:
-        super().__init__(message)
-        self.reason = reason
 
 
 class PageData:
@@ -112,7 +104,8 @@ class PageData:
         """The main content as Markdown, or None if there is none. A plain-text response is returned as it is."""
         from swarm.extract.markdown import to_markdown
 
-        return to_markdown(self._text, base_url=self.base_url, content_type=self._content_type)
+        resolve_url = partial(absolute, base_url=self.base_url)
+        return to_markdown(self._text, resolve_url=resolve_url, content_type=self._content_type)
 
     def _scripts(self) -> Iterator[str]:
         from swarm.extract.html_tree import HtmlPage

@@ -7,7 +7,7 @@ from typing import Final
 
 from parsel import Selector as Node
 
-from swarm.extract.page_data import ExtractionError
+from swarm.extract.errors import ExtractionError
 from swarm.extract.selectors import Selector, unreadable
 
 __all__ = ["NOT_XML", "check_xpath", "first_of", "nodes_of"]
