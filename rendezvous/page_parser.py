@@ -1,128 +1,63 @@
-"""Parses stored pages again, in a process beside the root that has its limits, and mostly what the machine has left.
-
-What goes on inside is ``swarm.executors.parser_process``, which workers parse with, too.
-"""
+"""The root's parser subprocess, which re-parses stored pages for spot checks at low priority."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
-import struct
-import sys
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any, Final
 
 import orjson
 import structlog
-
-import swarm
+from swarm.process.parser_client import PARSE_TIMEOUT_S, ParserDied, ParserProcess, diagnose_startup
 
 __all__ = ["PageParser", "ParserBusy"]
 
-#: Of a frame's head and body, as ``parser_process`` reads them.
-LENGTHS: Final = struct.Struct(">II")
-#: Beside a process that keeps a core busy it gets three per cent of that core.
+#: Limits the parser to 3% of a core that another process keeps busy.
 NICENESS: Final = 15
-#: A worker may take so long itself, seconds.
-DEADLINE_S: Final = 20.0
-#: Whoever waits for longer until its page's turn is told to come again, seconds.
+#: How long a page may wait for the parser before its worker is told to retry.
 PATIENCE_S: Final = 5.0
-#: After a big page a process keeps its memory.
-PAGES_A_PROCESS: Final = 1_000
-BIG_PAGE_BYTES: Final = 1024 * 1024
 
 log = structlog.get_logger()
 
 
 class ParserBusy(Exception):
-    """Others are before this page."""
+    """The parser did not become available in time."""
 
 
 class PageParser:
-    """One process, started with the first page.
-
-    *Resource handling*: ``aclose`` ends it; it also ends with this process.
-    """
+    """A single parser process, started on first use. It exits on ``aclose`` or when the root exits."""
 
     def __init__(self) -> None:
         self._lock: Final = asyncio.Lock()
-        self._process: asyncio.subprocess.Process | None = None
-        self._pages = 0
+        self._process: ParserProcess | None = None
 
     async def parse(self, asked: Mapping[str, Any], page: bytes) -> tuple[dict[str, Any], bytes] | None:
-        """The head and body of the answer; None where the page takes too long, or the process died of it.
+        """Return the head and body of the parser's response, or None if it timed out or crashed.
 
         Raises:
-            ParserBusy: ask again later.
+            ParserBusy: Other pages are queued; try again later.
         """
         try:
             async with asyncio.timeout(PATIENCE_S):
                 await self._lock.acquire()
         except TimeoutError:
             raise ParserBusy from None
-        answer = None
         try:
-            async with asyncio.timeout(DEADLINE_S):
-                answer = await self._ask(orjson.dumps(asked), page)
-        except (TimeoutError, OSError, asyncio.IncompleteReadError) as fault:
-            log.warning("page_not_parsed", page_bytes=len(page), reason=type(fault).__name__)
-            if not isinstance(fault, TimeoutError):
-                await _log_startup_error()
+            async with asyncio.timeout(PARSE_TIMEOUT_S):
+                if self._process is None or self._process.is_closed:
+                    self._process = await ParserProcess.start(niceness=NICENESS)
+                head, body = await self._process.request(orjson.dumps(asked), page)
+        except (TimeoutError, OSError, ParserDied) as exc:
+            log.warning("page_not_parsed", page_bytes=len(page), reason=type(exc).__name__)
+            if not isinstance(exc, TimeoutError):
+                with contextlib.suppress(OSError):  # the original error is already logged
+                    await diagnose_startup(PATIENCE_S)
+            return None
         finally:
-            if answer is None or self._pages >= PAGES_A_PROCESS or len(page) > BIG_PAGE_BYTES:
-                self._end()
             self._lock.release()
-        return None if answer is None else (orjson.loads(answer[0]), answer[1])
-
-    async def _ask(self, head: bytes, page: bytes) -> tuple[bytes, bytes]:
-        process = self._process = self._process or await _start()
-        assert process.stdin is not None  # noqa: S101 -- it is started with both
-        assert process.stdout is not None  # noqa: S101
-        self._pages += 1
-        process.stdin.write(LENGTHS.pack(len(head), len(page)) + head + page)
-        await process.stdin.drain()
-        head_bytes, body_bytes = LENGTHS.unpack(await process.stdout.readexactly(LENGTHS.size))
-        return await process.stdout.readexactly(head_bytes), await process.stdout.readexactly(body_bytes)
+        return orjson.loads(head), body
 
     async def aclose(self) -> None:
-        """End the process, and see it gone."""
-        process = self._process
-        self._end()
-        if process is not None:
-            await process.wait()
-
-    def _end(self) -> None:
-        process, self._process, self._pages = self._process, None, 0
-        if process is not None:
-            with contextlib.suppress(ProcessLookupError):
-                process.kill()
-
-
-async def _log_startup_error() -> None:
-    """Run a parser without input, and log its stderr if even that fails."""
-    with contextlib.suppress(OSError):  # includes the timeout; the caller has logged the original error
-        process = await _start(stderr=asyncio.subprocess.PIPE)
-        assert process.stdin is not None  # noqa: S101 -- it is started with a pipe
-        process.stdin.close()
-        _, stderr = await asyncio.wait_for(process.communicate(), PATIENCE_S)
-        if process.returncode:
-            log.error("parser_start_failed", stderr=stderr.decode(errors="replace").strip())
-
-
-async def _start(*, stderr: int = asyncio.subprocess.DEVNULL) -> asyncio.subprocess.Process:
-    process = await asyncio.create_subprocess_exec(
-        sys.executable,
-        "-P",  # keeps the current directory off sys.path
-        "-m",
-        "swarm.executors.parser_process",
-        stdin=asyncio.subprocess.PIPE,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=stderr,
-        env={"PYTHONPATH": str(Path(swarm.__file__).parent.parent)},
-        start_new_session=True,
-    )
-    with contextlib.suppress(ProcessLookupError, PermissionError):
-        os.setpriority(os.PRIO_PROCESS, process.pid, NICENESS)
-    return process
+        if self._process is not None:
+            await self._process.aclose()

@@ -177,7 +177,7 @@ async def test_a_page_whose_parser_was_killed_for_anothers_sake_is_parsed_again(
 async def test_a_page_that_is_parsed_again_has_nothing_beside_it(monkeypatch: pytest.MonkeyPatch) -> None:
     beside: list[int] = []
     parsing: set[bytes] = set()
-    ask_one = Parser._ask_one
+    ask_one = Parser._request
 
     async def watched(self: Parser, process: Any, head: bytes, body: bytes) -> tuple[bytes, bytes]:
         again = body == HOSTILE.body and body in seen
@@ -188,7 +188,7 @@ async def test_a_page_that_is_parsed_again_has_nothing_beside_it(monkeypatch: py
                 await trio.testing.wait_all_tasks_blocked()
                 beside.append(len(parsing))
                 if not again:
-                    process.process.kill()
+                    process._process.kill()
                 else:
                     await process.aclose()
                     return b'{"count": 1, "found": []}', b""
@@ -197,7 +197,7 @@ async def test_a_page_that_is_parsed_again_has_nothing_beside_it(monkeypatch: py
             parsing.discard(body)
 
     seen: set[bytes] = set()
-    monkeypatch.setattr(Parser, "_ask_one", watched)
+    monkeypatch.setattr(Parser, "_request", watched)
     async with open_parser(max_processes=4) as parser:
         with trio.fail_after(PATIENCE_S):
             async with trio.open_nursery() as nursery:
