@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import orjson
 import structlog
+
 from swarm.process.parser_client import PARSE_TIMEOUT_S, ParserDied, ParserProcess, diagnose_startup
 
 __all__ = ["PageParser", "ParserBusy"]

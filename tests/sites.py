@@ -1,6 +1,6 @@
-"""Sites for tests: a real server on 127.0.0.1 that answers with exactly the bytes that a test wants.
+"""A test HTTP server on 127.0.0.1 that sends exactly the given bytes.
 
-It runs in threads, so that tests on trio and on asyncio can ask it alike.
+It runs in threads, so both trio and asyncio tests can use it.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ MAX_HEAD_BYTES = 64 * 1024
 
 @attrs.frozen
 class Asked:
-    """One request, as it came."""
+    """A request that the server received."""
 
     target: str
     headers: dict[str, str]
@@ -40,7 +40,7 @@ Page = Answer | Callable[[Asked], Answer]
 
 @attrs.define
 class Site:
-    """A running site: where it is, and what it was asked, in order."""
+    """A running site and its request log."""
 
     port: int
     scheme: str = "http"
@@ -52,22 +52,21 @@ class Site:
 
     @property
     def paths(self) -> list[str]:
-        return [asked.target for asked in self.asked]
+        return [request.target for request in self.asked]
 
 
 def reply(body: bytes = b"", status: int = 200, headers: Mapping[str, str] | None = None) -> bytes:
-    """A whole HTTP answer with a right Content-Length."""
+    """Build a response with a correct Content-Length."""
     return head(status, {"Content-Length": str(len(body))} | dict(headers or {})) + body
 
 
 def head(status: int, headers: Mapping[str, str]) -> bytes:
-    """The head of an answer alone."""
+    """Build a status line and headers."""
     lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
     return f"HTTP/1.1 {status} Said So\r\n{lines}\r\n".encode("latin-1")
 
 
 def redirect(location: str, status: int = 302) -> bytes:
-    """An answer that sends the client on."""
     return reply(status=status, headers={"Location": location})
 
 
@@ -77,24 +76,24 @@ def open_site(pages: Mapping[str, Page], *, tls: ssl.SSLContext | None = None, p
 
     class Handler(socketserver.BaseRequestHandler):
         def handle(self) -> None:
-            with contextlib.suppress(OSError):  # the client left, or refused our certificate: its right
+            with contextlib.suppress(OSError):  # the client disconnected or rejected the certificate
                 connection = self.request
                 if tls is not None:
                     connection.settimeout(5)
                     connection = tls.wrap_socket(connection, server_side=True)
                 with contextlib.closing(connection):
-                    self._answer(connection)
+                    self._respond(connection)
 
-        def _answer(self, connection: socket.socket) -> None:
-            asked = _read(connection)
-            if asked is None:
+        def _respond(self, connection: socket.socket) -> None:
+            request = _read_request(connection)
+            if request is None:
                 return
-            site.asked.append(asked)
-            page = pages.get(asked.target, reply(b"no such page", 404))
-            answer = page(asked) if callable(page) else page
-            for piece in [answer] if isinstance(answer, bytes) else answer:
+            site.asked.append(request)
+            page = pages.get(request.target, reply(b"no such page", 404))
+            response = page(request) if callable(page) else page
+            for piece in [response] if isinstance(response, bytes) else response:
                 connection.sendall(piece)
-            # closing with unread bytes or a reader behind would reset the connection
+            # A plain close could reset the connection while data is still unread.
             connection.shutdown(socket.SHUT_WR)
 
     server = socketserver.ThreadingTCPServer(("127.0.0.1", port), Handler)
@@ -110,15 +109,15 @@ def open_site(pages: Mapping[str, Page], *, tls: ssl.SSLContext | None = None, p
         server.socket.close()
 
 
-def _read(connection: socket.socket) -> Asked | None:
+def _read_request(connection: socket.socket) -> Asked | None:
     data = b""
     while b"\r\n\r\n" not in data and len(data) < MAX_HEAD_BYTES:
-        more = connection.recv(4096)
-        if not more:
+        chunk = connection.recv(4096)
+        if not chunk:
             return None
-        data += more
+        data += chunk
         if not data[:1].isalpha():
-            return Asked("not http", {})  # a TLS greeting, say
+            return Asked("not http", {})  # such as a TLS handshake
     head, _, body = data.partition(b"\r\n\r\n")
     first, *lines = head.decode("latin-1").split("\r\n")
     headers = {
@@ -131,11 +130,11 @@ def _read(connection: socket.socket) -> Asked | None:
 
 
 def certificate(directory: Path, *names: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """A certificate for these names: the server's context, and a client's that trusts it and no other."""
+    """Create a self-signed certificate. Return a server context, and a client context that trusts only it."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, names[0])])
     now = datetime.datetime.now(datetime.UTC)
-    made = (
+    cert = (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(subject)
@@ -149,7 +148,7 @@ def certificate(directory: Path, *names: str) -> tuple[ssl.SSLContext, ssl.SSLCo
     )
     file = directory / "certificate.pem"
     file.write_bytes(
-        made.public_bytes(serialization.Encoding.PEM)
+        cert.public_bytes(serialization.Encoding.PEM)
         + key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     )
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

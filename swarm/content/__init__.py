@@ -1,1 +1,1 @@
-"""Contents and their names: CIDs, UnixFS, manifests, canonical URLs, selectors. Pure: no disk, no network."""
+"""Result formats and content addressing: CIDs, UnixFS, CAR and manifests. No I/O."""

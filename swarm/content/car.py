@@ -1,7 +1,7 @@
-"""CAR, version 1: many blocks in one stream, as Kubo's ``dag/import`` and ``dag/export`` have them.
+"""CARv1, the block stream format of Kubo's ``dag/import`` and ``dag/export``.
 
-What is read comes from peers: it is parsed strictly and within caps, and only CIDs of the one form that ``cid`` takes
-pass. Whether a block's bytes are those of its CID is for whoever keeps it to check.
+Input comes from peers, so parsing is strict and bounded, and only the CID form of ``swarm.content.cid`` is accepted.
+The caller must verify each block against its CID.
 """
 
 from __future__ import annotations
@@ -19,34 +19,34 @@ __all__ = ["CAR_TYPE", "CarReader", "encode_car", "is_car", "read_car"]
 
 #: The media type.
 CAR_TYPE: Final = "application/vnd.ipld.car"
-#: DAG-CBOR of ``{"roots": [one CID], "version": 1}``: what comes before and after the CID.
-_HEAD: Final = (b"\xa2\x65roots\x81\xd8\x2a\x58\x25\x00", b"\x67version\x01")
-_ANY_HEAD: Final = re.compile(rb"\xa2\x65roots[\x80-\x9b].*\x67version\x01", re.DOTALL)
-#: Some hundred roots; we have no use for them.
+#: The DAG-CBOR encoding of ``{"roots": [CID], "version": 1}``, split around the CID.
+_HEADER: Final = (b"\xa2\x65roots\x81\xd8\x2a\x58\x25\x00", b"\x67version\x01")
+_ANY_HEADER: Final = re.compile(rb"\xa2\x65roots[\x80-\x9b].*\x67version\x01", re.DOTALL)
+#: Enough for a few hundred roots, which are ignored anyway.
 MAX_HEAD_BYTES: Final = 16 * 1024
 
 
 def encode_car(blocks: Iterable[tuple[Cid, bytes]]) -> Iterator[bytes]:
-    """A stream of blocks; the first one is named as its root, since others want one. Without blocks it is empty."""
-    for number, (cid, data) in enumerate(blocks):
+    """Encode blocks as a CAR. Readers require a root, so the first block is used. No blocks give no output."""
+    for index, (cid, data) in enumerate(blocks):
         binary = cid_bytes(cid)
-        if not number:
-            head = binary.join(_HEAD)
-            yield encode_varint(len(head)) + head
+        if not index:
+            header = binary.join(_HEADER)
+            yield encode_varint(len(header)) + header
         yield encode_varint(CID_BYTES + len(data)) + binary
         yield data
 
 
 def is_car(data: bytes) -> bool:
-    """Whether bytes begin as a CAR does; no JSON does."""
-    return data.startswith(_HEAD[0], 1)  # behind the head's length
+    """Return whether the data starts like a CAR, which JSON never does."""
+    return data.startswith(_HEADER[0], 1)  # skip the header's length
 
 
 def read_car(data: bytes) -> list[tuple[Cid, bytes]]:
-    """The blocks of a whole CAR.
+    """Return the blocks of a complete CAR.
 
     Raises:
-        MalformedInput: it isn't one, or holds what isn't taken.
+        MalformedInput: The CAR is invalid or has an unsupported block.
     """
     reader = CarReader()
     blocks = [*reader.feed(data)]
@@ -55,48 +55,48 @@ def read_car(data: bytes) -> list[tuple[Cid, bytes]]:
 
 
 class CarReader:
-    """Takes a stream as it comes, and gives its blocks."""
+    """An incremental CAR parser."""
 
     def __init__(self) -> None:
-        self._read = bytearray()
-        self._has_head = False
+        self._buffer = bytearray()
+        self._has_header = False
 
     def feed(self, piece: bytes) -> Iterator[tuple[Cid, bytes]]:
-        """Take the next bytes. A generator: what isn't iterated isn't done.
+        """Add data and yield the blocks that it completes. The caller must exhaust the iterator.
 
         Raises:
-            MalformedInput: it isn't a CAR, or holds what isn't taken.
+            MalformedInput: The CAR is invalid or has an unsupported block.
         """
-        self._read += piece
-        at = 0
-        while (section := self._section(at)) is not None:
-            begin, at = section
-            if self._has_head:
-                body = begin + CID_BYTES
-                yield cid_from_bytes(bytes(self._read[begin : min(body, at)])), bytes(self._read[body:at])
-            elif _ANY_HEAD.fullmatch(self._read, begin, at):
-                self._has_head = True
+        self._buffer += piece
+        offset = 0
+        while (section := self._find_section(offset)) is not None:
+            start, offset = section
+            if self._has_header:
+                body = start + CID_BYTES
+                yield cid_from_bytes(bytes(self._buffer[start : min(body, offset)])), bytes(self._buffer[body:offset])
+            elif _ANY_HEADER.fullmatch(self._buffer, start, offset):
+                self._has_header = True
             else:
-                raise MalformedInput("not a CAR of version 1")
-        del self._read[:at]
+                raise MalformedInput("not a CARv1 stream")
+        del self._buffer[:offset]
 
     def close(self) -> None:
-        """The stream is over.
+        """Signal the end of the stream.
 
         Raises:
-            MalformedInput: it ends in the middle.
+            MalformedInput: The CAR is truncated.
         """
-        if self._read or not self._has_head:
-            raise MalformedInput("a CAR that is cut off")
+        if self._buffer or not self._has_header:
+            raise MalformedInput("the CAR is truncated")
 
-    def _section(self, at: int) -> tuple[int, int] | None:
-        """Where the section that begins at ``at`` has its bytes, None where they haven't all come."""
-        prefix = bytes(self._read[at : at + MAX_VARINT_BYTES])
+    def _find_section(self, offset: int) -> tuple[int, int] | None:
+        """Return the start and end of the payload of the section at ``offset``, or None if it is incomplete."""
+        prefix = bytes(self._buffer[offset : offset + MAX_VARINT_BYTES])
         if len(prefix) < MAX_VARINT_BYTES and (not prefix or min(prefix) >= 0x80):
             return None
         size_bytes, length = read_varint(prefix, 0)
-        most = CID_BYTES + MAX_BLOCK_BYTES if self._has_head else MAX_HEAD_BYTES
-        if size_bytes > most:
-            raise MalformedInput(f"a section of {size_bytes} bytes where at most {most} are taken")
-        end = at + length + size_bytes
-        return (at + length, end) if end <= len(self._read) else None
+        limit = CID_BYTES + MAX_BLOCK_BYTES if self._has_header else MAX_HEAD_BYTES
+        if size_bytes > limit:
+            raise MalformedInput(f"a CAR section of {size_bytes} bytes exceeds the limit of {limit}")
+        end = offset + length + size_bytes
+        return (offset + length, end) if end <= len(self._buffer) else None

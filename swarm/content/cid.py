@@ -1,8 +1,8 @@
-"""Names of contents: CIDs, and the UnixFS blocks of a file, as Kubo's profile ``unixfs-v1-2025`` makes them.
+"""CIDs and UnixFS files, compatible with Kubo's ``unixfs-v1-2025`` profile.
 
-One CID form is taken: version 1, base32, sha2-256, codec raw or dag-pb. Up to 1 MiB a content is one raw block; above,
-leaves of 1 MiB under dag-pb nodes of at most 1,024 links. So a content has one CID, whoever computes it.
-What comes from peers is parsed strictly and within caps. This module knows no disk and no network.
+Only one CID form is accepted: version 1, base32, sha2-256, with the raw or dag-pb codec. A file of up to 1 MiB is a
+single raw block. A larger file has 1 MiB leaves under dag-pb nodes of at most 1,024 links. The same bytes therefore
+have the same CID everywhere. Blocks come from peers, so parsing is strict and bounded.
 """
 
 from __future__ import annotations
@@ -43,21 +43,21 @@ __all__ = [
     "verify_block",
 ]
 
-#: The leaf size of Kubo's profile ``unixfs-v1-2025`` (facts/ipfs.md, 2).
+#: The leaf size of the ``unixfs-v1-2025`` profile.
 LEAF_BYTES: Final = 1024 * 1024
-#: The most links a node of that profile has.
+#: The maximum number of links per node in that profile.
 MAX_LINKS: Final = 1024
-#: What Kubo and Bitswap take as one block.
+#: The block size limit of Kubo and Bitswap.
 MAX_BLOCK_BYTES: Final = 2 * 1024 * 1024
 
-#: On its way through a store the same CID is written and taken apart several times, at 10 µs each.
-REMEMBERED_CIDS: Final = 1_024
+#: Storing a block formats and parses its CID several times, at 10 µs each.
+CID_CACHE_SIZE: Final = 1_024
 
 SHA2_256: Final = b"\x12\x20"
 CID_BYTES: Final = 36
 CID_CHARACTERS: Final = 59
-#: 36 bytes are 57 characters and three bits: the last character's other two are zero in the one spelling that is taken.
-STRAY_BITS: Final = 0b11
+#: 36 bytes fill 57 base32 characters and three bits. The last two bits must be zero in the canonical form.
+PADDING_MASK: Final = 0b11
 
 # Field numbers of dag-pb (PBNode, PBLink) and of UnixFS (Data).
 NODE_DATA, NODE_LINK = 1, 2
@@ -67,17 +67,17 @@ TYPE_FILE: Final = 2
 
 
 _ALPHABET: Final = "abcdefghijklmnopqrstuvwxyz234567"
-#: Base32 by ten bits at a time: less than half of the time that the standard library's takes.
+#: Encoding ten bits at a time is over twice as fast as ``base64.b32encode``.
 _PAIRS: Final = tuple(first + second for first in _ALPHABET for second in _ALPHABET)
 _SHIFTS: Final = tuple(range(280, -1, -10))
-#: Python's own digits of base 32, and none for any other character.
+#: Maps the base32 alphabet to the digits of ``int(..., 32)``, and all other bytes to an invalid digit.
 _DIGITS: Final = "".join("0123456789abcdefghijklmnopqrstuv!"[_ALPHABET.find(chr(byte))] for byte in range(256)).encode()
 
 
 class Codec(enum.IntEnum):
-    """How a block's bytes are to be read; the codes are multicodec's."""
+    """The multicodec code of a block's format."""
 
-    #: The bytes are the content.
+    #: File data.
     RAW = 0x55
     #: A node with links.
     DAG_PB = 0x70
@@ -85,7 +85,7 @@ class Codec(enum.IntEnum):
 
 @attrs.frozen
 class ParsedCid:
-    """A CID taken apart: codec, and the sha2-256 of the block."""
+    """A CID's codec and sha2-256 digest."""
 
     codec: Codec
     digest: bytes
@@ -93,7 +93,7 @@ class ParsedCid:
 
 @attrs.frozen
 class Link:
-    """A child of a file node, and how many bytes of the file lie under it."""
+    """A child of a file node, with the number of file bytes in its subtree."""
 
     cid: Cid
     size_bytes: int
@@ -101,7 +101,7 @@ class Link:
 
 @attrs.frozen(kw_only=True)
 class FileNode:
-    """A node of a file: bytes of its own (Kubo's older profiles have them), then what its links hold."""
+    """A UnixFS file node. Its inline data, which older Kubo profiles use, precedes that of its links."""
 
     data: bytes
     links: tuple[Link, ...]
@@ -110,7 +110,7 @@ class FileNode:
 
 @attrs.frozen
 class Dag:
-    """A content as blocks: the root's CID, and all blocks by CID."""
+    """A file's root CID and all its blocks."""
 
     root: Cid
     blocks: Mapping[Cid, bytes]
@@ -119,94 +119,91 @@ class Dag:
 # ── CIDs ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@functools.lru_cache(maxsize=REMEMBERED_CIDS)
+@functools.lru_cache(maxsize=CID_CACHE_SIZE)
 def format_cid(codec: Codec, digest: bytes) -> Cid:
-    """Put codec and sha2-256 digest together."""
-    bits = int.from_bytes(bytes((1, codec)) + SHA2_256 + digest) << 2  # 288 bits are 57 characters and three fifths
+    """Return the CID for a codec and a sha2-256 digest."""
+    bits = int.from_bytes(bytes((1, codec)) + SHA2_256 + digest) << 2  # pad 288 bits to 58 characters
     return "b" + "".join([_PAIRS[bits >> shift & 1023] for shift in _SHIFTS])
 
 
 def raw_cid(data: bytes) -> Cid:
-    """The CID of bytes as one raw block."""
     return format_cid(Codec.RAW, hashlib.sha256(data).digest())
 
 
 def dag_pb_cid(block: bytes) -> Cid:
-    """The CID of a dag-pb node."""
     return format_cid(Codec.DAG_PB, hashlib.sha256(block).digest())
 
 
-#: All bits before the hash, but for the last two, which stand in a character with bits of it.
-_RAW: Final = format_cid(Codec.RAW, bytes(32))[:7]
+#: The characters of a raw CID that do not depend on the digest.
+_RAW_PREFIX: Final = format_cid(Codec.RAW, bytes(32))[:7]
 
 
-@functools.lru_cache(maxsize=REMEMBERED_CIDS)
+@functools.lru_cache(maxsize=CID_CACHE_SIZE)
 def parse_cid(text: str) -> ParsedCid:
-    """Take a CID apart.
+    """Parse a CID. Alternative encodings are rejected so that CIDs can be compared as strings.
 
     Raises:
-        MalformedInput: it isn't a CIDv1 in lower-case base32, sha2-256, raw or dag-pb. No other spelling of the same
-            CID is taken, so that equal contents have equal text.
+        MalformedInput: It is not a raw or dag-pb CIDv1 with sha2-256 in lowercase base32.
     """
     if len(text) != CID_CHARACTERS or not text.startswith("b") or not text.isascii() or text.lower() != text:
-        raise MalformedInput("not a CID of version 1 in base32 (b…, 59 characters)")
+        raise MalformedInput("not a CIDv1 in base32 (59 characters starting with b)")
     try:
-        bits = int(text.encode().translate(_DIGITS)[1:], 32)  # a tenth of the time of the standard library's base32
-    except ValueError as fault:
-        raise MalformedInput("not a CID: it isn't base32") from fault
-    if bits & STRAY_BITS:
-        raise MalformedInput("not a CID: its last character has stray bits")
-    return _take_apart((bits >> 2).to_bytes(CID_BYTES, "big"))
+        bits = int(text.encode().translate(_DIGITS)[1:], 32)  # ten times as fast as base64.b32decode
+    except ValueError as exc:
+        raise MalformedInput("not a CID: invalid base32") from exc
+    if bits & PADDING_MASK:
+        raise MalformedInput("not a CID: the padding bits are not zero")
+    return _parse_binary((bits >> 2).to_bytes(CID_BYTES, "big"))
 
 
 def is_raw(cid: Cid) -> bool:
-    """Whether a CID that was parsed before is that of a raw block."""
-    return cid.startswith(_RAW)
+    """Return whether an already validated CID names a raw block."""
+    return cid.startswith(_RAW_PREFIX)
 
 
 def cid_bytes(cid: Cid) -> bytes:
-    """The binary form of a CID, 36 bytes."""
+    """Return the 36-byte binary form of a CID."""
     parsed = parse_cid(cid)
     return bytes((1, parsed.codec)) + SHA2_256 + parsed.digest
 
 
 def cid_from_bytes(binary: bytes) -> Cid:
-    """The text of a binary CID.
+    """Return the string form of a binary CID.
 
     Raises:
-        MalformedInput: it isn't of the one form that is taken.
+        MalformedInput: The CID is not in the supported form.
     """
-    parsed = _take_apart(binary)
+    parsed = _parse_binary(binary)
     return format_cid(parsed.codec, parsed.digest)
 
 
 def verify_block(cid: Cid, data: bytes) -> None:
-    """Check bytes against the CID they were asked by.
+    """Verify a block against its CID.
 
     Raises:
-        ContentMismatch: they are others.
-        MalformedInput: the CID isn't one.
+        ContentMismatch: The hash differs.
+        MalformedInput: The CID is invalid.
     """
     if hashlib.sha256(data).digest() != parse_cid(cid).digest:
-        raise ContentMismatch(cid, f"{len(data)} bytes that aren't those of {cid}")
+        raise ContentMismatch(cid, f"a block of {len(data)} bytes does not match {cid}")
 
 
-def _take_apart(binary: bytes) -> ParsedCid:
+def _parse_binary(binary: bytes) -> ParsedCid:
     if len(binary) != CID_BYTES or binary[0] != 1 or binary[2:4] != SHA2_256:
-        raise MalformedInput("not a CID of version 1 with sha2-256")
+        raise MalformedInput("not a CIDv1 with sha2-256")
     try:
         codec = Codec(binary[1])
-    except ValueError as fault:
-        raise MalformedInput(f"a CID of codec 0x{binary[1]:02x} where raw or dag-pb is taken") from fault
+    except ValueError as exc:
+        raise MalformedInput(f"unsupported CID codec 0x{binary[1]:02x}; expected raw or dag-pb") from exc
     return ParsedCid(codec, binary[4:])
 
 
-# ── a file as blocks ──────────────────────────────────────────────────────────────────────────────────────────────
+# ── building files ─ ──────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @attrs.frozen
 class _Child:
-    """A finished subtree: its CID, the file bytes under it, and the bytes of all its blocks (dag-pb's Tsize)."""
+    """A finished subtree: its CID, its file size, and the total size of its blocks (Tsize in dag-pb)."""
 
     binary: bytes
     size_bytes: int
@@ -214,36 +211,36 @@ class _Child:
 
 
 class FileBuilder:
-    """Cuts a content into blocks as it comes; holds one leaf and the links of the open nodes.
+    """A streaming UnixFS encoder that buffers only one leaf and the links of unfinished nodes.
 
-    Both methods yield CID and block, children before parents: the last one of ``finish`` or, where it yields none, of
-    ``feed`` is the root. They are generators: what isn't iterated isn't done.
+    ``feed`` and ``finish`` yield (CID, block) pairs, children before parents, so the last pair is the root. The caller
+    must exhaust both iterators.
     """
 
     def __init__(self) -> None:
-        #: The root and the bytes of all blocks together (dag-pb's Tsize), once finished.
+        #: Set by ``finish``: the root CID, and the total size of all blocks (Tsize in dag-pb).
         self.root: Cid = ""
         self.total_bytes = 0
         self._leaf = bytearray()
         self._levels: list[list[_Child]] = [[]]
 
     def feed(self, piece: bytes) -> Iterator[tuple[Cid, bytes]]:
-        """Take the next bytes, of any length."""
+        """Add data of any length."""
         view = memoryview(piece)
         while view:
-            taken = view[: LEAF_BYTES - len(self._leaf)]
-            self._leaf += taken
-            view = view[len(taken) :]
+            chunk = view[: LEAF_BYTES - len(self._leaf)]
+            self._leaf += chunk
+            view = view[len(chunk) :]
             if len(self._leaf) == LEAF_BYTES:
                 yield from self._finish_leaf()
 
     def finish(self) -> Iterator[tuple[Cid, bytes]]:
-        """Close what is open. A lone leaf is its own root."""
+        """Flush the remaining leaf and nodes. A single leaf is its own root."""
         if self._leaf or not self._levels[0]:
             yield from self._finish_leaf()
         depth = 0
         while depth < len(self._levels) - 1 or len(self._levels[depth]) > 1:
-            cid, block, child = _node(self._levels[depth])
+            cid, block, child = _encode_node(self._levels[depth])
             yield cid, block
             depth += 1
             yield from self._push(depth, child)
@@ -258,11 +255,11 @@ class FileBuilder:
         yield from self._push(0, _Child(cid_bytes(cid), len(leaf), len(leaf)))
 
     def _push(self, depth: int, child: _Child) -> Iterator[tuple[Cid, bytes]]:
-        """Add a child to the open node of its depth; where that is full it is finished first."""
+        """Add a child to the unfinished node at ``depth``, first emitting that node if it is full."""
         levels = self._levels
         while depth < len(levels) and len(levels[depth]) == MAX_LINKS:
             full, levels[depth] = levels[depth], [child]
-            cid, block, child = _node(full)
+            cid, block, child = _encode_node(full)
             yield cid, block
             depth += 1
         if depth == len(levels):
@@ -271,14 +268,7 @@ class FileBuilder:
 
 
 def iter_blocks(pieces: Iterable[bytes]) -> Iterator[tuple[Cid, bytes]]:
-    """Cut a content that doesn't fit memory into blocks.
-
-    Args:
-        pieces: the content, in pieces of any length.
-
-    Yields:
-        CID and block, children before parents: the last one is the root.
-    """
+    """Split a streamed file into (CID, block) pairs, children before parents. The last pair is the root."""
     builder = FileBuilder()
     for piece in pieces:
         yield from builder.feed(piece)
@@ -286,12 +276,8 @@ def iter_blocks(pieces: Iterable[bytes]) -> Iterator[tuple[Cid, bytes]]:
 
 
 def build(data: bytes) -> Dag:
-    """Cut a content that fits memory into blocks.
-
-    Returns:
-        The root's CID, and all blocks, children before parents.
-    """
-    if len(data) <= LEAF_BYTES:  # nearly all contents, and every small manifest
+    """Split an in-memory file into blocks, children before parents."""
+    if len(data) <= LEAF_BYTES:  # the common case
         root = raw_cid(data)
         return Dag(root, {root: data})
     builder = FileBuilder()
@@ -300,7 +286,7 @@ def build(data: bytes) -> Dag:
     return Dag(builder.root, blocks)
 
 
-def _node(children: list[_Child]) -> tuple[Cid, bytes, _Child]:
+def _encode_node(children: list[_Child]) -> tuple[Cid, bytes, _Child]:
     size_bytes = sum(child.size_bytes for child in children)
     encoded_links = b"".join(
         encode_field(
@@ -319,14 +305,14 @@ def _node(children: list[_Child]) -> tuple[Cid, bytes, _Child]:
     return cid, block, _Child(cid_bytes(cid), size_bytes, total_bytes)
 
 
-# ── blocks of peers ───────────────────────────────────────────────────────────────────────────────────────────────
+# ── parsing blocks  ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def links(cid: Cid, block: bytes) -> tuple[Link, ...]:
-    """The children of a block: none of a raw one, those of a file node otherwise.
+    """Return the children of a block. A raw block has none.
 
     Raises:
-        MalformedInput: the block isn't a file node.
+        MalformedInput: The block is neither raw nor a file node.
     """
     if parse_cid(cid).codec is Codec.RAW:
         return ()
@@ -334,29 +320,28 @@ def links(cid: Cid, block: bytes) -> tuple[Link, ...]:
 
 
 def parse_file_node(block: bytes) -> FileNode:
-    """Parse a dag-pb block as a node of a UnixFS file.
+    """Parse a dag-pb block as a UnixFS file node.
 
-    Every size in it is checked against the others, so that a reader can bound its work by the root's size alone: a
-    link holds at least one byte of the file.
+    The sizes must be consistent and every link must cover at least one byte, so the root's size bounds a reader's work.
 
     Raises:
-        MalformedInput: it is something else, or contradicts itself, or breaks a cap.
+        MalformedInput: The block is not a file node, is inconsistent or exceeds a limit.
     """
     if len(block) > MAX_BLOCK_BYTES:
-        raise MalformedInput(f"a node of {len(block)} bytes where at most {MAX_BLOCK_BYTES} are taken")
+        raise MalformedInput(f"a node of {len(block)} bytes exceeds the limit of {MAX_BLOCK_BYTES}")
     children: list[Cid] = []
     file: bytes | None = None
     for number, value in read_fields(block):
         if number == NODE_LINK and isinstance(value, bytes):
             if len(children) == MAX_LINKS:
-                raise MalformedInput(f"a node of more than {MAX_LINKS} links")
+                raise MalformedInput(f"the node has more than {MAX_LINKS} links")
             children.append(_parse_link(value))
         elif number == NODE_DATA and isinstance(value, bytes) and file is None:
             file = value
         else:
-            raise MalformedInput(f"field {number} isn't one of a dag-pb node")
+            raise MalformedInput(f"unexpected field {number} in a dag-pb node")
     if file is None:
-        raise MalformedInput("a dag-pb node that isn't a file")
+        raise MalformedInput("the dag-pb node is not a file")
     return _parse_file(file, children)
 
 
@@ -366,9 +351,9 @@ def _parse_link(message: bytes) -> Cid:
         if number == LINK_HASH and isinstance(value, bytes) and binary is None:
             binary = value
         elif not (number == LINK_NAME and value == b"") and not (number == LINK_TOTAL and isinstance(value, int)):
-            raise MalformedInput(f"field {number} isn't one of a link inside a file")
+            raise MalformedInput(f"unexpected field {number} in a file link")
     if binary is None:
-        raise MalformedInput("a link without a CID")
+        raise MalformedInput("a link has no CID")
     return cid_from_bytes(binary)
 
 
@@ -386,11 +371,11 @@ def _parse_file(message: bytes, children: list[Cid]) -> FileNode:
         elif number == FILE_DATA and isinstance(value, bytes) and not data:
             data = value
         elif number not in (FILE_MODE, FILE_MTIME):
-            raise MalformedInput(f"field {number} isn't one of a UnixFS file, or is there too often")
+            raise MalformedInput(f"unexpected or repeated field {number} in a UnixFS file")
     if kind != TYPE_FILE:
-        raise MalformedInput(f"a UnixFS node of type {kind} where a file (2) is taken")
+        raise MalformedInput(f"unsupported UnixFS node type {kind}; expected a file (2)")
     if len(sizes) != len(children):
-        raise MalformedInput(f"a file node of {len(children)} links and {len(sizes)} sizes")
+        raise MalformedInput(f"the file node has {len(children)} links but {len(sizes)} sizes")
     if size_bytes != len(data) + sum(sizes):
-        raise MalformedInput("a file node whose size isn't the sum of its parts")
+        raise MalformedInput("the size of the file node is not the sum of its parts")
     return FileNode(data=data, links=tuple(map(Link, children, sizes)), size_bytes=size_bytes)

@@ -1,9 +1,8 @@
-"""The manifest: what a task's result *is*. Canonical JSON; its CID is the result.
+"""The manifest of a task's result. The result is identified by the CID of its manifest.
 
-A manifest names the task, the worker, the requester's ``meta``, and for each URL its outcome with the CIDs of what
-was stored. Two implementations that build the same manifest get the same bytes, so the same CID. Cookies and secrets
-never enter it: ``UrlOutcome.headers`` holds only what ``KEPT_HEADERS`` names, ``SiteAnswer.head`` nothing of
-``SECRET_HEADERS``.
+A manifest lists the task, the worker, the requester's ``meta`` and the outcome for each URL, with the CIDs of the
+stored content. It is encoded as canonical JSON, so equal manifests have equal CIDs. It never contains cookies or other
+secrets: ``UrlOutcome.headers`` is limited to ``KEPT_HEADERS``, and raw response heads omit ``SECRET_HEADERS``.
 """
 
 from __future__ import annotations
@@ -30,13 +29,13 @@ from swarm.wire import (
     decode,
 )
 
-#: Response headers that a result has by name. Set-Cookie and its kin never are kept.
+#: The response headers that are copied to ``UrlOutcome.headers``.
 KEPT_HEADERS: Final = frozenset(
     {"content-type", "content-language", "last-modified", "etag", "date", "location", "retry-after", "server"}
 )
-#: Response headers that no result has, in any form.
+#: Response headers that are never stored.
 SECRET_HEADERS: Final = frozenset({"set-cookie", "set-cookie2", "authentication-info", "proxy-authentication-info"})
-#: What the heads of one URL's answers may come to, redirects included; most sites send 1,000 characters.
+#: The total for one URL's response heads, including redirects. A typical head has 1,000 characters.
 MAX_HEADS_CHARS: Final = 8 * 1024
 
 
@@ -45,21 +44,21 @@ _CHANGES: Final = (None, *get_args(Change))
 
 
 class ContentRef(Answer, frozen=True):
-    """A stored content: the CID of its root block, and its length before chunking, bytes."""
+    """A reference to stored content: its root CID and its size before chunking."""
 
     cid: CidText
     size_bytes: Count
 
 
 class SiteAnswer(Answer, frozen=True):
-    """The head of an answer as the site sent it: the status line, then a line a header, less ``SECRET_HEADERS``."""
+    """A response's status line and headers as received, without ``SECRET_HEADERS``."""
 
     url: Url
     head: Annotated[str, Meta(max_length=MAX_HEADS_CHARS)]
 
 
 class UrlOutcome(Answer, frozen=True):
-    """What became of one URL: ``reason`` is None where it gave data."""
+    """The outcome for one URL. ``reason`` is None on success."""
 
     url: Url
     final_url: Url | None = None
@@ -68,13 +67,13 @@ class UrlOutcome(Answer, frozen=True):
     body: ContentRef | None = None
     records: ContentRef | None = None
     record_count: Count | None = None
-    #: Of a crawl's page: ``swarm.extract.links.Found`` as JSON.
+    #: A crawled page's links as JSON (see ``swarm.content.outlinks``).
     links: ContentRef | None = None
-    #: Since an earlier crawl.
+    #: The change since the previous crawl.
     change: Change | None = None
-    #: Those of its contents that an earlier result brought: they weren't fetched again.
+    #: The CIDs that were reused from a previous result instead of being fetched again.
     taken_over: Annotated[tuple[CidText, ...], Meta(max_length=16)] = ()
-    #: From the first redirect to the page; empty in results of earlier versions.
+    #: The response heads of the redirect chain, in order. Empty in results of older versions.
     answers: Annotated[tuple[SiteAnswer, ...], Meta(max_length=100)] = ()
     reason: ReasonText | None = None
     detail: Sentence = ""
@@ -112,7 +111,7 @@ class Manifest(Answer, frozen=True, kw_only=True):
     versions: Annotated[dict[Label, Label], Meta(max_length=16)] = {}
 
     def named(self) -> tuple[ContentRef, ...]:
-        """All contents that the manifest names, in order, without repeats."""
+        """Return all content references, in order and without duplicates."""
         refs = [
             ref
             for outcome in self.outcomes
@@ -122,40 +121,40 @@ class Manifest(Answer, frozen=True, kw_only=True):
         return tuple(dict.fromkeys(refs))
 
     def brought(self) -> tuple[ContentRef, ...]:
-        """Those of them that came with this result."""
-        known = {cid for outcome in self.outcomes for cid in outcome.taken_over}
-        return tuple(ref for ref in self.named() if ref.cid not in known)
+        """Return the content references that were not reused from a previous result."""
+        reused = {cid for outcome in self.outcomes for cid in outcome.taken_over}
+        return tuple(ref for ref in self.named() if ref.cid not in reused)
 
     @property
     def change(self) -> Change | None:
-        """What has become of a page since an earlier crawl; None where it is compared with none."""
+        """The page's change since the previous crawl, or None if there was no comparison."""
         return next((outcome.change for outcome in self.outcomes if outcome.change is not None), None)
 
     @property
     def has_news(self) -> bool:
-        """Whether there was anything to fetch: what is as an earlier crawl left it, or is gone, is paid to nobody."""
+        """False if the page is unchanged or gone and no new content was stored. Such results are not paid."""
         return bool(self.brought()) or self.change not in ("unchanged", "gone")
 
 
 def encode_manifest(manifest: Manifest) -> bytes:
-    """The canonical bytes: sorted keys, no spaces, defaults left out.
+    """Encode a manifest canonically: sorted keys, no whitespace, defaults omitted.
 
     Raises:
-        MalformedInput: it is longer than ``MAX_MANIFEST_BYTES``, or holds what JSON can't (nested too deeply, say).
+        MalformedInput: It exceeds ``MAX_MANIFEST_BYTES`` or cannot be serialized, for example due to deep nesting.
     """
     try:
         body = orjson.dumps(msgspec.to_builtins(manifest), option=orjson.OPT_SORT_KEYS)
-    except (orjson.JSONEncodeError, RecursionError) as fault:
-        raise MalformedInput(f"a manifest that can't be written: {fault}") from fault
+    except (orjson.JSONEncodeError, RecursionError) as exc:
+        raise MalformedInput(f"cannot serialize the manifest: {exc}") from exc
     if len(body) > MAX_MANIFEST_BYTES:
-        raise MalformedInput(f"a manifest of {len(body)} bytes where at most {MAX_MANIFEST_BYTES} are taken")
+        raise MalformedInput(f"a manifest of {len(body)} bytes exceeds the limit of {MAX_MANIFEST_BYTES}")
     return body
 
 
 def decode_manifest(body: bytes) -> Manifest:
-    """Parse a manifest that a worker made.
+    """Parse an untrusted manifest.
 
     Raises:
-        MalformedInput: it isn't one, or is too long.
+        MalformedInput: It is invalid or too large.
     """
     return decode(body, Manifest, max_bytes=MAX_MANIFEST_BYTES)

@@ -1,10 +1,10 @@
-"""Walk the blocks of a content: read it, or find out what a store lacks of it.
+"""Sans-I/O traversal of a file's DAG, to read the file or to find its missing blocks.
 
-Sans-I/O: both walks say which block they want next and are given it, so that one implementation serves a directory,
-an HTTP client and an asyncio store. Each block is checked against its CID, each size against what the parent said of
-it; so a content that comes out whole is the right one, and a hostile one costs a bounded number of blocks.
+A walk names the next block it needs and the caller supplies it, so the same code serves directories, HTTP clients and
+asyncio stores. Every block is verified against its CID and against the size that its parent declares. A file that is
+read completely is therefore authentic, and a hostile DAG costs a bounded number of blocks.
 
-A block counts as often as a reader comes by it: what the one walk lets pass, the other can read.
+Both walks count a block once per visit, so any file that ``MissingWalk`` accepts can be read by ``FileWalk``.
 """
 
 from __future__ import annotations
@@ -16,15 +16,14 @@ from swarm.content.cid import MAX_BLOCK_BYTES, Codec, FileNode, Link, parse_cid,
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import Cid
 
-#: 64 GiB in leaves of 1 MiB. A file of a few bytes a leaf would cost its reader a block each; so would one block that
-#: is named again and again, which is counted each time.
+#: 64 GiB in 1 MiB leaves. This bounds the cost of DAGs with tiny leaves or many links to the same block.
 MAX_DAG_BLOCKS: Final = 65_536
-#: What so many blocks can hold. A few nodes that name each other again and again can claim far more.
+#: The capacity of that many blocks. A few nodes with repeated links can declare far more.
 MAX_CONTENT_BYTES: Final = MAX_DAG_BLOCKS * MAX_BLOCK_BYTES
 
 
 class FileWalk:
-    """Read a content, or a range of it, block by block.
+    """A reader for a file, or a byte range of it.
 
     ::
 
@@ -33,15 +32,15 @@ class FileWalk:
             out.write(walk.feed(get(wanted)))
 
     Args:
-        root: the CID of the content.
-        max_bytes: refuse a longer content, before more than its root is read.
-        offset_bytes: leave out what is before.
-        length_bytes: stop after so many bytes; None: read to the end.
+        root: The file's CID.
+        max_bytes: A larger file is rejected after its root block is read.
+        offset_bytes: The start of the range.
+        length_bytes: The length of the range, or None to read to the end.
     """
 
-    #: The next block to feed; None when all is read.
+    #: The next block to feed, or None when the walk is finished.
     wanted: Cid | None
-    #: The length of the whole content, bytes; known after the root was fed.
+    #: The size of the whole file, known once the root has been fed.
     size_bytes: int | None
 
     def __init__(self, root: Cid, *, max_bytes: int, offset_bytes: int = 0, length_bytes: int | None = None) -> None:
@@ -49,61 +48,61 @@ class FileWalk:
         self.size_bytes = None
         self._root = root
         self._max_bytes = max_bytes
-        self._from = offset_bytes
-        self._until = max_bytes if length_bytes is None else offset_bytes + length_bytes
-        self._at = 0
+        self._start = offset_bytes
+        self._end = max_bytes if length_bytes is None else offset_bytes + length_bytes
+        self._position = 0
         self._pending: list[Link] = []
-        self._fed = 0
+        self._blocks_read = 0
         self.wanted = root
 
     def feed(self, block: bytes) -> bytes:
-        """Take the wanted block.
+        """Process the ``wanted`` block.
 
         Returns:
-            The next bytes of the content; b"" where the block only names others.
+            The next bytes of the file, which are empty if the block has only links.
 
         Raises:
-            ContentMismatch: the block isn't the wanted one, or not of the size that its parent says.
-            MalformedInput: the DAG isn't a file, is too long or has too many blocks.
+            ContentMismatch: The block does not match its CID or its declared size.
+            MalformedInput: The DAG is not a file, is too large or has too many blocks.
         """
         cid = self.wanted
         if cid is None:
-            raise ValueError("nothing is wanted any more")
+            raise ValueError("the walk is already finished")
         node = _open_block(cid, block)
         if self.size_bytes is None:
             if node.size_bytes > self._max_bytes:
-                raise MalformedInput(f"{cid} has {node.size_bytes} bytes where at most {self._max_bytes} are taken")
+                raise MalformedInput(f"{cid} has {node.size_bytes} bytes; the limit is {self._max_bytes}")
             self.size_bytes = node.size_bytes
-            self._until = min(self._until, node.size_bytes)
+            self._end = min(self._end, node.size_bytes)
         else:
             _check_size(self._pending.pop(), node)
-        self._fed += 1
+        self._blocks_read += 1
         self._pending.extend(reversed(node.links))
-        if self._fed + len(self._pending) > MAX_DAG_BLOCKS:
+        if self._blocks_read + len(self._pending) > MAX_DAG_BLOCKS:
             raise MalformedInput(f"{self._root} has more than {MAX_DAG_BLOCKS} blocks")
-        content = self._cut(node.data)
+        content = self._clip_to_range(node.data)
         self._skip()
         return content
 
     def ahead(self, number: int) -> list[Cid]:
-        """The next so many blocks that will be wanted, as far as they are known, each once; to ask for them early."""
-        if self._fed == 0:
+        """Return up to ``number`` distinct upcoming blocks, for prefetching."""
+        if self._blocks_read == 0:
             return [self._root]
         return [*dict.fromkeys(link.cid for link in reversed(self._pending[-number:]))]
 
-    def _cut(self, data: bytes) -> bytes:
-        begin, self._at = self._at, self._at + len(data)
-        return data[max(0, self._from - begin) : max(0, self._until - begin)]
+    def _clip_to_range(self, data: bytes) -> bytes:
+        offset, self._position = self._position, self._position + len(data)
+        return data[max(0, self._start - offset) : max(0, self._end - offset)]
 
     def _skip(self) -> None:
-        """Pass over subtrees before the range, and stop at its end."""
-        while self._pending and self._at + self._pending[-1].size_bytes <= self._from:
-            self._at += self._pending.pop().size_bytes
-        self.wanted = self._pending[-1].cid if self._pending and self._at < self._until else None
+        """Skip subtrees before the range, and stop at its end."""
+        while self._pending and self._position + self._pending[-1].size_bytes <= self._start:
+            self._position += self._pending.pop().size_bytes
+        self.wanted = self._pending[-1].cid if self._pending and self._position < self._end else None
 
 
 class MissingWalk:
-    """Find out which blocks of a content a store lacks.
+    """A search for the blocks of a file that a store lacks.
 
     ::
 
@@ -115,40 +114,40 @@ class MissingWalk:
                 walk.found(size(wanted))
         absent = walk.missing
 
-    Of a raw block only the size is asked. Children of an absent node can't be known and aren't in ``missing``.
+    For raw blocks, only the size is needed. The children of a missing node are unknown and are not in ``missing``.
 
     Args:
-        root: the CID of the content.
-        size_bytes: what somebody says that the content holds; None: nothing is said.
+        root: The file's CID.
+        size_bytes: The declared size of the file, if there is one to verify.
     """
 
     wanted: Cid | None
-    #: Whether the wanted block must be fed; otherwise its size is enough.
+    #: True if the ``wanted`` block must be fed. Otherwise its size is enough.
     needs_bytes: bool
     missing: list[Cid]
-    #: All blocks of the content that are known, the absent ones too.
+    #: All blocks discovered so far, including missing ones.
     seen: set[Cid]
 
     def __init__(self, root: Cid, *, size_bytes: int | None = None) -> None:
         self._root = root
         self.missing = []
         self.seen = {root}
-        self._said: dict[Cid, int] = {}
-        #: How often a reader comes by each block, and in all; and what each block names, how often.
-        self._times: Counter[Cid] = Counter({root: 1})
-        self._visits = 1
+        self._declared_sizes: dict[Cid, int] = {}
+        #: The visits that a reader would make, per block and in total, and each node's link count per child.
+        self._visit_counts: Counter[Cid] = Counter({root: 1})
+        self._total_visits = 1
         self._children: dict[Cid, Counter[Cid]] = {}
         self._pending: list[tuple[Cid, Link | None]] = [
             (root, None if size_bytes is None else Link(cid=root, size_bytes=size_bytes))
         ]
-        self._next()
+        self._advance()
 
     def feed(self, block: bytes | None) -> None:
-        """Take the wanted block, or None where the store doesn't have it.
+        """Process the ``wanted`` block, or None if the store lacks it.
 
         Raises:
-            ContentMismatch: the block isn't the wanted one, or not of the size that its parent says.
-            MalformedInput: the DAG isn't a file, or has too many blocks.
+            ContentMismatch: The block does not match its CID or its declared size.
+            MalformedInput: The DAG is not a file or has too many blocks.
         """
         cid, link = self._pending.pop()
         if block is None:
@@ -162,33 +161,33 @@ class MissingWalk:
             for child in node.links:
                 if child.cid not in self.seen:
                     self.seen.add(child.cid)
-                    self._said[child.cid] = child.size_bytes
+                    self._declared_sizes[child.cid] = child.size_bytes
                     self._pending.append((child.cid, child))
-                elif self._said.get(child.cid, child.size_bytes) != child.size_bytes:
-                    raise ContentMismatch(child.cid, f"{child.cid} is said to hold two different numbers of bytes")
+                elif self._declared_sizes.get(child.cid, child.size_bytes) != child.size_bytes:
+                    raise ContentMismatch(child.cid, f"{child.cid} is linked with two different sizes")
             self._children[cid] = Counter(child.cid for child in node.links)
-            for child_cid, named in self._children[cid].items():
-                self._visit(child_cid, named * self._times[cid])
-        self._next()
+            for child_cid, link_count in self._children[cid].items():
+                self._visit(child_cid, link_count * self._visit_counts[cid])
+        self._advance()
 
-    def _visit(self, cid: Cid, times: int) -> None:
-        """Count further visits of a block, and of what it is known to name."""
-        visited = [(cid, times)]
-        while visited:
-            cid, times = visited.pop()
-            self._times[cid] += times
-            self._visits += times
-            if self._visits > MAX_DAG_BLOCKS:  # each turn counts one at least: so many turns are the most
+    def _visit(self, cid: Cid, count: int) -> None:
+        """Count additional visits to a block and its known descendants."""
+        pending = [(cid, count)]
+        while pending:
+            cid, count = pending.pop()
+            self._visit_counts[cid] += count
+            self._total_visits += count
+            if self._total_visits > MAX_DAG_BLOCKS:  # also bounds the loop, since every iteration adds a visit
                 raise MalformedInput(f"{self._root} has more than {MAX_DAG_BLOCKS} blocks")
             children = self._children.get(cid)
             if children is not None:
-                visited += [(child, named * times) for child, named in children.items()]
+                pending += [(child, link_count * count) for child, link_count in children.items()]
 
     def found(self, size_bytes: int | None) -> None:
-        """Take the size of the wanted block, or None where the store doesn't have it.
+        """Process the size of the ``wanted`` block, or None if the store lacks it.
 
-        Where it isn't the size that the parent says, the same block is wanted again, as bytes: a store that has
-        lost some of them then answers None, and a parent that lies is found out.
+        If the size differs from the declared one, the block's bytes are requested next. That distinguishes a damaged
+        block, for which the store returns None, from a parent that declares a false size.
         """
         cid, link = self._pending[-1]
         if size_bytes is not None and link is not None and size_bytes != link.size_bytes:
@@ -197,9 +196,9 @@ class MissingWalk:
         self._pending.pop()
         if size_bytes is None:
             self.missing.append(cid)
-        self._next()
+        self._advance()
 
-    def _next(self) -> None:
+    def _advance(self) -> None:
         if not self._pending:
             self.wanted, self.needs_bytes = None, False
             return
@@ -216,4 +215,4 @@ def _open_block(cid: Cid, block: bytes) -> FileNode:
 
 def _check_size(link: Link, node: FileNode) -> None:
     if node.size_bytes != link.size_bytes:
-        raise ContentMismatch(link.cid, f"{link.cid} holds {node.size_bytes} bytes where {link.size_bytes} are said")
+        raise ContentMismatch(link.cid, f"{link.cid} has {node.size_bytes} bytes, but {link.size_bytes} were declared")

@@ -1,1 +1,1 @@
-"""What a task does: one module a kind, and the registry that finds them."""
+"""Task executors, one module per kind of task, and their registry."""

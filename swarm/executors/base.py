@@ -1,7 +1,7 @@
-"""What an executor is: it turns a granted task into outcomes, one per URL. It knows nothing of leases or doors.
+"""The executor interface. An executor turns a task into one outcome per URL.
 
-An executor gets ``Tools`` for all that touches the world: an HTTP client that is already guarded, the rules of
-robots.txt, and a place to store contents. It is cancelled from outside when its lease is lost or time is up.
+All I/O goes through ``Tools``, which provides a guarded HTTP client that obeys robots.txt, and content storage.
+Executors do not handle leases: the worker cancels them if the lease is lost or the task times out.
 """
 
 from __future__ import annotations
@@ -23,17 +23,18 @@ Conditions = Mapping[str, Mapping[str, str]]
 
 @attrs.frozen(kw_only=True)
 class Tools:
-    """What an executor may use.
+    """The services available to an executor.
 
     Args:
-        fetch: get one URL under the guard, robots.txt and the caps; raises ``TaskFailed`` or ``TaskDeferred``.
-        store: keep a content as blocks; returns its root CID and length.
-        worker: the worker's address, for User-Agent and manifest.
-        parser: runs selectors over pages; without one, an executor that needs it opens its own for the task.
-        sitemaps: what robots.txt of a URL's site names as lists of its pages.
-        store_all: as ``store``, several at once, which costs little more than one; returns them in their order.
-        refetch: as ``fetch``, with headers by their URLs that ask whether the page has changed; it may answer 304.
-        download: as ``refetch``, with the keyword arguments ``skip_body`` and ``is_sitemap`` of ``Fetcher.get``.
+        fetch: Fetches a URL, subject to the address guard, robots.txt and size limits. Raises ``TaskFailed`` or
+            ``TaskDeferred``.
+        store: Stores content and returns its CID and size.
+        worker: The worker's Ethereum address.
+        parser: The shared parser pool. If None, an executor opens its own.
+        sitemaps: Returns the sitemaps listed in the robots.txt of a URL's site.
+        store_all: Like ``store``, for several items at little extra cost. Returns the references in order.
+        refetch: Like ``fetch``, with conditional request headers by URL. The response may be a 304.
+        download: Like ``refetch``, with the ``skip_body`` and ``is_sitemap`` arguments of ``Fetcher.get``.
     """
 
     fetch: Callable[[str], Awaitable[Capture]]
@@ -46,7 +47,7 @@ class Tools:
     download: Callable[..., Awaitable[Capture]] | None = None
 
     @store_all.default
-    def _one_by_one(self) -> Callable[..., Awaitable[Sequence[ContentRef]]]:
+    def _default_store_all(self) -> Callable[..., Awaitable[Sequence[ContentRef]]]:
         async def store_all(*contents: bytes) -> list[ContentRef]:
             return [await self.store(data) for data in contents]
 
@@ -55,22 +56,29 @@ class Tools:
 
 @attrs.frozen(kw_only=True)
 class Execution:
-    """What an executor gives back: an outcome per URL, at least one of which gave data."""
+    """An executor's result: one outcome per URL, at least one of them successful."""
 
     outcomes: tuple[UrlOutcome, ...]
 
 
 class Executor(Protocol):
-    """A kind of task. Registered under the entry point group ``swarm.executors`` by its kind."""
+    """The implementation of a kind of task. Plugins register one in the ``swarm.executors`` entry point group."""
 
-    #: Bumped when the same input may give other records; part of the version tuple.
+    #: Change it when the same input may produce different records.
     version: str
 
     async def run(self, task: TaskBody, tools: Tools) -> Execution:
-        """Run one task.
+        """Run a task.
+
+        Args:
+            task: The task, with its URLs and spec.
+            tools: Services for fetching, parsing and storing.
+
+        Returns:
+            One outcome per URL.
 
         Raises:
-            TaskFailed: no URL gave data.
-            TaskDeferred: not now; the attempt isn't counted.
+            TaskFailed: All URLs failed.
+            TaskDeferred: The task cannot run yet. The attempt is not counted.
         """
         ...

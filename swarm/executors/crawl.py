@@ -32,10 +32,9 @@ from swarm.model import Reason, is_retryable
 from swarm.urls.scope import folded, matches
 from swarm.wire import Count, Glob, TaskBody
 
-#: The site's answer where a page is as it was.
 NOT_MODIFIED: Final = 304
-#: The next part of a list, as APIs name it beside their answers: ``Link: <https://…?page=2>; rel="next"``.
-_NEXT_PART: Final = re.compile(r'^link:.*<([^<>]+)>[^<\r\n]*;\s*rel="?next\b', re.IGNORECASE | re.MULTILINE)
+#: An API's pagination header: ``Link: <https://…?page=2>; rel="next"``.
+_NEXT_LINK_HEADER: Final = re.compile(r'^link:.*<([^<>]+)>[^<\r\n]*;\s*rel="?next\b', re.IGNORECASE | re.MULTILINE)
 #: A gzip file may be a sitemap. The word boundaries exclude "openxmlformats", which are Office documents.
 _MARKUP_TYPE: Final = re.compile(r"html|\bxml\b|gzip")
 #: Text without markup, which is read only if it is a start URL.
@@ -46,16 +45,16 @@ _FILE: Final = msgspec.json.encode(Found(fingerprint=Fingerprint(is_file=True)))
 
 
 class CrawlSpec(ScrapeSpec, frozen=True):
-    """``spec`` of a crawl's page.
+    """The spec of a ``crawl-page`` task.
 
     Args:
-        extract, each, ok_status: as for ``scrape``; without ``extract`` pages are stored as they are.
-        require: fields without which a page gives no row.
-        depth: links away from the start; the root counts.
-        sitemaps: look for the site's lists of its pages as well.
-        is_sitemap: it is such a list.
-        listed: how many such lists lead to it; the root counts.
-        extract_from: globs for the final URLs of the pages that give rows; all pages if empty.
+        extract, each, ok_status: As for ``scrape``. Without ``extract``, pages are only stored.
+        require: A page that lacks one of these fields yields no rows.
+        depth: The number of links from a start URL. Set by the root.
+        sitemaps: Also discover the site's sitemaps.
+        is_sitemap: The URL is a sitemap.
+        listed: The number of nested sitemaps that led to the URL. Set by the root.
+        extract_from: Globs for the final URLs of the pages that yield rows. All pages if empty.
     """
 
     extract: Annotated[dict[FieldName, Selector], Meta(max_length=100)] = msgspec.field(default_factory=dict)
@@ -67,30 +66,30 @@ class CrawlSpec(ScrapeSpec, frozen=True):
 
 
 class Crawl:
-    """The executor."""
+    """The executor for ``crawl-page`` tasks."""
 
     version = "2"
 
     @staticmethod
     def read(spec: Mapping[str, Any]) -> CrawlSpec:
-        """Read and check a spec.
+        """Parse and validate a spec.
 
         Raises:
-            TaskFailed: ``bad_spec``.
+            TaskFailed: With reason ``bad_spec``.
         """
-        read = read_spec(spec, CrawlSpec)
-        if read.extract or read.require:
-            check_fields(read)
-        return read
+        parsed = read_spec(spec, CrawlSpec)
+        if parsed.extract or parsed.require:
+            check_fields(parsed)
+        return parsed
 
     async def run(self, task: TaskBody, tools: Tools) -> Execution:
-        """Fetch the task's URLs; store their bodies, their records and where they lead."""
+        """Fetch the task's URLs and store their bodies, records and links."""
         spec = self.read(task.spec)
-        earlier = None if task.earlier is None else msgspec.convert(task.earlier, Earlier)
-        if earlier is not None and earlier.is_unmodified:
-            return Execution(outcomes=(msgspec.structs.replace(earlier.unchanged(task.urls[0]), is_assumed=True),))
-        # a start also brings what the site lists now
-        conditions = earlier.conditions if earlier is not None and not spec.sitemaps else {}
+        previous = None if task.earlier is None else msgspec.convert(task.earlier, Earlier)
+        if previous is not None and previous.is_unmodified:
+            return Execution(outcomes=(msgspec.structs.replace(previous.unchanged(task.urls[0]), is_assumed=True),))
+        # A start page is fetched unconditionally, so that its sitemaps are read again.
+        conditions = previous.conditions if previous is not None and not spec.sitemaps else {}
         if (download := tools.download) is not None:
             limits = {"skip_body": partial(_is_unreadable, spec), "is_sitemap": spec.is_sitemap}
             tools = attrs.evolve(tools, fetch=lambda url: download(url, conditions, **limits))
@@ -103,37 +102,37 @@ class Crawl:
             await parser.warm_up()
             reader = parser
 
-            async def keep(capture: Capture) -> UrlOutcome:
-                if earlier is not None and capture.status == NOT_MODIFIED:
-                    return earlier.unchanged(capture.url)
-                if earlier is not None and capture.status in GONE_STATUS and capture.status not in spec.ok_status:
-                    gone = earlier.gone(capture.url, capture.status)
+            async def process(capture: Capture) -> UrlOutcome:
+                if previous is not None and capture.status == NOT_MODIFIED:
+                    return previous.unchanged(capture.url)
+                if previous is not None and capture.status in GONE_STATUS and capture.status not in spec.ok_status:
+                    gone = previous.gone(capture.url, capture.status)
                     if gone is not None:
                         return gone
                 check_status(capture, spec.ok_status)
                 check_login(capture, task.request)
-                outcome = flag_login_form(await _keep(capture, spec, tools, reader), capture, task.request)
-                if earlier is None:
+                outcome = flag_login_form(await _parse_and_store(capture, spec, tools, reader), capture, task.request)
+                if previous is None:
                     return outcome
-                is_gone = earlier.is_elsewhere(outcome) or (spec.depth > 0 and earlier.is_renamed(outcome))
-                gone = earlier.gone(capture.url, capture.status) if is_gone else None
+                is_gone = previous.is_elsewhere(outcome) or (spec.depth > 0 and previous.is_renamed(outcome))
+                gone = previous.gone(capture.url, capture.status) if is_gone else None
                 if gone is None:
-                    return earlier.compared(outcome)
-                there = Found(links=(folded(capture.final_url),))  # a page of its own
-                links = await tools.store(msgspec.json.encode(there))
+                    return previous.compared(outcome)
+                target = Found(links=(folded(capture.final_url),))  # crawled as a separate page
+                links = await tools.store(msgspec.json.encode(target))
                 return msgspec.structs.replace(gone, final_url=capture.final_url, links=links)
 
             try:
-                return await each_url(task, tools, keep)
-            except TaskDeferred as deferral:
-                if spec.depth or spec.is_sitemap or not deferral.site_held:
+                return await each_url(task, tools, process)
+            except TaskDeferred as exc:
+                if spec.depth or spec.is_sitemap or not exc.site_held:
                     raise
-                # Without its first page there is no crawl: it ends once that has failed often enough.
-                reason = deferral.reason if is_retryable(deferral.reason) else Reason.CONNECT
-                raise TaskFailed(reason, deferral.detail) from deferral
+                # A crawl needs its start page. Count the attempt, so that the job fails instead of waiting forever.
+                reason = exc.reason if is_retryable(exc.reason) else Reason.CONNECT
+                raise TaskFailed(reason, exc.detail) from exc
 
 
-async def _keep(capture: Capture, spec: CrawlSpec, tools: Tools, parser: Parser) -> UrlOutcome:
+async def _parse_and_store(capture: Capture, spec: CrawlSpec, tools: Tools, parser: Parser) -> UrlOutcome:
     """Parse a response, and store its body, rows and links."""
     if _is_unreadable(spec, capture.headers.get("content-type", "")):
         detail = "not downloaded: the selectors cannot read this content type"
@@ -144,37 +143,37 @@ async def _keep(capture: Capture, spec: CrawlSpec, tools: Tools, parser: Parser)
     selectors = spec.extract if is_wanted and not spec.is_sitemap else {}
     link_options = {"url": capture.final_url, "is_sitemap": spec.is_sitemap}
     parsed = await parser.extract(capture, selectors, each=spec.each, links=link_options, schema=spec.schema)
-    found = _add_next_page(msgspec.json.decode(parsed.links, type=Found), capture)
-    if spec.is_sitemap and found.names:
+    outlinks = _add_next_page(msgspec.json.decode(parsed.links, type=Found), capture)
+    if spec.is_sitemap and outlinks.names:
         raise TaskFailed(_BAD_SITEMAP, "the response is neither XML nor a list of URLs", retryable=False)
     if spec.sitemaps:
-        found = await add_sitemaps(found, capture.final_url, tools, parser)
-    is_source = is_wanted and bool(found.names)  # sitemaps and feeds have no names
+        outlinks = await add_sitemaps(outlinks, capture.final_url, tools, parser)
+    is_source = is_wanted and bool(outlinks.names)  # sitemaps and feeds have no names
     missing = say_missing(spec.require, parsed.found) if is_source else ""
     contents, count = {"body": capture.body}, None
     if is_source and parsed.found and not missing:
         contents["records"], count = parsed.records, parsed.count
     elif spec.extract or not is_source:
-        found, count = _without_rows(found, capture), 0
-    contents["links"] = msgspec.json.encode(found)
+        outlinks, count = _without_rows(outlinks, capture), 0
+    contents["links"] = msgspec.json.encode(outlinks)
     refs = dict(zip(contents, await tools.store_all(*contents.values()), strict=True))
     return outcome_of(capture, record_count=count, detail=missing[:MAX_DETAIL_CHARS], **refs)
 
 
-def _add_next_page(found: Found, capture: Capture) -> Found:
+def _add_next_page(outlinks: Found, capture: Capture) -> Found:
     """Add the next page of a JSON API, from the ``Link`` header."""
-    if not _is_json(capture) or not (match := _NEXT_PART.search(capture.answers[-1].head)):
-        return found
-    links = (*found.links[: MAX_LINKS - 1], *resolve_all(capture.final_url, [match[1]]))
-    return msgspec.structs.replace(found, links=tuple(dict.fromkeys(links)))
+    if not _is_json(capture) or not (match := _NEXT_LINK_HEADER.search(capture.answers[-1].head)):
+        return outlinks
+    links = (*outlinks.links[: MAX_LINKS - 1], *resolve_all(capture.final_url, [match[1]]))
+    return msgspec.structs.replace(outlinks, links=tuple(dict.fromkeys(links)))
 
 
-def _without_rows(found: Found, capture: Capture) -> Found:
+def _without_rows(outlinks: Found, capture: Capture) -> Found:
     """Clear the digests of rejected rows, so that they don't count as progress."""
     is_page = "html" in capture.headers.get("content-type", "html").lower() or _is_json(capture)
-    is_file = not (is_page or found.links or found.nofollow or found.sitemaps)
-    fingerprint = msgspec.structs.replace(found.fingerprint, rows=(), is_file=is_file)
-    return msgspec.structs.replace(found, rows="", fingerprint=fingerprint)
+    is_file = not (is_page or outlinks.links or outlinks.nofollow or outlinks.sitemaps)
+    fingerprint = msgspec.structs.replace(outlinks.fingerprint, rows=(), is_file=is_file)
+    return msgspec.structs.replace(outlinks, rows="", fingerprint=fingerprint)
 
 
 def _is_unreadable(spec: CrawlSpec, content_type: str) -> bool:
@@ -188,9 +187,15 @@ def _is_unreadable(spec: CrawlSpec, content_type: str) -> bool:
 
 
 def _is_text(capture: Capture) -> bool:
-    """Whether selectors and links may be looked for: a picture's bytes aren't."""
-    kind = capture.headers.get("content-type", "").partition(";")[0].strip().lower()
-    return not kind or kind.startswith("text/") or "xml" in kind or "html" in kind or "gzip" in kind
+    """Return whether a response can be searched for fields and links, unlike an image, for example."""
+    media_type = capture.headers.get("content-type", "").partition(";")[0].strip().lower()
+    return (
+        not media_type
+        or media_type.startswith("text/")
+        or "xml" in media_type
+        or "html" in media_type
+        or "gzip" in media_type
+    )
 
 
 def _is_json(capture: Capture) -> bool:
@@ -198,5 +203,5 @@ def _is_json(capture: Capture) -> bool:
 
 
 def _wants_json(spec: CrawlSpec) -> bool:
-    """Whether something is taken of answers that are JSON; others find HTML in the texts of such an answer."""
+    """Return whether any field reads JSON responses. Other selectors would match HTML inside JSON strings."""
     return any(data_of(field) == JSON for field in (spec.each or "", *spec.extract.values()))

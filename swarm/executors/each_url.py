@@ -1,7 +1,7 @@
-"""Work through the URLs of a task, one after another.
+"""Sequential processing of a task's URLs.
 
-The task completes if any URL gave data, and each keeps its own outcome; else it fails with the first one's reason. All
-its URLs are of one host, so a block on one ends the rest: the host said stop.
+A task completes if any URL succeeds, and each URL has its own outcome. Otherwise it fails with the first error. All its
+URLs share a host, so after a block the remaining ones are skipped.
 """
 
 from __future__ import annotations
@@ -16,48 +16,48 @@ from swarm.model import Reason
 from swarm.web.blocked import retry_after
 from swarm.wire import TaskBody
 
-#: Our own word for an answer that is no error by HTTP, and not what ``ok_status`` asks for either.
+#: Failure reason: the status is not an HTTP error, but is not in ``ok_status`` either.
 UNEXPECTED_STATUS: Final = "unexpected_status"
 
-#: What ``swarm.wire.Sentence`` takes.
+#: The length limit of ``UrlOutcome.detail``.
 MAX_DETAIL_CHARS: Final = 500
 
-Keep = Callable[[Capture], Awaitable[UrlOutcome]]
+ResponseHandler = Callable[[Capture], Awaitable[UrlOutcome]]
 
 
-async def each_url(task: TaskBody, tools: Tools, keep: Keep) -> Execution:
-    """Fetch each URL and keep what it gives.
+async def each_url(task: TaskBody, tools: Tools, keep: ResponseHandler) -> Execution:
+    """Fetch each URL of a task and collect the outcomes.
 
     Args:
-        task: whose URLs.
-        tools: fetches.
-        keep: makes an outcome of an answer, or raises ``TaskFailed``.
+        task: The task.
+        tools: Provides ``fetch``.
+        keep: Turns a response into an outcome, or raises ``TaskFailed``.
 
     Raises:
-        TaskFailed: no URL gave data; it is the first one's failure.
-        TaskDeferred: not now, and nothing was got yet.
+        TaskFailed: All URLs failed. This is the first error.
+        TaskDeferred: A URL was deferred before any had succeeded.
     """
     outcomes: list[UrlOutcome] = []
-    first: TaskFailed | None = None
+    first_error: TaskFailed | None = None
     blocked: TaskFailed | None = None
     for url in task.urls:
         if blocked is not None:
-            outcomes.append(UrlOutcome(url=url, reason=Reason.BLOCKED, detail="not asked for: the host said stop"))
+            outcomes.append(UrlOutcome(url=url, reason=Reason.BLOCKED, detail="skipped: the host blocked this worker"))
             continue
         capture: Capture | None = None
         try:
             capture = await tools.fetch(url)
             outcomes.append(await keep(capture))
-        except TaskFailed as failure:
-            first = first or failure
-            blocked = failure if failure.reason == Reason.BLOCKED else None
-            outcomes.append(_failed(url, capture, failure.reason, failure.detail))
-        except TaskDeferred as deferral:
+        except TaskFailed as exc:
+            first_error = first_error or exc
+            blocked = exc if exc.reason == Reason.BLOCKED else None
+            outcomes.append(_failed_outcome(url, capture, exc.reason, exc.detail))
+        except TaskDeferred as exc:
             if not any(outcome.reason is None for outcome in outcomes):
                 raise
-            outcomes.append(_failed(url, capture, Reason.ROBOTS, deferral.detail))
-    if first is not None and all(outcome.reason is not None for outcome in outcomes):
-        raise first
+            outcomes.append(_failed_outcome(url, capture, Reason.ROBOTS, exc.detail))
+    if first_error is not None and all(outcome.reason is not None for outcome in outcomes):
+        raise first_error
     return Execution(outcomes=tuple(outcomes))
 
 
@@ -82,12 +82,12 @@ def check_status(capture: Capture, ok_status: Collection[int]) -> None:
         reason = Reason.HTTP_5XX
     elif status >= 400:
         reason = Reason.HTTP_4XX
-    raise TaskFailed(reason, f"{capture.final_url[:300]} answered {status}", retryable=False, retry_after_s=wait_s)
+    raise TaskFailed(reason, f"{capture.final_url[:300]} returned HTTP {status}", retryable=False, retry_after_s=wait_s)
 
 
-def outcome_of(capture: Capture, **found: object) -> UrlOutcome:
-    """An outcome with the facts of an answer, and what was found in it."""
-    facts = {
+def outcome_of(capture: Capture, **fields: object) -> UrlOutcome:
+    """Build an outcome from a response's metadata and additional fields."""
+    metadata = {
         "url": capture.url,
         "final_url": capture.final_url,
         "status": capture.status,
@@ -95,10 +95,10 @@ def outcome_of(capture: Capture, **found: object) -> UrlOutcome:
         "answers": capture.answers,
         "took_s": round(capture.took_s, 3),
     }
-    return UrlOutcome(**(facts | found))  # type: ignore[arg-type]
+    return UrlOutcome(**(metadata | fields))  # type: ignore[arg-type]
 
 
-def _failed(url: str, capture: Capture | None, reason: str, detail: str) -> UrlOutcome:
+def _failed_outcome(url: str, capture: Capture | None, reason: str, detail: str) -> UrlOutcome:
     detail = detail[:MAX_DETAIL_CHARS]
     if capture is None:
         return UrlOutcome(url=url, reason=reason, detail=detail)

@@ -1,7 +1,7 @@
-"""``fetch``: store what a site answers.
+"""The ``fetch`` executor, which stores response bodies.
 
-Any HTTP answer is data, a 404 page and a 500 too, unless ``ok_status`` says which are. A block isn't: a 429 or a
-challenge page never is, a 403 only where ``ok_status`` names it.
+Every response is a result, including a 404 or 500, unless ``ok_status`` restricts the statuses. A 429 or a challenge
+page always fails, and a 403 fails unless ``ok_status`` lists it.
 """
 
 from __future__ import annotations
@@ -21,22 +21,22 @@ _ANY_BUT_BLOCKED = frozenset(range(100, 600)) - {403}
 
 
 class FetchSpec(Spec, frozen=True):
-    """``spec`` of a fetch: which statuses are data; None: all that aren't a block."""
+    """The spec of a ``fetch`` task. ``ok_status`` defaults to all statuses that do not indicate a block."""
 
     ok_status: Annotated[frozenset[HttpStatus], Meta(min_length=1)] | None = None
 
 
 class Fetch:
-    """The executor."""
+    """The executor for ``fetch`` tasks."""
 
     version = "1"
 
     @staticmethod
     def read(spec: Mapping[str, Any]) -> FetchSpec:
-        """Read a spec.
+        """Parse and validate a spec.
 
         Raises:
-            TaskFailed: ``bad_spec``.
+            TaskFailed: With reason ``bad_spec``.
         """
         return read_spec(spec, FetchSpec)
 
@@ -45,8 +45,8 @@ class Fetch:
         spec = self.read(task.spec)
         ok_status = _ANY_BUT_BLOCKED if spec.ok_status is None else spec.ok_status
 
-        async def keep(capture: Capture) -> UrlOutcome:
+        async def process(capture: Capture) -> UrlOutcome:
             check_status(capture, ok_status)
             return outcome_of(capture, body=await tools.store(capture.body))
 
-        return await each_url(task, tools, keep)
+        return await each_url(task, tools, process)

@@ -1,4 +1,4 @@
-"""``noop``: do nothing, as long, as big and as badly as asked. For measuring a swarm; it touches no network."""
+"""The ``noop`` executor for benchmarks. It simulates duration, result size and failure without network access."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from swarm.wire import ReasonText, TaskBody
 
 
 class NoopSpec(Spec, frozen=True):
-    """``spec`` of a noop.
+    """The spec of a ``noop`` task.
 
     Args:
-        sleep_s: how long it takes, seconds.
-        fail: the reason to fail with.
-        size: how much it stores for each URL, bytes; the same for the same task and URL, else different.
+        sleep_s: The task's duration.
+        fail: If set, the task fails with this reason.
+        size: The number of bytes to store per URL. They are derived from the task ID and the URL.
     """
 
     sleep_s: Annotated[float, Meta(ge=0, le=3_600)] = 0.0
@@ -30,25 +30,25 @@ class NoopSpec(Spec, frozen=True):
 
 
 class Noop:
-    """The executor."""
+    """The executor for ``noop`` tasks."""
 
     version = "1"
 
     @staticmethod
     def read(spec: Mapping[str, Any]) -> NoopSpec:
-        """Read a spec.
+        """Parse and validate a spec.
 
         Raises:
-            TaskFailed: ``bad_spec``.
+            TaskFailed: With reason ``bad_spec``.
         """
         return read_spec(spec, NoopSpec)
 
     async def run(self, task: TaskBody, tools: Tools) -> Execution:
-        """Wait, then fail or store as asked."""
+        """Sleep, then fail or store data according to the spec."""
         spec = self.read(task.spec)
         await trio.sleep(spec.sleep_s)
         if spec.fail is not None:
-            raise TaskFailed(spec.fail, "as asked")
+            raise TaskFailed(spec.fail, "simulated failure")
         outcomes = []
         for url in task.urls:
             body = None

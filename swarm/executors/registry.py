@@ -1,8 +1,7 @@
-"""Which kinds of task this worker can run: the built-in ones, and those of plugins.
+"""The registry of built-in and plugin executors.
 
-A plugin registers a class under the entry point group ``swarm.executors``, named by its kind. A kind's module is
-imported when its version or its executor is first asked for. A plugin that can't be loaded is left out, with a log
-line: its owner's other kinds still work. It can't take the name of a built-in kind.
+A plugin registers a class in the ``swarm.executors`` entry point group, under the name of its kind. Executors are
+imported on first use. A plugin that fails to load or uses a built-in name is logged and skipped.
 """
 
 from __future__ import annotations
@@ -18,14 +17,14 @@ from swarm.executors.base import Executor
 
 GROUP: Final = "swarm.executors"
 
-#: Works from a bare source tree too, where no distribution is installed.
+#: Listed here so that they also work in a source tree that is not installed.
 BUILT_IN: Final[Mapping[str, str]] = {
     "crawl-page": "swarm.executors.crawl:Crawl",
     "fetch": "swarm.executors.fetch:Fetch",
     "noop": "swarm.executors.noop:Noop",
     "scrape": "swarm.executors.scrape:Scrape",
 }
-#: The shape of ``swarm.wire.KindText``; a name that breaks it would break the worker's hello.
+#: Matches ``swarm.wire.KindText``. Any other name would make the worker's ``Hello`` invalid.
 _KIND: Final = re.compile(r"[a-z][a-z0-9_.-]{0,39}")
 _MAX_VERSION_CHARS: Final = 64
 
@@ -33,82 +32,82 @@ log = structlog.get_logger()
 
 
 class Executors(Mapping[str, Executor]):
-    """Executors by kind, made when first asked for.
+    """A mapping of kinds to executors, which are instantiated on first access.
 
     Args:
-        found: where the class of each kind is.
-        extra: ready-made ones, which win over both.
+        found: The entry point for each kind.
+        extra: Executor instances, which take precedence over entry points.
     """
 
     def __init__(self, found: Mapping[str, EntryPoint], extra: Mapping[str, Executor]) -> None:
-        self._found = dict(found)
-        self._made: dict[str, Executor] = dict(extra)
+        self._entry_points = dict(found)
+        self._instances: dict[str, Executor] = dict(extra)
 
     def __getitem__(self, kind: str) -> Executor:
-        if kind not in self._made:
-            executor = _make(self._found[kind])
+        if kind not in self._instances:
+            executor = _instantiate(self._entry_points[kind])
             if executor is None:
-                del self._found[kind]
+                del self._entry_points[kind]
                 raise KeyError(kind)
-            self._made[kind] = executor
-        return self._made[kind]
+            self._instances[kind] = executor
+        return self._instances[kind]
 
     def __iter__(self) -> Iterator[str]:
-        return iter(sorted(self._found.keys() | self._made.keys()))
+        return iter(sorted(self._entry_points.keys() | self._instances.keys()))
 
     def __len__(self) -> int:
-        return len(self._found.keys() | self._made.keys())
+        return len(self._entry_points.keys() | self._instances.keys())
 
     def __contains__(self, kind: object) -> bool:
-        return kind in self._found or kind in self._made
+        return kind in self._entry_points or kind in self._instances
 
     def kinds(self) -> dict[str, str]:
-        """The version of each kind, for the worker's hello. Kinds that can't be loaded are left out from here on."""
+        """Return the version of each kind. Kinds that fail to load are removed."""
         return {kind: executor.version for kind in tuple(self) if (executor := self.get(kind)) is not None}
 
 
 def load_executors(
     extra: Mapping[str, Executor] | None = None, *, plugins: Iterable[EntryPoint] | None = None
 ) -> Executors:
-    """Find the executors of this worker.
+    """Discover the available executors.
 
     Args:
-        extra: ready-made executors by kind; they win over plugins and built-in ones.
-        plugins: entry points; by default all installed ones of the group.
+        extra: Executor instances by kind, which take precedence over plugins and built-in executors.
+        plugins: The entry points to use instead of the installed ones.
     """
-    found = {kind: EntryPoint(kind, where, GROUP) for kind, where in BUILT_IN.items()}
+    by_kind = {kind: EntryPoint(kind, target, GROUP) for kind, target in BUILT_IN.items()}
     for plugin in entry_points(group=GROUP) if plugins is None else plugins:
         if plugin.name in BUILT_IN:
             if plugin.value != BUILT_IN[plugin.name]:
                 log.warning("executor_left_out", kind=plugin.name, plugin=plugin.value, why="the kind is built in")
         elif not _KIND.fullmatch(plugin.name):
-            log.warning("executor_left_out", kind=plugin.name, plugin=plugin.value, why="not a name for a kind")
+            log.warning("executor_left_out", kind=plugin.name, plugin=plugin.value, why="invalid kind name")
         else:
-            found[plugin.name] = plugin
-    return Executors(found, extra or {})
+            by_kind[plugin.name] = plugin
+    return Executors(by_kind, extra or {})
 
 
 def kinds() -> dict[str, str]:
-    """The version of each kind that this worker can run."""
+    """Return the version of each kind that this worker can run."""
     return load_executors().kinds()
 
 
 def check_spec(kind: str, spec: Mapping[str, Any]) -> None:
-    """Find out whether tasks of a built-in kind would fail by their spec; what plugins take is their own business.
+    """Validate the spec of a built-in kind. Specs of plugins are not checked.
 
     Raises:
-        TaskFailed: ``bad_spec``; the detail says why.
+        TaskFailed: With reason ``bad_spec``.
     """
     if kind in BUILT_IN:
         EntryPoint(kind, BUILT_IN[kind], GROUP).load().read(spec)
 
 
-def _make(plugin: EntryPoint) -> Executor | None:
+def _instantiate(plugin: EntryPoint) -> Executor | None:
     try:
         executor: Executor = plugin.load()()
         version = executor.version
-    except Exception:  # a plugin is a stranger's code: whatever it does at import, the worker starts
-        log.warning("executor_left_out", kind=plugin.name, plugin=plugin.value, why="can't be loaded", exc_info=True)
+    except Exception:  # an error in third-party code must not keep the worker from starting
+        log.warning("executor_left_out", kind=plugin.name, plugin=plugin.value, why="failed to load", exc_info=True)
         return None
     if not isinstance(version, str) or not 0 < len(version) <= _MAX_VERSION_CHARS:
         log.warning("executor_left_out", kind=plugin.name, plugin=plugin.value, why="has no version")

@@ -1,7 +1,7 @@
-"""``scrape``: fetch pages, and extract records by selectors.
+"""The ``scrape`` executor, which fetches pages and extracts records.
 
-The page is stored beside its records, so that another parser can be run on it later without fetching. What the
-selectors are is ``swarm.extract.parse``'s business.
+Each page is stored with its records, so it can be parsed again without being fetched. See ``swarm.extract.fields`` for
+the selector syntax.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ DEFAULT_OK_STATUS = frozenset(range(200, 300))
 
 
 class ScrapeSpec(Spec, frozen=True):
-    """``spec`` of a scrape.
+    """The spec of a ``scrape`` task.
 
     Args:
-        extract: the selector of each field (CSS, or XPath where it begins like one).
-        each: one record for each element that this selector finds, instead of one for the page.
-        ok_status: which statuses are data.
-        require: fields that at least one record must have.
-        schema: a JSON Schema that records must fit; one that doesn't is kept apart.
+        extract: A CSS or XPath selector per field.
+        each: A selector that yields one record per match, instead of one per page.
+        ok_status: The HTTP statuses that count as success.
+        require: Fields that must have a value in at least one record.
+        schema: A JSON Schema for the records. Records that violate it are marked as invalid.
     """
 
     extract: Annotated[dict[FieldName, Selector], Meta(min_length=1, max_length=100)]
@@ -50,40 +50,40 @@ class ScrapeSpec(Spec, frozen=True):
 
 
 def check_fields(spec: ScrapeSpec) -> None:
-    """Refuse selectors and a schema that can't be read, and required fields that nothing is taken for.
+    """Validate the selectors and the schema, and check that every required field has a selector.
 
     Raises:
-        TaskFailed: ``bad_spec``.
+        TaskFailed: With reason ``bad_spec``.
     """
     unknown = [name for name in spec.require if name not in spec.extract]
     if unknown:
-        raise TaskFailed(Reason.BAD_SPEC, f"require names {', '.join(unknown)}, which extract doesn't")
+        raise TaskFailed(Reason.BAD_SPEC, f"required fields have no selector: {', '.join(unknown)}")
     try:
         check_selectors(spec.extract, each=spec.each)
         if spec.schema is not None:
             read_schema(spec.schema)
-    except MalformedInput as fault:
-        raise TaskFailed(Reason.BAD_SPEC, str(fault)) from fault
+    except MalformedInput as exc:
+        raise TaskFailed(Reason.BAD_SPEC, str(exc)) from exc
 
 
 class Scrape:
-    """The executor."""
+    """The executor for ``scrape`` tasks."""
 
     version = "1"
 
     @staticmethod
     def read(spec: Mapping[str, Any]) -> ScrapeSpec:
-        """Read and check a spec.
+        """Parse and validate a spec.
 
         Raises:
-            TaskFailed: ``bad_spec``.
+            TaskFailed: With reason ``bad_spec``.
         """
-        read = read_spec(spec, ScrapeSpec)
-        check_fields(read)
-        return read
+        parsed = read_spec(spec, ScrapeSpec)
+        check_fields(parsed)
+        return parsed
 
     async def run(self, task: TaskBody, tools: Tools) -> Execution:
-        """Fetch the task's URLs, store their bodies and what the selectors find in them."""
+        """Fetch the task's URLs and store their bodies and records."""
         spec = self.read(task.spec)
         async with contextlib.AsyncExitStack() as stack:
             parser = tools.parser
@@ -92,7 +92,7 @@ class Scrape:
             await parser.warm_up()
             extract = parser.extract
 
-            async def keep(capture: Capture) -> UrlOutcome:
+            async def process(capture: Capture) -> UrlOutcome:
                 check_status(capture, spec.ok_status)
                 if task.request is not None:
                     check_login(capture, task.request)
@@ -102,4 +102,4 @@ class Scrape:
                 body, records = await tools.store_all(capture.body, parsed.records)
                 return outcome_of(capture, body=body, records=records, record_count=parsed.count)
 
-            return await each_url(task, tools, keep)
+            return await each_url(task, tools, process)

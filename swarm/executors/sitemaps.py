@@ -26,29 +26,29 @@ from swarm.web.robots import ROBOTS_PATH, decode_robots, find_sitemaps
 _ABSENT: Final = frozenset({Reason.HTTP_4XX, Reason.FORBIDDEN, Reason.ROBOTS})
 
 
-async def add_sitemaps(found: Found, url: str, tools: Tools, parser: Parser) -> Found:
+async def add_sitemaps(outlinks: Found, url: str, tools: Tools, parser: Parser) -> Found:
     """Add the sitemaps that robots.txt names to a page's links, or else the contents of ``/sitemap.xml``.
 
     Most sites have no ``/sitemap.xml``, so it is fetched here instead of in a task that would fail. If it may exist but
     can't be read now, it does get a task, with the usual retries and error report.
     """
-    if named := resolve_all(url, await _list_sitemaps(url, tools)):
-        return _with_tasks(found, named)
+    if listed := resolve_all(url, await _list_sitemaps(url, tools)):
+        return _with_tasks(outlinks, listed)
     default = canonical(joined(url, "/sitemap.xml"))
-    checked = replace(found, problems={**found.problems, default: DEFAULT_SITEMAP})
+    checked = replace(outlinks, problems={**outlinks.problems, default: DEFAULT_SITEMAP})
     try:
         capture = await (tools.download(default, is_sitemap=True) if tools.download else tools.fetch(default))
         check_status(capture, DEFAULT_OK_STATUS)
         parsed = await parser.extract(capture, {}, links={"url": default, "is_sitemap": True})
     except (TaskFailed, TaskDeferred) as exc:
-        return checked if exc.reason in _ABSENT else _with_tasks(found, [default])
+        return checked if exc.reason in _ABSENT else _with_tasks(outlinks, [default])
     sitemap = msgspec.json.decode(parsed.links, type=Found)
     if sitemap.names and "xml" not in capture.headers.get("content-type", ""):  # an error page with status 200
         return checked
-    links = dict.fromkeys(found.links, 0) | dict(zip_longest(sitemap.links, sitemap.modified, fillvalue=0))
+    links = dict.fromkeys(outlinks.links, 0) | dict(zip_longest(sitemap.links, sitemap.modified, fillvalue=0))
     if sitemap.names or sitemap.problems or sitemap.originals or len(links) > MAX_LINKS:
-        return _with_tasks(found, [default])
-    nofollow = tuple(link for link in found.nofollow if link not in links)
+        return _with_tasks(outlinks, [default])
+    nofollow = tuple(link for link in outlinks.nofollow if link not in links)
     return _with_tasks(
         replace(checked, links=tuple(links), modified=tuple(links.values()), nofollow=nofollow), sitemap.sitemaps
     )
@@ -70,8 +70,8 @@ async def _list_sitemaps(url: str, tools: Tools) -> Iterable[str]:
     return sitemaps
 
 
-def _with_tasks(found: Found, sitemaps: Iterable[str]) -> Found:
-    return replace(found, sitemaps=(*found.sitemaps, *sitemaps))
+def _with_tasks(outlinks: Found, sitemaps: Iterable[str]) -> Found:
+    return replace(outlinks, sitemaps=(*outlinks.sitemaps, *sitemaps))
 
 
 def resolve_all(base: str, references: Iterable[str]) -> tuple[str, ...]:

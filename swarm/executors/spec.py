@@ -1,4 +1,4 @@
-"""Check a task's ``spec`` against the shape that its kind takes."""
+"""Validation of task specs."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ HttpStatus = Annotated[int, Meta(ge=100, le=599)]
 
 
 class Spec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The base of all specs: what isn't known is refused, so that a typing error is no silent default."""
+    """Base class for specs. Unknown fields are rejected, so a typo cannot silently select a default."""
 
 
 S = TypeVar("S", bound=Spec)
 
 
 def read_spec(spec: Mapping[str, Any], shape: type[S]) -> S:
-    """Check a spec.
+    """Convert a spec to its struct.
 
     Raises:
-        TaskFailed: ``bad_spec``; the detail names the field.
+        TaskFailed: With reason ``bad_spec``. The detail names the invalid field.
     """
     try:
         return msgspec.convert(spec, shape)
-    except msgspec.ValidationError as fault:
-        known = ", ".join(field.name for field in msgspec.structs.fields(shape))
-        raise TaskFailed(Reason.BAD_SPEC, f"{fault}; known are: {known}") from fault
+    except msgspec.ValidationError as exc:
+        names = ", ".join(field.name for field in msgspec.structs.fields(shape))
+        raise TaskFailed(Reason.BAD_SPEC, f"{exc}; valid fields: {names}") from exc

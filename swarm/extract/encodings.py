@@ -1,8 +1,8 @@
-"""What a page's bytes say: which encoding they are in, and the text.
+"""Character encoding detection and decoding of pages.
 
-The order is the browsers': a byte order mark, the answer's Content-Type, what the page declares, then a guess from the
-bytes. Labels mean what the WHATWG Encoding Standard says, so that "iso-8859-1" is windows-1252. An encoding goes by its
-name in Python, so that ``body.decode(name)`` works.
+The precedence is that of browsers: byte order mark, Content-Type header, declaration in the page, then a guess from the
+bytes. Labels follow the WHATWG Encoding Standard, so "iso-8859-1" means windows-1252. Encodings are returned as Python
+codec names.
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ __all__ = ["charset_of", "decode", "encoding_of", "python_name"]
 
 _BYTE_ORDER_MARKS: Final = (
     (b"\xef\xbb\xbf", "utf-8"),
-    (b"\xff\xfe\x00\x00", "utf-32-le"),  # before the mark of UTF-16 that it begins with
+    (b"\xff\xfe\x00\x00", "utf-32-le"),  # must precede the UTF-16 mark, which is its prefix
     (b"\xff\xfe", "utf-16-le"),
     (b"\xfe\xff", "utf-16-be"),
 )
-#: How ``<?xml``, ``<!doctype`` and ``<html`` begin where two bytes are a character and no mark says so.
-_WIDE_BEGINNINGS: Final = (
+#: The start of ``<?xml``, ``<!doctype`` or ``<html`` in UTF-16 without a byte order mark.
+_UTF16_PREFIXES: Final = (
     (re.compile(rb"<\x00[?!a-zA-Z]\x00"), "utf-16-le"),
     (re.compile(rb"\x00<\x00[?!a-zA-Z]"), "utf-16-be"),
 )
 
-_PARAMETER: Final = re.compile(r"""(?:^|[;\s])charset\s*=\s*(?:"([^"]*)|'([^']*)|([^\s;"']+))""", re.IGNORECASE)
+_CHARSET_PARAMETER: Final = re.compile(r"""(?:^|[;\s])charset\s*=\s*(?:"([^"]*)|'([^']*)|([^\s;"']+))""", re.IGNORECASE)
 _XML_DECLARATION: Final = re.compile(rb"""\s*<\?xml\s[^>]{0,200}?encoding\s*=\s*["']([^"'>]*)["']""")
-#: A declaration counts wherever the parser meets it: not in comments, nor in what is text to it. What isn't closed goes
-#: on to the end, so that no part of a page is read twice.
+#: Finds ``<meta>`` tags outside comments and raw-text elements. An unclosed construct consumes the rest of the page,
+#: which keeps the search linear.
 _META: Final = re.compile(
     rb"<!--(?:.*?-->|.*)|<(script|style|title|textarea|xmp|iframe|noframes)\b(?:.*?</\1|.*)"
     rb"""|<meta[\s/](?:((?:[^>=]++|=\s*+(?:"[^"]*+"|'[^']*+')?+)*+)>|.*)""",
@@ -37,98 +37,96 @@ _META: Final = re.compile(
 )
 _ATTRIBUTE: Final = re.compile(rb"""([^\s"'>/=]+)(?:\s*=\s*(?:"([^"]*)"|'([^']*)'|([^\s"'>]+)))?""")
 
-#: No encoding has a longer name. Python looks for a module of each name that it doesn't know, and remembers the name.
+#: No real label is longer. For each unknown name, Python attempts an import and caches the name.
 _MAX_LABEL_CHARACTERS: Final = 40
-#: Of a Content-Type that was sent several times; each unknown name costs 0.4 ms.
+#: The number of repeated Content-Type headers to examine. Each unknown label costs 0.4 ms.
 _MAX_VALUES: Final = 8
 
-#: A page in UTF-8 may have a character that was cut in two; with more of them it is in something else.
-_GOOD_FOR_A_BROKEN_ONE: Final = 10
-#: Guessing takes 1 ms for each kB; the text of a few paragraphs tells what a whole page would.
-_GUESSED_BYTES: Final = 2_048
-#: Text from its first character beyond ASCII to the next tag; no encoding uses the bytes of < and > for anything else.
-_FOREIGN_TEXT: Final = re.compile(rb"[\x80-\xff][^<>]*")
-#: ISO-2022-JP is all ASCII but for what switches to Japanese and back.
-_ESCAPED: Final = re.compile(rb"\x1b[$(]")
-#: How much of the ASCII before it belongs to the same word.
+#: A UTF-8 page may contain a few truncated characters. It needs this many continuation bytes per decoding error.
+_MIN_BYTES_PER_ERROR: Final = 10
+#: Detection takes 1 ms per kB, and a few paragraphs are as informative as the whole page.
+_SAMPLE_BYTES: Final = 2_048
+#: From a non-ASCII byte to the next tag. No encoding reuses the bytes of < and >.
+_NON_ASCII_TEXT: Final = re.compile(rb"[\x80-\xff][^<>]*")
+#: ISO-2022-JP is plain ASCII apart from these escape sequences.
+_ISO_2022_ESCAPE: Final = re.compile(rb"\x1b[$(]")
+#: The ASCII context sampled before a non-ASCII byte, to include the start of its word.
 _WORD_BYTES: Final = 16
 
 
 def python_name(label: str) -> str | None:
-    """Python's name of the encoding that a label means; None where there is no such encoding."""
+    """Return the Python codec name for an encoding label, or None if it is unknown."""
     import webencodings
 
     encoding = webencodings.lookup(label.strip())
     if encoding is None and len(label) > _MAX_LABEL_CHARACTERS:
         return None
-    if encoding is None or encoding.name == "replacement":  # browsers don't read ISO-2022-KR and HZ, Python does
+    if encoding is None or encoding.name == "replacement":  # unlike browsers, Python decodes ISO-2022-KR and HZ
         try:
-            b"a".decode(label, _AS_BROWSERS)  # tells encodings of text from the likes of base64
+            b"a".decode(label, _ERROR_HANDLER)  # rejects non-text codecs such as base64
             name = codecs.lookup(label).name
         except (LookupError, ValueError):
             return None
-        encoding = webencodings.lookup(name)  # such as latin-1, whose name in Python is a label
+        encoding = webencodings.lookup(name)  # "latin-1" is not a WHATWG label, but its codec name is
         if encoding is None or encoding.name == "replacement":
             return name
     if encoding.name == "x-user-defined":
-        return "cp1252"  # what the HTML Standard takes it for
+        return "cp1252"  # as the HTML Standard specifies
     return "gb18030" if encoding.name == "gbk" else str(encoding.codec_info.name)
 
 
 def charset_of(content_type: str) -> str | None:
-    """The encoding that a Content-Type names, by its name in Python.
+    """Return the Python codec name for the charset of a Content-Type header.
 
-    Args:
-        content_type: the header's value; repeated headers joined by commas, the last one that names an encoding counts.
+    Repeated headers may be joined by commas. The last valid charset wins.
     """
     for value in reversed(content_type.split(",")[-_MAX_VALUES:]):
-        named = _PARAMETER.search(value)
-        if named is not None:
-            found = python_name(named[1] or named[2] or named[3] or "")
-            if found is not None:
-                return found
+        match = _CHARSET_PARAMETER.search(value)
+        if match is not None:
+            encoding = python_name(match[1] or match[2] or match[3] or "")
+            if encoding is not None:
+                return encoding
     return None
 
 
 def decode(body: bytes, charset: str | None) -> str:
-    """The text of a page or feed; what can't be read comes out as U+FFFD.
+    """Decode a page or feed, replacing invalid bytes with U+FFFD.
 
     Args:
-        body: as it came.
-        charset: a label, or Python's name, of what the answer's Content-Type said.
+        body: The response body.
+        charset: The charset of the Content-Type header, as a label or a codec name.
     """
-    mark, name = _encoding(body, charset)
-    return _read(body[len(mark) :], name)
+    mark, name = _detect(body, charset)
+    return _decode_leniently(body[len(mark) :], name)
 
 
 def encoding_of(body: bytes, charset: str | None) -> str:
-    """The encoding that ``decode`` reads a page in, by its name in Python."""
-    return _encoding(body, charset)[1]
+    """Return the name of the codec that ``decode`` uses for a page."""
+    return _detect(body, charset)[1]
 
 
-def _encoding(body: bytes, charset: str | None) -> tuple[bytes, str]:
-    """The mark that a page begins with, and its encoding."""
+def _detect(body: bytes, charset: str | None) -> tuple[bytes, str]:
+    """Return a page's byte order mark, which may be empty, and its encoding."""
     for mark, name in _BYTE_ORDER_MARKS:
         if body.startswith(mark):
             return mark, name
-    named = None if charset is None else python_name(charset)
-    return b"", named or _declared(body) or _guessed(body)
+    header_encoding = None if charset is None else python_name(charset)
+    return b"", header_encoding or _declared_encoding(body) or _guess_encoding(body)
 
 
-def _declared(body: bytes) -> str | None:
-    """What a page says of itself."""
-    for beginning, wide in _WIDE_BEGINNINGS:
-        if beginning.match(body):
-            return wide
+def _declared_encoding(body: bytes) -> str | None:
+    for prefix, encoding in _UTF16_PREFIXES:
+        if prefix.match(body):
+            return encoding
     for label in _declared_labels(body):
         name = python_name(label.decode("latin-1"))
         if name is not None:
-            return "utf-8" if name.startswith("utf-16") else name  # it couldn't have been read, had it been true
+            return "utf-8" if name.startswith("utf-16") else name  # a label read as ASCII cannot be in UTF-16
     return None
 
 
 def _declared_labels(body: bytes) -> Iterator[bytes]:
-    """What a page names, the likeliest first; looking for more takes 15 ms in a page that is long."""
+    """Yield a page's encoding labels in order of precedence. Scanning all of a long page takes 15 ms."""
     for tag in _META.finditer(body) if b"charset" in body.lower() else ():
         if tag[2] is None:
             continue
@@ -138,61 +136,61 @@ def _declared_labels(body: bytes) -> Iterator[bytes]:
         if b"charset" in attributes:
             yield attributes[b"charset"]
         elif attributes.get(b"http-equiv", b"").lower() == b"content-type":
-            named = _PARAMETER.search(attributes.get(b"content", b"").decode("latin-1"))
-            if named is not None:
-                yield (named[1] or named[2] or named[3] or "").encode("latin-1")
-    in_prolog = _XML_DECLARATION.match(body)
-    if in_prolog is not None:
-        yield in_prolog[1]
+            match = _CHARSET_PARAMETER.search(attributes.get(b"content", b"").decode("latin-1"))
+            if match is not None:
+                yield (match[1] or match[2] or match[3] or "").encode("latin-1")
+    xml_declaration = _XML_DECLARATION.match(body)
+    if xml_declaration is not None:
+        yield xml_declaration[1]
 
 
-def _guessed(body: bytes) -> str:
-    """What the bytes look like: UTF-8, or what Firefox would take them for."""
-    escaped = _ESCAPED.search(body)
-    if escaped is None:
+def _guess_encoding(body: bytes) -> str:
+    """Return UTF-8 if the bytes fit it, otherwise the guess of Firefox's detector."""
+    escape = _ISO_2022_ESCAPE.search(body)
+    if escape is None:
         text = body.decode("utf-8", "replace")
-        if text.count("\ufffd") * _GOOD_FOR_A_BROKEN_ONE <= len(body) - len(text):
+        if text.count("\ufffd") * _MIN_BYTES_PER_ERROR <= len(body) - len(text):
             return "utf-8"
-        sample = b" ".join(body[max(0, found.start() - _WORD_BYTES) : found.end()] for found in _first(body))
+        sample = b" ".join(body[max(0, match.start() - _WORD_BYTES) : match.end()] for match in _iter_samples(body))
     else:
-        sample = body[escaped.start() :]
+        sample = body[escape.start() :]
     from chardetng_py import EncodingDetector
 
     detector = EncodingDetector()
-    detector.feed(sample[:_GUESSED_BYTES], last=False)
+    detector.feed(sample[:_SAMPLE_BYTES], last=False)
     return python_name(detector.guess(tld=None, allow_utf8=False)) or "cp1252"
 
 
-def _first(body: bytes) -> Iterator[re.Match[bytes]]:
+def _iter_samples(body: bytes) -> Iterator[re.Match[bytes]]:
     size_bytes = 0
-    for found in _FOREIGN_TEXT.finditer(body):
-        yield found
-        size_bytes += len(found[0])
-        if size_bytes > _GUESSED_BYTES:
+    for match in _NON_ASCII_TEXT.finditer(body):
+        yield match
+        size_bytes += len(match[0])
+        if size_bytes > _SAMPLE_BYTES:
             return
 
 
-def _read(body: bytes, name: str) -> str:
-    return body.decode(name, _AS_BROWSERS)
+def _decode_leniently(body: bytes, name: str) -> str:
+    return body.decode(name, _ERROR_HANDLER)
 
 
-def _as_browsers(fault: UnicodeError) -> tuple[str, int]:
-    """Read what the WHATWG Encoding Standard has in an encoding, and Python's codec of that name hasn't."""
-    if not isinstance(fault, UnicodeDecodeError):
-        raise fault
-    body, start = fault.object, fault.start
-    if fault.encoding == "charmap" and body[start] < 0xA0:
+def _handle_decode_error(exc: UnicodeError) -> tuple[str, int]:
+    """Decode characters that the WHATWG Encoding Standard defines but Python's codecs lack."""
+    if not isinstance(exc, UnicodeDecodeError):
+        raise exc
+    body, start = exc.object, exc.start
+    if exc.encoding == "charmap" and body[start] < 0xA0:
         return chr(body[start]), start + 1
-    if fault.encoding == "gb18030" and body[start] == 0x80:
+    if exc.encoding == "gb18030" and body[start] == 0x80:
         return "€", start + 1
-    if fault.encoding == "euc_jp" and start + 1 < len(body) and body[start] > 0xA0 and body[start + 1] > 0xA0:
-        # characters that NEC and IBM added, such as ①: Windows has them at the same place of its own encoding
+    if exc.encoding == "euc_jp" and start + 1 < len(body) and body[start] > 0xA0 and body[start + 1] > 0xA0:
+        # NEC and IBM extensions such as ① have the same row and cell in cp932.
         row, cell = body[start] - 0xA1, body[start + 1] - 0xA1
         lead = row // 2 + (0x81 if row < 62 else 0xC1)
         trail = cell + 0x9F if row % 2 else cell + 0x40 + (cell > 62)
         return bytes((lead, trail)).decode("cp932", "replace")[:1], start + 2
-    return "\ufffd", fault.end
+    return "\ufffd", exc.end
 
 
-_AS_BROWSERS: Final = "swarm.as_browsers"
-codecs.register_error(_AS_BROWSERS, _as_browsers)
+_ERROR_HANDLER: Final = "swarm.as_browsers"
+codecs.register_error(_ERROR_HANDLER, _handle_decode_error)

@@ -1,17 +1,15 @@
-"""What a field takes of a page: by a selector, or of what the page has without one; then a part of that.
+"""Field expressions: a selector or a data source, followed by optional filters.
 
-A field is CSS or XPath (``swarm.extract.selectors``), a word with a colon, or both, in the order in which they are to
-be done::
+Selectors are CSS or XPath (``swarm.extract.selectors``). Sources (``swarm.extract.page_data``) and filters are
+keywords that end in a colon, and do not collide with any HTML selector. Filters apply from left to right::
 
-    .price::text regex:[0-9.]+              a part of what the selector finds
-    .price number:                          the number in it, as a number
-    .description text:                      all its text, also what is in other elements of it
-    json:items[0].name                      of an answer that is JSON, by JMESPath
-    #__NEXT_DATA__::text json:props.title   of JSON that stands in a page
-    jsonld:Product[0].name                  of what the page says of itself for search engines
-    links:, markdown:                       all its links, its main text
-
-No selector of today's HTML holds such a word. ``swarm.extract.page_data`` has what the words stand for.
+    .price::text regex:[0-9.]+              part of the matched text
+    .price number:                          the number in the element
+    .description text:                      the element's text, including that of its descendants
+    json:items[0].name                      a JMESPath query on a JSON response
+    #__NEXT_DATA__::text json:props.title   a query on JSON embedded in the page
+    jsonld:Product[0].name                  a query on the page's JSON-LD
+    links:, markdown:                       all links, or the main content
 """
 
 from __future__ import annotations
@@ -57,15 +55,15 @@ MARKDOWN: Final = "markdown"
 REGEX: Final = "regex"
 TEXT: Final = "text"
 NUMBER: Final = "number"
-#: The label of workers that know more than selectors, and of those that know ``text:`` and ``number:``, too.
+#: Worker labels: ``fields`` for support of sources and filters, ``values`` for ``text:`` and ``number:``.
 FIELDS: Final = "fields"
 VALUES: Final = "values"
 #: The label of workers that accept extended selector syntax (``Selector.is_extended``).
 SELECTORS: Final = "selectors"
-#: What a page has without a selector.
+#: A data source, which replaces the selector.
 _SOURCE: Final = re.compile(rf"\s*({JSON}|{JSONLD}|{LINKS}|{MARKDOWN}):")
-#: What is done with what was found; a word in quotes is a part of the selector. The later two words take nothing but a
-#: decimal mark, so that they may stand in a regular expression.
+#: A filter keyword outside quotes. ``text:`` and ``number:`` count only if their argument is empty or a decimal mark,
+#: so that the same words can appear in a regular expression.
 _STEP: Final = re.compile(
     rf""""[^"]*"|'[^']*'|\s(?:({JSON}|{REGEX}):|({TEXT}|{NUMBER}):"""
     rf"""(?=[.,]?\s*$|[.,]?\s+(?:{JSON}|{REGEX}|{TEXT}|{NUMBER}):))"""
@@ -87,13 +85,13 @@ class _Input(enum.Enum):
 
 @attrs.frozen(kw_only=True)
 class Field:
-    """A field that was read.
+    """A parsed field expression.
 
     Args:
-        selector: what finds it; None where ``source`` has it.
-        source: which of a page's data it is taken of; "" where a selector finds it.
-        steps: each makes something of what the one before gave; none is asked to make something of None.
-        gives_json: whether what comes out may have parts.
+        selector: The selector, or None if the field has a source.
+        source: The name of a ``PageData`` property, or "" if the field has a selector.
+        steps: The filters, in order. They are never called with None.
+        gives_json: True if the value may be a list or an object.
     """
 
     selector: Selector | None = None
@@ -102,7 +100,7 @@ class Field:
     gives_json: bool = False
 
     def part_of(self, value: Any) -> Any:
-        """What the steps make of what was found."""
+        """Apply the filters to a value."""
         for step in self.steps:
             if value is None:
                 return None
@@ -115,22 +113,22 @@ def read_field(name: str, text: str, *, in_row: bool = False, in_xml: bool = Fal
     """Parse a field, for an XML document if ``in_xml`` is set. See ``read_selector`` for the other arguments.
 
     Raises:
-        MalformedInput: it can't be read; the message names it.
+        MalformedInput: The expression is invalid. The message names the field.
     """
     from swarm.extract.selectors import MAX_SELECTOR_CHARACTERS, read_selector, unreadable
 
     if len(text) > MAX_SELECTOR_CHARACTERS:
         raise MalformedInput(f"selector {name!r} has more than {MAX_SELECTOR_CHARACTERS} characters")
-    found = _SOURCE.match(text)
-    source = found[1] if found else ""
-    (_, first), *rest = _split(text[found.end() :] if found else text)
+    match = _SOURCE.match(text)
+    source = match[1] if match else ""
+    (_, first), *rest = _split(text[match.end() :] if match else text)
     selector = None if source else read_selector(name, first, in_row=in_row)
     try:
         steps = list(_build_steps(rest, _classify_input(selector, source, in_xml=in_xml)))
         if source and first:
             if source == MARKDOWN:
-                raise ValueError("it is a text, and regex: takes a part of it")
-            steps.insert(0, _search_of(first))
+                raise ValueError("markdown: takes no argument; use regex: to extract part of the text")
+            steps.insert(0, _compile_jmespath(first))
     except (ValueError, re.error, OverflowError, RecursionError) as exc:  # jmespath's errors are ValueErrors
         raise unreadable(name, text, exc) from exc
     last = rest[-1][0] if rest else source
@@ -143,30 +141,30 @@ def read_field(name: str, text: str, *, in_row: bool = False, in_xml: bool = Fal
 
 
 def data_of(text: str) -> str:
-    """Which of a page's data a field is taken of, by its word; "" where a selector finds it."""
-    found = _SOURCE.match(text)
-    return found[1] if found else ""
+    """Return the data source of a field expression, or "" if it starts with a selector."""
+    match = _SOURCE.match(text)
+    return match[1] if match else ""
 
 
 def selector_of(text: str) -> str:
-    """A field without what is then taken of it."""
+    """Return a field expression without the filters that follow its selector."""
     return text if _SOURCE.match(text) else _split(text)[0][1]
 
 
 def wants_markdown(fields: Iterable[str]) -> bool:
-    """Whether they need what is an extra."""
+    """Return whether any of the fields needs the ``markdown`` extra."""
     return any(data_of(text) == MARKDOWN for text in fields)
 
 
 def labels_of(spec: Mapping[str, Any]) -> tuple[str, ...]:
-    """The labels that a worker must carry for a task, by its ``spec``: older ones know selectors alone."""
+    """Return the worker labels that a task's spec requires. Older workers support only plain selectors."""
     fields = [spec.get("each") or "", *spec.get("extract", {}).values()]
     is_plain = all(selector_of(text) == text and not data_of(text) for text in fields)
-    words = {word for text in fields for word, _ in _split(text)}
+    keywords = {keyword for text in fields for keyword, _ in _split(text)}
     needed = {
         FIELDS: not is_plain or bool(spec.get("schema")),
         MARKDOWN: wants_markdown(fields),
-        VALUES: not words.isdisjoint((TEXT, NUMBER)),
+        VALUES: not keywords.isdisjoint((TEXT, NUMBER)),
         SELECTORS: any(_has_extended_selector(text) for text in fields if text),
     }
     return tuple(label for label, is_needed in needed.items() if is_needed)
@@ -180,47 +178,49 @@ def _has_extended_selector(text: str) -> bool:
 
 
 def has_markdown() -> bool:
-    """Whether pages can be made Markdown here."""
+    """Return whether the ``markdown`` extra is installed."""
     return all(importlib.util.find_spec(name) for name in ("trafilatura", "html_to_markdown"))
 
 
 def check_here(fields: Iterable[str]) -> None:
-    """Refuse fields that can't be taken on this machine.
+    """Check that the optional packages that these fields need are installed.
 
     Raises:
-        ConfigurationError: the extra for them isn't installed.
+        ConfigurationError: A package is missing.
     """
     if wants_markdown(fields) and not has_markdown():
-        raise ConfigurationError("Markdown takes an extra", hint=install_hint("html-to-markdown<4", "trafilatura"))
+        raise ConfigurationError(
+            "markdown: requires additional packages", hint=install_hint("html-to-markdown<4", "trafilatura")
+        )
 
 
 def _split(text: str) -> list[tuple[str, str]]:
-    """What comes first, and each step's word with what it is told."""
-    parts, word, begin = [], "", 0
-    for found in _STEP.finditer(text):
-        if found[1] or found[2]:
-            parts.append((word, text[begin : found.start()].strip()))
-            word, begin = found[1] or found[2], found.end()
-    return [*parts, (word, text[begin:].strip())]
+    """Split a field into (keyword, argument) pairs. The first pair is the selector, with an empty keyword."""
+    parts, keyword, start = [], "", 0
+    for match in _STEP.finditer(text):
+        if match[1] or match[2]:
+            parts.append((keyword, text[start : match.start()].strip()))
+            keyword, start = match[1] or match[2], match.end()
+    return [*parts, (keyword, text[start:].strip())]
 
 
-def _part_of_text(pattern: str) -> Step:
-    """What the first group that matched holds, else all that matches."""
+def _build_regex_step(pattern: str) -> Step:
+    """Build a step that returns the first matching group, or else the whole match."""
     compiled = re.compile(pattern)
 
     def search(value: Any) -> str | None:
-        found = compiled.search(value if isinstance(value, str) else orjson.dumps(value).decode())
-        if found is None:
+        match = compiled.search(value if isinstance(value, str) else orjson.dumps(value).decode())
+        if match is None:
             return None
-        return next((group for group in found.groups() if group is not None), found[0])
+        return next((group for group in match.groups() if group is not None), match[0])
 
     return search
 
 
-def _part_of_json(path: str) -> Step:
+def _build_json_step(path: str) -> Step:
     from swarm.extract.page_data import read_json
 
-    search = _search_of(path) if path else None
+    search = _compile_jmespath(path) if path else None
 
     def read(value: Any) -> Any:
         data = read_json(value) if isinstance(value, str) else value
@@ -229,31 +229,30 @@ def _part_of_json(path: str) -> Step:
     return read
 
 
-def _search_of(path: str) -> Step:
+def _compile_jmespath(path: str) -> Step:
     import jmespath
     from jmespath.functions import Functions
 
     compiled = jmespath.compile(path)
-    for name in _functions_in(compiled.parsed):
+    for name in _iter_function_names(compiled.parsed):
         if name not in Functions.FUNCTION_TABLE:
-            raise ValueError(f"there is no function {name}()")
+            raise ValueError(f"unknown function {name}()")
 
     def search(data: Any) -> Any:
         try:
             return compiled.search(data)
-        except (ValueError, TypeError, ArithmeticError):  # what a function can't take, such as the length of null
+        except (ValueError, TypeError, ArithmeticError):  # an invalid argument, as in length(null)
             return None
 
     return search
 
 
-def _functions_in(part: Mapping[str, Any]) -> Iterator[str]:
-    """The functions that a part of an expression calls."""
-    if part["type"] == "function_expression":
-        yield part["value"]
-    for child in part["children"]:
+def _iter_function_names(node: Mapping[str, Any]) -> Iterator[str]:
+    if node["type"] == "function_expression":
+        yield node["value"]
+    for child in node["children"]:
         if isinstance(child, dict):
-            yield from _functions_in(child)
+            yield from _iter_function_names(child)
 
 
 def _classify_input(selector: Selector | None, source: str, *, in_xml: bool) -> _Input:
@@ -267,14 +266,14 @@ def _classify_input(selector: Selector | None, source: str, *, in_xml: bool) -> 
 
 def _build_steps(steps: Iterable[tuple[str, str]], kind: _Input) -> Iterator[Step]:
     """Yield a function per step, tracking the kind of string that each passes to the next."""
-    for word, argument in steps:
-        if word == JSON:
-            yield _part_of_json(argument)
+    for keyword, argument in steps:
+        if keyword == JSON:
+            yield _build_json_step(argument)
             kind = _Input.DATA
-        elif word == REGEX:
-            yield _part_of_text(argument)
+        elif keyword == REGEX:
+            yield _build_regex_step(argument)
             kind = _Input.MARKUP if kind is _Input.DATA else kind  # a number cut out of prose is not a bare number
-        elif word == TEXT:
+        elif keyword == TEXT:
             yield _build_text_step(argument, kind)
             kind = _Input.TEXT if kind is _Input.MARKUP else kind
         else:

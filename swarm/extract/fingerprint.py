@@ -41,12 +41,12 @@ def fingerprint(
     """Compute all digests of a page; the result has no links.
 
     Args:
-        page: the parsed page.
-        source: its decoded source.
-        records: its rows as JSON Lines, or empty.
-        url: its final URL, in canonical form.
-        canonical: the target of its ``rel=canonical``.
-        noindex: whether it is marked ``noindex``.
+        page: The parsed page.
+        source: Its decoded source.
+        records: Its rows as JSON Lines, or empty.
+        url: Its final URL, in canonical form.
+        canonical: The target of its ``rel=canonical``.
+        noindex: Whether it is marked ``noindex``.
     """
     visible = " ".join(_MARKUP.sub(" ", source).split())
     # Queries are dropped because tracking pixels get a new one on every request.

@@ -1,13 +1,13 @@
-"""A page as a browser has it, with scripting off, and what selectors find in it.
+"""HTML parsing and selector evaluation, as in a browser with scripting disabled.
 
-lexbor builds the tree by the HTML Standard. It answers CSS itself; where a selector needs XPath, the tree is copied for
-libxml2, which takes four times as long as parsing, so once a page and only then.
+lexbor builds the tree according to the HTML Standard and evaluates CSS. For XPath, the tree is copied to libxml2.
+Copying takes four times as long as parsing, so it is done on demand and once per page.
 
-Where selectors were written for another tree, they find their elements all the same:
+The tree adapts to the selector, so that selectors written for other parsers still match:
 
-- ``table > tr`` finds rows, though browsers put them into a ``tbody``; ``table > tbody > tr`` does too.
-- What is in a ``template`` is no part of the page, but for selectors that name it.
-- ``head > meta`` finds what follows a ``noscript`` with an image, at which the head ends where scripts are off.
+- Both ``table > tr`` and ``table > tbody > tr`` match rows, although browsers always insert a ``tbody``.
+- The content of a ``template`` is visible only to selectors that name that element.
+- ``head > meta`` matches after a ``noscript`` with an image, which normally ends the head if scripting is disabled.
 """
 
 from __future__ import annotations
@@ -27,50 +27,46 @@ from swarm.extract.xpath import NOT_XML, first_of, nodes_of
 
 __all__ = ["HtmlPage"]
 
-#: Tells a ``tbody`` that is written in the page from one that the parser adds; it is taken out again.
-_WRITTEN: Final = " swarm-written"
+#: A temporary attribute that distinguishes a ``tbody`` in the source from one that the parser inserts.
+_TBODY_MARKER: Final = " swarm-written"
 _TBODY: Final = re.compile(r"<tbody(?=[\s/>])", re.IGNORECASE)
-#: XML has none in a comment, nor one hyphen at its end.
+#: An XML comment cannot contain "--" or end with "-".
 _DOUBLE_HYPHEN: Final = re.compile(r"-(?=-|$)")
 _NAME: Final = re.compile(r"[^&<>/\"'\s]+")
-#: What a page loads later may be rows without their table, which the standard would drop.
-_ROWS_ALONE: Final = re.compile(r"\s*<(?:tr|td|th|tbody|thead|tfoot)[\s>]", re.IGNORECASE)
+#: An AJAX response may consist of rows without a table. A standard parser would drop those tags.
+_BARE_ROWS: Final = re.compile(r"\s*<(?:tr|td|th|tbody|thead|tfoot)[\s>]", re.IGNORECASE)
 _BASE: Final = read_selector("base", "base::attr(href)")
 
 
 class HtmlPage:
-    """See the module.
-
-    Args:
-        text: the page.
-    """
+    """An HTML document, parsed on first use."""
 
     def __init__(self, text: str) -> None:
-        self._text = f"<table>{text}" if _ROWS_ALONE.match(text) else text
+        self._text = f"<table>{text}" if _BARE_ROWS.match(text) else text
         self._trees: dict[tuple[bool, bool, bool], _Tree] = {}
 
     @property
     def base(self) -> str | None:
-        """What the page says that its addresses are relative to."""
+        """The value of ``<base href>``."""
         return self.first(_BASE, "base")
 
     def first(self, selector: Selector, name: str) -> str | None:
-        """What a selector finds first in the page; None: nothing.
+        """Return the first match of a selector, or None.
 
         Raises:
-            MalformedInput: libxml2 can't read it.
+            MalformedInput: libxml2 rejects the selector.
         """
         return self._tree(selector, selector).page.first(selector, name)
 
     def elements(self, css: str) -> list[LexborNode]:
-        """The elements that a CSS selector of our own finds."""
+        """Return the elements that match a trusted CSS selector."""
         return self._tree(_BASE, _BASE).lexbor.css(css)
 
-    def rows(self, each: Selector, fields: Iterable[Selector]) -> list[_Part]:
-        """The elements that ``each`` finds, in order; ``fields`` are what will be asked of them.
+    def rows(self, each: Selector, fields: Iterable[Selector]) -> list[_Context]:
+        """Return the matches of ``each`` in document order, from a tree that also suits ``fields``.
 
         Raises:
-            MalformedInput: libxml2 can't read it.
+            MalformedInput: libxml2 rejects the selector.
         """
         return self._tree(each, each, *fields).rows(each)
 
@@ -87,37 +83,37 @@ class HtmlPage:
 
 class _Tree:
     def __init__(self, text: str, *, has_added_tbody: bool, has_templates: bool, has_whole_head: bool) -> None:
-        marked, written = (text, 0) if has_added_tbody else _TBODY.subn(rf"\g<0>{_WRITTEN}", text)
-        self.is_marked = written > 0
+        marked, marker_count = (text, 0) if has_added_tbody else _TBODY.subn(rf"\g<0>{_TBODY_MARKER}", text)
+        self.is_marked = marker_count > 0
         self.has_templates = has_templates
         self.lexbor = LexborHTMLParser(marked.encode("utf-8", "replace"), scripting=has_whole_head)
         if not has_added_tbody:
             for body in self.lexbor.css("tbody"):
-                if _WRITTEN.strip() in body.attrs:
-                    del body.attrs[_WRITTEN.strip()]
+                if _TBODY_MARKER.strip() in body.attrs:
+                    del body.attrs[_TBODY_MARKER.strip()]
                 else:
                     body.unwrap()
-        self._copy: _Copy | None = None
+        self._copy: _LxmlCopy | None = None
 
     @property
-    def page(self) -> _Part:
-        return _Part(self, None, None)
+    def page(self) -> _Context:
+        return _Context(self, None, None)
 
-    def rows(self, each: Selector) -> list[_Part]:
+    def rows(self, each: Selector) -> list[_Context]:
         if each.css is None or self.has_templates:
-            return [_Part(self, None, node) for node in nodes_of(self.copy.page, each.html, each, "each")]
-        return [_Part(self, node, None) for node in self.lexbor.css(each.css)]
+            return [_Context(self, None, node) for node in nodes_of(self.copy.page, each.html, each, "each")]
+        return [_Context(self, node, None) for node in self.lexbor.css(each.css)]
 
     @property
-    def copy(self) -> _Copy:
+    def copy(self) -> _LxmlCopy:
         if self._copy is None:
-            self._copy = _Copy(self.lexbor, has_templates=self.has_templates)
+            self._copy = _LxmlCopy(self.lexbor, has_templates=self.has_templates)
         return self._copy
 
 
 @attrs.frozen
-class _Part:
-    """A page or a row of it: lexbor's node, or libxml2's; the whole page where it is neither."""
+class _Context:
+    """The context of a search: a row as a lexbor or libxml2 node, or the whole page if both are None."""
 
     tree: _Tree
     row: LexborNode | None
@@ -125,13 +121,13 @@ class _Part:
 
     def first(self, selector: Selector, name: str) -> str | None:
         if not selector.html and self.node is not None and (row := self.tree.copy.originals.get(self.node.root)):
-            return _Part(self.tree, row, None).first(selector, name)
+            return _Context(self.tree, row, None).first(selector, name)
         css = selector.css if self.row is None else selector.css_in_row
         if css is None or self.node is not None or self.tree.has_templates:
             value = first_of(self._node(), selector.html, selector, name)
         else:
-            value = _taken(self._found(css), selector.take)
-        return value.replace(_WRITTEN, "") if value is not None and self.tree.is_marked else value
+            value = _extract_value(self._select(css), selector.take)
+        return value.replace(_TBODY_MARKER, "") if value is not None and self.tree.is_marked else value
 
     def _node(self) -> Node:
         if self.node is not None:
@@ -139,58 +135,58 @@ class _Part:
         copy = self.tree.copy
         return copy.page if self.row is None else Node(root=copy.elements[self.row.mem_id], type="html")
 
-    def _found(self, css: str) -> list[LexborNode]:
+    def _select(self, css: str) -> list[LexborNode]:
         if self.row is None:
             return self.tree.lexbor.css(css)
         if ROW not in css:
             return self.row.css(css)
         self.row.attrs[ROW] = ""
-        found = self.row.css(css)
+        matches = self.row.css(css)
         del self.row.attrs[ROW]
-        return found
+        return matches
 
 
-def _taken(found: list[LexborNode], take: str) -> str | None:
-    if not found:
+def _extract_value(matches: list[LexborNode], take: str) -> str | None:
+    if not matches:
         return None
     if not take:
-        return found[0].html
+        return matches[0].html
     if take in (TEXT, ALL_TEXT):
-        return _first_text(found, is_own=take == TEXT)
-    return next((node.attrs[take] or "" for node in found if take in node.attrs), None)
+        return _first_text(matches, is_own=take == TEXT)
+    return next((node.attrs[take] or "" for node in matches if take in node.attrs), None)
 
 
-def _first_text(found: list[LexborNode], *, is_own: bool) -> str | None:
+def _first_text(matches: list[LexborNode], *, is_own: bool) -> str | None:
     """Return the first text that is not blank, directly in one of the elements (``is_own``) or anywhere in them."""
-    first = found[0].first_child
+    first = matches[0].first_child
     if first is not None and first.is_text_node and (text := first.text_content) and not text.isspace():
         return text
     text = None
-    wanted = {node.mem_id for node in found}
-    passed: set[int] = set()
-    for outer in found:
-        if outer.mem_id in passed:
+    match_ids = {node.mem_id for node in matches}
+    visited: set[int] = set()
+    for outer in matches:
+        if outer.mem_id in visited:
             continue
         for node in outer.traverse(include_text=True):
             if not node.is_text_node:
-                passed.add(node.mem_id)
-            elif not is_own or (node.parent is not None and node.parent.mem_id in wanted):
+                visited.add(node.mem_id)
+            elif not is_own or (node.parent is not None and node.parent.mem_id in match_ids):
                 text = node.text_content
                 if text and not text.isspace():
                     return text
     return text
 
 
-class _Copy:
-    """lexbor's tree once more, for XPath: names in lower case, as XPath for HTML is written.
+class _LxmlCopy:
+    """A libxml2 copy of a lexbor tree. Names are lowercased, as XPath for HTML expects.
 
     Args:
-        lexbor: the tree.
-        has_templates: what is in a ``template`` comes as if it were the page's.
+        lexbor: The tree to copy.
+        has_templates: Copy the content of ``template`` elements as ordinary children.
     """
 
     def __init__(self, lexbor: LexborHTMLParser, *, has_templates: bool) -> None:
-        #: By lexbor's node.
+        #: Keyed by the ``mem_id`` of the lexbor node.
         self.elements: dict[int, etree._Element] = {}
         self._has_templates = has_templates
         root = etree.fromstring("<html></html>", etree.HTMLParser())
@@ -198,7 +194,7 @@ class _Copy:
         for name, value in html.attributes.items():
             root.set(name.lower(), NOT_XML.sub("", value or ""))
         self.elements[html.mem_id] = root
-        self._fill(root, html)
+        self._copy_children(root, html)
         self.page = Node(root=root, type="html")
         self._html = html
 
@@ -207,46 +203,46 @@ class _Copy:
         """The lexbor node that each element was copied from."""
         return {self.elements[node.mem_id]: node for node in self._html.traverse() if node.mem_id in self.elements}
 
-    def _fill(self, parent: etree._Element, of: LexborNode) -> None:
-        """Copy what is in a node. Without recursion: pages nest thousands of elements."""
-        before: etree._Element | None = None
-        node = of.first_child
-        above: list[tuple[etree._Element, etree._Element, LexborNode | None]] = []
-        while node is not None or above:
+    def _copy_children(self, parent: etree._Element, source: LexborNode) -> None:
+        """Copy a node's descendants iteratively, because pages can nest thousands of elements deep."""
+        previous: etree._Element | None = None
+        node = source.first_child
+        stack: list[tuple[etree._Element, etree._Element, LexborNode | None]] = []
+        while node is not None or stack:
             if node is None:
-                parent, before, node = above.pop()
+                parent, previous, node = stack.pop()
                 continue
             tag = node.tag
             if tag == "-text":
                 text = node.text_content or ""
                 if not text.isprintable():
                     text = NOT_XML.sub("", text)
-                if before is None:
+                if previous is None:
                     parent.text = text if parent.text is None else parent.text + text
                 else:
-                    before.tail = text if before.tail is None else before.tail + text
+                    previous.tail = text if previous.tail is None else previous.tail + text
             elif tag == "-comment":
                 comment = (node.html or "").removeprefix("<!--").removesuffix("-->")
-                before = etree.Comment(_DOUBLE_HYPHEN.sub("- ", NOT_XML.sub("", comment)))
-                parent.append(before)
+                previous = etree.Comment(_DOUBLE_HYPHEN.sub("- ", NOT_XML.sub("", comment)))
+                parent.append(previous)
             elif tag is not None and not tag.startswith("-"):
-                before = self.elements[node.mem_id] = _added(parent, tag.lower(), node.attributes)
-                child = node.first_child if tag != "template" else self._inside(node)
+                previous = self.elements[node.mem_id] = _add_element(parent, tag.lower(), node.attributes)
+                child = node.first_child if tag != "template" else self._template_content(node)
                 if child is not None:
-                    above.append((parent, before, node.next))
-                    parent, before, node = before, None, child
+                    stack.append((parent, previous, node.next))
+                    parent, previous, node = previous, None, child
                     continue
             node = node.next
 
-    def _inside(self, template: LexborNode) -> LexborNode | None:
+    def _template_content(self, template: LexborNode) -> LexborNode | None:
         fragments = template.template_fragments() if self._has_templates else []
         return fragments[0].first_child if fragments else None
 
 
-def _added(parent: etree._Element, tag: str, attributes: dict[str, str | None]) -> etree._Element:
+def _add_element(parent: etree._Element, tag: str, attributes: dict[str, str | None]) -> etree._Element:
     try:
         return etree.SubElement(parent, tag, {name.lower(): value or "" for name, value in attributes.items()})
-    except ValueError:  # a name or a character that libxml2 can't hold, such as a"b
+    except ValueError:  # libxml2 rejects some names and characters, such as a"b
         element = etree.SubElement(parent, tag if _NAME.fullmatch(tag) else "unnamed")
         for name, value in attributes.items():
             if _NAME.fullmatch(name):

@@ -57,16 +57,16 @@ def find(
     """Extract the links and the fingerprint of a response.
 
     Args:
-        page: the parsed response.
-        text: its decoded source.
-        records: its rows as JSON Lines, or empty.
-        url: its final URL.
-        is_sitemap: accept a plain list of URLs as a sitemap.
-        encoding: returns the Python name of the page's encoding.
+        page: The parsed response.
+        text: Its decoded source.
+        records: Its rows as JSON Lines, or empty.
+        url: Its final URL.
+        is_sitemap: Accept a plain list of URLs as a sitemap.
+        encoding: Returns the Python name of the page's encoding.
     """
     if isinstance(page, XmlPage):
-        found = Found(problems={url: Skip.INCOMPLETE} if page.is_truncated else {})
-        return _add_links(found, _xml_references(page), url=url, base=url)
+        outlinks = Found(problems={url: Skip.INCOMPLETE} if page.is_truncated else {})
+        return _add_links(outlinks, _xml_references(page), url=url, base=url)
     if is_sitemap and (lines := _URL_LINE.findall(text)):
         return _add_links(Found(), map(_Reference, lines), url=url, base=url)
     directives = {
@@ -77,18 +77,18 @@ def find(
     base = _resolve(url, page.base) or url
     canonicals = (_resolve(base, link.attributes.get("href")) for link in page.elements("link[rel=canonical][href]"))
     noindex = bool(directives & {"noindex", "none"})
-    found = fingerprint(page, text, records, url=canonical(url), canonical=next(canonicals, None), noindex=noindex)
+    outlinks = fingerprint(page, text, records, url=canonical(url), canonical=next(canonicals, None), noindex=noindex)
     if is_sitemap:
-        return found
+        return outlinks
     references = _html_references(page, functools.cache(encoding), nofollow=bool(directives & {"nofollow", "none"}))
-    return _add_links(found, references, url=url, base=base)
+    return _add_links(outlinks, references, url=url, base=base)
 
 
-def _add_links(found: Found, references: Iterable[_Reference], *, url: str, base: str) -> Found:
-    """Resolve references and sort them into the fields of ``found``."""
+def _add_links(outlinks: Found, references: Iterable[_Reference], *, url: str, base: str) -> Found:
+    """Resolve references and sort them into the fields of ``outlinks``."""
     links: dict[str, int] = {}
     lists: dict[str, dict[str, None]] = {name: {} for name in ("sitemaps", "nofollow", "originals", "feeds", "actions")}
-    problems = dict(found.problems)
+    problems = dict(outlinks.problems)
     seen: set[str] = set()
     for reference in dict.fromkeys(references):
         href = reference.href.strip()
@@ -120,7 +120,7 @@ def _add_links(found: Found, references: Iterable[_Reference], *, url: str, base
     lists["nofollow"] = {link: None for link in lists["nofollow"] if link not in links}
     modified = tuple(links.values()) if any(links.values()) else ()
     fields = {name: tuple(urls) for name, urls in lists.items()}
-    return replace(found, links=tuple(links), modified=modified, problems=problems, **fields)
+    return replace(outlinks, links=tuple(links), modified=modified, problems=problems, **fields)
 
 
 def _resolve(base: str, href: str | None) -> str | None:

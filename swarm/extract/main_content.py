@@ -122,8 +122,8 @@ def _count_letters(body: LexborNode, evidence: str) -> dict[int, _Letters]:
     counts: dict[int, _Letters] = defaultdict(_Letters)
     for runs in paragraphs.values():
         text = "".join(run for _, run in runs)
-        found = [piece in pieces for piece in _cut(text, step=_PIECE_LETTERS)]
-        is_kept = text in lines or 2 * sum(found) > len(found)
+        hits = [piece in pieces for piece in _cut(text, step=_PIECE_LETTERS)]
+        is_kept = text in lines or 2 * sum(hits) > len(hits)
         for parent, run in runs:
             counts[parent].add(_Letters(total=len(run), kept=len(run) * is_kept))
 

@@ -24,7 +24,7 @@ _GUARDS: Final = (")]}',", ")]}'", "while(1);", "for(;;);")
 #: Keys that hold the next page's URL, reduced to lowercase letters: ``next``, Laravel's ``next_page_url``,
 #: ``@odata.nextLink``. HAL and JSON:API nest them in an object.
 _NEXT: Final = frozenset({"next", "nexturl", "nexthref", "nextlink", "nextpage", "nextpageurl", "odatanextlink"})
-NEXT_WITHIN: Final = 3
+MAX_NEXT_DEPTH: Final = 3
 _LINKED_DATA: Final = 'script[type*="application/ld+json" i]'
 
 
@@ -51,7 +51,7 @@ class PageData:
 
     @property
     def is_pdf(self) -> bool:
-        """Whether the response is a PDF, whose bytes must not be mistaken for text."""
+        """True for a PDF, whose bytes must not be mistaken for text."""
         return is_pdf(self._text)
 
     @cached_property
@@ -115,15 +115,15 @@ class PageData:
                 yield script.text(deep=True)
 
 
-def next_pages(answer: Any, *, within: int = NEXT_WITHIN) -> Iterator[str]:
+def next_pages(answer: Any, *, within: int = MAX_NEXT_DEPTH) -> Iterator[str]:
     """Yield the next-page URLs of a JSON response. Items of lists are not searched."""
     if not isinstance(answer, dict) or not within:
         return
     for name, value in answer.items():
         if "".join(filter(str.isalpha, name.lower())) in _NEXT:
-            address = value.get("href") if isinstance(value, dict) else value
-            if isinstance(address, str) and address.startswith(("http://", "https://", "/", "?")):  # else it is a token
-                yield address
+            url = value.get("href") if isinstance(value, dict) else value
+            if isinstance(url, str) and url.startswith(("http://", "https://", "/", "?")):  # else it is a token
+                yield url
         else:
             yield from next_pages(value, within=within - 1)
 

@@ -1,8 +1,8 @@
-"""Fields of pages: from bytes to records. The same bytes give the same records, always.
+"""Deterministic extraction of records from a response body.
 
-A record holds what each selector finds first, stripped; None where it finds nothing. ``href`` and ``src`` come out
-absolute; what is taken of JSON keeps its type. How long a hostile page may take can't be bounded from within (some
-selectors are cubic, and so are some nestings): ``swarm.executors.parser`` runs this in a process with a deadline.
+A record holds the first match of each selector, stripped of whitespace, or None. ``href`` and ``src`` values are made
+absolute, and JSON values keep their type. The running time is unbounded, because some selectors and nestings take cubic
+time, so ``swarm.executors.parser`` runs this code in a subprocess with a deadline.
 """
 
 from __future__ import annotations
@@ -38,20 +38,20 @@ __all__ = [
     "records_of",
 ]
 
-#: A tree takes about 200 times the bytes of a page that is all tags (measured: 4 MB, 700 MB).
+#: A page that is all tags needs about 200 times its size in memory: 700 MB for 4 MB.
 MAX_PAGE_BYTES: Final = 16 * 1024 * 1024
 #: The limit of the sitemap protocol.
 MAX_SITEMAP_BYTES: Final = 50 * 1024 * 1024
-#: Of one page.
+#: Per page.
 MAX_RECORDS: Final = 50_000
-#: All records of one page together: a selector may name a whole page, once a record.
+#: The total for one page. Without it, a selector could copy the whole page into every record.
 MAX_RECORD_CHARACTERS: Final = 32 * 1024 * 1024
-#: All tasks of a job have the same selectors, and each task checks its own.
-REMEMBERED_SELECTORS: Final = 1_024
+#: Each task validates its selectors, and all tasks of a job have the same ones.
+SELECTOR_CACHE_SIZE: Final = 1_024
 _SITEMAP_START: Final = re.compile(rb"<(?:urlset|sitemapindex)\b|^https?://")
 _GZIP: Final = b"\x1f\x8b"
 
-Record = dict[str, Any]
+ExtractedRecord = dict[str, Any]
 
 
 def extract(
@@ -62,92 +62,88 @@ def extract(
     base_url: str,
     each: str | None = None,
     content_type: str | None = None,
-) -> list[Record]:
-    """Run selectors over a page.
+) -> list[ExtractedRecord]:
+    """Run selectors on a page.
 
     Args:
-        page: the body as it came.
-        charset: what the answer's Content-Type said (``swarm.extract.encodings``); None where it said nothing.
-        selectors: by the name that the record shall have.
-        base_url: where the page came from, for relative addresses; a ``<base>`` in it counts too.
-        each: one record for each match, its selectors relative to it; None: one record, of the whole page.
-        content_type: of the answer; tells XML from HTML where the page itself doesn't.
+        page: The response body.
+        charset: The charset of the Content-Type header, if any.
+        selectors: Field expressions by field name.
+        base_url: The page's URL, for resolving relative URLs. A ``<base>`` element is honoured.
+        each: A selector that yields one record per match, with fields relative to the match. By default, the page is
+            one record.
+        content_type: The Content-Type header, used to tell XML from HTML if the body does not.
 
     Raises:
-        MalformedInput: a selector can't be read (the message names it), or page or records break a cap.
+        MalformedInput: A selector is invalid, or the page or its records exceed a limit.
     """
     tree, text = open_page(page, charset, content_type)
     return records_of(tree, PageData(tree, text, base_url, content_type), selectors, each=each)
 
 
 def open_page(page: bytes, charset: str | None, content_type: str | None = None) -> tuple[HtmlPage | XmlPage, str]:
-    """The tree of a page, and its text; the arguments are those of ``extract``.
+    """Return a page's tree and decoded text. See ``extract`` for the arguments.
 
     Raises:
-        MalformedInput: it is too long.
+        MalformedInput: The page is too large.
     """
     from swarm.extract.html_tree import HtmlPage
     from swarm.extract.xml_tree import open_xml
 
-    text = decode(_unpacked(page), charset)
+    text = decode(_decompress(page), charset)
     return open_xml(text, content_type) or HtmlPage(text), text
 
 
 def records_of(
     page: HtmlPage | XmlPage, data: PageData, selectors: Mapping[str, str], *, each: str | None = None
-) -> list[Record]:
-    """Take the fields of a page whose tree and data are there; see ``extract``."""
+) -> list[ExtractedRecord]:
+    """Extract the records of a parsed page. See ``extract``."""
     from swarm.extract.xml_tree import XmlPage
 
     row, fields = _read_fields(selectors, each, in_xml=isinstance(page, XmlPage))
     if data.is_pdf:
         return [dict.fromkeys(fields)] if row is None else []
-    parts: Sequence[Any] = [page]
+    contexts: Sequence[Any] = [page]
     if row is not None:
-        parts = _rows(page, data, row, fields)
-    if len(parts) > MAX_RECORDS:
-        raise MalformedInput(f"{len(parts)} records where at most {MAX_RECORDS} are taken from one page")
-    of_json = row is not None and row.gives_json
-    records: list[Record] = []
+        contexts = _select_rows(page, data, row, fields)
+    if len(contexts) > MAX_RECORDS:
+        raise MalformedInput(f"{len(contexts)} records exceed the limit of {MAX_RECORDS} per page")
+    is_json_row = row is not None and row.gives_json
+    records: list[ExtractedRecord] = []
     characters = 0
-    for part in parts:
-        record: Record = {}
+    for context in contexts:
+        record: ExtractedRecord = {}
         for name, field in fields.items():
-            value = field.part_of(_found(field, name, part, data, of_json=of_json))
+            value = field.part_of(_select_value(field, name, context, data, is_json_row=is_json_row))
             if isinstance(value, str):
                 characters += len(value)
             elif value is not None:
-                characters += _written_characters(value)
+                characters += _json_length(value)
             if characters > MAX_RECORD_CHARACTERS:
-                raise MalformedInput(f"more than {MAX_RECORD_CHARACTERS} characters of records from one page")
+                raise MalformedInput(f"the records exceed the limit of {MAX_RECORD_CHARACTERS} characters per page")
             record[name] = value
         records.append(record)
     return records
 
 
-def _rows(page: HtmlPage | XmlPage, data: PageData, row: Field, fields: Mapping[str, Field]) -> Sequence[Any]:
-    """The elements that ``each`` finds; or what a list of JSON holds, or the one thing that isn't a list."""
+def _select_rows(page: HtmlPage | XmlPage, data: PageData, row: Field, fields: Mapping[str, Field]) -> Sequence[Any]:
+    """Return the elements or JSON items that ``each`` matches. A JSON value other than a list is one row."""
     if not row.gives_json and row.selector is not None:
         return page.rows(row.selector, [field.selector for field in fields.values() if field.selector is not None])
-    found = row.part_of(_found(row, "each", page, data, of_json=False))
-    if isinstance(found, list):
-        return found
-    return [] if found is None else [found]
+    value = row.part_of(_select_value(row, "each", page, data, is_json_row=False))
+    if isinstance(value, list):
+        return value
+    return [] if value is None else [value]
 
 
-def _found(field: Field, name: str, part: Any, data: PageData, *, of_json: bool) -> Any:
-    """What a field's steps begin with: what its selector finds in a page or row, or data of the page.
+def _select_value(field: Field, name: str, context: Any, data: PageData, *, is_json_row: bool) -> Any:
+    """Return a field's value before filters are applied.
 
-    Args:
-        field: which.
-        name: its name, for errors.
-        part: the page or the row.
-        data: of the page.
-        of_json: the row is JSON, and ``json:`` means it.
+    ``context`` is the page or a row. In a JSON row, ``json:`` refers to the row instead of the response.
     """
     if field.selector is None:
-        return part if of_json and field.source == "json" else getattr(data, field.source)
-    value: str | None = part.first(field.selector, name)
+        return context if is_json_row and field.source == "json" else getattr(data, field.source)
+    value: str | None = context.first(field.selector, name)
     if value is not None:
         value = value.strip()
         if field.selector.is_address:
@@ -155,25 +151,25 @@ def _found(field: Field, name: str, part: Any, data: PageData, *, of_json: bool)
     return value
 
 
-def _written_characters(value: Any) -> int:
+def _json_length(value: Any) -> int:
     try:
         return len(orjson.dumps(value))
-    except orjson.JSONEncodeError as fault:
-        raise MalformedInput(f"JSON that can't be kept: {fault}") from fault
+    except orjson.JSONEncodeError as exc:
+        raise MalformedInput(f"cannot serialize the extracted JSON: {exc}") from exc
 
 
 def check_selectors(selectors: Mapping[str, str], *, each: str | None = None) -> None:
-    """Find out whether selectors can be read, without a page.
+    """Validate selectors without a page.
 
     Raises:
-        MalformedInput: one can't; the message names it.
+        MalformedInput: A selector is invalid. The message names it.
     """
     if not selectors:
-        raise MalformedInput("no selector is given")
+        raise MalformedInput("no selector was given")
     _check_fields(tuple(selectors.items()), each)
 
 
-@functools.lru_cache(maxsize=REMEMBERED_SELECTORS)
+@functools.lru_cache(maxsize=SELECTOR_CACHE_SIZE)
 def _check_fields(selectors: tuple[tuple[str, str], ...], each: str | None) -> None:
     from swarm.extract.xpath import check_xpath
 
@@ -188,10 +184,10 @@ def _check_fields(selectors: tuple[tuple[str, str], ...], each: str | None) -> N
 def _read_fields(
     selectors: Mapping[str, str], each: str | None, *, in_xml: bool = False
 ) -> tuple[Field | None, dict[str, Field]]:
-    """What a row is, None for the whole page, and its fields.
+    """Parse the row selector, which may be None, and the fields.
 
     Raises:
-        MalformedInput: one can't be read, or doesn't fit the rows.
+        MalformedInput: A selector is invalid or cannot be applied to the rows.
     """
     from swarm.extract.fields import JSON, read_field
 
@@ -200,37 +196,37 @@ def _read_fields(
     if row is None or each is None:
         return None, fields
     if not row.gives_json and (row.selector is None or row.steps):
-        raise MalformedInput(f"selector 'each' ({each[:200]}) gives a text, where a row is an element or JSON")
+        raise MalformedInput(f"selector 'each' ({each[:200]}) returns text, but a row must be an element or JSON")
     for name, field in fields.items():
         if row.gives_json and field.selector is not None:
             raise MalformedInput(
-                f"selector {name!r} ({selectors[name][:200]}) looks for an element, but rows are JSON here: "
-                f"write {JSON}:{name}"
+                f"selector {name!r} ({selectors[name][:200]}) selects an element, but the rows are JSON: "
+                f"use {JSON}:{name}"
             )
     return row, fields
 
 
 def is_found(value: Any) -> bool:
-    """Whether a field has something: 0 and False are."""
+    """Return whether a field has a value. 0 and False count as values."""
     return bool(value) or value == 0
 
 
-def _unpacked(page: bytes) -> bytes:
-    """A page out of its gzip, as sitemaps come (``sitemap.xml.gz``).
+def _decompress(page: bytes) -> bytes:
+    """Decompress a gzip file such as ``sitemap.xml.gz``, and check the size of the result.
 
     Raises:
-        MalformedInput: it is too long.
+        MalformedInput: The page is too large.
     """
     if page.startswith(_GZIP):
-        unpacked = bytearray()
-        # what came before a fault counts: a file may be cut, or have something behind it
+        decompressed = bytearray()
+        # Keep the data before an error, because the file may be truncated or have trailing garbage.
         with contextlib.suppress(EOFError, OSError, zlib.error), gzip.open(io.BytesIO(page)) as file:
-            while len(unpacked) <= MAX_SITEMAP_BYTES and (piece := file.read1()):
-                unpacked += piece
-        page = bytes(unpacked) or page
+            while len(decompressed) <= MAX_SITEMAP_BYTES and (chunk := file.read1()):
+                decompressed += chunk
+        page = bytes(decompressed) or page
     if len(page) <= MAX_PAGE_BYTES:
         return page
     limit = MAX_SITEMAP_BYTES if _SITEMAP_START.search(page, 0, 16_384) else MAX_PAGE_BYTES
     if len(page) > limit:
-        raise MalformedInput(f"a page of more than {limit} bytes, the most that is parsed")
+        raise MalformedInput(f"the page exceeds the parser's limit of {limit} bytes")
     return page

@@ -1,4 +1,7 @@
-"""Which required fields a page didn't have, as its result says it: ``nothing found for price, sku``."""
+"""The detail text for missing required fields: ``nothing found for price, sku``.
+
+The text is stored and parsed again, so its format must not change.
+"""
 
 from __future__ import annotations
 
@@ -11,13 +14,13 @@ _PREFIX: Final = "nothing found for "
 
 
 def say_missing(required: Iterable[str], found: Container[str]) -> str:
-    """The sentence; empty where all were found."""
+    """Return the detail text, or "" if no field is missing."""
     missing = [name for name in required if name not in found]
     return _PREFIX + ", ".join(missing) if missing else ""
 
 
 def missing_in(detail: str, required: Iterable[str]) -> list[str]:
-    """The fields that such a sentence names; none where it is another one. Names may have commas in them."""
+    """Return the field names in a detail text, or an empty list for other text. Names may contain commas."""
     if not detail.startswith(_PREFIX):
         return []
     rest, missing = f"{detail.removeprefix(_PREFIX)}, ", []

@@ -1,7 +1,7 @@
-"""Does a record fit the JSON Schema that its requester gave? One that doesn't is kept apart, with the reason.
+"""Validation of records against a requester's JSON Schema. Invalid records are marked with the reason.
 
-Selectors give texts. So a field that the schema calls a number or an integer becomes one where its text is one, and a
-field that was found nowhere counts as missing. Nothing is fetched that a schema refers to.
+Selectors return strings, so numeric strings are converted if the schema expects a number or an integer. A field without
+a match counts as missing. External references are never fetched.
 """
 
 from __future__ import annotations
@@ -17,72 +17,74 @@ from swarm.errors import MalformedInput
 
 __all__ = ["BROKEN", "RowSchema", "read_schema"]
 
-#: The ``_reason`` of a record that breaks the schema; its ``_detail`` says how.
+#: The ``_reason`` of a record that violates the schema. Its ``_detail`` lists the errors.
 BROKEN: Final = "schema"
 MAX_SCHEMA_BYTES: Final = 16 * 1024
-#: Of a record; each is a clause.
-MAX_TOLD: Final = 3
+#: Per record.
+MAX_REPORTED_ERRORS: Final = 3
 MAX_DETAIL_CHARACTERS: Final = 500
 _NUMBER: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,17})(\.[0-9]+)?(?:[eE][+-]?[0-9]{1,3})?")
 _NUMERIC: Final = frozenset({"number", "integer"})
 
 
 class RowSchema:
-    """See the module; made by ``read_schema``."""
+    """A compiled schema. Create it with ``read_schema``."""
 
     def __init__(self, schema: dict[str, Any]) -> None:
         import jsonschema_rs
 
         try:
             self._validator = jsonschema_rs.validator_for(schema, offline=True)
-        except ValueError as fault:  # ValidationError is one; its text goes on over lines
-            raise MalformedInput(f"the schema can't be used: {str(fault).partition(chr(10))[0][:400]}") from fault
+        except ValueError as exc:  # includes ValidationError, whose message has several lines
+            raise MalformedInput(f"invalid schema: {str(exc).partition(chr(10))[0][:400]}") from exc
         fields = schema.get("properties")
-        self._numbers = [
-            name for name, said in (fields if isinstance(fields, dict) else {}).items() if _is_number(said)
+        self._numeric_fields = [
+            name for name, subschema in (fields if isinstance(fields, dict) else {}).items() if _is_number(subschema)
         ]
         required = schema.get("required")
         self._required = frozenset(required if isinstance(required, list) else ())
 
     def judged(self, record: Mapping[str, Any]) -> dict[str, Any]:
-        """A record with its numbers; with ``_reason`` and ``_detail`` where it breaks the schema."""
+        """Return a record with its numbers converted, plus ``_reason`` and ``_detail`` if it is invalid."""
         row = dict(record)
-        for name in self._numbers:
+        for name in self._numeric_fields:
             text = row.get(name)
             if isinstance(text, str) and _NUMBER.fullmatch(text):
                 row[name] = orjson.loads(text)
-        there = {name: value for name, value in row.items() if value is not None or name in self._required}
-        faults = []
-        for fault in self._validator.iter_errors(there):
-            where = ".".join(map(str, fault.instance_path))
-            faults.append(f"{where}: {fault.message}" if where else fault.message)
-            if len(faults) == MAX_TOLD:
+        instance = {name: value for name, value in row.items() if value is not None or name in self._required}
+        errors = []
+        for error in self._validator.iter_errors(instance):
+            path = ".".join(map(str, error.instance_path))
+            errors.append(f"{path}: {error.message}" if path else error.message)
+            if len(errors) == MAX_REPORTED_ERRORS:
                 break
-        return row | {"_reason": BROKEN, "_detail": "; ".join(faults)[:MAX_DETAIL_CHARACTERS]} if faults else row
+        return row | {"_reason": BROKEN, "_detail": "; ".join(errors)[:MAX_DETAIL_CHARACTERS]} if errors else row
 
 
 def read_schema(schema: Mapping[str, Any]) -> RowSchema:
-    """Read a JSON Schema.
+    """Compile a JSON Schema.
 
     Raises:
-        MalformedInput: it isn't one, is too long or too deep, or refers to another.
+        MalformedInput: The schema is invalid, too large or too deeply nested, or has an external reference.
     """
     try:
         text = orjson.dumps(schema, option=orjson.OPT_SORT_KEYS)
-    except orjson.JSONEncodeError as fault:
-        raise MalformedInput(f"the schema can't be written as JSON: {fault}") from fault
+    except orjson.JSONEncodeError as exc:
+        raise MalformedInput(f"cannot serialize the schema as JSON: {exc}") from exc
     if len(text) > MAX_SCHEMA_BYTES:
-        raise MalformedInput(f"a schema of {len(text)} bytes where at most {MAX_SCHEMA_BYTES} travel with each task")
-    return _read(text)
+        raise MalformedInput(
+            f"the schema has {len(text)} bytes; the limit is {MAX_SCHEMA_BYTES} because it is sent with every task"
+        )
+    return _compile(text)
 
 
-@functools.lru_cache(maxsize=64)  # all tasks of a job have the same
-def _read(text: bytes) -> RowSchema:
+@functools.lru_cache(maxsize=64)  # all tasks of a job share one schema
+def _compile(text: bytes) -> RowSchema:
     return RowSchema(orjson.loads(text))
 
 
-def _is_number(said: object) -> bool:
-    kinds = said.get("type") if isinstance(said, dict) else None
-    return (isinstance(kinds, str) and kinds in _NUMERIC) or (
-        isinstance(kinds, list) and "string" not in kinds and not _NUMERIC.isdisjoint(kinds)
+def _is_number(subschema: object) -> bool:
+    types = subschema.get("type") if isinstance(subschema, dict) else None
+    return (isinstance(types, str) and types in _NUMERIC) or (
+        isinstance(types, list) and "string" not in types and not _NUMERIC.isdisjoint(types)
     )

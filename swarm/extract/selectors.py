@@ -23,7 +23,7 @@ from swarm.errors import MalformedInput
 __all__ = ["ALL_TEXT", "ROW", "TEXT", "Selector", "read_selector", "unreadable"]
 
 MAX_SELECTOR_CHARACTERS: Final = 2_000
-_XPATH_BEGINNING: Final = re.compile(r"[/(@]|\.\.?(/|$)|[a-z-]+\(")
+_XPATH_START: Final = re.compile(r"[/(@]|\.\.?(/|$)|[a-z-]+\(")
 #: Tried after CSS, because ``parent::text`` selects the text of a ``parent`` element.
 _AXIS_OR_EXTENSION: Final = re.compile(
     r"(?:(?:ancestor|descendant)(?:-or-self)?|(?:following|preceding)(?:-sibling)?|attribute|child|parent|self)::"
@@ -36,18 +36,18 @@ _OUTER_FUNCTION: Final = re.compile(r"[(\s]*(?!id\(|node\()((?:re:)?[a-z-]+)\(")
 _PSEUDO_ELEMENT: Final = re.compile(r"""(?:(\s*)::text|::attr\(\s*["']?([\w:-]+)["']?\s*\))\s*(?=,|$)""")
 
 _PLAIN_NAME: Final = re.compile(r"[a-zA-Z][a-zA-Z0-9_-]*|\*")
-#: An attribute that a row has while lexbor looks for something in it.
+#: A temporary attribute that marks the row being searched.
 ROW: Final = "swarm-row"
-#: Text right in an element, and text also in what is in it.
+#: An element's own text, and its text including descendants.
 TEXT: Final = "::text"
 ALL_TEXT: Final = " ::text"
 _COMBINATORS: Final = {" ": " ", ">": " > ", "+": " + ", "~": " ~ "}
 _OPERATORS: Final = frozenset({"=", "~=", "|=", "^=", "$=", "*="})
 _POSITIONS: Final = frozenset({"first-child", "last-child", "only-child"})
 
-#: The parts of an XPath that matter for where a path begins.
+#: A tokenizer that is just precise enough to find where paths start.
 _XPATH_TOKEN: Final = re.compile(r""""[^"]*"|'[^']*'|//?|[\w.:@$*-]+|\s+|.""", re.DOTALL)
-#: After these a "/" begins a path, rather than going on with one.
+#: After these tokens, "/" starts a new path instead of continuing one.
 _BEFORE_A_PATH: Final = frozenset({"", "(", ",", "|", "=", "<", ">", "+", "-"})
 
 
@@ -79,7 +79,7 @@ class Selector:
 
     @property
     def is_address(self) -> bool:
-        """Whether it returns a URL that may be relative to the page."""
+        """True if the selector returns a URL, which may be relative."""
         return self.attribute in ("href", "src")
 
     def names(self, element: str) -> bool:
@@ -91,12 +91,12 @@ def read_selector(name: str, text: str, *, in_row: bool = False) -> Selector:
     """Parse a selector.
 
     Args:
-        name: what errors call it.
+        name: The field name, for error messages.
         text: CSS or XPath.
-        in_row: it is searched in a row (``each``): an XPath's "//" then begins at the row, not at the page.
+        in_row: The selector applies to a row (``each``), so "//" in XPath starts at the row.
 
     Raises:
-        MalformedInput: it can't be read.
+        MalformedInput: The selector is invalid.
     """
     if len(text) > MAX_SELECTOR_CHARACTERS:
         raise MalformedInput(f"selector {name!r} has more than {MAX_SELECTOR_CHARACTERS} characters")
@@ -108,7 +108,7 @@ def read_selector(name: str, text: str, *, in_row: bool = False) -> Selector:
 
 @functools.lru_cache(maxsize=1_000)
 def _read(text: str, in_row: bool) -> Selector:
-    if _XPATH_BEGINNING.match(text):
+    if _XPATH_START.match(text):
         return _read_xpath(text, in_row)
     try:
         return _read_css(text)
@@ -120,7 +120,7 @@ def _read(text: str, in_row: bool) -> Selector:
 
 
 def _read_xpath(text: str, in_row: bool) -> Selector:
-    xpath = _from_row(text) if in_row else text
+    xpath = _make_relative(text) if in_row else text
     return _from_xpath(text, xpath, xpath)
 
 
@@ -162,63 +162,63 @@ def _read_browser_css(text: str) -> Selector | None:
 
 
 def _read_css(text: str) -> Selector:
-    whole = _from_xpath(text, HTMLTranslator().css_to_xpath(text), GenericTranslator().css_to_xpath(text))
+    selector = _from_xpath(text, HTMLTranslator().css_to_xpath(text), GenericTranslator().css_to_xpath(text))
     parsed = cssselect.parse(text)
     if len(parsed) > 1:
-        return whole
+        return selector
     tree, take = parsed[0].parsed_tree, parsed[0].pseudo_element
     if isinstance(take, css.FunctionalPseudoElement):
         take = str(take.arguments[0].value).lower()
     elif take is not None:
         take = TEXT
-    if take and isinstance(tree, css.CombinedSelector) and _is_any(tree.subselector):
-        # "h1 ::text" is also the heading's own text, by what parsel makes of it
+    if take and isinstance(tree, css.CombinedSelector) and _is_universal(tree.subselector):
+        # In parsel, "h1 ::text" includes the heading's own text.
         if take != TEXT or tree.combinator != " ":
-            return whole
+            return selector
         tree, take = tree.selector, ALL_TEXT
-    if take == TEXT and _is_any(tree):
-        return attrs.evolve(whole, css=":root", css_in_row=f"[{ROW}]", take=ALL_TEXT)
-    css_in_row = _for_lexbor(tree, f":is([{ROW}], [{ROW}] *)")
-    return attrs.evolve(whole, css=_for_lexbor(tree, ""), css_in_row=css_in_row, take=take or "")
+    if take == TEXT and _is_universal(tree):
+        return attrs.evolve(selector, css=":root", css_in_row=f"[{ROW}]", take=ALL_TEXT)
+    css_in_row = _to_lexbor_css(tree, f":is([{ROW}], [{ROW}] *)")
+    return attrs.evolve(selector, css=_to_lexbor_css(tree, ""), css_in_row=css_in_row, take=take or "")
 
 
-def _is_any(tree: object) -> bool:
+def _is_universal(tree: object) -> bool:
     return isinstance(tree, css.Element) and not tree.element and not tree.namespace
 
 
-def _for_lexbor(tree: object, row: str) -> str | None:
-    """CSS that finds the same with lexbor as the XPath with libxml2; None where nobody has made sure of that.
+def _to_lexbor_css(tree: object, row: str) -> str | None:
+    """Translate a selector for lexbor, or return None unless it is known to match exactly as in libxml2.
 
-    Classes and ids are asked for as attributes, whose case counts also on pages without a doctype.
+    Classes and IDs become attribute selectors, which stay case-sensitive on pages without a doctype.
 
     Args:
-        tree: as cssselect read it.
-        row: what the outermost element must be, where there are several: to CSS it could be outside of the row.
+        tree: The selector as parsed by cssselect.
+        row: A condition for the outermost element of a combined selector, which could otherwise lie outside the row.
     """
     match tree:
         case css.Element(namespace=None, element=element):
             return (element or "*") if _PLAIN_NAME.fullmatch(element or "*") else None
-        case css.Class(selector=of, class_name=value):
-            return _also(of, row, f'[class~="{_quoted(value)}"]')
-        case css.Hash(selector=of, id=value):
-            return _also(of, row, f'[id="{_quoted(value)}"]')
-        case css.Attrib(selector=of, namespace=None, attrib=name, operator=operator, value=value, flag=flag):
+        case css.Class(selector=base, class_name=value):
+            return _add_condition(base, row, f'[class~="{_escape_string(value)}"]')
+        case css.Hash(selector=base, id=value):
+            return _add_condition(base, row, f'[id="{_escape_string(value)}"]')
+        case css.Attrib(selector=base, namespace=None, attrib=name, operator=operator, value=value, flag=flag):
             if not _PLAIN_NAME.fullmatch(name):
                 return None
             if operator == "exists":
-                return _also(of, row, f"[{name}]")
+                return _add_condition(base, row, f"[{name}]")
             if operator in _OPERATORS and value is not None and value.value:
-                return _also(of, row, f'[{name}{operator}"{_quoted(value.value)}" {flag or "s"}]')
-        case css.Pseudo(selector=of, ident=ident):
-            if ident in _POSITIONS and _is_below_root(of):
-                return _also(of, row, f":{ident}")
-        case css.Function(selector=of, name="nth-child", arguments=arguments):
-            if _is_below_root(of):
+                return _add_condition(base, row, f'[{name}{operator}"{_escape_string(value.value)}" {flag or "s"}]')
+        case css.Pseudo(selector=base, ident=ident):
+            if ident in _POSITIONS and _is_below_root(base):
+                return _add_condition(base, row, f":{ident}")
+        case css.Function(selector=base, name="nth-child", arguments=arguments):
+            if _is_below_root(base):
                 step, first = css.parse_series(arguments)
-                return _also(of, row, f":nth-child({step}n{first:+})")
+                return _add_condition(base, row, f":nth-child({step}n{first:+})")
         case css.CombinedSelector(selector=outer, combinator=combinator, subselector=inner):
-            outside = _for_lexbor(outer, row)
-            inside = _for_lexbor(inner, "")
+            outside = _to_lexbor_css(outer, row)
+            inside = _to_lexbor_css(inner, "")
             if outside is None or inside is None or (row and combinator in "+~"):
                 return None
             is_outermost = not isinstance(outer, css.CombinedSelector)
@@ -227,35 +227,35 @@ def _for_lexbor(tree: object, row: str) -> str | None:
 
 
 def _is_below_root(tree: object) -> bool:
-    """Whether it can't be ``html``, before which lexbor counts the doctype as a sibling."""
+    """Return whether the selector cannot match ``html``, for which lexbor counts the doctype as a sibling."""
     while not isinstance(tree, css.Element):
         tree = getattr(tree, "selector", None) or css.Element()
     return tree.element is not None and tree.element.lower() != "html"
 
 
-def _also(of: object, row: str, condition: str) -> str | None:
-    simple = _for_lexbor(of, row)
+def _add_condition(base: object, row: str, condition: str) -> str | None:
+    simple = _to_lexbor_css(base, row)
     return None if simple is None else simple.removeprefix("*") + condition
 
 
-def _quoted(value: str) -> str:
-    return "".join(f"\\{ord(letter):x} " if letter in '"\\\n\r\f' else letter for letter in value)
+def _escape_string(value: str) -> str:
+    return "".join(f"\\{ord(char):x} " if char in '"\\\n\r\f' else char for char in value)
 
 
-def _from_row(xpath: str) -> str:
-    """Let the paths of an XPath begin at the row; those within [ ] stay as they are."""
+def _make_relative(xpath: str) -> str:
+    """Make the paths of an XPath relative to the row, except inside predicates."""
     parts: list[str] = []
-    before = ""
+    previous = ""
     depth = 0
-    for piece in _XPATH_TOKEN.findall(xpath):
-        if piece.startswith("/") and before in _BEFORE_A_PATH and not depth:
+    for lexeme in _XPATH_TOKEN.findall(xpath):
+        if lexeme.startswith("/") and previous in _BEFORE_A_PATH and not depth:
             parts.append(".")
-        parts.append(piece)
-        depth += (piece == "[") - (piece == "]")
-        before = piece if piece.strip() else before
+        parts.append(lexeme)
+        depth += (lexeme == "[") - (lexeme == "]")
+        previous = lexeme if lexeme.strip() else previous
     return "".join(parts)
 
 
 def unreadable(name: str, text: str, fault: Exception) -> MalformedInput:
-    """The error that names a selector and says what is wrong with it."""
-    return MalformedInput(f"selector {name!r} ({text[:200]}) can't be read: {fault}")
+    """Build the error for an invalid selector."""
+    return MalformedInput(f"selector {name!r} ({text[:200]}) is invalid: {fault}")

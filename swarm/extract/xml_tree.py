@@ -1,8 +1,8 @@
-"""RSS, Atom, a sitemap or any other XML, and what selectors find in it.
+"""XML parsing and selector evaluation for feeds, sitemaps and other documents.
 
-Names are those that the document writes: ``title`` is an element without a prefix, whatever its default namespace, and
-``media:content`` (in CSS ``media|content``) one with that prefix. A name that the document doesn't have stands for one
-that differs in case or prefix alone: ``pubdate`` for ``pubDate``, ``creator`` for ``dc:creator``.
+Selectors use names as the document writes them: ``title`` matches an unprefixed element in any default namespace, and
+``media:content`` (``media|content`` in CSS) one with that prefix. A name that the document lacks falls back to one that
+differs only in case or prefix: ``pubdate`` matches ``pubDate``, and ``creator`` matches ``dc:creator``.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from swarm.extract.xpath import NOT_XML, first_of, nodes_of
 
 __all__ = ["XmlPage", "open_xml"]
 
-#: XHTML is read as HTML: much of it isn't well-formed, and selectors don't name its namespace.
+#: XHTML is parsed as HTML, because it is often malformed and selectors omit its namespace.
 _XML_TYPE: Final = re.compile(
     r"\s*(?:text/xml|application/xml|[\w.-]+/(?!xhtml)[\w.-]+\+xml)\s*(?:[;,]|$)", re.IGNORECASE
 )
@@ -30,7 +30,7 @@ _PROLOG: Final = re.compile(
     r"(?:\s+|<!--.*?-->|<\?.*?\?>|<!doctype[^<>\[]*(?:\[.*?\]\s*)?>)*", re.IGNORECASE | re.DOTALL
 )
 _ROOT: Final = re.compile(r"<([\w:.-]+)")
-#: Feeds and sitemaps are served as text/html often enough, some of them without a prolog.
+#: Feeds and sitemaps are often served as text/html, sometimes without a prolog.
 _FEEDS: Final = frozenset({"rss", "feed", "rdf:rdf", "urlset", "sitemapindex", "opml"})
 #: A feed or sitemap after stray output, such as a PHP warning or extra byte order marks.
 _LATE_ROOT: Final = re.compile(
@@ -38,20 +38,20 @@ _LATE_ROOT: Final = re.compile(
 )
 _MAX_STRAY_CHARS: Final = 16_384
 
-#: Feeds use HTML's entities, and "&" as it is, neither of which XML knows; within CDATA it is a letter.
+#: Feeds contain HTML entities and bare ampersands, which are invalid XML. CDATA sections are skipped.
 _AMPERSAND: Final = re.compile(r"<!\[CDATA\[(?:.*?\]\]>|.*)|&(#?\w+;)?", re.DOTALL)
 _XML_ENTITIES: Final = frozenset({"amp;", "lt;", "gt;", "quot;", "apos;"})
 _USED_PREFIX: Final = re.compile(r"[<\s]([A-Za-z_][\w.-]*):[\w.-]+(?=[\s=>/])")
 _DECLARED_PREFIX: Final = re.compile(r"\sxmlns:([\w.-]+)\s*=")
 
-#: Names in an XPath; not those before "(" and "::", which are functions and axes.
+#: Names in an XPath, except functions and axes.
 _NAME: Final = re.compile(
     r""""[^"]*"|'[^']*'|\$?(?<![\w.-])(@?)([^\W\d][\w.-]*(?::[^\W\d][\w.-]*)?)(?![\w.-]|\s*\(|::)"""
 )
 
 
 def open_xml(text: str, content_type: str | None) -> XmlPage | None:
-    """Read a page that is XML by its type, its prolog, or as one of the common feeds; None where it is HTML."""
+    """Parse a document whose content type, prolog or root element indicates XML. Return None for HTML."""
     prolog = _PROLOG.match(text)
     start = prolog.end() if prolog else 0
     root = _ROOT.match(text, start)
@@ -68,16 +68,16 @@ def open_xml(text: str, content_type: str | None) -> XmlPage | None:
 
 
 class XmlPage:
-    """See the module.
+    """A leniently parsed XML document.
 
     Args:
-        text: from the root element on. Without what a doctype declares there are no entities that could grow.
+        text: The source from the root element on. Omitting the doctype prevents entity expansion attacks.
     """
 
     def __init__(self, text: str) -> None:
-        text = NOT_XML.sub("", _AMPERSAND.sub(_as_xml, text))
-        missing = {found[1] for found in _USED_PREFIX.finditer(text)} - {"xml", "xmlns"}
-        missing -= {found[1] for found in _DECLARED_PREFIX.finditer(text)}
+        text = NOT_XML.sub("", _AMPERSAND.sub(_fix_ampersand, text))
+        missing = {match[1] for match in _USED_PREFIX.finditer(text)} - {"xml", "xmlns"}
+        missing -= {match[1] for match in _DECLARED_PREFIX.finditer(text)}
         declared = "".join(f' xmlns:{prefix}="unbound:{prefix}"' for prefix in sorted(missing))
         text = _ROOT.sub(rf"\g<0>{declared}", text, count=1)
         parser = etree.XMLParser(recover=True, resolve_entities=False, no_network=True, huge_tree=True)
@@ -103,41 +103,41 @@ class XmlPage:
         self._attributes = {name.lower(): name for name in attributes} | {name: name for name in attributes}
         self._root = Node(root=root, type="xml", namespaces=prefixes)
 
-    #: Addresses in a feed are relative to where it came from.
+    #: URLs in a feed are relative to the feed's own URL.
     base: Final = None
 
     def first(self, selector: Selector, name: str) -> str | None:
-        """What a selector finds first; None: nothing.
+        """Return the first match of a selector, or None.
 
         Raises:
-            MalformedInput: libxml2 can't read it.
+            MalformedInput: libxml2 rejects the selector.
         """
-        return _Part(self, self._root).first(selector, name)
+        return _Context(self, self._root).first(selector, name)
 
     def elements(self) -> Iterator[tuple[str, str, str, dict[str, str]]]:
-        """All elements: their local names, that of the element around, their own text, their attributes."""
+        """Yield each element's local name, its parent's local name, its own text and its attributes."""
         for element in self._root.root.iter(etree.Element):
             parent = element.getparent()
-            within = "" if parent is None else etree.QName(parent).localname
-            yield etree.QName(element).localname, within, (element.text or "").strip(), dict(element.attrib)
+            parent_name = "" if parent is None else etree.QName(parent).localname
+            yield etree.QName(element).localname, parent_name, (element.text or "").strip(), dict(element.attrib)
 
-    def rows(self, each: Selector, fields: Iterable[Selector]) -> list[_Part]:
-        """The elements that ``each`` finds, in order; ``fields`` are what will be asked of them.
+    def rows(self, each: Selector, fields: Iterable[Selector]) -> list[_Context]:
+        """Return the matches of ``each`` in document order.
 
         Raises:
-            MalformedInput: libxml2 can't read it.
+            MalformedInput: libxml2 rejects the selector.
         """
-        del fields  # a tree is good for all of them
-        return [_Part(self, node) for node in nodes_of(self._root, self.spelled(each.xml), each, "each")]
+        del fields  # unlike in HTML, one tree suits all selectors
+        return [_Context(self, node) for node in nodes_of(self._root, self.spelled(each.xml), each, "each")]
 
     def spelled(self, xpath: str) -> str:
-        """An XPath with names as the document spells them."""
-        return _NAME.sub(self._as_spelled, xpath)
+        """Rewrite the names in an XPath to the document's spelling."""
+        return _NAME.sub(self._resolve_name, xpath)
 
-    def _as_spelled(self, found: re.Match[str]) -> str:
-        sigil, name = found[1], found[2]
-        if name is None or found[0].startswith("$"):
-            return found[0]
+    def _resolve_name(self, match: re.Match[str]) -> str:
+        sigil, name = match[1], match[2]
+        if name is None or match[0].startswith("$"):
+            return match[0]
         if sigil:
             return sigil + self._attributes.get(name, self._attributes.get(name.lower(), name))
         local = name.rpartition(":")[2].lower()
@@ -145,7 +145,7 @@ class XmlPage:
 
 
 @attrs.frozen
-class _Part:
+class _Context:
     page: XmlPage
     node: Node
 
@@ -153,9 +153,9 @@ class _Part:
         return first_of(self.node, self.page.spelled(selector.xml), selector, name)
 
 
-def _as_xml(found: re.Match[str]) -> str:
-    """An ampersand for XML: HTML's entities as what they mean, one that begins none as a letter."""
-    entity = found[1]
-    if found[0].startswith("<") or (entity is not None and (entity.startswith("#") or entity in _XML_ENTITIES)):
-        return found[0]
-    return html.escape(html.entities.html5.get(entity, found[0]))
+def _fix_ampersand(match: re.Match[str]) -> str:
+    """Decode an HTML entity that XML lacks, or escape a bare ampersand."""
+    entity = match[1]
+    if match[0].startswith("<") or (entity is not None and (entity.startswith("#") or entity in _XML_ENTITIES)):
+        return match[0]
+    return html.escape(html.entities.html5.get(entity, match[0]))

@@ -1,4 +1,4 @@
-"""XPath in a tree of libxml2, with parsel's functions and prefixes."""
+"""XPath evaluation with libxml2, including parsel's functions and prefixes."""
 
 from __future__ import annotations
 
@@ -12,53 +12,53 @@ from swarm.extract.selectors import Selector, unreadable
 
 __all__ = ["NOT_XML", "check_xpath", "first_of", "nodes_of"]
 
-#: Characters that libxml2 can't hold.
+#: Characters that libxml2 rejects.
 NOT_XML: Final = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
 #: Prefixes that parsel binds itself.
-_OWN_PREFIXES: Final = frozenset({"re", "set"})
+_PARSEL_PREFIXES: Final = frozenset({"re", "set"})
 _PREFIX: Final = re.compile(r"""(?:"[^"]*"|'[^']*')|(?<![\w.-])([^\W\d][\w.-]*):(?=[^\W\d]|\*)""")
 
 
 def nodes_of(part: Node, xpath: str, selector: Selector, name: str) -> list[Node]:
-    """All that an XPath finds in a tree of libxml2.
+    """Return all matches of an XPath.
 
     Raises:
-        MalformedInput: it can't be read.
+        MalformedInput: The XPath is invalid.
     """
     if not xpath:
         raise ExtractionError(
             f"selector {name!r} ({selector.text[:200]}) is not supported in XML or in a template; use XPath",
             reason="bad_spec",
         )
-    unbound = {found[1] for found in _PREFIX.finditer(xpath) if found[1]} - set(part.namespaces) - _OWN_PREFIXES
+    unbound = {match[1] for match in _PREFIX.finditer(xpath) if match[1]} - set(part.namespaces) - _PARSEL_PREFIXES
     try:
         return part.xpath(xpath, namespaces={prefix: f"unbound:{prefix}" for prefix in unbound})
-    except (ValueError, RecursionError) as fault:
-        raise unreadable(name, selector.text, fault) from fault
+    except (ValueError, RecursionError) as exc:
+        raise unreadable(name, selector.text, exc) from exc
 
 
 def first_of(part: Node, xpath: str, selector: Selector, name: str) -> str | None:
-    """The first that an XPath finds in a tree of libxml2, as text.
+    """Return the first match of an XPath as a string.
 
     Raises:
-        MalformedInput: it can't be read.
+        MalformedInput: The XPath is invalid.
     """
-    found = nodes_of(part, xpath, selector, name)
-    if not found:
+    nodes = nodes_of(part, xpath, selector, name)
+    if not nodes:
         return None
-    value = found[0].root
+    value = nodes[0].root
     if isinstance(value, float) and value.is_integer():
         return str(int(value))
     if selector.gives_text and isinstance(value, str):
-        return next((text for node in found if (text := node.get()).strip()), value)
-    return str(found[0].get())
+        return next((text for node in nodes if (text := node.get()).strip()), value)
+    return str(nodes[0].get())
 
 
 def check_xpath(selector: Selector, name: str) -> None:
-    """Find out whether libxml2 can read a selector.
+    """Check that libxml2 accepts a selector.
 
     Raises:
-        MalformedInput: it can't.
+        MalformedInput: The selector is invalid.
     """
     if selector.html:
         nodes_of(Node(text="<html></html>", type="html"), selector.html, selector, name)

@@ -1,4 +1,4 @@
-"""Where a server listens, as settings name it: ``127.0.0.1:8765``."""
+"""Listening addresses such as ``127.0.0.1:8765``."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ __all__ = ["Bind", "is_here_alone", "parse_bind"]
 
 @attrs.frozen(kw_only=True)
 class Bind:
-    """Where something listens."""
+    """The host and port that a server listens on."""
 
     host: str
     port: int
@@ -23,29 +23,28 @@ class Bind:
 
     @property
     def is_loopback(self) -> bool:
-        """Whether only this machine can reach it."""
         return is_this_machine(self.host)
 
     @property
     def is_wildcard(self) -> bool:
-        """Whether it stands for every interface."""
+        """True if the server listens on all interfaces."""
         return self.host in {"0.0.0.0", "::"}  # noqa: S104 -- compared, not bound
 
     def url(self, *, tls: bool) -> str:
-        """The URL as far as it can be told from here."""
+        """Return the server's URL as seen from this machine."""
         host = "127.0.0.1" if self.is_wildcard else self.host
-        shown = f"[{host}]" if ":" in host else host
-        return f"{'https' if tls else 'http'}://{shown}:{self.port}"
+        url_host = f"[{host}]" if ":" in host else host
+        return f"{'https' if tls else 'http'}://{url_host}:{self.port}"
 
 
 def is_here_alone(addresses: Iterable[str]) -> bool:
-    """Whether only this machine can reach a peer that listens at these multiaddrs."""
+    """Return whether all these multiaddrs are loopback addresses."""
     hosts = [f"{address}//".split("/")[2] for address in addresses]
     return all(map(is_this_machine, hosts))
 
 
 def parse_bind(given: str) -> Bind:
-    """Parse an address and a port, of a setting."""
+    """Parse a ``HOST:PORT`` setting."""
     host, _, port = given.strip().rpartition(":")
     host = host.removeprefix("[").removesuffix("]")
     if not host or not port.isascii() or not port.isdigit() or int(port) > 65_535:

@@ -1,4 +1,4 @@
-"""By which certificates a door is checked, and whether it has any. Nothing here knows a door."""
+"""TLS trust settings and error detection for connections to the root."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from swarm.urls.canonical import is_this_machine
 
 __all__ = ["PLAIN", "plain_hint", "speaks_plain_http", "trust_certificates", "write_ca_bundle"]
 
-#: What ``speaks_plain_http`` is called for people.
-PLAIN: Final = "it speaks plain HTTP, not HTTPS"
-#: What OpenSSL says of an answer that isn't TLS; the second from 3.2 on.
+#: The error message when ``speaks_plain_http`` is true.
+PLAIN: Final = "the server uses plain HTTP, not HTTPS"
+#: OpenSSL's errors for a response that is not TLS. The second is used from version 3.2.
 NOT_TLS: Final = frozenset({"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"})
 
 
 def speaks_plain_http(fault: BaseException) -> bool:
-    """Whether a connection failed since the other side answered a TLS handshake without TLS."""
+    """Return whether a connection failed because the server does not use TLS."""
     cause: BaseException | None = fault
     while cause is not None:  # httpx wraps httpcore wraps ssl
         if isinstance(cause, ssl.SSLError):
@@ -29,17 +29,19 @@ def speaks_plain_http(fault: BaseException) -> bool:
 
 
 def plain_hint(url: str) -> str:
-    """What to try where a door speaks plain HTTP."""
+    """Return the hint for a root that was contacted over HTTPS but uses plain HTTP."""
     parts = urlsplit(url)
     safe = parts.hostname is not None and is_this_machine(parts.hostname)
-    return f"try http://{parts.netloc}" + ("" if safe else ", if nobody on the way may listen: the key isn't encrypted")
+    return f"try http://{parts.netloc}" + (
+        "" if safe else ", but only on a trusted network: the API key is not encrypted"
+    )
 
 
 def write_ca_bundle(path: Path, ca_file: Path) -> None:
-    """Write a file that trusts what ``trust_certificates`` does, for libraries that take files only.
+    """Write certifi's certificates and those of ``ca_file`` to one file, for libraries that need a path.
 
     Raises:
-        OSError: a file can't be read or written.
+        OSError: A file cannot be read or written.
     """
     import certifi
 
@@ -47,24 +49,24 @@ def write_ca_bundle(path: Path, ca_file: Path) -> None:
 
 
 def trust_certificates(ca_file: Path | None = None) -> ssl.SSLContext:
-    """The certificates that a door is checked by: the machine's and certifi's, and those of ``ca_file``.
+    """Return a TLS context that trusts the system's and certifi's CAs, and those in ``ca_file``.
 
     Raises:
-        OSError: ``ca_file`` can't be read or holds no certificate.
+        OSError: ``ca_file`` cannot be read or contains no certificate.
     """
     if ca_file is None:
-        return _read_before(ssl.get_default_verify_paths())
-    context = _read_defaults()
+        return _cached_context(ssl.get_default_verify_paths())
+    context = _create_context()
     context.load_verify_locations(cafile=str(ca_file))
     return context
 
 
-@functools.lru_cache(maxsize=1)  # reading them takes a tenth of a second
-def _read_before(_from: ssl.DefaultVerifyPaths) -> ssl.SSLContext:
-    return _read_defaults()
+@functools.lru_cache(maxsize=1)  # loading certificates takes 0.1 s
+def _cached_context(_cache_key: ssl.DefaultVerifyPaths) -> ssl.SSLContext:
+    return _create_context()
 
 
-def _read_defaults() -> ssl.SSLContext:
+def _create_context() -> ssl.SSLContext:
     import certifi
 
     context = ssl.create_default_context()

@@ -1,4 +1,4 @@
-"""Why somebody can't be reached, in one clause for people. Nothing here knows who it is."""
+"""Short, readable descriptions of connection errors."""
 
 from __future__ import annotations
 
@@ -14,22 +14,22 @@ __all__ = ["is_untrusted", "reason_of"]
 
 
 def reason_of(fault: BaseException) -> str:
-    """What went wrong on the way to somebody, in the words of whoever met it.
+    """Describe the underlying cause of a connection error.
 
-    Clients wrap what the system said two to four times over, in words of their own such as the addresses of objects:
-    the first cause that a system call, a resolver or TLS gave is what people know.
+    HTTP clients wrap errors several times and add noise such as object addresses. Users recognize the original message
+    from the system call, the resolver or TLS.
     """
     if speaks_plain_http(fault):
         return PLAIN
     for cause in _causes(fault):
         if isinstance(cause, ssl.SSLCertVerificationError):
-            return f"its certificate isn't trusted: {cause.verify_message}"
-        if isinstance(cause, TimeoutError) or type(cause).__name__ == "TooSlowError":  # trio's has no base of its own
-            return "no answer in time"
+            return f"the certificate is not trusted: {cause.verify_message}"
+        if isinstance(cause, TimeoutError) or type(cause).__name__ == "TooSlowError":  # not a TimeoutError in trio
+            return "timed out"
         if isinstance(cause, OSError):
-            # an event loop puts an address of its own into the system's words; a resolver's number is no errno
-            is_systems = cause.errno in errno.errorcode and not isinstance(cause, (ssl.SSLError, socket.gaierror))
-            if is_systems and cause.errno is not None:
+            # Event loops add the address to strerror. TLS and resolver error codes are not errno values.
+            has_errno = cause.errno in errno.errorcode and not isinstance(cause, (ssl.SSLError, socket.gaierror))
+            if has_errno and cause.errno is not None:
                 return os.strerror(cause.errno)
             if cause.strerror:
                 return cause.strerror
@@ -37,14 +37,16 @@ def reason_of(fault: BaseException) -> str:
 
 
 def is_untrusted(fault: BaseException) -> bool:
-    """Whether a connection failed since nobody whom we trust signed the other side's certificate."""
+    """Return whether a connection failed certificate verification."""
     return any(isinstance(cause, ssl.SSLCertVerificationError) for cause in _causes(fault))
 
 
-def _causes(fault: BaseException) -> Iterator[BaseException]:
-    """The fault, what caused that, and so on; of several at once the first."""
-    cause: BaseException | None = fault
+def _causes(exc: BaseException) -> Iterator[BaseException]:
+    """Yield an exception and its chain of causes, following the first member of an exception group."""
+    cause: BaseException | None = exc
     while cause is not None:
         yield cause
-        among = cause.exceptions[0] if isinstance(cause, BaseExceptionGroup) else None
-        cause = among or cause.__cause__ or cause.__context__  # httpcore hides the last, and says no more than its name
+        first_member = cause.exceptions[0] if isinstance(cause, BaseExceptionGroup) else None
+        cause = (
+            first_member or cause.__cause__ or cause.__context__
+        )  # httpcore suppresses the context and has no message

@@ -1,8 +1,8 @@
-"""The keys of one member of the swarm on disk: an Ethereum key says who works, a libp2p key who is dialled.
+"""A node's keys on disk: an Ethereum key that identifies the worker, and a libp2p key for its peer.
 
-A data directory is one *instance*: it is locked while it is used, so that two processes never share a lease identity.
-Files are 0600 and written atomically (temporary file, fsync, rename, fsync of the directory); the directory is 0700.
-Secrets never show in ``repr``. This module knows no door and no network.
+Each data directory is one *instance*. It is locked while in use, so that two processes never hold leases under the same
+identity. The directory has mode 0700, and its files have mode 0600 and are written atomically. Secrets are excluded
+from ``repr``.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ LOCK_FILE: Final = "lock"
 ETH_FILE: Final = "eth.key"
 PEER_FILE: Final = "peer.key"
 INSTANCE_FILE: Final = "instance"
-#: A directory that has one of these is a worker's or a root's, also where it was copied without its lock.
+#: Any of these marks a worker's or root's data directory, even one that was copied without its lock file.
 OUR_FILES: Final = (LOCK_FILE, ETH_FILE, PEER_FILE, INSTANCE_FILE, "swarm.key", "swarm.json")
 
 _PRIVATE_FILE: Final = 0o600
@@ -52,15 +52,15 @@ _KEY_BYTES: Final = 32
 
 @attrs.frozen(kw_only=True)
 class Identity:
-    """Who this data directory is.
+    """The keys and IDs stored in a data directory.
 
     Args:
-        directory: the locked data directory.
-        address: the EIP-55 address of ``eth_key``.
-        eth_key: 32 bytes, secret.
-        peer_seed: the Ed25519 seed of the libp2p key, 32 bytes, secret.
-        peer_id: the libp2p id of ``peer_seed``.
-        instance: tells this data directory from any other of the same address.
+        directory: The locked data directory.
+        address: The EIP-55 address of ``eth_key``.
+        eth_key: The 32-byte Ethereum private key.
+        peer_seed: The secret 32-byte Ed25519 seed of the libp2p key.
+        peer_id: The peer ID for ``peer_seed``.
+        instance: Distinguishes this data directory from others with the same address.
     """
 
     directory: Path
@@ -72,7 +72,7 @@ class Identity:
 
 
 class _EthKeyFile(msgspec.Struct, frozen=True):
-    """``eth.key``; the address stands beside the key so that a start needs no elliptic curve (half a second)."""
+    """The format of ``eth.key``. Storing the address avoids half a second of elliptic-curve code at start-up."""
 
     address: str
     private_key: str
@@ -80,13 +80,13 @@ class _EthKeyFile(msgspec.Struct, frozen=True):
 
 @contextlib.contextmanager
 def open_identity(directory: Path) -> Iterator[Identity]:
-    """Lock a data directory and read its identity; a first use makes directory and keys.
+    """Lock a data directory and load its identity, creating both on first use.
 
-    Resource handling: the lock is held until the context is left, and ends with the process whatever happens.
+    The lock is released when the context or the process exits.
 
     Raises:
-        DirectoryLocked: another process uses it.
-        ConfigurationError: it can't be used, or a key in it is damaged or readable by others.
+        DirectoryLocked: Another process is using the directory.
+        ConfigurationError: The directory is unusable, or a key is damaged or readable by other users.
     """
     with lock_directory(directory):
         yield load_identity(directory)
@@ -94,13 +94,13 @@ def open_identity(directory: Path) -> Iterator[Identity]:
 
 @contextlib.contextmanager
 def lock_directory(directory: Path) -> Iterator[Path]:
-    """Make a data directory where there is none, and hold its lock.
+    """Lock a data directory, creating it if necessary.
 
     Raises:
-        DirectoryLocked: another process holds it.
-        ConfigurationError: it can't be made or belongs to something else.
+        DirectoryLocked: Another process holds the lock.
+        ConfigurationError: The directory cannot be created or is not a data directory.
     """
-    _prepare(directory)
+    _prepare_directory(directory)
     path = directory / LOCK_FILE
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, _PRIVATE_FILE)
     try:
@@ -110,7 +110,7 @@ def lock_directory(directory: Path) -> Iterator[Path]:
             holder = os.pread(descriptor, 32, 0).decode(errors="replace").strip()
             raise DirectoryLocked(
                 f"{directory} is used by another process" + (f" (pid {holder})" if holder else ""),
-                hint="stop it, or give this one a directory of its own with --data",
+                hint="stop that process, or choose another directory with --data",
             ) from None
         os.ftruncate(descriptor, 0)
         os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
@@ -120,7 +120,7 @@ def lock_directory(directory: Path) -> Iterator[Path]:
 
 
 def is_locked(directory: Path) -> bool:
-    """Whether a process uses this data directory."""
+    """Return whether a process is using a data directory."""
     try:
         descriptor = os.open(directory / LOCK_FILE, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
     except FileNotFoundError:
@@ -134,141 +134,141 @@ def is_locked(directory: Path) -> bool:
     return False
 
 
-def _prepare(directory: Path) -> None:
+def _prepare_directory(directory: Path) -> None:
     try:
         if not directory.exists():
             directory.mkdir(parents=True, mode=_PRIVATE_DIRECTORY)
-        ours = any((directory / name).exists() for name in OUR_FILES) or not any(directory.iterdir())
-        if not ours:
+        is_usable = any((directory / name).exists() for name in OUR_FILES) or not any(directory.iterdir())
+        if not is_usable:
             raise ConfigurationError(
-                f"{directory} holds other files and isn't a data directory of the swarm",
-                hint="name an empty or a new directory with --data",
+                f"{directory} is not empty and is not a swarm data directory",
+                hint="choose an empty or new directory with --data",
             )
         if stat.S_IMODE(directory.stat().st_mode) != _PRIVATE_DIRECTORY:
             directory.chmod(_PRIVATE_DIRECTORY)
-    except OSError as fault:
+    except OSError as exc:
         raise ConfigurationError(
-            f"the data directory {directory} can't be used: {fault.strerror}", hint="name another one with --data"
-        ) from fault
+            f"cannot use the data directory {directory}: {exc.strerror}", hint="choose another one with --data"
+        ) from exc
 
 
 def load_identity(directory: Path) -> Identity:
-    """Read the keys of a directory that the caller has locked; make those that are missing.
+    """Load the keys from a locked directory, generating any that are missing.
 
     Raises:
-        ConfigurationError: a key is damaged or readable by others.
+        ConfigurationError: A key is damaged or readable by other users.
     """
-    address, eth_key = _eth_key(directory / ETH_FILE)
-    seed = _peer_seed(directory / PEER_FILE)
+    address, eth_key = _ensure_eth_key(directory / ETH_FILE)
+    seed = _ensure_peer_seed(directory / PEER_FILE)
     return Identity(
         directory=directory,
         address=address,
         eth_key=eth_key,
         peer_seed=seed,
         peer_id=peer_id_from_seed(seed),
-        instance=_instance(directory / INSTANCE_FILE),
+        instance=_ensure_instance_id(directory / INSTANCE_FILE),
     )
 
 
 def read_address(directory: Path) -> Address:
-    """Whose directory it is; it isn't locked and nothing is made.
+    """Return a worker's Ethereum address without locking or changing its data directory.
 
     Raises:
-        ConfigurationError: no worker ran there, or the key is damaged or readable by others.
+        ConfigurationError: The key is missing, damaged or readable by other users.
     """
     return _read_eth_key(directory)[0]
 
 
 def read_eth_key(directory: Path) -> bytes:
-    """The Ethereum key of a directory, 32 bytes, secret; it isn't locked and nothing is made.
+    """Return a worker's 32-byte Ethereum private key without locking or changing its data directory.
 
     Raises:
-        ConfigurationError: no worker ran there, or the key is damaged or readable by others.
+        ConfigurationError: The key is missing, damaged or readable by other users.
     """
     return _read_eth_key(directory)[1]
 
 
 def _read_eth_key(directory: Path) -> tuple[Address, bytes]:
     if read_private(directory / ETH_FILE) is None:
-        raise ConfigurationError(f"no worker ran in {directory}", hint="name its data directory with --data")
-    return _eth_key(directory / ETH_FILE)
+        raise ConfigurationError(f"no worker key found in {directory}", hint="set the data directory with --data")
+    return _ensure_eth_key(directory / ETH_FILE)
 
 
 def parse_private_key(text: str, *, place: Path) -> bytes:
-    """A private key as people keep it: 64 hex digits, with or without ``0x``.
+    """Parse a private key of 64 hex digits, with or without ``0x``.
 
     Raises:
-        ConfigurationError: it isn't one; the text isn't repeated.
+        ConfigurationError: The key is invalid. The message does not include it.
     """
     try:
         key = bytes.fromhex(text.strip().removeprefix("0x"))
     except ValueError:
         key = b""
     if len(key) != _KEY_BYTES or not any(key):
-        raise ConfigurationError(f"{place} holds no private key", hint="it has 64 hex digits, with or without 0x")
+        raise ConfigurationError(f"{place} contains no private key", hint="expected 64 hex digits, with or without 0x")
     return key
 
 
-def _eth_key(path: Path) -> tuple[Address, bytes]:
+def _ensure_eth_key(path: Path) -> tuple[Address, bytes]:
     body = read_private(path)
     if body is None:
         key = secrets.token_bytes(_KEY_BYTES)
-        made = _EthKeyFile(address=address_of(key), private_key=key.hex())
-        write_private(path, msgspec.json.encode(made))
-        return made.address, key
+        new_file = _EthKeyFile(address=address_of(key), private_key=key.hex())
+        write_private(path, msgspec.json.encode(new_file))
+        return new_file.address, key
     try:
-        kept = msgspec.json.decode(body, type=_EthKeyFile)
-        key = bytes.fromhex(kept.private_key)
-    except (msgspec.MsgspecError, ValueError) as fault:
-        raise _damaged(path) from fault
+        key_file = msgspec.json.decode(body, type=_EthKeyFile)
+        key = bytes.fromhex(key_file.private_key)
+    except (msgspec.MsgspecError, ValueError) as exc:
+        raise _damaged_file_error(path) from exc
     if len(key) != _KEY_BYTES:
-        raise _damaged(path)
-    return kept.address, key
+        raise _damaged_file_error(path)
+    return key_file.address, key
 
 
-def _peer_seed(path: Path) -> bytes:
+def _ensure_peer_seed(path: Path) -> bytes:
     body = read_private(path)
     if body is None:
         body = secrets.token_hex(_KEY_BYTES).encode()
         write_private(path, body)
     try:
         seed = bytes.fromhex(body.decode())
-    except ValueError as fault:
-        raise _damaged(path) from fault
+    except ValueError as exc:
+        raise _damaged_file_error(path) from exc
     if len(seed) != _KEY_BYTES:
-        raise _damaged(path)
+        raise _damaged_file_error(path)
     return seed
 
 
-def _instance(path: Path) -> str:
+def _ensure_instance_id(path: Path) -> str:
     body = read_private(path)
     if body is None:
         body = uuid.uuid4().hex.encode()
         write_private(path, body)
     try:
         return uuid.UUID(body.decode().strip()).hex
-    except ValueError as fault:
-        raise _damaged(path) from fault
+    except ValueError as exc:
+        raise _damaged_file_error(path) from exc
 
 
-def _damaged(path: Path) -> ConfigurationError:
+def _damaged_file_error(path: Path) -> ConfigurationError:
     return ConfigurationError(
-        f"{path} is damaged", hint="bring it back from a copy; removing it makes this a new member of the swarm"
+        f"{path} is damaged", hint="restore it from a backup, or delete it to join the swarm with a new identity"
     )
 
 
 def read_private(path: Path) -> bytes | None:
-    """Read a file that nobody else may read; None where there is none.
+    """Read a file that only its owner may access. Return None if it does not exist.
 
     Raises:
-        ConfigurationError: it can't be read, or others may read it.
+        ConfigurationError: The file cannot be read, or other users have access to it.
     """
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
     except FileNotFoundError:
         return None
-    except OSError as fault:
-        raise ConfigurationError(f"{path} can't be read: {fault.strerror}") from fault
+    except OSError as exc:
+        raise ConfigurationError(f"cannot read {path}: {exc.strerror}") from exc
     with open(descriptor, "rb") as file:
         if stat.S_IMODE(os.fstat(descriptor).st_mode) & 0o077:
             raise ConfigurationError(f"{path} is readable by others", hint=f"chmod 600 {path}")
@@ -276,12 +276,12 @@ def read_private(path: Path) -> bytes | None:
 
 
 def write_private(path: Path, body: bytes) -> None:
-    """Write a 0600 file atomically and durably: after a crash there is the old content or the new one.
+    """Write a file with mode 0600, atomically and durably. A crash leaves either the old or the new content.
 
     Raises:
-        OSError: the disk is full or the directory can't be written; nothing is half-written.
+        OSError: The disk is full or the directory is not writable.
     """
-    descriptor, temporary = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)  # 0600 by itself
+    descriptor, temporary = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)  # created with mode 0600
     try:
         with open(descriptor, "wb") as file:
             file.write(body)

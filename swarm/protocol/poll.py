@@ -1,6 +1,6 @@
-"""The turn between a worker and the door, and what the door says first: the frames of the session, and ``/v1/turns``.
+"""The polling protocol between a worker and the root, over a WebSocket session or ``POST /v1/turns``.
 
-The words that these are made of, and how they are decoded, are in ``wire.py``.
+In a session, the root can also push frames. Shared types and decoding are in ``swarm.wire``.
 """
 
 from __future__ import annotations
@@ -31,34 +31,35 @@ from swarm.wire import (
     WeiText,
 )
 
-#: The door ends a session so since the worker's key was revoked: it must not come back.
+#: The WebSocket close code for a revoked API key. The worker must not reconnect.
 CLOSE_REVOKED: Final = 4001
 
 
 class CompletionProof(Request, frozen=True):
-    """The worker's signature (EIP-712) of a completion: of ``swarm.protocol.receipts.completion_digest``."""
+    """The worker's EIP-712 signature of a completion."""
 
-    #: As the grant said it: which funding of the task it is.
+    #: The funding generation from the grant.
     generation: Annotated[int, Meta(ge=1, le=MAX_INT)]
     signature: SignatureText
 
 
 class Done(Request, frozen=True):
-    """A result that this worker reports. ``manifest`` carries it inline (base64) where it is at most 4 KiB."""
+    """A reported result. A manifest of up to 4 KiB is included inline, in base64."""
 
     task: TaskIdText
     fence: Fence
     cid: CidText
     manifest: Annotated[bytes, Meta(max_length=MAX_INLINE_MANIFEST_BYTES)] | None = None
     ran_s: Seconds = 0.0
-    #: For the receipt; sent where the grant named a generation, so that older roots aren't sent what they don't know.
+    #: For the receipt. Sent only if the grant had a generation, because older roots reject the field.
     proof: CompletionProof | None = None
-    #: A root took it that was restored from an older backup since: its voucher, which the worker has, pays for it.
+    #: True if the root accepted this result before it was restored from a backup. The worker's voucher already covers
+    #: it.
     accepted: bool = False
 
 
 class Failed(Request, frozen=True):
-    """A failure that this worker reports. ``retryable`` is asked only for an executor's own reasons."""
+    """A reported failure. ``retryable`` applies only to reasons defined by an executor."""
 
     task: TaskIdText
     fence: Fence
@@ -70,14 +71,14 @@ class Failed(Request, frozen=True):
 
 
 class Released(Request, frozen=True):
-    """A lease given back; the attempt isn't counted."""
+    """A lease that the worker gives up. The attempt is not counted."""
 
     task: TaskIdText
     fence: Fence
 
 
 class Held(Request, frozen=True):
-    """A lease that this worker holds; ``renew`` asks for more time."""
+    """A lease that the worker holds. Set ``renew`` to extend it."""
 
     task: TaskIdText
     fence: Fence
@@ -85,7 +86,7 @@ class Held(Request, frozen=True):
 
 
 class Stats(Request, frozen=True):
-    """What a node counted since its boot."""
+    """A worker's counters since it started."""
 
     uptime_s: Seconds = 0.0
     requests_sent: Count = 0
@@ -108,48 +109,48 @@ class VoucherTask(Answer, frozen=True, kw_only=True):
 
 
 class SignedVoucher(Answer, frozen=True, kw_only=True):
-    """All that a payer ever owed to a payee, signed: anyone may have it paid out by the contract."""
+    """A signed statement of the cumulative amount owed to a payee. Anyone can submit it to the contract."""
 
     chain_id: Annotated[int, Meta(ge=1, le=MAX_INT)]
     contract: AddressText
     payer: AddressText
     payee: AddressText
     cumulative_wei: WeiText
-    #: The hash chain over the tasks paid for, 32 bytes.
+    #: The 32-byte hash chain over the paid tasks.
     tasks_root: Annotated[str, Meta(pattern=r"^0x[0-9a-f]{64}$(?!\n)")]
     #: r and vs (EIP-2098), 64 bytes.
     signature: Annotated[str, Meta(pattern=r"^0x[0-9a-f]{128}$(?!\n)")]
-    #: The amount of the voucher that ``tasks`` follow: that of the worker's last one, or 0.
+    #: The cumulative amount before ``tasks``: that of the worker's previous voucher, or 0.
     since_wei: WeiText = "0"
     tasks: Annotated[tuple[VoucherTask, ...], Meta(max_length=MAX_VOUCHER_TASKS)] = ()
 
 
 class Turn(Request, frozen=True):
-    """The one thing a worker says (DESIGN §4)."""
+    """A worker's poll, which reports results, renews leases and requests tasks."""
 
     boot: Annotated[str, Meta(min_length=8, max_length=64)]
     n: Annotated[int, Meta(ge=1, le=MAX_INT)]
-    #: No turn is granted more than this.
+    #: Free slots, which limit the number of grants in the response.
     free: Annotated[int, Meta(ge=0, le=MAX_SLOTS)]
-    #: How many others it would take, should its offers be gone or too few.
+    #: The number of other tasks to grant if ``offers`` are too few or already taken.
     want: Annotated[int, Meta(ge=0, le=MAX_SLOTS)] = 0
     offers: Annotated[tuple[TaskIdText, ...], Meta(max_length=MAX_SLOTS)] = ()
     held: Annotated[tuple[Held, ...], Meta(max_length=2 * MAX_SLOTS)] = ()
     done: Annotated[tuple[Done, ...], Meta(max_length=2 * MAX_SLOTS)] = ()
     failed: Annotated[tuple[Failed, ...], Meta(max_length=2 * MAX_SLOTS)] = ()
     released: Annotated[tuple[Released, ...], Meta(max_length=2 * MAX_SLOTS)] = ()
-    #: True while gossip reaches this worker; where it doesn't the door nudges it, whatever it wants.
+    #: True while the worker receives gossip. Otherwise the root sends it wake-ups, regardless of ``want``.
     gossip: bool = False
     hello: Hello | None = None
     stats: Stats | None = None
-    #: Of each payer's vouchers the last one that this worker has, by its amount.
+    #: The cumulative amount of the worker's latest voucher from each payer.
     vouchers_seen: Annotated[dict[AddressText, WeiText], Meta(max_length=64)] = field(default_factory=dict)
-    #: That voucher, said with ``hello``: a root whose ledger was restored from an older copy learns what it signed.
+    #: The latest voucher, sent with ``hello`` so that a root restored from a backup learns that it signed it.
     voucher: SignedVoucher | None = None
 
 
 class Outcome(Answer, frozen=True):
-    """What became of one entry of ``done``, ``failed`` or ``released``: the task's status, or the refusal."""
+    """The task's new status, or the error, for one entry of ``done``, ``failed`` or ``released``."""
 
     task: str
     fence: int
@@ -158,18 +159,18 @@ class Outcome(Answer, frozen=True):
 
 
 class Grant(Answer, frozen=True):
-    """A task, and the lease on it. ``lease_s`` runs from when the worker *sent* the turn that this answers."""
+    """A task and its lease. ``lease_s`` counts from the time the worker sent its poll."""
 
     task: TaskBody
     fence: Fence
     lease_s: Seconds
     via: str
-    #: The rules of robots.txt for our agent, where the root has them at hand; else the worker asks the door.
+    #: The robots.txt rules, if the root has them cached. Otherwise the worker requests them.
     robots: str | None = None
 
 
 class Renewed(Answer, frozen=True):
-    """A lease that runs for ``lease_s`` from when the worker sent the asking turn."""
+    """A renewed lease. ``lease_s`` counts from the time the worker sent its poll."""
 
     task: str
     fence: Fence
@@ -177,57 +178,57 @@ class Renewed(Answer, frozen=True):
 
 
 class TurnAnswer(Answer, frozen=True, tag="turn", tag_field="frame"):
-    """The door's answer to a turn."""
+    """The root's response to a poll."""
 
     n: Count
     outcomes: tuple[Outcome, ...] = ()
     grants: tuple[Grant, ...] = ()
     renewed: tuple[Renewed, ...] = ()
-    #: Fences of leases that aren't this worker's any more: stop, discard.
+    #: The fences of leases that the worker has lost. It must stop those tasks and discard their results.
     lost: tuple[Fence, ...] = ()
-    #: Tasks that were called off while this worker held them.
+    #: Tasks that were cancelled while the worker held them.
     cancelled: tuple[str, ...] = ()
     paused: str | None = None
     retry_after_s: Seconds | None = None
     live_workers: Count = 0
     spread_s: Seconds = 0.0
     roots: tuple[str, ...] = ()
-    #: What is owed to this worker since the voucher that it said it has.
+    #: Vouchers newer than those in ``vouchers_seen``.
     vouchers: tuple[SignedVoucher, ...] = ()
-    #: The door has heard another boot of this worker since, and grants to that one: whoever lives begins a new boot.
+    #: A newer boot of this worker now receives the grants. The worker must start a new boot to continue.
     outdated: bool = False
 
 
 class TurnRefused(Answer, frozen=True, tag="refused", tag_field="frame"):
-    """The door's "no" to a whole turn, over a session (over HTTP it is the error envelope)."""
+    """The rejection of a whole poll in a session. Over HTTP, the usual error response is used instead."""
 
     n: Count
     error: ErrorBody
 
 
 class Nudge(Answer, frozen=True, tag="nudge", tag_field="frame"):
-    """There is work: take a turn, and ask for these tasks."""
+    """A wake-up that tells the worker to poll for these tasks."""
 
     tasks: tuple[str, ...] = ()
 
 
 class CancelPush(Answer, frozen=True, tag="cancel", tag_field="frame"):
-    """These tasks were called off."""
+    """A notice that tasks were cancelled."""
 
     tasks: tuple[str, ...]
 
 
 class PausePush(Answer, frozen=True, tag="pause", tag_field="frame"):
-    """The swarm was paused (a reason) or resumed (None)."""
+    """A notice that the swarm was paused or, if there is no reason, resumed."""
 
     reason: str | None = None
 
 
 class GrantPush(Answer, frozen=True, tag="grants", tag_field="frame"):
-    """Tasks that the door assigned without being asked.
+    """Tasks that the root assigned without a poll.
 
-    The leases run from ``after_s`` after the worker first sent turn ``n`` of ``boot``: by its own clock, and never
-    longer than the door's.
+    The leases start ``after_s`` seconds after the worker first sent poll ``n`` of ``boot``. The worker measures this on
+    its own clock, so a lease never lasts longer for the worker than for the root.
     """
 
     boot: str

@@ -1,16 +1,14 @@
-"""Receipts: a worker signs that it did a task, a root that it counts; anyone checks both offline. Pure functions.
+"""Signing and offline verification of receipts.
 
-Two EIP-712 messages, so that a wallet or a contract can make and check them too:
+A receipt consists of two EIP-712 messages, so wallets and contracts can also create and verify it:
 
-    Completion(string network,bytes16 task,uint256 generation,bytes32 result,uint64 fence,address worker,address payout)
-        in the domain {name "task-swarm", version "1"}, by the worker's Ethereum key;
-    Acceptance(bytes32 completion,uint256 reward,uint64 acceptedAt)
-        over the completion's digest. In a paid swarm its domain has chain id and contract too, and the key that pays
-        signs; in an unpaid one the swarm's Ed25519 key signs the digest, behind a context of its own.
+- The worker signs a ``Completion`` with its Ethereum key, in the domain {name "task-swarm", version "1"}. Its
+  ``result`` is the sha2-256 digest from the result's CID, so the manifest can be verified against it.
+- The root signs an ``Acceptance`` of the completion's digest. In a paid swarm, the domain includes the chain ID and
+  the contract, and the payer's key signs. In an unpaid swarm, the swarm's Ed25519 key signs the prefixed digest.
 
-``result`` is the sha2-256 digest in the result's CID: with the manifest at hand its bytes can be checked against it.
-``tests/vectors/receipts.json`` holds Python, ethers and Solidity to the same bytes. Whether the signer is one to trust
-is the reader's to say; this module reads no chain and no settings.
+``tests/vectors/receipts.json`` checks that Python, ethers and Solidity produce the same bytes. The caller decides
+whether to trust a signer.
 """
 
 from __future__ import annotations
@@ -44,7 +42,7 @@ __all__ = [
     "sign_completion",
 ]
 
-#: A receipt has about 1 KB.
+#: A typical receipt is 1 kB.
 MAX_RECEIPT_BYTES: Final = 16 * 1024
 _NAME, _VERSION = b"task-swarm", b"1"
 _DOMAIN_TYPE: Final = b"EIP712Domain(string name,string version)"
@@ -54,26 +52,26 @@ _COMPLETION_TYPE: Final = (
     b"address worker,address payout)"
 )
 _ACCEPTANCE_TYPE: Final = b"Acceptance(bytes32 completion,uint256 reward,uint64 acceptedAt)"
-#: What the swarm's key signs begins with this, so that the signature is good for nothing else.
+#: A domain separation prefix, so that the signature cannot be reused for another purpose.
 _ACCEPTANCE_CONTEXT: Final = b"task-swarm acceptance\0"
 
 
-# ── what is signed ────────────────────────────────────────────────────────────────────────────────────────────────
+# ── digests ────── ────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def completion_digest(completion: Completion) -> bytes:
-    """The 32 bytes that a worker signs: of all but the signature.
+    """Return the 32-byte digest that a worker signs. It covers every field but the signature.
 
     Raises:
-        MalformedInput: a part isn't what it should be.
+        MalformedInput: A field is invalid.
     """
     try:
         task = UUID(completion.task).bytes
-    except ValueError as fault:
-        raise MalformedInput(f"{completion.task!r} isn't a task id") from fault
+    except ValueError as exc:
+        raise MalformedInput(f"{completion.task!r} is not a task ID") from exc
     struct = keccak(
-        _kept_keccak(_COMPLETION_TYPE)
-        + _kept_keccak(completion.network.encode())
+        _cached_keccak(_COMPLETION_TYPE)
+        + _cached_keccak(completion.network.encode())
         + task.ljust(WORD_BYTES, b"\0")
         + uint_word(completion.generation, bits=256)
         + word(parse_cid(completion.result).digest)
@@ -85,13 +83,13 @@ def completion_digest(completion: Completion) -> bytes:
 
 
 def acceptance_digest(completion: Completion, acceptance: Acceptance) -> bytes:
-    """The 32 bytes that a root signs: of all but signer and signature.
+    """Return the 32-byte digest that a root signs. It covers every field but the signer and the signature.
 
     Raises:
-        MalformedInput: a part isn't what it should be.
+        MalformedInput: A field is invalid.
     """
     struct = keccak(
-        _kept_keccak(_ACCEPTANCE_TYPE)
+        _cached_keccak(_ACCEPTANCE_TYPE)
         + completion_digest(completion)
         + uint_word(int(acceptance.reward_wei), bits=256)
         + uint_word(acceptance.accepted_at, bits=64)
@@ -99,126 +97,126 @@ def acceptance_digest(completion: Completion, acceptance: Acceptance) -> bytes:
     return keccak(b"\x19\x01" + _domain(acceptance.ethereum) + struct)
 
 
-#: Of types, names and the network: always the same few.
-_kept_keccak: Final = functools.lru_cache(maxsize=64)(keccak)
+#: For type strings and network IDs, which rarely vary.
+_cached_keccak: Final = functools.lru_cache(maxsize=64)(keccak)
 
 
 @functools.lru_cache(maxsize=16)
 def _domain(paid_by: PaidBy | None) -> bytes:
-    named = keccak(_NAME) + keccak(_VERSION)
+    name_and_version = keccak(_NAME) + keccak(_VERSION)
     if paid_by is None:
-        return keccak(keccak(_DOMAIN_TYPE) + named)
-    paid = uint_word(paid_by.chain_id, bits=256) + address_word(paid_by.contract)
-    return keccak(keccak(_PAID_DOMAIN_TYPE) + named + paid)
+        return keccak(keccak(_DOMAIN_TYPE) + name_and_version)
+    chain_and_contract = uint_word(paid_by.chain_id, bits=256) + address_word(paid_by.contract)
+    return keccak(keccak(_PAID_DOMAIN_TYPE) + name_and_version + chain_and_contract)
 
 
 # ── signing ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def sign_completion(eth_key: bytes, completion: Completion) -> Completion:
-    """Sign by the worker's Ethereum key (32 bytes).
+    """Sign a completion with the worker's 32-byte Ethereum key.
 
     Raises:
-        MalformedInput: a part isn't what it should be.
+        MalformedInput: A field is invalid.
     """
     return msgspec.structs.replace(completion, signature=sign_digest(eth_key, completion_digest(completion)))
 
 
 def accept_by_chain_key(sign_by: Callable[[bytes], str], completion: Completion, acceptance: Acceptance) -> Acceptance:
-    """Sign in a paid swarm.
+    """Sign an acceptance in a paid swarm.
 
     Args:
-        sign_by: the Ethereum signature of a digest, by the key that pays.
-        completion: what is accepted; its signature was checked.
-        acceptance: with the key's address as its signer.
+        sign_by: Signs a digest with the payer's Ethereum key.
+        completion: The verified completion.
+        acceptance: The unsigned acceptance, with the payer's address as its signer.
     """
     return msgspec.structs.replace(acceptance, signature=sign_by(acceptance_digest(completion, acceptance)))
 
 
 def accept_by_swarm_key(seed: bytes, completion: Completion, acceptance: Acceptance) -> Acceptance:
-    """Sign in an unpaid swarm.
+    """Sign an acceptance in an unpaid swarm.
 
     Args:
-        seed: of the swarm's Ed25519 key, 32 bytes.
-        completion: what is accepted; its signature was checked.
-        acceptance: with the key's peer id as its signer.
+        seed: The 32-byte seed of the swarm's Ed25519 key.
+        completion: The verified completion.
+        acceptance: The unsigned acceptance, with the key's peer ID as its signer.
     """
     signature = sign(seed, _ACCEPTANCE_CONTEXT + acceptance_digest(completion, acceptance))
     return msgspec.structs.replace(acceptance, signature="0x" + signature.hex())
 
 
-# ── checking ──────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── verification ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def read_receipt(body: bytes) -> Receipt:
     """Parse a receipt.
 
     Raises:
-        MalformedInput: it isn't one; the message names the field.
+        MalformedInput: The receipt is invalid. The message names the field.
     """
     return decode(body, Receipt, max_bytes=MAX_RECEIPT_BYTES)
 
 
 def completion_fault(completion: Completion) -> str | None:
-    """Why a completion's signature isn't its worker's; None where it is."""
+    """Verify a completion's signature. Return an error message, or None if it is valid."""
     try:
         digest = completion_digest(completion)
-    except MalformedInput as fault:
-        return f"the completion is malformed: {fault}"
+    except MalformedInput as exc:
+        return f"the completion is malformed: {exc}"
     if recover(digest, completion.signature) != completion.worker:
         return (
-            f"the completion isn't signed by its worker {completion.worker}: "
-            "something in it was changed, or somebody else signed"
+            f"the completion is not signed by its worker {completion.worker}: it was modified or signed "
+            "with another key"
         )
     return None
 
 
 def receipt_fault(receipt: Receipt, *, signer: str | None = None) -> str | None:
-    """Check a receipt.
+    """Verify a receipt.
 
     Args:
-        receipt: what was read.
-        signer: who must have accepted it, an Ethereum address or a peer id; None takes whoever did.
+        receipt: The parsed receipt.
+        signer: The Ethereum address or peer ID that must have accepted it. None allows any signer.
 
     Returns:
-        A sentence naming the first fault, or None where both signatures fit.
+        A message describing the first error, or None if both signatures are valid.
     """
     completion, acceptance = receipt.completion, receipt.acceptance
     if receipt.v != 1:
-        return f"it is a receipt of version {receipt.v}; this program knows version 1"
-    fault = completion_fault(completion)
-    if fault is not None:
-        return fault
+        return f"unsupported receipt version {receipt.v}; expected version 1"
+    error = completion_fault(completion)
+    if error is not None:
+        return error
     if signer is not None and acceptance.signer != signer:
         return f"it was accepted by {acceptance.signer}, not by {signer}"
     try:
         digest = acceptance_digest(completion, acceptance)
-    except MalformedInput as malformed:
-        return f"the acceptance is malformed: {malformed}"
+    except MalformedInput as exc:
+        return f"the acceptance is malformed: {exc}"
     if acceptance.ethereum is not None:
-        is_good = recover(digest, acceptance.signature) == acceptance.signer
+        is_valid = recover(digest, acceptance.signature) == acceptance.signer
     else:
-        is_good = verify(acceptance.signer, _ACCEPTANCE_CONTEXT + digest, bytes.fromhex(acceptance.signature[2:]))
-    if is_good:
+        is_valid = verify(acceptance.signer, _ACCEPTANCE_CONTEXT + digest, bytes.fromhex(acceptance.signature[2:]))
+    if is_valid:
         return None
     return (
-        f"the acceptance isn't signed by {acceptance.signer} over this completion, reward and time: "
-        "one of them was changed, or somebody else signed"
+        f"the acceptance is not signed by {acceptance.signer}: the completion, reward or time was "
+        "modified, or it was signed with another key"
     )
 
 
-# ── many of them ──────────────────────────────────────────────────────────────────────────────────────────────────
+# ── totals ───── ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @attrs.frozen(kw_only=True)
 class Accepted:
-    """What a worker did that a root accepted.
+    """A summary of one worker's accepted results.
 
     Args:
-        results: how many.
-        reward_wei: what it was promised for them.
-        first_at: when the first was accepted, Unix seconds.
-        last_at: the same of the last.
+        results: The number of results.
+        reward_wei: The total promised reward.
+        first_at: The Unix timestamp of the first acceptance.
+        last_at: The Unix timestamp of the last acceptance.
     """
 
     results: int
@@ -228,17 +226,20 @@ class Accepted:
 
 
 def accepted_work(receipts: Iterable[Receipt]) -> dict[Address, Accepted]:
-    """What each worker did, by receipts that were checked; a task that was done once counts once."""
-    each = {(one.completion.network, one.completion.task, one.completion.generation): one for one in receipts}
-    by_worker: dict[Address, list[Receipt]] = {}
-    for receipt in each.values():
-        by_worker.setdefault(receipt.completion.worker, []).append(receipt)
+    """Summarize verified receipts by worker. Duplicate receipts count once."""
+    unique = {
+        (receipt.completion.network, receipt.completion.task, receipt.completion.generation): receipt
+        for receipt in receipts
+    }
+    by_worker: dict[Address, list[Acceptance]] = {}
+    for receipt in unique.values():
+        by_worker.setdefault(receipt.completion.worker, []).append(receipt.acceptance)
     return {
         worker: Accepted(
-            results=len(done),
-            reward_wei=sum(int(one.acceptance.reward_wei) for one in done),
-            first_at=min(one.acceptance.accepted_at for one in done),
-            last_at=max(one.acceptance.accepted_at for one in done),
+            results=len(acceptances),
+            reward_wei=sum(int(acceptance.reward_wei) for acceptance in acceptances),
+            first_at=min(acceptance.accepted_at for acceptance in acceptances),
+            last_at=max(acceptance.accepted_at for acceptance in acceptances),
         )
-        for worker, done in by_worker.items()
+        for worker, acceptances in by_worker.items()
     }

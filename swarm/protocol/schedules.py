@@ -1,4 +1,4 @@
-"""Schedules as they cross the network: jobs that a root submits by itself, again and again."""
+"""API messages for schedules, which are recurring jobs that the root submits."""
 
 from __future__ import annotations
 
@@ -22,37 +22,40 @@ __all__ = [
     "ScheduleView",
 ]
 
-#: Why a run that was due didn't start, where that is no fault: ``RunView.reason`` in words.
-LEFT_OUT: Final = {"overlap": "left out: the last one was still going", "missed": "missed: no root was running"}
-#: Submissions of one run.
+#: Descriptions of the ``RunView.reason`` values that are not errors.
+LEFT_OUT: Final = {
+    "overlap": "skipped: the previous run was still in progress",
+    "missed": "missed: no root was running",
+}
+#: The maximum number of submissions per run.
 MAX_PARTS: Final = 100
-#: Part of an address, a file's name, a word in a shell.
+#: Safe to use in URLs, file names and shell commands.
 SCHEDULE_NAME: Final = r"^[A-Za-z0-9][A-Za-z0-9_.-]{0,63}$(?!\n)"
 ScheduleName = Annotated[str, Meta(pattern=SCHEDULE_NAME)]
 CronText = Annotated[str, Meta(min_length=1, max_length=200)]
 
 
 class AfterDowntime(enum.StrEnum):
-    """What becomes of runs that were missed while no root was there."""
+    """The policy for runs that were missed while no root was running."""
 
-    #: One run for all of them.
+    #: Start a single catch-up run.
     ONCE = "once"
     SKIP = "skip"
-    #: Each of them, one after another.
+    #: Start every missed run, one after another.
     ALL = "all"
 
 
 class Overlap(enum.StrEnum):
-    """What becomes of a run while the last one still goes."""
+    """The policy for a run that is due while the previous one is in progress."""
 
     SKIP = "skip"
-    #: It begins once that has ended; further ones that are due meanwhile are one with it.
+    #: Start when the previous run finishes. Further runs that become due meanwhile are merged into one.
     WAIT = "wait"
     ALLOW = "allow"
 
 
 class NewSchedule(Request, frozen=True):
-    """A job that is submitted whenever it is due. Its ``submission`` names no job: each run is one."""
+    """A recurring job. Each run creates a new job, so ``submission`` must not set ``job``."""
 
     name: ScheduleName
     cron: CronText
@@ -64,38 +67,38 @@ class NewSchedule(Request, frozen=True):
 
 
 class ScheduleChange(Request, frozen=True):
-    """What is to be another; what isn't said stays."""
+    """A partial update of a schedule. Omitted fields are unchanged."""
 
     cron: CronText | None = None
     timezone: NameText | None = None
     after_downtime: AfterDowntime | None = None
     overlap: Overlap | None = None
     paused: bool | None = None
-    #: Replaces all parts of the earlier one.
+    #: Replaces the existing submission and all its parts.
     submission: Submission | None = None
 
 
 class SchedulePart(Request, frozen=True):
-    """Further tasks of each run, where one submission can't hold them. The same number again replaces that part."""
+    """Additional tasks for a schedule that is too large for one submission. Reusing a number replaces that part."""
 
     number: Annotated[int, Meta(ge=1, lt=MAX_PARTS)]
     submission: Submission
 
 
 class RunView(Answer, frozen=True):
-    """A run that was due, and what became of it. Times are Unix seconds of the ledger."""
+    """A scheduled run and its outcome. Times are Unix timestamps from the ledger's clock."""
 
     due_at: float
-    #: When it was started, or found that it can't be.
+    #: The time when the run was started, skipped or rejected.
     at: float
     job: JobView | None = None
-    #: Why there is no job: ``missed``, ``overlap``, or a refusal's code.
+    #: The reason there is no job: ``missed``, ``overlap`` or an error code.
     reason: str | None = None
     detail: str | None = None
 
 
 class ScheduleView(Answer, frozen=True):
-    """A schedule, its next run and its last one."""
+    """A schedule with its next and most recent runs."""
 
     id: str
     name: str
@@ -105,12 +108,11 @@ class ScheduleView(Answer, frozen=True):
     after_downtime: AfterDowntime
     overlap: Overlap
     created_at: float
-    #: None while it is paused, or where no day is such a one.
+    #: None if the schedule is paused or its cron expression never matches.
     next_at: float | None = None
     paused_at: float | None = None
     last_run: RunView | None = None
-    #: That of the last run that was started.
+    #: The job of the most recently started run.
     job: JobView | None = None
-    #: What a run begins with: of its tasks the first, and nothing of what its requests carry. Only of a schedule that
-    #: was asked for by itself.
+    #: The submission, reduced to its first task and without request options. Omitted from lists.
     submission: Submission | None = None

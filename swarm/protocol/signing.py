@@ -1,10 +1,10 @@
-"""Who signed this? Enrolments, settings and join links: pure functions over bytes and keys.
+"""Signatures for enrolments and settings, and join links. No I/O.
 
-Two kinds of key meet here. An Ethereum key says *who works* (EIP-712, so that a wallet can show what is signed), an
-Ed25519 libp2p key says *who is dialled*. An enrolment is signed by both over one digest. ``/settings`` is signed by
-the swarm's key over the exact bytes of ``data``.
+An Ethereum key identifies a worker. It signs EIP-712 messages, which wallets can display. An Ed25519 key identifies a
+libp2p peer. An enrolment's digest is signed with both. The swarm key signs the exact bytes of the ``data`` in
+``/settings``.
 
-This module reads no files, knows no HTTP, and does without ``eth_account``, whose import takes a second.
+``eth_account`` is avoided because it takes a second to import.
 """
 
 from __future__ import annotations
@@ -46,12 +46,12 @@ __all__ = [
 ]
 
 SEED_BYTES: Final = 32
-#: A worker reads no longer answer from ``/settings``.
+#: The size limit for a ``/settings`` response.
 MAX_SETTINGS_BYTES: Final = 64 * 1024
 #: Identity multihash (code 0, length 36) of libp2p's protobuf PublicKey{Type: Ed25519, Data: 32 bytes}
 #: (libp2p specs, peer-ids).
 _PEER_ID_PREFIX: Final = bytes.fromhex("002408011220")
-#: What the libp2p key signs at enrolment begins with this, so that the signature is good for nothing else.
+#: A domain separation prefix, so that the libp2p key's signature cannot be reused for another purpose.
 _ENROLMENT_CONTEXT: Final = b"task-swarm enrolment\0"
 _ENROLMENT_TYPE: Final = (
     b"Enrolment(string challenge,string network,string rootPeer,address worker,address payout,string instance)"
@@ -66,42 +66,42 @@ _JOIN_PATH: Final = "/join"
 
 
 def peer_id_of(public_key: bytes) -> str:
-    """The libp2p peer id (``12D3KooW…``) of a raw Ed25519 public key of 32 bytes."""
+    """Return the libp2p peer ID (``12D3KooW…``) of a raw 32-byte Ed25519 public key."""
     if len(public_key) != SEED_BYTES:
         raise MalformedInput(f"an Ed25519 public key has 32 bytes, not {len(public_key)}")
     return base58.b58encode(_PEER_ID_PREFIX + public_key).decode()
 
 
-@functools.lru_cache(maxsize=16)  # asked for in each turn
+@functools.lru_cache(maxsize=16)  # called on every poll
 def peer_id_from_seed(seed: bytes) -> str:
-    """The libp2p peer id of an Ed25519 seed of 32 bytes."""
+    """Return the libp2p peer ID of a 32-byte Ed25519 seed."""
     return peer_id_of(Ed25519PrivateKey.from_private_bytes(seed).public_key().public_bytes_raw())
 
 
 def public_key_of(peer_id: str) -> bytes:
-    """The raw Ed25519 public key in a peer id.
+    """Return the raw Ed25519 public key embedded in a peer ID.
 
     Raises:
-        MalformedInput: it isn't the id of an Ed25519 key.
+        MalformedInput: It is not the peer ID of an Ed25519 key.
     """
     if not 40 <= len(peer_id) <= 64:
-        raise MalformedInput("a peer id has 40 to 64 characters")
+        raise MalformedInput("a peer ID must have 40 to 64 characters")
     try:
         raw = base58.b58decode(peer_id)
-    except ValueError as fault:
-        raise MalformedInput(f"{peer_id!r} isn't a peer id") from fault
+    except ValueError as exc:
+        raise MalformedInput(f"{peer_id!r} is not a peer ID") from exc
     if len(raw) != len(_PEER_ID_PREFIX) + SEED_BYTES or not raw.startswith(_PEER_ID_PREFIX):
-        raise MalformedInput(f"{peer_id!r} isn't the peer id of an Ed25519 key")
+        raise MalformedInput(f"{peer_id!r} is not the peer ID of an Ed25519 key")
     return raw[len(_PEER_ID_PREFIX) :]
 
 
 def sign(seed: bytes, data: bytes) -> bytes:
-    """The Ed25519 signature (64 bytes) of ``data`` by a seed of 32 bytes."""
+    """Return the 64-byte Ed25519 signature of ``data`` for a 32-byte seed."""
     return Ed25519PrivateKey.from_private_bytes(seed).sign(data)
 
 
 def verify(peer_id: str, data: bytes, signature: bytes) -> bool:
-    """Whether the key behind ``peer_id`` signed ``data``; False for anything malformed too."""
+    """Return whether the key of ``peer_id`` signed ``data``. Malformed input gives False."""
     try:
         Ed25519PublicKey.from_public_bytes(public_key_of(peer_id)).verify(signature, data)
     except (InvalidSignature, MalformedInput, ValueError):
@@ -113,36 +113,36 @@ def verify(peer_id: str, data: bytes, signature: bytes) -> bool:
 
 
 def sign_settings(seed: bytes, data: bytes) -> SignedSettings:
-    """Sign the exact bytes of ``data`` of ``GET /settings`` with the swarm's key."""
+    """Sign the encoded ``data`` of ``GET /settings`` with the swarm key."""
     return SignedSettings(
         data=msgspec.Raw(data), signature=Signature(key=peer_id_from_seed(seed), value=sign(seed, data))
     )
 
 
 def verify_settings(body: bytes, *, key_id: str | None) -> tuple[Settings, str]:
-    """Check an answer of ``GET /settings``.
+    """Verify a ``GET /settings`` response.
 
     Args:
-        body: the whole answer.
-        key_id: the key that must have signed; None trusts whichever did (first use).
+        body: The response body.
+        key_id: The expected signing key, or None to trust on first use.
 
     Returns:
-        The settings, and the id of the key that signed them.
+        The settings and the ID of the key that signed them.
 
     Raises:
-        MalformedInput: it isn't such an answer.
-        UntrustedSettings: another key signed, or the signature doesn't fit the bytes.
+        MalformedInput: The response is malformed.
+        UntrustedSettings: The signature is invalid or was made with another key.
     """
     signed = decode(body, SignedSettings, max_bytes=MAX_SETTINGS_BYTES)
     key = signed.signature.key
     if key_id is not None and key != key_id:
         raise UntrustedSettings(
-            f"the settings are signed by {key}, not by {key_id} that the join link names",
-            hint="ask the operator for a new join link; this root isn't the one that yours was made by",
+            f"the settings are signed by {key}, but the join link expects {key_id}",
+            hint="your join link was issued by a different root; ask the operator for a new join link",
         )
     data = bytes(signed.data)
     if not verify(key, data, signed.signature.value):
-        raise UntrustedSettings(f"the signature of {key} doesn't fit the settings")
+        raise UntrustedSettings(f"the signature of {key} does not match the settings")
     return decode(data, Settings), key
 
 
@@ -152,18 +152,18 @@ def verify_settings(body: bytes, *, key_id: str | None) -> tuple[Settings, str]:
 def enrolment_digest(
     *, challenge: str, network_id: str, root_peer: str, address: str, payout: str, instance: str
 ) -> bytes:
-    """The EIP-712 digest (32 bytes) that both keys of a newcomer sign.
+    """Return the 32-byte EIP-712 digest that a new worker signs with both its keys.
 
     Args:
-        challenge: from ``/settings``.
-        network_id: from ``/settings``.
-        root_peer: the id of the key that signed ``/settings``.
-        address: the worker's own address.
-        payout: who is paid.
-        instance: the id of the worker's data directory.
+        challenge: The challenge from ``/settings``.
+        network_id: The network ID from ``/settings``.
+        root_peer: The ID of the key that signed ``/settings``.
+        address: The worker's Ethereum address.
+        payout: The address that receives its rewards.
+        instance: The ID of the worker's data directory.
 
     Raises:
-        MalformedInput: an address isn't one.
+        MalformedInput: An address is invalid.
     """
     if not is_address(address) or not is_address(payout):
         raise MalformedInput("address and payout must be Ethereum addresses with their EIP-55 checksum")
@@ -184,20 +184,20 @@ def sign_enrolment(eth_key: bytes, peer_seed: bytes, digest: bytes) -> tuple[str
 
 
 def sign_digest(eth_key: bytes, digest: bytes) -> str:
-    """The Ethereum signature of 32 bytes: ``0x`` and 130 lower-case hex digits (r, s, v); the same each time."""
+    """Return the deterministic Ethereum signature of a digest: ``0x`` and 130 lowercase hex digits (r, s, v)."""
     signed: bytes = _signer(eth_key).sign_recoverable(digest, hasher=None)
     return "0x" + signed[:-1].hex() + bytes([27 + signed[-1]]).hex()
 
 
-@functools.lru_cache(maxsize=1)  # a worker signs each of its completions by the one key that it has in memory anyway
+@functools.lru_cache(maxsize=1)  # a worker signs every completion with one key, which is in memory anyway
 def _signer(eth_key: bytes) -> Any:
-    from coincurve import PrivateKey  # what eth-keys signs with; by itself at a tenth of the cost
+    from coincurve import PrivateKey  # the backend of eth-keys; ten times as fast when used directly
 
     return PrivateKey(eth_key)
 
 
 def address_of(eth_key: bytes) -> str:
-    """The address of an Ethereum key of 32 bytes."""
+    """Return the address of a 32-byte Ethereum private key."""
     return _address_of(_signer(eth_key).public_key)
 
 
@@ -206,10 +206,10 @@ def _address_of(public_key: Any) -> str:
 
 
 def recover(digest: bytes, signature: str) -> str | None:
-    """The address whose key signed ``digest``; None where the signature is no signature.
+    """Return the address that signed a digest, or None if the signature is malformed.
 
     Args:
-        digest: 32 bytes.
+        digest: The 32-byte digest.
         signature: ``0x`` and 130 hex digits (r, s, v).
     """
     from coincurve import PublicKey
@@ -222,18 +222,14 @@ def recover(digest: bytes, signature: str) -> str | None:
         return None
     raw[64] -= 27 if raw[64] >= 27 else 0
     try:
-        found = PublicKey.from_signature_and_message(bytes(raw), digest, hasher=None)
-    except Exception:  # noqa: BLE001 -- coincurve raises a bare one for what is no signature
+        public_key = PublicKey.from_signature_and_message(bytes(raw), digest, hasher=None)
+    except Exception:  # noqa: BLE001 -- coincurve raises a bare Exception for an invalid signature
         return None
-    return _address_of(found)
+    return _address_of(public_key)
 
 
 def enrolment_fault(enrolment: Enrolment, *, network_id: str, root_peer: str) -> str | None:
-    """Check the two signatures of an enrolment.
-
-    Returns:
-        A sentence naming the first fault, or None where both keys signed this very request.
-    """
+    """Verify both signatures of an enrolment. Return an error message, or None if they are valid."""
     try:
         digest = enrolment_digest(
             challenge=enrolment.challenge,
@@ -243,12 +239,12 @@ def enrolment_fault(enrolment: Enrolment, *, network_id: str, root_peer: str) ->
             payout=enrolment.payout,
             instance=enrolment.instance,
         )
-    except MalformedInput as fault:
-        return str(fault)
+    except MalformedInput as exc:
+        return str(exc)
     if recover(digest, enrolment.signature) != enrolment.address:
-        return f"the signature isn't by {enrolment.address} over this enrolment"
+        return f"the enrolment's signature does not match {enrolment.address}"
     if not verify(enrolment.peer_id, _ENROLMENT_CONTEXT + digest, enrolment.peer_signature):
-        return f"the peer signature isn't by {enrolment.peer_id} over this enrolment"
+        return f"the enrolment's peer signature does not match {enrolment.peer_id}"
     return None
 
 
@@ -257,12 +253,12 @@ def enrolment_fault(enrolment: Enrolment, *, network_id: str, root_peer: str) ->
 
 @attrs.frozen(kw_only=True)
 class JoinLink:
-    """The one URL that a worker is configured by.
+    """A join link, which holds all the configuration that a worker needs.
 
     Args:
-        url: the door's base URL, without a trailing slash.
-        invite: the secret that admits; kept out of ``repr``.
-        key_id: the key that must have signed the settings; None trusts on first use.
+        url: The root's URL, without a trailing slash.
+        invite: The secret invite code, which is excluded from ``repr``.
+        key_id: The key that must have signed the settings, or None to trust on first use.
     """
 
     url: str
@@ -271,27 +267,30 @@ class JoinLink:
 
 
 def format_join_link(link: JoinLink) -> str:
-    """``https://root.example/join#INVITE.KEYID``; the fragment stays out of logs. Either part may be empty."""
+    """Format a link as ``https://root.example/join#INVITE.KEYID``.
+
+    Either part of the fragment may be empty. Using a fragment keeps the invite out of server logs.
+    """
     if link.invite is None and link.key_id is None:
         return link.url + _JOIN_PATH
     return f"{link.url}{_JOIN_PATH}#{link.invite or ''}.{link.key_id or ''}"
 
 
 def parse_join_link(text: str) -> JoinLink:
-    """Read a join link, or a door's bare URL.
+    """Parse a join link or a plain root URL.
 
     Raises:
-        MalformedInput: it isn't one; the message says what is wrong with it.
+        MalformedInput: The link is invalid.
     """
     try:
         parts = urlsplit(text.strip())
         port = parts.port
-    except ValueError as fault:
-        raise MalformedInput(f"{text!r} isn't a URL: {fault}") from fault
+    except ValueError as exc:
+        raise MalformedInput(f"{text!r} is not a URL: {exc}") from exc
     if parts.scheme not in {"http", "https"} or not parts.hostname:
-        raise MalformedInput("a join link begins with https:// (or http://) and names a host")
+        raise MalformedInput("a join link must start with https:// or http:// and include a host")
     if parts.username or parts.password or parts.query or (port is not None and port == 0):
-        raise MalformedInput("a join link has no user, no query and a real port")
+        raise MalformedInput("a join link must not have credentials, a query or port 0")
     path = parts.path.rstrip("/").removesuffix(_JOIN_PATH)
     invite, _, key_id = parts.fragment.partition(".")
     if invite and not _INVITE.fullmatch(invite):
@@ -299,8 +298,8 @@ def parse_join_link(text: str) -> JoinLink:
     if key_id:
         try:
             public_key_of(key_id)
-        except MalformedInput as fault:
-            raise MalformedInput("the key in the join link is damaged; copy the whole link") from fault
+        except MalformedInput as exc:
+            raise MalformedInput("the key in the join link is damaged; copy the whole link") from exc
     return JoinLink(
         url=urlunsplit((parts.scheme, parts.netloc, path, "", "")), invite=invite or None, key_id=key_id or None
     )

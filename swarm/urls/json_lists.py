@@ -32,7 +32,7 @@ def read_json(file: TextIO, *, url_column: str | None = None) -> UrlList:
     """Read a seekable JSON file twice: first for its keys, which may differ between records, then for its URLs.
 
     Raises:
-        ConfigurationError: the JSON is invalid or exceeds a limit, or it is unclear which key holds the URLs.
+        ConfigurationError: The JSON is invalid or exceeds a limit, or it is unclear which key holds the URLs.
     """
     table = _find_table(file, url_column)
     return UrlList(table=table, entries=_read_entries(file, table))
@@ -135,9 +135,9 @@ class _Records:
         return token[0]
 
     def _accept(self, character: str) -> bool:
-        found = self._peek() == character
-        self._position += found
-        return found
+        is_match = self._peek() == character
+        self._position += is_match
+        return is_match
 
     def _decode(self) -> tuple[int, object]:
         line = self._line

@@ -1,8 +1,7 @@
-"""Lists of URLs as people bring them: a URL a line, or a table with a column of URLs.
+"""Parsing of user-supplied URL lists: one URL per line, or a table with a URL column. No I/O.
 
-What is written around a URL (quotes, brackets, a comma, a comment) is left out; two URLs on a line are two. Where a
-line may mean two things nothing is chosen silently: it is a ``Fault``, or the ``Listed`` says what was assumed. This
-module opens no files and asks nobody.
+Quotes, brackets, commas and comments around a URL are removed, and a line may contain several URLs. Ambiguous input is
+never resolved silently: it yields a ``Fault``, or a ``Listed`` that records the assumption.
 """
 
 from __future__ import annotations
@@ -42,21 +41,21 @@ __all__ = [
     "read_list",
 ]
 
-#: Lines that are looked at to find out what a list is.
+#: The number of lines used to detect the format.
 SAMPLE_LINES: Final = 200
 
-#: An address with nothing around it, as nearly all are: nothing has to be taken apart.
-BARE: Final = re.compile(r"https?://[^\s\"'<>,;|()`\\\u0080-\U0010ffff]+")
-#: Of those that have a meaning inside a word, the ones at its ends.
-ENDS: Final = "\u200c\u200d\u200e\u200f\u202a\u202b\u202c\u202d\u202e\u2066\u2067\u2068\u2069"
+#: A fast path for the common case: a URL with nothing around it.
+BARE_URL: Final = re.compile(r"https?://[^\s\"'<>,;|()`\\\u0080-\U0010ffff]+")
+#: Joiners and direction marks. They are meaningful inside a word, so they are stripped only at the ends.
+FORMAT_CHARACTERS: Final = "\u200c\u200d\u200e\u200f\u202a\u202b\u202c\u202d\u202e\u2066\u2067\u2068\u2069"
 COMMENT: Final = re.compile(r"\s(?:#|\|\s).*", re.DOTALL)
-#: What stands in a cell that has no value.
+#: Placeholders for an empty cell.
 MISSING: Final = frozenset({"", "-", "–", "—", "n/a", "na", "none", "null", "nan"})
-#: Words beside a URL, set apart from it as in a column; a space alone may be one of the URL's own.
-BESIDE: Final = re.compile(r"(?:\t|\s{2}).*", re.DOTALL)
+#: Text after a tab or two spaces. A single space may be part of the URL.
+TRAILING_TEXT: Final = re.compile(r"(?:\t|\s{2}).*", re.DOTALL)
 BULLET: Final = re.compile(r"(?:[-*•·–—]|[0-9]+[.)])\s+(?=\S+$)")
-#: From the first separator of a run on, so that a row of empty cells is read once.
-BETWEEN: Final = re.compile(r"(?<![\s,;|])[\s,;|]+(?=[\"'<(“„«‘`]*(?:[a-z][a-z0-9+.-]*://|www\.))", re.IGNORECASE)
+#: Matches only from the start of a run of separators, which keeps a row of empty cells linear.
+URL_SEPARATOR: Final = re.compile(r"(?<![\s,;|])[\s,;|]+(?=[\"'<(“„«‘`]*(?:[a-z][a-z0-9+.-]*://|www\.))", re.IGNORECASE)
 WRAPPERS: Final = (
     ('"', '"'),
     ("'", "'"),
@@ -69,35 +68,35 @@ WRAPPERS: Final = (
     ("`", "`"),
 )
 TWO_SCHEMES: Final = re.compile(r"https?://(?:https?:?)?//|https?://https?:", re.IGNORECASE)
-LINK: Final = re.compile(r"\]\((https?://[^\s<>()]+)\)")
+MARKDOWN_LINK: Final = re.compile(r"\]\((https?://[^\s<>()]+)\)")
 MISTYPED_SCHEME: Final = re.compile(r"http(s?)(?:[:;]/*|/+)", re.IGNORECASE)
 NUMBERED_HOST: Final = re.compile(r"(?:localhost|[0-9]+(?:\.[0-9]+){3})(?::[0-9]+)?(?:[/?#].*)?", re.DOTALL)
-#: A URL right behind a word, as where a file without a last line end comes before another. One that is a part of
-#: another URL stands behind a sign, which may be escaped: /web/2024/https://…, ?to=https://…, to%3Dhttps://…
-RUN_ON: Final = re.compile(r"(?<=[\w)])(?<!%[0-9A-F][0-9A-F])https?://.*", re.IGNORECASE | re.DOTALL)
+#: A URL directly after a word, as when files without a final newline are concatenated. A URL embedded in another
+#: follows punctuation, which may be escaped: /web/2024/https://…, ?to=https://…, to%3Dhttps://…
+CONCATENATED_URL: Final = re.compile(r"(?<=[\w)])(?<!%[0-9A-F][0-9A-F])https?://.*", re.IGNORECASE | re.DOTALL)
 
 
 @attrs.frozen(kw_only=True)
 class Assumed:
-    """What was taken for granted of a URL that is written incompletely."""
+    """An assumption made to interpret an irregular URL."""
 
     what: str
 
 
 NO_SCHEME: Final = Assumed(what="without a scheme")
-SPACES: Final = Assumed(what="with spaces inside")
-WORDS: Final = Assumed(what="with words behind them, which are left out")
+SPACES: Final = Assumed(what="containing spaces")
+WORDS: Final = Assumed(what="with trailing text that was ignored")
 
 
 @attrs.frozen(kw_only=True)
 class Listed:
-    """A URL of a list.
+    """A URL read from a list.
 
     Args:
-        line: where it stands, from 1; of a table's row the line on which it begins.
-        url: in its canonical form.
-        columns: the other cells of its row, as typed.
-        assumed: what was assumed, where it isn't what stands there.
+        line: The 1-based line number. For a table, the line where the row starts.
+        url: The canonical URL.
+        columns: The other cells of the row, unchanged.
+        assumed: The assumption made, if the URL was not used as written.
     """
 
     line: int
@@ -108,7 +107,7 @@ class Listed:
 
 @attrs.frozen(kw_only=True)
 class Fault:
-    """A line that isn't a URL, or may mean two things."""
+    """An invalid or ambiguous line."""
 
     line: int
     text: str
@@ -118,7 +117,7 @@ class Fault:
 
 @attrs.frozen(kw_only=True)
 class Unlisted:
-    """A row of a table without a URL, though with other cells, or one that is commented out."""
+    """A table row that has data but no URL, or is commented out."""
 
     line: int
     is_comment: bool = False
@@ -126,12 +125,12 @@ class Unlisted:
 
 @attrs.frozen(kw_only=True)
 class UrlList:
-    """A list that is being read.
+    """A lazily parsed URL list.
 
     Args:
-        table: its layout; None where it is a URL a line.
-        has_commas: it was taken for a URL a line, and would be a table if its commas separated cells.
-        entries: what it holds, read as they are consumed.
+        table: The table layout, or None for one URL per line.
+        has_commas: The list is read as one URL per line, but its commas could also be cell delimiters.
+        entries: The parsed entries.
     """
 
     table: Table | None
@@ -140,124 +139,128 @@ class UrlList:
 
 
 def read_list(lines: Iterable[str], *, url_column: str | None = None, delimiter: str | None = None) -> UrlList:
-    """Find out what a list is, and read it as it is consumed.
+    """Detect the format of a list and parse it lazily.
 
     Args:
-        lines: with their line ends.
-        url_column: the column of the URLs, by its name or its number from 1; None finds it.
-        delimiter: the cell separator, if the lines are known to be a table.
+        lines: The lines, including their line endings.
+        url_column: The name or 1-based number of the URL column. Detected by default.
+        delimiter: The cell delimiter, if the input is known to be a table.
 
     Raises:
-        ConfigurationError: it is a table, and which column holds the URLs isn't clear, or it has no such column.
+        ConfigurationError: The URL column of a table is ambiguous or does not exist.
     """
     rest = iter(lines)
     sample = list(islice(rest, SAMPLE_LINES))
     table = find_table(sample, url_column, delimiter=delimiter)
-    everything = enumerate(chain(sample, rest), 1)
+    numbered_lines = enumerate(chain(sample, rest), 1)
     if table is None:
-        return UrlList(table=None, has_commas=commas_in_urls(sample), entries=_of_lines(everything))
-    return UrlList(table=table, entries=_of_rows(everything, table))
+        return UrlList(table=None, has_commas=commas_in_urls(sample), entries=_read_lines(numbered_lines))
+    return UrlList(table=table, entries=_read_rows(numbered_lines, table))
 
 
-# ── a URL a line ──────────────────────────────────────────────────────────────────────────────────────────────────
+# ── plain lists  ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _of_lines(lines: Iterator[tuple[int, str]]) -> Iterator[Listed | Fault | Unlisted]:
-    begun = False
+def _read_lines(lines: Iterator[tuple[int, str]]) -> Iterator[Listed | Fault | Unlisted]:
+    has_started = False
     for number, line in lines:
         text = line.strip()
         if not text or text.startswith(("#", "// ")):
             continue
-        if not begun and is_url_name(_plain(text)):
-            begun = True  # the header of a table of one column
+        if not has_started and is_url_name(_clean(text)):
+            has_started = True  # the header of a single-column table
             continue
-        begun = True
+        has_started = True
         yield from urls_in(text, number, {})
 
 
 def urls_in(text: str, line: int, columns: dict[str, str]) -> Iterator[Listed | Fault]:
-    """The URLs that a line or a cell holds, mostly one."""
-    if BARE.fullmatch(text) and text.find("://", 8) < 0:
-        yield _canonical(text, text, line, columns)
+    """Yield the URLs in a line or cell, usually one."""
+    if BARE_URL.fullmatch(text) and text.find("://", 8) < 0:
+        yield _build_entry(text, text, line, columns)
         return
-    text = INVISIBLE.sub("", text).strip().strip(ENDS)
+    text = INVISIBLE.sub("", text).strip().strip(FORMAT_CHARACTERS)
     if text.startswith("#"):
         return
     text = BULLET.sub("", COMMENT.sub("", text), count=1)
-    pieces = BETWEEN.split(text)
-    if len(pieces) > 1 and _may_be_one(text):
+    pieces = URL_SEPARATOR.split(text)
+    if len(pieces) > 1 and _may_be_single_url(text):
         yield Fault(
             line=line,
             text=text,
-            why="one URL, or several?",
-            hint="several go on a line each; within a URL a comma is written %2C, a semicolon %3B",
+            why="cannot tell if this is one URL or several",
+            hint="put each URL on its own line; inside a URL, write a comma as %2C and a semicolon as %3B",
         )
         return
     for piece in pieces:
-        alone = BESIDE.sub("", piece.strip()) if BEGINS.match(piece.strip()) else piece
-        if bare := _unwrapped(alone):
-            found = _listed(bare, text, line, columns)
-            if alone != piece.strip() and isinstance(found, Listed):
-                found = attrs.evolve(found, assumed=WORDS)
-            yield found
+        candidate = TRAILING_TEXT.sub("", piece.strip()) if BEGINS.match(piece.strip()) else piece
+        if bare := _unwrap(candidate):
+            entry = _parse_entry(bare, text, line, columns)
+            if candidate != piece.strip() and isinstance(entry, Listed):
+                entry = attrs.evolve(entry, assumed=WORDS)
+            yield entry
 
 
-def _may_be_one(text: str) -> bool:
-    """Whether commas may separate the values of a query, such as ``?urls=https://a,https://b``."""
+def _may_be_single_url(text: str) -> bool:
+    """Return whether the commas may separate query values, as in ``?urls=https://a,https://b``."""
     query = text.partition("?")[2]
     first = BEGINS.search(query)
-    return first is not None and query[: first.start()].endswith("=") and BETWEEN.search(query, first.end()) is not None
+    return (
+        first is not None
+        and query[: first.start()].endswith("=")
+        and URL_SEPARATOR.search(query, first.end()) is not None
+    )
 
 
-def _unwrapped(piece: str) -> str:
-    """A URL without what is written around it."""
+def _unwrap(piece: str) -> str:
+    """Strip the quotes, brackets and punctuation around a URL."""
     while True:
         bare = piece.strip().rstrip(",;").strip()
         for opening, closing in WRAPPERS:
             if len(bare) > 1 and bare.startswith(opening) and bare.endswith(closing):
                 bare = bare[1:-1]
-        bare = bare.strip('"<>`')  # which no URL has, nor needs a partner
+        bare = bare.strip('"<>`')  # never part of a URL, so stripped even if unpaired
         if bare == piece:
             return bare
         piece = bare
 
 
-def _plain(text: str) -> str:
-    return _unwrapped(INVISIBLE.sub("", text))
+def _clean(text: str) -> str:
+    return _unwrap(INVISIBLE.sub("", text))
 
 
-def _listed(url: str, text: str, line: int, columns: dict[str, str]) -> Listed | Fault:
+def _parse_entry(url: str, text: str, line: int, columns: dict[str, str]) -> Listed | Fault:
     assumed = None
     if not BEGINS.match(url) or url[:4].lower() == "www.":
         if not HOST_FIRST.fullmatch(url) or re.search(r"\s", url):
-            meant = meant_url(url)
-            hint = f"did you mean {meant}?" if meant else "what begins with # is left out"
+            suggestion = meant_url(url)
+            hint = f"did you mean {suggestion}?" if suggestion else "start a line with # to skip it"
             if text.startswith(("{", "[{", '["', "```json")):
                 hint = "a JSON list cannot have comments or a code fence around it"
             return Fault(line=line, text=text, why="not an absolute URL (https://host/path)", hint=hint)
         if is_file_name(url):
-            hint = f"write the whole URL, such as https://example.com/{url[:200]}"
-            return Fault(line=line, text=text, why="a file's name, not a host's", hint=hint)
+            hint = f"use the full URL, such as https://example.com/{url[:200]}"
+            return Fault(line=line, text=text, why="this is a file name, not a host name", hint=hint)
         url, assumed = f"https://{url}", NO_SCHEME
     elif any(map(str.isspace, url)):
         assumed = SPACES
     if UNREADABLE in url:
-        return Fault(line=line, text=text, why="it has characters that can't be read", hint="--encoding NAME says how")
+        return Fault(line=line, text=text, why="some characters cannot be decoded", hint="set --encoding NAME")
     if TWO_SCHEMES.match(url):
-        return Fault(line=line, text=text, why="its scheme is there twice")
-    if second := RUN_ON.search(url):
+        return Fault(line=line, text=text, why="the scheme is repeated")
+    if second := CONCATENATED_URL.search(url):
         return Fault(
             line=line,
             text=text,
-            why="two URLs without a line end between them",
-            hint=f"{second.group()[:200]} goes on a line of its own; within a URL :// is written %3A//",
+            why="two URLs without a line break between them",
+            hint=f"put {second.group()[:200]} on its own line; inside a URL, write :// as %3A//",
         )
-    return _canonical(url, text, line, columns, assumed)
+    return _build_entry(url, text, line, columns, assumed)
 
 
 def meant_url(text: str) -> str | None:
-    """The URL that somebody meant who mistyped one, or wrote a link of Markdown; None where that is a guess."""
-    if link := LINK.search(text):
+    """Return the intended URL for a typo or a Markdown link, or None if there is no obvious one."""
+    if link := MARKDOWN_LINK.search(text):
         return link.group(1)
     scheme = MISTYPED_SCHEME.match(text)
     rest = re.sub(r"^www[,;]", "www.", text[scheme.end() :] if scheme else text, flags=re.IGNORECASE)
@@ -270,31 +273,31 @@ def meant_url(text: str) -> str | None:
     return f"http{scheme.group(1).lower()}://{rest}" if scheme else with_scheme(rest)
 
 
-def _canonical(
+def _build_entry(
     url: str, text: str, line: int, columns: dict[str, str], assumed: Assumed | None = None
 ) -> Listed | Fault:
     try:
         return Listed(line=line, url=canonical(url), columns=columns, assumed=assumed)
-    except MalformedInput as fault:
-        return Fault(line=line, text=text, why=str(fault))
+    except MalformedInput as exc:
+        return Fault(line=line, text=text, why=str(exc))
 
 
-# ── a table ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── tables  ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _of_rows(lines: Iterator[tuple[int, str]], table: Table) -> Iterator[Listed | Fault | Unlisted]:
-    wanted = (line for number, line in lines if number >= table.first_line)
-    reader = csv.reader(wanted, delimiter=table.delimiter, skipinitialspace=table.spaced, strict=True)
+def _read_rows(lines: Iterator[tuple[int, str]], table: Table) -> Iterator[Listed | Fault | Unlisted]:
+    data_lines = (line for number, line in lines if number >= table.first_line)
+    reader = csv.reader(data_lines, delimiter=table.delimiter, skipinitialspace=table.spaced, strict=True)
     width = len(table.names)
-    before = table.first_line - 1
+    line_offset = table.first_line - 1
     while True:
-        line = before + reader.line_num + 1
+        line = line_offset + reader.line_num + 1
         try:
             cells = next(reader)
         except StopIteration:
             return
-        except csv.Error as fault:
-            yield Fault(line=line, text="", why=f"its quotes don't fit ({fault})", hint='within quotes " is written ""')
+        except csv.Error as exc:
+            yield Fault(line=line, text="", why=f"invalid quoting ({exc})", hint='inside quotes, write " as ""')
             return
         if table.has_comments and cells and cells[0].lstrip().startswith("#"):
             yield Unlisted(line=line, is_comment=True)
@@ -303,24 +306,24 @@ def _of_rows(lines: Iterator[tuple[int, str]], table: Table) -> Iterator[Listed 
             yield Fault(
                 line=line,
                 text=table.delimiter.join(cells),
-                why=f"{len(cells)} cells where there are {width} columns",
-                hint=f"a cell with {table.delimiter_name} inside is written in quotes",
+                why=f"{len(cells)} cells, but the table has {width} columns",
+                hint=f"put quotes around a cell that contains {table.delimiter_name}",
             )
             continue
         cells += [""] * (width - len(cells))
         if not any(map(str.strip, cells)):
             continue
-        others = {
+        columns = {
             name: cell for name, cell in zip(table.names, cells, strict=False) if cell or name not in table.unnamed
         }
-        others.pop(table.names[table.url], None)
-        yield from urls_in_row(cells[table.url], line, others)
+        columns.pop(table.names[table.url], None)
+        yield from urls_in_row(cells[table.url], line, columns)
 
 
 def urls_in_row(cell: str, line: int, columns: dict[str, str]) -> Iterator[Listed | Fault | Unlisted]:
     """Read the URL cell of a row, and report the row if the cell is empty or a placeholder."""
     url = cell.strip()
-    if not BARE.match(url) and (url.startswith("#") or _plain(url).lower() in MISSING):
+    if not BARE_URL.match(url) and (url.startswith("#") or _clean(url).lower() in MISSING):
         yield Unlisted(line=line)
     else:
         yield from urls_in(url, line, columns)

@@ -1,7 +1,7 @@
-"""Files of text as people save them: which encoding they are in, and what they are where they aren't text.
+"""Encoding detection for user-supplied text files, and recognition of files that are not plain text.
 
-A byte-order mark is believed, UTF-16 is also known by its zero bytes, and what is UTF-8 throughout is UTF-8. Anything
-else is a guess, Firefox's, and says so. This module knows nothing of what the text is about.
+A byte order mark is trusted, UTF-16 is also recognized by its zero bytes, and valid UTF-8 is read as UTF-8. Any other
+encoding is guessed with Firefox's detector and reported as a guess.
 """
 
 from __future__ import annotations
@@ -23,27 +23,27 @@ __all__ = ["UNREADABLE", "Text", "open_text"]
 
 HEAD_BYTES: Final = 64 * 1024
 BLOCK_BYTES: Final = 1024 * 1024
-#: Text in UTF-16 has a zero in most characters, on one side of each pair; a stray zero is none.
+#: The share of zeros in even or odd positions that indicates UTF-16 rather than a stray zero byte.
 UTF16_ZEROS: Final = 0.4
 UNREADABLE: Final = "\N{REPLACEMENT CHARACTER}"
 
-MARKS: Final = (
+BYTE_ORDER_MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),  # which begins as UTF-16's does
+    (codecs.BOM_UTF32_LE, "utf-32"),  # must precede the UTF-16 mark, which is its prefix
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
 
 _AS_CSV: Final = "open it in a spreadsheet and save it as CSV (UTF-8)"
-_AS_TEXT: Final = "save it as plain text, or copy what is wanted of it into a text file"
+_AS_TEXT: Final = "save it as plain text, or copy the URLs into a text file"
 _UNPACK: Final = "unpack it first"
-#: What files begin with, what they are, and what to do with them.
+#: (file signature, description, hint)
 MAGIC: Final = (
     (b"%PDF-", "a PDF", _AS_TEXT),
-    (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "a document of an older Excel or Word", _AS_CSV),
-    (b"\x89PNG", "a picture (PNG)", _AS_TEXT),
-    (b"\xff\xd8\xff", "a picture (JPEG)", _AS_TEXT),
-    (b"GIF8", "a picture (GIF)", _AS_TEXT),
+    (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "a legacy Excel or Word document", _AS_CSV),
+    (b"\x89PNG", "a PNG image", _AS_TEXT),
+    (b"\xff\xd8\xff", "a JPEG image", _AS_TEXT),
+    (b"GIF8", "a GIF image", _AS_TEXT),
     (b"\x1f\x8b", "compressed (gzip)", _UNPACK),
     (b"BZh", "compressed (bzip2)", _UNPACK),
     (b"\xfd7zXZ", "compressed (xz)", _UNPACK),
@@ -51,7 +51,7 @@ MAGIC: Final = (
     (b"SQLite format 3\x00", "an SQLite database", "export the table as CSV"),
     (b"PAR1", "a Parquet file", "export the table as CSV"),
 )
-#: Names of members, by which a zip archive is told from the documents that are one inside.
+#: Member names that distinguish zip-based documents from ordinary archives.
 ARCHIVES: Final = (
     (b"xl/", "a binary or damaged Excel workbook", _AS_CSV),
     (b"application/vnd.oasis.opendocument.spreadsheet", "an OpenDocument spreadsheet", _AS_CSV),
@@ -59,23 +59,23 @@ ARCHIVES: Final = (
     (b"word/", "a Word document", _AS_TEXT),
     (b"application/vnd.oasis.opendocument.text", "an OpenDocument text", _AS_TEXT),
 )
-#: What may stand before the root element; each comment as a whole (``(?>``), since none is worth a second reading.
+#: The text before the root element. Comments are atomic groups to prevent backtracking.
 _PROLOG: Final = r"(?:<\?xml[^>]*>\s*)?(?><!--.*?-->\s*)*+"
-#: Texts that are meant for programs, by how they begin.
+#: Markup formats, recognized by their first characters.
 MARKUP: Final = (
     (re.compile(r"\{\\rtf"), "a rich-text document", _AS_TEXT),
     (re.compile(r"<\?xml.*<Workbook", re.DOTALL | re.IGNORECASE), "an Excel workbook (XML)", _AS_CSV),
     (
         re.compile(rf"{_PROLOG}<(?:urlset|sitemapindex)\b", re.DOTALL | re.IGNORECASE),
         "a sitemap",
-        "take the addresses out of its <loc> elements, one a line",
+        "copy the URLs from its <loc> elements into a text file, one per line",
     ),
     (
         re.compile(rf"{_PROLOG}<(?:!doctype|html|head|body|table)\b", re.DOTALL | re.IGNORECASE),
         "a web page (HTML)",
-        "copy the addresses into a text file, one a line",
+        "copy the URLs into a text file, one per line",
     ),
-    (re.compile(r"<\?xml"), "XML", "take the addresses out of it, one a line"),
+    (re.compile(r"<\?xml"), "XML", "copy the URLs into a text file, one per line"),
 )
 _JSON: Final = re.compile(r'\{\s*["}]|\[\s*(?:[\["{]|null\b|\](?! ))')
 #: The end-of-file marker that DOS programs and ``copy a+b`` append.
@@ -84,13 +84,13 @@ _CTRL_Z: Final = b"\x1a"
 
 @attrs.frozen(kw_only=True)
 class Text:
-    """A text that can be read.
+    """An open text file.
 
     Args:
-        lines: the text, with line ends as they are in the file.
-        encoding: what it is read as.
-        guessed: whether nothing in the file says so, and another encoding would give other characters.
-        is_json: whether it begins like a JSON object or array.
+        lines: The text stream, with line endings unchanged.
+        encoding: The encoding in use.
+        guessed: True if the encoding is a guess and another one would give different text.
+        is_json: True if the text starts like a JSON object or array.
     """
 
     lines: TextIO
@@ -111,18 +111,18 @@ def is_workbook(file: BinaryIO) -> bool:
 
 
 def open_text(file: BinaryIO, *, encoding: str | None = None) -> Text:
-    """Read a file as text. What can't be read in its encoding becomes U+FFFD.
+    """Open a binary file as text. Invalid bytes are replaced with U+FFFD.
 
     Args:
-        file: seekable, at its beginning; it is closed with the text, or where there is none.
-        encoding: what it is in, by a name that browsers know; None finds it out.
+        file: A seekable file at offset 0. It is closed with the text stream, or on an error.
+        encoding: A WHATWG encoding label. Detected by default.
 
     Raises:
-        MalformedInput: it isn't text for people; says what it is, and its ``hint`` what to do.
-        ConfigurationError: there is no such encoding.
+        MalformedInput: The file is not plain text. The message names its format, and ``hint`` suggests a fix.
+        ConfigurationError: The encoding is unknown.
     """
     try:
-        name, guessed = _name_encoding(file, encoding)
+        name, guessed = _choose_encoding(file, encoding)
         file = _strip_ctrl_z(file, name)
         file.seek(0)
         head = file.read(HEAD_BYTES).decode(name, "replace").lstrip("\ufeff \t\r\n")
@@ -160,41 +160,41 @@ def _strip_ctrl_z(file: BinaryIO, encoding: str) -> BinaryIO:
     return copy
 
 
-def _name_encoding(file: BinaryIO, encoding: str | None) -> tuple[str, bool]:
-    """The codec that a file of text is read by, and whether it is a guess."""
+def _choose_encoding(file: BinaryIO, encoding: str | None) -> tuple[str, bool]:
+    """Return the codec for a file, and whether it is a guess."""
     head = file.read(HEAD_BYTES)
     _check_magic(head)
     guessed = False
     if encoding is not None:
-        known = webencodings.lookup(encoding)
-        if known is None:
-            raise ConfigurationError(f"there is no encoding {encoding}", hint="such as utf-8, windows-1252 or utf-16le")
-        name = "utf-8-sig" if known.name == "utf-8" else known.codec_info.name
+        codec = webencodings.lookup(encoding)
+        if codec is None:
+            raise ConfigurationError(f"unknown encoding {encoding}", hint="examples: utf-8, windows-1252, utf-16le")
+        name = "utf-8-sig" if codec.name == "utf-8" else codec.codec_info.name
     else:
-        name, guessed = _encoding(file, head)
+        name, guessed = _detect_encoding(file, head)
     return name, guessed
 
 
 def _check_magic(head: bytes) -> None:
     if head.startswith(b"PK\x03\x04"):
-        for member, what, hint in ARCHIVES:
+        for member, description, hint in ARCHIVES:
             if member in head:
-                raise MalformedInput(what, hint=hint)
+                raise MalformedInput(description, hint=hint)
         raise MalformedInput("compressed (zip)", hint=_UNPACK)
-    for begins, what, hint in MAGIC:
-        if head.startswith(begins):
-            raise MalformedInput(what, hint=hint)
+    for signature, description, hint in MAGIC:
+        if head.startswith(signature):
+            raise MalformedInput(description, hint=hint)
 
 
 def _check_markup(text: str) -> None:
-    for begins, what, hint in MARKUP:
-        if begins.match(text):
-            raise MalformedInput(what, hint=hint)
+    for signature, description, hint in MARKUP:
+        if signature.match(text):
+            raise MalformedInput(description, hint=hint)
 
 
-def _encoding(file: BinaryIO, head: bytes) -> tuple[str, bool]:
-    """The encoding of a file whose head was read, and whether it is a guess."""
-    for mark, name in MARKS:
+def _detect_encoding(file: BinaryIO, head: bytes) -> tuple[str, bool]:
+    """Return the encoding of a file whose ``head`` has been read, and whether it is a guess."""
+    for mark, name in BYTE_ORDER_MARKS:
         if head.startswith(mark):
             return name, False
     pairs = len(head) // 2
@@ -211,20 +211,20 @@ def _encoding(file: BinaryIO, head: bytes) -> tuple[str, bool]:
         try:
             decoder.decode(block)
         except UnicodeDecodeError:
-            return _guess(block)
+            return _guess_encoding(block)
         block = file.read(BLOCK_BYTES)
     return "utf-8", False
 
 
-def _guess(block: bytes) -> tuple[str, bool]:
-    """The likeliest encoding of bytes that aren't UTF-8 throughout."""
+def _guess_encoding(block: bytes) -> tuple[str, bool]:
+    """Return the most likely encoding of bytes that are not valid UTF-8."""
     text = block.decode("utf-8", "replace")
-    broken = text.count(UNREADABLE)
-    if sum(not character.isascii() for character in text) > 3 * broken:
+    error_count = text.count(UNREADABLE)
+    if sum(not character.isascii() for character in text) > 3 * error_count:
         return "utf-8", True  # with a few damaged characters
     from chardetng_py import EncodingDetector
 
     detector = EncodingDetector()
     detector.feed(block, last=True)
-    found = webencodings.lookup(detector.guess(tld=None, allow_utf8=False))
-    return (found.codec_info.name if found else "cp1252"), True
+    encoding = webencodings.lookup(detector.guess(tld=None, allow_utf8=False))
+    return (encoding.codec_info.name if encoding else "cp1252"), True

@@ -47,7 +47,7 @@ def folded(url: str) -> str:
     """Canonicalise a URL and strip its session and tracking parameters.
 
     Raises:
-        MalformedInput: it isn't an http or https URL.
+        MalformedInput: It isn't an http or https URL.
     """
     return strip_visitor_parameters(canonical(url))
 
@@ -96,8 +96,10 @@ def is_variant(url: str, page: str) -> bool:
     family = family_of(url)
     if family is None or family != f"{page.partition('?')[0]}?":
         return False
-    here, there = set(page.partition("?")[2].split("&")), set(url.partition("?")[2].split("&"))
-    changed = {_DIGITS.sub("0", part) for part in there - here} - {_DIGITS.sub("0", part) for part in here - there}
+    page_parameters, link_parameters = set(page.partition("?")[2].split("&")), set(url.partition("?")[2].split("&"))
+    changed = {_DIGITS.sub("0", part) for part in link_parameters - page_parameters} - {
+        _DIGITS.sub("0", part) for part in page_parameters - link_parameters
+    }
     return bool(changed)
 
 
@@ -105,14 +107,14 @@ class Scope:
     """The URLs that a crawl's rules allow.
 
     Args:
-        rules: the crawl's rules.
-        reached: the redirect targets of its start URLs, which count as start URLs.
+        rules: The crawl's rules.
+        reached: The redirect targets of its start URLs, which count as start URLs.
     """
 
     def __init__(self, rules: CrawlRules, reached: Iterable[str] = ()) -> None:
-        given, targets = [folded(url) for url in rules.start], [folded(url) for url in reached]
+        starts, targets = [folded(url) for url in rules.start], [folded(url) for url in reached]
         self._rules = rules
-        self._starts = frozenset((*given, *targets))
+        self._starts = frozenset((*starts, *targets))
         self._hosts = frozenset(_host(url) for url in self._starts)
         self._prefixes = tuple({_prefix(url, targets) for url in self._starts})
 
@@ -130,16 +132,16 @@ class Scope:
         """Return why a redirect target isn't allowed. ``include`` chooses links, so it doesn't apply here."""
         if url in self._starts:
             return None
-        if not self._is_near(url):
+        if not self._is_in_scope(url):
             return Skip.SCOPE
         return Skip.EXCLUDED if matches(url, self._rules.exclude) else None
 
-    def _is_near(self, url: str) -> bool:
+    def _is_in_scope(self, url: str) -> bool:
         match self._rules.scope:
             case "host":
                 return _host(url) in self._hosts
             case "prefix":
-                return _bare(url).startswith(self._prefixes)
+                return _strip_scheme(url).startswith(self._prefixes)
             case "domain":
                 host = _host(url)
                 return host in self._hosts or host.endswith(tuple(f".{start}" for start in self._hosts))
@@ -149,8 +151,8 @@ class Scope:
 
 def _prefix(start: str, targets: Iterable[str]) -> str:
     """Return the directory of a start URL. ``/docs`` is itself a directory if it redirected to ``/docs/…``."""
-    path = _bare(start.partition("?")[0])
-    is_directory = any(_bare(target).startswith(f"{path}/") for target in targets)
+    path = _strip_scheme(start.partition("?")[0])
+    is_directory = any(_strip_scheme(target).startswith(f"{path}/") for target in targets)
     return f"{path if is_directory else path.rpartition('/')[0]}/"
 
 
@@ -159,15 +161,15 @@ def _host(url: str) -> str:
     return url.split("/", 3)[2].removeprefix("www.")
 
 
-def _bare(url: str) -> str:
+def _strip_scheme(url: str) -> str:
     return url.partition("://")[2].removeprefix("www.")
 
 
 @lru_cache(maxsize=512)
 def _compile(patterns: tuple[str, ...]) -> re.Pattern[str]:
     """Combine globs, which may be written with or without percent-encoding."""
-    spelled = {spelling for pattern in patterns for spelling in (pattern, quote(pattern, safe=_SAFE))}
-    return re.compile("|".join(map(_glob, sorted(spelled))), re.DOTALL)
+    spellings = {spelling for pattern in patterns for spelling in (pattern, quote(pattern, safe=_SAFE))}
+    return re.compile("|".join(map(_glob, sorted(spellings))), re.DOTALL)
 
 
 def _glob(pattern: str) -> str:

@@ -77,7 +77,7 @@ def group_by_pattern(urls: Iterable[str]) -> dict[str, list[str]]:
 def suggest_options(pages: Mapping[str, CrawledPage], rules: CrawlRules) -> Suggestion | None:
     """Find options that remove repeated rows, ``noindex`` views of other pages, and pages that lead nowhere."""
     rows = {url: set(page.rows) for url, page in pages.items() if page.rows}
-    indexed = {url: found for url, found in rows.items() if not _is_noindex_view(url, pages[url])}
+    indexed = {url: page_rows for url, page_rows in rows.items() if not _is_noindex_view(url, pages[url])}
     if sum(not pages[url].noindex for url in rows) >= _MIN_DISTINCT_ROWS:  # private sites mark every page
         rows = indexed
     if not rows:
@@ -87,7 +87,7 @@ def suggest_options(pages: Mapping[str, CrawledPage], rules: CrawlRules) -> Sugg
     remaining = replay.count_rows(pages) - (suggestion.rows if suggestion else 0)
     if len(replay.wanted) >= max(_MIN_DISTINCT_ROWS, _MIN_DISTINCT_SHARE * remaining):
         return suggestion
-    return _Replay(pages, rules, {url: {(url, row) for row in found} for url, found in rows.items()}).search()
+    return _Replay(pages, rules, {url: {(url, row) for row in page_rows} for url, page_rows in rows.items()}).search()
 
 
 def _is_noindex_view(url: str, page: CrawledPage) -> bool:

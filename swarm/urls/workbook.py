@@ -41,9 +41,9 @@ class Sheet:
     """A converted worksheet.
 
     Args:
-        lines: one item per row, including empty rows, so that line numbers are row numbers.
-        notes: messages for the user about skipped or substituted content.
-        is_table: whether it has a header or several columns, as opposed to a bare list of URLs.
+        lines: One item per row, including empty rows, so that line numbers are row numbers.
+        notes: Messages for the user about skipped or substituted content.
+        is_table: Whether it has a header or several columns, as opposed to a bare list of URLs.
     """
 
     lines: list[str]
@@ -55,7 +55,7 @@ def read_sheet(file: BinaryIO, name: str | None = None) -> Sheet:
     """Convert the named sheet, or else the first visible one that is not empty.
 
     Raises:
-        ConfigurationError: the workbook is damaged or too large, or has no such sheet.
+        ConfigurationError: The workbook is damaged or too large, or has no such sheet.
     """
     try:
         # openpyxl warns about features that it would lose when saving.
@@ -117,7 +117,9 @@ def _convert(archive: zipfile.ZipFile, worksheet: Any) -> Sheet:
     return Sheet(
         is_table=has_header or any(any(row[:-1]) for row in rows),
         lines=[_format_row(row, width) for row in rows],
-        notes=[f"{what}: {len(cells)}, the first in row {min(cells)[0]}" for what, cells in affected.items() if cells],
+        notes=[
+            f"{label}: {len(cells)}, the first in row {min(cells)[0]}" for label, cells in affected.items() if cells
+        ],
     )
 
 
@@ -147,7 +149,7 @@ def _scan_links_and_formulas(archive: zipfile.ZipFile, path: str) -> tuple[dict[
             if element.tag == hyperlink:
                 position = coordinate_to_tuple(element.get("ref").partition(":")[0])
                 links[position] = targets.get(element.get(f"{{{REL_NS}}}id"), "")
-            for cell in (found.getparent() for found in element.iter(formula)):
+            for cell in (node.getparent() for node in element.iter(formula)):
                 position = coordinate_to_tuple(cell.get("r"))
                 if literal := _HYPERLINK.match(cell.findtext(formula)):
                     links[position] = literal[1]

@@ -1,1 +1,1 @@
-"""How the swarm asks the web: guarded, by robots.txt, by name, within limits."""
+"""The HTTP downloader, with its SSRF guard, robots.txt handling, request signing and limits."""

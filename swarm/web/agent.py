@@ -13,8 +13,8 @@ from swarm.model import AGENT
 
 __all__ = ["trusted_cas", "user_agent"]
 
-#: Browsers connect to servers that don't know RFC 5746, too, and OpenSSL 3 does so when told; ``ssl`` has a name for it
-#: since Python 3.12. What a stranger could slip in before our request is no harm to one that carries no secret.
+#: Allows servers without secure renegotiation (RFC 5746), as browsers do. ``ssl`` has the constant from Python 3.12.
+#: The resulting prefix injection attack is harmless to a request without secrets.
 _LEGACY_SERVERS: Final = getattr(ssl, "OP_LEGACY_SERVER_CONNECT", 0x4)
 #: TLS 1.2 suites in order of preference: Python's defaults, plus the CBC-SHA1 and static RSA suites of browsers.
 _CIPHERS: Final = (
@@ -24,20 +24,20 @@ _CIPHERS: Final = (
 
 
 def user_agent(contact: str | None, *, role: str) -> str:
-    """Who we say we are: ``task-swarm/0.1.0 (+https://example.org/bot; worker 0x71C7656E)``.
+    """Build the User-Agent, such as ``task-swarm/0.1.0 (+https://example.org/bot; worker 0x71C7656E)``.
 
     Raises:
-        ConfigurationError: the contact can't stand in a header.
+        ConfigurationError: The contact has characters that are not allowed in the header.
     """
     if contact is not None and not (contact.isascii() and contact.isprintable() and not set(contact) & set("();")):
         raise ConfigurationError(
-            f"the contact {contact!r} can't stand in a User-Agent",
-            hint="use a URL or an e-mail address, without brackets and semicolons",
+            f"the contact {contact!r} is not valid in a User-Agent header",
+            hint="use a URL or an email address without parentheses or semicolons",
         )
     return f"{AGENT}/{swarm.__version__} ({f'+{contact}; ' if contact else ''}{role})"
 
 
-@functools.lru_cache(maxsize=1)  # reading them takes a tenth of a second
+@functools.lru_cache(maxsize=1)  # loading certificates takes 0.1 s
 def trusted_cas(ca_file: Path | None = None) -> ssl.SSLContext:
     """Create a TLS context that trusts certifi's CAs and those in ``ca_file``, regardless of the environment.
 

@@ -1,7 +1,7 @@
-"""What comes of asking a site: a ``Capture``, or an exception that says why there is none.
+"""The results of a fetch: a ``Capture``, or an exception.
 
-They are defined here, below the executors, since the guard and the transfer raise them too; executors import them
-from ``swarm.executors.base``.
+They are defined here because the downloader raises the exceptions too. Executors import them from
+``swarm.executors.base``.
 """
 
 from __future__ import annotations
@@ -15,12 +15,13 @@ if TYPE_CHECKING:
 
 
 class TaskFailed(Exception):
-    """The whole task failed; no URL gave data.
+    """The task failed without producing data for any URL.
 
     Attributes:
-        reason: a ``swarm.model.Reason``, or the executor's own word.
-        retryable: asked only for an own word.
-        retry_after_s: what the site asked for, seconds.
+        reason: A ``swarm.model.Reason``, or a reason defined by the executor.
+        detail: A description of up to 500 characters.
+        retryable: True if a retry may succeed. Used only for reasons defined by the executor.
+        retry_after_s: The delay that the site requested.
     """
 
     def __init__(
@@ -34,16 +35,16 @@ class TaskFailed(Exception):
 
 
 class OutOfReach(TaskFailed):
-    """No connection came about, and that lies in the address: no such name, nobody listens, not one to be dialled."""
+    """No connection could be made to the host, for example because it is unknown, down or forbidden."""
 
 
 class TaskDeferred(Exception):
-    """It can't be run now through no fault of the task (robots.txt can't be read yet): give the lease back.
+    """The task cannot run yet, for example because robots.txt is unavailable. Its lease is released.
 
     Attributes:
-        retry_after_s: when trying again can help, seconds.
-        site_held: the root grants no task of the site until then, so other sites' tasks can be asked for at once.
-        reason: what keeps us from the site's robots.txt; empty where that isn't known.
+        retry_after_s: The delay before a retry can succeed.
+        site_held: True if the root has paused the host until then, so the worker can request other tasks immediately.
+        reason: The reason that robots.txt is unavailable, or "" if it is unknown.
     """
 
     def __init__(self, detail: str, *, retry_after_s: float, site_held: bool = False, reason: str = "") -> None:
@@ -56,15 +57,17 @@ class TaskDeferred(Exception):
 
 @attrs.frozen(kw_only=True)
 class Capture:
-    """One answer of a site, after redirects.
+    """The final response to a request, after redirects.
 
     Args:
-        url: as asked.
-        final_url: where the redirects ended.
-        headers: lower-case names; only ``KEPT_HEADERS``.
-        charset: the encoding that Content-Type names, by its name in Python.
-        took_s: seconds from the first request to the last byte.
-        answers: the heads of all answers, from the first redirect to this one.
+        url: The requested URL.
+        final_url: The URL after redirects.
+        status: The HTTP status.
+        headers: The headers listed in ``KEPT_HEADERS``, with lowercase names.
+        body: The decompressed body.
+        charset: The Python codec name for the charset of the Content-Type header.
+        took_s: The time from the first request to the last byte.
+        answers: The response heads of the whole redirect chain, in order.
     """
 
     url: str

@@ -33,7 +33,7 @@ class ChunkedDecoder:
         """Decode more bytes and return whether the last chunk has arrived. Trailers are ignored.
 
         Raises:
-            h11.RemoteProtocolError: the framing is invalid.
+            h11.RemoteProtocolError: The framing is invalid.
         """
         self._buffer += data
         while self._buffer:

@@ -1,4 +1,4 @@
-"""A fetcher for one person at one machine: without a root it asks the sites themselves for their robots.txt."""
+"""A standalone fetcher for interactive use. It downloads robots.txt itself instead of querying a root."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from swarm.wire import RobotsAnswer
 
 __all__ = ["open_direct_fetcher"]
 
-#: Somebody is waiting.
+#: Short, because a user is waiting.
 ROBOTS_TIMEOUT_S: Final = 10.0
 #: RFC 9309 §2.4.
 FRESH_S: Final = 86_400.0
@@ -23,13 +23,11 @@ FRESH_S: Final = 86_400.0
 
 @contextlib.asynccontextmanager
 async def open_direct_fetcher(settings: FetchSettings, *, role: str) -> AsyncIterator[Fetcher]:
-    """A fetcher with a worker's guard and caps.
+    """Open a fetcher with the same address guard and limits as a worker's.
 
     Args:
-        settings: the limits.
-        role: what we are, for User-Agent.
-
-    *Resource handling*: it keeps no connection.
+        settings: The fetch limits.
+        role: The program's role, shown in the User-Agent.
     """
     agent, tls = user_agent(settings.contact, role=role), trusted_cas(settings.site_ca_file)
     guard = Guard(allow_private=settings.allow_private, allow_networks=settings.allow_networks)

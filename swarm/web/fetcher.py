@@ -39,15 +39,15 @@ from swarm.web.signature import RequestSigner
 from swarm.web.transfer import Caps, Hop, canonical_or_refused, get_once, origin_of, resolve_route
 from swarm.wire import RequestOptions, RobotsAnswer
 
-#: The door asks the site for at most some ten seconds, and has other work; longer means that it is stuck.
+#: The root spends about ten seconds at most on the download. Even under load, a longer wait means it is stuck.
 ROBOTS_TIMEOUT_S: Final = 30.0
-#: When to ask the door again that didn't say when.
+#: The retry delay if the root does not suggest one.
 ROBOTS_RETRY_S: Final = 15.0
-#: Our own word for a page that leads to a site whose robots.txt can't be read.
+#: Failure reason: robots.txt could not be fetched, for example for a redirect target.
 ROBOTS_UNREAD: Final = RefusalCode.ROBOTS_UNAVAILABLE.value
-#: Rules are small and parsed once; a crawl seldom has more origins under way than this.
+#: The size of the rules cache. A crawl rarely has more active origins.
 MAX_ORIGINS: Final = 1_000
-#: A header is evidence, not a place to keep things.
+#: Limits the data that a site can put into a manifest through headers.
 MAX_KEPT_HEADER_CHARS: Final = 1_024
 
 #: How long rules that the worker downloaded itself are used before it tries the root again.
@@ -55,7 +55,7 @@ _OWN_RULES_FRESH_S: Final = 600.0
 _DEFAULT_MAX_BYTES: Final = 16 * 1024 * 1024
 #: The 50 MiB that the sitemap protocol allows, plus room for headers and chunk framing.
 _MAX_SITEMAP_BYTES: Final = 52 * 1024 * 1024
-_PERMANENT_OF_ORIGIN: Final = frozenset({Reason.DNS, Reason.CONNECT, Reason.TLS, Reason.ADDRESS_REFUSED})
+_ORIGIN_FAILURES: Final = frozenset({Reason.DNS, Reason.CONNECT, Reason.TLS, Reason.ADDRESS_REFUSED})
 
 _NO_CONDITIONS: Final[Mapping[str, Mapping[str, str]]] = {}
 
@@ -65,17 +65,17 @@ _ProxiedRobots = Callable[[str, str], Awaitable[RobotsAnswer]]
 
 @attrs.frozen(kw_only=True)
 class FetchSettings:
-    """The limits of one fetch, and who we say we are.
+    """Limits and identification for fetches.
 
     Args:
-        max_bytes: on the wire, redirects included.
-        max_decompressed_bytes: of the page.
-        max_redirects: hops beyond the first; browsers follow 20, as the Fetch standard says.
-        timeout_s: from the first look-up to the last byte; waiting for a crawl-delay isn't counted.
-        allow_private: the owner lets tasks reach this machine and all its networks.
-        allow_networks: the owner lets tasks reach these networks ("10.1.0.0/16"), beside the public ones.
-        contact: where a site's owner can reach ours, a URL or e-mail address; goes into User-Agent.
-        site_ca_file: a PEM file of additional CA certificates to trust for sites.
+        max_bytes: The limit on bytes received, including redirects.
+        max_decompressed_bytes: The limit on the decompressed body.
+        max_redirects: The redirect limit. The Fetch Standard specifies 20.
+        timeout_s: The time limit from the first DNS lookup to the last byte, excluding crawl delays.
+        allow_private: Allow requests to loopback and private addresses.
+        allow_networks: Non-public networks to allow, such as "10.1.0.0/16".
+        contact: A URL or email address for site owners, sent in the User-Agent.
+        site_ca_file: A PEM file of additional CA certificates to trust for sites.
     """
 
     max_bytes: int = _DEFAULT_MAX_BYTES
@@ -100,19 +100,17 @@ async def open_fetcher(
     signer: Callable[[], RequestSigner | None] = lambda: None,
     proxied_robots: _ProxiedRobots | None = None,
 ) -> AsyncIterator[Fetcher]:
-    """A fetcher for one worker.
+    """Open a worker's fetcher. It keeps no connections between requests.
 
     Args:
-        settings: the limits.
-        robots: asks the door for the rules of an origin; raises ``DoorRefused`` or ``DoorUnreachable``.
-        worker: the worker's address; its beginning goes into User-Agent.
-        resolve: how names become addresses.
-        tls: checks certificates; by default against the CAs that come with certifi, whatever the environment says.
-        clock: Unix seconds, for ``Retry-After`` dates.
-        signer: who signs the next request; None leaves it unsigned.
-        proxied_robots: like ``robots``, given an origin and the URL of the proxy to use.
-
-    *Resource handling*: it keeps no connection; leaving the block forgets the rules that it learned.
+        settings: The fetch limits.
+        robots: Queries the root for an origin's rules. Raises ``DoorRefused`` or ``DoorUnreachable``.
+        worker: The worker's address. Its prefix is sent in the User-Agent.
+        resolve: The DNS resolver.
+        tls: The TLS context. The default trusts certifi's CAs, regardless of the environment.
+        clock: Returns the Unix time, for ``Retry-After`` dates.
+        signer: Returns the signer for the next request, or None to leave it unsigned.
+        proxied_robots: Like ``robots``, given an origin and the URL of the proxy to use.
     """
     fetcher = Fetcher(
         settings,
@@ -128,19 +126,19 @@ async def open_fetcher(
 
 
 @attrs.define(kw_only=True)
-class _Origin:
-    """What we know of one origin: its rules while they are fresh, and when the next request may leave."""
+class _OriginState:
+    """An origin's cached robots.txt rules and crawl delay state."""
 
-    turn: trio.Lock = attrs.field(factory=trio.Lock)
+    lock: trio.Lock = attrs.field(factory=trio.Lock)
     users: int = 0
     rules: Rules | None = None
     crawl_delay_s: float = 0.0
     fresh_until: float = 0.0
-    free_at: float = 0.0
+    next_request_at: float = 0.0
 
 
 class Fetcher:
-    """See the module; made by ``open_fetcher``."""
+    """An HTTP client that obeys robots.txt and the address guard. Create it with ``open_fetcher``."""
 
     def __init__(
         self,
@@ -162,22 +160,22 @@ class Fetcher:
         self._tls = tls
         self._clock = clock
         self._signer = signer
-        self._origins: OrderedDict[tuple[str, str | None], _Origin] = OrderedDict()
+        self._origins: OrderedDict[tuple[str, str | None], _OriginState] = OrderedDict()
 
     def learn(self, url: str, rules: str, *, fresh_s: float) -> None:
-        """Take the rules that came with a grant, so that the door needn't be asked.
+        """Cache the robots.txt rules from a grant, which saves a request to the root.
 
         Args:
-            url: any URL of the origin; one that isn't for us teaches nothing, ``get`` says what is wrong with it.
-            rules: a robots.txt of our group alone.
-            fresh_s: how long they hold, seconds.
+            url: Any URL of the origin. An invalid URL is ignored here and reported by ``get``.
+            rules: The robots.txt group for our user agent.
+            fresh_s: The time until the rules expire.
         """
         with contextlib.suppress(TaskFailed):
-            origin = self._origin(origin_of(canonical_or_refused(url)), None)
-            known = origin.rules
-            if known is None or known.text != rules:  # each grant of a site brings them; reading them costs 0.4 ms
-                known = Rules(rules)
-            self._learn(origin, known, None, fresh_s)
+            origin = self._get_origin(origin_of(canonical_or_refused(url)), None)
+            parsed = origin.rules
+            if parsed is None or parsed.text != rules:  # every grant repeats them, and parsing takes 0.4 ms
+                parsed = Rules(rules)
+            self._cache_rules(origin, parsed, None, fresh_s)
 
     async def get(
         self,
@@ -189,97 +187,98 @@ class Fetcher:
         is_sitemap: bool = False,
         cookies: Cookies | None = None,
     ) -> Capture:
-        """Ask for one URL and follow its redirects.
+        """Fetch a URL and follow its redirects.
 
         Args:
-            url: of the page.
-            conditions: headers that are sent with these URLs alone, such as ``If-None-Match``.
-            options: what the job's requests carry of its own; checked.
-            skip_body: given the Content-Type of a 2xx response, returns whether to stop at the headers.
-            is_sitemap: allow the size of the largest valid sitemap.
-            cookies: the jar to use and update. By default, cookies last only for this redirect chain.
+            url: The URL to fetch.
+            conditions: Extra headers by URL, such as ``If-None-Match``.
+            options: The job's validated request options.
+            skip_body: Given the Content-Type of a 2xx response, returns whether to stop at the headers.
+            is_sitemap: Allow the size of the largest valid sitemap.
+            cookies: The jar to use and update. By default, cookies last only for this redirect chain.
 
         Returns:
-            The answer, whatever its status; a block is the one answer that isn't returned.
+            The final response, whatever its status, unless it is a block.
 
         Raises:
-            TaskFailed: ``dns connect timeout tls robots address_refused too_large too_many_redirects bad_redirect
-                bad_encoding``, ``blocked`` for a 429 or a challenge page; ``robots_unavailable`` where it leads to
-                another site whose robots.txt can't be read yet.
-            TaskDeferred: robots.txt of its own site can't be read yet.
+            TaskFailed: With reason ``dns``, ``connect``, ``timeout``, ``tls``, ``robots``, ``address_refused``,
+                ``too_large``, ``too_many_redirects``, ``bad_redirect`` or ``bad_encoding``. With ``blocked`` for a 429
+                or a challenge page, and ``robots_unavailable`` for a redirect to a site whose robots.txt cannot be
+                fetched.
+            TaskDeferred: The robots.txt of the URL's own site is not available yet.
         """
         settings = _extend_for_sitemap(self._settings) if is_sitemap else self._settings
         caps = Caps(max_bytes=settings.max_bytes, max_decompressed_bytes=settings.max_decompressed_bytes)
         cookies = cookies or Cookies()
-        answers: list[SiteAnswer] = []
-        began = trio.current_time()
+        responses: list[SiteAnswer] = []
+        started_at = trio.current_time()
         next_url = canonical_or_refused(url)
-        own = OwnRequest(options, next_url, cookies)
-        with trio.move_on_after(settings.timeout_s) as limit:
+        builder = OwnRequest(options, next_url, cookies)
+        with trio.move_on_after(settings.timeout_s) as timeout:
             for _ in range(settings.max_redirects + 1):
                 try:
-                    sent = own.of(next_url, conditions.get(next_url, {}))
-                    ask = partial(get_once, caps=caps, cookies=cookies, sent=sent, skip_body=skip_body)
-                    hop = await self._hop(next_url, ask, limit, options.proxy)
-                except TaskDeferred as deferral:
-                    if not deferral.site_held or host_of(next_url) == host_of(url):
+                    request = builder.of(next_url, conditions.get(next_url, {}))
+                    send_request = partial(get_once, caps=caps, cookies=cookies, sent=request, skip_body=skip_body)
+                    hop = await self._fetch_hop(next_url, send_request, timeout, options.proxy)
+                except TaskDeferred as exc:
+                    if not exc.site_held or host_of(next_url) == host_of(url):
                         raise
-                    # the root holds the site that this page leads to, not the task's own: it would come back at once
-                    raise TaskFailed(ROBOTS_UNREAD, deferral.detail, retryable=True) from deferral
-                answers.append(SiteAnswer(url=hop.url, head=hop.head))
-                target = hop.location or self._refresh(hop)
+                    # The root paused only the redirect's host, so it would grant a deferred task again immediately.
+                    raise TaskFailed(ROBOTS_UNREAD, exc.detail, retryable=True) from exc
+                responses.append(SiteAnswer(url=hop.url, head=hop.head))
+                target = hop.location or self._refresh_target(hop)
                 if target is None:
-                    return self._captured(url, hop, answers, took_s=trio.current_time() - began)
-                own.follow(hop, target)
+                    return self._build_capture(url, hop, responses, took_s=trio.current_time() - started_at)
+                builder.follow(hop, target)
                 next_url = target
             raise TaskFailed(
                 Reason.TOO_MANY_REDIRECTS, f"more than {settings.max_redirects} redirects, the next to {next_url[:200]}"
             )
-        raise TaskFailed(Reason.TIMEOUT, f"no whole answer within {settings.timeout_s:g} s")
+        raise TaskFailed(Reason.TIMEOUT, f"no complete response within {settings.timeout_s:g} s")
 
-    async def _hop(
-        self, url: str, send: Callable[..., Awaitable[Hop]], limit: trio.CancelScope, proxy: str | None
+    async def _fetch_hop(
+        self, url: str, send: Callable[..., Awaitable[Hop]], timeout: trio.CancelScope, proxy: str | None
     ) -> Hop:
         addresses, via = await resolve_route(self._guard, url, proxy_of(proxy) if proxy else None)
-        ask = partial(send, user_agent=self._agent, tls=self._tls, signer=self._signer(), proxy=via)
-        with self._using(origin_of(url), proxy) as origin:
-            with _uncounted(limit):
-                rules = await self._rules(origin_of(url), origin, proxy)
+        send_request = partial(send, user_agent=self._agent, tls=self._tls, signer=self._signer(), proxy=via)
+        with self._pin_origin(origin_of(url), proxy) as origin:
+            with _pause_deadline(timeout):
+                rules = await self._get_rules(origin_of(url), origin, proxy)
             if not rules.allowed(url):
                 raise TaskFailed(Reason.ROBOTS, f"robots.txt of {origin_of(url)} disallows {url[:200]} for {AGENT}")
             if not origin.crawl_delay_s:
-                return await ask(url, addresses)
-            with _uncounted(limit):
-                await origin.turn.acquire()
+                return await send_request(url, addresses)
+            with _pause_deadline(timeout):
+                await origin.lock.acquire()
             try:
-                with _uncounted(limit):
-                    await trio.sleep_until(origin.free_at)
-                return await ask(url, addresses)
+                with _pause_deadline(timeout):
+                    await trio.sleep_until(origin.next_request_at)
+                return await send_request(url, addresses)
             finally:
-                origin.free_at = trio.current_time() + origin.crawl_delay_s
-                origin.turn.release()
+                origin.next_request_at = trio.current_time() + origin.crawl_delay_s
+                origin.lock.release()
 
     async def sitemaps(self, url: str, *, options: RequestOptions = PLAIN) -> tuple[str, ...]:
-        """The sitemaps that robots.txt of a URL's site names; none where it can't be read."""
+        """Return the sitemaps in the robots.txt of a URL's site, or none if it is unavailable."""
         name = origin_of(url)
         try:
-            with self._using(name, options.proxy) as origin:
-                return (await self._rules(name, origin, options.proxy)).sitemaps
+            with self._pin_origin(name, options.proxy) as origin:
+                return (await self._get_rules(name, origin, options.proxy)).sitemaps
         except (TaskFailed, TaskDeferred):
             return ()
 
-    async def _rules(self, name: str, origin: _Origin, proxy: str | None) -> Rules:
-        """The rules of an origin; many that want them at once ask the door once."""
+    async def _get_rules(self, name: str, origin: _OriginState, proxy: str | None) -> Rules:
+        """Return an origin's rules. Concurrent callers share one request to the root."""
         if origin.rules is not None and trio.current_time() < origin.fresh_until:
             return origin.rules
-        async with origin.turn:
+        async with origin.lock:
             if origin.rules is None or trio.current_time() >= origin.fresh_until:
-                answer = await (
+                response = await (
                     self._load_proxied_rules(name, proxy) if proxy else self._query_root(name, self._robots)
                 )
-                is_long = len(answer.rules) > LONG_RULES_CHARS
-                rules = await anyio.to_thread.run_sync(Rules, answer.rules) if is_long else Rules(answer.rules)
-                self._learn(origin, rules, answer.crawl_delay_s, answer.fresh_s)
+                is_long = len(response.rules) > LONG_RULES_CHARS
+                rules = await anyio.to_thread.run_sync(Rules, response.rules) if is_long else Rules(response.rules)
+                self._cache_rules(origin, rules, response.crawl_delay_s, response.fresh_s)
                 return rules
             return origin.rules
 
@@ -313,48 +312,48 @@ class Fetcher:
         try:
             with trio.fail_after(ROBOTS_TIMEOUT_S):
                 return await _query_within_rate_limit(query, name)
-        except DoorRefused as refused:
-            if refused.details.get("final") is True:
-                raise TaskFailed(ROBOTS_UNREAD, str(refused), retryable=False) from refused
-            reason = refused.details.get("reason")
-            if isinstance(reason, str) and reason in _PERMANENT_OF_ORIGIN:
-                # the origin itself is out of reach, so that the page would be as well: a failure that counts
-                raise TaskFailed(reason, str(refused)) from refused
+        except DoorRefused as exc:
+            if exc.details.get("final") is True:
+                raise TaskFailed(ROBOTS_UNREAD, str(exc), retryable=False) from exc
+            reason = exc.details.get("reason")
+            if isinstance(reason, str) and reason in _ORIGIN_FAILURES:
+                # The origin is unreachable, so the page would fail too. Count the attempt.
+                raise TaskFailed(reason, str(exc)) from exc
             raise TaskDeferred(
-                str(refused),
-                retry_after_s=refused.retry_after_s or ROBOTS_RETRY_S,
-                site_held=refused.details.get("held") is True,
+                str(exc),
+                retry_after_s=exc.retry_after_s or ROBOTS_RETRY_S,
+                site_held=exc.details.get("held") is True,
                 reason=reason if isinstance(reason, str) else "",
-            ) from refused
-        except (DoorUnreachable, trio.TooSlowError) as fault:
+            ) from exc
+        except (DoorUnreachable, trio.TooSlowError) as exc:
             raise TaskDeferred(
-                f"the door doesn't tell robots.txt of {name}: {fault}", retry_after_s=ROBOTS_RETRY_S
-            ) from fault
+                f"cannot get robots.txt of {name} from the root: {exc}", retry_after_s=ROBOTS_RETRY_S
+            ) from exc
 
-    def _learn(self, origin: _Origin, rules: Rules, crawl_delay_s: float | None, fresh_s: float) -> None:
+    def _cache_rules(self, origin: _OriginState, rules: Rules, crawl_delay_s: float | None, fresh_s: float) -> None:
         origin.rules = rules
         origin.crawl_delay_s = crawl_delay_s or rules.crawl_delay_s or 0.0
         origin.fresh_until = trio.current_time() + fresh_s
 
-    def _origin(self, name: str, proxy: str | None) -> _Origin:
-        origin = self._origins.setdefault((name, proxy), _Origin())
+    def _get_origin(self, name: str, proxy: str | None) -> _OriginState:
+        origin = self._origins.setdefault((name, proxy), _OriginState())
         self._origins.move_to_end((name, proxy))
-        self._forget_oldest()
+        self._evict_origins()
         return origin
 
     @contextlib.contextmanager
-    def _using(self, name: str, proxy: str | None) -> Iterator[_Origin]:
-        """An origin that isn't forgotten meanwhile: a second one of that name wouldn't keep the crawl-delay of both."""
-        origin = self._origin(name, proxy)
+    def _pin_origin(self, name: str, proxy: str | None) -> Iterator[_OriginState]:
+        """Protect an origin from eviction while in use. A second entry for it would not share the crawl delay."""
+        origin = self._get_origin(name, proxy)
         origin.users += 1
         try:
             yield origin
         finally:
             origin.users -= 1
-            self._forget_oldest()
+            self._evict_origins()
 
-    def _forget_oldest(self) -> None:
-        """Forget what was used least recently; never the newest, nor one in use: those are as many as slots."""
+    def _evict_origins(self) -> None:
+        """Evict the least recently used origins, except the newest and those in use (at most one per slot)."""
         excess = len(self._origins) - MAX_ORIGINS
         if excess <= 0:
             return
@@ -362,12 +361,12 @@ class Fetcher:
         for name in itertools.islice((name for name, origin in older if not origin.users), excess):
             del self._origins[name]
 
-    def _refresh(self, hop: Hop) -> str | None:
-        """Where a page leads that is no redirect by its status; a block leads nowhere."""
+    def _refresh_target(self, hop: Hop) -> str | None:
+        """Return the target of a meta refresh, if any. Raise ``TaskFailed`` if the response is a block."""
         raise_if_blocked(hop.url, hop.status, hop.headers, hop.body, now=self._clock())
         return refresh_of(hop)
 
-    def _captured(self, url: str, hop: Hop, answers: Sequence[SiteAnswer], *, took_s: float) -> Capture:
+    def _build_capture(self, url: str, hop: Hop, responses: Sequence[SiteAnswer], *, took_s: float) -> Capture:
         return Capture(
             url=url,
             final_url=hop.url,
@@ -378,7 +377,7 @@ class Fetcher:
             body=hop.body,
             charset=charset_of(hop.headers.get("content-type", "")),
             took_s=took_s,
-            answers=_fitting(answers),
+            answers=_trim_heads(responses),
         )
 
 
@@ -401,29 +400,33 @@ async def _query_within_rate_limit(query: AskRobots, origin: str) -> RobotsAnswe
             await trio.sleep(exc.retry_after_s)
 
 
-def _fitting(answers: Sequence[SiteAnswer]) -> tuple[SiteAnswer, ...]:
-    """The heads of answers, without their longest headers where they are too long for a result."""
-    excess = sum(len(answer.head) for answer in answers) - MAX_HEADS_CHARS
+def _trim_heads(responses: Sequence[SiteAnswer]) -> tuple[SiteAnswer, ...]:
+    """Drop the longest headers until the response heads fit in a manifest."""
+    excess = sum(len(response.head) for response in responses) - MAX_HEADS_CHARS
     if excess <= 0:
-        return tuple(answers)
-    left_out = set()
-    for header in sorted((line for answer in answers for line in answer.head.split("\r\n")[1:]), key=len, reverse=True):
-        left_out.add(header)
+        return tuple(responses)
+    dropped = set()
+    for header in sorted(
+        (line for response in responses for line in response.head.split("\r\n")[1:]), key=len, reverse=True
+    ):
+        dropped.add(header)
         excess -= len(header) + 2
         if excess <= 0:
             break
     return tuple(
-        SiteAnswer(url=answer.url, head="\r\n".join(line for line in answer.head.split("\r\n") if line not in left_out))
-        for answer in answers
+        SiteAnswer(
+            url=response.url, head="\r\n".join(line for line in response.head.split("\r\n") if line not in dropped)
+        )
+        for response in responses
     )
 
 
 @contextlib.contextmanager
-def _uncounted(limit: trio.CancelScope) -> Iterator[None]:
-    """Time that isn't the site's (asking the door, keeping a crawl-delay) doesn't count against its limit."""
-    deadline, limit.deadline = limit.deadline, float("inf")
-    began = trio.current_time()
+def _pause_deadline(timeout: trio.CancelScope) -> Iterator[None]:
+    """Exclude time from the timeout that is not spent on the site, such as root queries and crawl delays."""
+    deadline, timeout.deadline = timeout.deadline, float("inf")
+    started_at = trio.current_time()
     try:
         yield
     finally:
-        limit.deadline = deadline + trio.current_time() - began
+        timeout.deadline = deadline + trio.current_time() - started_at

@@ -1,12 +1,11 @@
-"""Which addresses may be dialled, and a dialler that dials nothing else.
+"""The SSRF guard: an address policy, and connections restricted to checked addresses.
 
-A task's URL comes from a stranger, and so does each redirect: neither may make a worker (or the root, which fetches
-robots.txt) talk to its own machine, its home network or a cloud's metadata service. A name is resolved once, *all* its
-addresses are checked, and the connection goes to one of those very addresses; TLS and ``Host`` still say the name. So
-a name that resolves differently a moment later (DNS rebinding) gains nothing.
+Task URLs and redirects are untrusted. They must not make a worker, or the root when it fetches robots.txt, connect to
+its own machine, its local network or a cloud metadata service. A host name is resolved once, *all* its addresses are
+checked, and the connection uses one of those addresses. TLS and the ``Host`` header still use the name. This defeats
+DNS rebinding.
 
-The code runs below trio and asyncio alike (anyio), since both the worker and the root need the same guard. It knows
-nothing of HTTP, robots.txt or tasks.
+The module uses anyio because workers run on trio and the root runs on asyncio.
 """
 
 from __future__ import annotations
@@ -28,15 +27,15 @@ from swarm.model import Reason
 from swarm.net.error_text import reason_of
 from swarm.web.capture import OutOfReach, TaskFailed
 
-#: One address of several may be dead (a host without working IPv6, say); the next is tried after this long.
+#: The time before the next address is tried, for example if a host's IPv6 is broken.
 ATTEMPT_S: Final = 4.0
 
-#: How a cloud's metadata service is called in a refusal.
+#: The category of cloud metadata addresses.
 METADATA: Final = "metadata"
 #: IANA's special-purpose registries. ``ipaddress.is_global`` changed between Python releases, so they are listed.
 _SPECIAL_V4: Final = tuple(
-    (IPv4Network(text), why)
-    for text, why in (
+    (IPv4Network(text), category)
+    for text, category in (
         ("0.0.0.0/8", "unspecified"),
         ("10.0.0.0/8", "private"),
         ("100.64.0.0/10", "carrier-grade NAT"),
@@ -57,8 +56,8 @@ _SPECIAL_V4: Final = tuple(
     )
 )
 _SPECIAL_V6: Final = tuple(
-    (IPv6Network(text), why)
-    for text, why in (
+    (IPv6Network(text), category)
+    for text, category in (
         ("::/128", "unspecified"),
         ("::1/128", "loopback"),
         ("fd00:ec2::/32", "metadata"),
@@ -71,7 +70,7 @@ _SPECIAL_V6: Final = tuple(
         ("3fff::/20", "documentation"),
     )
 )
-#: The only block from which global unicast addresses are given out.
+#: The only block from which global unicast addresses are allocated.
 _GLOBAL_V6: Final = IPv6Network("2000::/3")
 _NAT64: Final = IPv6Network("64:ff9b::/96")
 _ISATAP_INTERFACES: Final = (0x0000_5EFE, 0x0200_5EFE)
@@ -80,74 +79,74 @@ Resolve = Callable[[str, int], Awaitable[Sequence[str]]]
 
 
 def why_refused(address: str) -> str | None:
-    """Say why an address may not be dialled.
+    """Classify a non-public address.
 
     Args:
-        address: an IPv4 or IPv6 address, as ``getaddrinfo`` gives it.
+        address: An IPv4 or IPv6 address, as returned by ``getaddrinfo``.
 
     Returns:
-        What it is ("loopback", "private in NAT64"), or None where it is an ordinary public address.
+        A category such as "loopback" or "private in NAT64", or None for a public address.
 
     Raises:
-        ValueError: it isn't an address.
+        ValueError: The string is not an IP address.
     """
     ip = ip_address(address)
     if isinstance(ip, IPv4Address):
-        return next((why for network, why in _SPECIAL_V4 if ip in network), None)
-    for inner, form in _embedded(ip):
-        why = next((why for network, why in _SPECIAL_V4 if inner in network), None)
-        if why is not None:
-            return f"{why} in {form}"
+        return next((category for network, category in _SPECIAL_V4 if ip in network), None)
+    for inner, form in _embedded_ipv4(ip):
+        category = next((category for network, category in _SPECIAL_V4 if inner in network), None)
+        if category is not None:
+            return f"{category} in {form}"
     if ip.ipv4_mapped is not None or ip in _NAT64:
         return None
-    why = next((why for network, why in _SPECIAL_V6 if ip in network), None)
-    if why is None and ip not in _GLOBAL_V6:
+    category = next((category for network, category in _SPECIAL_V6 if ip in network), None)
+    if category is None and ip not in _GLOBAL_V6:
         return "reserved"
-    return why
+    return category
 
 
-def _embedded(ip: IPv6Address) -> list[tuple[IPv4Address, str]]:
-    """The IPv4 addresses that a packet to this IPv6 address may end at, with the name of the form."""
-    found = []
+def _embedded_ipv4(ip: IPv6Address) -> list[tuple[IPv4Address, str]]:
+    """Return the IPv4 addresses that an IPv6 address may be routed to, each with the name of the mechanism."""
+    embedded = []
     if ip.ipv4_mapped is not None:
-        found.append((ip.ipv4_mapped, "an IPv4-mapped address"))
+        embedded.append((ip.ipv4_mapped, "an IPv4-mapped address"))
     if ip.sixtofour is not None:
-        found.append((ip.sixtofour, "6to4"))
+        embedded.append((ip.sixtofour, "6to4"))
     if ip in _NAT64:
-        found.append((IPv4Address(int(ip) & 0xFFFF_FFFF), "NAT64"))
+        embedded.append((IPv4Address(int(ip) & 0xFFFF_FFFF), "NAT64"))
     if (int(ip) >> 32) & 0xFFFF_FFFF in _ISATAP_INTERFACES:
-        found.append((IPv4Address(int(ip) & 0xFFFF_FFFF), "ISATAP"))
-    return found
+        embedded.append((IPv4Address(int(ip) & 0xFFFF_FFFF), "ISATAP"))
+    return embedded
 
 
 async def resolve_name(host: str, port: int) -> Sequence[str]:
-    """All addresses of a name, by the system's resolver, in its order of preference.
+    """Return a host's addresses from the system resolver, in order of preference.
 
     Raises:
-        OSError: the name isn't known, or no resolver answered.
-        UnicodeError: it isn't a name.
+        OSError: The lookup failed.
+        UnicodeError: The host name is invalid.
     """
-    found = await anyio.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    return list(dict.fromkeys(str(entry[4][0]) for entry in found))
+    entries = await anyio.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    return list(dict.fromkeys(str(entry[4][0]) for entry in entries))
 
 
 def _check_networks(_guard: object, _attribute: object, networks: tuple[str, ...]) -> None:
     for text in networks:
         try:
             ip_network(text)
-        except ValueError as fault:
-            raise ConfigurationError(f"{text!r} isn't a network: {fault}", hint="write it like 10.1.0.0/16") from fault
+        except ValueError as exc:
+            raise ConfigurationError(f"{text!r} is not a network: {exc}", hint="example: 10.1.0.0/16") from exc
 
 
 @attrs.frozen(kw_only=True)
 class Guard:
-    """The address policy of one process.
+    """The address policy of a process.
 
     Args:
-        allow_private: the owner lets tasks reach this machine and all its networks; not a cloud's metadata service,
-            which hands out the machine's own credentials.
-        allow_networks: the owner lets tasks reach these networks only, beside the public ones; metadata too.
-        resolve: how names become addresses.
+        allow_private: Allow non-public addresses, except cloud metadata services, which expose the machine's
+            credentials.
+        allow_networks: Non-public networks to allow. These may include metadata services.
+        resolve: The DNS resolver.
     """
 
     allow_private: bool = False
@@ -155,28 +154,28 @@ class Guard:
     resolve: Resolve = resolve_name
 
     async def vet(self, host: str, port: int) -> tuple[str, ...]:
-        """Resolve a host and check every address of it.
+        """Resolve a host and check all its addresses.
 
         Returns:
-            The addresses that may be dialled, in order of preference; at least one.
+            At least one address, in order of preference.
 
         Raises:
-            OutOfReach: ``dns``, or ``address_refused`` where any address is refused: a name that is half public and
-                half private is someone's attempt, not an accident.
+            OutOfReach: With reason ``dns``, or ``address_refused`` if any address is forbidden. A name with both public
+                and private addresses is treated as an attack.
         """
         try:
             addresses = tuple(await self.resolve(host, port))
-        except (OSError, UnicodeError) as fault:
-            raise OutOfReach(Reason.DNS, f"{host}: {reason_of(fault)}") from fault
+        except (OSError, UnicodeError) as exc:
+            raise OutOfReach(Reason.DNS, f"{host}: {reason_of(exc)}") from exc
         if not addresses:
             raise OutOfReach(Reason.DNS, f"{host} has no address")
         for address in addresses:
-            why = why_refused(address)
-            if why is None or self._is_allowed(address):
+            category = why_refused(address)
+            if category is None or self._is_allowed(address):
                 continue
-            if not self.allow_private or why.startswith(METADATA):
-                named = "" if str(address) == host else f"{address}, "
-                raise OutOfReach(Reason.ADDRESS_REFUSED, f"{host} is {named}a {why} address")
+            if not self.allow_private or category.startswith(METADATA):
+                prefix = "" if str(address) == host else f"{address}, "
+                raise OutOfReach(Reason.ADDRESS_REFUSED, f"{host} is {prefix}a {category} address")
         return addresses
 
     def _is_allowed(self, address: str) -> bool:
@@ -185,42 +184,40 @@ class Guard:
 
 
 async def _connect(address: str, port: int) -> SocketStream:
-    """As ``anyio.connect_tcp``, without the tasks by which that tries several addresses of a name at once."""
-    raw = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM)
+    """Connect like ``anyio.connect_tcp``, without the overhead of its Happy Eyeballs tasks."""
+    sock = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM)
     try:
-        raw.setblocking(False)
-        raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        fault = raw.connect_ex((address, port))
-        if fault == errno.EINPROGRESS:
-            await anyio.wait_writable(raw)
-            fault = raw.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-        if fault:
-            raise OSError(fault, os.strerror(fault))
-        return await SocketStream.from_socket(raw)
+        sock.setblocking(False)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        error_code = sock.connect_ex((address, port))
+        if error_code == errno.EINPROGRESS:
+            await anyio.wait_writable(sock)
+            error_code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        if error_code:
+            raise OSError(error_code, os.strerror(error_code))
+        return await SocketStream.from_socket(sock)
     except BaseException:
-        raw.close()
+        sock.close()
         raise
 
 
 async def dial(addresses: Sequence[str], port: int, *, timeout_s: float) -> SocketStream:
-    """Connect to the first vetted address that answers. No name is involved, so none is resolved again.
-
-    *Resource handling*: the caller closes the stream.
+    """Connect to the first reachable address, without another DNS lookup. The caller must close the stream.
 
     Raises:
-        OutOfReach: ``connect``: the last address refused.
-        TaskFailed: ``timeout``: it didn't answer.
+        OutOfReach: With reason ``connect``, if the last address refused the connection.
+        TaskFailed: With reason ``timeout``.
     """
     failure: TaskFailed = OutOfReach(Reason.CONNECT, "no address")
     with anyio.move_on_after(timeout_s):
-        for place, address in enumerate(addresses, start=1):
-            is_last = place == len(addresses)
+        for attempt, address in enumerate(addresses, start=1):
+            is_last = attempt == len(addresses)
             try:
                 with anyio.fail_after(math.inf if is_last else ATTEMPT_S):
                     return await _connect(address, port)
             except TimeoutError:
                 failure = TaskFailed(Reason.TIMEOUT, f"{address} port {port} took more than {ATTEMPT_S:.0f} s")
-            except OSError as fault:
-                failure = OutOfReach(Reason.CONNECT, f"{address} port {port}: {reason_of(fault)}")
+            except OSError as exc:
+                failure = OutOfReach(Reason.CONNECT, f"{address} port {port}: {reason_of(exc)}")
         raise failure
     raise TaskFailed(Reason.TIMEOUT, f"no connection to port {port} within {timeout_s:.0f} s")

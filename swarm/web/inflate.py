@@ -1,9 +1,8 @@
-"""Undo Content-Encoding as the bytes come, and stop at a cap: a bomb is never held in memory.
+"""Streaming decompression of response bodies, with a size limit against decompression bombs.
 
-A label is a hint and the bytes decide: sites send ``UTF-8``, ``none``, or the name of a format that the page isn't in.
-A body whose label says nothing to us stays as it is, as the Fetch standard has it ("handle content codings"). What
-comes out goes on in small pieces, through all encodings at once, so that a small chunk can't become a large one before
-the cap is looked at.
+Content-Encoding is only a hint, because sites send values such as ``UTF-8``, ``none`` or the wrong format. The first
+bytes decide. A body in an unknown encoding is left unchanged, as in the Fetch Standard ("handle content codings"). Data
+passes through all layers in small steps, so it cannot expand far before the limit is checked.
 """
 
 from __future__ import annotations
@@ -25,35 +24,35 @@ if sys.version_info >= (3, 14):
 else:
     from backports import zstd
 
-#: What we ask for. Some sites keep their pages in another format, and send them so to everybody.
+#: Some sites send brotli or zstd regardless, so those are decoded too.
 ACCEPT_ENCODING: Final = "gzip, deflate"
 
 _STEP_BYTES: Final = 64 * 1024
-#: As many as curl undoes.
+#: The same limit as curl's.
 _MAX_LAYERS: Final = 5
-#: bgzip begins a new stream every 64 KiB. Empty ones weigh 20 bytes, and a packed row of them hardly any.
+#: bgzip starts a new stream every 64 KiB. An empty stream takes 20 bytes, and almost none if compressed again.
 _MAX_STREAMS: Final = 10_000
-#: So much of a body tells text from what is compressed without a mark at its beginning (brotli, deflate).
+#: Enough to distinguish text from brotli and deflate, which have no magic number.
 _HEAD_BYTES: Final = 64
 _GZIP_TRAILER_BYTES: Final = 8
-#: A page's closing tag is looked for in so much of its end: comments of a cache may follow it.
+#: The tail that is searched for ``</html>``. Caches may append comments after the tag.
 _TAIL_BYTES: Final = 1024
 _CONTROL: Final = re.compile(rb"[\x00-\x08\x0e-\x1a\x1c-\x1f\x7f]")
-_FAULTS: Final = (zlib.error, brotli.error, zstd.ZstdError)
+_DECOMPRESSION_ERRORS: Final = (zlib.error, brotli.error, zstd.ZstdError)
 
 
 class _Stream(Protocol):
     """One compressed stream."""
 
     def push(self, data: bytes, limit: int) -> bytes:
-        """Take more bytes and give some ``limit`` at most; without any, go on with what was taken."""
+        """Add input and return up to about ``limit`` bytes. Empty input continues with buffered data."""
 
     @property
-    def rest(self) -> bytes | None:
-        """What came behind the end of the stream; None where it hasn't ended."""
+    def trailing_data(self) -> bytes | None:
+        """The data after the end of the stream, or None if the stream has not ended."""
 
     def lacks_checksum(self) -> bool:
-        """Whether all its data is there, and only the checksum behind it isn't; asked at the end of the body."""
+        """Return whether only the trailing checksum is missing. Call this only at the end of the body."""
 
 
 class _Zlib:
@@ -64,16 +63,16 @@ class _Zlib:
         return self._inflater.decompress(self._inflater.unconsumed_tail + data, limit)
 
     @property
-    def rest(self) -> bytes | None:
+    def trailing_data(self) -> bytes | None:
         return self._inflater.unused_data if self._inflater.eof else None
 
     def lacks_checksum(self) -> bool:
         try:
             for _ in range(_GZIP_TRAILER_BYTES):
                 if self._inflater.decompress(b"\xff"):
-                    return False  # which was taken for data
-        except zlib.error as fault:
-            return str(fault).endswith(("incorrect data check", "incorrect length check"))
+                    return False  # the probe was decoded, so data is missing
+        except zlib.error as exc:
+            return str(exc).endswith(("incorrect data check", "incorrect length check"))
         return self._inflater.eof
 
 
@@ -85,7 +84,7 @@ class _Zstd:
         return self._inflater.decompress(data, limit)
 
     @property
-    def rest(self) -> bytes | None:
+    def trailing_data(self) -> bytes | None:
         return self._inflater.unused_data if self._inflater.eof else None
 
     def lacks_checksum(self) -> bool:
@@ -100,63 +99,63 @@ class _Brotli:
         return bytes(self._inflater.process(data, output_buffer_limit=limit))
 
     @property
-    def rest(self) -> bytes | None:
+    def trailing_data(self) -> bytes | None:
         return b"" if self._inflater.is_finished() else None
 
     def lacks_checksum(self) -> bool:
         return False
 
 
-class _Streams:
-    """Streams on end, as gzip and zstd have them: each begins with the same mark, and what follows them is rubbish.
+class _MultiStreamDecoder:
+    """A decoder for concatenated streams, as gzip and zstd allow. Trailing garbage is ignored.
 
     Args:
-        open_stream: begins one.
-        mark: how each begins; without one there is a single stream.
+        open_stream: Creates the decompressor for one stream.
+        magic: The prefix of each stream. If empty, only one stream is read.
     """
 
-    def __init__(self, open_stream: Callable[[], _Stream], mark: bytes = b"") -> None:
+    def __init__(self, open_stream: Callable[[], _Stream], magic: bytes = b"") -> None:
         self._open = open_stream
-        self._mark = mark
+        self._magic = magic
         self._stream: _Stream | None = open_stream()
-        self._behind: bytes | None = None
-        self._opened = 1
+        self._trailing: bytes | None = None
+        self._stream_count = 1
 
     def is_complete(self) -> bool:
-        """Whether the last stream came to its end; asked at the end of the body."""
+        """Return whether the last stream is complete. Call this only at the end of the body."""
         if self._stream is not None and self._stream.lacks_checksum():
             self._stream = None
         return self._stream is None
 
     def feed(self, data: bytes) -> Iterator[bytes]:
-        """Inflate, a step at a time."""
+        """Yield decompressed data in small steps."""
         while True:
             if self._stream is None:
-                behind = (self._behind or b"") + data
-                if not self._mark or not behind.startswith(self._mark):
-                    self._behind = behind[: len(self._mark)]
+                trailing = (self._trailing or b"") + data
+                if not self._magic or not trailing.startswith(self._magic):
+                    self._trailing = trailing[: len(self._magic)]
                     return
-                self._opened += 1
-                if self._opened > _MAX_STREAMS:
-                    raise TaskFailed(Reason.BAD_ENCODING, f"more than {_MAX_STREAMS} compressed streams on end")
-                self._stream, data = self._open(), behind
+                self._stream_count += 1
+                if self._stream_count > _MAX_STREAMS:
+                    raise TaskFailed(Reason.BAD_ENCODING, f"more than {_MAX_STREAMS} concatenated streams")
+                self._stream, data = self._open(), trailing
             try:
                 piece = self._stream.push(data, _STEP_BYTES)
-            except _FAULTS:
-                if self._behind is None:
+            except _DECOMPRESSION_ERRORS:
+                if self._trailing is None:
                     raise
-                self._stream, self._mark = None, b""  # only the mark was a stream's
+                self._stream, self._magic = None, b""  # garbage that starts with the magic number
                 return
             yield piece
             data = b""
-            rest = self._stream.rest
-            if rest is not None:
-                self._stream, self._behind, data = None, b"", rest
+            trailing_data = self._stream.trailing_data
+            if trailing_data is not None:
+                self._stream, self._trailing, data = None, b"", trailing_data
             elif not piece:
                 return
 
 
-class _AsItIs:
+class _IdentityDecoder:
     def is_complete(self) -> bool:
         return True
 
@@ -167,60 +166,59 @@ class _AsItIs:
 _LABELS: Final = frozenset({"gzip", "deflate", "br", "zstd"})
 
 
-def _decoder(label: str, head: bytes) -> _Streams | _AsItIs:
-    """What undoes one encoding.
+def _decoder(label: str, head: bytes) -> _MultiStreamDecoder | _IdentityDecoder:
+    """Choose the decoder for one layer.
 
     Args:
-        label: of ``Content-Encoding``, in lower case.
-        head: the first bytes of the body; all of them where it is short.
+        label: The lowercase Content-Encoding value.
+        head: The first bytes of the body, or all of a short body.
     """
     if head.startswith(b"\x1f\x8b"):
-        return _Streams(lambda: _Zlib(zlib.MAX_WBITS | 16), b"\x1f\x8b")
+        return _MultiStreamDecoder(lambda: _Zlib(zlib.MAX_WBITS | 16), b"\x1f\x8b")
     if head.startswith(b"\x28\xb5\x2f\xfd"):
-        return _Streams(_Zstd, b"\x28\xb5\x2f\xfd")
+        return _MultiStreamDecoder(_Zstd, b"\x28\xb5\x2f\xfd")
     if label not in {"deflate", "br"} or _is_text(head):
-        return _AsItIs()
+        return _IdentityDecoder()
     if label == "br":
-        return _Streams(_Brotli)
-    # "deflate" is zlib by the standard, and deflate without zlib's header by old habit
+        return _MultiStreamDecoder(_Brotli)
+    # By the standard, "deflate" has a zlib header, but many servers omit it.
     has_header = head[0] & 0x0F == zlib.DEFLATED and int.from_bytes(head[:2], "big") % 31 == 0
-    return _Streams(lambda: _Zlib(zlib.MAX_WBITS if has_header else -zlib.MAX_WBITS))
+    return _MultiStreamDecoder(lambda: _Zlib(zlib.MAX_WBITS if has_header else -zlib.MAX_WBITS))
 
 
 def _is_text(head: bytes) -> bool:
     if len(head) == 1:
-        return False  # brotli's empty page
+        return False  # an empty body in brotli
     try:
-        codecs.getincrementaldecoder("utf-8")().decode(head)  # which may end within a character
+        codecs.getincrementaldecoder("utf-8")().decode(head)  # may end in the middle of a character
     except UnicodeDecodeError:
         return False
     return _CONTROL.search(head) is None
 
 
 class _Layer:
-    """One encoding of a body, settled once the first bytes are there."""
+    """One content coding, whose decoder is chosen when the first bytes arrive."""
 
     def __init__(self, label: str, *, max_bytes: int) -> None:
         self._label = label
         self._head = b""
-        self._decoder: _Streams | _AsItIs | None = None
-        self._room_bytes = max_bytes
+        self._decoder: _MultiStreamDecoder | _IdentityDecoder | None = None
+        self._remaining_bytes = max_bytes
 
     @property
-    def is_packed(self) -> bool:
-        """Whether it was compressed indeed."""
-        return isinstance(self._decoder, _Streams)
+    def is_compressed(self) -> bool:
+        return isinstance(self._decoder, _MultiStreamDecoder)
 
     def is_complete(self) -> bool:
         return self._decoder is not None and self._decoder.is_complete()
 
     def feed(self, pieces: Iterable[bytes], *, is_last: bool) -> Iterator[bytes]:
         for piece in pieces:
-            yield from self._unpack(piece, is_last=False)
+            yield from self._decompress(piece, is_last=False)
         if is_last:
-            yield from self._unpack(b"", is_last=True)
+            yield from self._decompress(b"", is_last=True)
 
-    def _unpack(self, data: bytes, *, is_last: bool) -> Iterator[bytes]:
+    def _decompress(self, data: bytes, *, is_last: bool) -> Iterator[bytes]:
         if self._decoder is None:
             data = self._head = self._head + data
             if len(data) < _HEAD_BYTES and not is_last:
@@ -228,20 +226,20 @@ class _Layer:
             self._decoder = _decoder(self._label, data)
         for piece in self._decoder.feed(data):
             yield piece
-            self._room_bytes -= len(piece)
-            if self._room_bytes < 0:  # of an inner encoding, whose page may be short or never come
-                raise TaskFailed(Reason.TOO_LARGE, "the body is too large when half decompressed")
+            self._remaining_bytes -= len(piece)
+            if self._remaining_bytes < 0:  # an intermediate layer can be huge even if the final body is small
+                raise TaskFailed(Reason.TOO_LARGE, "the partly decompressed body is too large")
 
 
 class Inflater:
-    """Collects a body, decoded and capped.
+    """A buffer that decompresses a body up to a size limit.
 
     Args:
-        content_encoding: the header's value.
-        max_bytes: the most that may come out.
+        content_encoding: The Content-Encoding header.
+        max_bytes: The limit on the decompressed size.
 
     Raises:
-        TaskFailed: ``bad_encoding`` for more encodings than anybody needs.
+        TaskFailed: With reason ``bad_encoding``, if the header lists too many encodings.
     """
 
     def __init__(self, content_encoding: str, *, max_bytes: int) -> None:
@@ -249,16 +247,17 @@ class Inflater:
         names = [name for name in names if name not in ("", "identity")]
         labels = [name for name in names if name in _LABELS] or names[:1]
         if len(labels) > _MAX_LAYERS:
-            raise TaskFailed(Reason.BAD_ENCODING, f"Content-Encoding names {len(labels)} encodings")
+            raise TaskFailed(Reason.BAD_ENCODING, f"Content-Encoding lists {len(labels)} encodings")
         self._layers = [_Layer(label, max_bytes=max_bytes) for label in reversed(labels)]
         self._max_bytes = max_bytes
         self._body = bytearray()
 
     def feed(self, chunk: bytes) -> None:
-        """Take the next bytes of the body.
+        """Add the next chunk of the body.
 
         Raises:
-            TaskFailed: ``too_large`` as soon as the cap is passed, ``bad_encoding`` where they don't inflate.
+            TaskFailed: With reason ``too_large`` as soon as the limit is exceeded, or ``bad_encoding`` for corrupt
+                data.
         """
         self._push(chunk, is_last=False)
 
@@ -271,19 +270,18 @@ class Inflater:
                 self._body += piece
                 if len(self._body) > self._max_bytes:
                     raise TaskFailed(Reason.TOO_LARGE, f"the body is over {self._max_bytes} bytes when decompressed")
-        except _FAULTS as fault:
-            raise TaskFailed(Reason.BAD_ENCODING, str(fault)) from fault
+        except _DECOMPRESSION_ERRORS as exc:
+            raise TaskFailed(Reason.BAD_ENCODING, str(exc)) from exc
 
     def so_far(self) -> bytes:
-        """What came out until now, cut at the cap."""
+        """Return the data decompressed so far, truncated to the limit."""
         return bytes(self._body[: self._max_bytes])
 
     def finish(self) -> bytes:
-        """The whole body.
+        """Return the complete body.
 
         Raises:
-            TaskFailed: ``connect`` where the compressed stream stops short: it was cut on the way; ``too_large`` and
-                ``bad_encoding`` as for ``feed``.
+            TaskFailed: With reason ``connect`` if the compressed stream is truncated, or as for ``feed``.
         """
         self._push(b"", is_last=True)
         if not all(layer.is_complete() for layer in self._layers) and not self._has_closing_tag():
@@ -291,16 +289,16 @@ class Inflater:
         return bytes(self._body)
 
     def is_whole(self) -> bool:
-        """Whether a body whose answer broke off is whole all the same, as the body itself has it.
+        """Return whether the body is complete although the response ended early.
 
-        Some servers announce the length that a page had before it was packed, and some leave out the last chunk.
+        Some servers send the uncompressed size as Content-Length, and some omit the last chunk.
         """
         try:
             self._push(b"", is_last=True)
         except TaskFailed:
             return False
-        packed = [layer for layer in self._layers if layer.is_packed]
-        return (bool(packed) and all(layer.is_complete() for layer in packed)) or self._has_closing_tag()
+        compressed = [layer for layer in self._layers if layer.is_compressed]
+        return (bool(compressed) and all(layer.is_complete() for layer in compressed)) or self._has_closing_tag()
 
     def _has_closing_tag(self) -> bool:
         return b"</html>" in self._body[-_TAIL_BYTES:].lower()

@@ -1,7 +1,7 @@
-"""What a job's requests carry of its own: method, headers, cookies, a body; a proxy.
+"""A job's request options: method, headers, cookies, body and proxy.
 
-All but the proxy is for the sites that it was given for: a redirect to another one loses it, and so does one from https
-to http. Nothing of it can make us somebody else: who we are, and what we can read, is ours to say.
+Except for the proxy, options are sent only to the sites they were given for. They are dropped on a redirect to another
+site or from https to http. They cannot change the crawler's identity or the encodings that it accepts.
 """
 
 from __future__ import annotations
@@ -24,53 +24,53 @@ from swarm.wire import RequestOptions
 
 __all__ = ["PLAIN", "OwnRequest", "check_options", "proxy_of", "read_options"]
 
-#: A request that has nothing of its own.
+#: The options of a plain GET.
 PLAIN: Final = RequestOptions()
 
 #: RFC 9110's token.
 _NAME: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]{1,256}")
-#: No line ends, nothing that isn't one byte.
+#: Latin-1 without line breaks.
 _VALUE: Final = re.compile(r"[\t\x20-\x7e\x80-\xff]*")
 _COOKIE_VALUE: Final = re.compile(r"[\x21-\x3a\x3c-\x7e]*")
-#: What the transfer says, or asks for since it can read it.
-_OURS: Final = re.compile(
+#: Headers that the downloader controls.
+_RESERVED_HEADER: Final = re.compile(
     "accept-encoding|connection|content-length|expect|forwarded|host|if-.*|keep-alive|proxy-.*|range|te|trailer|"
     "transfer-encoding|upgrade|via"
 )
-#: What browsers say of themselves, and proxies of whom they speak for.
-_OF_OTHERS: Final = re.compile("sec-.*|x-forwarded-.*|x-real-ip")
-#: After these a browser asks by GET.
+#: Headers that would impersonate a browser or a proxy's client.
+_IMPERSONATING_HEADER: Final = re.compile("sec-.*|x-forwarded-.*|x-real-ip")
+#: Redirects that browsers follow with GET.
 _SEE_OTHER: Final = frozenset({301, 302, 303})
 _FORM: Final = "application/x-www-form-urlencoded"
 _PROXY_PORTS: Final = {"http": 80, "socks5": 1080}
-#: Of each: RFC 1929 has one byte for the length.
+#: For the user name and for the password. RFC 1929 has one byte for each length.
 MAX_SOCKS_LOGIN_BYTES: Final = 255
 
 
 def check_options(options: RequestOptions) -> None:
-    """Refuse what can't be sent, and what isn't the requester's to say.
+    """Reject options that are invalid or that a requester may not set.
 
     Raises:
-        MalformedInput: the message names the header or cookie, never its value.
+        MalformedInput: An option is rejected. The message never includes a header's or cookie's value.
     """
     for name, value in options.headers.items():
         if not _NAME.fullmatch(name):
-            raise MalformedInput("a header whose name has characters that none can have")
+            raise MalformedInput("a header name contains invalid characters")
         if name.lower() == "user-agent":
-            raise MalformedInput("the header User-Agent says who we are; the contact in it says who you are")
+            raise MalformedInput("the User-Agent header cannot be changed; identify yourself with the contact setting")
         if name.lower() == "cookie":
-            raise MalformedInput("the header Cookie: give cookies as such")
-        if _OURS.fullmatch(name.lower()) or _OF_OTHERS.fullmatch(name.lower()):
-            raise MalformedInput(f"the header {name} isn't a requester's to say")
+            raise MalformedInput("the Cookie header cannot be set; use the cookie option instead")
+        if _RESERVED_HEADER.fullmatch(name.lower()) or _IMPERSONATING_HEADER.fullmatch(name.lower()):
+            raise MalformedInput(f"the {name} header cannot be set")
         if not _VALUE.fullmatch(value) or value != value.strip():
-            raise MalformedInput(f"the header {name} has characters that can't be sent")
+            raise MalformedInput(f"the {name} header contains invalid characters")
     for name, value in options.cookies.items():
         if not (_NAME.fullmatch(name) and _COOKIE_VALUE.fullmatch(value)):
-            raise MalformedInput("a cookie with characters that none can have")
+            raise MalformedInput("a cookie contains invalid characters")
     if options.body and options.method != "POST":
-        raise MalformedInput(f"a {options.method} has no body")
+        raise MalformedInput(f"a {options.method} request cannot have a body")
     if options.sites and options.method != "GET":
-        raise MalformedInput(f"a {options.method} is for the sites of its tasks; leave out sites")
+        raise MalformedInput(f"sites cannot be set for a {options.method}, which is sent only to its task's site")
     for site in options.sites:
         canonical(site)
     if options.proxy is not None:
@@ -78,24 +78,24 @@ def check_options(options: RequestOptions) -> None:
 
 
 def read_options(asked: Mapping[str, Any]) -> RequestOptions:
-    """Options by their names, checked.
+    """Convert a mapping to validated request options.
 
     Raises:
-        MalformedInput: they can't be sent, or aren't the requester's to say.
+        MalformedInput: An option is invalid or not allowed.
     """
     try:
         options = msgspec.convert(asked, RequestOptions)
-    except msgspec.ValidationError as fault:
-        raise MalformedInput(str(fault)) from fault
+    except msgspec.ValidationError as exc:
+        raise MalformedInput(str(exc)) from exc
     check_options(options)
     return options
 
 
 def proxy_of(url: str) -> Proxy:
-    """Read the address of a proxy, which isn't looked up yet.
+    """Parse a proxy URL without resolving its host.
 
     Raises:
-        MalformedInput: it isn't one; the message doesn't repeat it.
+        MalformedInput: The URL is invalid. The message does not include it.
     """
     try:
         parts = urlsplit(url)
@@ -104,25 +104,25 @@ def proxy_of(url: str) -> Proxy:
         host = None
     if not host or parts.scheme not in _PROXY_PORTS or parts.path not in ("", "/") or parts.query or parts.fragment:
         raise MalformedInput(
-            "a proxy's address is http://HOST:PORT or socks5://HOST:PORT, with USER:PASSWORD@ before HOST"
+            "a proxy URL must be http://HOST:PORT or socks5://HOST:PORT, optionally with USER:PASSWORD@ before HOST"
         )
     user, password = unquote(parts.username or ""), unquote(parts.password or "")
     if parts.scheme == "socks5":
         if max(len(user.encode()), len(password.encode())) > MAX_SOCKS_LOGIN_BYTES:
             raise MalformedInput(f"the user or password for a SOCKS5 proxy has more than {MAX_SOCKS_LOGIN_BYTES} bytes")
         return Proxy(host=host, port=port, socks=(user, password))
-    known = f"{user}:{password}"
-    authorization = None if known == ":" else f"Basic {b64encode(known.encode()).decode()}"
+    credentials = f"{user}:{password}"
+    authorization = None if credentials == ":" else f"Basic {b64encode(credentials.encode()).decode()}"
     return Proxy(host=host, port=port, authorization=authorization)
 
 
 class OwnRequest:
-    """What the requests for one page carry, from hop to hop.
+    """A builder for the requests of one redirect chain.
 
     Args:
-        options: the job's; checked.
-        url: of the page.
-        cookies: those that sites have set on the way; they win over the job's.
+        options: The job's validated options.
+        url: The first URL.
+        cookies: The cookies set by sites, which override the job's.
     """
 
     def __init__(self, options: RequestOptions, url: str, cookies: Cookies) -> None:
@@ -132,40 +132,42 @@ class OwnRequest:
         self._method, self._body = options.method, options.body
 
     def of(self, url: str, headers: Mapping[str, str]) -> Sent:
-        """What is sent to a canonical URL.
+        """Build the request for the next hop.
 
         Args:
-            url: of the next hop.
-            headers: those that the fetcher sends, too.
+            url: The hop's canonical URL.
+            headers: Additional headers from the fetcher.
         """
-        if self._options is PLAIN or not any(_is_for(site, url) for site in self._sites):
+        if self._options is PLAIN or not any(_is_same_site(site, url) for site in self._sites):
             return Sent(headers=headers)
-        set_since = {pair.partition("=")[0] for cookies in self._cookies.of(url) for pair in cookies.split("; ")}
-        own = [f"{name}={value}" for name, value in self._options.cookies.items() if name not in set_since]
-        sent = {**self._options.headers, **headers}
+        jar_names = {pair.partition("=")[0] for cookies in self._cookies.of(url) for pair in cookies.split("; ")}
+        job_cookies = [f"{name}={value}" for name, value in self._options.cookies.items() if name not in jar_names]
+        merged = {**self._options.headers, **headers}
         if not self._body:
-            sent = {name: value for name, value in sent.items() if name.lower() != "content-type"}
-        elif not any(name.lower() == "content-type" for name in sent):
-            sent["Content-Type"] = "application/json" if self._body.lstrip()[:1] in (b"{", b"[") else _FORM
-        return Sent(method=self._method, headers=sent, cookies=tuple(own), body=self._body)
+            merged = {name: value for name, value in merged.items() if name.lower() != "content-type"}
+        elif not any(name.lower() == "content-type" for name in merged):
+            merged["Content-Type"] = "application/json" if self._body.lstrip()[:1] in (b"{", b"[") else _FORM
+        return Sent(method=self._method, headers=merged, cookies=tuple(job_cookies), body=self._body)
 
     def follow(self, hop: Hop, target: str) -> None:
-        """An answer leads on.
+        """Update the method and body for a redirect.
 
         Raises:
-            TaskFailed: ``bad_redirect``: a POST would go to another site.
+            TaskFailed: With reason ``bad_redirect``, if a POST would be sent to another site.
         """
         if self._method == "GET":
             return
         if hop.status in _SEE_OTHER or hop.location is None:
             self._method, self._body = "GET", b""
-        elif not any(_is_for(site, target) for site in self._sites):
+        elif not any(_is_same_site(site, target) for site in self._sites):
             raise TaskFailed(Reason.BAD_REDIRECT, f"a {self._method} is redirected to another site, {target[:200]}")
 
 
-def _is_for(site: str, url: str) -> bool:
-    """Whether a URL is of a site: its host, with and without ``www.``, and its port; never http after https."""
-    one, other = urlsplit(canonical(site)), urlsplit(url)
-    if (one.hostname or "").removeprefix("www.") != (other.hostname or "").removeprefix("www."):
+def _is_same_site(site: str, url: str) -> bool:
+    """Return whether a URL has a site's host (ignoring ``www.``) and port, and is no downgrade to http."""
+    allowed, target = urlsplit(canonical(site)), urlsplit(url)
+    if (allowed.hostname or "").removeprefix("www.") != (target.hostname or "").removeprefix("www."):
         return False
-    return one.port == other.port and (one.scheme == other.scheme or (other.scheme == "https" and one.port is None))
+    return allowed.port == target.port and (
+        allowed.scheme == target.scheme or (target.scheme == "https" and allowed.port is None)
+    )

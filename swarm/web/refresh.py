@@ -1,7 +1,7 @@
-"""A redirect that stands in a page: ``<meta http-equiv="refresh" content="0;url=…">``, or the header ``Refresh``.
+"""Redirects by ``<meta http-equiv="refresh" content="0;url=…">`` or the ``Refresh`` header.
 
-A browser shows such a page for as long as it says, and then the other one. What is shown for no time is nobody's page,
-so the other one is what was asked for. A page that stays for longer is a page, such as news that load themselves anew.
+Only a nearly immediate refresh is a redirect. A page with a longer delay has content of its own, such as a news page
+that reloads periodically.
 """
 
 from __future__ import annotations
@@ -14,40 +14,40 @@ from swarm.model import Reason
 from swarm.web.capture import TaskFailed
 from swarm.web.transfer import Hop, redirected
 
-#: Nobody reads a page in less, seconds.
-SHOWN_S: Final = 1.0
-#: It stands in the head of a page, and such pages are short.
-_LOOKED_AT_BYTES: Final = 16 * 1024
+#: A page that is shown this briefly is not meant to be read.
+MAX_DELAY_S: Final = 1.0
+#: The tag is in the document's head, and redirect pages are short.
+_MAX_SCANNED_BYTES: Final = 16 * 1024
 
 
 def refresh_of(hop: Hop) -> str | None:
-    """Where a page leads before anybody could read it, canonical; None where it stays.
+    """Return the canonical target of an immediate refresh, or None.
 
-    What is for browsers without JavaScript (``<noscript>``) isn't heeded: it leads away from the page that others get.
+    A refresh inside ``<noscript>`` is ignored, because it leads away from the page that most visitors see.
 
     Raises:
-        TaskFailed: ``bad_redirect``.
+        TaskFailed: With reason ``bad_redirect``.
     """
     if not 200 <= hop.status < 300 or "html" not in hop.headers.get("content-type", "html").lower():
         return None
-    head = hop.body[:_LOOKED_AT_BYTES]
-    said = hop.headers.get("refresh", "")
-    if not said and b"refresh" not in head.lower():
+    head = hop.body[:_MAX_SCANNED_BYTES]
+    refresh = hop.headers.get("refresh", "")
+    if not refresh and b"refresh" not in head.lower():
         return None
     page = head.decode("utf-8", "replace")
-    header = '<meta http-equiv="refresh" content="{}">'.format(said.replace('"', "'")) if said else ""
+    header = '<meta http-equiv="refresh" content="{}">'.format(refresh.replace('"', "'")) if refresh else ""
     try:
         delay_s, target = get_meta_refresh(header + page)
-    except ValueError as fault:
-        raise TaskFailed(Reason.BAD_REDIRECT, f"{hop.url[:200]} leads to no URL: {fault}") from fault
-    if delay_s is None or not target or delay_s > SHOWN_S:
+    except ValueError as exc:
+        raise TaskFailed(Reason.BAD_REDIRECT, f"{hop.url[:200]} redirects to an invalid URL: {exc}") from exc
+    if delay_s is None or not target or delay_s > MAX_DELAY_S:
         return None
-    url = redirected(_base(page, hop.url), target)
+    url = redirected(_base_url(page, hop.url), target)
     return url if url != hop.url else None
 
 
-def _base(page: str, url: str) -> str:
-    """What links of the page are relative to: ``<base href>``, unless nobody can read it."""
+def _base_url(page: str, url: str) -> str:
+    """Return the page's ``<base href>``, or its URL if that is missing or invalid."""
     try:
         return get_base_url(page, url)
     except ValueError:

@@ -20,18 +20,18 @@ from swarm.web.transfer import Caps, Hop, canonical_or_refused, get_once, resolv
 
 __all__ = ["UNREACHABLE", "asks_to_wait", "fetch_robots"]
 
-#: RFC 9309 §2.3.1.2 asks for five.
+#: RFC 9309 §2.3.1.2 requires five.
 MAX_REDIRECTS: Final = 5
-#: RFC 9309's word for a file that network errors keep from us, while the site itself is there.
+#: Failure reason, named as in RFC 9309: the site is up, but a network error prevented the download.
 UNREACHABLE: Final = "unreachable"
 #: Suggested delay before a retry if the site sends no ``Retry-After``.
 RETRY_S: Final = 60.0
 
 _TOO_MANY_REQUESTS: Final = 429
-#: Of any other status the body says nothing.
+#: The body of any other response is ignored.
 _HAS_RULES: Final = range(200, 300)
-#: What an execution can only fail with where the site is out of reach.
-_OF_THE_ADDRESS: Final = frozenset({Reason.DNS, Reason.CONNECT, Reason.TLS})
+#: Reasons that may fail a task only if the site itself is unreachable.
+_CONNECTION_FAILURES: Final = frozenset({Reason.DNS, Reason.CONNECT, Reason.TLS})
 
 
 async def fetch_robots(
@@ -44,23 +44,23 @@ async def fetch_robots(
     signer: RequestSigner | None = None,
     proxy: str | None = None,
 ) -> Hop | None:
-    """GET the robots.txt of an origin.
+    """Download an origin's robots.txt.
 
     Args:
         origin: ``scheme://host[:port]``.
-        agent: our User-Agent.
-        guard: vets each address.
-        tls: checks certificates.
-        timeout_s: for all of it, redirects included.
-        signer: proves who we are.
-        proxy: the URL of a proxy for the request and its redirects.
+        agent: The User-Agent header.
+        guard: The address policy.
+        tls: The TLS context.
+        timeout_s: The total time limit, including redirects.
+        signer: Signs the requests.
+        proxy: The URL of a proxy for the request and its redirects.
 
     Returns:
-        The answer, which may be an error's; None where redirects never end.
+        The final response, whatever its status, or None after too many redirects.
 
     Raises:
-        TaskFailed: no answer came; ``dns``, ``connect``, ``tls`` or ``address_refused`` where the site itself is out of
-            reach.
+        TaskFailed: No response was received. If the site itself is unreachable, the reason is ``dns``, ``connect``,
+            ``tls`` or ``address_refused``.
     """
     caps = Caps(max_bytes=2 * MAX_ROBOTS_BYTES, max_decompressed_bytes=MAX_ROBOTS_BYTES, truncate=True)
     url = f"{origin}/robots.txt"
@@ -79,38 +79,38 @@ async def fetch_robots(
                         signer=signer,
                         proxy=via,
                     )
-                except TaskFailed as failure:
-                    # after a redirect the site itself has answered, so that it isn't what is out of reach
-                    if failure.reason in _OF_THE_ADDRESS and (redirects or not isinstance(failure, OutOfReach)):
-                        raise TaskFailed(UNREACHABLE, failure.detail) from failure
+                except TaskFailed as exc:
+                    # A site that sent a redirect or accepted the connection is itself reachable.
+                    if exc.reason in _CONNECTION_FAILURES and (redirects or not isinstance(exc, OutOfReach)):
+                        raise TaskFailed(UNREACHABLE, exc.detail) from exc
                     raise
                 if hop.location is None:
                     return hop
                 url = canonical_or_refused(hop.location)
             return None
-    except TimeoutError as fault:
-        raise TaskFailed(Reason.TIMEOUT, f"no whole answer within {timeout_s:g} s") from fault
+    except TimeoutError as exc:
+        raise TaskFailed(Reason.TIMEOUT, f"no complete response within {timeout_s:g} s") from exc
 
 
 async def read_rules(origin: str, download: Awaitable[Hop | None]) -> str:
     """Await a ``fetch_robots`` call and return the rules for our agent.
 
     Raises:
-        TaskFailed: the site itself is unreachable.
-        TaskDeferred: only its robots.txt is unavailable.
+        TaskFailed: The site itself is unreachable.
+        TaskDeferred: Only its robots.txt is unavailable.
     """
     try:
         hop = await download
     except TaskFailed as exc:
-        if exc.reason in {*_OF_THE_ADDRESS, Reason.ADDRESS_REFUSED}:
+        if exc.reason in {*_CONNECTION_FAILURES, Reason.ADDRESS_REFUSED}:
             raise
-        raise TaskDeferred(f"robots.txt of {origin} can't be read ({exc})", retry_after_s=RETRY_S) from exc
+        raise TaskDeferred(f"cannot fetch robots.txt of {origin} ({exc})", retry_after_s=RETRY_S) from exc
     if hop is not None and asks_to_wait(hop):
         wait_s = retry_after(hop.headers, now=time.time()) or RETRY_S
-        raise TaskDeferred(f"robots.txt of {origin} can't be read: it answered {hop.status}", retry_after_s=wait_s)
+        raise TaskDeferred(f"robots.txt of {origin} returned HTTP {hop.status}", retry_after_s=wait_s)
     return extract_rules(hop.body if hop else b"")
 
 
 def asks_to_wait(hop: Hop | None) -> bool:
-    """Whether an answer says neither that there are rules nor that there are none (RFC 9309 §2.3.1.4)."""
+    """Return whether a response leaves the rules unknown, so that crawling must wait (RFC 9309 §2.3.1.4)."""
     return hop is not None and (hop.status >= 500 or hop.status == _TOO_MANY_REQUESTS)

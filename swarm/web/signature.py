@@ -1,8 +1,8 @@
-"""Sign requests to sites, so that they can tell who asks: Web Bot Auth, on HTTP message signatures (RFC 9421).
+"""Request signing with Web Bot Auth, based on HTTP Message Signatures (RFC 9421).
 
-Each request names the domain in whose name it is sent, and is signed by its sender's own key. Who reads the directory
-of keys at that domain can check it (draft-meunier-webbotauth-httpsig-protocol-02). This module makes signatures, and
-checks what a worker says of its key; which keys are published, and until when, is the root's to say.
+Each request names the swarm's domain and is signed with the sender's own key. A site verifies it against the key
+directory on that domain (draft-meunier-webbotauth-httpsig-protocol-02). This module creates signatures and verifies
+workers' proofs of key possession. The root decides which keys are published and for how long.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from swarm.wire import SignatureAgentForm, SigningKey
 
 __all__ = ["HEADERS", "RequestSigner", "base64url", "is_proven", "proof_of", "signer_for", "thumbprint"]
 
-#: What a signed request has, in lower case: no job can say it in our stead.
+#: The signature headers, in lowercase. A job cannot override them.
 HEADERS: Final = frozenset({"signature", "signature-input", "signature-agent"})
-#: A signature serves one request; the rest is for clocks that differ, seconds.
+#: A signature is used for one request. Its lifetime only allows for clock skew.
 REQUEST_S: Final = 300
-#: How long a key's place in the directory is proven; workers prove it anew each day, seconds.
+#: The lifetime of a key's directory proof. Workers renew it daily.
 PROOF_S: Final = 7 * 86_400
 _LABEL: Final = "sig1"
 _REQUEST_TAG: Final = "web-bot-auth"
@@ -35,17 +35,17 @@ _SEED_CONTEXT: Final = b"task-swarm web-bot-auth\0"
 
 
 class RequestSigner:
-    """Signs in the name of a domain, with a key that is for nothing else.
+    """A request signer for one domain, with a dedicated key.
 
     Attributes:
-        agent: the domain.
-        public_key: 32 bytes.
+        agent: The domain's origin.
+        public_key: The 32-byte Ed25519 public key.
 
     Args:
-        seed: a secret of whoever signs, 32 bytes; the key is derived from it, another one for each domain.
-        agent: where the keys are published, ``https://bots.example``.
-        form: how requests name it.
-        clock: Unix seconds.
+        seed: A 32-byte secret, from which a separate key is derived for each domain.
+        agent: The origin that publishes the keys, such as ``https://bots.example``.
+        form: The syntax of the ``Signature-Agent`` header.
+        clock: Returns the Unix time.
     """
 
     def __init__(
@@ -63,25 +63,27 @@ class RequestSigner:
         self.public_key = self._key.public_key().public_bytes_raw()
 
     def headers(self, authority: str) -> list[tuple[str, str]]:
-        """What a request has that is sent now.
+        """Return the signature headers for a request that is about to be sent.
 
         Args:
-            authority: the host that is asked, in lower case, with the port where it isn't the scheme's own.
+            authority: The lowercase target host, with the port unless it is the default.
         """
-        named = f'"{self.agent}"'
+        quoted_agent = f'"{self.agent}"'
         is_member = self._form == "dictionary"
-        covered = {'"@authority"': authority, '"signature-agent"' + f';key="{_LABEL}"' * is_member: named}
-        params, signature = self._sign(covered, _REQUEST_TAG, created=int(self._clock()), for_s=REQUEST_S)
+        covered = {'"@authority"': authority, '"signature-agent"' + f';key="{_LABEL}"' * is_member: quoted_agent}
+        params, signature = self._sign(covered, _REQUEST_TAG, created=int(self._clock()), lifetime_s=REQUEST_S)
         return [
-            ("Signature-Agent", f"{_LABEL}={named}" if is_member else named),
+            ("Signature-Agent", f"{_LABEL}={quoted_agent}" if is_member else quoted_agent),
             ("Signature-Input", f"{_LABEL}={params}"),
-            ("Signature", f"{_LABEL}={_binary(signature)}"),
+            ("Signature", f"{_LABEL}={_byte_sequence(signature)}"),
         ]
 
     def prove(self) -> SigningKey:
-        """Our key, and our word that it belongs into the domain's directory."""
+        """Return the public key, with a signature that authorizes its listing in the domain's directory."""
         created = int(self._clock())
-        _, signature = self._sign(_place(self.agent), _DIRECTORY_TAG, created=created, for_s=PROOF_S)
+        _, signature = self._sign(
+            _directory_components(self.agent), _DIRECTORY_TAG, created=created, lifetime_s=PROOF_S
+        )
         return SigningKey(key=self.public_key, created=created, expires=created + PROOF_S, signature=signature)
 
     def sign_directory(self, body: bytes) -> tuple[str, str, str]:
@@ -90,33 +92,35 @@ class RequestSigner:
         Returns:
             ``Content-Digest``, and the members of ``Signature-Input`` and ``Signature``.
         """
-        digest = f"sha-256={_binary(hashlib.sha256(body).digest())}"
-        covered = {**_place(self.agent), '"content-digest"': digest}
-        params, signature = self._sign(covered, _DIRECTORY_TAG, created=int(self._clock()), for_s=PROOF_S)
-        return digest, params, _binary(signature)
+        digest = f"sha-256={_byte_sequence(hashlib.sha256(body).digest())}"
+        covered = {**_directory_components(self.agent), '"content-digest"': digest}
+        params, signature = self._sign(covered, _DIRECTORY_TAG, created=int(self._clock()), lifetime_s=PROOF_S)
+        return digest, params, _byte_sequence(signature)
 
-    def _sign(self, covered: Mapping[str, str], tag: str, *, created: int, for_s: int) -> tuple[str, bytes]:
-        params = _params(covered, tag, self.public_key, created=created, expires=created + for_s)
-        return params, self._key.sign(_base(covered, params))
+    def _sign(self, covered: Mapping[str, str], tag: str, *, created: int, lifetime_s: int) -> tuple[str, bytes]:
+        params = _params(covered, tag, self.public_key, created=created, expires=created + lifetime_s)
+        return params, self._key.sign(_signature_base(covered, params))
 
 
-@functools.lru_cache(maxsize=16)  # asked for with each request
+@functools.lru_cache(maxsize=16)  # called for every request
 def signer_for(seed: bytes, agent: str, form: SignatureAgentForm) -> RequestSigner:
-    """The signer of a secret and a domain."""
+    """Return a cached signer."""
     return RequestSigner(seed, agent, form=form)
 
 
 def proof_of(key: SigningKey, agent: str) -> tuple[str, str]:
-    """A key's own signature of the directory, as members of ``Signature-Input`` and ``Signature``."""
-    params = _params(_place(agent), _DIRECTORY_TAG, key.key, created=key.created, expires=key.expires)
-    return params, _binary(key.signature)
+    """Return a key's directory proof as members of ``Signature-Input`` and ``Signature``."""
+    params = _params(_directory_components(agent), _DIRECTORY_TAG, key.key, created=key.created, expires=key.expires)
+    return params, _byte_sequence(key.signature)
 
 
 def is_proven(key: SigningKey, agent: str) -> bool:
-    """Whether whoever has the private key wants it in this domain's directory."""
+    """Return whether the key's owner has authorized its listing in this domain's directory."""
     params, _ = proof_of(key, agent)
     try:
-        Ed25519PublicKey.from_public_bytes(key.key).verify(key.signature, _base(_place(agent), params))
+        Ed25519PublicKey.from_public_bytes(key.key).verify(
+            key.signature, _signature_base(_directory_components(agent), params)
+        )
     except (InvalidSignature, ValueError):
         return False
     return True
@@ -124,18 +128,18 @@ def is_proven(key: SigningKey, agent: str) -> bool:
 
 @functools.lru_cache(maxsize=1_024)
 def thumbprint(public_key: bytes) -> str:
-    """How signatures name a key: the SHA-256 of its JWK (RFC 8037, appendix A.3)."""
+    """Return a key's ID, the SHA-256 thumbprint of its JWK (RFC 8037, appendix A.3)."""
     jwk = f'{{"crv":"Ed25519","kty":"OKP","x":"{base64url(public_key)}"}}'
     return base64url(hashlib.sha256(jwk.encode()).digest())
 
 
 def base64url(data: bytes) -> str:
-    """Base64 as JSON Web Keys have it."""
+    """Encode data as unpadded URL-safe base64, as in JSON Web Keys."""
     return urlsafe_b64encode(data).decode().rstrip("=")
 
 
-def _place(agent: str) -> dict[str, str]:
-    """What says for which directory a signature is: the host that it was asked of."""
+def _directory_components(agent: str) -> dict[str, str]:
+    """Return the covered components that bind a signature to the directory's host."""
     return {'"@authority";req': agent.removeprefix("https://")}
 
 
@@ -143,13 +147,13 @@ def _params(covered: Mapping[str, str], tag: str, key: bytes, *, created: int, e
     return f'({" ".join(covered)});created={created};expires={expires};keyid="{thumbprint(key)}";tag="{tag}"'
 
 
-def _base(covered: Mapping[str, str], params: str) -> bytes:
-    """What is signed (RFC 9421, section 2.5)."""
+def _signature_base(covered: Mapping[str, str], params: str) -> bytes:
+    """Build the signature base (RFC 9421 §2.5)."""
     return "\n".join(
         [*(f"{name}: {value}" for name, value in covered.items()), f'"@signature-params": {params}']
     ).encode()
 
 
-def _binary(data: bytes) -> str:
-    """Bytes in a structured field."""
+def _byte_sequence(data: bytes) -> str:
+    """Encode bytes for a structured header field."""
     return f":{b64encode(data).decode()}:"

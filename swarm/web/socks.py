@@ -17,44 +17,46 @@ _NO_LOGIN, _LOGIN = 0, 2
 _CONNECT: Final = 1
 _IPV4, _NAME, _IPV6 = 1, 3, 4
 _ADDRESS_BYTES: Final = {_IPV4: 4, _IPV6: 16}
-_REFUSALS: Final = {
-    2: "its rules don't allow it",
-    3: "the network can't be reached",
-    4: "the host can't be reached",
-    5: "the connection was refused",
-    6: "it took too long",
-    8: "it doesn't know such addresses",
+_REPLY_ERRORS: Final = {
+    2: "not allowed by its rules",
+    3: "network unreachable",
+    4: "host unreachable",
+    5: "connection refused",
+    6: "timed out",
+    8: "address type not supported",
 }
 
 
 async def connect_by(stream: ByteStream, address: str, port: int, *, user: str, password: str) -> None:
-    """Have the proxy connect to an address; what follows on the stream goes there.
+    """Open a tunnel through a SOCKS5 proxy.
 
     Args:
-        stream: to the proxy, fresh.
-        address: an IP address, or a host name for the proxy to resolve.
-        port: of the site.
-        user: whom the proxy knows; empty where it asks for nobody.
-        password: of the user.
+        stream: A new connection to the proxy. Afterwards it leads to the target.
+        address: An IP address, or a host name for the proxy to resolve.
+        port: The target port.
+        user: The user name, or "" for no authentication.
+        password: The password.
 
     Raises:
-        OutOfReach: ``connect``: the proxy doesn't do it.
+        OutOfReach: With reason ``connect``, if the proxy rejects the request.
     """
     method = _LOGIN if user else _NO_LOGIN
     await stream.send(bytes((_VERSION, 1, method)))
-    if await _read(stream, 2) != bytes((_VERSION, method)):
-        raise OutOfReach(Reason.CONNECT, "the proxy speaks no SOCKS5, or wants another login")
+    if await _read_exactly(stream, 2) != bytes((_VERSION, method)):
+        raise OutOfReach(Reason.CONNECT, "the proxy does not support SOCKS5 or requires different authentication")
     if user:
-        known = [text.encode() for text in (user, password)]
-        await stream.send(b"\1" + b"".join(bytes((len(text),)) + text for text in known))
-        if (await _read(stream, 2))[1]:
-            raise OutOfReach(Reason.CONNECT, "the proxy doesn't take the user and password")
+        credentials = [text.encode() for text in (user, password)]
+        await stream.send(b"\1" + b"".join(bytes((len(text),)) + text for text in credentials))
+        if (await _read_exactly(stream, 2))[1]:
+            raise OutOfReach(Reason.CONNECT, "the proxy rejected the user name and password")
     await stream.send(bytes((_VERSION, _CONNECT, 0)) + _encode_address(address) + port.to_bytes(2))
-    _, refusal, _, kind = await _read(stream, 4)
-    if refusal:
-        raise OutOfReach(Reason.CONNECT, f"the proxy didn't connect: {_REFUSALS.get(refusal, 'it failed')}")
-    # where the proxy connected from, which nobody asks
-    await _read(stream, ((await _read(stream, 1))[0] if kind == _NAME else _ADDRESS_BYTES.get(kind, 0)) + 2)
+    _, reply, _, kind = await _read_exactly(stream, 4)
+    if reply:
+        raise OutOfReach(Reason.CONNECT, f"the proxy could not connect: {_REPLY_ERRORS.get(reply, 'general failure')}")
+    # Discard the bound address and port.
+    await _read_exactly(
+        stream, ((await _read_exactly(stream, 1))[0] if kind == _NAME else _ADDRESS_BYTES.get(kind, 0)) + 2
+    )
 
 
 def _encode_address(address: str) -> bytes:
@@ -65,9 +67,9 @@ def _encode_address(address: str) -> bytes:
     return bytes((_IPV4 if ip.version == 4 else _IPV6,)) + ip.packed
 
 
-async def _read(stream: ByteStream, size_bytes: int) -> bytes:
-    """Exactly so many bytes: those behind them are the site's."""
-    read = b""
-    while len(read) < size_bytes:
-        read += await stream.receive(size_bytes - len(read))
-    return read
+async def _read_exactly(stream: ByteStream, size_bytes: int) -> bytes:
+    """Read without buffering, because any further bytes belong to the tunnel."""
+    data = b""
+    while len(data) < size_bytes:
+        data += await stream.receive(size_bytes - len(data))
+    return data

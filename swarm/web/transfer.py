@@ -1,9 +1,9 @@
-"""One hop: ask for a URL at addresses that were vetted, and read the answer within its caps.
+"""A single HTTP/1.1 exchange with a checked address, within size limits.
 
-h11 speaks HTTP/1.1; what is ours is where the connection goes and when it stops. No proxy and no cookies but the
-caller's, no environment, no connection kept: what one task leaves behind on the way reaches no other. Whatever goes
-wrong leaves as ``TaskFailed`` with the reason that the retry policy needs; the time limit is the caller's. It runs
-below trio and asyncio alike, and knows nothing of redirects being followed or of robots.txt.
+h11 implements the protocol, and this module controls the connection. It uses only the caller's proxy and cookies,
+ignores the environment and never reuses a connection, so no state leaks between tasks. Every error is raised as
+``TaskFailed`` with a reason for the retry policy. The caller handles the overall timeout, redirects and robots.txt. The
+code runs on both trio and asyncio.
 """
 
 from __future__ import annotations
@@ -35,22 +35,21 @@ from swarm.web.inflate import ACCEPT_ENCODING, Inflater
 from swarm.web.signature import HEADERS, RequestSigner
 from swarm.web.socks import connect_by
 
-#: What the head of an answer may weigh, bytes; nginx and Apache send at most 8 KiB, Node.js 16 KiB.
+#: The size limit for a response head. nginx and Apache send at most 8 KiB, and Node.js 16 KiB.
 MAX_HEADER_BYTES: Final = 64 * 1024
-#: How long connecting may take, and the TLS handshake again, seconds.
+#: Applies separately to the TCP connection and to the TLS handshake.
 CONNECT_TIMEOUT_S: Final = 10.0
 #: Time limit for the local DNS lookup of a proxied host. Networks that require a proxy often drop DNS queries.
 _PROXIED_LOOKUP_S: Final = 2.0
-#: HTTP's own are below 40.
+#: Standard reason phrases are shorter than 40 bytes.
 MAX_PHRASE_BYTES: Final = 100
 _READ_BYTES: Final = 64 * 1024
 _REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 _SWITCHING_PROTOCOLS: Final = 101
 _PROXY_AUTHENTICATION_REQUIRED: Final = 407
-#: Any status that HTTP has.
 _ANY_STATUS: Final = range(100, 1000)
-_BEYOND_ASCII: Final = re.compile(rb"[\x80-\xff]")
+_NON_ASCII: Final = re.compile(rb"[\x80-\xff]")
 #: OpenSSL's X509_V_ERR codes for a self-signed certificate or a missing issuer.
 _UNKNOWN_ISSUER: Final = frozenset({2, 18, 19, 20, 21})
 _WITHOUT_BODY: Final = frozenset({204, 304})
@@ -58,14 +57,14 @@ _WITHOUT_BODY: Final = frozenset({204, 304})
 
 @attrs.frozen(kw_only=True)
 class Hop:
-    """One answer, before any redirect is followed.
+    """One response in a redirect chain.
 
     Args:
-        url: the canonical URL that was asked.
-        headers: lower-case names; repeated ones joined by a comma.
-        location: where it redirects to, canonical; None where it doesn't.
-        body: decoded from its content encoding; empty for a redirect, or where nobody wanted it.
-        head: status line and headers as they were sent, less those that are secret.
+        url: The canonical request URL.
+        headers: The headers, with lowercase names. Repeated headers are joined by commas.
+        location: The canonical redirect target, or None.
+        body: The decompressed body. Empty for a redirect or if it was skipped.
+        head: The status line and headers as received, without secret headers.
     """
 
     url: str
@@ -78,7 +77,7 @@ class Hop:
 
 @attrs.frozen(kw_only=True)
 class Sent:
-    """What a request is, beside what every one of ours has."""
+    """The parts of a request that are added to the standard headers."""
 
     method: str = "GET"
     headers: Mapping[str, str] = attrs.field(factory=dict, repr=False)
@@ -88,14 +87,14 @@ class Sent:
 
 @attrs.frozen(kw_only=True)
 class Proxy:
-    """What is dialled instead of the site.
+    """An HTTP or SOCKS5 proxy.
 
     Args:
-        host: its name.
-        port: of it.
-        addresses: where it is, vetted.
-        authorization: what it wants to hear, where it speaks HTTP.
-        socks: the user and password, both may be empty, where it speaks SOCKS5.
+        host: The proxy's host.
+        port: The proxy's port.
+        addresses: Its addresses, once checked by the guard.
+        authorization: The ``Proxy-Authorization`` value for an HTTP proxy.
+        socks: The user name and password for a SOCKS5 proxy. Both may be empty.
     """
 
     host: str
@@ -106,18 +105,18 @@ class Proxy:
 
     @property
     def headers(self) -> list[tuple[str, str]]:
-        """What is for the proxy alone."""
+        """The headers that are sent only to the proxy."""
         return [("Proxy-Authorization", self.authorization)] if self.authorization else []
 
 
 @attrs.define(kw_only=True)
 class Caps:
-    """What one answer may weigh, all its hops together; it counts as the bytes come.
+    """The size limits and byte count for one redirect chain.
 
     Args:
-        max_bytes: on the wire, heads and framing included.
-        max_decompressed_bytes: of the decoded body.
-        truncate: keep what fits of a longer body, instead of refusing it.
+        max_bytes: The limit on bytes received, including headers and framing.
+        max_decompressed_bytes: The limit on the decompressed body.
+        truncate: Truncate an oversized body instead of failing.
     """
 
     max_bytes: int
@@ -126,36 +125,36 @@ class Caps:
     read_bytes: int = attrs.field(init=False, default=0)
 
     def count(self, size_bytes: int) -> None:
-        """Add what came over the wire.
+        """Count received bytes.
 
         Raises:
-            TaskFailed: ``too_large``.
+            TaskFailed: With reason ``too_large``.
         """
         self.read_bytes += size_bytes
         if self.read_bytes > self.max_bytes:
-            raise TaskFailed(Reason.TOO_LARGE, f"more than {self.max_bytes} bytes came over the wire")
+            raise TaskFailed(Reason.TOO_LARGE, f"the download exceeds {self.max_bytes} bytes")
 
 
 def canonical_or_refused(url: str) -> str:
-    """The canonical form of a URL that is about to be asked.
+    """Canonicalize a URL before it is fetched.
 
     Raises:
-        TaskFailed: ``address_refused``: another scheme, a user name in it, or no URL at all.
+        TaskFailed: With reason ``address_refused``, if the URL is invalid, is not HTTP or contains credentials.
     """
     try:
         return canonical(url)
-    except MalformedInput as fault:
-        raise TaskFailed(Reason.ADDRESS_REFUSED, f"{url[:200]!r}: {fault}") from fault
+    except MalformedInput as exc:
+        raise TaskFailed(Reason.ADDRESS_REFUSED, f"{url[:200]!r}: {exc}") from exc
 
 
 def host_and_port(url: str) -> tuple[str, int]:
-    """Where a canonical URL is to be dialled."""
+    """Return the host and port of a canonical URL."""
     parts = urlsplit(url)
     return parts.hostname or "", parts.port or _DEFAULT_PORTS[parts.scheme]
 
 
 def origin_of(url: str) -> str:
-    """``scheme://host[:port]`` of a canonical URL: what one robots.txt speaks for."""
+    """Return the ``scheme://host[:port]`` of a canonical URL, which is the scope of a robots.txt."""
     return url[: url.index("/", len("https://"))]
 
 
@@ -192,7 +191,7 @@ def _blame_proxy() -> Iterator[None]:
 
 def _proxy_error(status: int) -> OutOfReach:
     hint = "; check the user and password in --proxy" if status == _PROXY_AUTHENTICATION_REQUIRED else ""
-    return OutOfReach(Reason.CONNECT, f"the proxy answered {status}{hint}")
+    return OutOfReach(Reason.CONNECT, f"the proxy returned HTTP {status}{hint}")
 
 
 GET: Final = Sent()
@@ -212,36 +211,36 @@ async def get_once(
     signer: RequestSigner | None = None,
     skip_body: Callable[[str], bool] | None = None,
 ) -> Hop:
-    """Ask for a canonical URL.
+    """Send one request, without following redirects.
 
     Args:
-        url: canonical.
-        addresses: where its host is, vetted.
-        user_agent: who we say we are.
-        tls: checks certificates.
-        caps: counts on; a chain of redirects shares them.
-        body_of: the statuses whose body is read; of any other the status says it all, and its body can't be broken.
-        cookies: those of this URL are sent, and what the answer sets is kept; without it there are none.
-        sent: what else the request is.
-        proxy: goes there for us.
-        signer: proves who we are; what the request has of its own says no other.
-        skip_body: given the Content-Type of a 2xx response, returns whether to stop at the headers.
+        url: A canonical URL.
+        addresses: The host's addresses, checked by the guard.
+        user_agent: The User-Agent header.
+        tls: The TLS context.
+        caps: The size limits, shared by all hops of a redirect chain.
+        body_of: The statuses whose body is read. Other bodies are skipped, so they cannot cause errors.
+        cookies: The jar to use and update, if any.
+        sent: The method, extra headers, extra cookies and body.
+        proxy: The proxy to use, if any.
+        signer: Signs the request, replacing any signature headers in ``sent``.
+        skip_body: Given the Content-Type of a 2xx response, returns whether to stop at the headers.
 
     Raises:
-        TaskFailed: ``connect timeout tls too_large bad_encoding`` or ``bad_redirect``.
+        TaskFailed: With reason ``connect``, ``timeout``, ``tls``, ``too_large``, ``bad_encoding`` or ``bad_redirect``.
     """
     host, port = host_and_port(url)
-    where = (addresses, port) if proxy is None else (proxy.addresses, proxy.port)
+    endpoint = (addresses, port) if proxy is None else (proxy.addresses, proxy.port)
     with contextlib.nullcontext() if proxy is None else _blame_proxy():
-        stream: ByteStream = await dial(*where, timeout_s=CONNECT_TIMEOUT_S)
+        stream: ByteStream = await dial(*endpoint, timeout_s=CONNECT_TIMEOUT_S)
     try:
         if proxy is not None and proxy.socks is not None:
-            await _through_socks(stream, addresses, port, *proxy.socks)
+            await _open_socks_tunnel(stream, addresses, port, *proxy.socks)
             proxy = None
         if url.startswith("https:"):
             if proxy is not None:
                 target = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-                await _pass_through(stream, target, proxy, caps)
+                await _open_connect_tunnel(stream, target, proxy, caps)
                 proxy = None
             stream = await _handshake(stream, host, tls)
         return await _exchange(
@@ -256,11 +255,11 @@ async def get_once(
             signer=signer,
             skip_body=skip_body,
         )
-    except (anyio.BrokenResourceError, anyio.EndOfStream, OSError) as fault:
-        raise TaskFailed(Reason.CONNECT, f"{host} cut the connection: {_root_cause(fault)}") from fault
-    except h11.RemoteProtocolError as fault:
-        too_large = fault.error_status_hint == HEADERS_TOO_LARGE
-        raise TaskFailed(Reason.TOO_LARGE if too_large else Reason.CONNECT, f"{host} broke HTTP: {fault}") from fault
+    except (anyio.BrokenResourceError, anyio.EndOfStream, OSError) as exc:
+        raise TaskFailed(Reason.CONNECT, f"{host} closed the connection: {_root_cause(exc)}") from exc
+    except h11.RemoteProtocolError as exc:
+        too_large = exc.error_status_hint == HEADERS_TOO_LARGE
+        raise TaskFailed(Reason.TOO_LARGE if too_large else Reason.CONNECT, f"{host} sent invalid HTTP: {exc}") from exc
     finally:
         await anyio.aclose_forcefully(stream)
 
@@ -269,12 +268,12 @@ async def _handshake(stream: ByteStream, host: str, tls: ssl.SSLContext) -> Byte
     try:
         with anyio.fail_after(CONNECT_TIMEOUT_S):
             return await TLSStream.wrap(stream, hostname=host, ssl_context=tls, standard_compatible=False)
-    except TimeoutError as fault:
-        raise TaskFailed(Reason.TIMEOUT, f"{host}: no TLS handshake within {CONNECT_TIMEOUT_S:.0f} s") from fault
+    except TimeoutError as exc:
+        raise TaskFailed(Reason.TIMEOUT, f"{host}: no TLS handshake within {CONNECT_TIMEOUT_S:.0f} s") from exc
     except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
-        raise  # cut, rather than refused: worth another try
-    except (ssl.SSLError, ValueError) as fault:
-        raise OutOfReach(Reason.TLS, f"{host}: {_describe_tls_error(fault)}") from fault
+        raise  # the connection dropped, so a retry may succeed
+    except (ssl.SSLError, ValueError) as exc:
+        raise OutOfReach(Reason.TLS, f"{host}: {_describe_tls_error(exc)}") from exc
 
 
 def _describe_tls_error(exc: Exception) -> str:
@@ -289,31 +288,31 @@ def _describe_tls_error(exc: Exception) -> str:
     return str(exc)
 
 
-async def _through_socks(stream: ByteStream, addresses: Sequence[str], port: int, user: str, password: str) -> None:
-    """Have a proxy connect to one of a site's addresses: of IPv4, which all of them know, where it has one."""
-    address = min(addresses, key=lambda each: ":" in each)
+async def _open_socks_tunnel(stream: ByteStream, addresses: Sequence[str], port: int, user: str, password: str) -> None:
+    """Open a SOCKS5 tunnel to a site, preferring IPv4 because every proxy supports it."""
+    address = min(addresses, key=lambda candidate: ":" in candidate)
     try:
         with anyio.fail_after(CONNECT_TIMEOUT_S):
             await connect_by(stream, address, port, user=user, password=password)
-    except TimeoutError as fault:
-        raise TaskFailed(Reason.TIMEOUT, f"no answer of the proxy within {CONNECT_TIMEOUT_S:.0f} s") from fault
+    except TimeoutError as exc:
+        raise TaskFailed(Reason.TIMEOUT, f"no response from the proxy within {CONNECT_TIMEOUT_S:.0f} s") from exc
 
 
-async def _pass_through(stream: ByteStream, target: str, proxy: Proxy, caps: Caps) -> None:
-    """Have a proxy pass on what follows.
+async def _open_connect_tunnel(stream: ByteStream, target: str, proxy: Proxy, caps: Caps) -> None:
+    """Open a tunnel with HTTP CONNECT.
 
     Raises:
-        TaskFailed: ``connect``: it doesn't.
+        TaskFailed: With reason ``connect`` or ``timeout``.
     """
     http = h11.Connection(h11.CLIENT, max_incomplete_event_size=MAX_HEADER_BYTES)
     request = h11.Request(method="CONNECT", target=target, headers=[("Host", target), *proxy.headers])
     await stream.send(http.send(request) + http.send(h11.EndOfMessage()))
     with anyio.move_on_after(CONNECT_TIMEOUT_S):
-        answer = await _head(stream, http, caps)
-        if not 200 <= answer.status_code < 300:
-            raise _proxy_error(answer.status_code)
+        response = await _read_head(stream, http, caps)
+        if not 200 <= response.status_code < 300:
+            raise _proxy_error(response.status_code)
         return
-    raise TaskFailed(Reason.TIMEOUT, f"no answer of the proxy within {CONNECT_TIMEOUT_S:.0f} s")
+    raise TaskFailed(Reason.TIMEOUT, f"no response from the proxy within {CONNECT_TIMEOUT_S:.0f} s")
 
 
 async def _exchange(
@@ -351,55 +350,55 @@ async def _exchange(
         headers=[(name.encode(), value.encode("latin-1")) for name, value in fields],
     )
     await stream.send(http.send(request) + (http.send(h11.Data(data=sent.body)) or b"") + http.send(h11.EndOfMessage()))
-    answer = await _head(stream, http, caps)
-    if proxy is not None and answer.status_code == _PROXY_AUTHENTICATION_REQUIRED:
-        raise _proxy_error(answer.status_code)
-    headers = _headers(answer)
-    cookies.learn(url, [value.decode("latin-1") for name, value in answer.headers if name == b"set-cookie"])
-    location = _location(url, answer)
-    has_body = location is None and answer.status_code in body_of and answer.status_code not in _WITHOUT_BODY
-    if has_body and skip_body is not None and answer.status_code < 300:
+    response = await _read_head(stream, http, caps)
+    if proxy is not None and response.status_code == _PROXY_AUTHENTICATION_REQUIRED:
+        raise _proxy_error(response.status_code)
+    headers = _decode_headers(response)
+    cookies.learn(url, [value.decode("latin-1") for name, value in response.headers if name == b"set-cookie"])
+    location = _redirect_target(url, response)
+    has_body = location is None and response.status_code in body_of and response.status_code not in _WITHOUT_BODY
+    if has_body and skip_body is not None and response.status_code < 300:
         has_body = not skip_body(headers.get("content-type", ""))
-    body = await _body(stream, http, headers, caps) if has_body else b""
+    body = await _read_body(stream, http, headers, caps) if has_body else b""
     return Hop(
-        url=url, status=answer.status_code, headers=headers, location=location, body=body, head=_kept_head(answer)
+        url=url, status=response.status_code, headers=headers, location=location, body=body, head=_format_head(response)
     )
 
 
-async def _head(stream: ByteStream, http: h11.Connection, caps: Caps) -> h11.Response:
-    came = b""
+async def _read_head(stream: ByteStream, http: h11.Connection, caps: Caps) -> h11.Response:
+    buffer = b""
     while True:
-        came = came.lstrip(b"\r\n")
-        end = END_OF_HEAD.search(came)
+        buffer = buffer.lstrip(b"\r\n")
+        end = END_OF_HEAD.search(buffer)
         if end is None:
-            if len(came) > MAX_HEADER_BYTES:
-                raise TaskFailed(Reason.TOO_LARGE, f"the head of the answer is over {MAX_HEADER_BYTES} bytes")
+            if len(buffer) > MAX_HEADER_BYTES:
+                raise TaskFailed(Reason.TOO_LARGE, f"the response headers exceed {MAX_HEADER_BYTES} bytes")
             try:
-                came += await _more(stream, caps)
-            except anyio.EndOfStream as fault:
-                raise h11.RemoteProtocolError("the connection ended before the head of the answer did") from fault
+                buffer += await _read_more(stream, caps)
+            except anyio.EndOfStream as exc:
+                raise h11.RemoteProtocolError("the connection closed before the end of the headers") from exc
             continue
-        http.receive_data(mended(came[: end.end()]))
-        came = came[end.end() :]
+        http.receive_data(mended(buffer[: end.end()]))
+        buffer = buffer[end.end() :]
         event = http.next_event()
         if isinstance(event, h11.Response):
-            if came:
-                http.receive_data(came)
+            if buffer:
+                http.receive_data(buffer)
             return event
         if not isinstance(event, h11.InformationalResponse) or event.status_code == _SWITCHING_PROTOCOLS:
-            raise h11.RemoteProtocolError("no HTTP answer came")
+            raise h11.RemoteProtocolError("no HTTP response was received")
 
 
-async def _more(stream: ByteStream, caps: Caps) -> bytes:
+async def _read_more(stream: ByteStream, caps: Caps) -> bytes:
     data = await stream.receive(_READ_BYTES)
     caps.count(len(data))
     return data
 
 
-async def _body(stream: ByteStream, http: h11.Connection, headers: Mapping[str, str], caps: Caps) -> bytes:
+async def _read_body(stream: ByteStream, http: h11.Connection, headers: Mapping[str, str], caps: Caps) -> bytes:
     inflater = Inflater(headers.get("content-encoding", ""), max_bytes=caps.max_decompressed_bytes)
     try:
-        # h11 has checked that it is a number; asking it first spares the site sending what we would drop
+        # h11 has validated the number. Checking it first avoids downloading a body that would be discarded.
         if not caps.truncate and int(headers.get("content-length", "0")) > caps.max_bytes:
             raise TaskFailed(Reason.TOO_LARGE, f"Content-Length is over {caps.max_bytes} bytes")
         if "transfer-encoding" in headers:  # h11 has rejected every coding but "chunked"
@@ -417,8 +416,8 @@ async def _body(stream: ByteStream, http: h11.Connection, headers: Mapping[str, 
         if not inflater.is_whole():
             raise
         return inflater.so_far()
-    except TaskFailed as failure:
-        if caps.truncate and failure.reason == Reason.TOO_LARGE:
+    except TaskFailed as exc:
+        if caps.truncate and exc.reason == Reason.TOO_LARGE:
             return inflater.so_far()
         raise
 
@@ -426,70 +425,70 @@ async def _body(stream: ByteStream, http: h11.Connection, headers: Mapping[str, 
 async def _read_chunks(stream: ByteStream, data: bytes, decoder: ChunkedDecoder, caps: Caps) -> None:
     try:
         while not decoder.feed(data):
-            data = await _more(stream, caps)
+            data = await _read_more(stream, caps)
     except anyio.EndOfStream as exc:
         raise h11.RemoteProtocolError("the connection closed before the last chunk") from exc
 
 
 async def _receive(stream: ByteStream, http: h11.Connection, caps: Caps) -> None:
     try:
-        data = await _more(stream, caps)
+        data = await _read_more(stream, caps)
     except anyio.EndOfStream:
-        data = b""  # h11 knows whether that was the right moment
+        data = b""  # h11 decides whether the response is complete
     http.receive_data(data)
 
 
-def _headers(answer: h11.Response) -> dict[str, str]:
+def _decode_headers(response: h11.Response) -> dict[str, str]:
     headers: dict[str, str] = {}
-    for raw_name, raw_value in answer.headers:
+    for raw_name, raw_value in response.headers:
         name, value = raw_name.decode("ascii"), raw_value.decode("latin-1")
         headers[name] = f"{headers[name]}, {value}" if name in headers else value
     return headers
 
 
-def _kept_head(answer: h11.Response) -> str:
-    """What a result has of the head of an answer."""
-    lines = [b"HTTP/%s %d %s" % (answer.http_version, answer.status_code, answer.reason[:MAX_PHRASE_BYTES])]
-    fields = zip(answer.headers, answer.headers.raw_items(), strict=True)
-    lines += [b"%s: %s" % sent for (name, _), sent in fields if name.decode("ascii") not in SECRET_HEADERS]
+def _format_head(response: h11.Response) -> str:
+    """Format a response head for the manifest, without secret headers."""
+    lines = [b"HTTP/%s %d %s" % (response.http_version, response.status_code, response.reason[:MAX_PHRASE_BYTES])]
+    fields = zip(response.headers, response.headers.raw_items(), strict=True)
+    lines += [b"%s: %s" % raw_field for (name, _), raw_field in fields if name.decode("ascii") not in SECRET_HEADERS]
     return b"\r\n".join(lines).decode("latin-1")
 
 
-def _location(url: str, answer: h11.Response) -> str | None:
-    """Where an answer redirects to.
+def _redirect_target(url: str, response: h11.Response) -> str | None:
+    """Return the canonical redirect target of a response, or None.
 
     Raises:
-        TaskFailed: ``bad_redirect``.
+        TaskFailed: With reason ``bad_redirect``.
     """
-    said = {value for name, value in answer.headers if name == b"location" and value}
-    if answer.status_code not in _REDIRECTS or not said:
+    locations = {value for name, value in response.headers if name == b"location" and value}
+    if response.status_code not in _REDIRECTS or not locations:
         return None
-    if len(said) > 1:
-        raise TaskFailed(Reason.BAD_REDIRECT, f"{url[:200]} redirects to {len(said)} places at once")
-    return redirected(url, _text(said.pop()))
+    if len(locations) > 1:
+        raise TaskFailed(Reason.BAD_REDIRECT, f"{url[:200]} sent {len(locations)} different Location headers")
+    return redirected(url, _decode_location(locations.pop()))
 
 
-def _text(location: bytes) -> str:
-    """Sites send UTF-8 in ``Location`` as often as what the standard wants; other bytes go back as they came."""
+def _decode_location(location: bytes) -> str:
+    """Decode a ``Location`` header as UTF-8, which many sites send. Otherwise percent-encode its raw bytes."""
     try:
         return location.decode()
     except UnicodeDecodeError:
-        return _BEYOND_ASCII.sub(lambda byte: b"%%%02X" % byte[0][0], location).decode("ascii")
+        return _NON_ASCII.sub(lambda byte: b"%%%02X" % byte[0][0], location).decode("ascii")
 
 
 def redirected(url: str, reference: str) -> str:
-    """Where a page sends us that was had from ``url``, canonical.
+    """Resolve a redirect from ``url`` to a canonical URL.
 
     Raises:
-        TaskFailed: ``bad_redirect``: that is no web page.
+        TaskFailed: With reason ``bad_redirect``, if the target is not a valid HTTP URL.
     """
     try:
         return canonical(joined(url, reference))
-    except MalformedInput as fault:
-        raise TaskFailed(Reason.BAD_REDIRECT, f"{url[:200]} redirects to {reference[:200]!r}: {fault}") from fault
+    except MalformedInput as exc:
+        raise TaskFailed(Reason.BAD_REDIRECT, f"{url[:200]} redirects to {reference[:200]!r}: {exc}") from exc
 
 
-def _root_cause(fault: BaseException) -> str:
-    while fault.__cause__ is not None:
-        fault = fault.__cause__
-    return str(fault) or type(fault).__name__
+def _root_cause(exc: BaseException) -> str:
+    while exc.__cause__ is not None:
+        exc = exc.__cause__
+    return str(exc) or type(exc).__name__

@@ -1,4 +1,4 @@
-"""The cases: what a site answers, and what a requester then has to get. One TOML file a subject."""
+"""Conformance cases: recorded responses and their expected results, in one TOML file per subject."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ CASES: Final = Path(__file__).parent
 
 
 class Case(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """One page and what has to come of it: ``rows``, or the ``reason`` for which there are none.
+    """A page with its expected ``rows`` or failure ``reason``.
 
     Args:
-        name: what the test is called.
-        path: what is asked for; its answer is ``responses/PATH.http``.
-        about: what it is about, in a line.
-        source: where the case was seen, such as ``scrapy/scrapy#1234``, or the page that says what is right.
-        extract: the selector of each field; by default the page's first heading, as ``title``.
-        each: one row for each element that it finds, instead of one for the page.
-        spec: anything else that a scrape may say, such as ``ok_status``.
-        robots: the path whose answer is the robots.txt of this case's host; there is none without it.
-        rows: the expected records, in order.
-        reason: the expected reason of the failure.
+        name: The test ID.
+        path: The request path. The response is ``responses/PATH.http``.
+        about: A one-line description.
+        source: A bug report such as ``scrapy/scrapy#1234``, or the specification of the correct behaviour.
+        extract: A selector per field. The default extracts the first heading as ``title``.
+        each: A selector that yields one row per match.
+        spec: Other fields of the scrape spec, such as ``ok_status``.
+        robots: The path of the response to serve as robots.txt, if any.
+        rows: The expected records, in order.
+        reason: The expected failure reason.
     """
 
     name: str
@@ -41,10 +41,10 @@ class Case(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
 
     def __post_init__(self) -> None:
         if (self.rows is None) == (self.reason is None):
-            raise ValueError(f"{self.name}: either rows or a reason")
+            raise ValueError(f"{self.name}: set exactly one of rows and reason")
 
     def task(self, origin: str) -> NewTask:
-        """The task that a requester would submit, to be tried once."""
+        """Build the case's task, without retries."""
         spec = {"extract": self.extract, **({"each": self.each} if self.each else {}), **self.spec}
         return NewTask(kind="scrape", urls=(origin + self.path,), spec=spec, meta={"case": self.name}, max_attempts=1)
 
@@ -56,11 +56,11 @@ class Subject(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def read_cases() -> list[Case]:
-    """All cases of all subjects; a name that two of them have is an error."""
+    """Load the cases of all subjects. Names must be unique."""
     cases: dict[str, Case] = {}
     for path in sorted(CASES.glob("*.toml")):
         for case in msgspec.toml.decode(path.read_bytes(), type=Subject).case:
             if case.name in cases:
-                raise ValueError(f"{path.name}: there is a case {case.name!r} already")
+                raise ValueError(f"{path.name}: duplicate case {case.name!r}")
             cases[case.name] = case
     return list(cases.values())

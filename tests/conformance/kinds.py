@@ -1,7 +1,6 @@
-"""Kinds of ordinary sites, each in a few lines and made as real ones are: what a crawl has to find, nothing twice.
+"""Small models of common kinds of sites. A crawl must find each of their items exactly once.
 
-A kind is a function that fills a ``Site``: its *things* are the pages that a person wants a table of. Add one for
-whatever a crawl got wrong.
+Each function populates a site. Add one for every site structure that a crawl gets wrong.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ def shop_by_page_parameter_with_a_bare_first_page(site: Site) -> None:
 
 @kind
 def shop_that_sorts_and_filters(site: Site) -> None:
-    """Each list in each order, colour and size: hundreds of addresses of the same things."""
+    """Sorting and filtering produce hundreds of URLs for the same items."""
     things = site.things("/item/{}")
     names = {
         "sort": ("name", "price", "new"),
@@ -46,22 +45,24 @@ def shop_that_sorts_and_filters(site: Site) -> None:
         "size": ("s", "m", "l", "xl"),
     }
 
-    def shown(target: str) -> Answer:
+    def render(target: str) -> Answer:
         path, _, query = target.partition("?")
-        asked = dict(parse_qsl(query))
-        if path != "/shoes" or not asked.keys() <= names.keys():
+        parameters = dict(parse_qsl(query))
+        if path != "/shoes" or not parameters.keys() <= names.keys():
             return MISSING
-        some = things[::2] if asked.get("colour") == "red" else things[1::2] if asked.get("colour") else things
-        some = some[::-1] if asked.get("order") == "desc" else some
-        more = [
-            "/shoes?" + "&".join(f"{name}={chosen}" for name, chosen in {**asked, other: value}.items())
+        subset = (
+            things[::2] if parameters.get("colour") == "red" else things[1::2] if parameters.get("colour") else things
+        )
+        subset = subset[::-1] if parameters.get("order") == "desc" else subset
+        extra_links = [
+            "/shoes?" + "&".join(f"{name}={chosen}" for name, chosen in {**parameters, other: value}.items())
             for other, values in names.items()
             for value in values
         ]
-        links = " ".join(f'<a href="{escape(link)}">{link[-4:]}</a>' for link in (*some, *more))
-        return Answer(f"<body><p>{asked.get('size')} {asked.get('sort')}</p>{links}</body>".encode())
+        links = " ".join(f'<a href="{escape(link)}">{link[-4:]}</a>' for link in (*subset, *extra_links))
+        return Answer(f"<body><p>{parameters.get('size')} {parameters.get('sort')}</p>{links}</body>".encode())
 
-    site.other = shown
+    site.other = render
     site.most = 300
     site.page("/", "/shoes")
 
@@ -70,7 +71,7 @@ def shop_that_sorts_and_filters(site: Site) -> None:
 def shop_with_a_session_in_each_link(site: Site) -> None:
     count = 0
 
-    def answer(target: str) -> Answer:
+    def respond(target: str) -> Answer:
         nonlocal count
         count += 1
         page = site.pages.get(target.partition("?")[0])
@@ -78,7 +79,7 @@ def shop_with_a_session_in_each_link(site: Site) -> None:
         return MISSING if page is None else attrs.evolve(page, body=page.body.replace(b'">x', session + b">x"))
 
     site.page("/home", site.lists("/list/{}", site.things("/thing/{}")))
-    site.other = answer
+    site.other = respond
     site.page("/", "/home?PHPSESSID=0123456789abcdef0123456789abcdef")
 
 
@@ -96,7 +97,7 @@ def shop_with_campaigns_in_its_own_links(site: Site) -> None:
 
 
 @kind
-def shop_whose_products_stand_in_several_categories(site: Site) -> None:
+def shop_with_products_in_several_categories(site: Site) -> None:
     paths = [f"item-{number}.html" for number in range(6)]
     for path in paths:
         site.thing(f"/{path}", head=f'<link rel="canonical" href="/{path}">', also=(f"/new/{path}", f"/tea/{path}"))
@@ -107,15 +108,15 @@ def shop_whose_products_stand_in_several_categories(site: Site) -> None:
 
 @kind
 def shop_with_referrers_in_its_links(site: Site) -> None:
-    """``?ref=`` says where one came from, and the page is the same."""
+    """The ``ref`` parameter does not change the page."""
     site.other = lambda target: site.pages.get(target.partition("?")[0], MISSING)
     things = site.things("/dp/{}", 10)
     site.page("/", *(f"{thing}?ref={place}_{n}" for n, thing in enumerate(things) for place in ("nav", "top", "rec")))
 
 
 @kind
-def shop_whose_colours_are_pages(site: Site) -> None:
-    """Each colour has an address; the page names the product itself as the one to keep."""
+def shop_with_colour_variants(site: Site) -> None:
+    """Each colour has its own URL, with a canonical link to the product."""
     for number in range(1, 7):
         path = f"/shirt-{number}"
         head = f'<link rel="canonical" href="{path}">'
@@ -127,8 +128,8 @@ def shop_whose_colours_are_pages(site: Site) -> None:
 
 
 @kind
-def shop_where_much_is_sold_out(site: Site) -> None:
-    """Thirty products in a row say the same, and then there are some that can be had."""
+def shop_with_many_sold_out_products(site: Site) -> None:
+    """Thirty identical pages precede the available products."""
     gone = [site.page(f"/product/{number}", text="No longer available") for number in range(1, 31)]
     things = [site.thing(f"/product/{number}") for number in range(31, 61)]
     site.page("/", site.lists("/products?page={}", [*gone, *things], by=10))
@@ -142,7 +143,7 @@ def shop_that_moved_its_products(site: Site) -> None:
 
 @kind
 def shop_with_a_basket_and_a_wish_list_on_each_page(site: Site) -> None:
-    """Links that do something: they lead back, or to the log-in."""
+    """Action links redirect back to the product or to the login page."""
     for number in range(1, 7):
         site.thing(
             f"/item/{number}",
@@ -174,7 +175,7 @@ def forum_with_pages_of_threads(site: Site) -> None:
 
 @kind
 def forum_with_sessions_and_links_to_posts(site: Site) -> None:
-    """phpBB: ``sid`` in each link, and each answer has an address of the same page."""
+    """phpBB: every link has a ``sid``, and every post has its own URL for the same page."""
     for number in range(1, 7):
         target = f"/viewtopic.php?t={number}"
         posts = [f"/viewtopic.php?p={number}{post}" for post in range(3)]
@@ -195,14 +196,16 @@ def news_with_an_atom_feed_in_pages(site: Site) -> None:
     things = site.things("/story/{}")
     for first in (0, 4):
         entries = "".join(f'<entry><link href="{thing}"/></entry>' for thing in things[first : first + 4])
-        more = '<link rel="next" href="/atom?page=2"/>' if not first else ""
-        site.xml("/atom" + ("?page=2" if first else ""), f"<feed>{more}{entries}</feed>", kind="application/atom+xml")
+        extra_links = '<link rel="next" href="/atom?page=2"/>' if not first else ""
+        site.xml(
+            "/atom" + ("?page=2" if first else ""), f"<feed>{extra_links}{entries}</feed>", kind="application/atom+xml"
+        )
     site.page("/", head='<link rel="alternate" type="application/atom+xml" href="/atom">')
 
 
 @kind
 def news_by_day(site: Site) -> None:
-    """Archives by month, articles with their date in the address."""
+    """Monthly archives, with dates in article URLs."""
     months = [f"/{year}/{month:02}/" for year in (2023, 2024) for month in (3, 7, 11)]
     for month in months:
         site.page(month, *(site.thing(f"{month}{day:02}/headline") for day in (2, 9, 23, 28)))
@@ -210,16 +213,22 @@ def news_by_day(site: Site) -> None:
 
 
 @kind
-def blog_of_wordpress(site: Site) -> None:
-    """Tags, authors, answers to comments, a feed and a short link for each post."""
+def wordpress_blog(site: Site) -> None:
+    """Tag pages, plus comment reply links, a feed and a short link for each post."""
     posts = []
     for number in range(1, 7):
         post = f"/post-{number}/"
-        more = [f"{post}?replytocom={number}{n}#respond" for n in range(3)]
+        extra_links = [f"{post}?replytocom={number}{n}#respond" for n in range(3)]
         head = f'<link rel="canonical" href="{post}"><link rel="shortlink" href="/?p={number}">'
         feed = f'<link rel="alternate" type="application/rss+xml" href="{post}feed/">'
         posts.append(
-            site.thing(post, *more, f"{post}?share=twitter", head=head + feed, also=[m.partition("#")[0] for m in more])
+            site.thing(
+                post,
+                *extra_links,
+                f"{post}?share=twitter",
+                head=head + feed,
+                also=[m.partition("#")[0] for m in extra_links],
+            )
         )
         site.redirect(f"{post}?share=twitter", "http://127.0.0.1:9/share", 302)
         site.xml(f"{post}feed/", f"<rss><channel><link>%s{post}</link></channel></rss>")
@@ -296,7 +305,7 @@ def docs_in_frames(site: Site) -> None:
 
 @kind
 def docs_with_sources_and_an_index(site: Site) -> None:
-    """Sphinx: each page links its source, and an index names all by their anchors."""
+    """Sphinx: each page links to its source, and the index links to anchors."""
     things = [site.thing(f"/api/{number}.html", f"/_sources/api/{number}.rst.txt") for number in range(1, 7)]
     for number in range(1, 7):
         site.pages[f"/_sources/api/{number}.rst.txt"] = Answer(f"Thing {number}\n====".encode(), kind="text/plain")
@@ -305,8 +314,7 @@ def docs_with_sources_and_an_index(site: Site) -> None:
 
 
 @kind
-def docs_that_end_only_by_next(site: Site) -> None:
-    """A book: each page leads to the next one, and there is no list."""
+def docs_linked_only_by_rel_next(site: Site) -> None:
     for number in range(1, 16):
         site.thing(f"/book/{number}", head=f'<link rel="next" href="/book/{number + 1}">' if number < 15 else "")
     site.page("/", "/book/1")
@@ -314,7 +322,7 @@ def docs_that_end_only_by_next(site: Site) -> None:
 
 @kind
 def wiki(site: Site) -> None:
-    """MediaWiki: each article has a history, old versions and an editor; robots.txt keeps them out."""
+    """MediaWiki: each article has history and edit links, which robots.txt disallows."""
     for number in range(1, 7):
         name = f"Thing_{number}"
         tools = [f"/index.php?title={name}&action={action}" for action in ("edit", "history")]
@@ -339,8 +347,8 @@ def catalogue_on_an_image_map(site: Site) -> None:
 
 
 @kind
-def museum_of_pictures(site: Site) -> None:
-    """Each page has the same words and another picture."""
+def image_gallery(site: Site) -> None:
+    """The pages differ only in their image."""
     pictures = [f"/object/{number:05}" for number in range(1, 31)]
     for number, target in enumerate(pictures):
         site.pages[target] = Answer(f'<body><a href="/">all</a><img src="/i/{number}.jpg">Untitled</body>'.encode())
@@ -349,18 +357,20 @@ def museum_of_pictures(site: Site) -> None:
 
 @kind
 def library_with_facets(site: Site) -> None:
-    """Any number of filters at once, each in the path."""
+    """Filters are path segments and can be combined freely."""
     things = site.things("/record/{}")
     facets = ("year-2021", "lang-de", "lang-en", "type-book", "type-map")
 
-    def shown(target: str) -> Answer:
+    def render(target: str) -> Answer:
         chosen = [part for part in target.split("/")[2:] if part]
         if not target.startswith("/search/") or not set(chosen) <= set(facets):
             return MISSING
-        some = things[len(chosen) :: len(chosen) + 1]
-        more = [f"/search/{'/'.join((*chosen, facet))}/" for facet in facets if facet not in chosen]
-        return Answer(("<body>" + "".join(f'<a href="{link}">{link[-9:]}</a>' for link in (*some, *more))).encode())
+        subset = things[len(chosen) :: len(chosen) + 1]
+        extra_links = [f"/search/{'/'.join((*chosen, facet))}/" for facet in facets if facet not in chosen]
+        return Answer(
+            ("<body>" + "".join(f'<a href="{link}">{link[-9:]}</a>' for link in (*subset, *extra_links))).encode()
+        )
 
-    site.other = shown
+    site.other = render
     site.most = 200
     site.page("/", site.lists("/list/{}", things), "/search/lang-de/")

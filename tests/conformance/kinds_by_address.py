@@ -1,7 +1,4 @@
-"""Kinds of sites that differ in how their addresses are written, how one gets in, and where one never gets out.
-
-See ``kinds``.
-"""
+"""Site models with unusual URL spellings, entry points and crawler traps. See ``kinds``."""
 
 from __future__ import annotations
 
@@ -11,18 +8,18 @@ from urllib.parse import parse_qsl, quote
 
 from tests.conformance.kind_sites import MISSING, Answer, Site, kind, urlset
 
-# ── addresses as they are written ─────────────────────────────────────────────────────────────────────────────────
+# ── URL spellings ─────────────── ─────────────────────────────────────────────────────────────────────────────────
 
 
 @kind
-def site_of_one_script(site: Site) -> None:
+def site_with_a_single_script(site: Site) -> None:
     site.page("/", "/index.php?page=list")
     site.page("/index.php?page=list", *site.things("/index.php?page=thing&id={}"), "index.php")
     site.pages["/index.php"] = site.pages["/"]
 
 
 @kind
-def site_that_knows_no_letter_case(site: Site) -> None:
+def case_insensitive_site(site: Site) -> None:
     site.other = lambda target: site.pages.get(target.lower(), MISSING)
     things = site.things("/products/item{}.aspx", 8)
     site.page("/", *things, *(thing.title().replace(".Aspx", ".aspx") for thing in things), *map(str.upper, things[:5]))
@@ -43,18 +40,18 @@ def site_that_adds_slashes(site: Site) -> None:
 
 @kind
 def site_whose_parameters_come_in_any_order(site: Site) -> None:
-    def answer(target: str) -> Answer:
+    def respond(target: str) -> Answer:
         path, _, query = target.partition("?")
         return site.pages.get(f"{path}?{'&'.join(sorted(query.split('&')))}", MISSING)
 
-    site.other = answer
+    site.other = respond
     things = site.things("/show?id={}&lang=en")
     site.page("/", *things, *(f"/show?lang=en&id={number}" for number in range(1, 7)))
 
 
 @kind
-def site_in_an_old_encoding(site: Site) -> None:
-    """Browsers send a query in the encoding of the page that it stands on, and a path in UTF-8."""
+def site_in_a_legacy_encoding(site: Site) -> None:
+    """Browsers encode the query in the page's encoding and the path in UTF-8."""
     names = ("Käse", "Brötchen", "Öl", "Süßes")
     things = [site.thing(f"/artikel.asp?name={quote(name, encoding='cp1252')}") for name in names]
     things += [site.thing(f"/{quote(name)}") for name in names]
@@ -84,17 +81,17 @@ def site_written_by_hand(site: Site) -> None:
     site.pages["/"] = Answer(f"<body>{links}".encode())
 
 
-# ── how one gets in, and never out ────────────────────────────────────────────────────────────────────────────────
+# ── entry points and traps ─────── ────────────────────────────────────────────────────────────────────────────────
 
 
 @kind
-def site_with_a_sitemap_alone(site: Site) -> None:
+def site_with_only_a_sitemap(site: Site) -> None:
     site.xml("/sitemap.xml", urlset(site.things("/page/{}")))
     site.page("/", text="Turn on JavaScript")
 
 
 @kind
-def site_with_packed_sitemaps_that_robots_names(site: Site) -> None:
+def site_with_gzipped_sitemaps_in_robots_txt(site: Site) -> None:
     things = site.things("/page/{}")
     site.pages["/robots.txt"] = Answer(b"User-agent: *\nDisallow:\n\nSitemap: %s/maps/index.xml\n", kind="text/plain")
     site.xml("/maps/index.xml", "<sitemapindex><sitemap><loc>%s/maps/1.xml.gz</loc></sitemap></sitemapindex>")
@@ -125,15 +122,15 @@ def site_behind_a_splash_page(site: Site) -> None:
 
 
 @kind
-def calendar_without_an_end(site: Site) -> None:
-    """Events in one year, and months for ever."""
+def endless_calendar(site: Site) -> None:
+    """Only one year has events, but the month links never end."""
     events = {month: site.thing(f"/event/{month}") for month in range(1, 7)}
 
     def month(target: str) -> Answer:
         if not target.startswith("/calendar?"):
             return MISSING
-        asked = dict(parse_qsl(target.partition("?")[2]))
-        year, number = int(asked["year"]), int(asked["month"])
+        parameters = dict(parse_qsl(target.partition("?")[2]))
+        year, number = int(parameters["year"]), int(parameters["month"])
         after, before = (year + number // 12, number % 12 + 1), (year - (number == 1), (number - 2) % 12 + 1)
         links = [f"/calendar?year={y}&month={m}" for y, m in (after, before)]
         links += [events[number]] if year == 2026 and number in events else []
@@ -145,23 +142,23 @@ def calendar_without_an_end(site: Site) -> None:
 
 
 @kind
-def links_that_lead_deeper_for_ever(site: Site) -> None:
-    """A relative link on a page that any address gives."""
+def endlessly_nested_relative_links(site: Site) -> None:
+    """The catch-all page has relative links."""
     things = site.things("/thing/{}")
     site.other = lambda _: Answer(b'<p>Sorry, nothing here.</p><a href="more/about/">more</a><a href="help/">help</a>')
     site.page("/", *things, "/dead/link/")
 
 
 @kind
-def site_that_says_all_is_well_when_it_isnt(site: Site) -> None:
-    """Wrong addresses are sent to the first page, with a 200."""
+def site_with_soft_404s(site: Site) -> None:
+    """Unknown URLs return the home page with status 200."""
     things = site.things("/thing/{}")
     site.page("/", *things, *(f"/missing/{number}" for number in range(30)))
     site.other = lambda _: site.pages["/"]
 
 
 @kind
-def site_that_wants_a_cookie_first(site: Site) -> None:
+def site_that_sets_a_cookie_first(site: Site) -> None:
     things = site.things("/thing/{}")
     site.page("/start", *things)
     site.pages["/"] = Answer(status=302, headers=(("Location", "/start"), ("Set-Cookie", "seen=1; Path=/")))
@@ -169,7 +166,7 @@ def site_that_wants_a_cookie_first(site: Site) -> None:
 
 @kind
 def adverts_that_expire(site: Site) -> None:
-    """Half of them are gone by the time that somebody looks."""
+    """Half of the listed adverts return 410."""
     adverts = [f"/ad/{number}" for number in range(1, 13)]
     for advert in adverts[:6]:
         site.pages[advert] = Answer(b"<h1>Expired</h1>", 410)
@@ -177,7 +174,7 @@ def adverts_that_expire(site: Site) -> None:
 
 
 @kind
-def site_that_answers_in_a_folder(site: Site) -> None:
+def site_that_redirects_to_a_subdirectory(site: Site) -> None:
     site.redirect("/", "/shop", 302)
     site.redirect("/shop", "/shop/")
     site.page("/shop/", *(thing.removeprefix("/shop/") for thing in site.things("/shop/{}.html")))

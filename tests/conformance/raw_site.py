@@ -1,11 +1,10 @@
-"""A site on loopback that answers with files, byte for byte.
+"""A loopback server that replays recorded responses byte for byte.
 
-``/NAME`` is answered with ``responses/NAME.http``, and with ``NAME+cookie.http`` where the request carries a cookie and
-that file exists. NAME is the target as it was asked, escapes and query included. After the answer the connection is
-closed, so that a file needs no length.
+A request for ``/NAME`` receives ``responses/NAME.http``, or ``NAME+cookie.http`` if it has a cookie and that file
+exists. NAME is the raw request target, including escapes and the query. The connection is then closed, so a response
+needs no Content-Length.
 
-Each case has a loopback address of its own: what is held against one host (a block, a failure, a crawl-delay) touches
-no other case.
+Each case has its own loopback address, so that blocks, failures and crawl delays do not affect other cases.
 """
 
 from __future__ import annotations
@@ -21,12 +20,12 @@ from typing import Final
 RESPONSES: Final = Path(__file__).parent / "responses"
 SUFFIX: Final = ".http"
 WITH_COOKIE: Final = "+cookie"
-HOSTS_A_NET: Final = 250
-NOTHING_HERE: Final = b"HTTP/1.1 404 Not Found\r\nContent-Length: 18\r\n\r\nno such response.\n"
+HOSTS_PER_SUBNET: Final = 250
+NOT_FOUND: Final = b"HTTP/1.1 404 Not Found\r\nContent-Length: 18\r\n\r\nno such response.\n"
 
 
 def read_responses(directory: Path = RESPONSES) -> dict[str, bytes]:
-    """All files by the target that they answer."""
+    """Return the recorded responses by request target."""
     return {
         f"/{path.relative_to(directory).as_posix().removesuffix(SUFFIX)}": path.read_bytes()
         for path in directory.rglob(f"*{SUFFIX}")
@@ -35,13 +34,13 @@ def read_responses(directory: Path = RESPONSES) -> dict[str, bytes]:
 
 @contextlib.contextmanager
 def open_hosts(robots: Mapping[str, str | None]) -> Iterator[dict[str, str]]:
-    """Serve all files at a host for each case.
+    """Serve all responses on one host per case.
 
     Args:
-        robots: by the case's name, the target whose file is its robots.txt; None where it has none.
+        robots: For each case name, the target to serve as robots.txt, or None.
 
     Yields:
-        The origin of each case's host, by the case's name.
+        The origin for each case name.
     """
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever, name="raw site")
@@ -61,25 +60,27 @@ async def _open(robots: Mapping[str, str | None]) -> dict[str, asyncio.Server]:
     servers = {}
     for number, (name, rules) in enumerate(robots.items()):
         site = responses if rules is None else {**responses, "/robots.txt": responses[rules]}
-        net, host = divmod(number, HOSTS_A_NET)
-        servers[name] = await asyncio.start_server(partial(_answer, site), f"127.0.{net + 1}.{host + 1}", 0)
+        net, host = divmod(number, HOSTS_PER_SUBNET)
+        servers[name] = await asyncio.start_server(partial(_handle_request, site), f"127.0.{net + 1}.{host + 1}", 0)
     return servers
 
 
 async def _close(servers: Iterable[asyncio.Server]) -> None:
     for server in servers:
         server.close()
-    answering = asyncio.all_tasks() - {asyncio.current_task()}
-    for task in answering:
+    handlers = asyncio.all_tasks() - {asyncio.current_task()}
+    for task in handlers:
         task.cancel()
-    await asyncio.gather(*answering, return_exceptions=True)
+    await asyncio.gather(*handlers, return_exceptions=True)
 
 
-async def _answer(site: Mapping[str, bytes], reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _handle_request(
+    site: Mapping[str, bytes], reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+) -> None:
     with contextlib.closing(writer), contextlib.suppress(OSError, asyncio.IncompleteReadError):
         head = await reader.readuntil(b"\r\n\r\n")
         target = head.split(b" ", 2)[1].decode("latin-1")
-        plain = site.get(target, NOTHING_HERE)
+        plain = site.get(target, NOT_FOUND)
         writer.write(site.get(target + WITH_COOKIE, plain) if b"\r\ncookie:" in head.lower() else plain)
         writer.write_eof()
-        await reader.read()  # until the client leaves: closing earlier could reset what it still reads
+        await reader.read()  # wait for the client to close; closing first could reset the connection mid-read
