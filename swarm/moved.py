@@ -259,7 +259,7 @@ MOVED: Final = {
     "swarm.worker.earnings": "swarm.worker.payments.earnings",
     "swarm.worker.effects": "swarm.worker.leasing.effects",
     "swarm.worker.hear": "swarm.worker.listen",
-    "swarm.worker.held": "swarm.worker.leasing.held",
+    "swarm.worker.held": "swarm.worker.leasing.lease_table",
     "swarm.worker.ipfs_address": "swarm.worker.outbox.ipfs_address",
     "swarm.worker.journal": "swarm.worker.outbox.journal",
     "swarm.worker.leases": "swarm.worker.leasing.leases",

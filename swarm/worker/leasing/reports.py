@@ -1,17 +1,24 @@
-"""Outcomes on their way to the door, and what its refusals of them mean."""
+"""The queue of outcomes to report to the root, and its retry policy."""
 
 from __future__ import annotations
 
+import math
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 import attrs
+import msgspec
 
-from swarm.model import RefusalCode
-from swarm.worker.leasing.effects import Entry
+from swarm.backoff import backoff_delay
+from swarm.model import RefusalCode, TaskId
+from swarm.protocol.poll import Done, Outcome
+from swarm.wire import MAX_SLOTS, ErrorBody
+from swarm.worker.leasing.effects import Entry, Settled, Verdict
+from swarm.worker.leasing.throttle import MAX_RETRY_AFTER_S
 
 __all__ = ["MALFORMED", "STALE", "TRANSIENT", "Report"]
 
-#: The door is willing but not able: the same outcome is reported again later.
+#: Temporary errors. The report is retried with backoff.
 TRANSIENT: Final = frozenset(
     {
         RefusalCode.LEDGER_UNAVAILABLE,
@@ -22,18 +29,96 @@ TRANSIENT: Final = frozenset(
         RefusalCode.INTERNAL,
     }
 )
-#: The lease is over, but the result is good: a new grant of the task makes it welcome.
+#: The lease has ended. The result can be reused if the task is granted again.
 STALE: Final = frozenset({RefusalCode.INVALID_ASSIGNEE, RefusalCode.LEASE_EXPIRED})
-#: The door can't parse the turn: an entry of it is at fault, and must not take its neighbours along.
+#: The root cannot parse the poll, presumably because of one report, which must not block the others.
 MALFORMED: Final = frozenset({RefusalCode.BAD_REQUEST, RefusalCode.UNSTORABLE_TEXT, RefusalCode.BODY_TOO_LARGE})
+
+#: Half of the protocol's limit, so that a poll full of 4 KiB inline manifests stays below the body size limit.
+MAX_REPORTS_PER_POLL: Final = MAX_SLOTS
+RETRY_DELAY_S: Final = 1.0
+MAX_RETRY_DELAY_S: Final = 60.0
 
 
 @attrs.define(kw_only=True)
 class Report:
-    """An outcome that the door is to be told, until it says what became of it."""
+    """An outcome that the root has not yet accepted or permanently rejected."""
 
     entry: Entry
     not_before: float
     tries: int = 0
-    #: Said alone, since a turn with it in company was malformed.
+    #: Send this report in a poll of its own, because a poll that included it was malformed.
     alone: bool = False
+
+
+class ReportQueue:
+    """Pending reports, keyed by task and fence."""
+
+    def __init__(self) -> None:
+        self._reports: dict[tuple[TaskId, int], Report] = {}
+
+    def __len__(self) -> int:
+        return len(self._reports)
+
+    def __contains__(self, key: tuple[TaskId, int]) -> bool:
+        return key in self._reports
+
+    @property
+    def retrying(self) -> int:
+        """The number of reports that have failed at least once."""
+        return sum(report.tries > 0 for report in self._reports.values())
+
+    @property
+    def next_due_at(self) -> float:
+        return min((report.not_before for report in self._reports.values()), default=math.inf)
+
+    def add(self, entry: Entry, now: float) -> None:
+        self._reports[entry.task, entry.fence] = Report(entry=entry, not_before=now)
+
+    def discard(self, task: TaskId, fence: int) -> Entry | None:
+        """Remove a report, if there is one, and return its entry."""
+        report = self._reports.pop((task, fence), None)
+        return None if report is None else report.entry
+
+    def next_batch(self, now: float) -> tuple[Report, ...]:
+        """Return the reports for the next poll. They stay queued until they are settled."""
+        due = [report for report in self._reports.values() if report.not_before <= now]
+        isolated = next((report for report in due if report.alone), None)
+        return (isolated,) if isolated is not None else tuple(due[:MAX_REPORTS_PER_POLL])
+
+    def apply_outcomes(self, batch: Iterable[Report], outcomes: Iterable[Outcome], now: float) -> Iterator[Settled]:
+        """Settle or reschedule each report of a batch, according to the root's response."""
+        by_lease = {(outcome.task, outcome.fence): outcome for outcome in outcomes}
+        for report in batch:
+            entry = report.entry
+            outcome = by_lease.get((entry.task, entry.fence))
+            error = outcome.error if outcome is not None else None
+            if outcome is not None and error is None:
+                yield self._settle(entry, Verdict.TAKEN, status=outcome.status)
+            elif error is None or error.code in TRANSIENT:
+                delay_s = backoff_delay(RETRY_DELAY_S, MAX_RETRY_DELAY_S, retries=report.tries)
+                retry_after_s = (error.retry_after_s if error else None) or 0.0
+                report.not_before = now + max(delay_s, min(retry_after_s, MAX_RETRY_AFTER_S))
+                report.tries += 1
+            elif error.code == RefusalCode.RESULT_UNREADABLE and isinstance(entry, Done):
+                yield self._settle(entry, Verdict.UNREADABLE, error=error)
+            elif error.code == RefusalCode.SIGNATURE_INVALID and isinstance(entry, Done) and entry.proof:
+                # The payout address may have changed. Without the proof, the result counts but gets no receipt.
+                report.entry = msgspec.structs.replace(entry, proof=None)
+                report.not_before = now
+            else:
+                stale = error.code in STALE and isinstance(entry, Done)
+                yield self._settle(entry, Verdict.STALE if stale else Verdict.REFUSED, error=error)
+
+    def isolate(self, batch: Iterable[Report], error: ErrorBody) -> Iterator[Settled]:
+        """Resend the reports of a malformed poll one at a time, and drop a report that fails on its own."""
+        for report in batch:
+            if report.alone:
+                yield self._settle(report.entry, Verdict.REFUSED, error=error)
+            report.alone = True
+
+    def _settle(
+        self, entry: Entry, verdict: Verdict, *, status: str | None = None, error: ErrorBody | None = None
+    ) -> Settled:
+        self.discard(entry.task, entry.fence)
+        return Settled(entry=entry, verdict=verdict, status=status, error=error)

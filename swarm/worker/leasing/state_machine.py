@@ -1,655 +1,395 @@
-"""What to say to the door, and what to do about its answer: a state machine without I/O.
+"""The worker's side of the poll protocol, as a state machine without I/O.
 
-Values and a clock come in, turns and effects go out, so that the simulation drives the very code that runs. The clock
-is the worker's own (seconds since boot, sleep included); it only decides when to ask. A lease is a duration that runs
-from when the asking turn was first *sent*: the door began to count later, so we always stop earlier than it does.
+Events and the current time go in, and poll requests and effects come out, so the simulation runs the production code.
+This module decides when to poll and how many tasks to request. It builds on ``lease_table`` (the life of a lease),
+``reports`` (outcomes and their retries), ``offers`` (announced tasks) and ``throttle`` (reasons to request nothing).
 
-Rules (DESIGN §4, §7): one turn is under way at a time; it is repeated by number, with the same content, until it is
-answered. It leaves when there is something to say, and at least every ``BEAT_S``. A slot is taken from the grant until
-the result is ready to be reported; short tasks are taken ahead of the slots, which would wait for the door otherwise.
-This module knows no sockets, no files and no executors.
+Only one poll is in flight at a time. It is resent with the same number and content until the root responds.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import attrs
-import msgspec
 
 from swarm.model import RefusalCode, TaskId
-from swarm.protocol.poll import (
-    Done,
-    Failed,
-    Grant,
-    GrantPush,
-    Held,
-    Outcome,
-    Released,
-    SignedVoucher,
-    Stats,
-    Turn,
-    TurnAnswer,
-)
+from swarm.protocol.poll import Done, Failed, Grant, GrantPush, Released, SignedVoucher, Stats, Turn, TurnAnswer
 from swarm.wire import MAX_INT, MAX_SLOTS, Announcement, ErrorBody, Hello
-from swarm.worker.leasing.effects import Effect, Entry, Promised, Settled, Shelved, Start, Stop, StopReason, Verdict
-from swarm.worker.leasing.held import Lease, Stage
+from swarm.worker.leasing.effects import Effect, Promised, Start, Stop, StopReason
+from swarm.worker.leasing.lease_table import MAX_HELD, Lease, LeaseTable, Stage
 from swarm.worker.leasing.offers import OfferBook, spread_share
-from swarm.worker.leasing.reports import MALFORMED, STALE, TRANSIENT, Report
+from swarm.worker.leasing.reports import MALFORMED, MAX_RETRY_DELAY_S, RETRY_DELAY_S, Report
+from swarm.worker.leasing.throttle import MAX_RETRY_AFTER_S, Throttle
 
 __all__ = ["BEAT_S", "Lease", "Stage", "Turns"]
 
-#: The heartbeat (DESIGN §4).
+#: The heartbeat: the longest interval between polls.
 BEAT_S: Final = 10.0
-#: A renewal that an answer passed over is asked for again after this share of the lease, not in a tight loop.
-RENEW_AGAIN_SHARE: Final = 1 / 12
-#: Roots say something every 10 s; after three of those gossip doesn't reach us (DESIGN §5).
-GOSSIP_SILENT_S: Final = 30.0
-#: The door pushes by a turn that it has received: the one under way or the one before; more would be dated for nothing.
-TURNS_DATED: Final = 4
-#: Leases that one turn may name. Results on their way to the root take no slot, and could be more.
-MAX_HELD: Final = 2 * MAX_SLOTS
-#: Outcomes in one turn: half of what the door takes, so that inline manifests of 4 KiB stay below its body cap.
-MAX_REPORTS: Final = MAX_SLOTS
-#: A worker that runs, and learns that another boot of it has spoken since, begins a new one: a turn of an earlier boot
-#: was held up and came late. No more often than this, since two machines with one identity would take each other's
-#: leases in turn, seconds.
+#: Roots publish at least every 10 s. Gossip counts as down after three missed messages.
+GOSSIP_TIMEOUT_S: Final = 30.0
+#: The number of polls whose send time is retained. A pushed grant refers to the current poll or the previous one.
+SEND_TIME_HISTORY: Final = 4
+#: The minimum interval between changes of the boot ID. A worker takes a new ID when the root has seen another of its
+#: boots, usually through a delayed poll. Without a limit, two machines that share an identity would keep revoking each
+#: other's leases.
 BEGIN_AGAIN_S: Final = 60.0
-#: First and last wait before an outcome is reported again that the door couldn't take just now.
-REPORT_AGAIN_S: Final = 1.0
-REPORT_AGAIN_MAX_S: Final = 60.0
-#: A door that asks for a longer wait is asked again after this: a mistake or a lie must not silence a worker for good.
-LONGEST_WAIT_S: Final = 300.0
-#: With so much waiting to be said (twice what a worker can hold) a grant that it has no slot for isn't even given back:
-#: its lease runs out.
-MAX_UNSAID: Final = 2 * MAX_SLOTS
+#: With this many reports queued, surplus grants are left to expire instead of being released.
+MAX_QUEUED_REPORTS: Final = 2 * MAX_SLOTS
 
 
 @attrs.frozen(kw_only=True)
-class _Open:
-    """The turn that is under way."""
-
-    turn: Turn
+class _InFlightPoll:
+    request: Turn
     sent_at: float
     reports: tuple[Report, ...]
 
 
-class Turns:
-    """The worker's side of the turn.
+class Turns(LeaseTable):
+    """A lease table that synchronises itself with the root by polling.
 
     Args:
-        boot: a fresh id a start.
-        hello: what this worker is; said in the first turn and after each reconnection.
-        instance: the id of the data directory.
-        now: the clock, seconds.
-        want_limit: how many others it takes where the offers it asks for are gone; None: as many as fit.
+        boot: an ID that is unique to this start of the worker.
+        hello: the worker's capabilities, sent in the first poll and after each reconnect.
+        instance: the ID of the data directory.
+        now: the current time in seconds, on a clock that also advances during system suspend.
+        want_limit: the most tasks to request per poll other than announced offers, or None for no limit.
     """
 
     def __init__(self, *, boot: str, hello: Hello, instance: str, now: float, want_limit: int | None = None) -> None:
+        super().__init__()
         self.boot = boot
-        self._first_boot: Final = boot
-        self._boots = 1
-        self._began_again_at = -math.inf
         self.hello = hello
         self.slots = hello.slots
-        self._instance: Final = instance
         self.offers = OfferBook(hello, instance=instance)
         self.want_limit = want_limit
-        #: Never hold more than this many tasks at once, below ``slots`` while this worker is on probation.
+        #: An additional limit on concurrent tasks, set while the worker suspects its own network.
         self.ask_limit: int | None = None
-        self.paused: str | None = None
         self.live_workers = 0
         self.spread_s = 0.0
         self.roots: tuple[str, ...] = ()
-        #: The amount of the last voucher that was taken, by payer; replaced whole.
+        self.answered_at: float | None = None
+        #: The amount of the latest accepted voucher, by payer. Never mutated, because in-flight polls share it.
         self.vouchers_seen: dict[str, str] = {}
         self._voucher: SignedVoucher | None = None
-        self.draining = False
-        self.answered_at: float | None = None
-        #: How many tasks it holds beyond its slots: what these end while a turn is under way.
-        self._ahead = 0
-        self._leases: dict[int, Lease] = {}
-        self._reports: dict[tuple[TaskId, int], Report] = {}
-        self._open: _Open | None = None
-        self._n = 0
+        self._instance: Final = instance
+        self._first_boot: Final = boot
+        self._boots = 1
+        self._boot_changed_at = -math.inf
+        self._throttle = Throttle()
+        #: The number of tasks to hold in addition to the slots, which would otherwise idle during a poll.
+        self._prefetch = 0
+        self._in_flight: _InFlightPoll | None = None
+        self._poll_number = 0
         self._sent_at = now - BEAT_S
-        #: When the latest turns were first sent, by number: pushed leases are counted from there.
-        self._sent: dict[int, float] = {}
-        self._repeat_at = -math.inf
-        self._say_hello = True
-        self._hastened = False
-        #: When to ask for what a message that never came may have offered.
-        self._missed_at = math.inf
+        #: The first send time of recent polls, by number. Pushed leases are timed from it.
+        self._send_times: dict[int, float] = {}
+        self._resend_at = -math.inf
+        self._send_hello = True
+        self._poll_soon = False
+        #: The time to poll for tasks whose announcement may have been missed.
+        self._catch_up_at = math.inf
         self._announced_at = -math.inf
-        #: Our own reasons not to ask, and until when.
-        self._holds: dict[str, float] = {}
-        #: Until when the door asked us to wait; None where it didn't.
-        self._asked_until: float | None = None
         self._stats_at = -math.inf
 
-    # ── what others tell it ───────────────────────────────────────────────────────────────────────────────────────
+    @property
+    def settled(self) -> bool:
+        """True if no leases, reports or polls are outstanding."""
+        return not self._leases and not self._reports and self._in_flight is None
+
+    # Events
 
     def announced(self, announcement: Announcement, now: float) -> None:
-        """Take in gossip; a gap or a new epoch hastens the next turn.
+        """Process an announcement, and schedule a poll after a sequence gap or a new epoch.
 
-        Messages overtake one another on their way, and many workers miss the same one: they ask as spread as for an
-        offer, or each of these would bring the door a turn of every idle worker.
+        Messages get reordered, and many workers see the same gap. The poll is therefore jittered like a claim for an
+        offer, so that idle workers do not all poll at once.
         """
         self._announced_at = now
-        if self.offers.announced(announcement, now, held={lease.task for lease in self._leases.values()}):
+        if self.offers.announced(announcement, now, held=self._held_tasks()):
             share = spread_share(self._instance, f"{announcement.epoch}/{announcement.seq}")
-            self._missed_at = min(self._missed_at, now + announcement.spread_s * share)
+            self._catch_up_at = min(self._catch_up_at, now + announcement.spread_s * share)
+
+    def gossips(self, now: float) -> bool:
+        """Check whether an announcement has arrived recently."""
+        return now - self._announced_at < GOSSIP_TIMEOUT_S
 
     def took_voucher(self, voucher: SignedVoucher) -> None:
-        """A voucher was checked and kept: the next turn says so."""
+        """Acknowledge a verified and stored voucher in the next poll."""
         self.vouchers_seen = {**self.vouchers_seen, voucher.payer: voucher.cumulative_wei}
         self._voucher = voucher
 
     def nudge(self, tasks: Sequence[TaskId] = (), now: float = 0.0) -> None:
-        """There may be work: ask soon, for these tasks where they are named, unless they are granted before."""
-        held = {lease.task for lease in self._leases.values()}
+        """Poll soon for any work, or for ``tasks`` unless they are granted in the meantime."""
+        held = self._held_tasks()
         self.offers.add([task for task in tasks if task not in held], now)
-        self._hastened = self._hastened or not tasks
+        self._poll_soon = self._poll_soon or not tasks
 
     def reconnected(self) -> None:
-        """The door may not know us any more: say hello again."""
-        self._say_hello = True
-
-    def pause(self, reason: str | None) -> None:
-        """The swarm was paused, or resumed (None)."""
-        if self.paused is not None and reason is None:
-            self._hastened = True
-        self.paused = reason
-
-    def hold(self, why: str, *, until: float = math.inf) -> None:
-        """Stop asking for tasks, for a reason, until a moment or ``resume``."""
-        self._holds[why] = until
-
-    def resume(self, why: str) -> bool:
-        """End a hold; asks soon if it was the last one. False where there was none."""
-        if self._holds.pop(why, None) is None:
-            return False
-        self._hastened = True
-        return True
+        """Resend ``hello`` in the next poll, because the root may have lost it."""
+        self._send_hello = True
 
     def cancel(self, tasks: Iterable[TaskId]) -> list[Effect]:
-        """Tasks were called off: stop them. A result that is already there is still reported."""
-        gone = set(tasks)
-        self.offers.close(gone)
+        """Stop cancelled tasks. Reports that are already queued are still sent."""
+        cancelled = set(tasks)
+        self.offers.close(cancelled)
         return [
             self._stop(lease, StopReason.CANCELLED)
-            for lease in list(self._leases.values())
-            if lease.task in gone and lease.stage is not Stage.REPORTING
+            for lease in self.leases
+            if lease.task in cancelled and lease.stage is not Stage.REPORTING
         ]
 
-    # ── what the slots tell it ────────────────────────────────────────────────────────────────────────────────────
+    # Throttling
 
-    def started(self, fence: int, task: TaskId | None = None) -> bool:
-        """A slot begins a grant. False: the lease is gone (or another ledger's, of the same fence), leave it."""
-        lease = self._leases.get(fence)
-        if task is not None and lease is not None and lease.task != task:
+    @property
+    def paused(self) -> str | None:
+        return self._throttle.paused
+
+    @property
+    def draining(self) -> bool:
+        return self._throttle.draining
+
+    def holding(self, now: float) -> str | None:
+        """Return the reason why no tasks are being requested, if there is one."""
+        return self._throttle.reason(now)
+
+    def pause(self, reason: str | None) -> None:
+        """Record that the swarm is paused, or resumed if ``reason`` is None."""
+        if self.paused is not None and reason is None:
+            self._poll_soon = True
+        self._throttle.paused = reason
+
+    def hold(self, why: str, *, until: float = math.inf) -> None:
+        """Stop requesting tasks until the given time, or until ``resume`` is called with the same reason."""
+        self._throttle.holds[why] = until
+
+    def resume(self, why: str) -> bool:
+        """Lift a hold, and poll soon if it was the last one. Return False if there was no such hold."""
+        if self._throttle.holds.pop(why, None) is None:
             return False
-        return self._advance(fence, Stage.WAITING, Stage.RUNNING)
-
-    def executed(self, fence: int) -> bool:
-        """A slot has a result, which is now stored. False: the lease is gone."""
-        return self._advance(fence, Stage.RUNNING, Stage.STORING)
-
-    def uploading(self, fence: int) -> bool:
-        """A result is safe in the journal, and has to reach the root: its slot is free. False: the lease is gone."""
-        return self._advance(fence, Stage.STORING, Stage.UPLOADING)
-
-    def _advance(self, fence: int, source: Stage, target: Stage) -> bool:
-        lease = self._leases.get(fence)
-        if lease is None or lease.stage is not source:
-            return False
-        lease.stage = target
+        self._poll_soon = True
         return True
-
-    def stored(self, fence: int) -> bool:
-        """A kept result is used for a new grant: it needs no execution. False: the lease is gone."""
-        return self._advance(fence, Stage.WAITING, Stage.STORING)
-
-    def report(self, entry: Entry, now: float) -> bool:
-        """Say an outcome in the next turn. False: its lease is gone, so it isn't said."""
-        lease = self._leases.get(entry.fence)
-        if lease is None or lease.task != entry.task:
-            return False
-        lease.stage = Stage.REPORTING
-        self._say(entry, now)
-        return True
-
-    def adopt(self, entry: Done | Failed, now: float) -> None:
-        """Say an outcome that an earlier boot kept, with its old fence."""
-        lease = self._leases.get(entry.fence)
-        if lease is not None and lease.task == entry.task:
-            lease.stage = Stage.REPORTING
-        self._say(entry, now)
-
-    def holds(self, task: TaskId, fence: int, now: float) -> None:
-        """Hold the lease of a result that an earlier boot left, and that has to reach the root before it is said.
-
-        It counts as over until the door renews it, which it doesn't where it has the result already.
-        """
-        if len(self._leases) < MAX_HELD:
-            began = now - BEAT_S
-            self._leases[fence] = Lease(
-                task=task, fence=fence, acknowledged_at=began, lease_s=BEAT_S, granted_at=now, stage=Stage.UPLOADING
-            )
-
-    def _say(self, entry: Entry, now: float) -> None:
-        self._reports[entry.task, entry.fence] = Report(entry=entry, not_before=now)
-
-    def give_back(self, fence: int, now: float, why: StopReason = StopReason.RELEASED) -> list[Effect]:
-        """Release a lease; the attempt isn't counted."""
-        lease = self._leases.get(fence)
-        if lease is None or lease.stage is Stage.REPORTING:
-            return []
-        return [self._release(lease, now, why)]
 
     def drain(self, now: float) -> list[Effect]:
-        """Ask for no more, and give back what hasn't begun."""
-        self.draining = True
-        self._hastened = True
-        return [
-            self._release(lease, now, StopReason.RELEASED)
-            for lease in list(self._leases.values())
-            if lease.stage is Stage.WAITING
-        ]
+        """Stop requesting tasks, and release those that have not started."""
+        self._throttle.draining = self._poll_soon = True
+        return self._release_stages({Stage.WAITING}, now)
 
-    def release_unfinished(self, now: float) -> list[Effect]:
-        """Give back what has no result yet."""
-        return [
-            self._release(lease, now, StopReason.RELEASED)
-            for lease in list(self._leases.values())
-            if lease.stage in (Stage.WAITING, Stage.RUNNING)
-        ]
-
-    def release_all(self, now: float) -> list[Effect]:
-        """Give back everything that has no outcome yet."""
-        return [
-            self._release(lease, now, StopReason.RELEASED)
-            for lease in list(self._leases.values())
-            if lease.stage is not Stage.REPORTING
-        ]
-
-    def _release(self, lease: Lease, now: float, why: StopReason) -> Stop:
-        self._say(Released(task=lease.task, fence=lease.fence), now)
-        return self._stop(lease, why)
-
-    def _stop(self, lease: Lease, why: StopReason) -> Stop:
-        self._leases.pop(lease.fence, None)
-        return Stop(task=lease.task, fence=lease.fence, why=why)
-
-    # ── what it knows ─────────────────────────────────────────────────────────────────────────────────────────────
-
-    @property
-    def leases(self) -> tuple[Lease, ...]:
-        """All leases that are held."""
-        return tuple(self._leases.values())
-
-    @property
-    def working(self) -> int:
-        """How many slots are taken."""
-        return sum(lease.stage not in (Stage.UPLOADING, Stage.REPORTING) for lease in self._leases.values())
+    # Capacity
 
     @property
     def free(self) -> int:
-        """How many slots are free."""
+        """The number of free slots."""
         return max(0, self.slots - self.working)
 
-    @property
-    def settled(self) -> bool:
-        """Whether nothing is held, nothing is to be said and no answer is awaited."""
-        return not self._leases and not self._reports and self._open is None
-
-    def has_fetched(self, fence: int) -> bool:
-        """Check whether a lease is still held and its execution has used the worker's HTTP client."""
-        lease = self._leases.get(fence)
-        return lease is not None and lease.asks_us
-
-    def gossips(self, now: float) -> bool:
-        """Whether gossip reaches this worker."""
-        return now - self._announced_at < GOSSIP_SILENT_S
-
-    def holding(self, now: float) -> str | None:
-        """Why it isn't asking, None where it is."""
-        if self.paused is not None and not self.draining:
-            return f"paused: {self.paused}"
-        if self._asked_until is not None and now < self._asked_until and not self.draining:
-            return "asked to wait"
-        return self._own_hold(now)
-
-    def _own_hold(self, now: float) -> str | None:
-        if self.draining:
-            return "draining"
-        return next((why for why, until in self._holds.items() if now < until), None)
-
-    def _takeable(self, now: float) -> int:
-        """How many more tasks this worker would take, whatever the door wants.
-
-        Outcomes that the door can't take just now count as work in hand: whatever can't be put down isn't picked up.
-        """
-        unsaid = sum(report.tries > 0 for report in self._reports.values())
-        return max(0, self._room(now) - unsaid)
-
-    def _room(self, now: float) -> int:
-        """How many more tasks there are slots for, and no reason of our own against them."""
-        if self._own_hold(now) is not None:
+    def _capacity(self, now: float) -> int:
+        """Return the number of grants that the worker can accept."""
+        if self._throttle.local_reason(now) is not None:
             return 0
-        limit = min(self.slots + self._ahead, MAX_SLOTS)
+        limit = min(self.slots + self._prefetch, MAX_SLOTS)
         limit = limit if self.ask_limit is None else min(limit, self.ask_limit)
         return max(0, min(limit - self.working, MAX_HELD - len(self._leases)))
 
-    def _askable(self, now: float) -> int:
-        """How many tasks it may ask for now."""
-        return self._takeable(now) if self.holding(now) is None else 0
+    def _advertised_capacity(self, now: float) -> int:
+        """Return the capacity to send to the root. Reports that are being retried reduce it, as backpressure."""
+        return max(0, self._capacity(now) - self._reports.retrying)
 
-    # ── turns ─────────────────────────────────────────────────────────────────────────────────────────────────────
+    def _tasks_to_request(self, now: float) -> int:
+        return self._advertised_capacity(now) if self.holding(now) is None else 0
+
+    def _update_prefetch(self, poll: _InFlightPoll, now: float) -> None:
+        """Prefetch as many tasks as the slots finish during one poll, judging by the slowest task just reported.
+
+        The count never exceeds the number of tasks reported, which leaves the remaining work to idle workers.
+        """
+        if self._resend_at >= poll.sent_at:
+            return  # a resent poll does not measure the round-trip time
+        ran_s = [report.entry.ran_s for report in poll.reports if not isinstance(report.entry, Released)]
+        round_trip_s = now - poll.sent_at
+        finished = int(self.slots * round_trip_s / max(round_trip_s, *ran_s)) if ran_s and round_trip_s > 0 else 0
+        self._prefetch = min(finished, len(ran_s))
+
+    def overdue(self, now: float) -> list[Effect]:
+        """Release overdue leases, and stop prefetching if a task waited too long for a slot."""
+        effects = super().overdue(now)
+        if any(isinstance(effect, Stop) and effect.why is StopReason.NOT_STARTED for effect in effects):
+            self._prefetch = 0
+        return effects
+
+    # Requests
 
     def take_turn(self, now: float, *, stats: Callable[[], Stats] | None = None) -> Turn | None:
-        """The turn to send now, None where there is nothing to say.
+        """Return the poll request to send now, or None if none is due.
 
-        While a turn is unanswered this is that very turn; the caller has one exchange under way at a time.
+        The same request is returned until the root has responded. The caller must send one request at a time.
         """
-        if self._open is not None:
-            return self._open.turn if now >= self._repeat_at else None
-        if not self._has_something_to_say(now):
+        if self.wait_s(now) > 0:
             return None
-        reports = self._due_reports(now)
-        said = {report.entry.fence for report in reports}
-        say_hello = self._say_hello and not any(report.alone for report in reports)
-        askable = self._askable(now)
-        offers = self.offers.take(now, limit=askable)
-        want = askable if self.want_limit is None else min(askable, self.want_limit)
-        self._n += 1
-        turn = Turn(
+        if self._in_flight is not None:
+            return self._in_flight.request
+        reports = self._reports.next_batch(now)
+        send_hello = self._send_hello and not any(report.alone for report in reports)
+        wanted = self._tasks_to_request(now)
+        self._poll_number += 1
+        request = Turn(
             boot=self.boot,
-            n=self._n,
-            free=self._takeable(now),
-            want=want,
-            offers=offers,
-            held=tuple(self._hold_entries(now, said)),
+            n=self._poll_number,
+            free=self._advertised_capacity(now),
+            want=wanted if self.want_limit is None else min(wanted, self.want_limit),
+            offers=self.offers.take(now, limit=wanted),
+            held=tuple(self._held_entries(now, exclude={report.entry.fence for report in reports})),
             done=tuple(report.entry for report in reports if isinstance(report.entry, Done)),
             failed=tuple(report.entry for report in reports if isinstance(report.entry, Failed)),
             released=tuple(report.entry for report in reports if isinstance(report.entry, Released)),
             gossip=self.gossips(now),
-            hello=self.hello if say_hello else None,
+            hello=self.hello if send_hello else None,
             vouchers_seen=self.vouchers_seen,
-            voucher=self._voucher if say_hello else None,
+            voucher=self._voucher if send_hello else None,
             stats=stats() if stats is not None and (self.draining or now - self._stats_at >= BEAT_S) else None,
         )
-        if turn.stats is not None:
+        if request.stats is not None:
             self._stats_at = now
-        self._say_hello = self._say_hello and not say_hello
-        self._hastened = False
-        self._missed_at = math.inf
-        self._holds = {why: until for why, until in self._holds.items() if now < until}
-        if self._asked_until is not None and self._asked_until <= now:
-            self._asked_until = None
-        self._sent_at = self._sent[self._n] = now
-        self._sent.pop(self._n - TURNS_DATED, None)
-        self._repeat_at = -math.inf
-        self._open = _Open(turn=turn, sent_at=now, reports=reports)
-        return turn
-
-    def _hold_entries(self, now: float, said: set[int]) -> Iterator[Held]:
-        for lease in self._leases.values():
-            if lease.fence in said:
-                continue
-            renew = now >= lease.renew_at
-            if renew:
-                lease.renew_at = now + lease.lease_s * RENEW_AGAIN_SHARE
-            yield Held(task=lease.task, fence=lease.fence, renew=renew)
-
-    def _due_reports(self, now: float) -> tuple[Report, ...]:
-        due = [report for report in self._reports.values() if report.not_before <= now]
-        alone = next((report for report in due if report.alone), None)
-        return (alone,) if alone is not None else tuple(due[:MAX_REPORTS])
-
-    def _has_something_to_say(self, now: float) -> bool:
-        return self._wait_s(now) <= 0.0
+        if send_hello:
+            self._send_hello = False
+        self._poll_soon = False
+        self._catch_up_at = math.inf
+        self._throttle.remove_expired(now)
+        self._sent_at = self._send_times[request.n] = now
+        self._send_times.pop(request.n - SEND_TIME_HISTORY, None)
+        self._resend_at = -math.inf
+        self._in_flight = _InFlightPoll(request=request, sent_at=now, reports=reports)
+        return request
 
     def wait_s(self, now: float) -> float:
-        """Seconds until there may be something to say, where nothing is told to it before."""
-        if self._open is not None:
-            return max(0.0, self._repeat_at - now)
-        return max(0.0, self._wait_s(now))
-
-    def _wait_s(self, now: float) -> float:
-        moments = [self._sent_at + BEAT_S]
-        moments += [lease.renew_at for lease in self._leases.values()]
-        moments += [report.not_before for report in self._reports.values()]
-        if self._askable(now):
-            moments.append(self._missed_at)
-            due_in_s = self.offers.due_in_s(now)
-            if due_in_s is not None:
-                moments.append(now + due_in_s)
-            if self._hastened or self._asked_until is not None or any(until <= now for until in self._holds.values()):
-                moments.append(now)
+        """Return the time until the next poll is due, assuming no further events."""
+        if self._in_flight is not None:
+            return max(0.0, self._resend_at - now)
+        due_times = [self._sent_at + BEAT_S, self._reports.next_due_at]
+        due_times += [lease.renew_at for lease in self._leases.values()]
+        throttled_until = self._throttle.expires_at
+        if self._tasks_to_request(now):
+            due_times.append(self._catch_up_at)
+            if (offer_due_in_s := self.offers.due_in_s(now)) is not None:
+                due_times.append(now + offer_due_in_s)
+            if self._poll_soon or throttled_until is not None:  # a throttle has expired since the last poll
+                return 0.0
         elif self.draining:
-            moments += [now] if self._hastened else []
-        elif self.paused is None and self.free:
-            ahead = [until for until in (*self._holds.values(), self._asked_until or now) if until > now]
-            moments += [max(ahead)] if ahead else []
-        return min(moments) - now
+            if self._poll_soon:
+                return 0.0
+        elif self.paused is None and self.free and throttled_until is not None and throttled_until > now:
+            due_times.append(throttled_until)
+        return max(0.0, min(due_times) - now)
+
+    # Responses
 
     def unanswered(self, now: float, *, wait_s: float = 0.0) -> None:
-        """The exchange broke off: the same turn is said again, after a wait."""
-        self._repeat_at = now + wait_s
+        """Schedule the in-flight poll to be resent after ``wait_s``."""
+        self._resend_at = now + wait_s
 
     def refused(self, error: ErrorBody, now: float) -> list[Effect]:
-        """The door refused the whole turn.
+        """Handle the rejection of a whole poll.
 
-        One that it can't parse is taken apart: its outcomes are said one by one, and one that is refused alone is
-        dropped, so that a single bad entry never blocks the others. One whose number is stale is said again by a
-        newer number, whole. Any other refusal is waited out.
+        A malformed poll is split up, so that one bad report cannot block the others. A poll with a stale number is
+        rebuilt with a higher one. Any other poll is resent after a delay.
         """
-        opened = self._open
-        if opened is None:
+        poll = self._in_flight
+        if poll is None:
             return []
-        if error.code == RefusalCode.STALE_TURN and self._count_on(error, opened):
+        if error.code == RefusalCode.STALE_TURN and self._resync_poll_number(error, poll):
             return []
         if error.code not in MALFORMED:
-            wait_s = error.retry_after_s if error.retry_after_s is not None else REPORT_AGAIN_S
-            self.unanswered(now, wait_s=min(wait_s, LONGEST_WAIT_S))
+            wait_s = error.retry_after_s if error.retry_after_s is not None else RETRY_DELAY_S
+            self.unanswered(now, wait_s=min(wait_s, MAX_RETRY_AFTER_S))
             return []
-        self._open = None
-        self._say_hello = self._say_hello or opened.turn.hello is not None
-        if not opened.reports:
-            self.hold("malformed", until=now + REPORT_AGAIN_MAX_S)
-        effects: list[Effect] = []
-        for report in opened.reports:
-            if report.alone:
-                effects.append(self._settle(report, Verdict.REFUSED, error=error))
-            report.alone = True
-        return effects
+        self._abandon(poll)
+        if not poll.reports:
+            self.hold("malformed", until=now + MAX_RETRY_DELAY_S)
+        return list(self._apply_verdicts(self._reports.isolate(poll.reports, error)))
 
-    def _count_on(self, error: ErrorBody, opened: _Open) -> bool:
-        """Number on from the turn that the door knows, as after a machine was set back to an earlier image.
+    def _resync_poll_number(self, error: ErrorBody, poll: _InFlightPoll) -> bool:
+        """Continue from the root's poll number, for example after the machine was restored from a snapshot.
 
-        What its answer granted is sent again, since the next turn doesn't hold it.
+        The root resends the grants of that poll, because the next one does not list them as held.
         """
-        known = (error.details or {}).get("n")
-        if not isinstance(known, int) or not opened.turn.n < known < MAX_INT:
+        root_number = (error.details or {}).get("n")
+        if not isinstance(root_number, int) or not poll.request.n < root_number < MAX_INT:
             return False
-        self._n = known
-        self._open = None
-        self._hastened = True
+        self._abandon(poll)
+        self._poll_number = root_number
+        self._poll_soon = True
         self._sent_at = -math.inf
-        self._say_hello = self._say_hello or opened.turn.hello is not None
         return True
 
+    def _abandon(self, poll: _InFlightPoll) -> None:
+        self._in_flight = None
+        self._send_hello = self._send_hello or poll.request.hello is not None
+
     def answered(self, answer: TurnAnswer, now: float) -> list[Effect]:
-        """Take in the door's answer.
+        """Process a poll response, and return the effects to apply in order.
 
-        Args:
-            answer: one for another number than that of the turn under way is ignored.
-            now: the clock, seconds.
-
-        Returns:
-            What to do, in this order.
+        A response that does not match the in-flight poll is ignored.
         """
-        opened = self._open
-        if opened is None or answer.n != opened.turn.n:
+        poll = self._in_flight
+        if poll is None or answer.n != poll.request.n:
             return []
-        self._open = None
+        self._in_flight = None
         self.answered_at = now
         self.live_workers, self.spread_s, self.roots = answer.live_workers, answer.spread_s, answer.roots
         self.pause(answer.paused)
-        self._look_ahead(opened, now)
-        effects: list[Effect] = []
-        effects += self._take_outcomes(opened, answer.outcomes, now)
-        for renewed in answer.renewed:
-            lease = self._leases.get(renewed.fence)
-            if lease is not None:
-                lease.renew(sent_at=opened.sent_at, lease_s=renewed.lease_s)
+        self._update_prefetch(poll, now)
+        effects = list(self._apply_verdicts(self._reports.apply_outcomes(poll.reports, answer.outcomes, now)))
+        self._apply_renewals(answer.renewed, sent_at=poll.sent_at)
         for fence in answer.lost:
-            effects += self._lose(fence)
+            if fence in self._leases:
+                effects += self._revoke(self._leases[fence], StopReason.LOST)
         effects += self.cancel(answer.cancelled)
-        effects += self._take_grants(answer.grants, opened.sent_at, now)
-        if len(answer.grants) < min(opened.turn.free, len(opened.turn.offers) + opened.turn.want):
-            self.offers.forget_until(opened.sent_at)
+        effects += self._accept_grants(answer.grants, poll.sent_at, now)
+        if len(answer.grants) < min(poll.request.free, len(poll.request.offers) + poll.request.want):
+            self.offers.forget_until(poll.sent_at)
         if answer.vouchers:
             effects.append(Promised(vouchers=answer.vouchers))
         if answer.retry_after_s is not None:
-            self._asked_until = now + min(answer.retry_after_s, LONGEST_WAIT_S)
-        if answer.outdated and now - self._began_again_at >= BEGIN_AGAIN_S:
-            self._begin_again(now)
+            self._throttle.retry_at = now + min(answer.retry_after_s, MAX_RETRY_AFTER_S)
+        if answer.outdated and now - self._boot_changed_at >= BEGIN_AGAIN_S:
+            self._change_boot_id(now)
         return effects
 
-    def _look_ahead(self, opened: _Open, now: float) -> None:
-        """Take as many tasks ahead as the slots end within a turn, if each takes as long as the longest it reported.
-
-        But no more than it reported: the rest is for workers that have nothing to do.
-        """
-        if self._repeat_at >= opened.sent_at:
-            return  # an exchange that broke off doesn't say how long one takes
-        ran_s = [report.entry.ran_s for report in opened.reports if not isinstance(report.entry, Released)]
-        took_s = now - opened.sent_at
-        ended = int(self.slots * took_s / max(took_s, *ran_s)) if ran_s and took_s > 0 else 0
-        self._ahead = min(ended, len(ran_s))
-
-    def _begin_again(self, now: float) -> None:
-        self._began_again_at = now
+    def _change_boot_id(self, now: float) -> None:
+        self._boot_changed_at = now
         self._boots += 1
         self.boot = f"{self._first_boot}-{self._boots}"
-        self._say_hello = self._hastened = True
-
-    def _take_outcomes(self, opened: _Open, outcomes: Iterable[Outcome], now: float) -> Iterator[Effect]:
-        answers = {(outcome.task, outcome.fence): outcome for outcome in outcomes}
-        for report in opened.reports:
-            outcome = answers.get((report.entry.task, report.entry.fence))
-            error = outcome.error if outcome is not None else None
-            if outcome is not None and error is None:
-                yield self._settle(report, Verdict.TAKEN, status=outcome.status)
-            elif error is None or error.code in TRANSIENT:
-                report.tries += 1
-                wait_s = min(REPORT_AGAIN_S * 2 ** min(report.tries - 1, 10), REPORT_AGAIN_MAX_S)
-                asked_s = (error.retry_after_s if error else None) or 0.0
-                report.not_before = now + max(wait_s, min(asked_s, LONGEST_WAIT_S))
-            elif error.code == RefusalCode.RESULT_UNREADABLE and isinstance(report.entry, Done):
-                lease = self._leases.get(report.entry.fence)
-                if lease is not None:
-                    lease.stage = Stage.STORING
-                del self._reports[report.entry.task, report.entry.fence]
-                yield Settled(entry=report.entry, verdict=Verdict.UNREADABLE, error=error)
-            elif error.code == RefusalCode.SIGNATURE_INVALID and isinstance(report.entry, Done) and report.entry.proof:
-                # Such as after a change of the payout address: the work counts, its receipt is lost.
-                report.entry = msgspec.structs.replace(report.entry, proof=None)
-                report.not_before = now
-            else:
-                stale = error.code in STALE and isinstance(report.entry, Done)
-                yield self._settle(report, Verdict.STALE if stale else Verdict.REFUSED, error=error)
-
-    def _settle(
-        self, report: Report, verdict: Verdict, *, status: str | None = None, error: ErrorBody | None = None
-    ) -> Settled:
-        self._reports.pop((report.entry.task, report.entry.fence), None)
-        self._leases.pop(report.entry.fence, None)
-        return Settled(entry=report.entry, verdict=verdict, status=status, error=error)
-
-    def _lose(self, fence: int) -> Iterator[Effect]:
-        lease = self._leases.get(fence)
-        if lease is None:
-            return
-        report = self._reports.pop((lease.task, fence), None)
-        yield self._stop(lease, StopReason.LOST)
-        if report is not None and isinstance(report.entry, Done):
-            yield Shelved(entry=report.entry)
+        self._send_hello = self._poll_soon = True
 
     def assigned(self, push: GrantPush, now: float) -> list[Effect]:
-        """Take in tasks that the door pushed.
+        """Accept grants that the root has pushed.
 
-        Those of an earlier boot go back with its other leases, at our first turn; one that we can't date any more is
-        given back.
+        Grants for a previous boot are ignored, because the root revokes them at this boot's first poll. Grants that
+        refer to an unknown poll cannot be timed, and are released.
         """
         if push.boot != self.boot:
             return []
-        return self._take_grants(push.grants, self._sent.get(push.n, -math.inf) + push.after_s, now)
+        return self._accept_grants(push.grants, self._send_times.get(push.n, -math.inf) + push.after_s, now)
 
-    def _take_grants(self, grants: Iterable[Grant], since: float, now: float) -> list[Effect]:
+    def _accept_grants(self, grants: Iterable[Grant], since: float, now: float) -> list[Effect]:
         effects: list[Effect] = []
-        held, room = {lease.task for lease in self._leases.values()}, self._room(now)
+        held, capacity = self._held_tasks(), self._capacity(now)
         for grant in grants:
             task = grant.task.id
             if grant.fence in self._leases or (task, grant.fence) in self._reports:
-                continue  # sent again, since an answer was late: it is in hand
+                continue  # a duplicate, resent because a response was late
             if task in held:
-                effects += self._supersede(task)
-                room = self._room(now)
+                for previous in [lease for lease in self._leases.values() if lease.task == task]:
+                    effects += self._revoke(previous, StopReason.SUPERSEDED)
+                capacity = self._capacity(now)
             self.offers.close((task,))
             lease = Lease(task=task, fence=grant.fence, acknowledged_at=since, lease_s=grant.lease_s, granted_at=now)
-            if room and now < lease.ends_at:
+            if capacity and now < lease.ends_at:
                 self._leases[grant.fence] = lease
                 held.add(task)
-                room -= 1
+                capacity -= 1
                 effects.append(Start(grant=grant))
-            elif len(self._reports) < MAX_UNSAID:
-                self._say(Released(task=task, fence=grant.fence), now)
+            elif len(self._reports) < MAX_QUEUED_REPORTS:
+                self._reports.add(Released(task=task, fence=grant.fence), now)
         return effects
-
-    def _supersede(self, task: TaskId) -> Iterator[Effect]:
-        """Drop what is held of a task that is granted anew."""
-        for older in [lease for lease in self._leases.values() if lease.task == task]:
-            report = self._reports.pop((task, older.fence), None)
-            yield self._stop(older, StopReason.SUPERSEDED)
-            if report is not None and isinstance(report.entry, Done):
-                yield Shelved(entry=report.entry)
-
-    # ── the clock ─────────────────────────────────────────────────────────────────────────────────────────────────
-
-    def overdue(self, now: float) -> list[Effect]:
-        """Stop what its lease doesn't cover any more, and give back what no slot has begun in time."""
-        effects: list[Effect] = []
-        for lease in list(self._leases.values()):
-            if lease.outlives:
-                continue
-            if now >= lease.ends_at:
-                # Said although the lease is over: where the root stalled and re-armed its leases, this ends it at once.
-                effects.append(self._release(lease, now, StopReason.UNANSWERED))
-            elif lease.stage is Stage.WAITING and now >= lease.start_by:
-                self._ahead = 0  # the tasks take longer than those before
-                effects.append(self._release(lease, now, StopReason.NOT_STARTED))
-        return effects
-
-    def asks(self, fence: int, now: float) -> list[Effect]:
-        """An execution is about to send a request to a site: stop it instead where its lease is over."""
-        lease = self._leases.get(fence)
-        if lease is None:
-            return []
-        if now >= lease.ends_at:
-            return [self._release(lease, now, StopReason.UNANSWERED)]
-        lease.asks_us = True
-        return []
-
-    def overdue_in_s(self, now: float) -> float:
-        """Seconds until ``overdue`` may have something to do."""
-        moments = [
-            min(lease.start_by, lease.ends_at) if lease.stage is Stage.WAITING else lease.ends_at
-            for lease in self._leases.values()
-            if not lease.outlives
-        ]
-        return max(0.0, min(moments, default=math.inf) - now)

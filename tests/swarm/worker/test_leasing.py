@@ -22,7 +22,7 @@ from swarm.protocol.poll import (
 )
 from swarm.wire import MAX_SLOTS, Announcement, ErrorBody, Hello, Offer, TaskBody, decode, encode
 from swarm.worker.leasing.effects import Effect, Settled, Start, Stop, StopReason, Verdict
-from swarm.worker.leasing.held import START_WITHIN_S
+from swarm.worker.leasing.lease_table import START_WITHIN_S
 from swarm.worker.leasing.state_machine import BEAT_S, BEGIN_AGAIN_S, Stage, Turns
 
 ROOT = "12D3KooWGRUacmEmsDhdzQQ4RKPBoJSvLAjFVXUQzjKs1YeXKp3a"

@@ -1,0 +1,281 @@
+"""The leases that a worker holds, from the grant until the root acknowledges the outcome.
+
+All times are on the worker's clock. A lease is timed from when the poll that obtained it was first *sent*. The root
+starts counting later, so a lease always expires on the worker first.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+from collections.abc import Container, Iterable, Iterator
+from typing import Final
+
+import attrs
+
+from swarm.model import TaskId
+from swarm.protocol.poll import Done, Failed, Held, Released, Renewed
+from swarm.wire import MAX_SLOTS
+from swarm.worker.leasing.effects import Effect, Entry, Settled, Shelved, Stop, StopReason, Verdict
+from swarm.worker.leasing.reports import ReportQueue
+
+__all__ = ["Lease", "Stage"]
+
+#: The most leases that one poll can list. Uploads occupy no slot, so the number of slots does not bound the leases.
+MAX_HELD: Final = 2 * MAX_SLOTS
+#: A lease is renewed after this fraction of its duration.
+RENEW_AFTER_SHARE: Final = 1 / 3
+#: A renewal that the root ignored is retried after this fraction of the lease, to avoid a busy loop.
+RENEW_RETRY_SHARE: Final = 1 / 12
+#: A grant that has not started within this time is released. The root applies a site's rate limit when it grants a
+#: task, so several late starts could exceed it.
+START_WITHIN_S: Final = 5.0
+#: The nominal duration of a recovered lease. It only determines how soon a renewal is retried.
+RECOVERED_LEASE_S: Final = 10.0
+
+
+class Stage(enum.Enum):
+    """The progress of a leased task."""
+
+    #: Granted, and waiting for a slot.
+    WAITING = enum.auto()
+    RUNNING = enum.auto()
+    #: The result is being stored.
+    STORING = enum.auto()
+    #: The result is in the journal and is being uploaded. Occupies no slot.
+    UPLOADING = enum.auto()
+    #: The report is queued or awaits a response. Occupies no slot.
+    REPORTING = enum.auto()
+
+
+@attrs.define(kw_only=True)
+class Lease:
+    """A lease held by this worker.
+
+    Args:
+        acknowledged_at: the send time of the poll that obtained or last renewed the lease.
+        lease_s: the duration, counted from ``acknowledged_at``.
+    """
+
+    task: TaskId
+    fence: int
+    acknowledged_at: float
+    lease_s: float
+    granted_at: float
+    stage: Stage = Stage.WAITING
+    #: The executor has used the worker's HTTP client. That client blocks requests once the lease has expired, so the
+    #: execution can safely run to completion.
+    asks_us: bool = False
+    renew_at: float = attrs.field(init=False)
+
+    def __attrs_post_init__(self) -> None:
+        self.renew_at = self.acknowledged_at + self.lease_s * RENEW_AFTER_SHARE
+
+    @property
+    def ends_at(self) -> float:
+        """The expiry time, unless the root acknowledges a renewal first."""
+        return self.acknowledged_at + self.lease_s
+
+    @property
+    def outlives(self) -> bool:
+        """True if work may continue after the lease expires while the root is unreachable.
+
+        No further requests are sent. The outcome is still reported, and the root decides whether to accept it.
+        """
+        return self.stage in (Stage.STORING, Stage.UPLOADING, Stage.REPORTING) or (
+            self.stage is Stage.RUNNING and self.asks_us
+        )
+
+    @property
+    def start_by(self) -> float:
+        """The deadline for a slot to start the task."""
+        return self.granted_at + START_WITHIN_S
+
+    def renew(self, *, sent_at: float, lease_s: float) -> None:
+        """Apply a renewal that the root has acknowledged."""
+        self.acknowledged_at = sent_at
+        self.lease_s = lease_s
+        self.renew_at = sent_at + lease_s * RENEW_AFTER_SHARE
+
+
+class LeaseTable:
+    """The worker's leases, keyed by fence, and their transitions.
+
+    This is the half of the state machine that slots and uploads use. The subclass in ``state_machine`` synchronises it
+    with the root. Transitions return False if the lease is no longer held.
+    """
+
+    def __init__(self) -> None:
+        self._leases: dict[int, Lease] = {}
+        self._reports = ReportQueue()
+
+    @property
+    def leases(self) -> tuple[Lease, ...]:
+        return tuple(self._leases.values())
+
+    @property
+    def working(self) -> int:
+        """The number of leases that occupy or wait for a slot."""
+        return sum(lease.stage not in (Stage.UPLOADING, Stage.REPORTING) for lease in self._leases.values())
+
+    def has_fetched(self, fence: int) -> bool:
+        """Check whether a lease is still held and its execution has used the worker's HTTP client."""
+        lease = self._leases.get(fence)
+        return lease is not None and lease.asks_us
+
+    def _held_tasks(self) -> set[TaskId]:
+        return {lease.task for lease in self._leases.values()}
+
+    # Transitions
+
+    def started(self, fence: int, task: TaskId | None = None) -> bool:
+        """Record that a slot is starting a task. ``task`` guards against a fence reused by another ledger."""
+        lease = self._leases.get(fence)
+        if task is not None and lease is not None and lease.task != task:
+            return False
+        return self._advance(fence, Stage.WAITING, Stage.RUNNING)
+
+    def executed(self, fence: int) -> bool:
+        """Record that the execution has finished and its result is being stored."""
+        return self._advance(fence, Stage.RUNNING, Stage.STORING)
+
+    def stored(self, fence: int) -> bool:
+        """Skip the execution, because a result from a previous lease is reused."""
+        return self._advance(fence, Stage.WAITING, Stage.STORING)
+
+    def uploading(self, fence: int) -> bool:
+        """Free the slot of a task whose result is in the journal."""
+        return self._advance(fence, Stage.STORING, Stage.UPLOADING)
+
+    def _advance(self, fence: int, source: Stage, target: Stage) -> bool:
+        lease = self._leases.get(fence)
+        if lease is None or lease.stage is not source:
+            return False
+        lease.stage = target
+        return True
+
+    def report(self, entry: Entry, now: float) -> bool:
+        """Queue an outcome for the next poll, if its lease is still held."""
+        lease = self._leases.get(entry.fence)
+        if lease is None or lease.task != entry.task:
+            return False
+        lease.stage = Stage.REPORTING
+        self._reports.add(entry, now)
+        return True
+
+    # Recovery after a restart
+
+    def adopt(self, entry: Done | Failed, now: float) -> None:
+        """Queue an outcome from a previous boot under its old fence, with or without a lease."""
+        if not self.report(entry, now):
+            self._reports.add(entry, now)
+
+    def holds(self, task: TaskId, fence: int, now: float) -> None:
+        """Restore the lease of a result that a previous boot did not upload.
+
+        The lease counts as expired until it is renewed. The root does not renew it if it already has the result.
+        """
+        if len(self._leases) < MAX_HELD:
+            self._leases[fence] = Lease(
+                task=task,
+                fence=fence,
+                acknowledged_at=now - RECOVERED_LEASE_S,
+                lease_s=RECOVERED_LEASE_S,
+                granted_at=now,
+                stage=Stage.UPLOADING,
+            )
+
+    # Release
+
+    def give_back(self, fence: int, now: float, why: StopReason = StopReason.RELEASED) -> list[Effect]:
+        """Release a lease without using up an attempt."""
+        lease = self._leases.get(fence)
+        if lease is None or lease.stage is Stage.REPORTING:
+            return []
+        return [self._release(lease, now, why)]
+
+    def release_unfinished(self, now: float) -> list[Effect]:
+        """Release the tasks that have no result yet."""
+        return self._release_stages({Stage.WAITING, Stage.RUNNING}, now)
+
+    def release_all(self, now: float) -> list[Effect]:
+        """Release every task that is not already being reported."""
+        return self._release_stages(set(Stage) - {Stage.REPORTING}, now)
+
+    def _release_stages(self, stages: Container[Stage], now: float) -> list[Effect]:
+        return [self._release(lease, now, StopReason.RELEASED) for lease in self.leases if lease.stage in stages]
+
+    def _release(self, lease: Lease, now: float, reason: StopReason) -> Stop:
+        self._reports.add(Released(task=lease.task, fence=lease.fence), now)
+        return self._stop(lease, reason)
+
+    def _stop(self, lease: Lease, reason: StopReason) -> Stop:
+        self._leases.pop(lease.fence, None)
+        return Stop(task=lease.task, fence=lease.fence, why=reason)
+
+    # Expiry
+
+    def overdue(self, now: float) -> list[Effect]:
+        """Release the leases that have expired or were not started in time."""
+        effects: list[Effect] = []
+        for lease in self.leases:
+            if lease.outlives:
+                continue
+            if now >= lease.ends_at:
+                # A root that stalled extends its leases, so even an expired one is released explicitly.
+                effects.append(self._release(lease, now, StopReason.UNANSWERED))
+            elif lease.stage is Stage.WAITING and now >= lease.start_by:
+                effects.append(self._release(lease, now, StopReason.NOT_STARTED))
+        return effects
+
+    def overdue_in_s(self, now: float) -> float:
+        """Return the time until ``overdue`` next needs to be called."""
+        deadlines = [
+            min(lease.start_by, lease.ends_at) if lease.stage is Stage.WAITING else lease.ends_at
+            for lease in self._leases.values()
+            if not lease.outlives
+        ]
+        return max(0.0, min(deadlines, default=math.inf) - now)
+
+    def asks(self, fence: int, now: float) -> list[Effect]:
+        """Check a lease before a request to a site, and stop the execution if it has expired."""
+        lease = self._leases.get(fence)
+        if lease is None:
+            return []
+        if now >= lease.ends_at:
+            return [self._release(lease, now, StopReason.UNANSWERED)]
+        lease.asks_us = True
+        return []
+
+    # Synchronisation with the root
+
+    def _held_entries(self, now: float, *, exclude: Container[int]) -> Iterator[Held]:
+        """List the leases for a poll, requesting the renewals that are due."""
+        for lease in self._leases.values():
+            if lease.fence in exclude:
+                continue
+            renew = now >= lease.renew_at
+            if renew:
+                lease.renew_at = now + lease.lease_s * RENEW_RETRY_SHARE
+            yield Held(task=lease.task, fence=lease.fence, renew=renew)
+
+    def _apply_renewals(self, renewals: Iterable[Renewed], *, sent_at: float) -> None:
+        for renewal in renewals:
+            if (lease := self._leases.get(renewal.fence)) is not None:
+                lease.renew(sent_at=sent_at, lease_s=renewal.lease_s)
+
+    def _apply_verdicts(self, verdicts: Iterable[Settled]) -> Iterator[Effect]:
+        """End the leases of settled reports. An unreadable result keeps its lease for another upload."""
+        for settled in verdicts:
+            if settled.verdict is not Verdict.UNREADABLE:
+                self._leases.pop(settled.entry.fence, None)
+            elif (lease := self._leases.get(settled.entry.fence)) is not None:
+                lease.stage = Stage.STORING
+            yield settled
+
+    def _revoke(self, lease: Lease, reason: StopReason) -> Iterator[Effect]:
+        """Drop a lease that the root has ended, and shelve its unreported result."""
+        entry = self._reports.discard(lease.task, lease.fence)
+        yield self._stop(lease, reason)
+        if isinstance(entry, Done):
+            yield Shelved(entry=entry)

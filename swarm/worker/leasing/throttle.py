@@ -1,0 +1,52 @@
+"""The conditions that stop a worker from requesting tasks although it has free slots."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import attrs
+
+#: The cap on ``retry_after_s``, so that a faulty or malicious root cannot stall a worker indefinitely.
+MAX_RETRY_AFTER_S: Final = 300.0
+
+
+@attrs.define
+class Throttle:
+    """The active reasons not to request tasks.
+
+    Attributes:
+        draining: the worker is shutting down.
+        holds: other local reasons, such as a full disk, with their expiry times.
+        paused: the operator's reason for pausing the swarm.
+        retry_at: the end of a delay that the root requested.
+    """
+
+    draining: bool = False
+    holds: dict[str, float] = attrs.field(factory=dict)
+    paused: str | None = None
+    retry_at: float | None = None
+
+    def reason(self, now: float) -> str | None:
+        """Return the reason not to request tasks, if there is one."""
+        if not self.draining:
+            if self.paused is not None:
+                return f"paused: {self.paused}"
+            if self.retry_at is not None and now < self.retry_at:
+                return "asked to wait"
+        return self.local_reason(now)
+
+    def local_reason(self, now: float) -> str | None:
+        """Return the reason to decline even the tasks that the root pushes, if there is one."""
+        if self.draining:
+            return "draining"
+        return next((reason for reason, until in self.holds.items() if now < until), None)
+
+    @property
+    def expires_at(self) -> float | None:
+        """The time at which the last hold or delay ends, or None if there are none."""
+        return max((until for until in (*self.holds.values(), self.retry_at) if until is not None), default=None)
+
+    def remove_expired(self, now: float) -> None:
+        self.holds = {reason: until for reason, until in self.holds.items() if now < until}
+        if self.retry_at is not None and self.retry_at <= now:
+            self.retry_at = None
