@@ -1,8 +1,8 @@
-"""In-memory implementations of swarm's ports, for tests: of swarm itself, and of whoever builds on it.
+"""In-memory fakes for testing workers and code that builds on them.
 
-``MemoryDoor`` is a door with a ledger of its own for one worker: it keeps the rules of DESIGN §3 and §4 that a worker
-can see (fences, leases, repeated turns, the boot rule), and can be taken down, frozen and made to lose answers. It
-knows no HTTP, no policy and no disk.
+``MemoryDoor`` simulates a root for one worker. It implements fences, leases, idempotent polls and the revocation of a
+previous boot's leases, and it can simulate outages and lost responses. It has no HTTP layer, scheduling policy or
+persistence.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ __all__ = ["MemoryDoor", "MemoryIpfs", "MemoryTask"]
 
 @attrs.define(kw_only=True)
 class MemoryTask:
-    """A task of ``MemoryDoor``."""
+    """The state of a task in ``MemoryDoor``."""
 
     body: TaskBody
     status: Status = Status.PENDING
@@ -54,37 +54,37 @@ class MemoryTask:
 
 
 class MemoryIpfs:
-    """An IPFS address in memory; ``PutBlocks`` of the upload step."""
+    """An in-memory IPFS API that implements ``PutBlocks``. Set ``down`` to simulate an outage."""
 
     def __init__(self) -> None:
         self.blocks: dict[Cid, bytes] = {}
         self.down = False
 
     def put_blocks(self, blocks: Any) -> None:
-        """Keep blocks, unless it is down."""
+        """Store blocks, or raise ``IpfsUnreachable`` if ``down`` is set."""
         if self.down:
-            raise IpfsUnreachable("memory", "it is down")
+            raise IpfsUnreachable("memory", "simulated outage")
         for cid, data in blocks:
             self.blocks[cid] = data
 
     def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing, because there is no connection to close."""
 
 
 class MemoryDoor:
-    """A door for one worker.
+    """An in-memory root for one worker.
 
     Args:
-        clock: the ledger's, seconds.
-        lease_s: how long leases run.
-        ipfs: where results have to be readable before they are taken.
+        clock: the ledger's clock, in seconds.
+        lease_s: the lease duration.
+        ipfs: the store in which a result's content must exist for it to be accepted.
 
     Attributes:
-        down: turns aren't answered at all.
-        lose_answers: so many turns are taken, and their answers lost.
-        refuse: what turns are refused with, None where they aren't.
-        turns: all turns that were taken, in order, repeated ones too.
-        unheard: the turns that were said while it was down.
+        down: if true, polls fail as unreachable.
+        lose_answers: the number of upcoming polls to process without responding.
+        refuse: if set, the error with which polls are rejected.
+        turns: all polls received, in order, including retries.
+        unheard: the polls sent while ``down`` was set.
     """
 
     def __init__(self, *, clock: Callable[[], float], lease_s: float = 60.0, ipfs: MemoryIpfs | None = None) -> None:
@@ -114,39 +114,39 @@ class MemoryDoor:
         self._lease_s = lease_s
         self._ipfs = ipfs or MemoryIpfs()
         self._fence = 0
-        self._answers: dict[tuple[str, int], TurnAnswer] = {}
+        self._responses: dict[tuple[str, int], TurnAnswer] = {}
         self._push, self.pushes = trio.open_memory_channel[Nudge | CancelPush | PausePush | GrantPush](64)
         self._changed = trio.Event()
 
     @property
     def connected(self) -> bool:
-        """Whether turns are answered."""
+        """True unless ``down`` is set."""
         return not self.down
 
-    # ── what a test does ──────────────────────────────────────────────────────────────────────────────────────────
+    # Test controls
 
     def submit(
         self, kind: str = "noop", *, spec: Mapping[str, Any] | None = None, url: str = "http://site/", **more: Any
     ) -> str:
-        """Add a pending task and nudge."""
+        """Add a pending task, wake the worker, and return the task's ID."""
         task = str(uuid.UUID(int=len(self.tasks) + 1))
         body = TaskBody(id=task, job=task, kind=kind, urls=(url,), spec=dict(spec or {}), **more)
         self.tasks[task] = MemoryTask(body=body)
-        self._tell(Nudge())
+        self._send_push(Nudge())
         return task
 
     def cancel(self, task: str) -> None:
-        """Call a task off, and tell its holder at once."""
+        """Cancel a task and notify the worker immediately."""
         self.tasks[task].status = Status.CANCELLED
-        self._tell(CancelPush(tasks=(task,)))
+        self._send_push(CancelPush(tasks=(task,)))
 
     def take_away(self, task: str) -> None:
-        """Give a task to nobody: its lease is over, and it stays out of reach."""
+        """Revoke a task's lease without making the task available again."""
         self.tasks[task].status = Status.WAITING
         self.tasks[task].fence = self._next_fence()
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Wait until a turn, or one that was said in vain, has made a condition true."""
+        """Wait until a condition is true, checking it after every poll, including those sent during an outage."""
         while not condition():
             await self._changed.wait()
 
@@ -155,11 +155,11 @@ class MemoryDoor:
         await self.until(lambda: self.tasks[task].status is status)
         return self.tasks[task]
 
-    def _tell(self, push: Nudge | CancelPush | PausePush) -> None:
+    def _send_push(self, push: Nudge | CancelPush | PausePush) -> None:
         if not self.down:
             self._push.send_nowait(push)
 
-    def _change(self) -> None:
+    def _notify(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
 
@@ -167,64 +167,64 @@ class MemoryDoor:
         self._fence += 1
         return self._fence
 
-    # ── what a worker does ────────────────────────────────────────────────────────────────────────────────────────
+    # Worker interface
 
     async def turn(self, turn: Turn) -> TurnAnswer | TurnRefused:
-        """Take one turn."""
+        """Handle one poll."""
         await trio.lowlevel.checkpoint()
         if self.down:
             self.unheard.append(turn)
-            self._change()
-            raise DoorUnreachable(self.url, "it is down")
+            self._notify()
+            raise DoorUnreachable(self.url, "simulated outage")
         if self.refuse is not None:
             return TurnRefused(n=turn.n, error=self.refuse)
         self.turns.append(turn)
-        answer = self._answers.get((turn.boot, turn.n))
-        if answer is None:
-            answer = self._answers[turn.boot, turn.n] = self._take(turn)
-        self._change()
+        response = self._responses.get((turn.boot, turn.n))
+        if response is None:
+            response = self._responses[turn.boot, turn.n] = self._handle_poll(turn)
+        self._notify()
         if self.lose_answers:
             self.lose_answers -= 1
-            raise DoorUnreachable(self.url, "the answer was lost")
-        return answer
+            raise DoorUnreachable(self.url, "the response was lost")
+        return response
 
-    def _take(self, turn: Turn) -> TurnAnswer:
+    def _handle_poll(self, request: Turn) -> TurnAnswer:
         now = self._clock()
-        entries: tuple[Done | Failed | Released, ...] = (*turn.done, *turn.failed, *turn.released)
-        outcomes = tuple(self._end(entry, now) for entry in entries)
-        held = {one.fence for one in turn.held}
+        entries: tuple[Done | Failed | Released, ...] = (*request.done, *request.failed, *request.released)
+        outcomes = tuple(self._handle_report(entry, now) for entry in entries)
+        held = {lease.fence for lease in request.held}
         renewed: list[Renewed] = []
         lost: list[int] = []
         cancelled: list[str] = []
-        for one in turn.held:
-            row = self.tasks[one.task]
-            if self._holds(row, one.fence, now):
-                if one.renew:
+        for lease in request.held:
+            row = self.tasks[lease.task]
+            if self._is_leased(row, lease.fence, now):
+                if lease.renew:
                     row.lease_until = now + self._lease_s
-                    renewed.append(Renewed(task=one.task, fence=one.fence, lease_s=self._lease_s))
+                    renewed.append(Renewed(task=lease.task, fence=lease.fence, lease_s=self._lease_s))
             elif row.status is Status.CANCELLED:
-                cancelled.append(one.task)
+                cancelled.append(lease.task)
             else:
-                lost.append(one.fence)
+                lost.append(lease.fence)
         grants = []
         for row in self.tasks.values():
             if row.status is Status.ACTIVE and now >= row.lease_until:
                 row.status = Status.PENDING
-            if row.status is Status.ACTIVE and row.boot != turn.boot:
+            if row.status is Status.ACTIVE and row.boot != request.boot:
                 row.status = Status.PENDING
             if row.status is Status.ACTIVE and row.fence not in held:
                 grants.append(self._grant(row))
-        wanted = [self.tasks[task] for task in turn.offers if task in self.tasks]
-        wanted += [row for row in self.tasks.values() if row.body.id not in turn.offers]
-        room = min(turn.free, len(turn.offers) + turn.want) if self.paused is None else 0
-        for row in wanted:
-            if room and row.status is Status.PENDING:
-                room -= 1
-                row.status, row.fence, row.boot = Status.ACTIVE, self._next_fence(), turn.boot
+        candidates = [self.tasks[task] for task in request.offers if task in self.tasks]
+        candidates += [row for row in self.tasks.values() if row.body.id not in request.offers]
+        capacity = min(request.free, len(request.offers) + request.want) if self.paused is None else 0
+        for row in candidates:
+            if capacity and row.status is Status.PENDING:
+                capacity -= 1
+                row.status, row.fence, row.boot = Status.ACTIVE, self._next_fence(), request.boot
                 row.lease_until = now + self._lease_s
                 grants.append(self._grant(row))
         return TurnAnswer(
-            n=turn.n,
+            n=request.n,
             outcomes=outcomes,
             grants=tuple(grants),
             renewed=tuple(renewed),
@@ -237,16 +237,16 @@ class MemoryDoor:
     def _grant(self, row: MemoryTask) -> Grant:
         return Grant(task=row.body, fence=row.fence, lease_s=self._lease_s, via="want")
 
-    def _holds(self, row: MemoryTask, fence: int, now: float) -> bool:
+    def _is_leased(self, row: MemoryTask, fence: int, now: float) -> bool:
         return row.status is Status.ACTIVE and row.fence == fence and now < row.lease_until
 
-    def _end(self, entry: Done | Failed | Released, now: float) -> Outcome:
+    def _handle_report(self, entry: Done | Failed | Released, now: float) -> Outcome:
         row = self.tasks[entry.task]
-        if not self._holds(row, entry.fence, now):
-            again = isinstance(entry, Done) and row.status is Status.COMPLETED and row.fence == entry.fence
+        if not self._is_leased(row, entry.fence, now):
+            is_duplicate = isinstance(entry, Done) and row.status is Status.COMPLETED and row.fence == entry.fence
             code = RefusalCode.LEASE_EXPIRED if row.fence == entry.fence else RefusalCode.INVALID_ASSIGNEE
-            error = None if again else ErrorBody(code=code, message="not yours any more")
-            return Outcome(task=entry.task, fence=entry.fence, status=row.status if again else None, error=error)
+            error = None if is_duplicate else ErrorBody(code=code, message="this worker no longer holds the lease")
+            return Outcome(task=entry.task, fence=entry.fence, status=row.status if is_duplicate else None, error=error)
         if isinstance(entry, Done):
             return self._complete(row, entry)
         if isinstance(entry, Failed):
@@ -269,5 +269,5 @@ class MemoryDoor:
         return Outcome(task=done.task, fence=done.fence, status=row.status)
 
     def _unreadable(self, done: Done) -> Outcome:
-        error = ErrorBody(code=RefusalCode.RESULT_UNREADABLE, message="a block of the result isn't there")
+        error = ErrorBody(code=RefusalCode.RESULT_UNREADABLE, message="a block of the result is missing")
         return Outcome(task=done.task, fence=done.fence, error=error)

@@ -1,6 +1,6 @@
-"""The worker, one file a step: listen, choose, turns, execute, upload, journal; joined in ``run``.
+"""The worker, which claims, executes, uploads and reports tasks. Start reading at ``run.py``.
 
-``Worker`` runs one in a program of your own; it is imported when it is first asked for, so that ``--help`` isn't slow.
+``Worker`` embeds one in your own program. It is imported lazily to keep ``--help`` fast.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Carry out what the state machine decides, and tell it what the slots did. Decisions ↔ slots, journal, log.
+"""The link between the state machine and the worker's slots, journal and log.
 
-The one place that knows both the machine and the steps. It waits for nothing: what needs a disk is done in a nursery.
+Nothing here blocks. Work that needs the disk is started in a nursery.
 """
 
 from __future__ import annotations
@@ -28,27 +28,27 @@ from swarm.worker.wake import Wake
 
 log = structlog.get_logger()
 
-#: After a task that can't be run now: how long it asks for nothing, doubling while that goes on.
+#: The backoff before requesting more tasks after one was deferred.
 DEFERRED_WAIT_S: Final = 0.5
 DEFERRED_WAIT_MAX_S: Final = 10.0
-#: Deferrals further apart than this aren't a row.
-DEFERRED_ROW_S: Final = 60.0
+#: The backoff is reset after this long without a deferral.
+DEFERRED_RESET_S: Final = 60.0
 
-#: While so many slots work, or half of them, the others wait until results are said: a turn costs the root as much as
-#: several pages do.
+#: While more than this many slots, or more than half, are busy, free slots wait for the next report instead of
+#: triggering a poll. One poll costs the root as much as several pages.
 BUSY_SLOTS: Final = 8
 
-HOLD_ROOM: Final = "there is no room for more results"
-HOLD_DEFERRED: Final = "a task couldn't be run just now"
+HOLD_NO_SPACE: Final = "there is no disk space for more results"
+HOLD_DEFERRED: Final = "a task was deferred"
 HOLD_SELF_CHECK: Final = "hosts known to work are unreachable, so this machine's own network is suspected"
 
 
 class Counters:
-    """What this worker counted since its start, for its stats."""
+    """The worker's statistics since it started."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._began = clock()
+        self._started_at = clock()
         self.requests_sent = 0
         self.requests_failed = 0
         self.items = 0
@@ -56,13 +56,13 @@ class Counters:
         self.tasks_done = 0
         self.tasks_failed = 0
         self.announcements = 0
-        #: By how they came about.
+        #: Keyed by ``Grant.via``.
         self.grants = Counter[str]()
 
     def stats(self, *, peers: int, blocks_bytes: int) -> Stats:
-        """As they travel with a turn."""
+        """Return a snapshot to send with a poll."""
         return Stats(
-            uptime_s=self._clock() - self._began,
+            uptime_s=self._clock() - self._started_at,
             requests_sent=self.requests_sent,
             requests_failed=self.requests_failed,
             items=self.items,
@@ -75,12 +75,12 @@ class Counters:
 
 
 class Dispatch:
-    """Carries out what the state machine decides, and tells it what the slots did.
+    """The dispatcher, which applies the state machine's effects and feeds results back to it.
 
     Args:
-        wake: poked when there may be something to say.
-        leased: poked when leases may have changed.
-        nursery: where what has to wait for a disk is done.
+        wake: notified when a poll may be due.
+        leased: notified when the leases may have changed.
+        nursery: runs work that waits for the disk.
     """
 
     def __init__(
@@ -97,11 +97,11 @@ class Dispatch:
         nursery: trio.Nursery,
     ) -> None:
         self.uploads: Uploads
-        #: Takes vouchers; None in a swarm that pays by none.
+        #: None if the swarm does not pay with vouchers.
         self.earnings: Earnings | None = None
-        #: Gives the same, and opens it first where the swarm pays by now.
+        #: Returns ``earnings``, opening it first if the swarm has enabled payments since startup.
         self.earn: Callable[[], Awaitable[Earnings | None]]
-        self._turns = turns
+        self._machine = turns
         self.executions = executions
         self._journal = journal
         self._grants = grants
@@ -113,12 +113,11 @@ class Dispatch:
         self._check = SelfCheck(min_hosts=1)
         self._suspected_until = -math.inf
         self._deferred_wait_s = DEFERRED_WAIT_S
-        self._deferred_at = -DEFERRED_ROW_S
+        self._deferred_at = -DEFERRED_RESET_S
 
-    # ── what the machine decided ──────────────────────────────────────────────────────────────────────────────────
+    # Effects from the state machine
 
     def apply(self, effects: Iterable[Effect]) -> None:
-        """Carry out effects, in order."""
         for effect in effects:
             if isinstance(effect, Start):
                 self._start(effect.grant)
@@ -128,173 +127,172 @@ class Dispatch:
             elif isinstance(effect, Settled):
                 self._settle(effect)
             elif isinstance(effect, Promised):
-                self._nursery.start_soon(self._take, effect.vouchers)
+                self._nursery.start_soon(self._accept_vouchers, effect.vouchers)
             else:
                 self._shelve(effect)
         self._wake.poke()
         self._leased.poke()
 
-    async def _take(self, vouchers: Iterable[SignedVoucher]) -> None:
+    async def _accept_vouchers(self, vouchers: Iterable[SignedVoucher]) -> None:
         if (earnings := await self.earn()) is not None:
             await earnings.take(vouchers)
 
     def _start(self, grant: Grant) -> None:
         self._counters.grants[grant.via] += 1
         log.debug("task_granted", task_id=grant.task.id, fence=grant.fence, via=grant.via)
-        kept = self._journal.result_of(grant.task.id)
-        if kept is not None and self._turns.stored(grant.fence):
-            self._nursery.start_soon(self.uploads.reuse, grant, kept)
+        retained = self._journal.result_of(grant.task.id)
+        if retained is not None and self._machine.stored(grant.fence):
+            self._nursery.start_soon(self.uploads.reuse, grant, retained)
             return
         try:
             self._grants.send_nowait(grant)
-        except trio.WouldBlock:  # slots are stuck behind grants that were stopped before they began
-            self.apply(self._turns.give_back(grant.fence, self._clock(), StopReason.NOT_STARTED))
+        except trio.WouldBlock:  # the channel is full of grants that were stopped before they started
+            self.apply(self._machine.give_back(grant.fence, self._clock(), StopReason.NOT_STARTED))
 
     def _settle(self, settled: Settled) -> None:
         entry = settled.entry
-        facts: dict[str, Any] = {"task_id": entry.task, "fence": entry.fence}
+        context: dict[str, Any] = {"task_id": entry.task, "fence": entry.fence}
         if settled.error is not None:
-            facts |= {"code": settled.error.code, "reason": settled.error.message}
+            context |= {"code": settled.error.code, "reason": settled.error.message}
         if not isinstance(entry, (Done, Failed)):
-            log.debug("lease_given_back", **facts)
+            log.debug("lease_given_back", **context)
             return
         if self.earnings is not None:
-            taken = settled.verdict is Verdict.TAKEN and settled.status == Status.COMPLETED
-            if settled.verdict is not Verdict.UNREADABLE:  # said again once it is uploaded
-                self.earnings.settled(entry.task, accepted=taken and isinstance(entry, Done))
+            accepted = settled.verdict is Verdict.TAKEN and settled.status == Status.COMPLETED
+            if settled.verdict is not Verdict.UNREADABLE:  # an unreadable result is reported again
+                self.earnings.settled(entry.task, accepted=accepted and isinstance(entry, Done))
         if settled.verdict is Verdict.TAKEN:
             if isinstance(entry, Done) and settled.status != Status.COMPLETED:
-                self._counters.tasks_done += 1  # which worker's result counts is the root's to say
-                log.info("result_compared_first", **facts, result=entry.cid)  # another worker fetches the page, too
+                self._counters.tasks_done += 1  # the root decides later whose result is used
+                log.info("result_compared_first", **context, result=entry.cid)  # a spot check is pending
             elif isinstance(entry, Done) and self.uploads.was_taken_before(entry.task):
-                log.info("result_taken_again", **facts, result=entry.cid)
+                log.info("result_taken_again", **context, result=entry.cid)
             elif isinstance(entry, Done):
                 self._counters.tasks_done += 1
-                log.info("task_completed", **facts, result=entry.cid, ran_s=round(entry.ran_s, 3))
+                log.info("task_completed", **context, result=entry.cid, ran_s=round(entry.ran_s, 3))
             else:
                 self._counters.tasks_failed += 1
-                log.info("task_failed", **facts, why=entry.reason, detail=entry.detail, now=settled.status)
+                log.info("task_failed", **context, why=entry.reason, detail=entry.detail, now=settled.status)
             self.uploads.settled(entry, taken=isinstance(entry, Done))
         elif settled.verdict is Verdict.UNREADABLE and isinstance(entry, Done):
             self._nursery.start_soon(self.uploads.unreadable, entry)
         elif settled.verdict is Verdict.STALE and isinstance(entry, Done):
-            log.info("result_kept", **facts)
-            self._nursery.start_soon(self._shelve_and_ask, entry)
+            log.info("result_kept", **context)
+            self._nursery.start_soon(self._shelve_and_reclaim, entry)
         else:
-            log.warning("outcome_refused", **facts)
+            log.warning("outcome_refused", **context)
             self.uploads.settled(entry)
 
-    async def _shelve_and_ask(self, entry: Done) -> None:
+    async def _shelve_and_reclaim(self, entry: Done) -> None:
         await self.uploads.shelve(entry)
-        self._turns.nudge((entry.task,), self._clock())  # nobody else may have been granted it yet
+        self._machine.nudge((entry.task,), self._clock())  # the task may still be unassigned
         self._wake.poke()
 
     def see_restored(self) -> None:
-        """Hand in again what a root took that was restored from a backup since; nothing where none was."""
-        if taken := self.uploads.reclaim():
-            log.info("root_restored", results_said_again=len(taken))
-            self._nursery.start_soon(self.uploads.hand_in_again, taken)
+        """Resubmit accepted results if the root has since been restored from a backup."""
+        if accepted := self.uploads.reclaim():
+            log.info("root_restored", results_said_again=len(accepted))
+            self._nursery.start_soon(self.uploads.hand_in_again, accepted)
 
     def _shelve(self, shelved: Shelved) -> None:
-        log.info("result_kept", task_id=shelved.entry.task, fence=shelved.entry.fence, why="its lease is over")
+        log.info("result_kept", task_id=shelved.entry.task, fence=shelved.entry.fence, why="the lease has ended")
         self._nursery.start_soon(self.uploads.shelve, shelved.entry)
 
-    # ── what the slots did ────────────────────────────────────────────────────────────────────────────────────────
+    # Callbacks from the upload step
 
     def hooks(self) -> Hooks:
-        """What the upload step is told."""
         return Hooks(
-            executed=self._turns.executed,
+            executed=self._machine.executed,
             uploading=self._uploading,
             report=self._report,
             adopt=self._adopt,
-            holds=self._holds,
-            give_back=self._give_back,
+            holds=self._restore_lease,
+            give_back=self._defer,
             abandon=self._abandon,
-            hold=self._turns.hold,
+            hold=self._machine.hold,
             resume=self._resume,
-            judge=self._judge,
+            judge=self._handle_network_failure,
             succeeded=self._succeeded,
         )
 
     def free_slot(self, fence: int) -> None:
         """Request another task for a slot whose failure is not ready to be reported yet."""
-        if self._turns.executed(fence) and self._turns.uploading(fence):
-            self._turns.nudge()
+        if self._machine.executed(fence) and self._machine.uploading(fence):
+            self._machine.nudge()
             self._wake.poke()
 
     def _uploading(self, fence: int) -> None:
-        """A slot is free: the turn that reports the result asks for more, unless too few slots work until then."""
-        if self._turns.uploading(fence) and self._turns.working <= min(self._turns.slots // 2, BUSY_SLOTS):
+        """Free a slot. The poll that reports the result refills it, and is sent early if few slots are busy."""
+        if self._machine.uploading(fence) and self._machine.working <= min(self._machine.slots // 2, BUSY_SLOTS):
             self.uploads.hurry()
             self._wake.poke()
 
     def _report(self, report: Done | Failed) -> bool:
-        said = self._turns.report(report, self._clock())
+        queued = self._machine.report(report, self._clock())
         self._wake.poke()
-        return said
+        return queued
 
     def _adopt(self, report: Done | Failed) -> None:
-        self._turns.adopt(report, self._clock())
+        self._machine.adopt(report, self._clock())
         self._wake.poke()
 
-    def _holds(self, task: TaskId, fence: int) -> None:
-        self._turns.holds(task, fence, self._clock())
+    def _restore_lease(self, task: TaskId, fence: int) -> None:
+        self._machine.holds(task, fence, self._clock())
 
-    def _resume(self, why: str) -> None:
-        if self._turns.resume(why):
+    def _resume(self, reason: str) -> None:
+        if self._machine.resume(reason):
             self._wake.poke()
 
-    def _give_back(self, deferred: Deferred) -> None:
-        """Give a lease back, and ask for nothing for a moment: the same task would come again at once.
+    def _defer(self, deferred: Deferred) -> None:
+        """Release a deferred task, and back off so that it is not granted again immediately.
 
-        Where the root holds the task's site it won't, and the tasks of all other sites go on.
+        If the root has paused the task's site, no backoff is needed, and tasks for other sites continue.
         """
         now = self._clock()
         if deferred.site_held:
             log.info("task_deferred", why=deferred.detail, site_held_s=round(deferred.retry_after_s, 3))
-            self.apply(self._turns.give_back(deferred.grant.fence, now))
+            self.apply(self._machine.give_back(deferred.grant.fence, now))
             return
-        if now - self._deferred_at > DEFERRED_ROW_S:
+        if now - self._deferred_at > DEFERRED_RESET_S:
             self._deferred_wait_s = DEFERRED_WAIT_S
         wait_s = deferred.retry_after_s if deferred.disk_full else min(deferred.retry_after_s, self._deferred_wait_s)
         self._deferred_wait_s = min(self._deferred_wait_s * 2, DEFERRED_WAIT_MAX_S)
         self._deferred_at = now
-        self._turns.hold(HOLD_ROOM if deferred.disk_full else HOLD_DEFERRED, until=now + wait_s)
+        self._machine.hold(HOLD_NO_SPACE if deferred.disk_full else HOLD_DEFERRED, until=now + wait_s)
         log.info("task_deferred", why=deferred.detail, wait_s=round(wait_s, 3))
-        self.apply(self._turns.give_back(deferred.grant.fence, now))
+        self.apply(self._machine.give_back(deferred.grant.fence, now))
 
     def _abandon(self, fence: int) -> None:
-        self.apply(self._turns.give_back(fence, self._clock()))
+        self.apply(self._machine.give_back(fence, self._clock()))
 
     def _succeeded(self, executed: Executed) -> None:
         self._counters.items += sum(outcome.record_count or 0 for outcome in executed.manifest.outcomes)
         if any(outcome.status is not None for outcome in executed.manifest.outcomes):
-            self._reached()
+            self._mark_network_up()
 
-    def _reached(self) -> None:
+    def _mark_network_up(self) -> None:
         """Resume normal work now that the network is known to be up."""
         if self._check.succeeded():
             log.info("self_check_passed")
             self._suspected_until = -math.inf
-            self._turns.resume(HOLD_SELF_CHECK)
-            self._turns.ask_limit = None
-            self._turns.nudge()
+            self._machine.resume(HOLD_SELF_CHECK)
+            self._machine.ask_limit = None
+            self._machine.nudge()
 
-    def _judge(self, broken: Broken) -> bool:
+    def _handle_network_failure(self, failure: Broken) -> bool:
         """Release a task that failed because the network is down, and back off. Return False for other failures."""
-        if not broken.network_down:
-            if broken.reason in REACHED_REASONS | NETWORK_REASONS:
-                self._reached()
+        if not failure.network_down:
+            if failure.reason in REACHED_REASONS | NETWORK_REASONS:
+                self._mark_network_up()
             return False
         now = self._clock()
-        host = urlsplit(broken.grant.task.urls[0]).hostname or ""
+        host = urlsplit(failure.grant.task.urls[0]).hostname or ""
         # Tasks that fail together extend the wait once.
-        if now >= self._suspected_until and (wait_s := self._check.failed_at(host, broken.reason)) is not None:
-            log.warning("own_network_suspected", hosts=self._check.failed, reason=broken.reason, wait_s=wait_s)
+        if now >= self._suspected_until and (wait_s := self._check.failed_at(host, failure.reason)) is not None:
+            log.warning("own_network_suspected", hosts=self._check.failed, reason=failure.reason, wait_s=wait_s)
             self._suspected_until = now + wait_s
-            self._turns.ask_limit = 1
-            self._turns.hold(HOLD_SELF_CHECK, until=self._suspected_until)
-        self.apply(self._turns.give_back(broken.grant.fence, now))
-        self.apply(self._turns.release_unfinished(now))
+            self._machine.ask_limit = 1
+            self._machine.hold(HOLD_SELF_CHECK, until=self._suspected_until)
+        self.apply(self._machine.give_back(failure.grant.fence, now))
+        self.apply(self._machine.release_unfinished(now))
         return True

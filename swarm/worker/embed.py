@@ -1,4 +1,4 @@
-"""A worker in a program of your own.
+"""A worker that can be embedded in another program.
 
 ::
 
@@ -10,8 +10,8 @@
 
     Worker("https://root.example/join#INVITE.KEYID", crawl=crawl).run()
 
-Each keyword is a kind of task and the function that runs it. What it returns, an ``Execution`` or records, is stored,
-uploaded and reported as the built-in kinds are, under the same leases, caps and robots.txt.
+Each keyword argument maps a task kind to the function that runs it. Its return value is stored, uploaded and reported
+like that of a built-in kind, and the same leases, limits and robots.txt rules apply.
 """
 
 from __future__ import annotations
@@ -35,12 +35,13 @@ Function = Callable[[TaskBody, Tools], Any]
 
 
 class FunctionExecutor:
-    """An executor that is one function.
+    """An executor that wraps a function.
 
     Args:
-        function: takes the task and the tools; async, or sync (then it runs in a thread and can't use the tools; an
-            awaitable that it returns is awaited). It returns an ``Execution``, records (mappings), or None.
-        version: bump it when the same task may give other records.
+        function: called with the task and the tools, and returns an ``Execution``, a mapping, a list of mappings or
+            None. A synchronous function runs in a thread and cannot use the tools. If it returns an awaitable, that is
+            awaited.
+        version: the executor's version. Change it when the same task may produce different records.
     """
 
     def __init__(self, function: Function, *, version: str = "1") -> None:
@@ -48,65 +49,71 @@ class FunctionExecutor:
         self._function = function
 
     async def run(self, task: TaskBody, tools: Tools) -> Execution:
-        """Run the function."""
+        """Call the function and store the records that it returns."""
         if inspect.iscoroutinefunction(self._function):
-            returned = await self._function(task, tools)
+            result = await self._function(task, tools)
         else:
-            # Left behind when its lease is lost: a thread can't be stopped, and mustn't keep its slot.
-            # In a tuple, since trio lets no coroutine out of a thread.
-            (returned,) = await trio.to_thread.run_sync(
+            # A thread cannot be cancelled, so it is abandoned to free the slot if the lease is lost. The result is
+            # wrapped in a tuple because trio rejects a thread that returns a coroutine.
+            (result,) = await trio.to_thread.run_sync(
                 lambda: (self._function(task, tools),),
-                abandon_on_cancel=True,  # type: ignore[call-arg]  # stubs of an older trio stand in front
+                abandon_on_cancel=True,  # type: ignore[call-arg]  # outdated trio stubs
             )
-        if inspect.isawaitable(returned):  # of an async __call__, or a lambda around an async function
-            returned = await returned
-        if isinstance(returned, Execution):
-            return returned
-        if returned is None:
+        if inspect.isawaitable(result):  # from an async __call__, or a lambda that wraps an async function
+            result = await result
+        if isinstance(result, Execution):
+            return result
+        if result is None:
             return Execution(outcomes=tuple(UrlOutcome(url=url) for url in task.urls))
-        records = _records(returned)
+        records = _records(result)
         body = b"".join(orjson.dumps(record, option=orjson.OPT_APPEND_NEWLINE) for record in records)
         outcome = UrlOutcome(url=task.urls[0], records=await tools.store(body), record_count=len(records))
         return Execution(outcomes=(outcome, *(UrlOutcome(url=url) for url in task.urls[1:])))
 
 
-def _records(returned: object) -> Sequence[Mapping[str, Any]]:
-    if isinstance(returned, Mapping):
-        return [returned]
-    if isinstance(returned, Sequence) and all(isinstance(record, Mapping) for record in returned):
-        return returned
-    raise TypeError(f"a function returns an Execution, a mapping, a list of mappings or None, not {type(returned)}")
+def _records(result: object) -> Sequence[Mapping[str, Any]]:
+    if isinstance(result, Mapping):
+        return [result]
+    if isinstance(result, Sequence) and all(isinstance(record, Mapping) for record in result):
+        return result
+    raise TypeError(f"the function must return an Execution, a mapping, a list of mappings or None, not {type(result)}")
 
 
 class Worker:
-    """A worker that runs in this process.
+    """A worker that runs in the current process.
 
     Args:
-        link: the join link.
-        settings: as ``swarm-worker`` has them; the defaults where nothing is told.
-        executors: by kind: a function, or an executor.
+        link: the swarm's join link.
+        settings: the options of ``swarm-worker``. Omit it to use the defaults.
+        **executors: a function or an executor for each task kind.
+
+    Raises:
+        ConfigurationError: a keyword argument is neither a function nor an executor.
     """
 
     def __init__(self, link: str, *, settings: WorkerSettings | None = None, **executors: Function | Executor) -> None:
         self._link = link
         self._settings = settings or WorkerSettings()
-        self._executors = {kind: _executor(kind, given) for kind, given in executors.items()}
+        self._executors = {kind: _executor(kind, handler) for kind, handler in executors.items()}
 
     def run(self, *, say: Callable[[str], None] = print) -> None:
-        """Work until SIGINT or SIGTERM; call it in the main thread.
+        """Run until SIGINT or SIGTERM. This must be called from the main thread.
 
-        It logs to standard error from the settings' level on, unless the program has configured structlog before.
+        Logs go to standard error at ``settings.log_level``, unless structlog is already configured.
+
+        Args:
+            say: called with each line of the startup and shutdown messages.
 
         Raises:
-            SwarmError: what ended it otherwise; its ``hint`` says what to do.
+            SwarmError: the worker failed. The exception's ``hint`` suggests a fix.
         """
         configure_unless_done(self._settings.log_level)
         start(self._settings, self._link, say=say, executors=self._executors)
 
 
-def _executor(kind: str, given: Function | Executor) -> Executor:
-    if hasattr(given, "run") and hasattr(given, "version"):
-        return given
-    if callable(given):
-        return FunctionExecutor(given)
-    raise ConfigurationError(f"{kind}={given!r} is neither a function nor an executor")
+def _executor(kind: str, handler: Function | Executor) -> Executor:
+    if hasattr(handler, "run") and hasattr(handler, "version"):
+        return handler
+    if callable(handler):
+        return FunctionExecutor(handler)
+    raise ConfigurationError(f"{kind}={handler!r} is neither a function nor an executor")

@@ -1,7 +1,7 @@
-"""Execute granted tasks under their limits. Grant → Result.
+"""Execution of granted tasks within their limits.
 
-An execution belongs to its lease: when the lease is lost the scope is cancelled, whatever the executor does. This step
-knows nothing of turns, uploads or the door.
+Each execution runs in a cancel scope that is cancelled when its lease is lost, whatever the executor is doing. This
+step is independent of polling and uploads.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from swarm.worker.results import Broken, Deferred, Executed, Result
 
 log = structlog.get_logger()
 
-#: A disk that is full is looked at again after this long.
+#: The delay before retrying when the disk is full.
 DISK_FULL_WAIT_S = 30.0
 
 
@@ -41,17 +41,17 @@ async def execute(
     begin: Callable[[int, TaskId], bool],
     clock: Callable[[], float],
 ) -> None:
-    """Run grants one after another until the channel closes; start one such task a slot.
+    """Run one slot, executing grants one at a time until the channel closes.
 
     Args:
-        grants: what to run.
+        grants: the grants to execute.
         take: a callback for each result, or a channel, which is closed at the end. The slot waits for it.
-        executors: by kind.
-        tools: what an executor may use for one grant.
-        versions: what goes into manifests beside the executor's own version.
-        executions: where the scope of each execution is found by its fence.
-        begin: called with the fence and the task; False where the lease is gone already.
-        clock: seconds.
+        executors: the executors, by task kind.
+        tools: builds the tools for a grant.
+        versions: recorded in manifests, along with the executor's version.
+        executions: the registry of cancel scopes.
+        begin: called with the fence and task ID. Returns False if the lease has already ended.
+        clock: the lease clock.
     """
     async with grants, nullcontext() if callable(take) else take:
         deliver = take if callable(take) else take.send
@@ -73,25 +73,25 @@ async def run_grant(
     executions: Executions,
     clock: Callable[[], float],
 ) -> Result | None:
-    """Run one grant to its result, None where it was stopped. What goes wrong in an executor is a result as well."""
+    """Execute a grant and return its result, or None if it was stopped. Exceptions are converted to results."""
     task = grant.task
-    began = clock()
+    started_at = clock()
 
-    def broken(reason: str, detail: str, **more: object) -> Broken:
-        if re.fullmatch(REASON_PATTERN, reason) is None:  # a plugin's word: the door would refuse the whole turn
-            reason, detail = Reason.EXECUTOR_ERROR, f"it failed with {reason!r}, which isn't a reason: {detail}"
-        return Broken(grant=grant, reason=reason, detail=clean(detail), ran_s=clock() - began, **more)  # type: ignore[arg-type]
+    def failure(reason: str, detail: str, **fields: object) -> Broken:
+        if re.fullmatch(REASON_PATTERN, reason) is None:  # an invalid code would make the root reject the poll
+            reason, detail = Reason.EXECUTOR_ERROR, f"invalid failure reason {reason!r}: {detail}"
+        return Broken(grant=grant, reason=reason, detail=clean(detail), ran_s=clock() - started_at, **fields)  # type: ignore[arg-type]
 
     executor = executors.get(task.kind)
     if executor is None:
-        return broken(Reason.BAD_SPEC, f"this worker has no executor for {task.kind}")
+        return failure(Reason.BAD_SPEC, f"this worker has no executor for {task.kind}")
     try:
-        used = tools(grant)
+        grant_tools = tools(grant)
         with executions.scope(grant.fence, limit_s=task.max_run_s) as running:
-            execution = await executor.run(task, used)
-    except TaskFailed as failed:
-        wait_s = None if failed.retry_after_s is None else heeded(failed.retry_after_s)
-        return broken(failed.reason, failed.detail, retryable=failed.retryable, retry_after_s=wait_s)
+            execution = await executor.run(task, grant_tools)
+    except TaskFailed as exc:
+        wait_s = None if exc.retry_after_s is None else heeded(exc.retry_after_s)
+        return failure(exc.reason, exc.detail, retryable=exc.retryable, retry_after_s=wait_s)
     except TaskDeferred as deferred:
         return Deferred(
             grant=grant,
@@ -101,42 +101,43 @@ async def run_grant(
         )
     except StoreFull as full:
         return Deferred(grant=grant, detail=clean(str(full)), retry_after_s=DISK_FULL_WAIT_S, disk_full=True)
-    except Exception as fault:  # supervision boundary: an executor is a plugin, its defects cost one task
+    except Exception as exc:  # supervision boundary: a bug in a plugin fails only one task
         log.exception("executor_broke", kind=task.kind)
-        return broken(Reason.EXECUTOR_ERROR, f"{type(fault).__name__}: {fault}")
+        return failure(Reason.EXECUTOR_ERROR, f"{type(exc).__name__}: {exc}")
     if running.scope.cancelled_caught:
         if running.stopped is None:
-            return broken(Reason.RUN_TOO_LONG, f"not done within {task.max_run_s:g} s")
-        log.info("execution_stopped", why=running.stopped, ran_s=round(clock() - began, 3))
+            return failure(Reason.RUN_TOO_LONG, f"the task did not finish within {task.max_run_s:g} s")
+        log.info("execution_stopped", why=running.stopped, ran_s=round(clock() - started_at, 3))
         return None
     if not any(outcome.reason is None for outcome in execution.outcomes):
         first = next(iter(execution.outcomes), None)
-        return broken(
+        return failure(
             first.reason if first is not None and first.reason is not None else Reason.EXECUTOR_ERROR,
-            first.detail if first is not None else "the executor gave no outcome",
+            first.detail if first is not None else "the executor returned no outcome",
         )
-    manifest = manifest_of(grant, execution, worker=used.worker, versions={**versions, task.kind: executor.version})
-    return Executed(grant=grant, manifest=manifest, ran_s=clock() - began)
+    manifest = manifest_of(
+        grant, execution, worker=grant_tools.worker, versions={**versions, task.kind: executor.version}
+    )
+    return Executed(grant=grant, manifest=manifest, ran_s=clock() - started_at)
 
 
 def manifest_of(grant: Grant, execution: Execution, *, worker: Address, versions: Mapping[str, str]) -> Manifest:
-    """The result of a task as it is stored."""
     return Manifest(
         task=grant.task.id,
         worker=worker,
         kind=grant.task.kind,
         meta=grant.task.meta,
-        outcomes=tuple(_cleaned(outcome) for outcome in execution.outcomes),
+        outcomes=tuple(_sanitize_outcome(outcome) for outcome in execution.outcomes),
         versions=dict(versions),
     )
 
 
-def _cleaned(outcome: UrlOutcome) -> UrlOutcome:
+def _sanitize_outcome(outcome: UrlOutcome) -> UrlOutcome:
     import msgspec
 
     return msgspec.structs.replace(outcome, detail=clean(outcome.detail)) if outcome.detail else outcome
 
 
 def clean(detail: str) -> str:
-    """A sentence that any ledger can store: no NUL, no lone surrogates, at most 500 characters."""
+    """Make a message safe to store: replace NUL and lone surrogates, and truncate it to 500 characters."""
     return detail.replace("\0", "�").encode("utf-8", "replace").decode()[:500]

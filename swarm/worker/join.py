@@ -1,7 +1,7 @@
-"""Take part in the peer-to-peer side: hear gossip, be met, serve results. Beside the turns, never before them.
+"""The worker's use of the peer-to-peer network: gossip, discovery and serving results.
 
-libp2p takes over half a second to import, so the first turn doesn't wait for it. This is the only module of the worker
-that knows the peer.
+libp2p takes over half a second to import, so it starts in the background and never delays the first poll. No other
+worker module loads ``swarm.peer``.
 """
 
 from __future__ import annotations
@@ -36,47 +36,47 @@ if TYPE_CHECKING:
 log = structlog.get_logger()
 
 KNOWN_PEERS_FILE: Final = "peers.json"
-#: The hash of a public key in base58, whatever the kind of the key.
+#: A base58 hash of a public key of any type.
 PEER_ID: Final = re.compile(r"[1-9A-HJ-NP-Za-km-z]{40,64}")
-#: How soon a root at another address is looked for after its connection was lost.
-FOLLOW_EVERY_S: Final = 2.0
-#: Contents that are remembered until the peer is open, in its first second.
-MAX_MADE: Final = 256
+#: The interval for redialling a disconnected root at a new address.
+REDIAL_INTERVAL_S: Final = 2.0
+#: The most CIDs to buffer during the second or so that the peer takes to start.
+MAX_PENDING_CIDS: Final = 256
 
 
 class Part:
-    """Our part in the swarm, once there is one.
+    """A handle to the worker's peer that is usable before the peer has started.
 
     Attributes:
-        peer: None until it is open, and where it is off.
+        peer: None until the peer is running, or if peer-to-peer networking is disabled.
     """
 
     def __init__(self) -> None:
         self.peer: Peer | None = None
         self._roots: frozenset[str] = frozenset()
         self._leaving = trio.Event()
-        self._made: deque[Cid] = deque(maxlen=MAX_MADE)
+        self._pending_cids: deque[Cid] = deque(maxlen=MAX_PENDING_CIDS)
 
     @property
     def peers(self) -> int:
-        """With how many peers we are connected."""
+        """The number of connected peers."""
         return len(self.peer.peers()) if self.peer is not None else 0
 
     def trust(self, roots: tuple[str, ...]) -> None:
-        """Let the gossip of these roots pass from now on; the door names them in each answer."""
+        """Accept gossip from these roots. Every poll response lists them."""
         if self.peer is not None and roots and frozenset(roots) != self._roots:
             self._roots = frozenset(roots)
             self.peer.set_roots(self._roots)
 
     def provide(self, contents: Iterable[Cid]) -> None:
-        """Let the swarm find these contents here; what was made before the peer was open is said then."""
+        """Advertise content in the DHT, as soon as the peer is running."""
         if self.peer is not None:
             self.peer.keep_providing(contents)
         else:
-            self._made.extend(contents)
+            self._pending_cids.extend(contents)
 
     def leave(self) -> None:
-        """Hang up; ``take_part`` returns then."""
+        """Ask the peer to disconnect and stop."""
         self._leaving.set()
 
     async def take(
@@ -88,19 +88,17 @@ class Part:
         heard: Callable[[Announcement], None],
         opened: Callable[[Peer], None],
     ) -> None:
-        """Run the peer until ``leave``.
+        """Run the peer until it is asked to stop, and close its connections.
 
         Args:
-            config: what it is made from.
-            storage: whose blocks are served.
-            root: where the root's peer is now; it may have moved since ``config`` was made.
+            config: the peer's configuration.
+            storage: the blocks to serve.
+            root: returns the root's current addresses, which may differ from those in ``config``.
             heard: called with each announcement.
-            opened: called with the peer once it listens.
+            opened: called with the peer once it is listening.
 
         Raises:
-            ConfigurationError: an address can't be listened on.
-
-        *Resource handling*: hangs up before it returns.
+            ConfigurationError: a listen address is unusable.
         """
         from swarm.peer.node import open_peer
 
@@ -108,29 +106,29 @@ class Part:
             peer.serve_blocks(storage.get)
             self._roots = config.roots
             self.peer = peer
-            self.provide(self._made)
-            self._made.clear()
+            self.provide(self._pending_cids)
+            self._pending_cids.clear()
             quieten_libraries()
             log.info("peer_opened", peer_id=peer.id, addrs=peer.addrs)
             opened(peer)
-            gc.freeze()  # libp2p stays: searched for garbage with the rest, it stops the worker for 75 ms
+            gc.freeze()  # scanning libp2p's permanent objects would add 75 ms to each collection
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(listen, peer.heard, heard)
-                nursery.start_soon(_follow, peer, root, frozenset(config.bootstrap))
+                nursery.start_soon(_redial_moved_root, peer, root, frozenset(config.bootstrap))
                 await self._leaving.wait()
                 nursery.cancel_scope.cancel()
             self.peer = None
 
 
-async def _follow(peer: Peer, root: Callable[[], PeerSettings | None], redialled: frozenset[str]) -> None:
-    """Dial a root that came back at another address; at its old ones the peer redials by itself."""
+async def _redial_moved_root(peer: Peer, root: Callable[[], PeerSettings | None], bootstrap: frozenset[str]) -> None:
+    """Dial a root that has moved. The peer already redials the bootstrap addresses itself."""
     while True:
-        await trio.sleep(FOLLOW_EVERY_S)
+        await trio.sleep(REDIAL_INTERVAL_S)
         settings = root()
         if settings is None or settings.id in peer.peers():
             continue
         for address in addresses_of(settings):
-            if address in redialled:
+            if address in bootstrap:
                 continue
             with contextlib.suppress(ClosedError, MalformedInput):
                 if await peer.dial(address, vouched=True):
@@ -139,21 +137,21 @@ async def _follow(peer: Peer, root: Callable[[], PeerSettings | None], redialled
 
 
 def addresses_of(root: PeerSettings) -> tuple[str, ...]:
-    """The root's multiaddrs, each with its peer id."""
+    """Return the root's multiaddrs, each including its peer ID."""
     return tuple(addr if "/p2p/" in addr else f"{addr}/p2p/{root.id}" for addr in root.addrs)
 
 
 async def peer_config(
     settings: WorkerSettings, identity: Identity, swarm: Settings, *, door_url: str
 ) -> PeerConfig | None:
-    """What our peer is made from; None where the root takes no part in gossip itself, or has a key that we lack."""
+    """Build the peer's configuration. Return None if the root has no peer, or requires a missing pre-shared key."""
     if swarm.peer is None:
         return None
     if swarm.peer.closed and settings.psk is None:
-        todo = "ask the operator for the network's pre-shared key, and name its file by --psk"
+        todo = "ask the operator for the network's pre-shared key, and pass its file with --psk"
         log.warning("closed_network", todo=todo, until_then="HTTPS")
         return None
-    # An import holds the loop up for half a second; in a thread the turns go on meanwhile.
+    # The import takes half a second, so it runs in a thread while polling continues.
     node: Any = await trio.to_thread.run_sync(importlib.import_module, "swarm.peer.node")
     addresses = settings.listen or listen_by_default(door_url)
     config: PeerConfig = node.PeerConfig(
@@ -174,16 +172,16 @@ async def peer_config(
 
 
 async def find_doors(settings: WorkerSettings, identity: Identity, key_id: str, *, door_url: str) -> tuple[str, ...]:
-    """Look up where a root is that isn't where it was, at the peers that we met last.
+    """Look up a moved root in the DHT, through recently seen peers.
 
     Args:
-        settings: the owner's.
-        identity: of the locked data directory, which has the peers.
-        key_id: the swarm's key.
-        door_url: where the root was.
+        settings: the worker's settings.
+        identity: the identity whose data directory lists the known peers.
+        key_id: the ID of the swarm's key.
+        door_url: the root's previous URL.
 
     Returns:
-        The doors that the root itself named last; none where nobody knows, or we know nobody.
+        The URLs that the root last published, or an empty tuple if none were found.
     """
     known = identity.directory / KNOWN_PEERS_FILE
     if not settings.p2p or not settings.dht or not known.exists():
@@ -191,21 +189,21 @@ async def find_doors(settings: WorkerSettings, identity: Identity, key_id: str, 
     log.info("root_looked_up", key_id=key_id)
     search: Any = await trio.to_thread.run_sync(importlib.import_module, "swarm.peer.search")
     quieten_libraries()
-    found = await search.search_root(
+    record = await search.search_root(
         key_id,
         seed=identity.peer_seed,
         listen=settings.listen or listen_by_default(door_url),
         known_peers=known,
         psk=_read_psk(settings.psk),
     )
-    return found.urls if found is not None else ()
+    return record.urls if record is not None else ()
 
 
 def check_peer_options(settings: WorkerSettings) -> None:
-    """Refuse what a peer can't be made from, before any door is told of this worker. libp2p is asked only where needed.
+    """Validate the peer options before the worker contacts a root. libp2p is imported only if needed.
 
     Raises:
-        ConfigurationError: of ``--psk``, ``--listen`` or ``--serve-to``.
+        ConfigurationError: ``--psk``, ``--listen`` or ``--serve-to`` is invalid.
     """
     if not settings.p2p:
         return
@@ -217,12 +215,12 @@ def check_peer_options(settings: WorkerSettings) -> None:
     for peer in settings.serve_to:
         if peer != "any" and not PEER_ID.fullmatch(peer):
             raise ConfigurationError(
-                f"--serve-to: {peer:.80} isn't a peer id", hint="one looks like 12D3KooW…; any serves all peers"
+                f"--serve-to: {peer:.80} is not a peer ID", hint="use an ID such as 12D3KooW…, or 'any' for all peers"
             )
 
 
 def listen_by_default(door_url: str) -> tuple[str, ...]:
-    """A free port of every interface; of the loopback alone where the door is there too."""
+    """Return the default listen addresses: loopback if the root is on loopback, otherwise all interfaces."""
     host = urlsplit(door_url).hostname or ""
     try:
         loopback = ipaddress.ip_address(host).is_loopback

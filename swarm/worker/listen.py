@@ -1,4 +1,4 @@
-"""Listen to the roots' gossip. Announcement → the book of offers; a hint, never more."""
+"""Delivery of the roots' announcements to the worker. Announcements are only hints."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from swarm.wire import Announcement
 
 
 async def listen(announcements: trio.MemoryReceiveChannel[Announcement], take: Callable[[Announcement], None]) -> None:
-    """Pass on announcements until the channel closes.
+    """Forward announcements until the channel closes.
 
     Args:
-        announcements: validated ones, each root's in order.
-        take: must not block; the channel drops the oldest where nobody reads.
+        announcements: validated announcements, in order per root.
+        take: the callback. It must not block, because a full channel drops its oldest entries.
     """
     async for announcement in announcements:
         take(announcement)

@@ -1,7 +1,6 @@
-"""``--metrics-bind``: what a worker counts, for a Prometheus that watches its machine; off unless it is asked for.
+"""The worker's optional Prometheus endpoint, enabled by ``--metrics-bind``.
 
-The library and its server are imported only then. They answer in threads of their own and read numbers that the worker
-keeps anyway.
+prometheus_client is imported only if needed. It serves the worker's existing counters from its own threads.
 """
 
 from __future__ import annotations
@@ -24,33 +23,33 @@ __all__ = ["METRICS", "Heard", "serve_metrics"]
 
 log = structlog.get_logger()
 
-#: By the field of ``Stats`` that each is made of: its name, type, and what it says.
+#: The metric name, type and help text for each field of ``Stats``.
 METRICS: Final = {
-    "requests_sent": ("swarm_worker_requests_total", "counter", "Requests to sites."),
-    "requests_failed": ("swarm_worker_requests_failed_total", "counter", "Those without an answer."),
-    "bytes_downloaded": ("swarm_worker_downloaded_bytes_total", "counter", "Bytes of pages."),
-    "items": ("swarm_worker_rows_total", "counter", "Rows that were made of them."),
+    "requests_sent": ("swarm_worker_requests_total", "counter", "Requests sent to sites."),
+    "requests_failed": ("swarm_worker_requests_failed_total", "counter", "Requests that failed."),
+    "bytes_downloaded": ("swarm_worker_downloaded_bytes_total", "counter", "Response body bytes downloaded."),
+    "items": ("swarm_worker_rows_total", "counter", "Rows extracted."),
     "tasks_done": ("swarm_worker_tasks_done_total", "counter", "Tasks that succeeded."),
     "tasks_failed": ("swarm_worker_tasks_failed_total", "counter", "Attempts that failed."),
     "peers": ("swarm_worker_peers", "gauge", "Connected libp2p peers."),
-    "blocks_bytes": ("swarm_worker_results_bytes", "gauge", "What results take on the disk."),
+    "blocks_bytes": ("swarm_worker_results_bytes", "gauge", "Disk space used by results."),
 }
 
 
-#: By the field of ``Heard`` that each is made of.
+#: The metric name and help text for each field of ``Heard``.
 HEARD_METRICS: Final = {
-    "announcements": ("swarm_worker_announcements_total", "Announcements of tasks that were heard by gossip."),
-    "missed": ("swarm_worker_announcements_missed_total", "Gaps in them: one or more that never came."),
+    "announcements": ("swarm_worker_announcements_total", "Task announcements received by gossip."),
+    "missed": ("swarm_worker_announcements_missed_total", "Gaps of one or more missed announcements."),
     "refused": (
         "swarm_worker_announcements_refused_total",
-        "Gossip that no root signed, or a repetition.",
+        "Gossip messages rejected as replayed or not signed by a root.",
     ),
 }
 
 
 @attrs.frozen(kw_only=True)
 class Heard:
-    """What was heard of tasks, and by which way they came."""
+    """Counts of announcements, and of grants by how they were obtained."""
 
     grants: Mapping[str, int] = attrs.field(factory=dict)
     announcements: int = 0
@@ -60,50 +59,47 @@ class Heard:
 
 @contextmanager
 def serve_metrics(bind: Bind, stats: Callable[[], Stats], heard: Callable[[], Heard] = Heard) -> Iterator[str]:
-    """Serve ``/metrics`` until the context is left.
+    """Serve ``/metrics`` for the duration of the context, and yield its URL.
 
     Args:
-        bind: where; port 0 is a free one.
-        stats: what was counted by now; called from other threads, as ``heard`` is.
-        heard: what was heard of tasks by now.
-
-    Returns:
-        The URL.
+        bind: the listen address. Port 0 picks a free port.
+        stats: returns the worker's counters. Called from other threads.
+        heard: returns the gossip counters. Called from other threads.
 
     Raises:
-        ConfigurationError: it can't listen there.
+        ConfigurationError: the address cannot be bound.
     """
     from prometheus_client import CollectorRegistry, ProcessCollector, start_http_server
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
     from prometheus_client.registry import Collector
 
-    class Counted(Collector):
+    class WorkerCollector(Collector):
         def collect(self) -> Iterator[Metric]:
-            build = GaugeMetricFamily("swarm_worker_build_info", "The release.", labels=["version", "python"])
+            build = GaugeMetricFamily("swarm_worker_build_info", "Worker version.", labels=["version", "python"])
             build.add_metric([swarm.__version__, platform.python_version()], 1.0)
             yield build
-            now = stats()
+            snapshot = stats()
             for field, (name, kind, text) in METRICS.items():
-                make = CounterMetricFamily if kind == "counter" else GaugeMetricFamily
-                yield make(name, text, value=getattr(now, field))
-            told = heard()
+                family = CounterMetricFamily if kind == "counter" else GaugeMetricFamily
+                yield family(name, text, value=getattr(snapshot, field))
+            gossip = heard()
             for field, (name, text) in HEARD_METRICS.items():
-                yield CounterMetricFamily(name, text, value=getattr(told, field))
-            grants = CounterMetricFamily("swarm_worker_grants_total", "Tasks that were given to it.", labels=["via"])
+                yield CounterMetricFamily(name, text, value=getattr(gossip, field))
+            grants = CounterMetricFamily("swarm_worker_grants_total", "Tasks granted to this worker.", labels=["via"])
             for via in Via:
-                grants.add_metric([via], told.grants.get(via, 0))
+                grants.add_metric([via], gossip.grants.get(via, 0))
             yield grants
 
     registry = CollectorRegistry()
-    registry.register(Counted())
+    registry.register(WorkerCollector())
     ProcessCollector(registry=registry)
     try:
         server, thread = start_http_server(bind.port, bind.host, registry)
-    except OSError as fault:
+    except OSError as exc:
         raise ConfigurationError(
-            f"metrics can't be served on {bind}: {fault.strerror or fault}",
-            hint="stop what listens there, or give another --metrics-bind",
-        ) from fault
+            f"cannot serve metrics on {bind}: {exc.strerror or exc}",
+            hint="stop the process that uses this port, or choose another --metrics-bind",
+        ) from exc
     url = f"{Bind(host=bind.host, port=server.server_port).url(tls=False)}/metrics"
     log.info("metrics_served", url=url)
     try:

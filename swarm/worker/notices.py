@@ -1,4 +1,4 @@
-"""What the owner of a worker reads: how it was started, and why it is idle."""
+"""Status messages for the worker's owner: the startup summary, and the reason for being idle."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from swarm.worker.settings import WorkerSettings
 
 log = structlog.get_logger()
 
-#: An idle worker says why so often (DESIGN §7).
+#: The interval at which an idle worker logs the reason.
 IDLE_EVERY_S: Final = 60.0
 
 
 async def print_joined(
     door: DoorClient, settings: WorkerSettings, identity: Identity, *, link_url: str, say: Callable[[str], None]
 ) -> None:
-    """Say how this worker was started, once a door has taken it; the link's may not be the one that did."""
+    """Print the startup summary once the worker has joined, possibly at a different URL than the link's."""
     await door.wait_joined()
     for line in start_lines(settings, identity, door.settings, url=door.url, link_url=link_url):
         say(line)
@@ -32,22 +32,24 @@ async def print_joined(
 def start_lines(
     settings: WorkerSettings, identity: Identity, swarm: Settings, *, url: str, link_url: str
 ) -> Iterator[str]:
-    """Slots, caps, inbound, directories, payout, and how to stop."""
+    """Yield the lines of the startup summary."""
     yield f"Joined {swarm.swarm.name} at {url} as {identity.address}."
     if url != link_url:
-        yield f"  door       the swarm named this one; {link_url} didn't answer as its door, or isn't named"
+        yield f"  root       using a URL published by the swarm; {link_url} is unavailable or not listed"
     yield f"  slots      {settings.slots}"
     yield f"  disk       at most {_size(settings.max_disk_bytes)}, in {identity.directory}"
-    yield f"  bandwidth  no cap; a page takes at most {_size(settings.max_body_bytes)}"
+    yield f"  bandwidth  unlimited; at most {_size(settings.max_body_bytes)} per page"
     if settings.p2p and swarm.peer is not None:
-        where = ", ".join(settings.listen) if settings.listen else "a free port"
+        addresses = ", ".join(settings.listen) if settings.listen else "a free port"
         others = f" and to {', '.join(settings.serve_to)}" if settings.serve_to else ""
-        yield f"  inbound    peers may connect to {where}; results are served to the swarm's own{others}"
+        yield (
+            f"  inbound    peers may connect to {addresses}; results are served to the swarm's roots and stores{others}"
+        )
     else:
-        yield "  inbound    none; everything goes through the door"
+        yield "  inbound    none; the worker only connects to the root's API"
     yield f"  private    tasks may {'' if settings.allow_private else 'not '}reach private addresses"
     yield f"  payout     {settings.payout or identity.address}"
-    yield f"  stop       Ctrl-C finishes what runs ({settings.grace_s:g} s), once more gives it back now"
+    yield f"  stop       Ctrl-C waits up to {settings.grace_s:g} s for running tasks; press it again to stop now"
 
 
 def _size(size_bytes: int) -> str:
@@ -60,20 +62,19 @@ def _size(size_bytes: int) -> str:
 
 
 async def log_idle(turns: Turns, connected: Callable[[], bool], *, clock: Callable[[], float]) -> None:
-    """A line a minute while nothing runs, with the reason; runs until it is cancelled."""
+    """Log the reason once per minute while the worker is idle, until cancelled."""
     while True:
         await trio.sleep(IDLE_EVERY_S)
         if not turns.working:
-            here = connected()
-            todo = {} if here else {"todo": "nothing, if the root is only away; `swarm doctor` looks what is wrong"}
-            log.info("idle", reason=why_idle(turns, connected=here, now=clock()), **todo)
+            is_connected = connected()
+            todo = {} if is_connected else {"todo": "wait for the root to return, or run `swarm doctor`"}
+            log.info("idle", reason=why_idle(turns, connected=is_connected, now=clock()), **todo)
 
 
 def why_idle(turns: Turns, *, connected: bool, now: float) -> str:
-    """Why nothing runs, as a clause."""
     if not connected:
-        return "the door doesn't answer"
-    held = turns.holding(now)
-    if held is not None:
-        return held
+        return "the root is not responding"
+    reason = turns.holding(now)
+    if reason is not None:
+        return reason
     return "there is no task for this worker"

@@ -1,4 +1,4 @@
-"""What comes out of an execution, between ``execute`` and ``upload``: plain values."""
+"""The results that ``execute`` passes to the upload step."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from swarm.protocol.poll import Grant
 
 @attrs.frozen(kw_only=True)
 class Executed:
-    """It gave data."""
+    """A successful execution."""
 
     grant: Grant
     manifest: Manifest
@@ -19,7 +19,7 @@ class Executed:
 
 @attrs.frozen(kw_only=True)
 class Broken:
-    """It failed; ``reason`` and the rest as in ``swarm.wire.Failed``."""
+    """A failed execution. The fields match ``swarm.protocol.poll.Failed``."""
 
     grant: Grant
     reason: str
@@ -33,14 +33,14 @@ class Broken:
 
 @attrs.frozen(kw_only=True)
 class Deferred:
-    """It can't be run here and now through no fault of the task: the lease is given back."""
+    """A task that this worker cannot run right now. It is released instead of failed."""
 
     grant: Grant
     detail: str
     retry_after_s: float
-    #: The disk of this worker is full.
+    #: The worker's disk is full.
     disk_full: bool = False
-    #: The root keeps the site's tasks back until then.
+    #: The root has paused the task's site for ``retry_after_s``.
     site_held: bool = False
 
 

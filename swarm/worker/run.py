@@ -1,8 +1,8 @@
-"""The worker: listen → choose → (turn) → execute → triage → upload → (turn). Reading ``run`` is reading the flow.
+"""The worker's main flow: receive offers, claim, execute, triage, upload and report.
 
-A slot takes the next grant once its last result is in the journal: while the disk is full no slot is free, so nothing
-is asked for. The state machine (``turns``) decides what is asked, held, renewed and dropped; ``Dispatch`` carries out
-its decisions.
+The state machine in ``leasing`` decides which tasks to claim, renew and release, and ``Dispatch`` applies its
+decisions. A slot becomes free only when its result is in the journal, so a full disk stops the worker from claiming
+tasks.
 """
 
 from __future__ import annotations
@@ -71,48 +71,48 @@ if TYPE_CHECKING:
 log = structlog.get_logger()
 
 UPLOAD_TIMEOUT_S: Final = 30.0
-#: Grants that were stopped before they began stay in the channel until a slot reads them.
+#: Grants that are stopped before they start stay in the channel until a slot reads them.
 GRANTS_PER_SLOT: Final = 4
-#: Results that wait to be taken may use this share of the disk cap.
-OWED_SHARE: Final = 0.5
+#: The fraction of the disk limit that unacknowledged results may use.
+BACKLOG_SHARE: Final = 0.5
 MAX_ADDRS: Final = 16
-#: What is being written when we leave may take so long.
-LAST_WRITES_S: Final = 1.0
+#: The time allowed for pending writes at shutdown.
+FLUSH_TIMEOUT_S: Final = 1.0
 
-HOLD_UNCOVERED: Final = "the payer's money on the chain doesn't cover its vouchers, or it is taking it back"
-HOLD_UNPAID: Final = "what was done isn't paid for by a voucher yet"
+HOLD_UNCOVERED: Final = "the payer's collateral does not cover its vouchers, or is being withdrawn"
+HOLD_UNPAID: Final = "too many completed tasks are waiting for a voucher"
 
 JOURNAL_FILE: Final = "journal.db"
 BLOCKS_DIRECTORY: Final = "blocks"
 
 
 class Door(SaysTurns, Protocol):
-    """The door, as far as a worker needs it; ``swarm.api.client.DoorClient`` is one."""
+    """The part of ``swarm.api.client.DoorClient`` that a worker uses."""
 
     url: str
     settings: Settings
-    #: Of who signed them.
+    #: The ID of the key that signed the settings.
     key_id: str
     pushes: trio.MemoryReceiveChannel[Nudge | CancelPush | PausePush | GrantPush]
 
     @property
     def connected(self) -> bool:
-        """Whether turns can be said now."""
+        """True if the root can currently be polled."""
         ...
 
 
 @attrs.frozen(kw_only=True)
 class Means:
-    """What a worker works with; opened by ``run``, or by a test.
+    """The worker's dependencies, opened by ``run`` or supplied by a test.
 
     Args:
-        fetch: gets one page under the guard.
-        learn: called with the rules of robots.txt that came with a grant.
-        parser: runs selectors over pages.
-        open_uploader: makes an uploader to the IPFS address.
-        send_blocks: sends the door what the next turn's results need; False where it has to be uploaded.
-        sitemaps: what robots.txt of a URL's site names as lists of its pages.
-        hear: called with the roots' gossip: it says where their doors are.
+        fetch: downloads a page through the SSRF guard.
+        learn: caches the robots.txt rules included in a grant.
+        parser: runs selectors on pages.
+        open_uploader: creates an uploader for the IPFS API.
+        send_blocks: sends small results over the root's session.
+        sitemaps: returns the sitemaps listed in the robots.txt of a URL's site.
+        hear: called with each announcement, which includes the roots' URLs.
         save_cookies: updates the cookie jar of a task's job.
         network: checks the worker's own network after a connection failure.
     """
@@ -144,28 +144,28 @@ async def run(
     say: Callable[[str], None] = lambda _: None,
     started: Callable[[], None] = lambda: None,
 ) -> None:
-    """Join a swarm and work until told to stop.
+    """Join a swarm and process tasks until stopped.
 
     Args:
-        settings: the owner's.
-        link: where the swarm is.
-        identity: of the locked data directory.
-        stops: one item for each request to stop; the first drains, the second gives everything back now.
-        executors: ready-made ones, which win over the installed.
-        say: called with what the owner should read, line by line.
-        started: called when it works, so that from now on a stop drains.
+        settings: the worker's settings.
+        link: the swarm's join link.
+        identity: the identity from the locked data directory.
+        stops: receives one item per stop request. The first drains, and the second releases all tasks.
+        executors: executors that take precedence over the installed ones.
+        say: prints a status line.
+        started: called once the worker is running and handles stop requests.
 
     Raises:
-        DoorUnreachable: no door answers at the first start.
-        DoorRefused: the swarm doesn't admit this worker, or turned it away.
-        UntrustedSettings: the root isn't the one that was trusted.
-        ConfigurationError: a setting can't be used.
+        DoorUnreachable: no root responded on the first start.
+        DoorRefused: the swarm does not admit this worker, or has revoked it.
+        UntrustedSettings: the root's key is not the trusted one.
+        ConfigurationError: a setting is invalid.
     """
     kinds = load_executors(executors)
-    rng = random.Random()  # noqa: S311 -- spreads waits, no secrets
-    tls = _certificates(settings.ca_file)
+    rng = random.Random()  # noqa: S311 -- only used for jitter
+    tls = _tls_context(settings.ca_file)
     hello = hello_of(settings, identity, kinds)
-    # What a power cut takes of them is run again, as what it takes of the journal is.
+    # No fsync, as in the journal: tasks lost in a power failure are executed again.
     blocks = BlockStore(identity.directory / BLOCKS_DIRECTORY, max_bytes=settings.max_disk_bytes, sync=False)
     async with (
         open_journal(identity.directory / JOURNAL_FILE, clock=time.time) as journal,
@@ -195,7 +195,7 @@ async def run(
             learn=partial(learn_rules, fetcher),
             sitemaps=fetcher.sitemaps,
             parser=parser,
-            open_uploader=lambda: _uploader(door),
+            open_uploader=lambda: _open_uploader(door),
             send_blocks=partial(_send_blocks, door),
             rng=rng,
             hear=door.hear,
@@ -203,11 +203,11 @@ async def run(
             network=NetworkCheck(partial(probe_host, Guard(allow_private=settings.allow_private)), door.robots),
         )
         await work(settings, means, stops=stops, say=say, started=started)
-        notices.cancel_scope.cancel()  # it was stopped before a door was found
+        notices.cancel_scope.cancel()  # these may still be waiting for a root
 
 
 def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors) -> Hello:
-    """What this worker is."""
+    """Build the description of the worker's capabilities."""
     return Hello(
         version=swarm.__version__,
         kinds=executors.kinds(),
@@ -235,10 +235,10 @@ async def work(
     started: Callable[[], None] = lambda: None,
     clock: Callable[[], float] = boottime,
 ) -> None:
-    """Work with what was opened, until told to stop; arguments as in ``run``, ``clock`` is what leases run on."""
+    """Process tasks until stopped. ``clock`` is the lease clock; see ``run`` for the other arguments."""
     identity, door, journal = means.identity, means.door, means.journal
     storage = Storage(means.blocks, owed=lambda: owed_roots(journal))
-    counters, wake, leased, part, executions = Counters(clock), Wake(), Wake(), Part(), Executions()
+    counters, wake, leased, p2p, executions = Counters(clock), Wake(), Wake(), Part(), Executions()
     hello = hello_of(settings, identity, means.executors)
     turns = Turns(
         boot=uuid.uuid4().hex,
@@ -251,16 +251,15 @@ async def work(
 
     send_grant, grants = trio.open_memory_channel[Grant](GRANTS_PER_SLOT * settings.slots)
 
-    def trust(pays: bool, *, why: str = HOLD_UNPAID) -> None:
-        """Ask for no more while too much is unpaid, or what was signed isn't covered."""
-        if pays:
+    def trust(is_paying: bool, *, why: str = HOLD_UNPAID) -> None:
+        """Stop or resume requesting tasks, depending on whether payments are in order."""
+        if is_paying:
             turns.resume(why)
             wake.poke()
         else:
             turns.hold(why)
 
-    def book() -> AbstractAsyncContextManager[Earnings | None]:
-        """Takes vouchers of whoever pays by the settings as they are now."""
+    def open_current_earnings() -> AbstractAsyncContextManager[Earnings | None]:
         return open_earnings(
             door.settings.ethereum,
             identity.directory / VOUCHERS_FILE,
@@ -274,7 +273,7 @@ async def work(
 
     async with (
         AsyncExitStack() as stack,
-        book() as earnings,
+        open_current_earnings() as earnings,
         trio.open_nursery() as disk,
         trio.open_nursery() as nursery,
     ):
@@ -282,32 +281,32 @@ async def work(
             turns, executions, journal, send_grant, counters, wake=wake, leased=leased, clock=clock, nursery=disk
         )
         dispatch.earnings = earnings
-        earns, opening = trio.Event(), trio.Lock()
+        payments_enabled, open_lock = trio.Event(), trio.Lock()
         if earnings is not None:
-            earns.set()
+            payments_enabled.set()
 
         async def earn() -> Earnings | None:
-            """What takes vouchers; None where nobody pays, which a root may begin to while this worker runs."""
+            """Return the earnings, opening them if the root has enabled payments since startup."""
             if dispatch.earnings is None and door.settings.ethereum is not None:
-                async with opening:
+                async with open_lock:
                     if dispatch.earnings is None:
-                        dispatch.earnings = await stack.enter_async_context(book())
-                        earns.set()
+                        dispatch.earnings = await stack.enter_async_context(open_current_earnings())
+                        payments_enabled.set()
             return dispatch.earnings
 
-        async def watch_pay() -> None:
-            await earns.wait()
-            paid = dispatch.earnings
-            node = settings.rpc or (paid.told_rpc if paid is not None else None)
-            if paid is not None and node is not None:
+        async def watch_payments() -> None:
+            await payments_enabled.wait()
+            current = dispatch.earnings
+            node = settings.rpc or (current.told_rpc if current is not None else None)
+            if current is not None and node is not None:
                 covered = partial(trust, why=HOLD_UNCOVERED)
-                await watch_channel(node, paid.account, lambda: paid.last, key=identity.eth_key, trust=covered)
+                await watch_channel(node, current.account, lambda: current.last, key=identity.eth_key, trust=covered)
 
         dispatch.earn = earn
 
         async def sign_for(grant: Grant, cid: Cid) -> CompletionProof | None:
-            if grant.task.voucher_wei is not None and (paid := await earn()) is not None:
-                await paid.expect(grant, cid)
+            if grant.task.voucher_wei is not None and (current := await earn()) is not None:
+                await current.expect(grant, cid)
             payout, network_id = settings.payout or identity.address, door.settings.swarm.network_id
             return await prove(grant, cid, identity=identity, payout=payout, network_id=network_id)
 
@@ -317,10 +316,10 @@ async def work(
             dispatch.hooks(),
             open_uploader=means.open_uploader,
             send_blocks=means.send_blocks,
-            max_owed_bytes=int(settings.max_disk_bytes * OWED_SHARE),
+            max_owed_bytes=int(settings.max_disk_bytes * BACKLOG_SHARE),
             rng=means.rng,
             prove=sign_for,
-            provide=part.provide,
+            provide=p2p.provide,
             term=lambda: door.settings.swarm.term,
             awaits_pay=lambda done: dispatch.earnings is not None and dispatch.earnings.awaits(done),
         )
@@ -344,17 +343,17 @@ async def work(
             wake.poke()
 
         def stats() -> Stats:
-            return counters.stats(peers=part.peers, blocks_bytes=storage.total_bytes)
+            return counters.stats(peers=p2p.peers, blocks_bytes=storage.total_bytes)
 
-        def what_was_heard() -> Heard:
-            missed, refused = (part.peer.gaps, part.peer.refused) if part.peer is not None else (0, 0)
+        def gossip_stats() -> Heard:
+            missed, refused = (p2p.peer.gaps, p2p.peer.refused) if p2p.peer is not None else (0, 0)
             return Heard(grants=counters.grants, announcements=counters.announcements, missed=missed, refused=refused)
 
         if settings.metrics_bind is not None:
-            stack.enter_context(serve_metrics(settings.metrics_bind, stats, what_was_heard))
+            stack.enter_context(serve_metrics(settings.metrics_bind, stats, gossip_stats))
 
         def apply(effects: Iterable[Effect]) -> None:
-            part.trust(turns.roots)
+            p2p.trust(turns.roots)
             dispatch.apply(effects)
 
         def may_ask(fence: int) -> None:
@@ -362,10 +361,10 @@ async def work(
             if overdue:
                 apply(overdue)
 
-        async def take_part() -> None:
+        async def run_peer() -> None:
             config = await peer_config(settings, identity, door.settings, door_url=door.url)
             if config is not None:
-                await part.take(config, storage, root=lambda: door.settings.peer, heard=heard, opened=opened)
+                await p2p.take(config, storage, root=lambda: door.settings.peer, heard=heard, opened=opened)
 
         slot = partial(
             execute,
@@ -398,34 +397,32 @@ async def work(
         nursery.start_soon(partial(watch, turns, apply, leased=leased, clock=clock))
         nursery.start_soon(partial(log_idle, turns, lambda: door.connected, clock=clock))
         if settings.p2p:
-            nursery.start_soon(take_part)
-        nursery.start_soon(watch_pay)
+            nursery.start_soon(run_peer)
+        nursery.start_soon(watch_payments)
 
         started()
         await leave(stops, turns, apply, wake=wake, clock=clock, grace_s=settings.grace_s, say=say)
-        part.leave()
+        p2p.leave()
         nursery.cancel_scope.cancel()
-        disk.cancel_scope.deadline = trio.current_time() + LAST_WRITES_S
+        disk.cancel_scope.deadline = trio.current_time() + FLUSH_TIMEOUT_S
     uploads.close()
 
 
-def _certificates(ca_file: Path | None) -> ssl.SSLContext:
+def _tls_context(ca_file: Path | None) -> ssl.SSLContext:
     try:
         return trust_certificates(ca_file)
-    except OSError as fault:
-        raise ConfigurationError(
-            f"--ca-file {ca_file}: {fault}", hint="it has to be a PEM file of certificates"
-        ) from fault
+    except OSError as exc:
+        raise ConfigurationError(f"--ca-file {ca_file}: {exc}", hint="expected a PEM file of certificates") from exc
 
 
 async def _send_blocks(door: DoorClient, read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_bytes: int) -> bool:
-    _, is_door = ipfs_address(door.settings, door.url)
-    return is_door and await door.send_blocks(read, size_bytes=size_bytes)
+    _, is_root = ipfs_address(door.settings, door.url)
+    return is_root and await door.send_blocks(read, size_bytes=size_bytes)
 
 
-def _uploader(door: DoorClient) -> PutBlocks:
+def _open_uploader(door: DoorClient) -> PutBlocks:
     from swarm.storage.ipfs import IpfsUploader
 
-    address, is_door = ipfs_address(door.settings, door.url)
-    api_key = door.api_key if is_door else None
-    return IpfsUploader(address, api_key=api_key, timeout_s=UPLOAD_TIMEOUT_S, is_door=is_door)
+    address, is_root = ipfs_address(door.settings, door.url)
+    api_key = door.api_key if is_root else None
+    return IpfsUploader(address, api_key=api_key, timeout_s=UPLOAD_TIMEOUT_S, is_door=is_root)

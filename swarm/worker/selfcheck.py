@@ -16,9 +16,9 @@ UNRELATED_HOSTS: Final = 3
 FIRST_WAIT_S: Final = 30.0
 LAST_WAIT_S: Final = 600.0
 
-#: What a broken line of our own looks like.
+#: Failures that a local network outage can cause.
 NETWORK_REASONS: Final = frozenset({Reason.DNS, Reason.CONNECT, Reason.TIMEOUT})
-#: What only a site that was reached can answer.
+#: Failures that prove the site was reached.
 REACHED_REASONS: Final = frozenset(
     {
         Reason.HTTP_4XX,
@@ -34,15 +34,15 @@ REACHED_REASONS: Final = frozenset(
 
 
 class Standing(enum.Enum):
-    """How much this worker trusts its own line."""
+    """The worker's confidence in its own network."""
 
     GOOD = enum.auto()
-    #: It has to wait, then one task at a time.
+    #: The worker waits, and then runs one task at a time.
     SUSPECT = enum.auto()
 
 
 def relation(host: str) -> str:
-    """What makes two hosts related: the same address, or the same last two labels of the name."""
+    """Return a key that groups related hosts: the IP address, or the last two labels of the name."""
     name = host.rpartition(":")[0] if host.count(":") == 1 else host
     name = name.strip("[]").lower().rstrip(".")
     try:
@@ -66,7 +66,7 @@ class SelfCheck:
         return tuple(self._failed)
 
     def succeeded(self) -> bool:
-        """A site was reached. Returns whether that ends a probation."""
+        """Record that a site was reached. Return True if the network was suspect until now."""
         recovered = self.standing is Standing.SUSPECT
         self.standing = Standing.GOOD
         self._failed.clear()
@@ -74,7 +74,7 @@ class SelfCheck:
         return recovered
 
     def failed_at(self, host: str, reason: str) -> float | None:
-        """A task failed. Returns how long to stay away where the fault is our own, seconds; None where it isn't."""
+        """Record a failure. Return the backoff in seconds if the local network is suspect, otherwise None."""
         if reason not in NETWORK_REASONS:
             return None
         self._failed[relation(host)] = None

@@ -1,4 +1,4 @@
-"""The key that this worker signs its requests to sites with, where the swarm has a domain to sign for."""
+"""Publication of the key that signs the worker's HTTP requests, if the swarm has a signing domain."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from swarm.web.signature import RequestSigner, signer_for
 
 __all__ = ["keep_published", "request_signer"]
 
-#: How often it is proven anew that the key is in use, seconds; a proof holds for a week.
-PROVE_EVERY_S: Final = 86_400.0
-#: How soon a door that was away is told, and a domain that changed is noticed, seconds.
-LOOK_EVERY_S: Final = 5.0
-#: A root of the last release may be the one that answers, seconds.
-REFUSED_AGAIN_S: Final = 600.0
+#: The interval for renewing the proof that the key is in use. A proof is valid for a week.
+PROOF_INTERVAL_S: Final = 86_400.0
+#: The interval for retrying an unreachable root and checking for a changed domain.
+CHECK_INTERVAL_S: Final = 5.0
+#: The delay after a rejection, which may come from a root that has not been upgraded yet.
+REJECTED_RETRY_S: Final = 600.0
 
 log = structlog.get_logger()
 
 
 def request_signer(identity: Identity, door: DoorClient) -> RequestSigner | None:
-    """Who signs requests now; None where the swarm has them unsigned."""
+    """Return the current request signer, or None if the swarm does not sign requests."""
     swarm = door.settings.swarm
     if swarm.signature_agent is None:
         return None
@@ -33,26 +33,26 @@ def request_signer(identity: Identity, door: DoorClient) -> RequestSigner | None
 
 
 async def keep_published(identity: Identity, door: DoorClient) -> None:
-    """See to it that sites find our key, until cancelled."""
-    told: tuple[RequestSigner | None, str] | None = None
+    """Keep the public key registered with the root, where sites look it up, until cancelled."""
+    published: tuple[RequestSigner | None, str] | None = None
     due = 0.0
     while True:
         signer = request_signer(identity, door)
-        as_member = signer, door.api_key  # a root that forgot us, and gave us another key, has forgotten this one, too
-        if signer is not None and (as_member != told or trio.current_time() >= due):
-            again_s = await _tell(door, signer)
-            told, due = as_member, trio.current_time() + again_s
-        await trio.sleep(LOOK_EVERY_S)
+        current = signer, door.api_key  # a new API key means that the root has lost the signing key too
+        if signer is not None and (current != published or trio.current_time() >= due):
+            delay_s = await _publish(door, signer)
+            published, due = current, trio.current_time() + delay_s
+        await trio.sleep(CHECK_INTERVAL_S)
 
 
-async def _tell(door: DoorClient, signer: RequestSigner) -> float:
-    """Tell the root our key. Returns: in how many seconds it should be told again."""
+async def _publish(door: DoorClient, signer: RequestSigner) -> float:
+    """Send the key to the root, and return the delay before it should be sent again."""
     try:
         await door.tell_signing_key(signer.prove())
     except DoorUnreachable:
-        return LOOK_EVERY_S
-    except DoorRefused as refused:
-        log.warning("signing_key_refused", agent=signer.agent, reason=str(refused))
-        return refused.retry_after_s or REFUSED_AGAIN_S
+        return CHECK_INTERVAL_S
+    except DoorRefused as exc:
+        log.warning("signing_key_refused", agent=signer.agent, reason=str(exc))
+        return exc.retry_after_s or REJECTED_RETRY_S
     log.info("signing_key_published", agent=signer.agent)
-    return PROVE_EVERY_S
+    return PROOF_INTERVAL_S

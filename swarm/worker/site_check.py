@@ -31,7 +31,7 @@ MAX_SITES: Final = 1_000
 
 
 @attrs.define
-class _Site:
+class _SiteHistory:
     lock: trio.Lock = attrs.field(factory=trio.Lock)
     working_url: str | None = None
     streak: int = 0
@@ -48,7 +48,7 @@ class SiteCheck:
 
     def __init__(self, fetch: Callable[..., Awaitable[Capture]]) -> None:
         self._fetch = fetch
-        self._sites: OrderedDict[tuple[JobId, str], _Site] = OrderedDict()
+        self._sites: OrderedDict[tuple[JobId, str], _SiteHistory] = OrderedDict()
 
     def record_page(self, task: TaskBody, url: str) -> None:
         """Record that the site served one of a task's URLs."""
@@ -88,9 +88,9 @@ class SiteCheck:
         except TaskDeferred:
             return False
 
-    def _get_site(self, task: TaskBody) -> _Site:
+    def _get_site(self, task: TaskBody) -> _SiteHistory:
         key = (task.job, origin_of(task.urls[0]))
-        site = self._sites[key] = self._sites.get(key) or _Site()
+        site = self._sites[key] = self._sites.get(key) or _SiteHistory()
         self._sites.move_to_end(key)
         if len(self._sites) > MAX_SITES:
             self._sites.popitem(last=False)

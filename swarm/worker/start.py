@@ -1,4 +1,4 @@
-"""Start a worker in this process: lock its directory, take signals, run, and leave one fault to name where it fails."""
+"""Worker startup: settings validation, the data directory lock and signal handling."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from swarm.worker.join import check_peer_options
 from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
 
-#: Requests to stop beyond the second mean the same.
+#: Stop requests after the second have no further effect.
 MAX_STOPS: Final = 8
 CA_BUNDLE_FILE: Final = "trusted.pem"
 
@@ -35,42 +35,42 @@ def start(
     say: Callable[[str], None],
     executors: Mapping[str, Executor] | None = None,
 ) -> None:
-    """Work in this process until SIGINT or SIGTERM has drained it.
+    """Run a worker in this process until it has drained after SIGINT or SIGTERM.
 
     Raises:
-        SwarmError: what ended it otherwise.
+        SwarmError: the worker failed.
     """
     try:
-        joined = parse_join_link(link)
-    except MalformedInput as fault:
-        raise ConfigurationError(str(fault), hint="a link looks like https://root.example/join#INVITE.KEYID") from fault
-    _check(settings)
+        join_link = parse_join_link(link)
+    except MalformedInput as exc:
+        raise ConfigurationError(str(exc), hint="a link looks like https://root.example/join#INVITE.KEYID") from exc
+    _validate_settings(settings)
     with open_identity(settings.data.expanduser()) as identity:
         if settings.ca_file is not None:
             _trust_in_uploads(settings.ca_file, identity.directory / CA_BUNDLE_FILE)
-        trio.run(_run, settings, joined, identity, say, executors)
+        trio.run(_run, settings, join_link, identity, say, executors)
 
 
-def _check(settings: WorkerSettings) -> None:
-    """Refuse now what would be refused once a door was told that this worker is there."""
+def _validate_settings(settings: WorkerSettings) -> None:
+    """Reject invalid settings before the worker contacts a root."""
     if settings.payout is not None and not is_address(settings.payout):
         raise ConfigurationError(
-            f"--payout: {settings.payout} isn't an Ethereum address with its checksum",
-            hint="copy it from your wallet, with upper and lower case as it is there",
+            f"--payout: {settings.payout} is not a checksummed Ethereum address",
+            hint="copy it from your wallet without changing its case",
         )
     if settings.rpc is not None and not re.match(r"https?://[^/?#]", settings.rpc):
-        raise ConfigurationError("--rpc isn't the URL of a node", hint="it looks like http://127.0.0.1:8545")
+        raise ConfigurationError("--rpc is not an HTTP URL", hint="example: http://127.0.0.1:8545")
     user_agent(settings.contact, role="worker")
     trusted_cas(settings.site_ca_file)
     check_peer_options(settings)
 
 
 def _trust_in_uploads(ca_file: Path, bundle: Path) -> None:
-    """Uploads go by ipfshttpclient, whose requests take certificates from a file that the environment names."""
+    """Make ipfshttpclient trust a CA. It takes the path of its CA bundle only from the environment."""
     try:
         write_ca_bundle(bundle, ca_file)
-    except OSError as fault:
-        raise ConfigurationError(f"--ca-file {ca_file}: {fault.strerror}", hint="it has to be a PEM file") from fault
+    except OSError as exc:
+        raise ConfigurationError(f"--ca-file {ca_file}: {exc.strerror}", hint="expected a PEM file") from exc
     os.environ["REQUESTS_CA_BUNDLE"] = str(bundle)
 
 
@@ -91,17 +91,17 @@ async def _run(
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_pass_on, signals, stop, working, nursery.cancel_scope)
+                nursery.start_soon(_forward_signals, signals, stop, working, nursery.cancel_scope)
                 await run(settings, link, identity, stops=stops, executors=executors, say=say, started=started)
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:
-            alone = the_one_fault(group)
-            if alone is None:
+            error = the_one_fault(group)
+            if error is None:
                 raise
-            raise alone from group
+            raise error from group
 
 
-async def _pass_on(
+async def _forward_signals(
     signals: AsyncIterator[int],
     stop: trio.MemorySendChannel[None],
     working: trio.Event,
@@ -109,7 +109,7 @@ async def _pass_on(
 ) -> None:
     async for _ in signals:
         if not working.is_set():
-            starting.cancel()  # nothing is held yet
+            starting.cancel()  # there are no leases to drain yet
         try:
             stop.send_nowait(None)
         except trio.WouldBlock:

@@ -1,4 +1,4 @@
-"""What an executor may use: guarded fetching, counted, and a place for contents, bound to one grant."""
+"""Construction of the ``Tools`` that an executor uses to fetch pages and store content for one grant."""
 
 from __future__ import annotations
 
@@ -24,16 +24,16 @@ from swarm.worker.outbox.storage import Storage
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.signing_key import request_signer
 
-#: Rules that came with a grant are good for about its lease; then the door is asked.
+#: The robots.txt rules in a grant are cached for about one lease, and then requested from the root.
 GRANTED_RULES_FRESH_S: Final = 300.0
-#: Our own word for a task that was tried again after its job's end.
+#: The failure reason for a task that is retried after its job's request options were deleted.
 REQUEST_GONE: Final = "request_gone"
-#: A page may grow so much when it is decompressed.
+#: The decompressed size limit, as a multiple of the body size limit.
 DECOMPRESSED_PER_BYTE: Final = 4
 
 
 def fetcher_for(settings: WorkerSettings, identity: Identity, door: DoorClient) -> AbstractAsyncContextManager[Fetcher]:
-    """A fetcher under the owner's limits, which asks the door for robots.txt."""
+    """Open a fetcher that applies the worker's limits and gets robots.txt from the root."""
     limits = FetchSettings(
         max_bytes=settings.max_body_bytes,
         max_decompressed_bytes=DECOMPRESSED_PER_BYTE * settings.max_body_bytes,
@@ -52,7 +52,7 @@ def fetcher_for(settings: WorkerSettings, identity: Identity, door: DoorClient) 
 
 
 def learn_rules(fetcher: Fetcher, grant: Grant) -> None:
-    """Take the rules of robots.txt that came with a grant, so that the door needn't be asked."""
+    """Cache the robots.txt rules included in a grant, which saves a request to the root."""
     if grant.robots is not None:
         fetcher.learn(grant.task.urls[0], grant.robots, fresh_s=GRANTED_RULES_FRESH_S)
 
@@ -71,30 +71,30 @@ def tools_for(
     save_cookies: SaveCookies | None = None,
     stop_overdue: Callable[[], None] = lambda: None,
 ) -> Callable[[Grant], Tools]:
-    """Makes the tools of each grant.
+    """Return a factory that builds the tools for a grant.
 
     Args:
-        get: gets one page under the guard; told conditions and options too where there are some (``Fetcher.get``).
-        learn: called with the rules of robots.txt that came with a grant.
-        parser: runs selectors over pages; its processes serve one task after another.
-        storage: where contents are kept.
-        counters: count what is fetched.
+        get: downloads a page through the SSRF guard, like ``Fetcher.get``.
+        learn: caches the robots.txt rules included in a grant.
+        parser: runs selectors on pages. Its processes are reused across tasks.
+        storage: stores the content.
+        counters: updated for each request.
         worker: the worker's address.
-        max_bytes: a content of more could never be kept here, so it fails its task instead of waiting for room.
-        may_ask: called with a fence before each request; stops the execution where its lease is over. The door may be
-            away, or the machine have slept.
+        max_bytes: the storage capacity. Larger content can never fit, so its task fails instead of waiting.
+        may_ask: called with the fence before each request. It stops the execution if the lease has expired, for example
+            during a root outage or system suspend.
         stop_overdue: the older form of ``may_ask``, called without a fence.
-        sitemaps: what robots.txt of a URL's site names as lists of its pages.
+        sitemaps: returns the sitemaps listed in the robots.txt of a URL's site.
         save_cookies: updates the cookie jar of a task's job.
     """
 
-    async def fetch(fence: int, url: str, *conditions: Conditions, **own: object) -> Capture:
+    async def fetch(fence: int, url: str, *conditions: Conditions, **kwargs: object) -> Capture:
         stop_overdue()
         may_ask(fence)
         await trio.lowlevel.checkpoint_if_cancelled()
         counters.requests_sent += 1
         try:
-            capture = await get(url, *conditions, **own)
+            capture = await get(url, *conditions, **kwargs)
         except TaskFailed:
             counters.requests_failed += 1
             raise
@@ -104,31 +104,31 @@ def tools_for(
     async def store_all(fence: int, *contents: bytes) -> list[ContentRef]:
         longest = max(map(len, contents))
         if longest > max_bytes:
-            raise TaskFailed(Reason.TOO_LARGE, f"{longest} bytes where this worker keeps at most {max_bytes}")
+            raise TaskFailed(Reason.TOO_LARGE, f"{longest} bytes exceeds this worker's storage limit of {max_bytes}")
         return await storage.store_all(fence, *contents)
 
     async def store(fence: int, data: bytes) -> ContentRef:
         (ref,) = await store_all(fence, data)
         return ref
 
-    def make(grant: Grant) -> Tools:
+    def build_tools(grant: Grant) -> Tools:
         learn(grant)
         if REQUEST in grant.task.spec:
-            detail = "the headers, cookies and body for this job were deleted when it had ended; submit it anew"
+            detail = "the job's headers, cookies and body were deleted when it finished; submit it again"
             raise TaskFailed(REQUEST_GONE, detail, retryable=False)
         options: dict[str, Any] = {} if grant.task.request is None else {"options": grant.task.request}
-        asked: Callable[..., Awaitable[Capture]] = partial(fetch, grant.fence, **options)
+        grant_fetch: Callable[..., Awaitable[Capture]] = partial(fetch, grant.fence, **options)
         if save_cookies is not None and grant.task.cookies is not None:
-            asked = share_cookies(asked, grant, save_cookies)
+            grant_fetch = share_cookies(grant_fetch, grant, save_cookies)
         return Tools(
-            fetch=asked,
+            fetch=grant_fetch,
             store=partial(store, grant.fence),
             store_all=partial(store_all, grant.fence),
             worker=worker,
             parser=parser,
             sitemaps=None if sitemaps is None else partial(sitemaps, **options),
-            refetch=asked,
-            download=asked,
+            refetch=grant_fetch,
+            download=grant_fetch,
         )
 
-    return make
+    return build_tools

@@ -1,4 +1,4 @@
-"""One signal for everything that waits for news; who waits looks again at what it needs."""
+"""A reusable change notification. Waiters recheck their own condition after each wake-up."""
 
 from __future__ import annotations
 
@@ -7,30 +7,30 @@ from typing import Final
 
 import trio
 
-#: Who wakes something all the time doesn't keep the waiter for ever.
-ROUNDS_MOST: Final = 4
+#: Keeps continuous notifications from starving a waiter.
+MAX_ROUNDS: Final = 4
 
 
 class Wake:
-    """Wakes all waiters at each ``poke``. Between looking and waiting there must be no checkpoint."""
+    """An event that resets itself. There must be no checkpoint between checking a condition and ``wait``."""
 
     def __init__(self) -> None:
         self._event = trio.Event()
 
     def poke(self) -> None:
-        """Something changed."""
+        """Wake all current waiters."""
         self._event.set()
         self._event = trio.Event()
 
     async def wait(self, timeout_s: float = math.inf) -> None:
-        """Wait for the next poke, or until the time is over."""
+        """Wait for the next notification or the timeout."""
         event = self._event
         with trio.move_on_after(timeout_s):
             await event.wait()
 
     async def calm(self) -> None:
-        """Let others run until a round of the scheduler brings no more pokes, for ``ROUNDS_MOST`` at most."""
-        for _ in range(ROUNDS_MOST):
+        """Yield until a scheduler round passes without a notification, for at most ``MAX_ROUNDS`` rounds."""
+        for _ in range(MAX_ROUNDS):
             event = self._event
             await trio.lowlevel.checkpoint()
             if event is self._event:

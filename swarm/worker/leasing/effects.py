@@ -1,7 +1,7 @@
-"""What the turns' state machine tells the worker to do: plain values.
+"""The effects that the state machine returns for ``dispatch`` to apply.
 
-``Start`` and ``Stop`` are about executions, ``Settled`` and ``Shelved`` about outcomes, ``Promised`` about money.
-Nothing here does anything.
+``Start`` and ``Stop`` control executions, ``Settled`` and ``Shelved`` concern reports, and ``Promised`` carries
+vouchers.
 """
 
 from __future__ import annotations
@@ -18,42 +18,42 @@ Entry = Done | Failed | Released
 
 
 class StopReason(enum.StrEnum):
-    """Why an execution is stopped from outside."""
+    """The reason for stopping an execution."""
 
-    #: The door says that the lease isn't ours any more.
+    #: The root has revoked the lease.
     LOST = "lost"
     CANCELLED = "cancelled"
-    #: No renewal was acknowledged for a whole lease.
+    #: The lease expired before a renewal was acknowledged.
     UNANSWERED = "unanswered"
     NOT_STARTED = "not_started"
-    #: The same task was granted to us anew.
+    #: This worker received a new grant for the same task.
     SUPERSEDED = "superseded"
-    #: We give it back: a drain that is over, or a fault of our own.
+    #: The worker released the lease, at shutdown or because of a local problem.
     RELEASED = "released"
 
 
 class Verdict(enum.StrEnum):
-    """What became of a reported outcome."""
+    """The root's decision on a report."""
 
     TAKEN = "taken"
-    #: Refused for the lease; the result is good for a new grant.
+    #: The lease had ended. The result can be reused for a new grant.
     STALE = "stale"
-    #: Refused for good.
+    #: Permanently rejected.
     REFUSED = "refused"
-    #: The root couldn't read what the manifest names: upload again, then report again.
+    #: The root could not read the manifest's content. It must be uploaded and reported again.
     UNREADABLE = "unreadable"
 
 
 @attrs.frozen(kw_only=True)
 class Start:
-    """Begin a granted task."""
+    """An instruction to start a granted task."""
 
     grant: Grant
 
 
 @attrs.frozen(kw_only=True)
 class Stop:
-    """Stop all work on a lease at once, and send no further request to the site."""
+    """An instruction to stop work on a lease immediately, without further requests to the site."""
 
     task: TaskId
     fence: int
@@ -62,7 +62,7 @@ class Stop:
 
 @attrs.frozen(kw_only=True)
 class Settled:
-    """An outcome was answered."""
+    """The root's response to a report."""
 
     entry: Entry
     verdict: Verdict
@@ -72,14 +72,14 @@ class Settled:
 
 @attrs.frozen(kw_only=True)
 class Shelved:
-    """A result whose lease ran out before it could be said: keep it for a new grant."""
+    """A result whose lease ended before it was reported, to be retained for a new grant."""
 
     entry: Done
 
 
 @attrs.frozen(kw_only=True)
 class Promised:
-    """The root says what it owes: check it, and keep it."""
+    """Vouchers from the root, to be verified and stored."""
 
     vouchers: tuple[SignedVoucher, ...]
 

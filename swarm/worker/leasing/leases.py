@@ -1,8 +1,4 @@
-"""The clock that leases run on, and the cancel scope of each execution. An execution belongs to its lease.
-
-The clock is the time since boot with sleep included, so that a laptop that slept doesn't go on with work that was
-given to somebody else. This module knows no door; who stops an execution says why.
-"""
+"""The lease clock, and the cancel scopes that tie executions to their leases."""
 
 from __future__ import annotations
 
@@ -18,17 +14,21 @@ from swarm.worker.leasing.effects import StopReason
 
 
 def boottime() -> float:
-    """Seconds since the machine was started, sleep included; no setting of the clock changes it."""
+    """Return the seconds since boot, unaffected by changes to the system time.
+
+    Unlike ``time.monotonic``, this includes time spent suspended. A laptop that wakes up must not continue tasks that
+    have since been reassigned.
+    """
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 @attrs.define(kw_only=True)
 class Execution:
-    """One execution under way.
+    """A running execution.
 
     Args:
-        scope: cancelled when the execution is stopped from outside.
-        stopped: why it was stopped, None while it wasn't.
+        scope: cancelled to stop the execution.
+        stopped: the reason, once it has been stopped.
     """
 
     scope: trio.CancelScope
@@ -36,25 +36,25 @@ class Execution:
 
 
 class Executions:
-    """The executions under way, by fence."""
+    """The running executions, keyed by fence."""
 
     def __init__(self) -> None:
         self._running: dict[int, Execution] = {}
 
     @contextlib.contextmanager
     def scope(self, fence: int, *, limit_s: float = math.inf) -> Iterator[Execution]:
-        """A scope that is cancelled when the execution of this fence is stopped, or after ``limit_s``."""
+        """Open a cancel scope that ends on ``stop`` or after ``limit_s``."""
         execution = Execution(scope=trio.CancelScope(deadline=trio.current_time() + limit_s))
         self._running[fence] = execution
         try:
             with execution.scope:
                 yield execution
         finally:
-            if self._running.get(fence) is execution:  # else a door gave the fence twice, and it is another's by now
+            if self._running.get(fence) is execution:  # a root may have issued the same fence twice
                 del self._running[fence]
 
     def stop(self, fence: int, why: StopReason) -> None:
-        """Stop an execution, if there is one; no further request leaves."""
+        """Cancel the execution with this fence, if there is one."""
         execution = self._running.get(fence)
         if execution is not None:
             execution.stopped = why

@@ -1,8 +1,8 @@
-"""Which announced offers to ask for, and when: a book of offers. Values and a clock in, task ids out.
+"""A bounded queue of announced tasks, and the schedule for claiming them.
 
-Gossip is a hint: an offer that is late, lost or forged costs a question at most. Against storms a worker waits
-``spread_s × u`` before it asks, ``u = hash(instance, task) / 2⁶⁴``, so that a few of many idle workers ask first and
-the others get ``closed`` in time (DESIGN §5). The book is bounded. It knows no turns, no leases and no network.
+Gossip is only a hint: a late, lost or forged offer costs at most one poll. To avoid a thundering herd, a worker waits
+``spread_s × hash(instance, task) / 2⁶⁴`` before it claims an offer. A few idle workers claim first, and the others see
+the offer closed before their delay ends.
 """
 
 from __future__ import annotations
@@ -16,26 +16,26 @@ import attrs
 from swarm.model import TaskId
 from swarm.wire import Announcement, Hello, Offer, Requires
 
-#: Roots announce at most twice the free slots of a swarm; this is as much as one worker can ever use, with room for
-#: several roots. Beyond it the oldest offers go.
+#: More than one worker can use, even with several roots, each of which announces at most twice the swarm's free slots.
+#: The oldest offers are evicted first.
 MAX_OFFERS: Final = 1_000
 MAX_PRIORITY: Final = 9
-#: Most offers require nothing, and each worker looks at all.
-_NOTHING: Final = Requires()
+#: For a fast path: every worker checks every offer, and most offers have no requirements.
+_NO_REQUIREMENTS: Final = Requires()
 
 
 def spread_share(instance: str, task: TaskId) -> float:
-    """The share of ``spread_s`` that this instance waits before it asks for this task, in [0, 1)."""
+    """Return the fraction of ``spread_s``, in [0, 1), that an instance waits before claiming a task."""
     digest = hashlib.blake2b(f"{instance}/{task}".encode(), digest_size=8).digest()
     return int.from_bytes(digest, "big") / 2**64
 
 
 def can_do(hello: Hello, offer: Offer) -> bool:
-    """Whether asking for this offer can help. The root decides; what it would certainly refuse isn't asked for."""
+    """Check whether the worker might be eligible for an offer. The root makes the final decision."""
     if offer.kind not in hello.kinds:
         return False
     requires = offer.requires
-    return requires == _NOTHING or (
+    return requires == _NO_REQUIREMENTS or (
         set(requires.labels) <= set(hello.labels)
         and requires.region in (None, hello.region)
         and all(hello.kinds.get(kind, version) == version for kind, version in requires.versions.items())
@@ -43,7 +43,7 @@ def can_do(hello: Hello, offer: Offer) -> bool:
 
 
 @attrs.frozen(kw_only=True)
-class _Offered:
+class _PendingOffer:
     at: float
     due_at: float
     priority: int
@@ -56,32 +56,32 @@ class _Position:
 
 
 class OfferBook:
-    """Offers that were announced and not yet asked for.
+    """Announced offers that have not been claimed yet.
 
     Args:
-        hello: what this worker is; offers that it can't do are not kept.
-        instance: tells this worker's waits from others'.
+        hello: the worker's capabilities. Offers that need others are ignored.
+        instance: the seed for this worker's delays.
     """
 
     def __init__(self, hello: Hello, *, instance: str) -> None:
         self._hello = hello
         self._instance = instance
-        self._offers: dict[TaskId, _Offered] = {}
+        self._offers: dict[TaskId, _PendingOffer] = {}
         self._positions: dict[str, _Position] = {}
 
     def __len__(self) -> int:
         return len(self._offers)
 
     def announced(self, announcement: Announcement, now: float, *, held: Container[TaskId] = ()) -> bool:
-        """Take in one message of a root.
+        """Add an announcement's new offers and remove its closed ones.
 
         Args:
-            announcement: messages of one root come in order, some may be missing.
-            now: seconds of the worker's clock.
-            held: tasks that this worker has already.
+            announcement: each root's messages arrive in order, possibly with gaps.
+            now: the worker's clock, in seconds.
+            held: tasks that the worker already holds.
 
         Returns:
-            Whether something was missed before it: a gap, or a new epoch.
+            True if messages may have been missed, because of a sequence gap or a new epoch.
         """
         last = self._positions.get(announcement.root)
         self._positions[announcement.root] = _Position(epoch=announcement.epoch, seq=announcement.seq)
@@ -89,7 +89,7 @@ class OfferBook:
             if offer.id in held or offer.id in self._offers or not can_do(self._hello, offer):
                 continue
             wait_s = announcement.spread_s and announcement.spread_s * spread_share(self._instance, offer.id)
-            self._offers[offer.id] = _Offered(at=now, due_at=now + wait_s, priority=offer.priority)
+            self._offers[offer.id] = _PendingOffer(at=now, due_at=now + wait_s, priority=offer.priority)
         self.close(announcement.closed)
         while len(self._offers) > MAX_OFFERS:
             del self._offers[next(iter(self._offers))]
@@ -98,17 +98,17 @@ class OfferBook:
         return announcement.epoch != last.epoch or announcement.seq != last.seq + 1
 
     def add(self, tasks: Iterable[TaskId], now: float) -> None:
-        """Take in tasks that the door means for this worker: they are asked for at once, before any other."""
+        """Add tasks that the root has picked for this worker. They are due immediately, with top priority."""
         for task in tasks:
-            self._offers[task] = _Offered(at=now, due_at=now, priority=MAX_PRIORITY)
+            self._offers[task] = _PendingOffer(at=now, due_at=now, priority=MAX_PRIORITY)
 
     def close(self, tasks: Iterable[TaskId]) -> None:
-        """Drop offers that somebody has taken, or that this worker got another way."""
+        """Remove offers that have been claimed, by this worker or another."""
         for task in tasks:
             self._offers.pop(task, None)
 
     def take(self, now: float, *, limit: int) -> tuple[TaskId, ...]:
-        """Take out up to ``limit`` offers whose wait is over: the most urgent first, then the longest due."""
+        """Pop up to ``limit`` due offers, ordered by priority and then by due time."""
         if limit <= 0 or not self._offers:
             return ()
         due = [(-offer.priority, offer.due_at, task) for task, offer in self._offers.items() if offer.due_at <= now]
@@ -117,14 +117,15 @@ class OfferBook:
         return taken
 
     def due_in_s(self, now: float) -> float | None:
-        """Seconds until the first offer may be asked for (0: now); None where there is none."""
+        """Return the time until the first offer is due, or None if the queue is empty."""
         if not self._offers:
             return None
         return max(0.0, min(offer.due_at for offer in self._offers.values()) - now)
 
     def forget_until(self, moment: float) -> None:
-        """Drop what was announced up to when a turn left that granted less than it wanted: others have had it since.
+        """Discard the offers received up to the given time.
 
-        Measured (facts/skeleton.md §1): without this rule ten workers made 11,000 useless asks after a burst.
+        If a poll yields fewer grants than requested, other workers have claimed all older offers. Without this rule,
+        ten workers sent 11,000 useless claims after one burst.
         """
         self._offers = {task: offer for task, offer in self._offers.items() if offer.at > moment}

@@ -1,7 +1,7 @@
-"""Say turns, act on their answers, and watch the leases between them. Joins the state machine to the door.
+"""The I/O loops that connect the state machine to the root.
 
-Two loops share one machine: ``talk`` has at most one exchange under way, ``watch`` stops what its lease doesn't cover
-any more even while an exchange hangs. What is decided is decided in ``turns``; nothing is decided here.
+``talk`` sends one poll at a time. ``watch`` runs separately, so that leases expire even while a poll hangs. All
+decisions are made in ``state_machine``.
 """
 
 from __future__ import annotations
@@ -21,22 +21,22 @@ from swarm.worker.wake import Wake
 
 log = structlog.get_logger()
 
-#: trio's clock stands still while the machine sleeps, the leases' doesn't: while there are leases they are looked at
-#: so often.
-LOOK_EVERY_S: Final = 1.0
-#: A turn that can't be said is tried again no sooner than this.
-UNANSWERED_WAIT_S: Final = 0.5
+#: Leases are checked at least this often, because trio's clock stops during system suspend and the lease clock does
+#: not.
+EXPIRY_CHECK_INTERVAL_S: Final = 1.0
+#: The delay before resending a poll that got no response.
+RESEND_DELAY_S: Final = 0.5
 
 Apply = Callable[[Iterable[Effect]], None]
 
 
 class SaysTurns(Protocol):
-    """The door, as far as turns go; ``swarm.api.client.DoorClient`` is one."""
+    """The polling interface of ``swarm.api.client.DoorClient``."""
 
     sessions: int
 
     async def turn(self, turn: Turn) -> TurnAnswer | TurnRefused:
-        """Say one turn; raises ``DoorUnreachable`` or ``DoorRefused``."""
+        """Send one poll. May raise ``DoorUnreachable`` or ``DoorRefused``."""
         ...
 
 
@@ -50,10 +50,10 @@ async def talk(
     stats: Callable[[], Stats],
     reconnected: Callable[[], None] = lambda: None,
 ) -> None:
-    """Say a turn whenever there is something to say; runs until it is cancelled. ``reconnected`` is told of sessions.
+    """Poll whenever a poll is due, until cancelled. ``reconnected`` is called for each new session.
 
     Raises:
-        DoorRefused: the door turned this worker away for good.
+        DoorRefused: the root has permanently rejected this worker.
     """
     sessions = door.sessions
     while True:
@@ -61,39 +61,37 @@ async def talk(
             sessions = door.sessions
             turns.reconnected()
             reconnected()
-        turn = turns.take_turn(clock(), stats=stats)
-        if turn is None:
+        request = turns.take_turn(clock(), stats=stats)
+        if request is None:
             await wake.wait(turns.wait_s(clock()))
-            await wake.calm()  # whatever is ready at the same moment is said in the same turn
+            await wake.calm()  # batch events that occur together into one poll
             continue
         try:
-            answer = await door.turn(turn)
-        except DoorUnreachable as fault:
-            log.debug("turn_unanswered", n=turn.n, reason=fault.reason)
-            turns.unanswered(clock(), wait_s=UNANSWERED_WAIT_S)
+            response = await door.turn(request)
+        except DoorUnreachable as exc:
+            log.debug("turn_unanswered", n=request.n, reason=exc.reason)
+            turns.unanswered(clock(), wait_s=RESEND_DELAY_S)
             continue
-        if isinstance(answer, TurnRefused):
-            error = answer.error
+        if isinstance(response, TurnRefused):
+            error = response.error
             if error.code in TURNS_AWAY:
                 raise DoorRefused(error.code, error.message, retry_after_s=error.retry_after_s, details=error.details)
-            log.warning("turn_refused", n=turn.n, code=error.code, reason=error.message)
+            log.warning("turn_refused", n=request.n, code=error.code, reason=error.message)
             apply(turns.refused(error, clock()))
         else:
             boot = turns.boot
-            apply(turns.answered(answer, clock()))
+            apply(turns.answered(response, clock()))
             if turns.boot != boot:
-                log.warning(
-                    "boot_begun_again", boot=turns.boot, reason="the door heard another boot of this worker since"
-                )
+                log.warning("boot_begun_again", boot=turns.boot, reason="the root has seen another boot of this worker")
 
 
 async def watch(turns: Turns, apply: Apply, *, leased: Wake, clock: Callable[[], float]) -> None:
-    """Stop what its lease doesn't cover any more; runs until it is cancelled."""
+    """Stop executions whose leases have expired, until cancelled."""
     while True:
         overdue = turns.overdue(clock())
         if overdue:
             apply(overdue)
-        await leased.wait(min(turns.overdue_in_s(clock()), LOOK_EVERY_S) if turns.leases else float("inf"))
+        await leased.wait(min(turns.overdue_in_s(clock()), EXPIRY_CHECK_INTERVAL_S) if turns.leases else float("inf"))
 
 
 async def take_pushes(
@@ -104,7 +102,7 @@ async def take_pushes(
     wake: Wake,
     clock: Callable[[], float],
 ) -> None:
-    """Take in what the door says first."""
+    """Pass messages pushed by the root to the state machine."""
     async for push in pushes:
         if isinstance(push, Nudge):
             turns.nudge(push.tasks, clock())

@@ -1,7 +1,7 @@
-"""Leave the swarm: first let what runs finish, with a countdown; then give back the rest; then go.
+"""Graceful shutdown of a worker.
 
-The first request to stop drains, the second gives everything back now (DESIGN §7). Nothing here closes anything: who
-opened a resource closes it after this returns.
+The first stop request lets running tasks finish within a grace period. The second releases them immediately. Closing
+resources is left to the caller.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from swarm.worker.wake import Wake
 
 log = structlog.get_logger()
 
-#: How long the door may take to hear of what is given back. What it doesn't hear, the next boot or the end of the
-#: lease says.
-LAST_WORD_S: Final = 3.0
-COUNT_EVERY_S: Final = 1.0
+#: The time allowed for reporting released leases. If that fails, the root reclaims them at the next boot or when they
+#: expire.
+RELEASE_TIMEOUT_S: Final = 3.0
+COUNTDOWN_INTERVAL_S: Final = 1.0
 
 
 async def leave(
@@ -35,49 +35,49 @@ async def leave(
     grace_s: float,
     say: Callable[[str], None],
 ) -> None:
-    """Wait until asked to stop, then wind up; returns when the worker may go.
+    """Wait for a stop request, drain, and return when the worker can exit.
 
     Args:
-        stops: one item for each request to stop.
+        stops: receives one item per stop request.
         turns: the state machine.
-        apply: carries out its decisions.
-        wake: woken at each change.
-        clock: seconds.
-        grace_s: how long running tasks may go on.
-        say: called with the countdown.
+        apply: applies its effects.
+        wake: notified on every state change.
+        clock: the lease clock.
+        grace_s: the time allowed for running tasks to finish.
+        say: prints the countdown.
     """
     await stops.receive()
     log.info("drain_began", working=turns.working, grace_s=grace_s)
     apply(turns.drain(clock()))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_hurry, stops, nursery.cancel_scope, say)
+        nursery.start_soon(_cancel_on_second_stop, stops, nursery.cancel_scope, say)
         nursery.start_soon(_count_down, turns, grace_s, say)
         with trio.move_on_after(grace_s):
-            await _settled(turns, wake)
+            await _wait_until_settled(turns, wake)
         nursery.cancel_scope.cancel()
     if not turns.settled:
         apply(turns.release_all(clock()))
-        with trio.move_on_after(LAST_WORD_S):
-            await _settled(turns, wake)
+        with trio.move_on_after(RELEASE_TIMEOUT_S):
+            await _wait_until_settled(turns, wake)
     log.info("drained", settled=turns.settled)
 
 
-async def _settled(turns: Turns, wake: Wake) -> None:
+async def _wait_until_settled(turns: Turns, wake: Wake) -> None:
     while not turns.settled:
         await wake.wait()
 
 
-async def _hurry(
+async def _cancel_on_second_stop(
     stops: trio.MemoryReceiveChannel[None], draining: trio.CancelScope, say: Callable[[str], None]
 ) -> None:
     await stops.receive()
-    say("Giving everything back now.")
+    say("Releasing all tasks now.")
     draining.cancel()
 
 
 async def _count_down(turns: Turns, grace_s: float, say: Callable[[str], None]) -> None:
-    for left_s in range(math.ceil(grace_s), 0, -1):
+    for remaining_s in range(math.ceil(grace_s), 0, -1):
         if turns.working:
             tasks = "1 task" if turns.working == 1 else f"{turns.working} tasks"
-            say(f"Finishing {tasks}, {left_s} s left; once more Ctrl-C gives them back now.")
-        await trio.sleep(COUNT_EVERY_S)
+            say(f"Finishing {tasks}, {remaining_s} s left. Press Ctrl-C again to stop now.")
+        await trio.sleep(COUNTDOWN_INTERVAL_S)

@@ -1,7 +1,7 @@
-"""Do for many tasks at once what each of them asks for.
+"""Automatic batching of concurrent calls, as in a group commit.
 
-While one batch is under way the next one gathers: who comes alone waits for nobody, and the busier it is the more go
-together. What is done has to be harmless when it is done twice.
+The next batch fills while the current one is processed. A single caller never waits for others, and batches grow with
+the load. The operation must be idempotent.
 """
 
 from __future__ import annotations
@@ -22,51 +22,51 @@ T = TypeVar("T")
 @attrs.define
 class _Batch(Generic[T]):
     items: list[T] = attrs.field(factory=list)
-    over: trio.Event = attrs.field(factory=trio.Event)
-    is_done: bool = False
-    fault: SwarmError | None = None
+    finished: trio.Event = attrs.field(factory=trio.Event)
+    succeeded: bool = False
+    error: SwarmError | None = None
 
 
 class Batches(Generic[T]):
-    """Gathers items, and deals with them together.
+    """A collector that processes concurrently added items together.
 
     Args:
-        do: deals with a batch; one at a time.
+        do: processes a batch. Calls never overlap.
     """
 
     def __init__(self, do: Callable[[Sequence[T]], Awaitable[None]]) -> None:
-        self._do = do
-        self._gathering = _Batch[T]()
-        self._turn = trio.Lock()
+        self._process = do
+        self._next_batch = _Batch[T]()
+        self._lock = trio.Lock()
 
     async def add(self, item: T) -> None:
-        """Have an item dealt with; returns when it was, for all of its batch at the same moment.
+        """Add an item and wait until its batch has been processed.
 
         Raises:
-            SwarmError: what went wrong with its batch.
+            SwarmError: processing the batch failed.
         """
         while True:
-            batch = self._gathering
+            batch = self._next_batch
             batch.items.append(item)
             if len(batch.items) == 1:
                 await self._lead(batch)
-            await batch.over.wait()  # who led it, too: what follows is done at the same moment
-            if batch.fault is not None:
-                raise batch.fault
-            if batch.is_done:
+            await batch.finished.wait()  # the leader waits too, so that all callers resume together
+            if batch.error is not None:
+                raise batch.error
+            if batch.succeeded:
                 return
-            # The one who led it was cancelled; the others gather anew.
+            # The leader was cancelled, so the other callers form a new batch.
 
     async def _lead(self, batch: _Batch[T]) -> None:
         try:
-            async with self._turn:
-                self._gathering = _Batch()
+            async with self._lock:
+                self._next_batch = _Batch()
                 try:
-                    await self._do(batch.items)
-                    batch.is_done = True
-                except SwarmError as fault:
-                    batch.fault = fault
+                    await self._process(batch.items)
+                    batch.succeeded = True
+                except SwarmError as exc:
+                    batch.error = exc
         finally:
-            if self._gathering is batch:
-                self._gathering = _Batch()
-            batch.over.set()
+            if self._next_batch is batch:
+                self._next_batch = _Batch()
+            batch.finished.set()

@@ -1,6 +1,6 @@
-"""Sends what results need to where the root reads it: small ones to its door, else to the IPFS address.
+"""Transfer of result blocks: over the root's session if they are small, otherwise to the IPFS API.
 
-Where neither answers it tries again with growing waits, and wanting stops meanwhile.
+Failed uploads are retried with backoff, and the worker requests no tasks in the meantime.
 """
 
 from __future__ import annotations
@@ -23,43 +23,43 @@ from swarm.worker.outbox.storage import ContentLostError, Storage
 
 log = structlog.get_logger()
 
-#: Waits between attempts to upload, and to write to a full disk: half to whole of these, doubling. A root that was away
-#: gives its workers a minute to hand in what they hold.
+#: The backoff for uploads, and for writes to a full disk. The maximum is low because a root allows only a minute for
+#: outstanding results after an outage.
 FIRST_WAIT_S: Final = 1.0
 LAST_WAIT_S: Final = 15.0
 
-HOLD_IPFS: Final = "the IPFS address doesn't answer"
+HOLD_IPFS: Final = "the IPFS API is not responding"
 
-#: A task, and the fence of a lease on it.
+#: A task ID and a fence.
 Key = tuple[TaskId, int]
 
 
 class PutBlocks(Protocol):
-    """An uploader; ``swarm.storage.ipfs.IpfsUploader`` is one. Sync, used by one thread at a time."""
+    """A blocking uploader, such as ``swarm.storage.ipfs.IpfsUploader``. One thread uses it at a time."""
 
     def put_blocks(self, blocks: Iterable[tuple[Cid, bytes]]) -> None:
-        """Put blocks at the IPFS address; raises ``IpfsUnreachable``."""
+        """Upload blocks to the IPFS API. May raise ``IpfsUnreachable``."""
 
     def close(self) -> None:
         """Close the connection."""
 
 
 class SendBlocks(Protocol):
-    """Sends the door what the results of the next turn need; ``DoorClient.send_blocks`` does."""
+    """A function that sends blocks to the root ahead of the next poll, such as ``DoorClient.send_blocks``."""
 
     async def __call__(self, read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_bytes: int) -> bool:
-        """Send what ``read`` gives; False where it has to be uploaded."""
+        """Send the blocks returned by ``read``. Return False if they must go through the IPFS API instead."""
         ...
 
 
 async def upload_all(read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_bytes: int) -> bool:
-    """The ``SendBlocks`` of a door that takes none."""
+    """Decline all blocks, so that they go through the IPFS API. This is the default ``SendBlocks``."""
     del read, size_bytes
     return False
 
 
 def growing_waits(rng: random.Random) -> Iterator[float]:
-    """How long to wait between attempts, seconds."""
+    """Return the jittered retry delays, in seconds."""
     wait_s = FIRST_WAIT_S
     while True:
         yield wait_s * rng.uniform(0.5, 1.0)
@@ -67,15 +67,15 @@ def growing_waits(rng: random.Random) -> Iterator[float]:
 
 
 class BlockSender:
-    """Sends the blocks of results.
+    """An uploader of result blocks that retries until it succeeds.
 
     Args:
-        storage: has them.
-        open_uploader: makes an uploader; there is one for each upload at a time.
-        send_blocks: tried first, where results are small.
-        hold: stop asking for tasks, for a reason.
-        resume: end that.
-        rng: spreads the waits.
+        storage: the source of the blocks.
+        open_uploader: creates an uploader. Each concurrent upload has its own.
+        send_blocks: tried first, for small results.
+        hold: stops the worker from requesting tasks, given a reason.
+        resume: lifts that hold.
+        rng: the source of jitter.
     """
 
     def __init__(
@@ -95,58 +95,58 @@ class BlockSender:
         self._resume = resume
         self._rng = rng
         self._idle_uploaders: list[PutBlocks] = []
-        #: Uploads under way that begin anew when the door is back.
+        #: The in-flight uploads to restart after a reconnect.
         self._attempts: set[trio.CancelScope] = set()
 
     async def send(self, records: Sequence[Record], *, by_door: bool = True) -> dict[Key, str]:
-        """Send what results need.
+        """Upload the blocks of some results.
 
         Args:
             records: the results.
-            by_door: whether the door may be tried first; not where it couldn't read them before.
+            by_door: try the root's session first. Pass False if the root could not read a previous upload.
 
         Returns:
-            Which of them are lost here, and why.
+            An error message for each result whose blocks are missing locally.
         """
         if by_door:
             lost: dict[Key, str] = {}
             size_bytes = sum(record.size_bytes for record in records)
             if await self._send_blocks(partial(self._read, records, lost), size_bytes=size_bytes):
                 return lost
-        waits, was_cut = growing_waits(self._rng), False
+        delays, restarted = growing_waits(self._rng), False
         while True:
             with trio.CancelScope() as attempt:
-                if not was_cut:  # one that is merely slow is left alone after that
+                if not restarted:  # restart only once, because the upload may just be slow
                     self._attempts.add(attempt)
                 try:
-                    # Left behind when cancelled: it has its own deadline, and putting a block twice is harmless.
+                    # Safe to abandon: the upload has its own timeout and is idempotent.
                     lost = await trio.to_thread.run_sync(
                         self._put_blocks,
                         records,
-                        abandon_on_cancel=True,  # type: ignore[call-arg]  # stubs of an older trio stand in front
+                        abandon_on_cancel=True,  # type: ignore[call-arg]  # outdated trio stubs
                     )
-                except (IpfsUnreachable, ContentMismatch, ConfigurationError) as fault:
-                    log.warning("upload_waits", reason=str(fault), results=len(records))
+                except (IpfsUnreachable, ContentMismatch, ConfigurationError) as exc:
+                    log.warning("upload_waits", reason=str(exc), results=len(records))
                     self._hold(HOLD_IPFS)
-                    for record in records:  # it may take hours: from now on they are read from the disk
+                    for record in records:  # the outage may last hours, so drop the in-memory copies
                         self._storage.release(record.fence)
-                    await trio.sleep(next(waits))
+                    await trio.sleep(next(delays))
                 else:
                     self._resume(HOLD_IPFS)
                     return lost
                 finally:
                     self._attempts.discard(attempt)
-            was_cut = attempt.cancelled_caught
+            restarted = attempt.cancelled_caught
 
     def begin_anew(self) -> None:
-        """The door is back: what was on its way there when it went would hang for half a minute."""
+        """Retry in-flight uploads after a reconnect instead of waiting for their 30 s timeout."""
         for attempt in self._attempts:
             attempt.cancel()
 
     def _put_blocks(self, records: Sequence[Record]) -> dict[Key, str]:
-        """Put what results need; sync, in a thread. An uploader that failed isn't used again."""
+        """Upload blocks, in a thread. An uploader that fails is discarded."""
         lost: dict[Key, str] = {}
-        self._keep_manifests(records)
+        self._store_manifests(records)
         uploader = self._idle_uploaders.pop() if self._idle_uploaders else self._open_uploader()
         try:
             uploader.put_blocks(block for record in records for block in self._blocks_of(record, lost))
@@ -157,22 +157,22 @@ class BlockSender:
         return lost
 
     def _read(self, records: Sequence[Record], lost: dict[Key, str]) -> list[tuple[Cid, bytes]]:
-        """What small results need; sync, in a thread."""
-        self._keep_manifests(records)
+        """Read the blocks of small results, in a thread."""
+        self._store_manifests(records)
         return [block for record in records for block in self._blocks_of(record, lost)]
 
-    def _keep_manifests(self, records: Iterable[Record]) -> None:
-        # The door gets them in the turn where they are small, but others fetch them from here, as they do the rest.
+    def _store_manifests(self, records: Iterable[Record]) -> None:
+        # The root receives small manifests inline, but peers fetch them from this worker like any other block.
         self._storage.keep([block for record in records for block in build(record.manifest or b"").blocks.items()])
 
     def _blocks_of(self, record: Record, lost: dict[Key, str]) -> Iterator[tuple[Cid, bytes]]:
-        """What a result needs, until something of it turns out to be lost."""
+        """Yield a result's blocks. If one is missing, record the error in ``lost`` and stop."""
         body = record.manifest or b""
         try:
             for ref in decode_manifest(body).brought():
                 yield from self._storage.blocks_of(ref.cid)
-        except ContentLostError as fault:
-            lost[record.key] = str(fault)
+        except ContentLostError as exc:
+            lost[record.key] = str(exc)
         else:
             if len(body) > MAX_INLINE_MANIFEST_BYTES:
                 yield from build(body).blocks.items()

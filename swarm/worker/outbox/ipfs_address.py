@@ -1,4 +1,4 @@
-"""Where results are uploaded to: the IPFS address of the settings, or the door's own guarded RPC."""
+"""Selection of the upload endpoint: the IPFS API in the swarm's settings, or the root's restricted IPFS RPC."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from swarm.wire import Settings
 
 
 def ipfs_address(settings: Settings, door_url: str) -> tuple[str, bool]:
-    """The multiaddr to upload to, and whether it is the door itself, which is the only one that gets our key."""
-    door = door_multiaddr(door_url)
-    named = settings.peer.ipfs if settings.peer is not None else None
-    if named is None:
-        return door, True
-    doors = {door, *(door_multiaddr(url) for url in settings.swarm.doors)}
-    return named, named in doors | {one.removesuffix("/http") for one in doors}
+    """Return the multiaddr to upload to, and whether it belongs to a root. Only a root may receive the API key."""
+    root = door_multiaddr(door_url)
+    configured = settings.peer.ipfs if settings.peer is not None else None
+    if configured is None:
+        return root, True
+    roots = {root, *(door_multiaddr(url) for url in settings.swarm.doors)}
+    return configured, configured in roots | {address.removesuffix("/http") for address in roots}
 
 
 def door_multiaddr(url: str) -> str:
-    """A door's URL as ipfshttpclient takes it, such as ``/ip4/127.0.0.1/tcp/8765/http``."""
+    """Convert a URL to a multiaddr for ipfshttpclient, such as ``/ip4/127.0.0.1/tcp/8765/http``."""
     parts = urlsplit(url)
     host = parts.hostname or ""
     try:

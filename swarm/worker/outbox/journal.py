@@ -1,11 +1,11 @@
-"""What this worker owes the door, kept across a kill: each outcome from before it is sent until it is answered.
+"""A SQLite journal of outcomes that the root has not acknowledged yet.
 
-One SQLite file in the data directory. A commit is a write to the log without a sync of the disk (35 µs, where the way
-to a thread and back takes 80), for all outcomes that come together: it survives a kill of the worker. What a power
-failure takes is run again by whoever is granted the task. The log is folded into the file, with its syncs, in a thread.
-Kept results go after ``KEEP_S``, or when there are more than ``MAX_KEPT``; what is owed goes once the worker joins
-another swarm. The last results that the root took stay for one that is restored from a backup of before. It knows no
-door and no leases; a fence is a number, and so is a term.
+Concurrent writes share one commit to the write-ahead log, without fsync. A commit takes 35 µs and a thread round trip
+takes 80 µs, so commits run on the event loop. Checkpoints, which do sync, run in a thread. The journal therefore
+survives a killed process. Outcomes lost in a power failure are simply executed again.
+
+Results whose lease has ended are retained within the limits ``KEEP_S`` and ``MAX_KEPT``. Recently accepted results are
+retained too, in case the root is restored from an older backup. Joining another swarm deletes everything.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ __all__ = ["Journal", "open_journal"]
 
 log = structlog.get_logger()
 
-#: The schema; a newer file is refused rather than misread.
+#: A file with a newer schema is rejected.
 SCHEMA_VERSION: Final = 1
-#: A result whose lease is over is of use if the task is granted to this worker again; after so long it isn't likely.
+#: The retention time of a result whose lease has ended. After that, a new grant of its task is unlikely.
 KEEP_S: Final = 3600.0
 MAX_KEPT: Final = 1_000
-#: So many results that were taken are remembered.
+#: The number of accepted results to retain.
 MAX_TAKEN: Final = 1_000
-#: So many outcomes are folded into the file together: about 4 MB of log, as SQLite does by itself.
+#: Outcomes per checkpoint: about 4 MB of log, like SQLite's default.
 FOLD_AFTER: Final = 500
 
 _SCHEMA: Final = """
@@ -57,8 +57,8 @@ CREATE TABLE IF NOT EXISTS outcomes (
     PRIMARY KEY (task, fence)
 ) WITHOUT ROWID
 """
-#: Beside the schema, so that earlier versions can go on with the file.
-_TAKEN: Final = """
+#: Not part of the versioned schema, so that older releases can still open the file.
+_ACCEPTED_SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS taken (
     task TEXT NOT NULL,
     fence INTEGER NOT NULL,
@@ -69,20 +69,20 @@ CREATE TABLE IF NOT EXISTS taken (
     PRIMARY KEY (task, fence)
 ) WITHOUT ROWID
 """
-#: The swarm that all of it is of, by the id of its key.
-_SWARM: Final = "CREATE TABLE IF NOT EXISTS swarm (key_id TEXT NOT NULL)"
-_TAKE: Final = """
+#: The key ID of the swarm that the journal belongs to.
+_SWARM_SCHEMA: Final = "CREATE TABLE IF NOT EXISTS swarm (key_id TEXT NOT NULL)"
+_INSERT_ACCEPTED: Final = """
 INSERT OR REPLACE INTO taken
 SELECT task, fence, ?, report, size_bytes, written_at FROM outcomes WHERE task = ? AND fence = ?
 """
-_DROP: Final = "DELETE FROM taken WHERE task = ? AND fence = ?"
+_DELETE_ACCEPTED: Final = "DELETE FROM taken WHERE task = ? AND fence = ?"
 _PUT: Final = "INSERT OR REPLACE INTO outcomes VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
 _DELETE: Final = "DELETE FROM outcomes WHERE task = ? AND fence = ?"
-_DAMAGED: Final = "results that weren't reported may be lost if it is removed; the door then grants their tasks again"
+_CORRUPT_HINT: Final = "deleting it loses any unreported results, and the root will grant their tasks again"
 
 
 class Journal:
-    """The outcomes on disk, and the same in memory; made by ``open_journal``."""
+    """The outcomes on disk, mirrored in memory. Create one with ``open_journal``."""
 
     def __init__(self, connection: sqlite3.Connection, *, path: Path, clock: Callable[[], float]) -> None:
         self._connection = connection
@@ -90,78 +90,82 @@ class Journal:
         self._clock = clock
         self._records: dict[tuple[TaskId, int], Record] = {}
         self._fences: dict[TaskId, set[int]] = {}
-        self._forgotten: list[tuple[TaskId, int]] = []
-        #: What the root took, by the term of its ledger; the oldest first.
-        self._taken: OrderedDict[tuple[TaskId, int], int] = OrderedDict()
-        self._newly_taken: list[tuple[int, TaskId, int]] = []
-        self._dropped: list[tuple[TaskId, int]] = []
-        self._puts = Batches[Record](self._put_together)
-        self._unfolded = 0
+        self._pending_deletes: list[tuple[TaskId, int]] = []
+        #: The ledger term in which each result was accepted, oldest first.
+        self._accepted: OrderedDict[tuple[TaskId, int], int] = OrderedDict()
+        self._pending_accepts: list[tuple[int, TaskId, int]] = []
+        self._pending_evictions: list[tuple[TaskId, int]] = []
+        self._puts = Batches[Record](self._put_batch)
+        self._writes_since_checkpoint = 0
         self.owed_bytes = 0
 
-    # ── what it holds ─────────────────────────────────────────────────────────────────────────────────────────────
+    # Reading
 
     def records(self, state: State) -> list[Record]:
-        """All records in one state, the oldest first."""
+        """Return the records in a state, oldest first."""
         return sorted(
             (record for record in self._records.values() if record.state is state),
             key=lambda record: record.written_at,
         )
 
     def get(self, task: TaskId, fence: int) -> Record | None:
-        """One record, None where there is none."""
         return self._records.get((task, fence))
 
     def result_of(self, task: TaskId) -> Record | None:
-        """A result of this task, of whatever lease: good for a new grant, so that it needn't be run again."""
-        found = (self._records[task, fence] for fence in self._fences.get(task, ()))
-        return next((record for record in found if record.manifest is not None), None)
+        """Return a result of this task from any lease, which a new grant can reuse."""
+        records = (self._records[task, fence] for fence in self._fences.get(task, ()))
+        return next((record for record in records if record.manifest is not None), None)
 
     def __len__(self) -> int:
         return len(self._records)
 
-    # ── writing ───────────────────────────────────────────────────────────────────────────────────────────────────
+    # Writing
 
     async def put(self, record: Record) -> None:
-        """Hold a record; a kill of this process doesn't lose it once this returned.
+        """Write a record. Once this returns, the record survives the process being killed.
 
         Raises:
-            StoreFull: the disk is full; nothing was written.
+            StoreFull: the disk is full, and nothing was written.
         """
         record = attrs.evolve(record, written_at=self._clock())
         self._index(record)
         await self._puts.add(record)
-        if self._unfolded >= FOLD_AFTER:  # the others go on
-            self._unfolded = 0
-            await trio.to_thread.run_sync(_fold, self._path)
+        if self._writes_since_checkpoint >= FOLD_AFTER:  # only this caller waits
+            self._writes_since_checkpoint = 0
+            await trio.to_thread.run_sync(_checkpoint, self._path)
 
-    async def _put_together(self, records: Sequence[Record]) -> None:
+    async def _put_batch(self, records: Sequence[Record]) -> None:
         self._commit([_row(record) for record in records])
 
     def take(self, task: TaskId, fence: int, *, term: int) -> None:
-        """Drop a result that a root of this term took; ``taken_before`` has it where its report is all of it."""
+        """Remove an accepted result. If its manifest is inline, it stays available to ``taken_before``."""
         record = self.get(task, fence)
         self.forget(task, fence)
         if record is None or not isinstance(record.report, Done) or record.report.manifest is None:
             return
-        self._taken[task, fence] = term
-        self._newly_taken.append((term, task, fence))
-        if len(self._taken) > MAX_TAKEN:
-            self._dropped.append(self._taken.popitem(last=False)[0])
+        self._accepted[task, fence] = term
+        self._pending_accepts.append((term, task, fence))
+        if len(self._accepted) > MAX_TAKEN:
+            self._pending_evictions.append(self._accepted.popitem(last=False)[0])
 
     def taken_before(self, term: int) -> list[Record]:
-        """What roots of earlier terms took last, the oldest first, but for what is held again. Sync: it is rare."""
-        with contextlib.suppress(StoreFull):  # else what is on the disk has to do
+        """Return the results accepted in earlier terms, oldest first, except those that are pending again.
+
+        This blocks, but is rarely called.
+        """
+        with contextlib.suppress(StoreFull):  # fall back to the rows already on disk
             self.flush()
-        wanted = [key for key, taken_at in self._taken.items() if taken_at < term and key not in self._records]
-        found = []
-        for key in wanted:
+        keys = [
+            key for key, accepted_term in self._accepted.items() if accepted_term < term and key not in self._records
+        ]
+        records = []
+        for key in keys:
             sql = "SELECT report, size_bytes, written_at FROM taken WHERE task = ? AND fence = ?"
             for body, size_bytes, written_at in self._connection.execute(sql, key):
                 try:
                     report = decode(body, Done)
-                except MalformedInput as fault:  # as in ``load``: a newer version may say more of a result
-                    log.warning("journal_record_dropped", task_id=key[0], fence=key[1], error=str(fault))
+                except MalformedInput as exc:  # a newer release may have written unknown fields
+                    log.warning("journal_record_dropped", task_id=key[0], fence=key[1], error=str(exc))
                     continue
                 record = Record(
                     task=report.task,
@@ -173,31 +177,31 @@ class Journal:
                     size_bytes=size_bytes,
                     written_at=written_at,
                 )
-                found.append(record)
-        return found
+                records.append(record)
+        return records
 
     def forget(self, task: TaskId, fence: int) -> None:
-        """Drop a record that was answered. It may come back after a crash; saying it again is harmless."""
+        """Delete a record. A crash may bring it back, which is harmless because reports are idempotent."""
         record = self._records.pop((task, fence), None)
         if record is None:
             return
-        if self._taken.pop((task, fence), None) is not None:
-            self._dropped.append((task, fence))
+        if self._accepted.pop((task, fence), None) is not None:
+            self._pending_evictions.append((task, fence))
         self.owed_bytes -= record.size_bytes
         self._fences[task].discard(fence)
         if not self._fences[task]:
             del self._fences[task]
-        self._forgotten.append((task, fence))
+        self._pending_deletes.append((task, fence))
 
     def _index(self, record: Record) -> None:
         key = (record.task, record.fence)
-        before = self._records.get(key)
-        self.owed_bytes += record.size_bytes - (before.size_bytes if before is not None else 0)
+        previous = self._records.get(key)
+        self.owed_bytes += record.size_bytes - (previous.size_bytes if previous is not None else 0)
         self._records[key] = record
         self._fences.setdefault(record.task, set()).add(record.fence)
 
     async def keep(self, record: Record) -> None:
-        """Keep a result whose lease is over, for a new grant; drops what was kept too long.
+        """Retain a result whose lease has ended for a new grant, and prune old ones.
 
         Raises:
             StoreFull: the disk is full.
@@ -206,76 +210,76 @@ class Journal:
         await self.put(attrs.evolve(record, state=State.KEPT))
 
     def _prune(self, *, leave_free: int = 0) -> None:
-        kept = self.records(State.KEPT)
-        excess = len(kept) + leave_free - MAX_KEPT
-        for place, record in enumerate(kept):
-            if place < excess or self._clock() - record.written_at > KEEP_S:
+        retained = self.records(State.KEPT)
+        excess = len(retained) + leave_free - MAX_KEPT
+        for index, record in enumerate(retained):
+            if index < excess or self._clock() - record.written_at > KEEP_S:
                 log.info("kept_result_dropped", task_id=record.task, fence=record.fence)
                 self.forget(record.task, record.fence)
 
     def flush(self) -> None:
-        """Write what was forgotten since the last commit; it goes along with the next record otherwise.
+        """Commit pending deletions now instead of with the next record.
 
         Raises:
             StoreFull: the disk is full.
         """
-        if self._forgotten or self._dropped:
+        if self._pending_deletes or self._pending_evictions:
             self._commit([])
 
-    def _commit(self, put: Sequence[tuple[object, ...]], *, more: Sequence[sqlite_file.Written] = ()) -> None:
-        """Write records, and forget what is forgotten; sync, on the loop: see the module's own words."""
-        # forgotten first: a record that is forgotten and then put again stays
+    def _commit(self, put: Sequence[tuple[object, ...]], *, extra: Sequence[sqlite_file.Written] = ()) -> None:
+        """Commit records and pending deletions. This blocks the event loop; see the module docstring."""
+        # Deletions go first, so that a record that was deleted and then written again survives.
         batch: list[sqlite_file.Written] = [
-            (_DROP, self._dropped),
-            (_TAKE, self._newly_taken),
-            (_DELETE, self._forgotten),
+            (_DELETE_ACCEPTED, self._pending_evictions),
+            (_INSERT_ACCEPTED, self._pending_accepts),
+            (_DELETE, self._pending_deletes),
             (_PUT, put),
-            *more,
+            *extra,
         ]
         sqlite_file.write(self._connection, self._path, [(sql, rows) for sql, rows in batch if rows])
-        for written in (self._dropped, self._newly_taken, self._forgotten):
-            written.clear()
-        self._unfolded += max(1, len(put))
+        for pending in (self._pending_evictions, self._pending_accepts, self._pending_deletes):
+            pending.clear()
+        self._writes_since_checkpoint += max(1, len(put))
 
     def load(self) -> None:
-        """Read all records. Sync: it runs once, before anything else does."""
+        """Read all records. This blocks, and runs once at startup."""
         rows = self._connection.execute(
             "SELECT task, fence, state, manifest, report, failed, ran_s, size_bytes, written_at FROM outcomes"
         )
         for task, fence, state, manifest, report, failed, ran_s, size_bytes, written_at in rows:
             try:
-                said = None if report is None else _read_report(report, failed=bool(failed))
-            except MalformedInput as fault:
-                log.warning("journal_record_dropped", task_id=task, fence=fence, error=str(fault))
+                decoded = None if report is None else _read_report(report, failed=bool(failed))
+            except MalformedInput as exc:
+                log.warning("journal_record_dropped", task_id=task, fence=fence, error=str(exc))
                 continue
             record = Record(
                 task=task,
                 fence=fence,
                 state=State(state),
                 manifest=manifest,
-                report=said,
+                report=decoded,
                 ran_s=ran_s,
                 size_bytes=size_bytes,
                 written_at=written_at,
             )
             self._index(record)
         self._prune()
-        taken = self._connection.execute("SELECT task, fence, term FROM taken ORDER BY written_at")
-        self._taken.update({(task, fence): term for task, fence, term in taken})
+        accepted = self._connection.execute("SELECT task, fence, term FROM taken ORDER BY written_at")
+        self._accepted.update({(task, fence): term for task, fence, term in accepted})
 
     def keep_for(self, key_id: str) -> None:
-        """Keep only what was done for the swarm with this key: no other one is told of it. Sync, as ``load``."""
-        known = self._connection.execute("SELECT key_id FROM swarm").fetchone()
-        if known == (key_id,):
+        """Bind the journal to a swarm at startup, and delete another swarm's results so that they cannot leak."""
+        stored = self._connection.execute("SELECT key_id FROM swarm").fetchone()
+        if stored == (key_id,):
             return
-        if known is not None:
-            log.info("joined_another_swarm", results_dropped=len(self) + len(self._taken))
+        if stored is not None:
+            log.info("joined_another_swarm", results_dropped=len(self) + len(self._accepted))
             for key in [*self._records]:
                 self.forget(*key)
-            self._dropped += self._taken
-            self._taken.clear()
-        with contextlib.suppress(StoreFull):  # the next start drops them
-            self._commit([], more=[("DELETE FROM swarm", [()]), ("INSERT INTO swarm VALUES (?)", [(key_id,)])])
+            self._pending_evictions += self._accepted
+            self._accepted.clear()
+        with contextlib.suppress(StoreFull):  # retried at the next start
+            self._commit([], extra=[("DELETE FROM swarm", [()]), ("INSERT INTO swarm VALUES (?)", [(key_id,)])])
 
 
 def _read_report(body: bytes, *, failed: bool) -> Done | Failed:
@@ -298,46 +302,44 @@ def _row(record: Record) -> tuple[object, ...]:
 
 @contextlib.asynccontextmanager
 async def open_journal(path: Path, *, clock: Callable[[], float]) -> AsyncIterator[Journal]:
-    """The journal of a data directory that the caller has locked.
+    """Open the journal of a data directory that the caller has locked. It is flushed and closed on exit.
 
     Args:
-        path: the SQLite file; made where there is none.
-        clock: Unix seconds.
+        path: the SQLite file, which is created if necessary.
+        clock: returns the Unix time.
 
     Raises:
-        ConfigurationError: the file is damaged, or of a newer version.
-
-    *Resource handling*: leaving the block writes what waits and closes the file.
+        ConfigurationError: the file is corrupt or was written by a newer release.
     """
     try:
-        connection = await trio.to_thread.run_sync(_connect, path)  # used by the loop from now on
-    except sqlite3.Error as fault:
+        connection = await trio.to_thread.run_sync(_connect, path)  # used only by the event loop from here on
+    except sqlite3.Error as exc:
         raise ConfigurationError(
-            f"the journal {path} can't be opened: {fault}",
-            hint=_DAMAGED,
-        ) from fault
+            f"cannot open the journal {path}: {exc}",
+            hint=_CORRUPT_HINT,
+        ) from exc
     journal = Journal(connection, path=path, clock=clock)
     try:
         try:
             journal.load()
-        except (sqlite3.Error, ValueError, TypeError) as fault:  # its pages, or what stands in its rows
-            raise ConfigurationError(f"the journal {path} is damaged: {fault}", hint=_DAMAGED) from fault
+        except (sqlite3.Error, ValueError, TypeError) as exc:  # corrupt pages or invalid rows
+            raise ConfigurationError(f"the journal {path} is corrupt: {exc}", hint=_CORRUPT_HINT) from exc
         yield journal
-        with contextlib.suppress(StoreFull):  # only forgettings wait: said again at worst
+        with contextlib.suppress(StoreFull):  # a lost deletion only causes a duplicate report
             journal.flush()
     finally:
         connection.close()
 
 
 def _connect(path: Path) -> sqlite3.Connection:
-    # not folded by SQLite itself: ``_fold`` does it
+    # Automatic checkpoints would block the event loop, so ``_checkpoint`` runs them in a thread.
     connection = sqlite_file.open_file(path, schema=_SCHEMA, version=SCHEMA_VERSION, synchronous="NORMAL", fold=False)
-    connection.execute(_TAKEN)
-    connection.execute(_SWARM)
+    connection.execute(_ACCEPTED_SCHEMA)
+    connection.execute(_SWARM_SCHEMA)
     return connection
 
 
-def _fold(path: Path) -> None:
-    """Fold the log into the file; sync, in a thread, on a connection of its own. A full disk is met by the next put."""
+def _checkpoint(path: Path) -> None:
+    """Checkpoint the log on a separate connection. A full disk is ignored here, and reported by the next write."""
     with contextlib.closing(sqlite3.connect(path)) as connection, contextlib.suppress(sqlite3.OperationalError):
         connection.execute("PRAGMA wal_checkpoint(PASSIVE)")

@@ -1,4 +1,4 @@
-"""An outcome as the journal holds it: plain values, between ``upload`` and ``journal``."""
+"""The journal's record type, shared by ``upload`` and ``journal``."""
 
 from __future__ import annotations
 
@@ -11,26 +11,26 @@ from swarm.protocol.poll import Done, Failed
 
 
 class State(enum.StrEnum):
-    """How far an outcome is."""
+    """The progress of an outcome."""
 
-    #: Its blocks wait to be uploaded.
+    #: Its blocks have not been uploaded yet.
     STORED = "stored"
-    #: It may be said, or was said and isn't answered.
+    #: Ready to be reported, or awaiting the root's response.
     READY = "ready"
-    #: Its lease is over; only a new grant of the task makes it welcome.
+    #: Its lease has ended. It is retained in case the task is granted again.
     KEPT = "kept"
 
 
 @attrs.frozen(kw_only=True)
 class Record:
-    """One outcome.
+    """An outcome in the journal.
 
     Args:
-        manifest: its canonical bytes; None for a failure.
-        report: what is said to the door; None while it is ``stored``.
-        ran_s: how long the execution took.
-        size_bytes: the manifest and all contents that it names.
-        written_at: Unix seconds.
+        manifest: the canonical encoding of the manifest, or None for a failure.
+        report: the report for the root. Older releases left it None until the upload had finished.
+        ran_s: the execution time.
+        size_bytes: the total size of the manifest and its content.
+        written_at: a Unix timestamp.
     """
 
     task: TaskId
@@ -44,5 +44,5 @@ class Record:
 
     @property
     def key(self) -> tuple[TaskId, int]:
-        """What names it: a task can have results of several leases."""
+        """The primary key. A task can have results from several leases."""
         return self.task, self.fence

@@ -1,8 +1,8 @@
-"""Store, upload and say what came of executions. Result → journal → IPFS → report.
+"""The outbox pipeline: write each outcome to the journal, upload its content, and report it.
 
-An outcome is in the journal before anything is said of it. One loop uploads what waits there, together, and says it.
-Where the IPFS address is down it tries again with growing waits, and wanting stops; nothing is lost. Where the disk is
-full outcomes wait in memory, and wanting stops as well. This step knows the door only by the hooks it is given.
+Nothing is reported before it is in the journal. Pending uploads are batched, and retried with backoff while the IPFS
+API is down. If the disk is full, outcomes wait in memory. In both cases the worker stops requesting tasks, and nothing
+is lost. This step reaches the state machine only through ``Hooks``.
 """
 
 from __future__ import annotations
@@ -45,27 +45,26 @@ __all__ = ["HOLD_IPFS", "LAST_WAIT_S", "Holds", "Hooks", "PutBlocks", "Uploads",
 
 log = structlog.get_logger()
 
-#: Results of less than this are uploaded one upload at a time, so that many go together: what each costs the root is
-#: shared.
+#: Results below this size share a single upload loop, so that batching spreads the root's cost per request.
 SMALL_RESULT_BYTES: Final = 1024 * 1024
-#: From the beginning of one such upload to that of the next: under load several results gather, an idle worker's first
-#: one waits for nothing.
-UPLOAD_EVERY_S: Final = 0.1
-#: A slow machine is helped by more of them together; a far door isn't made slower by more than this.
-LONGEST_PAUSE_S: Final = 0.5
-#: One upload holds no more than that, and its last result.
-TOGETHER_BYTES: Final = 4 * 1024 * 1024
-#: Uploads of larger results at a time; they wait for the network and the disk, not for the CPU.
-UPLOADS_AT_ONCE: Final = 4
-#: The root says that it can't read what we uploaded; after so many tries the task is reported as failed.
-UNREADABLE_TRIES: Final = 3
+#: The minimum interval between the starts of two such uploads. Batches build up under load, while an idle worker's
+#: first result is sent immediately.
+UPLOAD_INTERVAL_S: Final = 0.1
+#: A longer pause gives a slow machine larger batches. The cap limits the delay added for a distant root.
+MAX_PAUSE_S: Final = 0.5
+#: A batch is closed once it reaches this size.
+BATCH_BYTES: Final = 4 * 1024 * 1024
+#: The concurrency for large results, whose uploads are I/O-bound.
+MAX_CONCURRENT_UPLOADS: Final = 4
+#: A task is reported as failed after the root has been unable to read this many uploads.
+MAX_UNREADABLE_ATTEMPTS: Final = 3
 
 HOLD_DISK: Final = "the disk is full"
-HOLD_OWED: Final = "too many results wait to be taken"
+HOLD_BACKLOG: Final = "too many results are waiting for the root"
 
 
 class Holds(Protocol):
-    """Holds records across a kill; ``swarm.worker.outbox.journal.Journal`` does. Its methods say what they mean."""
+    """The interface of ``swarm.worker.outbox.journal.Journal``, which documents the methods."""
 
     @property
     def owed_bytes(self) -> int: ...
@@ -89,26 +88,26 @@ class Holds(Protocol):
     def flush(self) -> None: ...
 
 
-#: A grant and the CID of its result → the worker's signature.
+#: Signs a completion, given the grant and the result's CID.
 Prove = Callable[[Grant, Cid], Awaitable[CompletionProof | None]]
 
 
 @attrs.frozen(kw_only=True)
 class Hooks:
-    """What this step tells the rest of the worker.
+    """The callbacks from the upload step to the rest of the worker.
 
     Args:
-        executed: a slot's result is being stored; False where its lease is gone.
-        uploading: a result is in the journal, and only has to reach the root; its slot is free.
-        report: say an outcome; False where its lease is gone, so that it isn't said.
-        adopt: say an outcome of an earlier boot.
-        holds: a result of an earlier boot is on its way to the root.
-        give_back: release a lease; the seconds say how long to ask for less.
-        abandon: release a lease whose result is lost here.
-        hold: stop asking, for a reason.
-        resume: end that.
-        judge: whether a failure is our own fault, so that it is given back instead.
-        succeeded: a site was reached.
+        executed: signals that a result is being stored. Returns False if its lease has ended.
+        uploading: frees the slot of a result that is in the journal.
+        report: queues a report, or returns False if its lease has ended.
+        adopt: queues a report from a previous boot.
+        holds: restores the lease of a result from a previous boot during its upload.
+        give_back: releases a deferred task and backs off.
+        abandon: releases a task whose result was lost locally.
+        hold: stops the worker from requesting tasks, given a reason.
+        resume: lifts that hold.
+        judge: releases a failed task and returns True if the worker itself caused the failure.
+        succeeded: records a successful execution.
     """
 
     executed: Callable[[int], bool]
@@ -125,19 +124,19 @@ class Hooks:
 
 
 class Uploads:
-    """The outcomes on their way to the door.
+    """The outcomes that are waiting to be uploaded, reported or acknowledged.
 
     Args:
-        journal: holds them.
-        storage: has their blocks.
-        open_uploader: makes an uploader; there is one for each upload at a time.
-        send_blocks: tried first, where results are small.
-        max_owed_bytes: above this wanting stops.
-        rng: spreads the waits.
-        prove: signs that a granted task is done; None signs nothing.
-        provide: called with the roots of what was stored and uploaded, so that others find it here.
-        term: of the root's ledger now.
-        awaits_pay: whether a result is to be paid by a voucher that hasn't come.
+        journal: persists the outcomes.
+        storage: holds their blocks.
+        open_uploader: creates an uploader. Each concurrent upload has its own.
+        send_blocks: tried first, for small results.
+        max_owed_bytes: the backlog above which the worker stops requesting tasks.
+        rng: the source of jitter.
+        prove: signs completions, if given.
+        provide: called with the root CIDs of each uploaded result, to advertise them to peers.
+        term: returns the ledger's current term.
+        awaits_pay: checks whether a voucher is still expected for a result.
     """
 
     def __init__(
@@ -170,33 +169,33 @@ class Uploads:
             resume=hooks.resume,
             rng=rng,
         )
-        self._max_owed_bytes = max_owed_bytes
+        self._max_backlog_bytes = max_owed_bytes
         self._rng = rng
-        # What waits for its upload is in the journal, and bounded by ``max_owed_bytes``.
+        # These channels are bounded indirectly, by the limit on the journal's backlog.
         self._put_small, self._small = trio.open_memory_channel[Record](math.inf)
         self._put_large, self._large = trio.open_memory_channel[Record](math.inf)
-        self._earlier: set[Key] = set()
+        self._recovered: set[Key] = set()
         self._unreadable: dict[Key, int] = {}
-        #: Tasks whose results a root took that has forgotten them.
-        self._taken_before: set[TaskId] = set()
-        #: Poked when too few slots work to let results gather.
-        self._hurried = Wake()
-        #: Poked when the door has answered an outcome.
+        #: Tasks whose results were accepted and then lost when the root was restored.
+        self._resubmitted: set[TaskId] = set()
+        #: Notified when too few slots are busy to wait for a larger batch.
+        self._flush_requested = Wake()
+        #: Notified when the root has responded to a report.
         self._settled = Wake()
 
-    # ── from a slot ───────────────────────────────────────────────────────────────────────────────────────────────
+    # New results
 
     async def take(self, result: Result) -> None:
-        """Write one result to the journal. It is said at once, or once what it names is uploaded."""
+        """Write a result to the journal, and report it as soon as any content has been uploaded."""
         if isinstance(result, Executed):
-            await self._take_executed(result)
+            await self._add_success(result)
         elif isinstance(result, Broken):
-            await self._take_broken(result)
+            await self._add_failure(result)
         else:
             self._storage.release(result.grant.fence)
             self._hooks.give_back(result)
 
-    async def _take_broken(self, result: Broken) -> None:
+    async def _add_failure(self, result: Broken) -> None:
         self._storage.release(result.grant.fence)
         if self._hooks.judge(result):
             return
@@ -209,56 +208,56 @@ class Uploads:
             retry_after_s=result.retry_after_s,
             ran_s=result.ran_s,
         )
-        await self._hold_and_say(failed)
+        await self._persist_and_report(failed)
 
-    async def _take_executed(self, result: Executed) -> None:
+    async def _add_success(self, result: Executed) -> None:
         self._hooks.succeeded(result)
         self._hooks.executed(result.grant.fence)
         try:
             body = encode_manifest(result.manifest)
-        except MalformedInput as fault:
-            await self._take_broken(
-                Broken(grant=result.grant, reason=Reason.TOO_LARGE, detail=str(fault), ran_s=result.ran_s)
+        except MalformedInput as exc:
+            await self._add_failure(
+                Broken(grant=result.grant, reason=Reason.TOO_LARGE, detail=str(exc), ran_s=result.ran_s)
             )
             return
-        await self._take_manifest(result.grant, result.manifest, body, ran_s=result.ran_s)
+        await self._add_manifest(result.grant, result.manifest, body, ran_s=result.ran_s)
 
     async def reuse(self, grant: Grant, kept: Record) -> None:
-        """Use a kept result for a new grant of its task."""
+        """Reuse a retained result for a new grant of the same task."""
         with working_on(grant.task.id, grant.fence):
             log.info("kept_result_used", kept_fence=kept.fence)
             body = kept.manifest or b""
             accepted = isinstance(kept.report, Done) and kept.report.accepted
-            await self._take_manifest(grant, decode_manifest(body), body, ran_s=kept.ran_s, accepted=accepted)
-            if kept.fence != grant.fence:  # else it is the one that was just written
+            await self._add_manifest(grant, decode_manifest(body), body, ran_s=kept.ran_s, accepted=accepted)
+            if kept.fence != grant.fence:  # with the same fence, the new record has replaced it
                 self._journal.forget(kept.task, kept.fence)
 
-    async def _take_manifest(
+    async def _add_manifest(
         self, grant: Grant, manifest: Manifest, body: bytes, *, ran_s: float, accepted: bool = False
     ) -> None:
-        done = msgspec.structs.replace(_done(grant.task.id, grant.fence, body, ran_s=ran_s), accepted=accepted)
-        if self._prove is not None and manifest.has_news and not accepted:  # else no voucher is to be expected for it
+        done = msgspec.structs.replace(_build_report(grant.task.id, grant.fence, body, ran_s=ran_s), accepted=accepted)
+        if self._prove is not None and manifest.has_news and not accepted:  # otherwise no voucher is due
             done = msgspec.structs.replace(done, proof=await self._prove(grant, done.cid))
-        is_whole = not manifest.brought() and done.manifest is not None
+        is_inline = not manifest.brought() and done.manifest is not None
         record = Record(
             task=grant.task.id,
             fence=grant.fence,
-            state=State.READY if is_whole else State.STORED,
+            state=State.READY if is_inline else State.STORED,
             manifest=body,
             report=done,
             ran_s=ran_s,
             size_bytes=len(body) + sum(ref.size_bytes for ref in manifest.brought()),
         )
-        await self._hold(record)
-        if is_whole:
-            await self._say(record)
+        await self._persist(record)
+        if is_inline:
+            await self._report(record)
         else:
-            self._upload(record)
+            self._queue_upload(record)
 
-    # ── uploading ─────────────────────────────────────────────────────────────────────────────────────────────────
+    # Uploading
 
-    def _upload(self, record: Record) -> None:
-        """Have a result uploaded. A large one keeps its slot: uploads must keep up with fetches."""
+    def _queue_upload(self, record: Record) -> None:
+        """Queue an upload. A large result keeps its slot, so that downloads cannot outrun uploads."""
         if record.size_bytes < SMALL_RESULT_BYTES:
             self._hooks.uploading(record.fence)
             self._put_small.send_nowait(record)
@@ -266,26 +265,26 @@ class Uploads:
             self._put_large.send_nowait(record)
 
     async def run(self) -> None:
-        """Upload what waits, and say it; runs until it is cancelled."""
+        """Upload and report queued results until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._send, self._small, UPLOAD_EVERY_S)
-            for _ in range(UPLOADS_AT_ONCE):
-                nursery.start_soon(self._send, self._large, 0.0)
+            nursery.start_soon(self._upload_loop, self._small, UPLOAD_INTERVAL_S)
+            for _ in range(MAX_CONCURRENT_UPLOADS):
+                nursery.start_soon(self._upload_loop, self._large, 0.0)
 
-    async def _send(self, waiting: trio.MemoryReceiveChannel[Record], every_s: float) -> None:
-        """Upload and say results, those together that wait together.
+    async def _upload_loop(self, pending: trio.MemoryReceiveChannel[Record], interval_s: float) -> None:
+        """Upload and report results in batches.
 
         Args:
-            waiting: the results.
-            every_s: at least so long from the beginning of one upload to that of the next, and twice as long as it took
-                after its end, but at most ``LONGEST_PAUSE_S``; 0 where nothing gathers.
+            pending: the queued results.
+            interval_s: the minimum time between the starts of two uploads. The loop also pauses for twice the duration
+                of the last upload, up to ``MAX_PAUSE_S``. Zero disables both delays.
         """
-        async for first in waiting:
+        async for first in pending:
             records = [first]
             with contextlib.suppress(trio.WouldBlock):
-                while sum(record.size_bytes for record in records) < TOGETHER_BYTES:
-                    records.append(waiting.receive_nowait())
-            began_at = trio.current_time()
+                while sum(record.size_bytes for record in records) < BATCH_BYTES:
+                    records.append(pending.receive_nowait())
+            started_at = trio.current_time()
             is_readable = not any(record.key in self._unreadable for record in records)
             lost = await self._sender.send(records, by_door=is_readable)
             for record in records:
@@ -294,34 +293,34 @@ class Uploads:
                         log.error("result_lost", reason=lost[record.key])
                         await self._fail(record, lost[record.key])
                     else:
-                        self._provide(_roots_of(record.manifest or b""))
-                        await self._say(record)
-            if every_s:
-                with trio.move_on_after(LONGEST_PAUSE_S):  # what was sent ahead of its turn is answered by that
+                        self._provide(_root_cids(record.manifest or b""))
+                        await self._report(record)
+            if interval_s:
+                with trio.move_on_after(MAX_PAUSE_S):  # the poll response acknowledges blocks sent ahead of it
                     while any(self._journal.get(*record.key) is not None for record in records):
                         await self._settled.wait()
                 ended_at = trio.current_time()
-                pause_s = min(2 * (ended_at - began_at), LONGEST_PAUSE_S)
-                until = max(began_at + every_s, ended_at + pause_s)
-                await self._hurried.wait(max(0.0, until - trio.current_time()))
+                pause_s = min(2 * (ended_at - started_at), MAX_PAUSE_S)
+                until = max(started_at + interval_s, ended_at + pause_s)
+                await self._flush_requested.wait(max(0.0, until - trio.current_time()))
 
     def hurry(self) -> None:
-        """Let no more results gather: the turn that reports them asks for more tasks."""
-        self._hurried.poke()
+        """Upload the current batch now, because the poll that reports it also requests more tasks."""
+        self._flush_requested.poke()
 
     def reconnected(self) -> None:
-        """The door is back."""
+        """Restart in-flight uploads after a reconnect."""
         self._sender.begin_anew()
 
     def close(self) -> None:
-        """Close the connections to the IPFS address."""
+        """Close the connections to the IPFS API."""
         self._sender.close()
 
-    # ── saying ────────────────────────────────────────────────────────────────────────────────────────────────────
+    # Reporting
 
     async def _fail(self, record: Record, detail: str) -> None:
-        """Say that a result can't be had any more."""
-        await self._hold_and_say(
+        """Report a failure in place of a result that cannot be delivered."""
+        await self._persist_and_report(
             Failed(
                 task=record.task,
                 fence=record.fence,
@@ -331,148 +330,147 @@ class Uploads:
             )
         )
 
-    async def _hold_and_say(self, failed: Failed) -> None:
+    async def _persist_and_report(self, failed: Failed) -> None:
         record = Record(task=failed.task, fence=failed.fence, state=State.READY, report=failed, ran_s=failed.ran_s)
-        await self._hold(record)
-        await self._say(record)
+        await self._persist(record)
+        await self._report(record)
 
-    async def _say(self, record: Record) -> None:
-        """Say an outcome that the journal has; where its lease is over, its result is kept."""
+    async def _report(self, record: Record) -> None:
+        """Report an outcome from the journal, or shelve it if its lease has ended."""
         self._storage.release(record.fence)
         if record.report is None:
             return
-        if record.key in self._earlier:
+        if record.key in self._recovered:
             self._hooks.adopt(record.report)
         elif not self._hooks.report(record.report):
             await self.shelve(record)
 
-    async def _hold(self, record: Record) -> None:
-        """Write a record to the journal; a full disk is waited for."""
-        waits = growing_waits(self._rng)
+    async def _persist(self, record: Record) -> None:
+        """Write a record to the journal, retrying while the disk is full."""
+        delays = growing_waits(self._rng)
         while True:
             try:
                 await self._journal.put(record)
-            except StoreFull as full:
-                log.warning("journal_waits", reason=str(full))
+            except StoreFull as exc:
+                log.warning("journal_waits", reason=str(exc))
                 self._hooks.hold(HOLD_DISK)
                 await self._storage.evict()
-                await trio.sleep(next(waits))
+                await trio.sleep(next(delays))
             else:
                 self._hooks.resume(HOLD_DISK)
-                self._check_owed()
+                self._check_backlog()
                 return
 
-    def _check_owed(self) -> None:
-        if self._journal.owed_bytes > self._max_owed_bytes:
-            self._hooks.hold(HOLD_OWED)
+    def _check_backlog(self) -> None:
+        if self._journal.owed_bytes > self._max_backlog_bytes:
+            self._hooks.hold(HOLD_BACKLOG)
         else:
-            self._hooks.resume(HOLD_OWED)
+            self._hooks.resume(HOLD_BACKLOG)
 
-    # ── what the door answered ────────────────────────────────────────────────────────────────────────────────────
+    # Responses and recovery
 
     def settled(self, report: Done | Failed, *, taken: bool = False) -> None:
-        """The door took an outcome, or refused it for good: it is owed no more."""
+        """Remove an outcome that the root has accepted or permanently rejected."""
         key = (report.task, report.fence)
-        self._earlier.discard(key)
+        self._recovered.discard(key)
         self._unreadable.pop(key, None)
-        self._taken_before.discard(report.task)
+        self._resubmitted.discard(report.task)
         if taken:
             self._journal.take(*key, term=self._term())
         else:
             self._journal.forget(*key)
-        if not len(self._journal):  # no other outcome may come for long, which this would be written with
+        if not len(self._journal):  # deletions are committed with the next write, which may be far off
             with contextlib.suppress(StoreFull):
                 self._journal.flush()
         self._settled.poke()
-        self._check_owed()
+        self._check_backlog()
 
     async def shelve(self, record: Record | Done) -> None:
-        """A lease is over: keep its result for a new grant of the task."""
-        kept = self._journal.get(record.task, record.fence)
-        self._earlier.discard((record.task, record.fence))
-        if kept is None or kept.manifest is None:
+        """Retain the result of an ended lease, in case the task is granted again."""
+        stored = self._journal.get(record.task, record.fence)
+        self._recovered.discard((record.task, record.fence))
+        if stored is None or stored.manifest is None:
             self._journal.forget(record.task, record.fence)
             return
         try:
-            await self._journal.keep(kept)
+            await self._journal.keep(stored)
         except StoreFull:
             self._journal.forget(record.task, record.fence)
 
     async def unreadable(self, report: Done) -> None:
-        """The root can't read what the manifest names: upload it again, and say it again."""
+        """Upload and report a result again because the root could not read its content."""
         key = (report.task, report.fence)
         record = self._journal.get(*key)
         if record is None or record.manifest is None:
-            log.error("result_lost", task_id=report.task, fence=report.fence, reason="the journal doesn't have it")
+            log.error("result_lost", task_id=report.task, fence=report.fence, reason="missing from the journal")
             self._unreadable.pop(key, None)
-            self._earlier.discard(key)
+            self._recovered.discard(key)
             self._hooks.abandon(report.fence)
             return
         tries = self._unreadable[key] = self._unreadable.get(key, 0) + 1
         log.warning("result_unreadable", task_id=report.task, fence=report.fence, tries=tries)
-        if tries >= UNREADABLE_TRIES:
-            await self._fail(record, "the root can't read the result at the IPFS address")
+        if tries >= MAX_UNREADABLE_ATTEMPTS:
+            await self._fail(record, "the root cannot read the result from IPFS")
             return
         await trio.sleep(FIRST_WAIT_S * tries)
-        self._upload(record)
+        self._queue_upload(record)
 
     def recover(self) -> None:
-        """Take up what an earlier boot left: what is ready is said first, what isn't uploaded is uploaded."""
+        """Resume a previous boot's work: report the outcomes that are ready, and then upload the rest."""
         for record in self._journal.records(State.READY):
             if record.report is not None:
-                self._earlier.add(record.key)
-                self._hooks.adopt(self._with_pay(record.report))
+                self._recovered.add(record.key)
+                self._hooks.adopt(self._with_payment_status(record.report))
         for record in self._journal.records(State.STORED):
-            self._earlier.add(record.key)
+            self._recovered.add(record.key)
             self._hooks.holds(*record.key)
-            # An earlier version made the report only once the result was uploaded.
-            report = record.report or _done(*record.key, record.manifest or b"", ran_s=record.ran_s)
-            self._upload(attrs.evolve(record, report=report))
+            # Older releases built the report only after the upload.
+            report = record.report or _build_report(*record.key, record.manifest or b"", ran_s=record.ran_s)
+            self._queue_upload(attrs.evolve(record, report=report))
         if len(self._journal):
             states = {state.value: len(self._journal.records(state)) for state in State}
             log.info("journal_recovered", **states)
 
     def reclaim(self) -> list[Record]:
-        """The root was restored from a backup: hold what its predecessor took, until ``hand_in_again`` has said it."""
-        taken = [one for one in self._journal.taken_before(self._term()) if one.key not in self._earlier]
-        for record in taken:
-            self._earlier.add(record.key)
-            self._taken_before.add(record.task)
+        """Restore the leases of results accepted before the root was restored, and return them for resubmission."""
+        records = [record for record in self._journal.taken_before(self._term()) if record.key not in self._recovered]
+        for record in records:
+            self._recovered.add(record.key)
+            self._resubmitted.add(record.task)
             self._hooks.holds(*record.key)
-        return taken
+        return records
 
     def was_taken_before(self, task: TaskId) -> bool:
-        """Whether a root took a result of this task that has forgotten it, and has no other yet."""
-        return task in self._taken_before
+        """Check whether a task's result is being resubmitted to a restored root."""
+        return task in self._resubmitted
 
     async def hand_in_again(self, taken: Sequence[Record]) -> None:
-        """Upload and say results once more, and which of them are paid for."""
+        """Upload and report results again, marking those that have already been paid."""
         for record in taken:
             if record.report is not None:
-                again = attrs.evolve(record, report=self._with_pay(record.report))
-                await self._hold(again)
-                self._upload(again)
+                updated = attrs.evolve(record, report=self._with_payment_status(record.report))
+                await self._persist(updated)
+                self._queue_upload(updated)
 
-    def _with_pay(self, report: Done | Failed) -> Done | Failed:
-        """Say of a result that a root may have taken before it was restored whether it is paid for."""
-        if isinstance(report, Failed) or not self._term():  # never restored; and an older root doesn't know the word
+    def _with_payment_status(self, report: Done | Failed) -> Done | Failed:
+        """Mark a result as paid if no voucher is outstanding, because a restored root may not know."""
+        if isinstance(report, Failed) or not self._term():  # never restored; older roots also reject the field
             return report
         return msgspec.structs.replace(report, accepted=report.accepted or not self._awaits_pay(report))
 
 
-def _done(task: TaskId, fence: int, body: bytes, *, ran_s: float) -> Done:
-    """What is said of a result, by its manifest."""
+def _build_report(task: TaskId, fence: int, body: bytes, *, ran_s: float) -> Done:
     inline = body if len(body) <= MAX_INLINE_MANIFEST_BYTES else None
     return Done(task=task, fence=fence, cid=build(body).root, manifest=inline, ran_s=ran_s)
 
 
-def _roots_of(body: bytes) -> list[Cid]:
-    """The roots of a result: what its manifest names, then the manifest, which is looked for first."""
+def _root_cids(body: bytes) -> list[Cid]:
+    """Return the CIDs of a result's content, and then of its manifest, which is thus advertised first."""
     return [*(ref.cid for ref in decode_manifest(body).brought()), build(body).root]
 
 
 def owed_roots(journal: Holds) -> set[Cid]:
-    """The roots of all contents that the journal still needs."""
+    """Return the root CIDs of all content that the journal refers to."""
     roots: set[Cid] = set()
     for state in State:
         for record in journal.records(state):

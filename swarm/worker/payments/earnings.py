@@ -1,7 +1,7 @@
-"""What this worker is owed by vouchers: expected from its grants, checked when it comes, kept in a book of its own.
+"""Tracking of the rewards that grants promise and the vouchers that pay them.
 
-A voucher that isn't taken changes nothing, and is said in the log: the work goes on, and the next one lists its tasks
-again. What is kept survives the root: ``swarm-worker redeem`` needs the data directory alone.
+A rejected voucher is logged and ignored. Work continues, and the next voucher lists the same tasks again. Stored
+vouchers do not depend on the root: ``swarm-worker redeem`` needs only the data directory.
 """
 
 from __future__ import annotations
@@ -32,32 +32,32 @@ log = structlog.get_logger()
 
 
 class KeepsVouchers(Protocol):
-    """``VoucherBook``, as far as earnings go."""
+    """The part of ``VoucherBook`` that ``Earnings`` uses."""
 
     def last_voucher(self, escrow: Escrow, payer: Address, payee: Address) -> KeptVoucher | None:
-        """The one of the greatest amount."""
+        """Return the channel's voucher with the highest amount."""
         ...
 
     def expected(self, task: TaskId, generation: int) -> Expected | None:
-        """What a task that this worker did was to be paid."""
+        """Return the reward promised for a completed task."""
         ...
 
     async def expect(self, task: TaskId, generation: int, expected: Expected) -> None:
-        """Keep that; raises ``StoreFull``."""
+        """Record a promised reward. May raise ``StoreFull``."""
         ...
 
     async def keep_voucher(self, kept: KeptVoucher, *, tasks: Iterable[tuple[TaskId, int]]) -> None:
-        """Keep a voucher for these tasks, durably; raises ``StoreFull``."""
+        """Durably store a voucher that pays for these tasks. May raise ``StoreFull``."""
         ...
 
 
 def account_of(ethereum: EthereumSettings | None, *, address: Address, payout: Address | None) -> Account | None:
-    """Whose vouchers are taken; None in a swarm that doesn't say who pays.
+    """Return the worker's payment account, or None if the swarm has no payer.
 
     Args:
-        ethereum: of the signed settings.
-        address: this worker's own.
-        payout: who is paid for its work instead; others may work for it too.
+        ethereum: the Ethereum section of the signed settings.
+        address: the worker's address.
+        payout: a different address to pay, which other workers may share.
     """
     if ethereum is None or ethereum.payer is None:
         return None
@@ -70,15 +70,15 @@ def account_of(ethereum: EthereumSettings | None, *, address: Address, payout: A
 
 
 class Earnings:
-    """Takes vouchers.
+    """The worker's unpaid tasks and accepted vouchers.
 
     Args:
-        book: keeps them.
-        account: whose are taken.
-        seen: called with the last one that was taken.
-        told_rpc: the node that the settings name.
-        max_unpaid: how many accepted tasks may be unpaid before no more are asked for.
-        trust: called with whether more may be asked for.
+        book: the voucher store.
+        account: the channel whose vouchers are accepted.
+        seen: called with the latest accepted voucher.
+        told_rpc: the node URL from the swarm's settings.
+        max_unpaid: the number of accepted but unpaid tasks at which the worker stops requesting more.
+        trust: called with False to stop requesting tasks, and with True to resume.
     """
 
     def __init__(
@@ -91,33 +91,33 @@ class Earnings:
         max_unpaid: int,
         trust: Callable[[bool], None] = lambda _: None,
     ) -> None:
-        #: The node that the settings name, where it may be asked.
+        #: The node URL from the swarm's settings, if it is safe to contact.
         self.told_rpc: Final = told_rpc
         self._max_unpaid: Final = max_unpaid
         self._trust: Final = trust
         self._unpaid: Final[set[TaskId]] = set()
         self._expecting: Final[set[TaskId]] = set()
-        self._book: Final = book
+        self._store: Final = book
         self.account: Final = account
-        self._seen: Final = seen
-        self._one_at_a_time: Final = trio.Lock()
+        self._on_voucher: Final = seen
+        self._lock: Final = trio.Lock()
         self.last = book.last_voucher(account.escrow, account.payer, account.payee)
         if self.last is not None:
-            seen(_as_said(self.last))
+            seen(_to_wire(self.last))
 
     async def expect(self, grant: Grant, result: Cid) -> None:
-        """Note what a task that was just done is to be paid by a voucher, if it is."""
+        """Record the reward for a completed task, if it is paid by voucher."""
         if grant.task.voucher_wei is None or grant.task.generation is None:
             return
         expected = Expected(result=result, reward_wei=int(grant.task.voucher_wei))
         self._expecting.add(grant.task.id)
         try:
-            await self._book.expect(grant.task.id, grant.task.generation, expected)
-        except StoreFull as full:
-            log.warning("earning_not_kept", task_id=grant.task.id, reason=str(full))  # it is known until we end
+            await self._store.expect(grant.task.id, grant.task.generation, expected)
+        except StoreFull as exc:
+            log.warning("earning_not_kept", task_id=grant.task.id, reason=str(exc))  # still tracked in memory
 
     def settled(self, task: TaskId, *, accepted: bool) -> None:
-        """A result was answered: it is owed from now on, or never will be."""
+        """Count a task as unpaid if the root accepted its result."""
         if task not in self._expecting:
             return
         self._expecting.discard(task)
@@ -128,37 +128,37 @@ class Earnings:
                 self._trust(False)
 
     def awaits(self, done: Done) -> bool:
-        """Whether a result is to be paid by a voucher that hasn't come."""
-        return done.proof is not None and self._book.expected(done.task, done.proof.generation) is not None
+        """Check whether a voucher is still expected for a result."""
+        return done.proof is not None and self._store.expected(done.task, done.proof.generation) is not None
 
     async def take(self, vouchers: Iterable[SignedVoucher]) -> None:
-        """Check vouchers and keep those that are right."""
-        async with self._one_at_a_time:
+        """Verify vouchers and store the valid ones."""
+        async with self._lock:
             for signed in vouchers:
-                await self._take(signed)
+                await self._accept(signed)
 
-    async def _take(self, signed: SignedVoucher) -> None:
-        check = partial(check_voucher, signed, self.account, last=self.last, expected=self._book.expected)
-        checked = await trio.to_thread.run_sync(check)  # the first imports the elliptic curves, half a second
-        facts = {"payer": signed.payer, "cumulative_wei": signed.cumulative_wei, "tasks": len(signed.tasks)}
+    async def _accept(self, signed: SignedVoucher) -> None:
+        check = partial(check_voucher, signed, self.account, last=self.last, expected=self._store.expected)
+        checked = await trio.to_thread.run_sync(check)  # the first call spends 0.5 s importing crypto libraries
+        context = {"payer": signed.payer, "cumulative_wei": signed.cumulative_wei, "tasks": len(signed.tasks)}
         if checked is None:
             return
         if isinstance(checked, Objection):
-            log.warning("voucher_refused", **facts, why=checked.why)
+            log.warning("voucher_refused", **context, why=checked.why)
             return
         try:
-            paid = [(each.task, each.generation) for each in signed.tasks]
-            await self._book.keep_voucher(checked, tasks=paid)
-        except StoreFull as full:
-            log.warning("voucher_not_kept", **facts, reason=str(full))  # the next one lists its tasks again
+            paid = [(item.task, item.generation) for item in signed.tasks]
+            await self._store.keep_voucher(checked, tasks=paid)
+        except StoreFull as exc:
+            log.warning("voucher_not_kept", **context, reason=str(exc))  # the next voucher covers these tasks too
             return
         self.last = checked
-        self._expecting.difference_update(each.task for each in signed.tasks)
-        self._unpaid.difference_update(each.task for each in signed.tasks)
+        self._expecting.difference_update(item.task for item in signed.tasks)
+        self._unpaid.difference_update(item.task for item in signed.tasks)
         if len(self._unpaid) < self._max_unpaid:
             self._trust(True)
-        self._seen(_as_said(checked))
-        log.info("voucher_taken", **facts)
+        self._on_voucher(_to_wire(checked))
+        log.info("voucher_taken", **context)
 
 
 @contextlib.asynccontextmanager
@@ -173,58 +173,56 @@ async def open_earnings(
     max_unpaid: int,
     trust: Callable[[bool], None] = lambda _: None,
 ) -> AsyncIterator[Earnings | None]:
-    """What a worker of this swarm earns; None where nobody is named who pays.
+    """Open the voucher store and yield the worker's earnings, or None if the swarm has no payer.
 
     Args:
-        ethereum: of the signed settings.
-        path: the book of vouchers; made where there is none.
-        address: this worker's own.
-        payout: who is paid for its work instead.
-        door_url: where the settings come from.
-        seen: called with the last voucher that was taken.
-        max_unpaid: how many accepted tasks may be unpaid before no more are asked for.
-        trust: called with whether more may be asked for.
-
-    *Resource handling*: the book is open while the block is.
+        ethereum: the Ethereum section of the signed settings.
+        path: the voucher database, which is created if necessary.
+        address: the worker's address.
+        payout: a different address to pay.
+        door_url: the URL of the root that supplied the settings.
+        seen: called with the latest accepted voucher.
+        max_unpaid: the number of accepted but unpaid tasks at which the worker stops requesting more.
+        trust: called with False to stop requesting tasks, and with True to resume.
     """
     account = account_of(ethereum, address=address, payout=payout)
     if account is None or ethereum is None:
         yield None
         return
-    async with open_voucher_book(path, clock=time.time) as book:
-        rpc = _believable(ethereum.rpc, door_url)
+    async with open_voucher_book(path, clock=time.time) as store:
+        rpc = _safe_rpc_url(ethereum.rpc, door_url)
         try:
-            await book.note_account(account, rpc=rpc)
-        except StoreFull as full:
-            log.warning("account_not_kept", reason=str(full))  # vouchers that come are kept once there is room
-        yield Earnings(book, account, seen=seen, told_rpc=rpc, max_unpaid=max_unpaid, trust=trust)
+            await store.note_account(account, rpc=rpc)
+        except StoreFull as exc:
+            log.warning("account_not_kept", reason=str(exc))  # vouchers are still stored once there is space
+        yield Earnings(store, account, seen=seen, told_rpc=rpc, max_unpaid=max_unpaid, trust=trust)
 
 
-def _as_said(kept: KeptVoucher) -> SignedVoucher:
-    """A voucher as it is shown to the root: without the tasks."""
-    voucher = kept.voucher
+def _to_wire(verified: KeptVoucher) -> SignedVoucher:
+    """Convert a voucher to the form sent to the root, which omits the tasks."""
+    voucher = verified.voucher
     return SignedVoucher(
-        chain_id=kept.escrow.chain_id,
-        contract=kept.escrow.address,
+        chain_id=verified.escrow.chain_id,
+        contract=verified.escrow.address,
         payer=voucher.requester,
         payee=voucher.worker,
         cumulative_wei=str(voucher.cumulative_wei),
         tasks_root="0x" + voucher.tasks_root.hex(),
-        signature="0x" + kept.signature.hex(),
+        signature="0x" + verified.signature.hex(),
     )
 
 
-def _believable(rpc: str | None, door_url: str) -> str | None:
-    """The node that the settings name, unless it is in this machine's network and the door isn't.
+def _safe_rpc_url(rpc: str | None, door_url: str) -> str | None:
+    """Return the node URL from the swarm's settings if it is valid and safe.
 
-    Nobody else's settings make this machine speak to its own services.
+    To prevent SSRF, a root with a public address may not point the worker at a private one.
     """
     try:
         if rpc is None or (_is_private(rpc) and not _is_private(door_url)):
             return None
         parts = urlsplit(rpc)
         return rpc if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0 else None
-    except ValueError:  # no URL at all: the worker goes on without a node
+    except ValueError:  # an invalid URL; continue without a node
         return None
 
 

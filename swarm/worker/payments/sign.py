@@ -1,7 +1,4 @@
-"""Sign a completion for its receipt.  Grant, CID → proof.
-
-A grant that names no generation comes from a root that knows no receipts: nothing is signed for it.
-"""
+"""Signing of completion proofs for receipts."""
 
 from __future__ import annotations
 
@@ -18,26 +15,29 @@ from swarm.wire import Completion
 
 __all__ = ["prove"]
 
-#: Imported at the first signature, with the elliptic curves.
+#: The first signature imports this module, along with the elliptic curve libraries.
 SLOW_IMPORT: Final = "eth_utils.address"
 
 
 async def prove(
     grant: Grant, cid: Cid, *, identity: Identity, payout: Address, network_id: str
 ) -> CompletionProof | None:
-    """Sign that a granted task is done.
+    """Sign a task's completion.
 
     Args:
-        grant: what was granted.
-        cid: of the manifest.
-        identity: who did it.
-        payout: who is paid, as bound at enrolment.
-        network_id: of the swarm.
+        grant: the task's grant.
+        cid: the manifest's CID.
+        identity: the worker's identity.
+        payout: the payout address registered at enrolment.
+        network_id: the swarm's network ID.
+
+    Returns:
+        The proof, or None if the grant has no generation, which means that the root does not support receipts.
     """
     generation = grant.task.generation
     if generation is None:
         return None
-    blank = Completion(
+    unsigned = Completion(
         network=network_id,
         task=grant.task.id,
         generation=generation,
@@ -46,7 +46,7 @@ async def prove(
         worker=identity.address,
         payout=payout,
     )
-    if SLOW_IMPORT not in sys.modules:  # half a second: in a thread. A signature itself takes less than going there
-        await trio.to_thread.run_sync(sign_completion, identity.eth_key, blank)
-    signed = sign_completion(identity.eth_key, blank)
+    if SLOW_IMPORT not in sys.modules:  # the import takes 0.5 s; signing alone is too fast to need a thread
+        await trio.to_thread.run_sync(sign_completion, identity.eth_key, unsigned)
+    signed = sign_completion(identity.eth_key, unsigned)
     return CompletionProof(generation=generation, signature=signed.signature)

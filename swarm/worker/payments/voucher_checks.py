@@ -1,9 +1,8 @@
-"""Is this voucher what it should be? Pure: values in, a kept voucher or the reason against it out.
+"""Voucher verification, without I/O.
 
-A voucher is only good for what its payer signed, and its payer is who the swarm's own key names in ``/settings``. What
-it adds to the last one must be the rewards of tasks that this worker did, each as its grant promised, so that a root
-can neither pay less than it said nor put other work into this worker's mouth. Whether the chain's money covers it is
-for whoever can see the chain.
+A voucher must be signed by the payer named in the swarm's signed settings. Its increase over the previous voucher must
+equal the promised rewards of tasks that this worker completed. A root can therefore neither underpay nor attribute
+other work to this worker. On-chain collateral is checked separately, in ``channel_watch``.
 """
 
 from __future__ import annotations
@@ -29,18 +28,18 @@ from swarm.protocol.poll import SignedVoucher
 
 __all__ = ["Account", "Expected", "KeptVoucher", "Objection", "check_voucher"]
 
-_BEGINNING: Final = (0, EMPTY_TASKS_ROOT)
+_EMPTY_CHANNEL: Final = (0, EMPTY_TASKS_ROOT)
 
 
 @attrs.frozen(kw_only=True)
 class Account:
-    """Whose vouchers are taken, and for whom.
+    """The payment channel whose vouchers a worker accepts.
 
     Args:
-        escrow: the contract that they are good for.
-        payer: who must have signed.
-        payee: who is paid.
-        shared: others work for the same payee, so that tasks are listed which this worker doesn't know.
+        escrow: the contract that redeems them.
+        payer: the required signer.
+        payee: the recipient.
+        shared: other workers use the same payee, so vouchers may list unknown tasks.
     """
 
     escrow: Escrow
@@ -51,7 +50,7 @@ class Account:
 
 @attrs.frozen(kw_only=True)
 class Expected:
-    """What a grant promised for a task that this worker did."""
+    """The result of a completed task, and the reward that its grant promised."""
 
     result: Cid
     reward_wei: Wei
@@ -59,11 +58,11 @@ class Expected:
 
 @attrs.frozen(kw_only=True)
 class KeptVoucher:
-    """A voucher that was checked: all that anyone needs to have it paid out.
+    """A verified voucher, with everything needed to redeem it.
 
     Args:
-        signature: r and vs, 64 bytes.
-        tasks: how many tasks it is known to pay for.
+        signature: the 64-byte compact signature (r and vs).
+        tasks: the number of tasks that it is known to cover.
     """
 
     escrow: Escrow
@@ -73,13 +72,13 @@ class KeptVoucher:
 
     @property
     def cumulative_wei(self) -> Wei:
-        """All that was ever owed by its payer."""
+        """The total amount owed over the lifetime of the channel."""
         return self.voucher.cumulative_wei
 
 
 @attrs.frozen
 class Objection:
-    """Why a voucher isn't taken."""
+    """The reason for rejecting a voucher."""
 
     why: str
 
@@ -91,64 +90,64 @@ def check_voucher(
     last: KeptVoucher | None,
     expected: Callable[[TaskId, int], Expected | None],
 ) -> KeptVoucher | Objection | None:
-    """Check a voucher against the last one that was taken.
+    """Verify a voucher against the previously accepted one.
 
     Args:
-        signed: what the root says.
-        account: whose vouchers are taken.
-        last: the last one that was taken; None where there is none.
-        expected: what is known of a task (id, generation); None where it isn't one of this worker's.
+        signed: the voucher from the root.
+        account: the expected channel.
+        last: the latest accepted voucher, if any.
+        expected: returns the promised reward for a task ID and generation, or None for an unknown task.
 
     Returns:
-        What to keep; an ``Objection``; or None where it is none beyond the last one.
+        The verified voucher, the reason for rejecting it, or None if it is outdated.
     """
-    place = Escrow(chain_id=signed.chain_id, address=signed.contract)
-    if (place, signed.payer, signed.payee) != (account.escrow, account.payer, account.payee):
-        return Objection("it is for another contract, payer or payee than this swarm's settings name")
+    escrow = Escrow(chain_id=signed.chain_id, address=signed.contract)
+    if (escrow, signed.payer, signed.payee) != (account.escrow, account.payer, account.payee):
+        return Objection("the contract, payer or payee does not match the swarm's settings")
     cumulative_wei, since_wei = int(signed.cumulative_wei), int(signed.since_wei)
     if last is not None and cumulative_wei <= last.cumulative_wei:
         return None
     if last is not None and 0 < since_wei < last.cumulative_wei:
-        return None  # said before the root could know of the last one: the next turn brings it again
+        return None  # sent before the latest one was acknowledged; the next poll resends it
     if last is not None and since_wei == last.cumulative_wei:
         total_wei, root = last.cumulative_wei, last.voucher.tasks_root
     elif since_wei == 0:
-        total_wei, root = _BEGINNING
+        total_wei, root = _EMPTY_CHANNEL
     else:
-        return Objection(f"it follows one of {since_wei} wei, which this worker doesn't have")
-    # Before its journal was lost, this worker may have done what it doesn't know of any more: paid all the same.
-    strange_is_fine = account.shared or (last is None and since_wei == 0)
+        return Objection(f"the preceding voucher for {since_wei} wei is unknown to this worker")
+    # A worker that has lost its records is still paid for the tasks that it no longer knows about.
+    allow_unknown = account.shared or (last is None and since_wei == 0)
     try:
-        for each in signed.tasks:
-            known = expected(each.task, each.generation)
-            reward_wei = int(each.reward_wei)
+        for item in signed.tasks:
+            promised = expected(item.task, item.generation)
+            reward_wei = int(item.reward_wei)
             checked_before = last is not None and total_wei < last.cumulative_wei
-            if known is None and not strange_is_fine and not checked_before:
-                return Objection(f"it lists task {each.task}, which this worker didn't do")
-            if known is not None and (known.result, known.reward_wei) != (each.result, reward_wei):
+            if promised is None and not allow_unknown and not checked_before:
+                return Objection(f"this worker did not complete task {item.task}")
+            if promised is not None and (promised.result, promised.reward_wei) != (item.result, reward_wei):
                 return Objection(
-                    f"it lists task {each.task} with {each.result} for {reward_wei} wei, "
-                    f"and it was {known.result} for {known.reward_wei}"
+                    f"task {item.task} is listed with {item.result} for {reward_wei} wei; expected "
+                    f"{promised.result} for {promised.reward_wei} wei"
                 )
             total_wei += reward_wei
             root = next_tasks_root(
                 root,
-                chain_task=chain_task_id(each.task, each.generation),
-                output=parse_cid(each.result).digest,
+                chain_task=chain_task_id(item.task, item.generation),
+                output=parse_cid(item.result).digest,
                 reward_wei=reward_wei,
             )
             reached = checked_before and last is not None and total_wei >= last.cumulative_wei
             if reached and last is not None and (total_wei, root) != (last.cumulative_wei, last.voucher.tasks_root):
-                return Objection("its first tasks aren't those that the last one was for")
+                return Objection("the first tasks do not match the previous voucher")
         if total_wei != cumulative_wei or total_wei > MAX_WEI:
-            return Objection(f"its tasks come to {total_wei} wei, and it is of {cumulative_wei}")
+            return Objection(f"the rewards add up to {total_wei} wei, but the voucher is for {cumulative_wei} wei")
         if root != bytes.fromhex(signed.tasks_root[2:]):
-            return Objection("what it is signed over isn't the tasks that it lists")
+            return Objection("the signed hash does not match the listed tasks")
         voucher = Voucher(requester=signed.payer, worker=signed.payee, cumulative_wei=cumulative_wei, tasks_root=root)
         signature = bytes.fromhex(signed.signature[2:])
-        if voucher_signer(place, voucher, signature) != account.payer:
-            return Objection(f"it isn't signed by {account.payer}")
-    except MalformedInput as fault:
-        return Objection(f"it is malformed: {fault}")
-    before = last.tasks if last is not None and since_wei else 0
-    return KeptVoucher(escrow=place, voucher=voucher, signature=signature, tasks=before + len(signed.tasks))
+        if voucher_signer(escrow, voucher, signature) != account.payer:
+            return Objection(f"the voucher is not signed by {account.payer}")
+    except MalformedInput as exc:
+        return Objection(f"the voucher is malformed: {exc}")
+    previous_tasks = last.tasks if last is not None and since_wei else 0
+    return KeptVoucher(escrow=escrow, voucher=voucher, signature=signature, tasks=previous_tasks + len(signed.tasks))

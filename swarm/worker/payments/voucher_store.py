@@ -1,8 +1,8 @@
-"""The book of vouchers: what this worker is owed, on disk, beside its journal.
+"""Durable storage of the worker's vouchers.
 
-A file of its own, since it is money: each voucher is synced to the disk before the root hears that it is here, in a
-thread, and the journal of outcomes needs neither. What a voucher is worth doesn't hang on this program: a row holds all
-that the contract asks for, and is read beside a worker that runs.
+This database is separate from the journal because it needs stronger durability: each voucher is synced to disk, in a
+thread, before it is acknowledged. A row contains everything that the contract needs, so it can be redeemed without this
+program. The file can be read while the worker is running.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from swarm.worker.payments.voucher_checks import Account, Expected, KeptVoucher
 __all__ = ["VOUCHERS_FILE", "NotedAccount", "NotedVoucher", "VoucherBook", "open_voucher_book", "read_book"]
 
 VOUCHERS_FILE: Final = "vouchers.db"
-#: The schema; a newer file is refused rather than misread.
+#: A file with a newer schema is rejected.
 SCHEMA_VERSION: Final = 1
-#: A task that no voucher paid for within 90 days was never accepted.
+#: A task that is still unpaid after 90 days is assumed not to have been accepted.
 EXPECT_S: Final = 90 * 86_400.0
-#: No amount has more: 2^256 has as many.
+#: The number of digits in 2^256.
 MAX_WEI_DIGITS: Final = 78
 
-#: What tasks are to be paid until a voucher does, and of each channel the last voucher, which is worth all before it.
+#: ``expected`` holds unpaid rewards. ``vouchers`` holds each channel's latest voucher, which supersedes earlier ones.
 _SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS accounts (
     chain_id INTEGER NOT NULL,
@@ -65,12 +65,12 @@ CREATE TABLE IF NOT EXISTS vouchers (
     PRIMARY KEY (chain_id, contract, payer, payee, cumulative_wei)
 ) WITHOUT ROWID
 """
-_EXPECT: Final = "INSERT OR REPLACE INTO expected VALUES (?, ?, ?, ?, ?)"
-_FORGET: Final = "DELETE FROM expected WHERE task = ? AND generation = ?"
-_SUPERSEDE: Final = "DELETE FROM vouchers WHERE chain_id = ? AND contract = ? AND payer = ? AND payee = ?"
-_KEEP: Final = "INSERT OR REPLACE INTO vouchers VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
-_JOIN: Final = "INSERT OR REPLACE INTO accounts VALUES (?, ?, ?, ?, ?, ?)"
-_READ: Final = (
+_INSERT_EXPECTED: Final = "INSERT OR REPLACE INTO expected VALUES (?, ?, ?, ?, ?)"
+_DELETE_EXPECTED: Final = "DELETE FROM expected WHERE task = ? AND generation = ?"
+_DELETE_VOUCHERS: Final = "DELETE FROM vouchers WHERE chain_id = ? AND contract = ? AND payer = ? AND payee = ?"
+_INSERT_VOUCHER: Final = "INSERT OR REPLACE INTO vouchers VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
+_INSERT_ACCOUNT: Final = "INSERT OR REPLACE INTO accounts VALUES (?, ?, ?, ?, ?, ?)"
+_SELECT_VOUCHERS: Final = (
     "SELECT chain_id, contract, payer, payee, cumulative_wei, tasks_root, signature, tasks "
     "FROM vouchers ORDER BY written_at"
 )
@@ -78,7 +78,7 @@ _READ: Final = (
 
 @attrs.frozen(kw_only=True)
 class NotedVoucher:
-    """A voucher in the book."""
+    """A voucher read from the store."""
 
     kept: KeptVoucher
 
@@ -89,85 +89,89 @@ class NotedVoucher:
 
 
 class VoucherBook:
-    """The vouchers on disk, and what they should hold in memory too; made by ``open_voucher_book``."""
+    """The voucher database, with expected rewards cached in memory. Create one with ``open_voucher_book``."""
 
     def __init__(self, connection: sqlite3.Connection, *, path: Path, clock: Callable[[], float]) -> None:
         self._connection: Final = connection
         self._path: Final = path
         self._clock: Final = clock
-        self._writing: Final = trio.Lock()
+        self._write_lock: Final = trio.Lock()
         self._expected = _read_expected(connection, since=clock() - EXPECT_S)
-        _read_all(connection)  # a damaged book is met here, where its opener names it
+        _read_all(connection)  # detect corruption now, while the caller can report it
 
     async def note_account(self, account: Account, *, rpc: str | None) -> None:
-        """Note whom this worker works for, and the node that the settings name.
+        """Save the worker's payment account, and the node URL from the swarm's settings.
 
         Raises:
             StoreFull: the disk is full.
         """
         escrow = account.escrow
-        where = (escrow.chain_id, escrow.address, account.payer, account.payee)
-        await self._write([(_JOIN, [(*where, rpc, self._clock())])])
+        channel_key = (escrow.chain_id, escrow.address, account.payer, account.payee)
+        await self._write([(_INSERT_ACCOUNT, [(*channel_key, rpc, self._clock())])])
 
     def last_voucher(self, escrow: Escrow, payer: Address, payee: Address) -> KeptVoucher | None:
-        """The voucher of the greatest amount that was taken; None where there is none. Sync: for the start."""
+        """Return the channel's voucher with the highest amount, if any. This blocks, and is meant for startup."""
         wanted = (escrow, payer, payee)
-        kept = [each.kept for each in _read_all(self._connection) if each.channel == wanted]
-        return max(kept, key=lambda each: each.cumulative_wei, default=None)
+        verified = [stored.kept for stored in _read_all(self._connection) if stored.channel == wanted]
+        return max(verified, key=lambda stored: stored.cumulative_wei, default=None)
 
     def expected(self, task: TaskId, generation: int) -> Expected | None:
-        """What a task that this worker did is to be paid; None where it isn't known, or was paid for already."""
+        """Return a task's promised reward, or None if the task is unknown or already paid."""
         return self._expected.get((task, generation))
 
     async def expect(self, task: TaskId, generation: int, expected: Expected) -> None:
-        """Note what a task is to be paid by a voucher.
+        """Record a task's promised reward.
 
         Raises:
-            StoreFull: the disk is full; it is known until this process ends.
+            StoreFull: the disk is full. The reward is still tracked in memory.
         """
         self._expected[task, generation] = expected
         row = (task, generation, expected.result, str(expected.reward_wei), self._clock())
-        await self._write([(_EXPECT, [row])])
+        await self._write([(_INSERT_EXPECTED, [row])])
 
     async def keep_voucher(self, kept: KeptVoucher, *, tasks: Iterable[tuple[TaskId, int]]) -> None:
-        """Keep a voucher that pays for these tasks, in the place of the channel's last; durable when this returns.
+        """Durably replace the channel's voucher, and mark these tasks as paid.
 
         Raises:
-            StoreFull: the disk is full, or the file is damaged; nothing was written.
+            StoreFull: the disk is full or the file is corrupt. Nothing was written.
         """
         paid = [key for key in tasks if key in self._expected]
-        await self._write([(_SUPERSEDE, [_where(kept)]), (_KEEP, [_row_of(kept, at=self._clock())]), (_FORGET, paid)])
+        await self._write(
+            [
+                (_DELETE_VOUCHERS, [_channel_key(kept)]),
+                (_INSERT_VOUCHER, [_to_row(kept, at=self._clock())]),
+                (_DELETE_EXPECTED, paid),
+            ]
+        )
         for key in paid:
             del self._expected[key]
 
     async def _write(self, batch: Sequence[sqlite_file.Written]) -> None:
-        async with self._writing:  # one thread at a time
+        async with self._write_lock:  # one thread at a time
             await trio.to_thread.run_sync(sqlite_file.write, self._connection, self._path, batch)
 
 
 @contextlib.asynccontextmanager
 async def open_voucher_book(path: Path, *, clock: Callable[[], float]) -> AsyncIterator[VoucherBook]:
-    """The book of a data directory that the caller has locked.
+    """Open the voucher store of a data directory that the caller has locked.
 
     Args:
-        path: the SQLite file; made where there is none.
-        clock: Unix seconds.
+        path: the SQLite file, which is created if necessary.
+        clock: returns the Unix time.
 
     Raises:
-        ConfigurationError: the file is damaged, or of a newer version.
-
-    *Resource handling*: leaving the block closes the file.
+        ConfigurationError: the file is corrupt or was written by a newer release.
     """
     try:
         connection = await trio.to_thread.run_sync(_connect, path)
-        book = VoucherBook(connection, path=path, clock=clock)
-    except sqlite3.Error as fault:
+        store = VoucherBook(connection, path=path, clock=clock)
+    except sqlite3.Error as exc:
         raise ConfigurationError(
-            f"the book of vouchers {path} can't be opened: {fault}",
-            hint="it holds money: keep it, and bring it back from a copy",
-        ) from fault
+            f"cannot open the voucher store {path}: {exc}",
+            hint="this file holds your earnings, so do not delete it; restore it from a backup",
+        ) from exc
     try:
-        yield book
+        yield store
     finally:
         connection.close()
 
@@ -176,24 +180,29 @@ def _connect(path: Path) -> sqlite3.Connection:
     return sqlite_file.open_file(path, schema=_SCHEMA, version=SCHEMA_VERSION, synchronous="FULL")
 
 
-def _where(kept: KeptVoucher) -> tuple[Any, ...]:
-    """The channel of a voucher, as the first columns of ``vouchers`` name it."""
-    return kept.escrow.chain_id, kept.escrow.address, kept.voucher.requester, kept.voucher.worker
+def _channel_key(verified: KeptVoucher) -> tuple[Any, ...]:
+    return verified.escrow.chain_id, verified.escrow.address, verified.voucher.requester, verified.voucher.worker
 
 
-def _row_of(kept: KeptVoucher, *, at: float) -> tuple[Any, ...]:
-    """A row of ``vouchers``."""
-    voucher = kept.voucher
-    return (*_where(kept), str(voucher.cumulative_wei), voucher.tasks_root, kept.signature, kept.tasks, at)
+def _to_row(verified: KeptVoucher, *, at: float) -> tuple[Any, ...]:
+    voucher = verified.voucher
+    return (
+        *_channel_key(verified),
+        str(voucher.cumulative_wei),
+        voucher.tasks_root,
+        verified.signature,
+        verified.tasks,
+        at,
+    )
 
 
 def _read_all(connection: sqlite3.Connection) -> list[NotedVoucher]:
-    """All vouchers in the book; one that an earlier version wrote may have several of a channel."""
-    return [NotedVoucher(kept=_kept_of(row)) for row in connection.execute(_READ)]
+    """Read all vouchers. A file from an older release may have several per channel."""
+    return [NotedVoucher(kept=_from_row(row)) for row in connection.execute(_SELECT_VOUCHERS)]
 
 
-def _kept_of(row: tuple[object, ...]) -> KeptVoucher:
-    """A row of ``vouchers``; raises ``sqlite3.DatabaseError`` where nobody can have written it so."""
+def _from_row(row: tuple[object, ...]) -> KeptVoucher:
+    """Parse a row of ``vouchers``. Raise ``sqlite3.DatabaseError`` if it is invalid."""
     chain_id, contract, payer, payee, cumulative_wei, root, signature, tasks = row
     if not (
         isinstance(chain_id, int)
@@ -207,33 +216,32 @@ def _kept_of(row: tuple[object, ...]) -> KeptVoucher:
         and len(signature) == SIGNATURE_BYTES
         and tasks >= 0
     ):
-        raise sqlite3.DatabaseError("a voucher in it makes no sense")
-    voucher = Voucher(requester=payer, worker=payee, cumulative_wei=_wei_of(cumulative_wei), tasks_root=root)
+        raise sqlite3.DatabaseError("it contains an invalid voucher")
+    voucher = Voucher(requester=payer, worker=payee, cumulative_wei=_parse_wei(cumulative_wei), tasks_root=root)
     escrow = Escrow(chain_id=chain_id, address=contract)
     return KeptVoucher(escrow=escrow, voucher=voucher, signature=signature, tasks=tasks)
 
 
-def _wei_of(text: object) -> Wei:
-    """An amount; raises ``sqlite3.DatabaseError`` where it is none."""
+def _parse_wei(text: object) -> Wei:
     if not isinstance(text, str) or not text.isascii() or not text.isdigit() or len(text) > MAX_WEI_DIGITS:
-        raise sqlite3.DatabaseError("an amount in it makes no sense")
+        raise sqlite3.DatabaseError("it contains an invalid amount")
     return int(text)
 
 
 def _read_expected(connection: sqlite3.Connection, *, since: float) -> dict[tuple[TaskId, int], Expected]:
-    """What tasks are to be paid that were done since then (Unix seconds); older ones were never accepted."""
+    """Delete the expected rewards recorded before the Unix time ``since``, and return the rest."""
     with connection:
         connection.execute("DELETE FROM expected WHERE written_at < ?", (since,))
     rows = connection.execute("SELECT task, generation, result, reward_wei FROM expected")
     return {
-        (task, generation): Expected(result=result, reward_wei=_wei_of(reward_wei))
+        (task, generation): Expected(result=result, reward_wei=_parse_wei(reward_wei))
         for task, generation, result, reward_wei in rows
     }
 
 
 @attrs.frozen(kw_only=True)
 class NotedAccount:
-    """Whom this worker works for, and the node that the settings named last."""
+    """A stored payment account, with the most recent node URL from the swarm's settings."""
 
     escrow: Escrow
     payer: Address
@@ -242,10 +250,10 @@ class NotedAccount:
 
 
 def read_book(path: Path) -> list[tuple[NotedAccount, NotedVoucher | None]]:
-    """Each account with its last voucher, the latest account last; a worker may have the book open.
+    """Return each account with its latest voucher, oldest account first. Safe to call while a worker is running.
 
     Raises:
-        ConfigurationError: the file can't be read.
+        ConfigurationError: the file cannot be read.
     """
     if not path.exists():
         return []
@@ -254,18 +262,20 @@ def read_book(path: Path) -> list[tuple[NotedAccount, NotedVoucher | None]]:
             connection.execute("PRAGMA query_only=ON")
             (version,) = connection.execute("PRAGMA user_version").fetchone()
             if not version and not connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
-                return []  # made, and its maker was killed before it wrote anything
+                return []  # the worker was killed before it created the schema
             accounts = connection.execute(
                 "SELECT chain_id, contract, payer, payee, rpc FROM accounts ORDER BY written_at"
             ).fetchall()
-            found = _read_all(connection)
-    except sqlite3.Error as fault:
-        raise ConfigurationError(f"the book of vouchers {path} can't be read: {fault}") from fault
-    last = {each.channel: each for each in sorted(found, key=lambda each: each.kept.cumulative_wei)}
-    noted = []
+            vouchers = _read_all(connection)
+    except sqlite3.Error as exc:
+        raise ConfigurationError(f"cannot read the voucher store {path}: {exc}") from exc
+    last = {stored.channel: stored for stored in sorted(vouchers, key=lambda stored: stored.kept.cumulative_wei)}
+    entries = []
     for chain_id, contract, payer, payee, rpc in accounts:
         account = NotedAccount(escrow=Escrow(chain_id=chain_id, address=contract), payer=payer, payee=payee, rpc=rpc)
-        if not (isinstance(chain_id, int) and all(isinstance(one, str) for one in (contract, payer, payee, rpc or ""))):
-            raise ConfigurationError(f"the book of vouchers {path} can't be read: an account in it makes no sense")
-        noted.append((account, last.get((account.escrow, payer, payee))))
-    return noted
+        if not (
+            isinstance(chain_id, int) and all(isinstance(value, str) for value in (contract, payer, payee, rpc or ""))
+        ):
+            raise ConfigurationError(f"cannot read the voucher store {path}: it contains an invalid account")
+        entries.append((account, last.get((account.escrow, payer, payee))))
+    return entries
