@@ -1,6 +1,6 @@
-"""The libp2p side of the swarm, and the only importer of libp2p. Begin at ``node.py``.
+"""Peer-to-peer networking. This is the only package that imports libp2p. Start reading at ``node.py``.
 
-The version is checked here, before any module of ours touches a private name of another one.
+The libp2p version is checked on import, before any of its private names are patched.
 """
 
 from __future__ import annotations
@@ -10,19 +10,15 @@ from typing import Final
 
 from swarm.errors import ConfigurationError
 
-#: The one version whose private names ``hardened.py`` overrides.
+#: The exact version that ``patches`` is written for.
 LIBP2P_VERSION: Final = "0.8.1"
 
 
 def check_version(found: str) -> None:
-    """Refuse any other libp2p.
-
-    Raises:
-        ConfigurationError: another version is installed.
-    """
+    """Raise ``ConfigurationError`` unless this is the supported libp2p version."""
     if found != LIBP2P_VERSION:
         raise ConfigurationError(
-            f"libp2p {found} is installed, but the hardening of swarm.peer is written for {LIBP2P_VERSION}",
+            f"libp2p {found} is installed, but swarm.peer requires {LIBP2P_VERSION}",
             hint=f"pip install libp2p=={LIBP2P_VERSION}, or run with --p2p off",
         )
 

@@ -1,8 +1,8 @@
-"""Which addresses a peer listens on, and which ones it may dial.
+"""Listen addresses, and the policy for which addresses may be dialled.
 
-A peer's record can name any address: dialling it blindly makes us a port scanner of our own network. So a private
-address is dialled only where someone we trust vouched for it (mDNS, a root), or where it lies in the range of one of
-our own listen addresses (DESIGN §6). Public addresses are always fine. No address is resolved or dialled here.
+A peer record can contain any address, so dialling blindly would let others scan the local network. A private address is
+dialled only if mDNS or a root vouched for it, or if it is on the same network as one of the listen addresses. Public
+addresses are always allowed. This module neither resolves nor dials anything.
 """
 
 from __future__ import annotations
@@ -35,15 +35,15 @@ __all__ = [
 IpAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 IpNetwork = ipaddress.IPv4Network | ipaddress.IPv6Network
 
-#: Vouched addresses that are remembered; the oldest is forgotten first.
+#: The most vouched addresses to retain. The oldest are evicted first.
 MAX_VOUCHED: Final = 4096
-#: A longer multiaddr is nobody's address (wire.MultiaddrText has the same cap).
+#: The same limit as in ``wire.MultiaddrText``.
 MAX_ADDRESS_CHARS: Final = 256
 
 
 @attrs.frozen(kw_only=True)
 class PeerAddress:
-    """A TCP address of a peer. ``ip`` is None where it is a name; ``peer_id`` is None where none was given."""
+    """A peer's TCP address. ``ip`` is None for a DNS name, and ``peer_id`` is None if there is no ``/p2p`` part."""
 
     transport: str
     port: int
@@ -52,39 +52,35 @@ class PeerAddress:
 
 
 def parse_peer_id(text: str) -> ID:
-    """Read a peer id.
-
-    Raises:
-        MalformedInput: it isn't one.
-    """
+    """Parse a base58 peer ID, or raise ``MalformedInput``."""
     try:
         peer = ID.from_string(text)
-    except ValueError as fault:
-        raise MalformedInput(f"not a peer id: {text:.80}") from fault
-    if not text or str(peer) != text:  # one spelling a peer: it is compared as text
-        raise MalformedInput(f"not a peer id in base58: {text:.80}")
+    except ValueError as exc:
+        raise MalformedInput(f"not a peer ID: {text:.80}") from exc
+    if not text or str(peer) != text:  # IDs are compared as text, so only one encoding is allowed
+        raise MalformedInput(f"not a base58 peer ID: {text:.80}")
     return peer
 
 
 def parse_address(text: str | Multiaddr) -> PeerAddress:
-    """Read ``/ip4|ip6|dns|dns4|dns6/HOST/tcp/PORT[/p2p/ID]``, the only shape we dial.
+    """Parse ``/ip4|ip6|dns|dns4|dns6/HOST/tcp/PORT[/p2p/ID]``, the only supported form of multiaddr.
 
     Raises:
-        MalformedInput: it isn't a multiaddr, or one of another shape (QUIC, WebSocket, a relay's).
+        MalformedInput: the multiaddr is invalid, or uses another transport such as QUIC, WebSocket or a relay.
     """
     if isinstance(text, str) and len(text) > MAX_ADDRESS_CHARS:
-        raise MalformedInput(f"an address of {len(text)} characters")
+        raise MalformedInput(f"the address is too long ({len(text)} characters)")
     try:
         address = text if isinstance(text, Multiaddr) else Multiaddr(text)
         parts = [(protocol.name, value) for protocol, value in address.items()]
-    except (StringParseError, BinaryParseError, ProtocolLookupError, ValueError) as fault:
-        raise MalformedInput(f"not a multiaddr: {text!s:.80}") from fault
+    except (StringParseError, BinaryParseError, ProtocolLookupError, ValueError) as exc:
+        raise MalformedInput(f"not a multiaddr: {text!s:.80}") from exc
     names = [name for name, _ in parts]
     if names not in (shape := [names[:1][0] if names else "", "tcp"], [*shape, "p2p"]):
-        raise MalformedInput(f"not an address of TCP alone: {address}")
+        raise MalformedInput(f"not a plain TCP address: {address}")
     host, port = parts[0], parts[1][1]
     if host[0] not in {"ip4", "ip6", "dns", "dns4", "dns6"}:
-        raise MalformedInput(f"not an address of TCP alone: {address}")
+        raise MalformedInput(f"not a plain TCP address: {address}")
     return PeerAddress(
         transport=f"/{host[0]}/{host[1]}/tcp/{port}",
         port=int(port or 0),
@@ -94,68 +90,66 @@ def parse_address(text: str | Multiaddr) -> PeerAddress:
 
 
 def expand_listen(addresses: Sequence[str]) -> tuple[Multiaddr, ...]:
-    """Turn what was configured into explicit interface addresses.
+    """Expand wildcard listen addresses to one per interface, and check that the ports are free.
 
-    libp2p advertises ``0.0.0.0`` verbatim in identify, DHT and peer records, where nobody can use it, so a wildcard
-    becomes one address an interface. A port that another process listens on is refused here, since libp2p shares it
-    silently (SO_REUSEPORT).
+    libp2p would advertise the unusable ``0.0.0.0`` in identify messages, the DHT and peer records. It also sets
+    SO_REUSEPORT, and would silently share a port with another process.
 
     Raises:
-        ConfigurationError: an address isn't one that can be listened on, or its port is taken.
+        ConfigurationError: an address is invalid or cannot be bound.
     """
     expanded: list[Multiaddr] = []
     for text in addresses:
         try:
             address = parse_address(text)
-        except MalformedInput as fault:
+        except MalformedInput as exc:
             raise ConfigurationError(
-                f"can't listen on {text}: {fault}", hint="give an address like /ip4/192.0.2.7/tcp/4001"
-            ) from fault
+                f"cannot listen on {text}: {exc}", hint="use an address such as /ip4/192.0.2.7/tcp/4001"
+            ) from exc
         if address.ip is None:
-            raise ConfigurationError(f"can't listen on {text}: it names no IP address")
-        wanted = _interface_addresses(address.ip.version) if address.ip.is_unspecified else [address.ip]
-        for ip in wanted:
+            raise ConfigurationError(f"cannot listen on {text}: an IP address is required")
+        ips = _interface_addresses(address.ip.version) if address.ip.is_unspecified else [address.ip]
+        for ip in ips:
             _check_free(ip, address.port)
             expanded.append(Multiaddr(f"/ip{ip.version}/{ip}/tcp/{address.port}"))
     if not expanded:
-        raise ConfigurationError("there is no address to listen on", hint="give --listen an interface address")
+        raise ConfigurationError("there is no address to listen on", hint="pass an interface address to --listen")
     return tuple(expanded)
 
 
 def _interface_addresses(version: int) -> list[IpAddress]:
-    found = [ip for ip, _ in _interfaces() if ip.version == version and not ip.is_link_local]
-    return sorted(found, key=lambda ip: (ip.is_loopback, str(ip)))
+    addresses = [ip for ip, _ in _interfaces() if ip.version == version and not ip.is_link_local]
+    return sorted(addresses, key=lambda ip: (ip.is_loopback, str(ip)))
 
 
 def _interfaces() -> list[tuple[IpAddress, IpNetwork]]:
-    """Every address of this machine, with its network."""
-    found: list[tuple[IpAddress, IpNetwork]] = []
+    """Return every local IP address with its network."""
+    addresses: list[tuple[IpAddress, IpNetwork]] = []
     for adapter in ifaddr.get_adapters():
         for entry in adapter.ips:
             text = entry.ip if isinstance(entry.ip, str) else entry.ip[0]
             interface = ipaddress.ip_interface(f"{text}/{entry.network_prefix}")
-            found.append((interface.ip, interface.network))
-    return found
+            addresses.append((interface.ip, interface.network))
+    return addresses
 
 
 def _check_free(ip: IpAddress, port: int) -> None:
-    """Refuse an address that can't be bound: taken, or not this machine's."""
     family = socket.AF_INET if ip.version == 4 else socket.AF_INET6
     with socket.socket(family, socket.SOCK_STREAM) as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # a socket in TIME_WAIT isn't in our way
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # ignore sockets in TIME_WAIT
         try:
             probe.bind((str(ip), port))
             probe.listen(1)
-        except OSError as fault:
+        except OSError as exc:
             raise ConfigurationError(
-                f"can't listen on {ip} port {port}: {fault.strerror}",
-                hint="another process uses this port, or the address isn't one of this machine's",
-            ) from fault
+                f"cannot listen on {ip} port {port}: {exc.strerror}",
+                hint="the port is in use, or the address does not belong to this machine",
+            ) from exc
 
 
 def networks_of(listen: Iterable[Multiaddr]) -> tuple[IpNetwork, ...]:
-    """The networks that our listen addresses lie in: an interface's own, and loopback as a whole."""
-    of_interface = dict(_interfaces())
+    """Return the networks of the listen addresses. Any loopback address stands for all of loopback."""
+    network_by_ip = dict(_interfaces())
     networks: set[IpNetwork] = set()
     for address in listen:
         ip = parse_address(address).ip
@@ -164,12 +158,12 @@ def networks_of(listen: Iterable[Multiaddr]) -> tuple[IpNetwork, ...]:
         if ip.is_loopback:
             networks |= {ipaddress.ip_network("127.0.0.0/8"), ipaddress.ip_network("::1/128")}
         else:
-            networks.add(of_interface.get(ip, ipaddress.ip_network(ip)))
+            networks.add(network_by_ip.get(ip, ipaddress.ip_network(ip)))
     return tuple(networks)
 
 
 def is_behind_nat(listen: Iterable[Multiaddr], roots: Iterable[str]) -> bool:
-    """Whether others of the swarm can't reach us: a root has a public address, and we have none."""
+    """Guess whether this peer is unreachable, because a root has a public address and it has none."""
     return _has_public(roots) and not _has_public(listen)
 
 
@@ -179,10 +173,10 @@ def _has_public(addresses: Iterable[Multiaddr | str]) -> bool:
 
 
 class AddressRule:
-    """The rule of the module's docstring, for one peer.
+    """The dial policy described in the module docstring.
 
     Args:
-        networks: the networks of our own listen addresses.
+        networks: the networks of the local listen addresses.
     """
 
     def __init__(self, networks: Iterable[IpNetwork] = ()) -> None:
@@ -190,7 +184,7 @@ class AddressRule:
         self._vouched: OrderedDict[str, None] = OrderedDict()
 
     def vouch(self, address: Multiaddr | str) -> None:
-        """Remember that mDNS or a root named this address."""
+        """Allow an address that came from mDNS or a root."""
         transport = parse_address(address).transport
         self._vouched[transport] = None
         self._vouched.move_to_end(transport)
@@ -198,11 +192,10 @@ class AddressRule:
             self._vouched.popitem(last=False)
 
     def is_vouched(self, address: Multiaddr | str) -> bool:
-        """Whether mDNS or a root named this address."""
         return parse_address(address).transport in self._vouched
 
     def may_dial(self, address: Multiaddr | str) -> bool:
-        """Whether this address may be dialled. Never raises: what doesn't parse isn't dialled."""
+        """Check whether an address may be dialled. Invalid addresses return False instead of raising."""
         try:
             parsed = parse_address(address)
         except MalformedInput:
@@ -211,7 +204,7 @@ class AddressRule:
             return False
         if parsed.transport in self._vouched:
             return True
-        if parsed.ip is None:  # an unknown peer's name may resolve to anything
+        if parsed.ip is None:  # an untrusted DNS name could resolve to anything
             return False
         if parsed.ip.is_multicast or parsed.ip.is_unspecified:
             return False

@@ -1,4 +1,4 @@
-"""What a peer is made from; importing it costs no libp2p."""
+"""Peer configuration, which can be imported without loading libp2p."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ __all__ = ["Advertised", "PeerConfig"]
 SEED_BYTES: Final = 32
 
 
-def _seed(_: object, __: object, value: bytes) -> None:
+def _validate_seed(_: object, __: object, value: bytes) -> None:
     if len(value) != SEED_BYTES:
-        raise ConfigurationError(f"a peer's seed has {SEED_BYTES} bytes, not {len(value)}")
+        raise ConfigurationError(f"a peer's seed must be {SEED_BYTES} bytes, not {len(value)}")
 
 
 @attrs.frozen(kw_only=True)
 class Advertised:
-    """What a root says of its door.
+    """The details that a root advertises over mDNS.
 
     Args:
-        name: what the swarm is called.
-        key_id: who signs its settings.
-        port: the door's.
-        url: where it is reached; None: by plain HTTP at the addresses that the record names.
-        by_invite: whether newcomers need an invite.
+        name: the swarm's name.
+        key_id: the ID of the key that signs the swarm's settings.
+        port: the API server's port.
+        url: the root's URL, or None for plain HTTP at the record's addresses.
+        by_invite: new workers need an invite.
     """
 
     name: str
@@ -40,26 +40,26 @@ class Advertised:
 
 @attrs.frozen(kw_only=True)
 class PeerConfig:
-    """What a peer is made from.
+    """The configuration of a peer.
 
     Args:
-        seed: the Ed25519 seed, 32 bytes; the peer id follows from it.
+        seed: the 32-byte Ed25519 seed, which determines the peer ID.
         topic: the gossip topic.
-        rendezvous_tag: what the members of the swarm provide in the DHT.
-        listen: multiaddrs; ``0.0.0.0`` and ``::`` become every interface's address, port 0 a free port.
-        roots: peer ids whose gossip passes.
-        bootstrap: the roots' addresses with ``/p2p/ID``; a connection to each is kept.
-        dht: whether to take part in the LAN DHT and meet by it.
-        dht_interval_s: seconds between look-ups while the swarm is young.
-        provide_interval_s: seconds between two contents that are said in the DHT to be here.
-        mdns: whether to meet by mDNS.
-        door: the door that newcomers hear of by mDNS; None where this is no root's peer.
-        psk: the pre-shared key of a closed network, 32 bytes.
-        known_peers: the file that keeps whom we met.
-        serve_to: peer ids that get our blocks besides the roots, or "any". With a ``psk`` every peer gets them.
+        rendezvous_tag: the tag that the swarm's members advertise in the DHT.
+        listen: the multiaddrs to listen on. ``0.0.0.0`` and ``::`` mean all interfaces, and port 0 picks a free port.
+        roots: the peer IDs whose gossip is accepted.
+        bootstrap: the roots' addresses, including ``/p2p/ID``. The peer stays connected to each.
+        dht: join the LAN DHT and use it for discovery.
+        dht_interval_s: the interval of the discovery loop while it is still finding peers.
+        provide_interval_s: the interval between content advertisements in the DHT.
+        mdns: use mDNS for discovery.
+        door: the root's mDNS advertisement, or None on a worker.
+        psk: the 32-byte pre-shared key of a private network.
+        known_peers: the file that stores recently seen peers.
+        serve_to: the peer IDs that may fetch blocks in addition to the roots, or "any". A ``psk`` allows all peers.
     """
 
-    seed: bytes = attrs.field(repr=False, validator=_seed)
+    seed: bytes = attrs.field(repr=False, validator=_validate_seed)
     topic: str
     rendezvous_tag: str
     listen: tuple[str, ...] = ("/ip4/127.0.0.1/tcp/0",)
@@ -67,7 +67,7 @@ class PeerConfig:
     bootstrap: tuple[str, ...] = ()
     dht: bool = True
     dht_interval_s: float = 10.0
-    #: One costs some forty milliseconds of CPU; servers take ten in ten seconds from one peer.
+    #: An advertisement costs about 40 ms of CPU, and servers accept ten per peer in ten seconds.
     provide_interval_s: float = 5.0
     mdns: bool = False
     door: Advertised | None = None

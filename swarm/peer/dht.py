@@ -1,12 +1,13 @@
-"""Meeting by the DHT: provide the swarm's rendezvous tag, look for others who do, dial who is new.
+"""The peer discovery loop: every 10 seconds, look up the swarm's rendezvous tag in the DHT and dial new peers.
 
-Look-ups are nearly all of an idle node's CPU, so their interval grows once nothing new turns up, and falls back when a
-peer is lost (DESIGN §6). ``find`` always asks the network: libp2p's own look-up answers from the local store where
-there is anything in it, so that a provider would see only itself, for 48 hours. What contents we have is said here too,
-by the list that ``provided`` keeps.
+``Rendezvous.run`` is the loop. Lookups account for most of an idle node's CPU use, so it slows down when it stops
+finding peers, and speeds up again when one disconnects. Lookups always query the network. libp2p's own lookup prefers
+the local store, so a provider would see only itself for 48 hours.
 
-This is also how peers tell each other of peers. GossipSub's own exchange isn't used: 0.8.1 names others to nobody but
-whom it leaves, so that sixteen neighbours of one peer never heard of each other by it.
+This module also publishes the root's URLs, and the content listed in ``provided``.
+
+GossipSub's peer exchange is not used. In py-libp2p 0.8.1 it only informs peers that are being left, so sixteen peers
+connected to one hub never discovered each other.
 """
 
 from __future__ import annotations
@@ -35,31 +36,31 @@ __all__ = ["Interval", "Rendezvous", "key_of_digest", "key_of_tag"]
 
 log = structlog.get_logger(__name__)
 
-#: A provider record is lost with the node that holds it, and lives for half an hour with us.
-PROVIDE_EVERY_S: Final = 300.0
-#: Rounds that bring nothing new before the interval grows: five minutes at ten seconds.
+#: A provider record expires after 30 minutes, and is lost sooner if the node that holds it leaves.
+PROVIDE_INTERVAL_S: Final = 300.0
+#: The loop slows down after this many rounds without a new peer, which is five minutes by default.
 IDLE_ROUNDS: Final = 30
 IDLE_INTERVAL_S: Final = 60.0
-#: A thorough look-up asks each peer of a swarm of twenty, which takes each of them a twentieth of a core at this pace.
-#: So only the first of so many that bring nothing new is one; the others ask a few of the nearest peers that are known.
-THOROUGH_EVERY: Final = 6
-ASKED_BRIEFLY: Final = 3
-#: A look-up may take 30 s by libp2p's own rule; a round as a whole no longer than this.
-ROUND_S: Final = 45.0
-#: One peer's answer. libp2p gives it 10 s, which a dead peer in the table would cost in each round.
-ASK_S: Final = 5.0
-ASKED_AT_ONCE: Final = 10
-#: Providers taken from one look-up: what a hostile table can make us try.
-MAX_FOUND: Final = 256
+#: In a swarm of twenty, a full lookup queries every peer and would cost each 5% of a core. So only one in this many
+#: idle rounds runs a full lookup. The others query a few of the closest known peers.
+FULL_LOOKUP_EVERY: Final = 6
+QUICK_LOOKUP_PEERS: Final = 3
+#: The timeout for a whole round. libp2p allows 30 s for a single lookup.
+ROUND_TIMEOUT_S: Final = 45.0
+#: The timeout per peer. With libp2p's default, a dead peer in the table would cost 10 s in every round.
+QUERY_TIMEOUT_S: Final = 5.0
+MAX_CONCURRENT_QUERIES: Final = 10
+#: The most providers to use from one lookup, which limits the dials that a malicious peer can cause.
+MAX_PROVIDERS: Final = 256
 
 
 def key_of_digest(digest: bytes) -> str:
-    """The DHT key of a sha2-256 digest, as libp2p's ``provide`` takes it: a multihash in hex."""
+    """Return the DHT key of a SHA-256 digest, as the hex multihash that libp2p's ``provide`` expects."""
     return "1220" + digest.hex()
 
 
 def key_of_tag(tag: str) -> str:
-    """The DHT key of the rendezvous tag; the same as that of a CIDv1 of its bytes."""
+    """Return the DHT key of a rendezvous tag, which equals that of the tag's CIDv1."""
     return key_of_digest(hashlib.sha256(tag.encode()).digest())
 
 
@@ -72,10 +73,10 @@ def _is_peer_id(peer: ID) -> bool:
 
 
 class Interval:
-    """How long to wait between look-ups.
+    """The adaptive interval between discovery rounds.
 
     Args:
-        base_s: the interval while there is something to find.
+        base_s: the interval while new peers are being found.
     """
 
     def __init__(self, base_s: float) -> None:
@@ -83,37 +84,36 @@ class Interval:
         self._idle_rounds = 0
 
     def round_done(self, *, met: int) -> None:
-        """Count a round by the new peers it brought."""
+        """Record a round and the number of new peers that it found."""
         self._idle_rounds = 0 if met else self._idle_rounds + 1
 
     def lost(self) -> None:
-        """Fall back: a peer is gone."""
+        """Return to the base interval because a peer has disconnected."""
         self._idle_rounds = 0
 
     @property
     def is_thorough(self) -> bool:
-        """Whether the next look-up asks everybody who is near."""
-        return self._idle_rounds % THOROUGH_EVERY == 0
+        """True if the next round should run a full lookup."""
+        return self._idle_rounds % FULL_LOOKUP_EVERY == 0
 
     @property
     def wait_s(self) -> float:
-        """The wait until the next look-up."""
         return max(self.base_s, IDLE_INTERVAL_S) if self._idle_rounds >= IDLE_ROUNDS else self.base_s
 
 
 class Rendezvous:
-    """The meeting point of one swarm, for one host.
+    """A host's DHT-based discovery of peers, roots and content.
 
     Args:
-        host: who looks.
-        dht: its DHT.
-        dialer: who dials.
-        tag: what the swarm's members provide.
-        interval_s: seconds between look-ups while the swarm is young.
-        doors: where the swarm's doors are; None where we are no root.
+        host: the libp2p host.
+        dht: the host's DHT.
+        dialer: dials the discovered peers.
+        tag: the swarm's rendezvous tag.
+        interval_s: the interval between rounds while new peers are being found.
+        doors: returns the root record to publish, or None on a worker.
 
     Attributes:
-        successor: where the root is that took our place, once one did.
+        successor: the location of the root that has replaced this one, if any.
     """
 
     def __init__(
@@ -131,183 +131,188 @@ class Rendezvous:
         self._dialer = dialer
         self._key = key_of_tag(tag)
         self._interval = Interval(interval_s)
-        self._provided_at = -PROVIDE_EVERY_S
+        self._provided_at = -PROVIDE_INTERVAL_S
         self._provided_to: frozenset[INetConn] = frozenset()
-        self._fault = ""
+        self._last_error = ""
         self._without_dht: set[ID] = set()
-        self._doors = doors
+        self._root_record = doors
         self.successor: Found | None = None
-        self._told_doors: Doors | None = None
-        self._told_doors_at = -PROVIDE_EVERY_S
+        self._published_record: Doors | None = None
+        self._published_at = -PROVIDE_INTERVAL_S
 
     async def run(self) -> None:
-        """Look, dial, provide, wait; for ever."""
+        """Run the discovery loop until cancelled."""
         while True:
             started_at = trio.current_time()
-            with trio.move_on_after(ROUND_S):
+            with trio.move_on_after(ROUND_TIMEOUT_S):
                 try:
                     await self._round()
-                    self._fault = ""
-                except Exception as fault:  # noqa: BLE001 - supervision boundary: libp2p raises what it likes
-                    if type(fault).__name__ != self._fault:  # the same each round is said once
-                        self._fault = type(fault).__name__
-                        log.warning("dht_round_failed", fault=repr(fault))
+                    self._last_error = ""
+                except Exception as exc:  # noqa: BLE001 - supervision boundary: libp2p can raise anything
+                    if type(exc).__name__ != self._last_error:  # log a recurring error only once
+                        self._last_error = type(exc).__name__
+                        log.warning("dht_round_failed", fault=repr(exc))
             await self._wait(started_at)
 
     async def _round(self) -> None:
-        await self._provide_where_new()
-        found = await self._find(self._key, is_thorough=self._interval.is_thorough)
-        met = await self._dialer.consider(self._host, found, found_by="dht")
-        self._interval.round_done(met=met)
-        if met:
-            await self._provide_where_new()
-        await self._tell_doors()
+        await self._advertise_tag()
+        peers = await self._find(self._key, is_thorough=self._interval.is_thorough)
+        new_peers = await self._dialer.consider(self._host, peers, found_by="dht")
+        self._interval.round_done(met=new_peers)
+        if new_peers:
+            await self._advertise_tag()
+        await self._publish_root_record()
 
-    async def _tell_doors(self) -> None:
-        """Have the servers that are nearest keep where the swarm's doors are, unless a later root said it."""
-        doors, now = self._doors(), trio.current_time()
-        is_told = doors == self._told_doors and now - self._told_doors_at < PROVIDE_EVERY_S
-        if doors is None or is_told or not self._servers():
+    async def _publish_root_record(self) -> None:
+        """Store the root's URLs on the closest DHT servers, unless a root with a later term has done so."""
+        own, now = self._root_record(), trio.current_time()
+        is_current = own == self._published_record and now - self._published_at < PROVIDE_INTERVAL_S
+        if own is None or is_current or not self._servers():
             return
-        latest = await self.find_root(doors.key_id)
-        if latest is not None and latest.term > doors.term:
+        latest = await self.find_root(own.key_id)
+        if latest is not None and latest.term > own.term:
             self.successor = latest
         else:
-            await self._dht.put_value(key_of_root(doors.key_id), doors.record())
-        self._told_doors, self._told_doors_at = doors, now
+            await self._dht.put_value(key_of_root(own.key_id), own.record())
+        self._published_record, self._published_at = own, now
 
     async def find_root(self, key_id: str) -> Found | None:
-        """Ask the network where the root with this key is; None where nobody knows."""
+        """Look up the location of the root with this key. Return None if there is no valid record."""
         await self._add_servers()
         key = key_of_root(key_id).encode()
         store = self._dht.value_store
         records: list[bytes] = []
 
-        async def ask(peer: ID) -> None:
+        async def query(peer: ID) -> None:
             record = await store._get_from_peer(peer, key)
             if isinstance(record, bytes):
                 records.append(record)
 
-        await self._ask_closest(key, ask)
+        await self._query_closest(key, query)
         return latest_of(key_id, records)
 
     async def _wait(self, started_at: float) -> None:
         until = started_at + self._interval.wait_s
-        if not self._host.get_network().connections:  # nobody was there to ask: the first who comes is asked at once
-            with trio.move_on_at(until):  # it may be past: a round, or a sleep of the machine, takes its time
+        if not self._host.get_network().connections:  # start the next round as soon as a peer connects
+            with trio.move_on_at(until):  # may be in the past after a slow round or a system suspend
                 await self._dialer.connection_made()
             return
-        while (left_s := until - trio.current_time()) > 0:
-            with trio.move_on_after(left_s):
+        while (remaining_s := until - trio.current_time()) > 0:
+            with trio.move_on_after(remaining_s):
                 await self._dialer.connection_lost()
                 self._interval.lost()
                 until = min(until, started_at + self._interval.base_s)
 
-    async def _provide_where_new(self) -> None:
-        """Provide the tag where five minutes passed, or a connected peer hasn't been told yet."""
+    async def _advertise_tag(self) -> None:
+        """Advertise the tag every five minutes, and to newly connected servers in between."""
         connected = await self._add_servers()
         if not connected:
             return
         now = trio.current_time()
-        if now - self._provided_at >= PROVIDE_EVERY_S:
+        if now - self._provided_at >= PROVIDE_INTERVAL_S:
             if await self._dht.provide(self._key):
                 self._provided_at, self._provided_to = now, connected
         elif new := connected - self._provided_to:
-            told = await self._dht.tell(bytes.fromhex(self._key), {connection.muxed_conn.peer_id for connection in new})
-            self._provided_to = connected - {one for one in new if one.muxed_conn.peer_id not in told}
+            notified = await self._dht.tell(
+                bytes.fromhex(self._key), {connection.muxed_conn.peer_id for connection in new}
+            )
+            self._provided_to = connected - {conn for conn in new if conn.muxed_conn.peer_id not in notified}
 
     async def _add_servers(self) -> frozenset[INetConn]:
-        """Have those asked in look-ups that we are connected with: connecting alone doesn't."""
+        """Add the connected servers to the routing table, which libp2p does not do on connect."""
         connected = self._servers()
         for connection in connected:
-            await self._dht.add_peer(connection.muxed_conn.peer_id)  # it refuses who is no server
+            await self._dht.add_peer(connection.muxed_conn.peer_id)  # ignores peers that are not servers
         return connected
 
     def _servers(self) -> frozenset[INetConn]:
-        """The connections with peers that may be DHT servers: one that was away may have come back without its records.
+        """Return the connections to possible DHT servers.
 
-        A root that is none is said once: it is likely a mistake.
+        Connections are tracked instead of peers, because a peer that reconnects may have lost its records. A root that
+        is not a server is probably misconfigured, which is logged once.
         """
         servers: set[INetConn] = set()
         for peer, connections in self._host.get_network().connections.items():
             if speaks_dht(self._host, peer):
                 servers.update(connections)
                 continue
-            self._dht.routing_table.remove_peer(peer)  # it asked us before it had said that it is none
+            self._dht.routing_table.remove_peer(peer)  # added by a query that preceded its identify message
             if self._dialer.is_root(str(peer)) and peer not in self._without_dht:
                 self._without_dht.add(peer)
-                log.info("root_without_dht", peer=str(peer), todo="a Kubo needs Routing.Type dhtserver to take part")
+                log.info("root_without_dht", peer=str(peer), todo="set Kubo's Routing.Type to dhtserver")
         return frozenset(servers)
 
     async def find(self) -> list[tuple[str, Sequence[Multiaddr]]]:
-        """Ask the network for the providers of the tag.
+        """Look up the other providers of the rendezvous tag.
 
         Returns:
-            Peer id and addresses of each but ourselves, once each; also those that told us themselves.
+            The peer ID and addresses of each provider, including those in the local store.
         """
         return await self._find(self._key)
 
     async def providers(self, digest: bytes) -> list[tuple[str, Sequence[Multiaddr]]]:
-        """Ask the network who has the block of this sha2-256 digest; as ``find``."""
+        """Look up the other providers of the block with this SHA-256 digest."""
         return await self._find(key_of_digest(digest))
 
     async def _find(self, hex_key: str, *, is_thorough: bool = True) -> list[tuple[str, Sequence[Multiaddr]]]:
         key = bytes.fromhex(hex_key)
         store = self._dht.provider_store
-        found = {provider.peer_id: provider.addrs for provider in store.get_providers(key)}
+        peers = {provider.peer_id: provider.addrs for provider in store.get_providers(key)}
 
-        async def ask(peer: ID) -> None:
+        async def query(peer: ID) -> None:
             providers, _ = await store._get_providers_from_peer_with_closers(peer, key)
-            for provider in providers[:MAX_FOUND]:
-                found.setdefault(provider.peer_id, provider.addrs)
+            for provider in providers[:MAX_PROVIDERS]:
+                peers.setdefault(provider.peer_id, provider.addrs)
 
-        await self._ask_closest(key, ask, is_thorough=is_thorough)
-        found.pop(self._host.get_id(), None)
-        # An answer may name anything: one entry that is no peer id would end the round for all others.
-        usable = [(peer, addresses) for peer, addresses in found.items() if _is_peer_id(peer)]
-        return [(str(peer), addresses) for peer, addresses in usable[:MAX_FOUND]]
+        await self._query_closest(key, query, is_thorough=is_thorough)
+        peers.pop(self._host.get_id(), None)
+        # Responses are untrusted, and one invalid peer ID would abort the whole round.
+        usable = [(peer, addresses) for peer, addresses in peers.items() if _is_peer_id(peer)]
+        return [(str(peer), addresses) for peer, addresses in usable[:MAX_PROVIDERS]]
 
-    async def _ask_closest(self, key: bytes, ask: Callable[[ID], Awaitable[None]], *, is_thorough: bool = True) -> None:
-        """Ask those that are nearest to a key, several at once; or but a few of those that we know."""
-        limit = trio.CapacityLimiter(ASKED_AT_ONCE)
+    async def _query_closest(
+        self, key: bytes, query: Callable[[ID], Awaitable[None]], *, is_thorough: bool = True
+    ) -> None:
+        """Concurrently query the peers closest to a key, or only a sample of the closest known ones."""
+        limit = trio.CapacityLimiter(MAX_CONCURRENT_QUERIES)
 
-        async def ask_one(peer: ID) -> None:
+        async def query_with_timeout(peer: ID) -> None:
             async with limit:
-                with trio.move_on_after(ASK_S):
-                    await ask(peer)
+                with trio.move_on_after(QUERY_TIMEOUT_S):
+                    await query(peer)
 
         if is_thorough:
             nearest = await self._dht.peer_routing.find_closest_peers_network(key)
         else:
             known = self._dht.routing_table.find_local_closest_peers(key, MAX_CLOSER)
-            nearest = random.sample(known, min(ASKED_BRIEFLY, len(known)))
+            nearest = random.sample(known, min(QUICK_LOOKUP_PEERS, len(known)))
         async with trio.open_nursery() as nursery:
             for peer in nearest:
                 if peer != self._host.get_id():
-                    nursery.start_soon(ask_one, peer)
+                    nursery.start_soon(query_with_timeout, peer)
 
     async def provide(self, digest: bytes) -> bool:
-        """Say in the DHT that we have the block of this sha2-256 digest; True where somebody was told."""
+        """Advertise the block with this SHA-256 digest. Return True if any server received the record."""
         return await self._dht.provide_nearby(bytes.fromhex(key_of_digest(digest)))
 
     async def keep_provided(
         self, provided: Provided, has: Callable[[Cid], Awaitable[bool]], *, interval_s: float
     ) -> None:
-        """Say one after another which contents we have, and again before they are forgotten; for ever.
+        """Advertise local content one CID at a time, and refresh it before it expires, until cancelled.
 
         Args:
-            provided: what there is to say.
-            has: whether a content's root is still here.
-            interval_s: seconds between two of them.
+            provided: the CIDs to advertise.
+            has: checks whether a root block is still stored locally.
+            interval_s: the delay between advertisements.
         """
-        told: frozenset[INetConn] = frozenset()
+        notified: frozenset[INetConn] = frozenset()
         while True:
             connected = self._servers()
-            if not connected & told:  # whoever was told is gone, or came back without its records
+            if not connected & notified:  # every server that had the records has left or reconnected
                 provided.say_all_again()
-            told = connected
-            for gone in provided.take_forgotten():
-                self._dht.forget(bytes.fromhex(key_of_digest(parse_cid(gone).digest)))
+            notified = connected
+            for removed in provided.take_forgotten():
+                self._dht.forget(bytes.fromhex(key_of_digest(parse_cid(removed).digest)))
             cid = provided.next_due(now=trio.current_time()) if connected else None
             if cid is None:
                 with trio.move_on_after(self._interval.base_s):
@@ -316,11 +321,11 @@ class Rendezvous:
             if not await has(cid):
                 provided.forget(cid)
                 continue
-            said = False
-            with trio.move_on_after(ROUND_S):
+            published = False
+            with trio.move_on_after(ROUND_TIMEOUT_S):
                 try:
-                    said = await self.provide(parse_cid(cid).digest)
-                except Exception as fault:  # noqa: BLE001 - supervision boundary: libp2p raises what it likes
-                    log.debug("provide_failed", cid=cid, fault=repr(fault))
-            provided.said(cid, said, now=trio.current_time())
-            await trio.sleep(interval_s if said else max(interval_s, self._interval.base_s))
+                    published = await self.provide(parse_cid(cid).digest)
+                except Exception as exc:  # noqa: BLE001 - supervision boundary: libp2p can raise anything
+                    log.debug("provide_failed", cid=cid, fault=repr(exc))
+            provided.said(cid, published, now=trio.current_time())
+            await trio.sleep(interval_s if published else max(interval_s, self._interval.base_s))

@@ -1,8 +1,8 @@
-"""Whom we dial, when, and at which address; who is turned away.
+"""Outbound connection management, and blocking of misbehaving peers.
 
-Roots are redialled from one second on for ever: libp2p alone never rejoins. Others (providers of the rendezvous tag,
-mDNS, known peers) are dialled while we have few peers, and a dead one ever more rarely. libp2p asks here before each
-dial of its own too, so that a DHT look-up follows the same rules (``hardened.Admission``).
+Roots are redialled indefinitely, because libp2p never reconnects by itself. Peers from the DHT, mDNS and the known
+peers file are dialled only while there are few connections, with exponential backoff. libp2p's own dials, such as those
+for DHT lookups, follow the same rules through ``patches.host.Admission``.
 """
 
 from __future__ import annotations
@@ -30,23 +30,23 @@ __all__ = ["Dialer"]
 
 log = structlog.get_logger(__name__)
 
-#: Peers we look for; beyond that we wait to be found. GossipSub meshes with 6, and 200 peers do well with 16 each.
+#: Stop dialling at this many peers. GossipSub's mesh needs 6, and 16 works well in a swarm of 200.
 ENOUGH_PEERS: Final = 16
 ROOT_BACKOFF_S: Final = 1.0
-#: A dial of a closed port costs next to nothing, and without its root a worker hears nothing.
+#: Kept low because dialling a closed port is cheap, and a worker without a root receives no gossip.
 ROOT_BACKOFF_MAX_S: Final = 10.0
 PEER_BACKOFF_S: Final = 10.0
 PEER_BACKOFF_MAX_S: Final = 1800.0
-#: Dead peers remembered; the one that failed longest ago is forgotten first.
+#: The most unreachable peers to track. The oldest failure is evicted first.
 MAX_REMEMBERED: Final = 4096
 MAX_ADDRESSES: Final = 8
-#: How long libp2p keeps an address that we were given, seconds.
+#: The lifetime of an address in libp2p's peer store.
 ADDRESS_TTL_S: Final = 600
-SAVE_EVERY_S: Final = 30.0
-DIALS_AT_ONCE: Final = 8
-#: Lines of one event that unknown peers cause in so many seconds: peer ids are free, and each can be met and blocked.
-LINES: Final = 30
-LINES_PER_S: Final = 60.0
+SAVE_INTERVAL_S: Final = 30.0
+MAX_CONCURRENT_DIALS: Final = 8
+#: The log rate limit per event. Peer IDs cost nothing to create, so an attacker could flood the log.
+MAX_LOG_LINES: Final = 30
+LOG_WINDOW_S: Final = 60.0
 
 
 @attrs.define
@@ -56,15 +56,15 @@ class _Failures:
 
 
 class Dialer(INotifee):
-    """The dialling of one host. Implements ``hardened.Admission``, and listens to the host's connections.
+    """A host's dialer. It implements ``patches.host.Admission`` and observes the host's connections.
 
     Args:
-        own_id: our own peer id, which is never dialled.
-        rule: which addresses may be dialled.
-        reputation: who is blocked.
-        known: the peers we met.
-        bootstrap: the roots' addresses, each with ``/p2p/ID``.
-        rng: jitter of the backoff.
+        own_id: the local peer ID, which is never dialled.
+        rule: the policy for which addresses may be dialled.
+        reputation: tracks blocked peers.
+        known: the recently seen peers.
+        bootstrap: the roots' addresses, including ``/p2p/ID``.
+        rng: the source of backoff jitter.
     """
 
     def __init__(
@@ -87,19 +87,19 @@ class Dialer(INotifee):
         for address in bootstrap:
             self._add_root(address)
         self._changed = trio.Event()
-        self._hurried = trio.Event()
-        self._met = trio.Event()
+        self._redial_requested = trio.Event()
+        self._connected = trio.Event()
         self._to_drop: list[str] = []
         self._dialling: set[str] = set()
-        #: How those were found whom we met since the known peers were noted last.
+        #: The discovery method of each peer connected since the known peers were last updated.
         self._found_by: dict[str, str] = {}
-        self._blocked_lines = LineBudget(LINES, per_s=LINES_PER_S, clock=trio.current_time)
-        self._met_lines = LineBudget(LINES, per_s=LINES_PER_S, clock=trio.current_time)
+        self._blocked_log_budget = LineBudget(MAX_LOG_LINES, per_s=LOG_WINDOW_S, clock=trio.current_time)
+        self._connected_log_budget = LineBudget(MAX_LOG_LINES, per_s=LOG_WINDOW_S, clock=trio.current_time)
 
     def _add_root(self, address: str) -> None:
         parsed = parse_address(address)
         if parsed.peer_id is None:
-            raise MalformedInput(f"a root's address names no peer: {address}")
+            raise MalformedInput(f"the root address has no peer ID: {address}")
         if parsed.peer_id == self._own_id:
             return
         self._rule.vouch(address)
@@ -108,30 +108,29 @@ class Dialer(INotifee):
             transports.append(transport)
 
     def is_root(self, peer_id: str) -> bool:
-        """Whether this is one of the peers that we were told to begin with."""
+        """Check whether a peer is one of the bootstrap peers."""
         return peer_id in self._roots
 
-    # ── hardened.Admission ────────────────────────────────────────────────────────────────────────────────────────
+    # Admission
 
     def is_blocked(self, peer_id: str) -> bool:
-        """Whether this peer is neither dialled nor answered."""
         return self._reputation.is_blocked(peer_id, now=trio.current_time())
 
     def dialable(self, peer_id: str, addresses: Sequence[Multiaddr]) -> list[Multiaddr]:
-        """The addresses to try now: a root's own first, then what is known of the peer and allowed."""
+        """Return the addresses to try now: bootstrap addresses first, followed by other allowed ones."""
         if peer_id == self._own_id or self.is_blocked(peer_id):
             return []
         failures = self._failures.get(peer_id)
         if failures is not None and failures.not_before > trio.current_time():
             return []
-        wanted: dict[str, None] = {str(address): None for address in self._roots.get(peer_id, ())}
+        candidates: dict[str, None] = {str(address): None for address in self._roots.get(peer_id, ())}
         for address in addresses:
             if self._rule.may_dial(address):
-                wanted.setdefault(parse_address(address).transport)
-        return [Multiaddr(address) for address in list(wanted)[:MAX_ADDRESSES]]
+                candidates.setdefault(parse_address(address).transport)
+        return [Multiaddr(address) for address in list(candidates)[:MAX_ADDRESSES]]
 
     def dialled(self, peer_id: str, *, answered: bool) -> None:
-        """Back off from a peer that didn't answer; a root has its own, shorter, backoff in ``_keep_root``."""
+        """Update a peer's backoff after a dial. Roots have a shorter backoff, in ``_stay_connected``."""
         if answered:
             self._failures.pop(peer_id, None)
             return
@@ -146,96 +145,96 @@ class Dialer(INotifee):
         failures.not_before = trio.current_time() + wait_s * (0.75 + self._rng() / 2)
 
     def misbehaved(self, peer_id: str, what: str, points: float = MALFORMED) -> None:
-        """Count a fault; the one too many ends the connection."""
+        """Penalise a peer, and disconnect it if that gets it blocked."""
         if self._reputation.note(peer_id, points, now=trio.current_time()):
-            held_back = self._blocked_lines.take()
+            held_back = self._blocked_log_budget.take()
             if held_back is not None:
                 log.warning("peer_blocked", peer=peer_id, what=what, held_back=held_back)
             self._to_drop.append(peer_id)
             self._wake()
 
-    # ── libp2p tells us of connections ────────────────────────────────────────────────────────────────────────────
+    # INotifee
 
     async def connected(self, network: INetwork, conn: INetConn) -> None:
-        """A connection is up: whoever was alone may look again."""
-        self._met.set()
-        self._met = trio.Event()
+        """Wake the discovery loop if it is waiting for a first connection."""
+        self._connected.set()
+        self._connected = trio.Event()
 
     async def disconnected(self, network: INetwork, conn: INetConn) -> None:
-        """A connection is gone: see at once whether it was a root's."""
+        """Wake the tasks that redial roots."""
         self._wake()
 
     async def opened_stream(self, network: INetwork, stream: INetStream) -> None:
-        """Not of interest."""
+        pass
 
     async def closed_stream(self, network: INetwork, stream: INetStream) -> None:
-        """Not of interest."""
+        pass
 
     async def listen(self, network: INetwork, multiaddr: Multiaddr) -> None:
-        """Not of interest."""
+        pass
 
     async def listen_close(self, network: INetwork, multiaddr: Multiaddr) -> None:
-        """Not of interest."""
+        pass
 
     def hurry(self) -> None:
-        """Try the roots that are away at once: there is a sign that they are back."""
-        self._hurried.set()
-        self._hurried = trio.Event()
+        """Redial disconnected roots now, skipping the backoff."""
+        self._redial_requested.set()
+        self._redial_requested = trio.Event()
 
     async def connection_made(self) -> None:
         """Wait until there is a new connection."""
-        await self._met.wait()
+        await self._connected.wait()
 
     async def connection_lost(self) -> None:
-        """Wait until a connection is gone."""
+        """Wait until a connection closes."""
         await self._changed.wait()
 
     def _wake(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
 
-    # ── dialling ──────────────────────────────────────────────────────────────────────────────────────────────────
+    # Dialling
 
     async def dial(self, host: BasicHost, address: str, *, vouched: bool = False) -> bool:
-        """Dial one address with its peer id.
+        """Dial a single address.
 
         Args:
-            host: who dials.
-            address: a TCP multiaddr with ``/p2p/ID``.
-            vouched: whether mDNS or a root named it, so that it may be private.
+            host: the libp2p host.
+            address: a TCP multiaddr, including ``/p2p/ID``.
+            vouched: the address came from mDNS or a root, and may therefore be private.
 
         Returns:
-            Whether we are connected with that peer now.
+            True if the peer is now connected.
 
         Raises:
-            MalformedInput: it is no such address.
+            MalformedInput: the address is invalid.
         """
         parsed = parse_address(address)
         if parsed.peer_id is None:
-            raise MalformedInput(f"an address without a peer id can't be dialled: {address}")
+            raise MalformedInput(f"cannot dial an address without a peer ID: {address}")
         if vouched:
             self._rule.vouch(address)
         return await self.dial_peer(host, parsed.peer_id, [Multiaddr(parsed.transport)])
 
     async def dial_peer(self, host: BasicHost, peer_id: str, addresses: Sequence[Multiaddr]) -> bool:
-        """Dial a peer at these addresses and those known of it; True where we are connected with it now."""
+        """Dial a peer at these addresses and any already known. Return True if it is now connected."""
         if peer_id == self._own_id:
             return False
         peer = parse_peer_id(peer_id)
         self.note(host, peer_id, addresses)
         try:
             await host.get_network().dial_peer(peer)
-        except SwarmException as fault:
-            log.debug("peer_not_dialled", peer=peer_id, reason=str(fault))
+        except SwarmException as exc:
+            log.debug("peer_not_dialled", peer=peer_id, reason=str(exc))
             return False
         return True
 
     def note(self, host: BasicHost, peer_id: str, addresses: Sequence[Multiaddr]) -> None:
-        """Remember for a while where a peer may be; whether it may be dialled there is decided at the dial."""
+        """Add addresses to the peer store temporarily. The dial policy is applied later, when dialling."""
         if addresses:
             host.get_peerstore().add_addrs(parse_peer_id(peer_id), list(addresses)[:MAX_ADDRESSES], ADDRESS_TTL_S)
 
-    def _wants(self, host: BasicHost, peer_id: str) -> bool:
+    def _should_dial(self, host: BasicHost, peer_id: str) -> bool:
         if peer_id == self._own_id or peer_id in self._dialling or self.is_blocked(peer_id):
             return False
         connections = host.get_network().connections
@@ -244,44 +243,44 @@ class Dialer(INotifee):
     async def consider(
         self, host: BasicHost, found: Sequence[tuple[str, Sequence[Multiaddr]]], *, found_by: str
     ) -> int:
-        """Dial those of the peers found that are new, not dead to us, and needed; several at once.
+        """Concurrently dial discovered peers, unless they are connected, in backoff or not needed.
 
         Args:
-            host: who dials.
-            found: peer ids with their addresses.
-            found_by: how they were found: ``dht``, ``mdns`` or ``known``.
+            host: the libp2p host.
+            found: peer IDs with their addresses.
+            found_by: the discovery method: ``dht``, ``mdns`` or ``known``.
 
         Returns:
-            How many new peers we are connected with.
+            The number of newly connected peers.
         """
-        met = 0
-        limit = trio.CapacityLimiter(DIALS_AT_ONCE)
+        new_peers = 0
+        limit = trio.CapacityLimiter(MAX_CONCURRENT_DIALS)
 
-        async def meet(peer_id: str, addresses: Sequence[Multiaddr]) -> None:
-            nonlocal met
+        async def connect(peer_id: str, addresses: Sequence[Multiaddr]) -> None:
+            nonlocal new_peers
             async with limit:
-                if not self._wants(host, peer_id):
+                if not self._should_dial(host, peer_id):
                     return
                 self._dialling.add(peer_id)
                 try:
                     if await self.dial_peer(host, peer_id, addresses):
-                        met += 1
+                        new_peers += 1
                         if found_by != "known":
                             self._found_by[peer_id] = found_by
-                        if self._met_lines.take() is not None:
+                        if self._connected_log_budget.take() is not None:
                             log.info("peer_met", peer=peer_id, found_by=found_by)
                 finally:
                     self._dialling.discard(peer_id)
 
         async with trio.open_nursery() as nursery:
             for peer_id, addresses in found:
-                nursery.start_soon(meet, peer_id, addresses)
-        return met
+                nursery.start_soon(connect, peer_id, addresses)
+        return new_peers
 
     async def meet_neighbour(self, host: BasicHost, addresses: Sequence[str]) -> None:
-        """Dial a peer that mDNS found; its addresses may be private, all of one peer."""
+        """Dial one peer discovered by mDNS. Its addresses may be private."""
         peer_id = parse_address(addresses[0]).peer_id
-        parsed = [found for address in addresses if (found := parse_address(address)).peer_id == peer_id]
+        parsed = [candidate for address in addresses if (candidate := parse_address(address)).peer_id == peer_id]
         for address in parsed:
             self._rule.vouch(address.transport)
         if peer_id is not None:
@@ -290,15 +289,15 @@ class Dialer(INotifee):
             )
 
     async def run(self, host: BasicHost) -> None:
-        """Keep the roots, meet the known, drop the blocked, save whom we met; for ever."""
+        """Maintain connections and the known peers file until cancelled."""
         async with trio.open_nursery() as nursery:
             for root in self._roots:
-                nursery.start_soon(self._keep_root, host, root)
-            nursery.start_soon(self._meet_known, host)
+                nursery.start_soon(self._stay_connected, host, root)
+            nursery.start_soon(self._dial_known_peers, host)
             nursery.start_soon(self._drop_blocked, host)
             nursery.start_soon(self._save_known, host)
 
-    async def _keep_root(self, host: BasicHost, root: str) -> None:
+    async def _stay_connected(self, host: BasicHost, root: str) -> None:
         peer = parse_peer_id(root)
         wait_s = ROOT_BACKOFF_S
         while True:
@@ -309,23 +308,23 @@ class Dialer(INotifee):
                     await changed.wait()
             else:
                 with trio.move_on_after(wait_s * (0.75 + self._rng() / 2)):
-                    await self._hurried.wait()
+                    await self._redial_requested.wait()
                 wait_s = min(wait_s * 2, ROOT_BACKOFF_MAX_S)
 
-    async def _meet_known(self, host: BasicHost) -> None:
-        found = []
+    async def _dial_known_peers(self, host: BasicHost) -> None:
+        peers = []
         for peer in self._known:
             try:
                 parse_peer_id(peer.id)
                 transports = [parse_address(address).transport for address in peer.addrs]
-            except MalformedInput as fault:  # the file is ours, but anybody may have written it
-                log.warning("known_peer_ignored", reason=str(fault))
+            except MalformedInput as exc:  # the file may have been edited
+                log.warning("known_peer_ignored", reason=str(exc))
                 continue
             if peer.vouched:
                 for transport in transports:
                     self._rule.vouch(transport)
-            found.append((peer.id, [Multiaddr(transport) for transport in transports]))
-        await self.consider(host, found, found_by="known")
+            peers.append((peer.id, [Multiaddr(transport) for transport in transports]))
+        await self.consider(host, peers, found_by="known")
 
     async def _drop_blocked(self, host: BasicHost) -> None:
         while True:
@@ -336,12 +335,12 @@ class Dialer(INotifee):
 
     async def _save_known(self, host: BasicHost) -> None:
         while True:
-            await trio.sleep(SAVE_EVERY_S)
+            await trio.sleep(SAVE_INTERVAL_S)
             self.note_connected(host)
             await trio.to_thread.run_sync(self._known.save)
 
     def note_connected(self, host: BasicHost) -> None:
-        """Remember whom we are connected with, at the addresses they announce and we may dial."""
+        """Add the connected peers to the known peers, with those of their addresses that may be dialled."""
         peerstore = host.get_peerstore()
         for peer in list(host.get_network().connections):
             if (peer_id := str(peer)) in self._roots:
@@ -356,6 +355,6 @@ class Dialer(INotifee):
         self._found_by.clear()
 
     def save(self, host: BasicHost) -> None:
-        """Write whom we are connected with now; blocks for one small file."""
+        """Update the known peers file. This blocks briefly."""
         self.note_connected(host)
         self._known.save()

@@ -1,8 +1,8 @@
-"""Find blocks wherever they are: at the peers that we are connected with, then at those that the DHT names.
+"""Search for blocks, first among connected peers and then among providers in the DHT.
 
-Peers are asked whether they have a block before one is asked to send it, so that it comes once. Who had something
-lately is asked first: what a store has lost, it has lost together, and one worker has the most of it. So where the DHT
-names nobody who has some of it, it isn't asked for the rest: that takes seconds a block.
+Peers are queried for presence first, so that each block is transferred once. Recent sources are tried before other
+peers, because a store tends to lose related blocks, most of which come from one worker. For the same reason, DHT
+lookups pause after finding nothing. They take seconds per block.
 """
 
 from __future__ import annotations
@@ -23,26 +23,25 @@ __all__ = ["Finder"]
 
 log = structlog.get_logger(__name__)
 
-#: Peers that had something lately; and so many are asked at once, a millisecond or two of ours each.
-MAX_REMEMBERED: Final = 16
-ASKED_AT_ONCE: Final = 16
-#: Blocks that are looked up in the DHT at once.
-LOOK_UPS_AT_ONCE: Final = 8
-#: After look-ups that found nothing the DHT is left alone for so long; who is connected is asked all the same.
+#: The number of recent sources to track, and of concurrent queries. A query costs 1 to 2 ms of CPU.
+MAX_RECENT_SOURCES: Final = 16
+MAX_CONCURRENT_QUERIES: Final = 16
+MAX_CONCURRENT_LOOKUPS: Final = 8
+#: The pause in DHT lookups after they found nothing. Connected peers are still queried.
 IN_VAIN_S: Final = 30.0
-#: A peer that is there says within milliseconds what it has.
-ASK_S: Final = 5.0
-#: What a peer says that it has, it has to send within this time; else another one is asked.
+#: A live peer responds within milliseconds.
+QUERY_TIMEOUT_S: Final = 5.0
+#: If a peer does not send a block within this time, the next source is tried.
 SEND_S: Final = 10.0
 
 
 class Finder:
-    """Looks for blocks on behalf of one peer.
+    """A block search across peers.
 
     Args:
-        bitswap: asks and fetches.
-        connected: the peers that we are connected with.
-        providers: whom the DHT names for a block.
+        bitswap: the Bitswap client.
+        connected: returns the connected peers.
+        providers: looks up a block's providers in the DHT.
     """
 
     def __init__(
@@ -55,45 +54,45 @@ class Finder:
         self._bitswap = bitswap
         self._connected = connected
         self._providers = providers
-        self._had: OrderedDict[str, None] = OrderedDict()
-        self._look_up_from = -math.inf
+        self._recent_sources: OrderedDict[str, None] = OrderedDict()
+        self._next_lookup_at = -math.inf
 
     async def find(self, cids: Collection[Cid], *, timeout_s: float) -> dict[Cid, bytes]:
-        """Get those of these blocks that anybody has for us, each checked against its CID.
+        """Fetch as many of these blocks as possible, verifying each against its CID.
 
         Args:
-            cids: what to look for; all that is found is in memory at once.
-            timeout_s: how long all of it may take; what was found by then is returned.
+            cids: the blocks to find. All results are held in memory.
+            timeout_s: the total timeout, after which the blocks found so far are returned.
         """
         search = _Search(self._bitswap, cids)
         with trio.move_on_after(timeout_s):
-            await search.ask([peer for peer in self._connected() if peer in self._had])
-            await search.ask(self._connected())
-            if search.missing and trio.current_time() >= self._look_up_from:
+            await search.query([peer for peer in self._connected() if peer in self._recent_sources])
+            await search.query(self._connected())
+            if search.missing and trio.current_time() >= self._next_lookup_at:
                 found_before = len(search.found)
                 try:
                     await self._look_up(search)
                 finally:
                     if len(search.found) == found_before:
-                        self._look_up_from = trio.current_time() + IN_VAIN_S
-        for peer in search.had:
-            self._had[peer] = None
-            self._had.move_to_end(peer)
-        while len(self._had) > MAX_REMEMBERED:
-            self._had.popitem(last=False)
+                        self._next_lookup_at = trio.current_time() + IN_VAIN_S
+        for peer in search.sources:
+            self._recent_sources[peer] = None
+            self._recent_sources.move_to_end(peer)
+        while len(self._recent_sources) > MAX_RECENT_SOURCES:
+            self._recent_sources.popitem(last=False)
         return search.found
 
     async def _look_up(self, search: _Search) -> None:
-        limit = trio.CapacityLimiter(LOOK_UPS_AT_ONCE)
+        limit = trio.CapacityLimiter(MAX_CONCURRENT_LOOKUPS)
 
         async def look_up(cid: Cid) -> None:
             async with limit:
                 try:
                     providers = await self._providers(cid)
-                except Exception as fault:  # noqa: BLE001 - supervision boundary: libp2p raises what it likes
-                    log.debug("providers_not_found", cid=cid, fault=repr(fault))
+                except Exception as exc:  # noqa: BLE001 - supervision boundary: libp2p can raise anything
+                    log.debug("providers_not_found", cid=cid, fault=repr(exc))
                     return
-                await search.ask(providers)
+                await search.query(providers)
 
         async with trio.open_nursery() as nursery:
             for cid in search.missing:
@@ -101,60 +100,60 @@ class Finder:
 
 
 class _Search:
-    """One search: what is still missing, who was asked, and who had something."""
+    """The state of one search."""
 
     def __init__(self, bitswap: Bitswap, cids: Collection[Cid]) -> None:
         self.found: dict[Cid, bytes] = {}
-        self.had: set[str] = set()
+        self.sources: set[str] = set()
         self._bitswap = bitswap
         self._cids = cids
-        self._coming: set[Cid] = set()
-        self._asked: set[str] = set()
+        self._in_flight: set[Cid] = set()
+        self._queried: set[str] = set()
 
     @property
     def missing(self) -> list[Cid]:
-        """What nobody has sent, nor is about to."""
-        return [cid for cid in self._cids if cid not in self.found and cid not in self._coming]
+        """The blocks that are neither found nor in flight."""
+        return [cid for cid in self._cids if cid not in self.found and cid not in self._in_flight]
 
-    async def ask(self, peers: Iterable[str]) -> None:
-        """Ask peers that weren't asked yet, several at once, until nothing is missing."""
-        new = [peer for peer in peers if peer not in self._asked]
-        self._asked.update(new)
-        limit = trio.CapacityLimiter(ASKED_AT_ONCE)
-        #: Who has what somebody else was to send: asked for it where that didn't come.
-        others: list[tuple[str, list[Cid]]] = []
+    async def query(self, peers: Iterable[str]) -> None:
+        """Concurrently query the peers that have not been queried yet, until no blocks are missing."""
+        new = [peer for peer in peers if peer not in self._queried]
+        self._queried.update(new)
+        limit = trio.CapacityLimiter(MAX_CONCURRENT_QUERIES)
+        #: Alternative sources for in-flight blocks, in case the first transfer fails.
+        fallbacks: list[tuple[str, list[Cid]]] = []
 
-        async def ask(peer: str) -> None:
+        async def query(peer: str) -> None:
             async with limit:
                 if missing := self.missing:
-                    sent, has = await self._bitswap.has_blocks(peer, missing, timeout_s=ASK_S)
-                    self._take(peer, sent)
-                    others.append((peer, [cid for cid in has if cid in self._coming]))
-                    await fetch(peer, has)
+                    sent, available = await self._bitswap.has_blocks(peer, missing, timeout_s=QUERY_TIMEOUT_S)
+                    self._add_blocks(peer, sent)
+                    fallbacks.append((peer, [cid for cid in available if cid in self._in_flight]))
+                    await fetch(peer, available)
 
-        async def fetch(peer: str, has: Collection[Cid]) -> None:
-            missing = set(self.missing).intersection(has)
+        async def fetch(peer: str, available: Collection[Cid]) -> None:
+            missing = set(self.missing).intersection(available)
             if not missing:
                 return
-            self._coming |= missing
+            self._in_flight |= missing
             try:
-                self._take(peer, await self._bitswap.fetch_blocks(peer, missing, timeout_s=SEND_S))
+                self._add_blocks(peer, await self._bitswap.fetch_blocks(peer, missing, timeout_s=SEND_S))
             finally:
-                self._coming -= missing
+                self._in_flight -= missing
 
-        async def quietly(step: Callable[..., Awaitable[None]], *arguments: object) -> None:
+        async def ignore_unreachable(step: Callable[..., Awaitable[None]], *arguments: object) -> None:
             try:
                 await step(*arguments)
-            except UnreachableError as fault:  # it is gone, or has no blocks for anybody
-                log.debug("peer_not_asked", reason=str(fault))
+            except UnreachableError as exc:  # the peer is offline or does not support Bitswap
+                log.debug("peer_not_asked", reason=str(exc))
 
         async with trio.open_nursery() as nursery:
             for peer in new:
-                nursery.start_soon(quietly, ask, peer)
-        for peer, has in others:
-            await quietly(fetch, peer, has)
+                nursery.start_soon(ignore_unreachable, query, peer)
+        for peer, available in fallbacks:
+            await ignore_unreachable(fetch, peer, available)
 
-    def _take(self, peer: str, blocks: dict[Cid, bytes]) -> None:
+    def _add_blocks(self, peer: str, blocks: dict[Cid, bytes]) -> None:
         if blocks:
-            self.had.add(peer)
+            self.sources.add(peer)
             self.found |= blocks

@@ -1,12 +1,11 @@
-"""What of the topic is heard: announcements of our roots, each once, in order.
+"""Validation, deduplication and ordering of the roots' announcements.
 
-Two gates. The *validator* runs inside libp2p for each message before it is relayed: it lets pass what one of ``roots``
-signed, that is no larger than a message may be, parses as an announcement of its signer and was not heard before. A
-refusal is final (libp2p caches it and counts it against the relaying peer), so it may not hit what the mesh merely
-delivered late: an anti-replay window tells late from replayed. The *reader* behind it is strict: only a rising
-(term, epoch, seq) is news.
+Messages pass two filters. The *validator* runs inside libp2p before a message is relayed. It requires a new
+announcement within the size limit, signed by the root that it names. libp2p caches a rejection and penalises the
+relaying peer, so an anti-replay window distinguishes late messages from replays. The *reader* is stricter, and accepts
+only an increasing (term, epoch, seq).
 
-Gossip is a hint: a full channel drops its oldest entry, and a hole in the sequence is counted, not filled.
+Gossip is only a hint. A full channel drops its oldest entry, and sequence gaps are counted but not filled.
 """
 
 from __future__ import annotations
@@ -27,16 +26,16 @@ __all__ = ["HEARD_CAPACITY", "Gossip", "ReplayWindow"]
 
 log = structlog.get_logger(__name__)
 
-#: Announcements that wait for the worker. At 20 a second it is 13 s of sleep; older offers are worth nothing.
+#: The buffer size: 13 s of announcements at 20 per second. Older offers are useless.
 HEARD_CAPACITY: Final = 256
-#: How far behind the newest a message may arrive: 50 s of a root's fastest rate, longer than any mesh path.
+#: The maximum reordering distance: 50 s at a root's highest rate, longer than any path through the mesh takes.
 WINDOW: Final = 1024
 
 
 class ReplayWindow:
-    """Which (epoch, seq) of one root were accepted: the sliding window of RFC 4303 §3.4.3, one bit a message.
+    """A sliding anti-replay window (RFC 4303 §3.4.3) over one root's (epoch, seq) pairs.
 
-    A later term ends the earlier ones, whatever their epochs: an old copy of a restored root isn't heard.
+    A later term supersedes all epochs of earlier terms, so the old instance of a restored root is ignored.
     """
 
     def __init__(self) -> None:
@@ -45,7 +44,7 @@ class ReplayWindow:
         self._accepted = 0
 
     def admit(self, epoch: int, seq: int, *, term: int = 0) -> bool:
-        """Accept a message once. A later epoch ends the earlier ones."""
+        """Accept each message at most once. A later epoch supersedes earlier ones."""
         if (term, epoch) < self._epoch:
             return False
         if (term, epoch) > self._epoch:
@@ -53,8 +52,8 @@ class ReplayWindow:
             return True
         ahead = seq - self._newest
         if ahead > 0:
-            kept = self._accepted << ahead if ahead < WINDOW else 0
-            self._newest, self._accepted = seq, (kept | 1) & ((1 << WINDOW) - 1)
+            shifted = self._accepted << ahead if ahead < WINDOW else 0
+            self._newest, self._accepted = seq, (shifted | 1) & ((1 << WINDOW) - 1)
             return True
         bit = 1 << -ahead if -ahead < WINDOW else 0
         if not bit or self._accepted & bit:
@@ -64,18 +63,17 @@ class ReplayWindow:
 
 
 class Gossip:
-    """Both gates of one topic, and the channel behind them.
+    """The validator, reader and output channel for one topic.
+
+    Args:
+        own_id: the local peer ID. Local messages are relayed but not delivered.
+        topic: the topic.
+        roots: the peer IDs whose messages are accepted.
 
     Attributes:
         heard: the announcements, in order.
-        gaps: holes seen in the sequences so far, new epochs and entries dropped here included. A change of it is a
-            reason to take a turn soon.
-        refused: messages that the validator let not pass.
-
-    Args:
-        own_id: our own peer id; our own messages pass, and aren't heard.
-        topic: the one topic.
-        roots: peer ids whose messages pass.
+        gaps: the number of sequence gaps, including new epochs and dropped entries. An increase is a reason to poll.
+        refused: the number of messages that failed validation.
     """
 
     def __init__(self, own_id: ID, topic: str, roots: frozenset[str]) -> None:
@@ -91,36 +89,36 @@ class Gossip:
         self.set_roots(roots)
 
     def set_roots(self, roots: frozenset[str]) -> None:
-        """Let from now on only these pass; what is known of one that stays is kept. What is no peer id is left out."""
+        """Replace the trusted roots, keeping the state of those that remain. Invalid peer IDs are ignored."""
         self._roots = {}
         for root in roots:
             try:
                 self._roots[parse_peer_id(root).to_bytes()] = root
-            except MalformedInput as fault:
-                log.warning("root_ignored", reason=str(fault))
-        for gone in self._windows.keys() - roots:
-            del self._windows[gone]
-        for gone in self._newest.keys() - roots:
-            del self._newest[gone]
+            except MalformedInput as exc:
+                log.warning("root_ignored", reason=str(exc))
+        for removed in self._windows.keys() - roots:
+            del self._windows[removed]
+        for removed in self._newest.keys() - roots:
+            del self._newest[removed]
 
     def validate(self, forwarder: ID, message: rpc_pb2.Message) -> bool:
-        """Say whether a message is relayed and read. Never raises: an exception would end the pubsub service."""
+        """Decide whether to relay and deliver a message. This must not raise, which would stop the pubsub service."""
         if message.from_id == self._own:
             return len(message.data) <= MAX_GOSSIP_BYTES
-        if self._passes(message):
+        if self._is_valid(message):
             return True
         self.refused += 1
         log.debug("gossip_refused", forwarder=str(forwarder))
         return False
 
-    def _passes(self, message: rpc_pb2.Message) -> bool:
-        announcement = self._announcement(message)
+    def _is_valid(self, message: rpc_pb2.Message) -> bool:
+        announcement = self._parse(message)
         if announcement is None:
             return False
         window = self._windows.setdefault(announcement.root, ReplayWindow())
         return window.admit(announcement.epoch, announcement.seq, term=announcement.term)
 
-    def _announcement(self, message: rpc_pb2.Message) -> Announcement | None:
+    def _parse(self, message: rpc_pb2.Message) -> Announcement | None:
         signer = self._roots.get(message.from_id)
         if signer is None or list(message.topicIDs) != [self._topic]:
             return None
@@ -131,16 +129,19 @@ class Gossip:
         return announcement if announcement.root == signer else None
 
     async def read(self, subscription: ISubscriptionAPI) -> None:
-        """Move what passed into ``heard``, for ever. Never waits for the worker, so libp2p's queue stays empty."""
+        """Deliver validated messages until cancelled.
+
+        It never waits for the consumer, so libp2p's queue stays empty.
+        """
         while True:
             message = await subscription.get()
             if message.from_id == self._own:
                 continue
-            announcement = self._announcement(message)
+            announcement = self._parse(message)
             if announcement is not None:
-                self._hear(announcement)
+                self._deliver(announcement)
 
-    def _hear(self, announcement: Announcement) -> None:
+    def _deliver(self, announcement: Announcement) -> None:
         position = (announcement.term, announcement.epoch, announcement.seq)
         newest = self._newest.get(announcement.root)
         if newest is not None and position <= newest:
@@ -156,6 +157,6 @@ class Gossip:
             self._send.send_nowait(announcement)
 
     def close(self) -> None:
-        """End ``heard`` for its reader."""
+        """Close the output channel."""
         self._send.close()
         self._oldest.close()

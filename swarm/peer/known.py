@@ -1,7 +1,6 @@
-"""The peers we met lately, kept on disk, so that a rejoin works with the door down.
+"""A file of recently seen peers, for rejoining the swarm while the root is down.
 
-One JSON file, replaced atomically: a crash leaves the old one. What is in it is read as hints; a file that doesn't
-parse is as good as none.
+The JSON file is replaced atomically. Its entries are only hints, and an invalid file is ignored.
 """
 
 from __future__ import annotations
@@ -24,22 +23,22 @@ __all__ = ["KnownPeer", "KnownPeers"]
 
 log = structlog.get_logger(__name__)
 
-#: Enough to find the swarm again, and a file of some 100 KiB at most. The one met longest ago is forgotten first.
+#: Enough to rejoin, in a file of at most about 100 KiB. The least recently seen peer is evicted first.
 MAX_KNOWN: Final = 256
 MAX_ADDRESSES: Final = 8
 MAX_FILE_BYTES: Final = 1024 * 1024
-#: Who wasn't met for so long has gone, or moved: each start would knock at its door.
+#: Older entries have probably left or moved, and would be dialled in vain at every start.
 FORGOTTEN_AFTER_DAYS: Final = 30
 DAY_S: Final = 86_400
 
 
 class KnownPeer(msgspec.Struct, frozen=True):
-    """A peer that we were connected with.
+    """A previously connected peer.
 
     Attributes:
-        vouched: mDNS or a root named these addresses.
-        found_by: ``dht`` or ``mdns``, whichever was first; None where it was neither.
-        met_on: the day of the last meeting, since 1970; None in files of earlier versions.
+        vouched: the addresses came from mDNS or a root.
+        found_by: the method that first discovered the peer: ``dht``, ``mdns`` or None.
+        met_on: the day when it was last seen, counted from 1970. None in files from older releases.
     """
 
     id: PeerIdText
@@ -50,11 +49,11 @@ class KnownPeer(msgspec.Struct, frozen=True):
 
 
 class KnownPeers:
-    """The file and what it holds; iterating begins with the peer met last.
+    """The known peers. Iteration starts with the most recently seen.
 
     Args:
-        path: where it is kept; None keeps nothing on disk.
-        wall: the time of day, Unix seconds.
+        path: the file, or None to disable persistence.
+        wall: returns the Unix time.
     """
 
     def __init__(self, path: Path | None, *, wall: Callable[[], float] = time.time) -> None:
@@ -72,8 +71,8 @@ class KnownPeers:
             peers = decode(content, tuple[KnownPeer, ...], max_bytes=MAX_FILE_BYTES)
         except FileNotFoundError:
             return
-        except (OSError, MalformedInput) as fault:
-            log.warning("known_peers_ignored", path=str(path), reason=str(fault))
+        except (OSError, MalformedInput) as exc:
+            log.warning("known_peers_ignored", path=str(path), reason=str(exc))
             return
         today = self._today()
         for peer in peers[-MAX_KNOWN:]:
@@ -97,12 +96,12 @@ class KnownPeers:
         vouched: bool,
         found_by: str | None = None,
     ) -> None:
-        """Remember a peer that we are connected with; how it was first found stays."""
+        """Add or refresh a connected peer, keeping its original discovery method."""
         if not addresses:
             return
-        before = self._peers.get(peer_id)
-        if before is not None and before.found_by is not None:
-            found_by = before.found_by
+        previous = self._peers.get(peer_id)
+        if previous is not None and previous.found_by is not None:
+            found_by = previous.found_by
         self._peers[peer_id] = KnownPeer(
             id=peer_id,
             addrs=addresses[:MAX_ADDRESSES],
@@ -115,7 +114,7 @@ class KnownPeers:
             self._peers.popitem(last=False)
 
     def save(self) -> None:
-        """Write the file where something changed. Blocks; a disk that can't be written is logged, not raised."""
+        """Write the file if it has changed. This blocks. Write errors are logged instead of raised."""
         peers = tuple(self._peers.values())
         if self._path is None or peers == self._saved:
             return
@@ -127,7 +126,7 @@ class KnownPeers:
                 file.flush()
                 os.fsync(file.fileno())
             temporary.replace(self._path)
-        except OSError as fault:
-            log.warning("known_peers_not_saved", path=str(self._path), reason=str(fault))
+        except OSError as exc:
+            log.warning("known_peers_not_saved", path=str(self._path), reason=str(exc))
         else:
             self._saved = peers

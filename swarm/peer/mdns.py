@@ -1,12 +1,12 @@
-"""Meeting on the local network by mDNS as go-libp2p does: ``_p2p._udp.local`` with ``dnsaddr=`` in the TXT record.
+"""Local peer discovery over mDNS, compatible with go-libp2p (``_p2p._udp.local`` with ``dnsaddr=`` TXT strings).
 
-A network may have several swarms, and nodes that are none of ours. So the record also says ``swarm=`` and a digest of
-the rendezvous tag, which tells nobody the tag, and only who says the same is reported: a scope, not a proof, since
-anybody on the network can repeat it. Kubo says nothing of the kind; it finds us, as our addresses are where it looks.
+A network may host several swarms and unrelated nodes. Records therefore include ``swarm=`` with a hash that does not
+reveal the rendezvous tag, and only matching peers are reported. This is not authentication, because anyone can copy the
+hash. Kubo does not publish it, but still discovers and dials these peers.
 
-libp2p's own module blocks the trio loop for 1.7 s, keeps one of several addresses and writes a second one where
-go-libp2p doesn't look (facts/libp2p.md). Ours runs python-zeroconf in its own threads and worker threads; what is found
-crosses into trio through one bounded channel. It announces and finds addresses, and dials nobody.
+py-libp2p's mDNS module blocks the event loop for 1.7 s, keeps only one address per peer, and publishes additional ones
+where go-libp2p does not read them. This module runs python-zeroconf in threads, and passes results to trio through a
+bounded channel. Dialling is left to the caller.
 """
 
 from __future__ import annotations
@@ -35,48 +35,48 @@ T = TypeVar("T")
 SERVICE: Final = "_p2p._udp.local."
 ATTRIBUTE: Final = b"dnsaddr="
 SCOPE: Final = b"swarm="
-#: Enough that no two swarms of one network share it by chance.
+#: Long enough to rule out accidental collisions.
 SCOPE_DIGEST_BYTES: Final = 16
-#: A string of a TXT record has one length byte (RFC 6763 §6.1).
+#: A TXT string has a one-byte length (RFC 6763 §6.1).
 MAX_TXT_STRING_BYTES: Final = 255
 MAX_ADDRESSES: Final = 16
-#: Names that wait to be resolved. Anybody on the network can announce any number; the surplus is dropped.
+#: The most names queued for resolution. Anyone can announce names, so the excess is dropped.
 MAX_WAITING: Final = 64
-RESOLVE_S: Final = 1.0
-RESOLVED_AT_ONCE: Final = 4
-#: Closing says goodbye to the network, 0.25 s as a rule.
-CLOSE_S: Final = 3.0
+RESOLVE_TIMEOUT_S: Final = 1.0
+MAX_CONCURRENT_RESOLVES: Final = 4
+#: Closing sends goodbye packets, which usually takes 0.25 s.
+CLOSE_TIMEOUT_S: Final = 3.0
 
 
 def scope_of(rendezvous_tag: str) -> str:
-    """What a swarm's records say to be told from others': a digest of its tag, for this use alone."""
+    """Return the domain-separated hash of a tag, which identifies the swarm's records."""
     return hashlib.blake2s(rendezvous_tag.encode(), digest_size=SCOPE_DIGEST_BYTES, person=b"mdns").hexdigest()
 
 
 def encode_txt(addresses: Sequence[str], *, scope: str) -> bytes:
-    """A TXT record's bytes: the scope, then one ``dnsaddr=`` string an address, those that fit no string left out."""
+    """Encode the scope and one ``dnsaddr=`` string per address. Addresses that are too long are omitted."""
     strings = [SCOPE + scope.encode(), *(ATTRIBUTE + address.encode() for address in addresses[:MAX_ADDRESSES])]
     return b"".join(bytes([len(string)]) + string for string in strings if len(string) <= MAX_TXT_STRING_BYTES)
 
 
 def parse_txt(record: bytes, *, scope: str) -> tuple[str, ...]:
-    """The addresses with a peer id in a TXT record of this scope; none in another's. Hostile bytes give none."""
+    """Return a TXT record's addresses that include a peer ID. A malformed record or another scope yields none."""
     strings = tuple(_strings(record))
     if SCOPE + scope.encode() not in strings:
         return ()
-    found: list[str] = []
+    addresses: list[str] = []
     for string in strings:
         if not string.startswith(ATTRIBUTE) or len(string) > MAX_ADDRESS_CHARS:
             continue
         try:
             address = string[len(ATTRIBUTE) :].decode("ascii")
             if parse_address(address).peer_id is not None:
-                found.append(address)
+                addresses.append(address)
         except (UnicodeDecodeError, MalformedInput):
             continue
-        if len(found) == MAX_ADDRESSES:
+        if len(addresses) == MAX_ADDRESSES:
             break
-    return tuple(found)
+    return tuple(addresses)
 
 
 def _strings(record: bytes) -> Iterator[bytes]:
@@ -94,50 +94,50 @@ async def run_mdns(
     scope: str,
     door: Advertised | None = None,
 ) -> None:
-    """Announce ourselves and report the others of our swarm, until cancelled.
+    """Announce this peer and report the swarm's other peers until cancelled.
+
+    Sockets and threads are closed within ``CLOSE_TIMEOUT_S``.
 
     Args:
-        peer_id: our own peer id: the name we announce, and what is filtered from what is found.
-        addresses: our addresses, each with ``/p2p/ID``. Loopback ones are announced only if there are no others.
-        found: gets the addresses of each peer that appears or changes; closed at the end.
-        scope: ``scope_of`` the swarm's tag; who announces another one, or none, isn't reported.
-        door: the root's door, for those who look for a swarm to join.
-
-    *Resource handling*: sockets and threads are closed within ``CLOSE_S``, also when it is cancelled.
+        peer_id: the local peer ID, used as the service name and excluded from the results.
+        addresses: the local addresses, including ``/p2p/ID``. Loopback is announced only if there are no others.
+        found: receives the addresses of each peer that appears or changes. It is closed on exit.
+        scope: the swarm's ``scope_of`` value. Peers that do not announce it are ignored.
+        door: the root's advertisement, for workers that are looking for a swarm to join.
     """
     token = trio.lowlevel.current_trio_token()
     send_name, names = trio.open_memory_channel[str](MAX_WAITING)
 
-    def appeared(zeroconf: Zeroconf, service_type: str, name: str, state_change: ServiceStateChange) -> None:
-        """Runs in a thread of zeroconf's."""
+    def on_change(zeroconf: Zeroconf, service_type: str, name: str, state_change: ServiceStateChange) -> None:
+        """Queue a name for resolution. Called from a zeroconf thread."""
         if state_change is ServiceStateChange.Removed or name.startswith(peer_id):
             return
         with contextlib.suppress(trio.RunFinishedError):
-            token.run_sync_soon(_offer, send_name, name)
+            token.run_sync_soon(_enqueue_name, send_name, name)
 
     usable = [address for address in addresses if not _is_loopback(address)] or list(addresses)
     interfaces = sorted({str(ip) for address in usable if (ip := parse_address(address).ip) is not None})
     async with found:
         zeroconf = await trio.to_thread.run_sync(functools.partial(Zeroconf, interfaces=interfaces))
         try:
-            # The browser first: what is there already answers while we announce.
-            await trio.to_thread.run_sync(functools.partial(ServiceBrowser, zeroconf, SERVICE, handlers=[appeared]))
+            # Start the browser first, so that existing peers respond during registration.
+            await trio.to_thread.run_sync(functools.partial(ServiceBrowser, zeroconf, SERVICE, handlers=[on_change]))
             async with trio.open_nursery() as nursery:
-                for _ in range(RESOLVED_AT_ONCE):
+                for _ in range(MAX_CONCURRENT_RESOLVES):
                     nursery.start_soon(_resolve, zeroconf, names.clone(), found, peer_id, scope)
                 await _in_thread(functools.partial(_register, zeroconf, peer_id, usable, scope, door))
                 log.info("mdns_announced", addresses=usable)
         finally:
-            with trio.CancelScope(shield=True), trio.move_on_after(CLOSE_S):
+            with trio.CancelScope(shield=True), trio.move_on_after(CLOSE_TIMEOUT_S):
                 await _in_thread(zeroconf.close)
 
 
 async def _in_thread(call: Callable[[], T]) -> T:
-    """Call what waits for the network. Where we are cancelled it goes on alone, until zeroconf is closed."""
-    return await trio.to_thread.run_sync(call, abandon_on_cancel=True)  # type: ignore[call-arg]  # stubs of an old trio
+    """Run a blocking call in a thread. If cancelled, the thread continues until zeroconf is closed."""
+    return await trio.to_thread.run_sync(call, abandon_on_cancel=True)  # type: ignore[call-arg]  # outdated stubs
 
 
-def _offer(send: trio.MemorySendChannel[str], name: str) -> None:
+def _enqueue_name(send: trio.MemorySendChannel[str], name: str) -> None:
     try:
         send.send_nowait(name)
     except (trio.WouldBlock, trio.BrokenResourceError, trio.ClosedResourceError):
@@ -160,11 +160,11 @@ def _register(zeroconf: Zeroconf, peer_id: str, addresses: Sequence[str], scope:
         properties=encode_txt(addresses, scope=scope),
         server=f"{peer_id}.local.",
     )
-    for one in (service,) if door is None else (service, service_of(door, peer_id, ips)):
+    for info in (service,) if door is None else (service, service_of(door, peer_id, ips)):
         try:
-            # A peer id is nobody else's, so there is no name to fight for: that saves 1.7 s of probing.
-            zeroconf.register_service(one, cooperating_responders=True)
-        except EventLoopBlocked:  # registered all the same; a busy machine was late to say so
+            # Peer IDs are unique, so skip the 1.7 s probe for name conflicts.
+            zeroconf.register_service(info, cooperating_responders=True)
+        except EventLoopBlocked:  # the service is registered, but a busy machine confirmed it late
             log.debug("mdns_register_slow")
 
 
@@ -177,10 +177,12 @@ async def _resolve(
 ) -> None:
     async with names:
         async for name in names:
-            info = await _in_thread(functools.partial(zeroconf.get_service_info, SERVICE, name, int(RESOLVE_S * 1000)))
+            info = await _in_thread(
+                functools.partial(zeroconf.get_service_info, SERVICE, name, int(RESOLVE_TIMEOUT_S * 1000))
+            )
             if info is None:
                 continue
-            said = parse_txt(info.text or b"", scope=scope)
-            others = tuple(address for address in said if parse_address(address).peer_id != own_id)
+            addresses = parse_txt(info.text or b"", scope=scope)
+            others = tuple(address for address in addresses if parse_address(address).peer_id != own_id)
             if others:
                 await found.send(others)

@@ -1,8 +1,8 @@
-"""A member of the swarm's peer-to-peer side: one object, whose services run until its block is left.
+"""The ``Peer`` object and the supervision of its libp2p services.
 
-``open_peer`` runs the host, gossip, DHT, mDNS, dialling and Bitswap below a supervisor: where libp2p dies of a fault
-of its own, a fresh node takes its place and the ``Peer`` goes on. The worker opens it in its own trio loop, the root in
-a trio thread. This module decides nothing about tasks.
+``open_peer`` runs the host, gossip, DHT, mDNS, dialer and Bitswap. If libp2p crashes, a new node is started behind the
+same ``Peer``. The worker runs its peer in its own trio loop, and the root uses a trio thread. This module contains no
+task logic.
 """
 
 from __future__ import annotations
@@ -42,32 +42,32 @@ from swarm.process.exception_groups import faults_in, the_one_fault
 from swarm.wire import MAX_GOSSIP_BYTES, Announcement
 
 if TYPE_CHECKING:
-    from trio_typing import TaskStatus  # comes with libp2p, and its stubs stand in front of trio's own
+    from trio_typing import TaskStatus  # installed with libp2p; its stubs shadow trio's
 
 __all__ = ["Peer", "PeerConfig", "open_peer"]
 
 log = structlog.get_logger(__name__)
 
-#: Leaving: hang up, close listeners, stop services. What takes longer is cut off.
+#: The time budget for closing connections, listeners and services.
 LEAVE_S: Final = 6.0
-#: A node that died is replaced after this long, doubling while it keeps dying.
+#: The backoff for restarting a crashed node.
 RESTART_S: Final = 1.0
 RESTART_MAX_S: Final = 60.0
 
-#: Between two look-ups of a root: whom we know is connected with one after another.
-LOOK_AGAIN_S: Final = 0.5
-#: Peers that mDNS found and that wait to be dialled.
-MAX_FOUND: Final = 16
-NEIGHBOURS_AT_ONCE: Final = 4
+#: The delay between root lookups, while connections to known peers are still being established.
+LOOKUP_RETRY_S: Final = 0.5
+#: The most mDNS peers queued for dialling.
+MAX_QUEUED_MDNS_PEERS: Final = 16
+MAX_CONCURRENT_MDNS_DIALS: Final = 4
 
 
-async def _has_nothing(_: Cid) -> None:
-    """The blocks of a peer that serves none."""
+async def _no_blocks(_: Cid) -> None:
+    """Serve nothing. This is the default until ``serve_blocks`` is called."""
 
 
 @attrs.frozen(kw_only=True)
 class _Node:
-    """The libp2p services of one life of a peer."""
+    """One instance of the libp2p services, replaced after a crash."""
 
     host: BasicHost
     pubsub: HardenedPubsub
@@ -79,11 +79,11 @@ class _Node:
 
 
 class Peer:
-    """What the worker and the root see of the peer-to-peer side.
+    """The interface to the peer-to-peer network for workers and roots.
 
     Attributes:
-        id: our peer id, base58.
-        heard: announcements of the roots, in order; the oldest are dropped when nobody reads.
+        id: the local peer ID, in base58.
+        heard: the roots' announcements, in order. The oldest are dropped if the channel is full.
     """
 
     def __init__(self, config: PeerConfig) -> None:
@@ -99,201 +99,203 @@ class Peer:
         self._node: _Node | None = None
         self._started = trio.Event()
         self._stop = trio.Event()
-        self._get_block: GetBlock = _has_nothing
+        self._get_block: GetBlock = _no_blocks
         self._provided = Provided()
-        self._doors: Doors | None = None
+        self._root_record: Doors | None = None
         self.heard: trio.MemoryReceiveChannel[Announcement] = self._gossip.heard
 
-    # ── what it knows ─────────────────────────────────────────────────────────────────────────────────────────────
+    # State
 
     @property
     def addrs(self) -> tuple[str, ...]:
-        """Our addresses, each with ``/p2p/ID``; empty for the moment in which a node is replaced."""
+        """The local addresses, including ``/p2p/ID``. Empty while the node is restarting."""
         return tuple(map(str, self._node.host.get_addrs())) if self._node else ()
 
     @property
     def mesh_size(self) -> int:
-        """With how many peers we exchange gossip directly."""
+        """The number of peers in the gossip mesh."""
         return len(self._node.router.mesh.get(self._config.topic, ())) if self._node else 0
 
     @property
     def gaps(self) -> int:
-        """Holes in what was heard; a change is a reason to take a turn soon."""
+        """The number of gaps in the announcements. An increase is a reason to poll."""
         return self._gossip.gaps
 
     @property
     def refused(self) -> int:
-        """Gossip messages that were not let pass."""
+        """The number of gossip messages that failed validation."""
         return self._gossip.refused
 
     @property
     def blocked(self) -> frozenset[str]:
-        """Peers that misbehaved and are turned away for a while."""
+        """The peers that are temporarily blocked for misbehaving."""
         return self._reputation.blocked(now=trio.current_time())
 
     def peers(self) -> tuple[str, ...]:
-        """The peers we are connected with."""
+        """Return the IDs of the connected peers."""
         return tuple(map(str, self._node.host.get_network().connections)) if self._node else ()
 
-    # ── what it does ──────────────────────────────────────────────────────────────────────────────────────────────
+    # Operations
 
     def set_roots(self, roots: frozenset[str]) -> None:
-        """Let from now on only these roots' gossip pass (a turn's answer names them)."""
+        """Replace the set of roots whose gossip is accepted. Poll responses list them."""
         self._gossip.set_roots(roots)
         self._reputation.exempt = roots
 
     async def publish(self, data: bytes) -> None:
-        """Send one message to the topic. Only a root's messages are relayed by others.
+        """Publish a message to the topic. Other peers relay it only if this peer is a root.
 
         Raises:
-            MalformedInput: it is longer than a gossip message may be.
-            ClosedError: the peer is closed, or its node is just being replaced.
+            MalformedInput: the message is too large.
+            ClosedError: the peer is closed or restarting.
         """
         if len(data) > MAX_GOSSIP_BYTES:
-            raise MalformedInput(f"a gossip message of {len(data)} bytes where at most {MAX_GOSSIP_BYTES} are taken")
+            raise MalformedInput(
+                f"the gossip message is {len(data)} bytes long; at most {MAX_GOSSIP_BYTES} are allowed"
+            )
         await self._alive().pubsub.publish(self._config.topic, data)
 
     async def dial(self, address: str, *, vouched: bool = False) -> bool:
-        """Connect with the peer at ``…/p2p/ID``; False where it doesn't answer or may not be dialled.
+        """Connect to a peer. Return False if it does not respond or may not be dialled.
 
         Args:
-            address: a TCP multiaddr with a peer id.
-            vouched: whether it comes from somebody who may name private addresses.
+            address: a TCP multiaddr, including ``/p2p/ID``.
+            vouched: the address came from a trusted source, and may therefore be private.
 
         Raises:
-            MalformedInput: it is no such address.
-            ClosedError: the peer is closed, or its node is just being replaced.
+            MalformedInput: the address is invalid.
+            ClosedError: the peer is closed or restarting.
         """
         node = self._alive()
         return await node.dialer.dial(node.host, address, vouched=vouched)
 
     def serve_blocks(self, get: GetBlock) -> None:
-        """Answer Bitswap with the blocks that ``get`` reads, to those whom ``serve_to`` and the roots name."""
+        """Serve the blocks that ``get`` returns to the roots and the peers in ``serve_to``."""
         self._get_block = get
 
     async def fetch_block(self, peer_id: str, cid: Cid, *, timeout_s: float = 30.0) -> bytes:
-        """Get one block from one peer, checked against its CID.
+        """Fetch one block from a peer, and verify it against its CID.
 
         Raises:
-            UnreachableError: the peer doesn't answer in time, or has no such block for us.
-            MalformedInput: the CID isn't one.
-            ClosedError: the peer is closed, or its node is just being replaced.
+            UnreachableError: the remote peer timed out or does not serve the block.
+            MalformedInput: the CID is invalid.
+            ClosedError: this peer is closed or restarting.
         """
         return await self._alive().bitswap.fetch_block(peer_id, cid, timeout_s=timeout_s)
 
     async def fetch(self, peer_id: str, cid: Cid, *, max_bytes: int, timeout_s: float = 120.0) -> bytes:
-        """Get a content of any number of blocks from one peer, every block checked against its CID.
+        """Fetch a complete file from a peer, and verify each block against its CID.
 
         Raises:
-            UnreachableError: the peer doesn't answer in time, or lacks a block.
-            MalformedInput: it is longer than ``max_bytes``, or isn't a file.
-            ClosedError: the peer is closed, or its node is just being replaced.
+            UnreachableError: the remote peer timed out or lacks a block.
+            MalformedInput: the content exceeds ``max_bytes`` or is not a file.
+            ClosedError: this peer is closed or restarting.
         """
         return await self._alive().bitswap.fetch(peer_id, cid, max_bytes=max_bytes, timeout_s=timeout_s)
 
     async def find_blocks(self, cids: Collection[Cid], *, timeout_s: float = 20.0) -> dict[Cid, bytes]:
-        """Get those of these blocks that a connected peer has for us, or one that the DHT names.
+        """Fetch as many of these blocks as possible from connected peers and DHT providers.
 
         Raises:
-            MalformedInput: a CID isn't one.
-            ClosedError: the peer is closed, or its node is just being replaced.
+            MalformedInput: a CID is invalid.
+            ClosedError: the peer is closed or restarting.
         """
         return await self._alive().finder.find(cids, timeout_s=timeout_s)
 
     async def provide(self, cid: Cid) -> bool:
-        """Say in the DHT that we have this content; True where somebody was told. Its root is enough."""
+        """Advertise content in the DHT by its root CID. Return True if any server received the record."""
         rendezvous = self._alive().rendezvous
         return rendezvous is not None and await rendezvous.provide(parse_cid(cid).digest)
 
     def keep_providing(self, cids: Iterable[Cid]) -> None:
-        """Say in the DHT that we have these contents, one after another and again and again, the newest 256 of all.
+        """Add CIDs to those advertised periodically in the DHT, which are limited to the newest 256.
 
-        One whose root ``serve_blocks`` can't read any more is dropped. Without a DHT it does nothing.
+        A CID is dropped once its block can no longer be read. This has no effect if the DHT is disabled.
         """
         for cid in cids:
             self._provided.add(cid)
 
     async def find_providers(self, cid: Cid) -> tuple[str, ...]:
-        """Ask the DHT who has a content; ``fetch`` gets it from one of them. None where there is no DHT.
+        """Return the peers that provide a CID, for use with ``fetch``. There are none if the DHT is disabled.
 
         Raises:
-            MalformedInput: the CID isn't one.
-            ClosedError: the peer is closed, or its node is just being replaced.
+            MalformedInput: the CID is invalid.
+            ClosedError: the peer is closed or restarting.
         """
         node = self._alive()
         if node.rendezvous is None:
             return ()
-        found = await node.rendezvous.providers(parse_cid(cid).digest)
-        for peer_id, addresses in found:
+        providers = await node.rendezvous.providers(parse_cid(cid).digest)
+        for peer_id, addresses in providers:
             node.dialer.note(node.host, peer_id, addresses)
-        return tuple(peer_id for peer_id, _ in found)
+        return tuple(peer_id for peer_id, _ in providers)
 
     def tell_doors(self, doors: Doors) -> None:
-        """Say in the DHT from now on where the swarm's doors are; only a root can, whose key it is."""
-        self._doors = doors
+        """Start publishing the root's URLs in the DHT. This requires the swarm's private key."""
+        self._root_record = doors
 
     @property
     def successor(self) -> Found | None:
-        """Where the root is that was restored later than we, once the DHT has said so."""
+        """The location of a more recently restored root, if one was found in the DHT."""
         return self._node.rendezvous.successor if self._node is not None and self._node.rendezvous is not None else None
 
     async def find_root(self, key_id: str, *, timeout_s: float) -> Found | None:
-        """Ask whom we know where the root with this key is, until somebody says it or the time is over."""
+        """Look up the location of the root with this key, retrying until the timeout."""
         with trio.move_on_after(timeout_s):
             while True:
                 rendezvous = self._node.rendezvous if self._node is not None else None
-                if rendezvous is not None and (found := await rendezvous.find_root(key_id)) is not None:
-                    return found
-                await trio.sleep(LOOK_AGAIN_S)
+                if rendezvous is not None and (location := await rendezvous.find_root(key_id)) is not None:
+                    return location
+                await trio.sleep(LOOKUP_RETRY_S)
         return None
 
-    async def _block(self, cid: Cid) -> bytes | None:
+    async def _read_block(self, cid: Cid) -> bytes | None:
         return await self._get_block(cid)
 
-    async def _has(self, cid: Cid) -> bool:
+    async def _has_block(self, cid: Cid) -> bool:
         return await self._get_block(cid) is not None
 
-    def _may_have(self, peer_id: str) -> bool:
+    def _may_fetch(self, peer_id: str) -> bool:
         config = self._config
         if config.psk is not None or config.serve_to == "any":
             return True
         return peer_id in config.serve_to or peer_id in self._reputation.exempt
 
     async def disconnect(self, peer_id: str) -> None:
-        """Close the connections with a peer, if there are any."""
+        """Close all connections to a peer."""
         await self._alive().host.get_network().close_peer(parse_peer_id(peer_id))
 
     def redial(self) -> None:
-        """Dial the roots that are away at once (the door answers again, so they may be back)."""
+        """Redial disconnected roots now, for example because their API is responding again."""
         if self._node is not None:
             self._node.dialer.hurry()
 
     def _alive(self) -> _Node:
         if self._node is None:
-            raise ClosedError("the peer is closed, or its node is just being replaced")
+            raise ClosedError("the peer is closed or restarting")
         return self._node
 
-    # ── its life ──────────────────────────────────────────────────────────────────────────────────────────────────
+    # Lifecycle
 
     async def _run(self) -> None:
-        """Run one node after another until ``_stop`` is set. Shielded: only ``_stop`` ends it, so that it hangs up."""
+        """Run and restart the node until ``_stop`` is set. This is shielded, so that it always disconnects cleanly."""
         with trio.CancelScope(shield=True):
             wait_s = RESTART_S
             while not self._stop.is_set():
-                born_at = trio.current_time()
+                started_at = trio.current_time()
                 try:
                     async with trio.open_nursery() as nursery:
                         await nursery.start(self._run_node)
                         self._started.set()
                 except* (ConfigurationError, MalformedInput):
                     raise
-                except* Exception as faults:  # supervision boundary: libp2p raises what it likes
+                except* Exception as group:  # supervision boundary: libp2p can raise anything
                     if not self._started.is_set():
                         raise
-                    log.error("peer_node_died", faults=[repr(fault) for fault in faults_in(faults)])
+                    log.error("peer_node_died", faults=[repr(exc) for exc in faults_in(group)])
                 if self._stop.is_set():
                     return
-                if trio.current_time() - born_at > RESTART_MAX_S:
+                if trio.current_time() - started_at > RESTART_MAX_S:
                     wait_s = RESTART_S
                 with trio.move_on_after(wait_s):
                     await self._stop.wait()
@@ -305,18 +307,18 @@ class Peer:
         )
         host = build_host(self._key_pair, self._listen, psk=self._config.psk, admission=dialer)
         pubsub, router = build_pubsub(host, topic=self._config.topic, admission=dialer)
-        pubsub.set_topic_validator(self._config.topic, self._validate(dialer), is_async_validator=False)
+        pubsub.set_topic_validator(self._config.topic, self._make_validator(dialer), is_async_validator=False)
         host.get_network().register_notifee(dialer)
-        bitswap = Bitswap(host, may_have=self._may_have, get=self._block, misbehaved=dialer.misbehaved)
+        bitswap = Bitswap(host, may_have=self._may_fetch, get=self._read_block, misbehaved=dialer.misbehaved)
         is_server = not is_behind_nat(self._listen, self._config.bootstrap)
-        kept = frozenset(key_of_root(root).encode() for root in self._config.roots)
-        dht = build_dht(host, is_server=is_server, kept=kept) if self._config.dht else None
+        pinned_keys = frozenset(key_of_root(root).encode() for root in self._config.roots)
+        dht = build_dht(host, is_server=is_server, kept=pinned_keys) if self._config.dht else None
         async with contextlib.AsyncExitStack() as stack:
             await stack.enter_async_context(host.run(self._listen))
             bound = host.get_transport_addrs()
             if len(bound) != len(self._listen):
-                raise ConfigurationError(f"could listen on {len(bound)} of {len(self._listen)} addresses only")
-            self._listen = tuple(bound)  # a fresh node of ours keeps the ports that others know
+                raise ConfigurationError(f"could listen on only {len(bound)} of {len(self._listen)} addresses")
+            self._listen = tuple(bound)  # a restarted node reuses the ports that peers know
             await stack.enter_async_context(background_trio_service(pubsub))
             await stack.enter_async_context(background_trio_service(router))
             rendezvous: Rendezvous | None = None
@@ -329,7 +331,7 @@ class Peer:
                     dialer,
                     tag=config.rendezvous_tag,
                     interval_s=config.dht_interval_s,
-                    doors=lambda: self._doors,
+                    doors=lambda: self._root_record,
                 )
             await pubsub.wait_until_ready()
             subscription = await pubsub.subscribe(self._config.topic)
@@ -349,17 +351,17 @@ class Peer:
                     nursery.start_soon(bitswap.run)
                     if rendezvous is not None:
                         nursery.start_soon(rendezvous.run)
-                        self._provided.say_all_again()  # a fresh node has told nobody
+                        self._provided.say_all_again()  # a new node has advertised nothing yet
                         nursery.start_soon(
                             functools.partial(
                                 rendezvous.keep_provided,
                                 self._provided,
-                                self._has,
+                                self._has_block,
                                 interval_s=self._config.provide_interval_s,
                             )
                         )
                     if self._config.mdns:
-                        nursery.start_soon(self._meet_by_mdns, host, dialer)
+                        nursery.start_soon(self._discover_by_mdns, host, dialer)
                     task_status.started()
                     await self._stop.wait()
                     nursery.cancel_scope.cancel()
@@ -368,14 +370,14 @@ class Peer:
                 self._node = None
                 await hang_up(host)
 
-    async def _meet_by_mdns(self, host: BasicHost, dialer: Dialer) -> None:
-        send, found = trio.open_memory_channel[tuple[str, ...]](MAX_FOUND)
+    async def _discover_by_mdns(self, host: BasicHost, dialer: Dialer) -> None:
+        send, found = trio.open_memory_channel[tuple[str, ...]](MAX_QUEUED_MDNS_PEERS)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._announce, send)
-            for _ in range(NEIGHBOURS_AT_ONCE):
-                nursery.start_soon(self._meet_neighbours, host, dialer, found)
+            for _ in range(MAX_CONCURRENT_MDNS_DIALS):
+                nursery.start_soon(self._dial_mdns_peers, host, dialer, found)
 
-    async def _meet_neighbours(
+    async def _dial_mdns_peers(
         self, host: BasicHost, dialer: Dialer, found: trio.MemoryReceiveChannel[tuple[str, ...]]
     ) -> None:
         async for addresses in found:
@@ -385,10 +387,10 @@ class Peer:
         try:
             scope = scope_of(self._config.rendezvous_tag)
             await run_mdns(self.id, self.addrs, found, scope=scope, door=self._config.door)
-        except OSError as fault:  # no multicast here: the DHT and the roots remain
-            log.warning("mdns_unavailable", reason=str(fault))
+        except OSError as exc:  # without multicast, the DHT and the roots still work
+            log.warning("mdns_unavailable", reason=str(exc))
 
-    def _validate(self, dialer: Dialer) -> Callable[..., bool]:
+    def _make_validator(self, dialer: Dialer) -> Callable[..., bool]:
         def validate(forwarder: ID, message: object) -> bool:
             if self._gossip.validate(forwarder, message):  # type: ignore[arg-type]
                 return True
@@ -398,37 +400,33 @@ class Peer:
         return validate
 
     def close(self) -> None:
-        """Ask it to hang up and end; ``open_peer`` waits for it."""
+        """Request shutdown. ``open_peer`` waits for it to complete."""
         self._stop.set()
 
 
 @contextlib.asynccontextmanager
 async def open_peer(config: PeerConfig) -> AsyncIterator[Peer]:
-    """Run a peer while the block is open.
+    """Run a peer for the duration of the context.
 
-    Args:
-        config: what it is made from.
+    All sockets, tasks and threads are closed on exit, even after cancellation. This usually takes 0.3 s.
 
     Raises:
-        ConfigurationError: an address can't be listened on, or the configuration is malformed.
-
-    *Resource handling*: sockets, tasks and threads are the block's. It is left after hanging up, 0.3 s as a rule,
-    also when the block is cancelled.
+        ConfigurationError: the configuration is invalid, or an address cannot be bound.
     """
     peer = Peer(config)
     try:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(peer._run)  # not ``start``: cancelled, that would wait for a shielded task for ever
+            nursery.start_soon(peer._run)  # a cancelled ``start`` would wait forever for the shielded task
             try:
                 await peer._started.wait()
                 yield peer
             finally:
                 peer.close()
-    except BaseExceptionGroup as faults:
-        # The nursery is ours, not the caller's: a fault of the block leaves it as it was raised.
-        alone = the_one_fault(faults)
-        if alone is None:
+    except BaseExceptionGroup as group:
+        # The nursery is an implementation detail, so unwrap a single exception.
+        error = the_one_fault(group)
+        if error is None:
             raise
-        raise alone from None
+        raise error from None
     finally:
         peer._gossip.close()

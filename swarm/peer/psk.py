@@ -1,8 +1,9 @@
-"""The pre-shared key of a closed network, as go-libp2p speaks it: XSalsa20 with a 24-byte nonce.
+"""Private network encryption that is compatible with go-libp2p: XSalsa20 with a 24-byte nonce.
 
-py-libp2p 0.8.1 uses Salsa20 with 8 bytes, so it hangs against Kubo's ``swarm.key`` (facts/ipfs.md §4). XSalsa20 is
-Salsa20 under a key derived by HSalsa20; pycryptodome has the former, the latter is the core below.
-Source: Bernstein, "Extending the Salsa20 nonce"; go-libp2p ``p2p/net/pnet``.
+py-libp2p 0.8.1 uses Salsa20 with an 8-byte nonce, so connections to Kubo with a ``swarm.key`` hang. XSalsa20 is Salsa20
+with a key derived by HSalsa20. pycryptodome provides Salsa20, and HSalsa20 is implemented here.
+
+Sources: Bernstein, "Extending the Salsa20 nonce"; go-libp2p ``p2p/net/pnet``.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ _QUARTERS: Final = (
 
 
 def hsalsa20(key: bytes, nonce: bytes) -> bytes:
-    """Derive the Salsa20 key of a long nonce's first 16 bytes."""
+    """Derive the Salsa20 key from the first 16 bytes of the nonce."""
     k = struct.unpack("<8I", key)
     n = struct.unpack("<4I", nonce)
     c = _CONSTANTS
@@ -57,7 +58,7 @@ def hsalsa20(key: bytes, nonce: bytes) -> bytes:
 
 
 def xsalsa20(key: bytes, nonce: bytes) -> Salsa20.Salsa20Cipher:
-    """A stream cipher for one direction of one connection."""
+    """Create the stream cipher for one direction of a connection."""
     return Salsa20.new(key=hsalsa20(key, nonce[:16]), nonce=nonce[16:])
 
 
@@ -73,43 +74,39 @@ async def _read(self: PskConn, n: int | None = None) -> bytes:
     if self.read_cipher is None:
         nonce = b""
         while len(nonce) < NONCE_BYTES:
-            more = await self._conn.read(NONCE_BYTES - len(nonce))
-            if not more:
+            chunk = await self._conn.read(NONCE_BYTES - len(nonce))
+            if not chunk:
                 return b""
-            nonce += more
+            nonce += chunk
         self.read_cipher = xsalsa20(self._psk, nonce)
     data = await self._conn.read(n)
     return self.read_cipher.decrypt(data) if data else b""
 
 
 def patch_psk() -> None:
-    """Make every protected connection of this process speak XSalsa20. Doing it twice changes nothing."""
+    """Switch all private network connections in this process to XSalsa20. This is idempotent."""
     PskConn.write = _write  # type: ignore[method-assign]
     PskConn.read = _read  # type: ignore[method-assign]
 
 
 def read_swarm_key(path: Path) -> bytes:
-    """Read a ``swarm.key`` file as Kubo writes it.
+    """Read a ``swarm.key`` file in Kubo's format.
 
     Raises:
-        ConfigurationError: it can't be read, or isn't ``/key/swarm/psk/1.0.0/``, ``/base16/`` and 64 hex digits.
+        ConfigurationError: the file is unreadable or invalid.
     """
     try:
         return parse_swarm_key(path.read_text())
-    except (OSError, UnicodeDecodeError, MalformedInput) as fault:
+    except (OSError, UnicodeDecodeError, MalformedInput) as exc:
         raise ConfigurationError(
-            f"can't use the pre-shared key in {path}: {fault}",
-            hint="it has three lines: /key/swarm/psk/1.0.0/, /base16/ and 64 hex digits",
-        ) from fault
+            f"cannot use the pre-shared key in {path}: {exc}",
+            hint="the file must have three lines: /key/swarm/psk/1.0.0/, /base16/ and 64 hex digits",
+        ) from exc
 
 
 def parse_swarm_key(text: str) -> bytes:
-    """Read the text of a ``swarm.key`` file.
-
-    Raises:
-        MalformedInput: it has another shape.
-    """
-    found = re.fullmatch(r"/key/swarm/psk/1\.0\.0/\s+/base16/\s+([0-9a-fA-F]{64})\s*", text)
-    if found is None:
-        raise MalformedInput("it holds something else")
-    return bytes.fromhex(found[1])
+    """Parse the contents of a ``swarm.key`` file, or raise ``MalformedInput``."""
+    match = re.fullmatch(r"/key/swarm/psk/1\.0\.0/\s+/base16/\s+([0-9a-fA-F]{64})\s*", text)
+    if match is None:
+        raise MalformedInput("invalid key format")
+    return bytes.fromhex(match[1])

@@ -1,4 +1,4 @@
-"""How often one peer may ask something of us: a bucket a peer. Pure: the clock comes in."""
+"""Per-peer rate limiting of inbound requests."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from swarm.net.token_bucket import TokenBuckets
 
 __all__ = ["Pace"]
 
-#: Peers that are counted; the one that asked longest ago is forgotten first, and begins anew.
+#: The least recently active peer is evicted first, which resets its bucket.
 MAX_COUNTED: Final = 4096
 
 
 class Pace:
-    """When a peer's next request is served.
+    """One token bucket per peer.
 
     Args:
-        per_s: requests a second, in the long run.
-        burst: requests that needn't wait after a pause.
+        per_s: the sustained rate, in requests per second.
+        burst: the number of requests allowed at once after an idle period.
     """
 
     def __init__(self, per_s: float, *, burst: float) -> None:
@@ -31,5 +31,5 @@ class Pace:
         return len(self._buckets)
 
     def take(self, peer: ID, *, now: float) -> float:
-        """Count a request; how long it has to wait, seconds."""
+        """Count a request, and return the number of seconds that it must wait."""
         return self._buckets.take(peer, rate_per_s=self._per_s, burst=self._burst, now=now, reserve=True)

@@ -1,8 +1,8 @@
-"""Which peers misbehaved so often that we hang up and don't answer for a while.
+"""Penalty scores that temporarily block misbehaving peers.
 
-libp2p's own scoring is inert unless every weight is set, and a disconnect wipes it (facts/libp2p.md). Here each fault
-adds points that fade with time; at the limit the peer is blocked for ten minutes. Roots are never blocked: whoever
-relays through them would cut us off. Pure: the clock comes in.
+libp2p's scoring has no effect unless every weight is set, and it resets on disconnect. Here, each violation adds points
+that decay over time, and a peer that reaches the limit is blocked for ten minutes. Roots are exempt, because an
+attacker could otherwise isolate this peer by relaying through them.
 """
 
 from __future__ import annotations
@@ -14,63 +14,62 @@ import attrs
 
 __all__ = ["FADE_PER_S", "LIMIT", "MALFORMED", "UNWANTED", "Reputation"]
 
-#: Bytes that no honest implementation sends: a malformed RPC, a signature that doesn't hold, an oversized block.
+#: The penalty for a protocol violation, such as a malformed RPC, an invalid signature or an oversized block.
 MALFORMED: Final = 20.0
-#: A message that our validator refuses. An honest peer relays such while it knows a new root that we don't know yet,
-#: at up to 20 a second for the ten seconds until our next turn: that must not block it, a flood must.
+#: The penalty for a message that fails validation. An honest peer that learns of a new root first may relay 20 per
+#: second for the ten seconds until the next poll. That must stay below the limit, while a flood must not.
 UNWANTED: Final = 0.2
 LIMIT: Final = 100.0
-#: A peer that errs once in a while is never blocked.
+#: The decay rate, which keeps occasional errors from blocking a peer.
 FADE_PER_S: Final = 1.0
 BLOCK_S: Final = 600.0
-#: Peer ids are free to make, so what we remember of them is bounded.
+#: Bounded because peer IDs cost nothing to create.
 MAX_REMEMBERED: Final = 4096
 
 
 @attrs.define
-class _Record:
+class _Score:
     points: float
     at: float
     blocked_until: float = 0.0
 
 
 class Reputation:
-    """The faults of peers. ``exempt`` are peer ids that are never blocked."""
+    """The penalty scores of peers. The peer IDs in ``exempt`` are never blocked."""
 
     def __init__(self, exempt: frozenset[str] = frozenset()) -> None:
         self.exempt = exempt
-        self._records: OrderedDict[str, _Record] = OrderedDict()
+        self._scores: OrderedDict[str, _Score] = OrderedDict()
 
     def note(self, peer_id: str, points: float, *, now: float) -> bool:
-        """Add a fault.
+        """Penalise a peer.
 
         Args:
-            peer_id: who did it, base58.
+            peer_id: the peer's ID, in base58.
             points: ``MALFORMED`` or ``UNWANTED``.
-            now: monotonic seconds.
+            now: the monotonic time, in seconds.
 
         Returns:
-            True where this fault is the one that blocks the peer.
+            True if this penalty caused the peer to be blocked.
         """
         if peer_id in self.exempt:
             return False
-        record = self._records.setdefault(peer_id, _Record(points=0.0, at=now))
-        self._records.move_to_end(peer_id)
-        if len(self._records) > MAX_REMEMBERED:
-            self._records.popitem(last=False)
-        record.points = max(0.0, record.points - (now - record.at) * FADE_PER_S) + points
-        record.at = now
-        if record.points < LIMIT or record.blocked_until > now:
+        score = self._scores.setdefault(peer_id, _Score(points=0.0, at=now))
+        self._scores.move_to_end(peer_id)
+        if len(self._scores) > MAX_REMEMBERED:
+            self._scores.popitem(last=False)
+        score.points = max(0.0, score.points - (now - score.at) * FADE_PER_S) + points
+        score.at = now
+        if score.points < LIMIT or score.blocked_until > now:
             return False
-        record.blocked_until = now + BLOCK_S
-        record.points = 0.0
+        score.blocked_until = now + BLOCK_S
+        score.points = 0.0
         return True
 
     def is_blocked(self, peer_id: str, *, now: float) -> bool:
-        """Whether we neither dial nor answer this peer."""
-        record = self._records.get(peer_id)
-        return record is not None and record.blocked_until > now and peer_id not in self.exempt
+        score = self._scores.get(peer_id)
+        return score is not None and score.blocked_until > now and peer_id not in self.exempt
 
     def blocked(self, *, now: float) -> frozenset[str]:
-        """The peer ids that are blocked now."""
-        return frozenset(peer for peer in self._records if self.is_blocked(peer, now=now))
+        """Return the IDs of the currently blocked peers."""
+        return frozenset(peer for peer in self._scores if self.is_blocked(peer, now=now))

@@ -1,8 +1,8 @@
-"""Where a swarm's doors are, as a record of the DHT: signed by the swarm's key, and found by its id.
+"""The DHT record of a swarm's root URLs, signed by the swarm's key and stored under that key's ID.
 
-It is an IPNS record (specs.ipfs.tech/ipns/ipns-record) with the doors in its extensible data. So whoever keeps one for
-others checks who signed it, also in versions that don't know what it is for, and replaces it by a higher sequence
-number alone. That begins with the ledger's term: an old copy of a root that was restored elsewhere never wins.
+It is an IPNS record (specs.ipfs.tech/ipns/ipns-record) with the URLs in its extensible data. Any DHT server, even one
+that does not know this use, therefore verifies the signature and keeps the highest sequence number. The high bits of
+that number are the ledger's term, so a restored root always overrides the old instance.
 """
 
 from __future__ import annotations
@@ -29,34 +29,33 @@ __all__ = ["Doors", "Found", "key_of_root", "latest_of"]
 
 log = structlog.get_logger(__name__)
 
-#: A root says it again every five minutes; after two days without one its record is no longer taken.
+#: A root republishes its record every five minutes.
 VALID_FOR_S: Final = 2 * 86_400
-#: Doors that one record names.
 MAX_DOORS: Final = 8
-#: A record needs a path as its value; this one is the empty content.
+#: An IPNS value must be a path. This one refers to empty content.
 NO_CONTENT: Final = b"/ipfs/bafkqaaa"
 DOORS: Final = "_doors"
-#: A term is a time, as what follows it in the sequence number: seconds since 1970, which 32 bits hold until 2106.
+#: The term and the low half of the sequence number are both Unix times, which fit in 32 bits until 2106.
 TERM_SHIFT: Final = 32
 
-_DoorTexts = Annotated[
+_RootUrls = Annotated[
     tuple[Annotated[str, Meta(max_length=MAX_DOOR_CHARS)], ...], Meta(min_length=1, max_length=MAX_DOORS)
 ]
 
 
 def key_of_root(key_id: str) -> str:
-    """The DHT key of the record by this swarm's key."""
+    """Return the DHT key of a swarm's root record."""
     return f"/ipns/{key_id}"
 
 
 @attrs.frozen
 class Doors:
-    """What a root says of where it is.
+    """The data that a root needs to publish its record.
 
     Args:
-        urls: the swarm's doors.
-        seed: the swarm's Ed25519 key, 32 bytes, secret.
-        term: of its ledger.
+        urls: the swarm's root URLs.
+        seed: the swarm's 32-byte Ed25519 private key.
+        term: the ledger's term.
     """
 
     urls: tuple[str, ...]
@@ -65,11 +64,11 @@ class Doors:
 
     @property
     def key_id(self) -> str:
-        """The id of the swarm's key."""
+        """The ID of the swarm's key."""
         return peer_id_from_seed(self.seed)
 
     def record(self) -> bytes:
-        """The signed record of now."""
+        """Sign and serialise a record for the current time."""
         now = time.time()
         data = cbor2.dumps(
             {
@@ -86,11 +85,11 @@ class Doors:
 
 @attrs.frozen
 class Found:
-    """What a root said last of where it is.
+    """The contents of a verified root record.
 
     Args:
-        urls: the swarm's doors.
-        term: of its ledger.
+        urls: the swarm's root URLs.
+        term: the ledger's term.
     """
 
     urls: tuple[str, ...]
@@ -98,16 +97,16 @@ class Found:
 
 
 def latest_of(key_id: str, records: Iterable[bytes]) -> Found | None:
-    """What the latest of these records says; None where none is by this key and still valid."""
+    """Parse the newest unexpired record signed by this key, or return None if there is none."""
     key, validator = key_of_root(key_id), IPNSValidator()
     valid = []
     for record in records:
         try:
             validator.validate(key, record)
             data = cbor2.loads(IpnsEntry.FromString(record).data)
-            found = Found(msgspec.convert(data.get(DOORS), _DoorTexts), data["Sequence"] >> TERM_SHIFT)
-        except (InvalidRecordType, msgspec.ValidationError, ValueError) as fault:  # 0.8.1 reads times before signatures
-            log.debug("root_record_ignored", key_id=key_id, reason=str(fault))
+            location = Found(msgspec.convert(data.get(DOORS), _RootUrls), data["Sequence"] >> TERM_SHIFT)
+        except (InvalidRecordType, msgspec.ValidationError, ValueError) as exc:  # 0.8.1 parses dates unverified
+            log.debug("root_record_ignored", key_id=key_id, reason=str(exc))
         else:
-            valid.append((record, found))
+            valid.append((record, location))
     return valid[validator.select(key, [record for record, _ in valid])][1] if valid else None

@@ -1,4 +1,4 @@
-"""Look for a root whose door is gone, at the peers that were met last."""
+"""Lookup of an unreachable root's new URL through recently seen peers."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from swarm.peer.root_record import Found
 
 __all__ = ["search_root"]
 
-#: Peers that are there answer within a second or two; some of those that we met are gone.
-SEARCH_S: Final = 15.0
+#: Live peers respond within two seconds, but some known peers will be offline.
+SEARCH_TIMEOUT_S: Final = 15.0
 
 
 async def search_root(
@@ -22,22 +22,22 @@ async def search_root(
     listen: tuple[str, ...],
     known_peers: Path,
     psk: bytes | None = None,
-    timeout_s: float = SEARCH_S,
+    timeout_s: float = SEARCH_TIMEOUT_S,
 ) -> Found | None:
-    """Ask the DHT where the root with this key is; None where nobody says it.
+    """Start a temporary peer and look up a root in the DHT. Return None if it is not found.
 
     Args:
-        key_id: the swarm's key.
-        seed: of the peer that asks, 32 bytes.
-        listen: multiaddrs; peers on their networks may be asked.
-        known_peers: the file that keeps whom we met.
-        psk: the pre-shared key of a closed network, 32 bytes.
-        timeout_s: how long to ask.
+        key_id: the ID of the swarm's key.
+        seed: the temporary peer's 32-byte seed.
+        listen: the multiaddrs to listen on. Peers on these networks may be dialled.
+        known_peers: the file that stores recently seen peers.
+        psk: the 32-byte pre-shared key of a private network.
+        timeout_s: the total timeout.
 
     Raises:
-        ConfigurationError: an address can't be listened on.
+        ConfigurationError: an address cannot be bound.
     """
-    name = f"/swarm/{key_id}/search"  # nobody's: it takes part in no swarm
+    name = f"/swarm/{key_id}/search"  # an unused topic and tag, so that the peer joins no swarm
     config = PeerConfig(seed=seed, topic=name, rendezvous_tag=name, listen=listen, known_peers=known_peers, psk=psk)
     async with open_peer(config) as peer:
         return await peer.find_root(key_id, timeout_s=timeout_s)

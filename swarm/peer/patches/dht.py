@@ -1,8 +1,8 @@
-"""libp2p's Kademlia made safe against unknown peers: the overrides of ``hardened`` that are about the DHT.
+"""Resource limits for py-libp2p's Kademlia DHT.
 
-What unknown peers can store with us, what one answer or one message of theirs costs us, and how often they may ask are
-bounded. Peers that said they are no DHT servers are never asked: 0.8.1 asks everybody it is connected with while its
-table is small, in each look-up anew.
+These patches limit the records that untrusted peers can store, the cost of their messages, and their request rate. They
+also skip peers known not to be DHT servers. While its routing table is small, 0.8.1 queries every connected peer in
+every lookup.
 """
 
 from __future__ import annotations
@@ -35,82 +35,82 @@ from swarm.peer.rate_limit import Pace
 
 __all__ = ["KAD_PROTOCOL", "HardenedDht", "build_dht", "speaks_dht"]
 
-#: Kubo's LAN DHT, so that the operator's Kubo takes part. ``KadDHT(protocol_prefix=…)`` is ignored by 0.8.1.
+#: Kubo's LAN DHT, so that the operator's Kubo can participate. 0.8.1 ignores ``KadDHT(protocol_prefix=…)``.
 KAD_PROTOCOL: Final = "/ipfs/lan/kad/1.0.0"
-#: Providers kept of one key; the default 20 are first come, so dead workers fill it for 48 hours.
+#: By default only the first 20 providers are stored, so dead workers would fill a key for 48 hours.
 MAX_PROVIDERS_PER_KEY: Final = 1000
-#: Keys that unknown peers may store with us: those of a swarm of 20, or a share of a larger one's. No bound in 0.8.1.
+#: Enough for all keys of a 20-peer swarm, or a share of a larger one's. Unbounded in 0.8.1.
 MAX_PROVIDER_KEYS: Final = 8192
-#: … and all records together, some kilobyte each at most. A peer provides itself alone, but peer ids are free.
+#: The total across all keys, at up to a few kB each. A peer can only register itself, but peer IDs cost nothing.
 MAX_PROVIDER_RECORDS: Final = 32_768
-#: Addresses kept of one provider, and their bytes. A message of 4 MiB would be kept whole.
+#: The number and size of addresses stored per provider. 0.8.1 would store a whole 4 MiB message.
 MAX_PROVIDER_ADDRESSES: Final = 16
 MAX_ADDRESS_BYTES: Final = 128
-#: Providers told in one answer, at random: a question of 50 bytes gets 50 KiB at most, and who asks again gets others.
+#: Responses contain a random sample of providers, so that a 50-byte request yields at most 50 KiB.
 MAX_PROVIDERS_TOLD: Final = 100
-#: A provider says so again every five minutes, so one that missed six is gone (default: 48 hours).
+#: Six missed refreshes at five-minute intervals. The default is 48 hours.
 PROVIDER_TTL_S: Final = 1800
-#: Values that unknown peers may store with us; the swarm uses one, which says where its root is.
+#: The most values that untrusted peers can store. The swarm needs only one, the root record.
 MAX_VALUES: Final = 64
-#: A question holds a key and two signed records; 4 MiB of addresses would cost seconds.
+#: A request holds a key and two signed records. Processing 4 MiB of addresses would take seconds.
 MAX_QUESTION_BYTES: Final = 16 * 1024
-#: An answer of Kubo has all providers of a key: a swarm of some thousand.
+#: Kubo responds with all providers of a key. This allows for a few thousand.
 MAX_ANSWER_BYTES: Final = 512 * 1024
-#: Closer peers of one answer; who keeps to Kademlia names twenty. And providers: more are never dialled in a round.
+#: Limits per response. Kademlia returns 20 closer peers, and a discovery round dials no more providers than this.
 MAX_CLOSER: Final = 32
 MAX_PROVIDERS_TAKEN: Final = 256
-#: Streams of questions that are served at once, and of one peer. 0.8.1 serves 12, which one silent peer fills.
+#: Concurrent inbound streams. 0.8.1 allows 12 in total, which one idle peer can exhaust.
 MAX_STREAMS: Final = 256
 MAX_STREAMS_PER_PEER: Final = 8
-#: Servers that are told of a result, and how long one may take.
-TOLD: Final = 4
-TELL_S: Final = 10.0
-#: A stream on which nothing is asked for this long is closed; Kubo opens another.
+#: The number of servers that receive a content advertisement, and the timeout for each.
+PROVIDE_FANOUT: Final = 4
+PROVIDE_TIMEOUT_S: Final = 10.0
+#: An idle stream is closed after this long. Kubo opens a new one when needed.
 IDLE_S: Final = 60.0
-#: Questions that one peer may ask: one costs a millisecond. A busy worker asks some five a second.
+#: The rate limit per peer. A request costs 1 ms, and a busy worker sends about five per second.
 QUESTIONS_PER_S: Final = 20.0
 QUESTIONS_AT_ONCE: Final = 100.0
-#: Entries of 0.8.1's own count of who provided what, which it never empties of the recent ones.
+#: The size limit for 0.8.1's table of provider rate limits, which never evicts recent entries.
 MAX_RATE_LIMITS: Final = 4096
 
 
-async def _read_question(stream: Any, _: int) -> bytes:
-    """Read what a peer asks, not longer, not later and not more often than honest peers ask."""
+async def _read_request(stream: Any, _: int) -> bytes:
+    """Read a request, enforcing the size limit, idle timeout and rate limit."""
     with trio.move_on_after(IDLE_S):
-        question = await read_varint_prefixed_bytes_limited(stream, MAX_QUESTION_BYTES)
-        if isinstance(stream, _Paced):
-            await trio.sleep(stream.pace.take(stream.muxed_conn.peer_id, now=trio.current_time()))
-        return question
-    raise IncompleteReadError("nothing was asked for a while", expected_bytes=1, received_bytes=0)
+        request = await read_varint_prefixed_bytes_limited(stream, MAX_QUESTION_BYTES)
+        if isinstance(stream, _RateLimitedStream):
+            await trio.sleep(stream.limiter.take(stream.muxed_conn.peer_id, now=trio.current_time()))
+        return request
+    raise IncompleteReadError("the stream is idle", expected_bytes=1, received_bytes=0)
 
 
-async def _read_answer(stream: Any, _: int) -> bytes:
-    """Read what a peer answers, with no more others in it than any honest peer names.
+async def _read_response(stream: Any, _: int) -> bytes:
+    """Read a response and truncate its peer lists.
 
-    Each is noted, with its addresses and a signature to verify, before anything is chosen from them.
+    libp2p stores the addresses and verifies the signature of every listed peer before it selects any.
     """
-    answer = await read_varint_prefixed_bytes_limited(stream, MAX_ANSWER_BYTES)
-    message = Message.FromString(answer)
+    response = await read_varint_prefixed_bytes_limited(stream, MAX_ANSWER_BYTES)
+    message = Message.FromString(response)
     if len(message.closerPeers) <= MAX_CLOSER and len(message.providerPeers) <= MAX_PROVIDERS_TAKEN:
-        return answer
+        return response
     del message.closerPeers[MAX_CLOSER:]
     del message.providerPeers[MAX_PROVIDERS_TAKEN:]
     return message.SerializeToString()
 
 
-class _Paced:
-    """A peer's stream of questions, with the pace at which they are answered."""
+class _RateLimitedStream:
+    """An inbound stream that carries the rate limiter for its requests."""
 
-    def __init__(self, stream: INetStream, pace: Pace) -> None:
+    def __init__(self, stream: INetStream, limiter: Pace) -> None:
         self._stream = stream
-        self.pace = pace
+        self.limiter = limiter
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._stream, name)
 
 
 def _patch_modules() -> None:
-    """Set what 0.8.1 offers no argument for. Each is read when it is used, so this works after the import."""
+    """Override the globals that 0.8.1 has no options for. They are read on use, so patching after import works."""
     kad: tuple[Any, ...] = (
         libp2p.kad_dht.common,
         libp2p.kad_dht.kad_dht,
@@ -123,22 +123,22 @@ def _patch_modules() -> None:
     providers: Any = libp2p.kad_dht.provider_store
     providers.BUCKET_SIZE = MAX_PROVIDERS_PER_KEY
     providers.PROVIDER_RECORD_EXPIRATION_INTERVAL = PROVIDER_TTL_S
-    asked: Any = libp2p.kad_dht.kad_dht
-    asked.read_varint_prefixed_bytes_limited = _read_question
-    asking: tuple[Any, ...] = (
+    server: Any = libp2p.kad_dht.kad_dht
+    server.read_varint_prefixed_bytes_limited = _read_request
+    clients: tuple[Any, ...] = (
         libp2p.kad_dht.peer_routing,
         libp2p.kad_dht.provider_store,
         libp2p.kad_dht.value_store,
     )
-    for module in asking:
-        module.read_varint_prefixed_bytes_limited = _read_answer
+    for module in clients:
+        module.read_varint_prefixed_bytes_limited = _read_response
 
 
 _patch_modules()
 
 
 def speaks_dht(host: IHost, peer: ID) -> bool:
-    """Whether a peer may be a DHT server; False once it said what it speaks, and the DHT isn't among it."""
+    """Check whether a peer may be a DHT server. This is assumed until it has listed its protocols."""
     try:
         protocols = host.get_peerstore().get_protocols(peer)
     except PeerStoreError:
@@ -147,7 +147,7 @@ def speaks_dht(host: IHost, peer: ID) -> bool:
 
 
 class _Routing(PeerRouting):
-    """Look-ups."""
+    """Peer routing that queries only DHT servers."""
 
     async def _query_peer_for_closest(self, peer: ID, target_key: bytes) -> list[ID]:
         if not speaks_dht(self.host, peer):
@@ -156,10 +156,10 @@ class _Routing(PeerRouting):
 
 
 class _Providers(ProviderStore):
-    """Who has what, as unknown peers and we ourselves said."""
+    """A bounded store of local and remote provider records."""
 
     async def _republish_provider_records(self) -> None:
-        """Nothing: ``dht`` provides again what is due, at its own pace; 0.8.1 would say all at once."""
+        """Do nothing. ``discovery`` republishes records gradually, whereas 0.8.1 would send them all at once."""
 
     async def _send_add_provider(self, peer_id: ID, key: bytes) -> bool:
         if not speaks_dht(self.host, peer_id):
@@ -172,51 +172,50 @@ class _Providers(ProviderStore):
         return await super()._get_providers_from_peer_with_closers(peer_id, key)
 
     def add_provider(self, key: bytes, provider: PeerInfo) -> None:
-        """Keep a provider with some of its addresses; the newest key is the last to be forgotten."""
-        addresses = [one for one in provider.addrs if len(one.to_bytes()) <= MAX_ADDRESS_BYTES]
-        known: dict[str, ProviderRecord] = self.providers.pop(key, {})
-        self.providers[key] = known
+        """Store a provider with a limited number of addresses, and mark its key as the newest."""
+        addresses = [address for address in provider.addrs if len(address.to_bytes()) <= MAX_ADDRESS_BYTES]
+        records: dict[str, ProviderRecord] = self.providers.pop(key, {})
+        self.providers[key] = records
         super().add_provider(key, PeerInfo(provider.peer_id, addresses[:MAX_PROVIDER_ADDRESSES]))
-        self.forget_surplus()
+        self.evict_excess()
 
     def get_providers(self, key: bytes) -> list[PeerInfo]:
-        """Some of the providers of a key, at random where there are many."""
-        found = super().get_providers(key)
-        return random.sample(found, MAX_PROVIDERS_TOLD) if len(found) > MAX_PROVIDERS_TOLD else found
+        """Return a key's providers, or a random sample if there are too many."""
+        providers = super().get_providers(key)
+        return random.sample(providers, MAX_PROVIDERS_TOLD) if len(providers) > MAX_PROVIDERS_TOLD else providers
 
     async def provide_nearby(self, key: bytes) -> bool:
-        """Say that we have something to the nearest servers that we know; True where one was told.
+        """Advertise a key to a few of the closest known servers. Return True if any received it.
 
-        0.8.1 asks everybody for who is nearest and then tells twenty: a hundred milliseconds of CPU in a swarm of
-        seven, too much for something that is said of each result. Whoever looks asks the nearest, and us.
+        0.8.1 runs a full lookup and then notifies twenty servers. That costs 100 ms of CPU in a swarm of seven, too
+        much for every result. A lookup still finds the record, on the closest servers or on this peer.
         """
-        near = self.peer_routing.routing_table.find_local_closest_peers(key, MAX_CLOSER)
-        servers = [one for one in near if one != self.local_peer_id and speaks_dht(self.host, one)]
-        return bool(await self.tell(key, servers[:TOLD]))
+        closest = self.peer_routing.routing_table.find_local_closest_peers(key, MAX_CLOSER)
+        servers = [peer for peer in closest if peer != self.local_peer_id and speaks_dht(self.host, peer)]
+        return bool(await self.tell(key, servers[:PROVIDE_FANOUT]))
 
     async def tell(self, key: bytes, peers: Iterable[ID]) -> set[ID]:
-        """Tell these peers that we have something; those that heard it."""
+        """Send a provider record to these peers, and return those that received it."""
         self.providing_keys.add(key)
         self.add_provider(key, PeerInfo(self.local_peer_id, self.host.get_addrs()))
-        told: set[ID] = set()
+        notified: set[ID] = set()
 
-        async def tell(peer: ID) -> None:
-            with trio.move_on_after(TELL_S):
+        async def notify(peer: ID) -> None:
+            with trio.move_on_after(PROVIDE_TIMEOUT_S):
                 if await self._send_add_provider(peer, key):
-                    told.add(peer)
+                    notified.add(peer)
 
         async with trio.open_nursery() as nursery:
             for peer in peers:
-                nursery.start_soon(tell, peer)
-        return told
+                nursery.start_soon(notify, peer)
+        return notified
 
-    def forget_own(self, key: bytes) -> None:
-        """Provide a key no more."""
+    def stop_providing(self, key: bytes) -> None:
         self.providing_keys.discard(key)
         self.providers.get(key, {}).pop(str(self.local_peer_id), None)
 
-    def forget_surplus(self) -> None:
-        """Drop the oldest keys beyond the caps, never one that we provide ourselves."""
+    def evict_excess(self) -> None:
+        """Evict the oldest keys until the store is within its limits, except those provided locally."""
         surplus_keys = len(self.providers) - MAX_PROVIDER_KEYS
         surplus = sum(map(len, self.providers.values())) - MAX_PROVIDER_RECORDS
         if surplus_keys <= 0 and surplus <= 0:
@@ -230,10 +229,10 @@ class _Providers(ProviderStore):
 
 
 class HardenedDht(KadDHT):
-    """Our part of the DHT.
+    """A DHT node with resource limits.
 
     Args:
-        kept: keys whose values aren't given up for those of unknown peers.
+        kept: keys whose values are never evicted.
     """
 
     provider_store: _Providers
@@ -243,56 +242,58 @@ class HardenedDht(KadDHT):
         self.peer_routing = _Routing(self.host, self.routing_table)
         self.provider_store = _Providers(host=self.host, peer_routing=self.peer_routing)
         self._inbound_limiter = trio.CapacityLimiter(MAX_STREAMS)
-        self._pace = Pace(QUESTIONS_PER_S, burst=QUESTIONS_AT_ONCE)
+        self._limiter = Pace(QUESTIONS_PER_S, burst=QUESTIONS_AT_ONCE)
         self._streams: Counter[ID] = Counter()
-        self._kept = kept
+        self._pinned_keys = kept
 
     async def add_peer(self, peer_id: ID, *, skip_server_mode_check: bool = False) -> bool:
-        """Remember a server to ask. 0.8.1 takes whoever asks us for one, also who answers nobody."""
+        """Add a server to the routing table. 0.8.1 adds any peer that sends a request, including clients."""
         return speaks_dht(self.host, peer_id) and await super().add_peer(peer_id)
 
     async def handle_stream(self, stream: INetStream) -> None:
-        """Answer one stream of questions, as one of a bounded number of its peer."""
+        """Serve an inbound stream, subject to the per-peer stream limit."""
         peer = stream.muxed_conn.peer_id
         if self._streams[peer] >= MAX_STREAMS_PER_PEER:
             await stream.reset()
             return
         self._streams[peer] += 1
         try:
-            await super().handle_stream(_Paced(stream, self._pace))  # type: ignore[arg-type]
+            await super().handle_stream(_RateLimitedStream(stream, self._limiter))  # type: ignore[arg-type]
         finally:
             self._streams[peer] -= 1
             if not self._streams[peer]:
                 del self._streams[peer]
-            self._forget_surplus()
+            self._evict_excess()
 
-    def _forget_surplus(self) -> None:
+    def _evict_excess(self) -> None:
         if len(self._provider_rate_limits) > MAX_RATE_LIMITS:
             self._provider_rate_limits.clear()
         values = self.value_store.store
-        others = [key for key in values if key not in self._kept and key not in self.value_store.local_keys]
+        others = [key for key in values if key not in self._pinned_keys and key not in self.value_store.local_keys]
         for value_key in others[: max(0, len(others) - MAX_VALUES)]:
             del values[value_key]
 
     async def provide_nearby(self, key: bytes) -> bool:
-        """Say that we have something, cheaply; True where somebody was told."""
+        """Advertise a key without a full lookup. Return True if any server received it."""
         return await self.provider_store.provide_nearby(key)
 
     async def tell(self, key: bytes, peers: Iterable[ID]) -> set[ID]:
-        """Tell these peers that we have something; those that heard it."""
+        """Send a provider record to these peers, and return those that received it."""
         return await self.provider_store.tell(key, peers)
 
     def forget(self, key: bytes) -> None:
-        """Provide a key no more; others forget it by themselves."""
-        self.provider_store.forget_own(key)
+        """Stop providing a key. Remote records are left to expire."""
+        self.provider_store.stop_providing(key)
 
 
 def build_dht(host: BasicHost, *, is_server: bool = True, kept: frozenset[bytes] = frozenset()) -> HardenedDht:
-    """Make our part of the DHT. ``max_peers_per_subnet=0``: two a public /24 would hide a swarm in one data centre.
+    """Create a host's DHT node.
+
+    The default limit of two peers per public /24 is disabled, because it would hide a swarm within one data centre.
 
     Args:
-        host: whose.
-        is_server: whether others may ask us; who can't be reached would cost each of them a time-out.
-        kept: keys whose values aren't given up for those of unknown peers.
+        host: the libp2p host.
+        is_server: accept queries. An unreachable server would cost every other peer a timeout.
+        kept: keys whose values are never evicted.
     """
     return HardenedDht(host, DHTMode.SERVER if is_server else DHTMode.CLIENT, max_peers_per_subnet=0, kept=kept)

@@ -1,11 +1,8 @@
-"""py-libp2p 0.8.1 made safe against unknown peers: every override of it, each with its reason.
+"""Fixes and resource limits for py-libp2p's host, connections and streams.
 
-With its defaults any peer can kill a node with one stream, and ordinary load can too (facts/libp2p.md). The overrides
-are here, those of the message layer in ``hardened_pubsub``, of the DHT in ``hardened_dht``, of the address book in
-``hardened_peerstore``, and nowhere else, behind a check of the version, since they touch private names. Each has a test
-in ``tests/swarm/peer`` that fails without it.
-
-The patches of module globals come first, then the classes, then how a host is built and how it is left.
+With the defaults of 0.8.1, any peer can crash a node with a single stream, and so can ordinary load. The patches in
+this package use private names, so ``swarm.peer`` checks the exact version. Each patch has a test in
+``tests/swarm/peer`` that fails without it.
 """
 
 from __future__ import annotations
@@ -66,73 +63,72 @@ __all__ = [
 
 log = structlog.get_logger(__name__)
 
-#: The cap of go-multistream on one line.
+#: go-multistream's limit per line.
 MAX_NEGOTIATION_BYTES: Final = 64 * 1024
-#: What a peer may say of itself, and what we keep of it; 1 MiB by default. Kubo says some 2 KiB.
+#: The default is 1 MiB. Kubo's identify message is about 2 KiB.
 MAX_IDENTIFY_BYTES: Final = 64 * 1024
-#: A frame that one Noise message holds, with its tag of 16 bytes. By default each takes two, the second nearly empty.
+#: Fits one Noise message with its 16-byte tag. A default frame needs a second, almost empty message.
 MAX_FRAME_BYTES: Final = 65_535 - 16
-#: What a peer may send on one stream before we have read it: 20 MB/s over 50 ms.
+#: The receive window per stream, enough for 20 MB/s at 50 ms latency.
 STREAM_WINDOW_BYTES: Final = 1024 * 1024
-#: Above it the stream is closed. A peer that keeps to the window stays below by far.
+#: A stream that buffers more is closed. A peer that respects the window stays far below this.
 MAX_BUFFERED_BYTES: Final = 2 * STREAM_WINDOW_BYTES
-#: All streams of one connection together; what is read as it comes never adds up to it.
+#: The total per connection. Streams that are being read never reach it.
 MAX_BUFFERED_PER_CONNECTION_BYTES: Final = 16 * 1024 * 1024
-#: A stream that holds no more isn't worth adding up; so many streams at once, both sides', have room for that.
+#: Buffers up to this size skip the check of the total, which they cannot exceed even at the stream limit.
 SMALL_BUFFER_BYTES: Final = 16 * 1024
 MAX_STREAMS_PER_CONNECTION: Final = 1024
-#: How long a peer may take to close a stream that we are done with. Until then it counts as one of its streams.
+#: The time allowed for a peer to close a finished stream. Until then, it counts towards the peer's limit.
 LINGER_S: Final = 5.0
-#: Streams that one peer may hold open; a busy Kubo has some twenty. All peers share 10,000.
+#: A busy Kubo has about twenty open streams. All peers share a total of 10,000.
 MAX_STREAMS_PER_PEER: Final = 64
-#: Streams that one peer may open; the rest wait. One costs some milliseconds; a fetch of 50 MB/s opens so many.
+#: The per-peer rate limit for new streams, enough to fetch at 50 MB/s. Each costs a few ms. Excess streams wait.
 STREAMS_PER_S: Final = 50.0
 STREAMS_AT_ONCE: Final = 500.0
-#: One dial of one address: TCP, Noise and yamux.
+#: The timeout per address, covering the TCP, Noise and yamux handshakes.
 DIAL_ADDRESS_S: Final = 5.0
-#: Connections above which the least used are closed. A hub of 200 workers stays below it.
+#: Above this count, the least used connections are closed. A hub with 200 workers stays below it.
 HIGH_WATERMARK: Final = 512
 MAX_CONNECTIONS: Final = 2048
-#: How long we hang up before we leave; 0.2 s is usual.
-HANG_UP_S: Final = 2.0
-#: A peer that doesn't answer a ping is dropped within 20 s.
+#: The timeout for closing all connections, which usually takes 0.2 s.
+DISCONNECT_TIMEOUT_S: Final = 2.0
+#: Together, these drop an unresponsive peer within 20 s.
 HEALTH_DELAY_S: Final = 5.0
 HEALTH_INTERVAL_S: Final = 10.0
 PING_S: Final = 8.0
-#: What only malformed bytes raise: not UTF-8, not protobuf, not a varint, longer than a frame may be. All else that
-#: ends a stream is a peer that left, or a fault of ours.
-MALFORMED_FAULTS: Final = (UnicodeDecodeError, DecodeError, ParseError, MessageTooLarge, MalformedInput)
+#: Errors that only malformed input can cause. Any other error means a disconnect or a local bug.
+MALFORMED_INPUT_ERRORS: Final = (UnicodeDecodeError, DecodeError, ParseError, MessageTooLarge, MalformedInput)
 
 
 async def _read_negotiation(reader: Reader) -> bytes:
-    """Read one line of a protocol negotiation.
+    """Read one line of protocol negotiation, with a size limit.
 
-    0.8.1 trusts whatever length comes, before the peer has said who it is: a gigabyte is allocated, 2⁶⁰ bytes are a
-    MemoryError.
+    0.8.1 trusts the length prefix even before authentication, so a peer can make it allocate a gigabyte or raise
+    ``MemoryError``.
     """
     line = await read_varint_prefixed_bytes_limited(reader, MAX_NEGOTIATION_BYTES)
     if not line.endswith(b"\n"):
-        raise ParseError("a line of the negotiation without an end")
+        raise ParseError("unterminated negotiation line")
     return line[:-1]
 
 
 async def _read_identify(stream: INetStream, use_varint_format: bool = True) -> bytes:
-    """Read what a peer says of itself: nothing where that is too long, or no frame.
+    """Read an identify message, or return no data if it is oversized or badly framed.
 
-    0.8.1 takes and keeps a megabyte; and what it can't read as a frame it takes as one of an older format, whole.
+    0.8.1 accepts and stores a megabyte, and treats anything unframed as a message in the legacy format.
     """
     try:
         return await read_varint_prefixed_bytes_limited(stream, MAX_IDENTIFY_BYTES)
-    except (IOException, ParseError) as fault:
-        log.debug("identify_ignored", peer=str(stream.muxed_conn.peer_id), reason=repr(fault))
+    except (IOException, ParseError) as exc:
+        log.debug("identify_ignored", peer=str(stream.muxed_conn.peer_id), reason=repr(exc))
         return b""
 
 
-async def _give_window_back(self: YamuxStream, *, bytes_read: int = 0) -> None:
-    """Let the sender send on once half of the window is used up, as go-yamux does.
+async def _update_window(self: YamuxStream, *, bytes_read: int = 0) -> None:
+    """Send a window update once half of the window is used, as go-yamux does.
 
-    0.8.1 answers every read with a frame of its own, also the one-byte reads of a length: two thirds of all frames. It
-    also lets the window grow to 16 MiB a stream.
+    0.8.1 sends one after every read, even of a single byte, which accounts for two thirds of all frames. It also lets
+    the window grow to 16 MiB per stream.
     """
     async with self.window_lock:
         buffered = len(self.conn.stream_buffers.get(self.stream_id, b""))
@@ -144,38 +140,37 @@ async def _give_window_back(self: YamuxStream, *, bytes_read: int = 0) -> None:
 
 
 class _Buffer(bytearray):
-    """What a stream has received and nobody has read yet. 0.8.1 only logs a peer that ignores the window."""
+    """A bounded receive buffer. 0.8.1 only logs a message if a peer ignores the window."""
 
-    of_connection: _Buffers
+    connection_buffers: _Buffers
 
     def extend(self, data: Any) -> None:
         if len(self) + len(data) > MAX_BUFFERED_BYTES:
             raise MalformedInput(f"a peer sent {len(data)} bytes beyond the window")
-        if len(self) + len(data) > SMALL_BUFFER_BYTES and not self.of_connection.has_room(len(data)):
-            raise MalformedInput(f"a peer sent {len(data)} bytes more on streams that nobody reads")
+        if len(self) + len(data) > SMALL_BUFFER_BYTES and not self.connection_buffers.has_capacity(len(data)):
+            raise MalformedInput(f"a peer sent {len(data)} bytes beyond the connection's buffer limit")
         super().extend(data)
 
 
 class _Buffers(dict[int, bytearray]):
-    """The buffers of one connection: each bounded, and all together, and how many there are.
+    """A connection's receive buffers, limited in number and total size.
 
-    A peer may keep to the window of each stream, and open another and another.
+    The per-stream window is not enough, because a peer can keep opening streams.
     """
 
     def __setitem__(self, stream_id: int, buffer: bytearray) -> None:
-        if len(self) >= MAX_STREAMS_PER_CONNECTION:  # of a class at which 0.8.1 closes the connection
+        if len(self) >= MAX_STREAMS_PER_CONNECTION:  # this exception type makes 0.8.1 close the connection
             raise ConnectionAbortedError(f"a peer holds {len(self)} streams open")
         bounded = _Buffer(buffer)
-        bounded.of_connection = self
+        bounded.connection_buffers = self
         super().__setitem__(stream_id, bounded)
 
-    def has_room(self, more_bytes: int) -> bool:
-        """Whether all streams together may hold so much more."""
-        return sum(map(len, self.values())) + more_bytes <= MAX_BUFFERED_PER_CONNECTION_BYTES
+    def has_capacity(self, extra_bytes: int) -> bool:
+        return sum(map(len, self.values())) + extra_bytes <= MAX_BUFFERED_PER_CONNECTION_BYTES
 
 
 class HardenedYamux(Yamux):
-    """The multiplexer: what a peer can make us hold is bounded."""
+    """A yamux multiplexer with bounded buffers."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -183,11 +178,11 @@ class HardenedYamux(Yamux):
 
 
 def _patch_modules() -> None:
-    """Set what 0.8.1 offers no argument for. Each is read when it is used, so this works after the import."""
+    """Override the globals that 0.8.1 has no options for. They are read on use, so patching after import works."""
     muxer: Any = libp2p.stream_muxer.muxer_multistream
-    muxer.Yamux = HardenedYamux  # it makes this class whatever the upgrader was given
+    muxer.Yamux = HardenedYamux  # instantiated regardless of the class passed to the upgrader
     stream: Any = YamuxStream
-    stream._auto_tune_and_send_window_update = _give_window_back
+    stream._auto_tune_and_send_window_update = _update_window
     frames: Any = libp2p.stream_muxer.yamux.yamux
     frames.MAX_MESSAGE_SIZE = MAX_FRAME_BYTES
     identify: tuple[Any, ...] = (libp2p.host.basic_host, libp2p.identity.identify_push.identify_push)
@@ -198,53 +193,53 @@ def _patch_modules() -> None:
     patch_psk()
 
 
-def _quieten() -> None:
-    """Give libp2p's loggers to the application's handlers, and only what an operator can act on.
+def _configure_logging() -> None:
+    """Route libp2p's logs to the application's handlers, and suppress those that are not actionable.
 
-    ``import libp2p`` sets ``propagate=False`` without a handler, so its warnings reach stderr as bare text; each
-    failed dial and each served DHT request is an ERROR or WARNING of its own (facts/skeleton.md §7).
+    ``import libp2p`` sets ``propagate=False`` without a handler, so warnings reach stderr unformatted. It also logs an
+    error or warning for every failed dial and every DHT request served.
     """
     root = logging.getLogger("libp2p")
     root.propagate = True
     root.setLevel(logging.CRITICAL)
     for name in ("libp2p.network.auto_connector", "libp2p.transport.tcp.tcp"):
         logging.getLogger(name).setLevel(logging.CRITICAL)
-    # It logs to the root logger by logging.debug(), which gives that a handler of its own at the first connection.
+    # This module calls logging.debug(), which would install a handler on the root logger at the first connection.
     connection: Any = libp2p.network.connection.swarm_connection
     connection.logging = logging.getLogger(connection.__name__)
 
 
 _patch_modules()
-_quieten()
+_configure_logging()
 
 
 class Admission(Protocol):
-    """What the application decides about peers and their addresses."""
+    """The application's policy for peers and their addresses."""
 
     def is_blocked(self, peer_id: str) -> bool:
-        """Whether this peer is neither dialled nor answered."""
+        """Check whether connections to and from a peer are refused."""
 
     def dialable(self, peer_id: str, addresses: Sequence[Multiaddr]) -> list[Multiaddr]:
-        """The addresses that may be dialled now, best first; none while the peer is dead to us."""
+        """Return the addresses that may be dialled now, best first. There are none during a backoff."""
 
     def dialled(self, peer_id: str, *, answered: bool) -> None:
-        """What became of a dial."""
+        """Record the result of a dial."""
 
     def misbehaved(self, peer_id: str, what: str) -> None:
-        """A peer sent what no honest one sends."""
+        """Record a protocol violation."""
 
 
 class HardenedSwarm(Swarm):
-    """Connections: who may have one, and how one is dialled."""
+    """A libp2p connection manager that enforces an ``Admission`` policy."""
 
     admission: Admission
 
     async def dial_peer(self, peer_id: ID) -> list[INetConn]:
-        """Dial a peer at each of its addresses in turn.
+        """Try each allowed address of a peer in order.
 
-        0.8.1 tries only the first TCP address, drops loopback where another address exists, and then refuses the peer
-        for 60 s. It also dials whatever a peer's record names; here the application says which addresses it may.
-        Every dial of this process comes through here, those of DHT look-ups too.
+        0.8.1 tries only the first TCP address, skips loopback if there is another, and then refuses the peer for 60 s.
+        It also dials any address in a peer's record. All dials pass through this method, including those for DHT
+        lookups.
         """
         waiting = self._ongoing_dials.get(peer_id)
         if waiting is not None:
@@ -254,7 +249,7 @@ class HardenedSwarm(Swarm):
         name = str(peer_id)
         try:
             known = self.peerstore.addrs(peer_id)
-        except Exception:  # noqa: BLE001 - PeerStoreError has no base of its own, and "unknown" is all it can mean
+        except Exception:  # noqa: BLE001 - PeerStoreError has no libp2p base class, and only means "unknown peer"
             known = []
         addresses = self.admission.dialable(name, known)
         if not addresses:
@@ -265,32 +260,32 @@ class HardenedSwarm(Swarm):
                 with trio.move_on_after(DIAL_ADDRESS_S):
                     try:
                         connection = await self._dial_addr_single_attempt(address, peer_id)
-                    except Exception as fault:  # noqa: BLE001 - supervision boundary: who answers sends what it likes
-                        log.debug("dial_failed", peer=name, address=str(address), reason=repr(fault))
+                    except Exception as exc:  # noqa: BLE001 - supervision boundary: the remote end is untrusted
+                        log.debug("dial_failed", peer=name, address=str(address), reason=repr(exc))
                     else:
                         self.admission.dialled(name, answered=True)
                         return [connection]
             self.admission.dialled(name, answered=False)
-            raise SwarmException(f"none of {len(addresses)} addresses of {name} answered")
+            raise SwarmException(f"none of {len(addresses)} addresses of {name} responded")
         finally:
             done.set()
             if self._ongoing_dials.get(peer_id) is done:
                 del self._ongoing_dials[peer_id]
 
     async def upgrade_inbound_raw_conn(self, raw_conn: IRawConnection, maddr: Multiaddr) -> IMuxedConn:
-        """Take a connection in, and end with it.
+        """Accept a connection, and end its handler when it closes.
 
-        0.8.1 parks its handler, with all that it holds, until the node ends: some kilobytes for each connection ever.
+        0.8.1 keeps the handler alive until the node stops, which leaks a few kilobytes per connection.
 
         Raises:
-            SwarmException: it failed, or it is closed now; on this the handler returns.
+            SwarmException: the upgrade failed or the connection has closed. This makes the handler return.
         """
         connection: Any = await super().upgrade_inbound_raw_conn(raw_conn, maddr)
         await connection.event_closed.wait()
         raise SwarmException(f"the connection from {connection.peer_id} is closed")
 
     async def add_conn(self, muxed_conn: IMuxedConn, direction: str = "unknown") -> SwarmConn:
-        """Refuse a blocked peer before it gets a connection of any kind; 0.8.1 gates by IP address alone."""
+        """Reject connections with blocked peers. 0.8.1 can only filter by IP address."""
         if self.admission.is_blocked(str(muxed_conn.peer_id)):
             await muxed_conn.close()
             raise SwarmException(f"{muxed_conn.peer_id} is blocked")
@@ -298,19 +293,19 @@ class HardenedSwarm(Swarm):
 
 
 async def _never_connect() -> None:
-    """Stand in for the auto-connector, which dials whatever the peerstore holds, dead providers again and again."""
+    """Replace the auto-connector, which keeps dialling everything in the peer store, including dead providers."""
 
 
 def build_host(key_pair: KeyPair, listen: Sequence[Multiaddr], *, psk: bytes | None, admission: Admission) -> BasicHost:
-    """Make a host: TCP, Noise, yamux and nothing else.
+    """Create a host that supports only TCP, Noise and yamux.
 
     Args:
         key_pair: the Ed25519 identity.
-        listen: explicit interface addresses (``addresses.expand_listen``).
-        psk: the pre-shared key of a closed network, 32 bytes, or None.
-        admission: who may connect, and which addresses may be dialled.
+        listen: explicit interface addresses, from ``addresses.expand_listen``.
+        psk: the 32-byte pre-shared key of a private network, or None.
+        admission: the policy for peers and addresses.
     """
-    # Noise alone: by default /plaintext/2.0.0 is accepted, over which anybody connects as anybody.
+    # The default also accepts /plaintext/2.0.0, which lets anyone impersonate any peer.
     noise = Noise(key_pair, noise_privkey=create_noise_key_pair().private_key)
     own_id = ID.from_pubkey(key_pair.public_key)
     peerstore = HardenedPeerStore(own_id, is_connected=lambda peer: bool(swarm.connections.get(peer)))
@@ -328,7 +323,7 @@ def build_host(key_pair: KeyPair, listen: Sequence[Multiaddr], *, psk: bytes | N
             min_connections=0,
             low_watermark=0,
             high_watermark=HIGH_WATERMARK,
-            # The only detection of dead peers there is: one that was stopped is otherwise "connected" for ever.
+            # Without health checks, a frozen peer would count as connected forever.
             enable_health_monitoring=True,
             abort_connection_on_ping_failure=True,
             health_initial_delay=HEALTH_DELAY_S,
@@ -339,8 +334,8 @@ def build_host(key_pair: KeyPair, listen: Sequence[Multiaddr], *, psk: bytes | N
     )
     peerstore.add_key_pair(swarm.get_peer_id(), key_pair)
     swarm.admission = admission
-    # Inbound slots are held until the swarm ends, not the connection: the 251st connection of a node's life would be
-    # refused. The limits of the resource manager, which are given back, take their place.
+    # 0.8.1 never frees inbound slots, so a node would refuse its 251st connection. The resource manager's limits are
+    # used instead.
     swarm._inbound_limiter = trio.CapacityLimiter(math.inf)
     swarm.auto_connector.maybe_connect = _never_connect  # type: ignore[method-assign]
     host = BasicHost(
@@ -353,12 +348,12 @@ def build_host(key_pair: KeyPair, listen: Sequence[Multiaddr], *, psk: bytes | N
                 max_established_total=2048,
             ),
             enable_metrics=False,
-            # These would let a flood, or another process' memory, close us to everybody.
+            # With these enabled, a flood or another process's memory use could lock out all peers.
             enable_memory_limits=False,
             enable_circuit_breaker=False,
             enable_graceful_degradation=False,
         ),
-        # Observed addresses would be announced, and each change signs the peer record anew.
+        # Otherwise observed addresses are announced, and every change re-signs the peer record.
         disable_identify_address_discovery=True,
     )
     swarm.set_stream_handler(_guarded(swarm.common_stream_handler, admission))
@@ -366,13 +361,13 @@ def build_host(key_pair: KeyPair, listen: Sequence[Multiaddr], *, psk: bytes | N
 
 
 def _guarded(handle: Callable[[INetStream], Any], admission: Admission) -> Callable[[INetStream], Any]:
-    """Bound one stream's fault to that stream, and one peer's streams to its share.
+    """Wrap a stream handler to isolate errors and enforce per-peer limits.
 
-    Non-UTF-8 bytes in the protocol negotiation, a malformed pubsub RPC, an exception in any stream handler: each
-    would cancel the swarm. 10,000 streams of one peer would leave none to others.
+    Any exception in a handler, such as from invalid UTF-8 in the negotiation or a malformed RPC, would cancel the whole
+    node. A single peer could also use up all 10,000 streams.
     """
     open_streams: Counter[ID] = Counter()
-    pace = Pace(STREAMS_PER_S, burst=STREAMS_AT_ONCE)
+    limiter = Pace(STREAMS_PER_S, burst=STREAMS_AT_ONCE)
 
     async def guarded(stream: INetStream) -> None:
         peer = stream.muxed_conn.peer_id
@@ -381,19 +376,19 @@ def _guarded(handle: Callable[[INetStream], Any], admission: Admission) -> Calla
             return
         open_streams[peer] += 1
         try:
-            if (wait_s := pace.take(peer, now=trio.current_time())) > 0:
+            if (wait_s := limiter.take(peer, now=trio.current_time())) > 0:
                 await trio.sleep(wait_s)
             await handle(stream)
-            await _let_go(stream)
-        except Exception as fault:  # noqa: BLE001 - supervision boundary: an unknown peer's stream ends, the node doesn't
+            await _drain_stream(stream)
+        except Exception as exc:  # noqa: BLE001 - supervision boundary: end the stream, not the node
             peer_id = str(peer)
-            log.debug("stream_failed", peer=peer_id, fault=repr(fault))
-            if isinstance(fault, MALFORMED_FAULTS):
-                admission.misbehaved(peer_id, f"stream: {type(fault).__name__}")
+            log.debug("stream_failed", peer=peer_id, fault=repr(exc))
+            if isinstance(exc, MALFORMED_INPUT_ERRORS):
+                admission.misbehaved(peer_id, f"stream: {type(exc).__name__}")
             with trio.CancelScope(shield=True), trio.move_on_after(1):
                 try:
                     await stream.reset()
-                except Exception:  # noqa: BLE001 - it is gone already, in one of libp2p's many ways
+                except Exception:  # noqa: BLE001 - libp2p has many exceptions for a closed stream
                     log.debug("stream_reset_failed", peer=peer_id)
         finally:
             open_streams[peer] -= 1
@@ -403,16 +398,16 @@ def _guarded(handle: Callable[[INetStream], Any], admission: Admission) -> Calla
     return guarded
 
 
-async def _let_go(stream: INetStream) -> None:
-    """Read away what still comes on a stream that we are done with, and reset it if the peer doesn't close it.
+async def _drain_stream(stream: INetStream) -> None:
+    """Discard remaining input on a finished stream, and reset it if the peer does not close it.
 
-    0.8.1 leaves it half open: a peer that asks who we are, again and again, can fill a window each time, for ever.
+    0.8.1 leaves the stream half open, so repeated identify requests could each fill a window indefinitely.
     """
     with trio.move_on_after(LINGER_S):
         try:
             while await stream.read(SMALL_BUFFER_BYTES):
                 pass
-        except (StreamError, IOException, MuxedStreamError):  # the ways in which it is closed
+        except (StreamError, IOException, MuxedStreamError):  # already closed
             return
         return
     with trio.move_on_after(1):
@@ -420,13 +415,13 @@ async def _let_go(stream: INetStream) -> None:
 
 
 async def hang_up(host: BasicHost) -> None:
-    """Close every connection, all at once, then the listeners, before ``host.run`` is left.
+    """Close all connections concurrently, and then the listeners. Call this before leaving ``host.run``.
 
-    Leaving it alone leaks both: its own cleanup awaits in a cancelled scope, so a port stays open until the process
-    ends. ``host.close`` takes 0.2 s a connection, one after the other.
+    The cleanup in ``host.run`` awaits in a cancelled scope, so it leaks both until the process exits. ``host.close`` is
+    sequential and takes 0.2 s per connection.
     """
     network = host.get_network()
-    with trio.CancelScope(shield=True), trio.move_on_after(HANG_UP_S):
+    with trio.CancelScope(shield=True), trio.move_on_after(DISCONNECT_TIMEOUT_S):
         async with trio.open_nursery() as nursery:
             for connections in list(network.connections.values()):
                 for connection in list(connections):
@@ -439,8 +434,8 @@ async def hang_up(host: BasicHost) -> None:
 async def _close(connection: INetConn) -> None:
     try:
         await connection.close()
-    except Exception as fault:  # noqa: BLE001 - we leave: one connection that won't close mustn't keep the others
-        log.debug("hang_up_failed", fault=repr(fault))
+    except Exception as exc:  # noqa: BLE001 - one failure must not keep the other connections open
+        log.debug("hang_up_failed", fault=repr(exc))
 
 
 def __getattr__(name: str) -> Any:

@@ -1,8 +1,9 @@
-"""libp2p's address book made safe against unknown peers: the override that is about what is kept of them.
+"""Resource limits for py-libp2p's peer store.
 
-Anybody fills it: a look-up's answer names peers by the hundred, an identify message addresses by the thousand. 0.8.1
-compares each new address with all others (four seconds of the loop for 64 KiB of them), keeps all, and at a thousand
-peers first evicts those without an address: our own entry, with the private key, so that nothing is signed any more.
+Any peer can add hundreds of peers through a lookup response, or thousands of addresses through identify. 0.8.1 stores
+them all and deduplicates in quadratic time, which blocks the event loop for 4 s on 64 KiB of addresses. At 1,000 peers
+it evicts entries without an address first. That includes the local entry with the private key, after which nothing can
+be signed.
 """
 
 from __future__ import annotations
@@ -17,24 +18,24 @@ from multiaddr import Multiaddr  # type: ignore[import-untyped]
 
 __all__ = ["HardenedPeerStore"]
 
-#: Peers that are remembered; a look-up in a large swarm meets some hundred.
+#: A lookup in a large swarm encounters a few hundred peers.
 MAX_PEERS: Final = 4096
-#: Addresses of one peer, the newest, and their length. A Kubo on a server has some ten.
+#: The number and size of addresses per peer. Kubo on a server has about ten.
 MAX_ADDRESSES: Final = 32
 MAX_ADDRESS_BYTES: Final = 128
-#: What a peer says that it speaks; Kubo names thirty.
+#: The number and length of protocols per peer. Kubo lists thirty.
 MAX_PROTOCOLS: Final = 128
 MAX_PROTOCOL_CHARS: Final = 256
-#: A signed record that is kept and passed on: 32 addresses and their envelope.
+#: Enough for a signed record with 32 addresses.
 MAX_RECORD_BYTES: Final = 8 * 1024
 
 
 class HardenedPeerStore(PeerStore):
-    """The address book of one host.
+    """A bounded peer store.
 
     Args:
-        own: our own peer, which is never evicted.
-        is_connected: whether there is a connection with a peer; such are not evicted either.
+        own: the local peer, which is never evicted.
+        is_connected: checks whether a peer is connected. Connected peers are not evicted either.
     """
 
     def __init__(self, own: ID, is_connected: Callable[[ID], bool]) -> None:
@@ -53,31 +54,30 @@ class HardenedPeerStore(PeerStore):
                 surplus -= 1
 
     def add_addrs(self, peer_id: ID, addrs: Sequence[Multiaddr], ttl: int = 0) -> None:
-        """Remember some of a peer's addresses, the newest of all that were given."""
-        usable = [one for one in addrs[:MAX_ADDRESSES] if len(one.to_bytes()) <= MAX_ADDRESS_BYTES]
+        """Add addresses, retaining only the newest ones."""
+        usable = [address for address in addrs[:MAX_ADDRESSES] if len(address.to_bytes()) <= MAX_ADDRESS_BYTES]
         super().add_addrs(peer_id, usable, ttl)
         known = self.peer_data_map.get(peer_id)
         if known is not None and len(known.addrs) > MAX_ADDRESSES:
             del known.addrs[:-MAX_ADDRESSES]
 
     def add_protocols(self, peer_id: ID, protocols: Sequence[str]) -> None:
-        """Remember what a peer speaks, in all that it ever said."""
+        """Add protocols, with the limit applied to the combined list."""
         known = self.peer_data_map.get(peer_id)
-        before = known.protocols if known is not None else []
-        self.set_protocols(peer_id, list(dict.fromkeys([*before, *protocols])))
+        existing = known.protocols if known is not None else []
+        self.set_protocols(peer_id, list(dict.fromkeys([*existing, *protocols])))
 
     def set_protocols(self, peer_id: ID, protocols: Sequence[str]) -> None:
-        """Remember what a peer speaks."""
-        named = [str(one) for one in protocols[:MAX_PROTOCOLS] if len(one) <= MAX_PROTOCOL_CHARS]
-        super().set_protocols(peer_id, named)
+        names = [str(protocol) for protocol in protocols[:MAX_PROTOCOLS] if len(protocol) <= MAX_PROTOCOL_CHARS]
+        super().set_protocols(peer_id, names)
         if len(self.peer_data_map) > self.max_peers:
             self._enforce_peer_limit()
 
     def consume_peer_record(self, envelope: Envelope, ttl: int) -> bool:
-        """Take a peer's signed record, unless it is longer than any honest one; an older one changes nothing.
+        """Store a signed peer record. Reject an oversized one, and ignore an outdated one.
 
-        0.8.1 refuses an older one together with the message or the question that it came with: nothing is heard for two
-        hours of a peer whose clock was set back.
+        0.8.1 rejects an outdated record along with the message that carried it, which silences a peer for two hours
+        after its clock is set back.
         """
         payload: Any = envelope.raw_payload
         if len(payload) > MAX_RECORD_BYTES:

@@ -1,7 +1,7 @@
-"""libp2p's message layer made safe against unknown peers: the overrides of ``hardened`` that are about GossipSub.
+"""Fixes and resource limits for py-libp2p's pubsub and GossipSub.
 
-Bytes of an unknown peer never end it, nothing that he makes up is kept, and whoever is connected hears what is
-published, however often connections come and go.
+With these patches, untrusted input can neither crash the service nor grow its memory without bound, and connected peers
+keep receiving messages across reconnects.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ from swarm.peer.patches.host import Admission
 
 __all__ = ["MESH_PROTOCOL", "HardenedGossipSub", "HardenedPubsub", "build_pubsub"]
 
-#: From 1.2 on each message costs one IDONTWANT to each mesh peer.
+#: From version 1.2, every message costs one IDONTWANT per mesh peer.
 MESH_PROTOCOL: Final = "/meshsub/1.1.0"
-#: Outbound RPCs that wait for one peer; the default of 32 lost 70 % of a burst. A mesh drop in a star is permanent.
+#: The outbound queue per peer. The default of 32 lost 70% of a burst, and a star topology cannot recover them.
 RPC_QUEUE_SIZE: Final = 1024
-#: Messages that wait for our own reader; the default is 32, what is lost is already marked seen.
+#: The inbound queue, 32 by default. A dropped message is already marked as seen, so it never arrives again.
 SUBSCRIPTION_QUEUE_SIZE: Final = 4096
-#: One RPC's messages (the replay to a newcomer has some sixty), ids (go-libp2p names 5,000 at most) and control parts.
+#: Limits per RPC. The replay to a new peer has about 60 messages, and go-libp2p sends at most 5,000 IDs.
 MAX_RPC_MESSAGES: Final = 1024
 MAX_RPC_IDS: Final = 10_000
 MAX_RPC_PARTS: Final = 256
@@ -43,23 +43,23 @@ HEARTBEAT_S: Final = 1
 
 
 async def _read_rpc(stream: Any, max_bytes: int) -> bytes:
-    """Read one RPC of the message layer; one of more parts than any honest peer sends is malformed.
+    """Read an RPC, and reject it if it has too many entries.
 
-    Each message in it becomes a task and a signature to verify, each id a look-up: a megabyte of them are seconds.
+    Each message costs a task and a signature check, and each ID a lookup, so a megabyte of them would take seconds.
     """
     frame = await read_varint_prefixed_bytes_limited(stream, max_bytes)
     rpc = rpc_pb2.RPC.FromString(frame)
     control = rpc.control
-    naming: tuple[Any, ...] = (control.ihave, control.iwant, control.idontwant)
-    ids = sum(len(one.messageIDs) for many in naming for one in many)
-    parts = sum(len(many) for many in (*naming, control.graft, control.prune))
+    id_lists: tuple[Any, ...] = (control.ihave, control.iwant, control.idontwant)
+    ids = sum(len(entry.messageIDs) for entries in id_lists for entry in entries)
+    parts = sum(len(entries) for entries in (*id_lists, control.graft, control.prune))
     if len(rpc.publish) > MAX_RPC_MESSAGES or ids > MAX_RPC_IDS or parts > MAX_RPC_PARTS:
-        raise MalformedInput(f"an RPC of {len(rpc.publish)} messages, {ids} ids and {parts} parts of control")
+        raise MalformedInput(f"oversized RPC: {len(rpc.publish)} messages, {ids} IDs and {parts} control entries")
     return frame
 
 
 def _patch_modules() -> None:
-    """Set what 0.8.1 offers no argument for. Each is read when it is used, so this works after the import."""
+    """Override the globals that 0.8.1 has no options for. They are read on use, so patching after import works."""
     pubsub: Any = libp2p.pubsub.pubsub
     pubsub.RpcQueue = functools.partial(RpcQueue, max_size=RPC_QUEUE_SIZE)
     pubsub.SUBSCRIPTION_CHANNEL_SIZE = SUBSCRIPTION_QUEUE_SIZE
@@ -70,45 +70,45 @@ _patch_modules()
 
 
 class HardenedPubsub(Pubsub):
-    """The message layer: bytes of an unknown peer never end it."""
+    """A pubsub service that survives malformed input."""
 
     admission: Admission
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        # Two tasks (replay and sender) write one stream, and frames above 64 KiB interleave: a DecodeError at the
-        # other end, which dies of it. One lock a stream, dropped with it.
+        # The replay and sender tasks share a stream. Without a lock, frames above 64 KiB interleave and crash the
+        # receiver with a DecodeError.
         self._write_locks: weakref.WeakKeyDictionary[INetStream, trio.Lock] = weakref.WeakKeyDictionary()
-        # 0.8.1 starts at whole seconds: a restart of a node that sent more than one message a second repeats its
-        # sequence numbers, and its peers' seen-caches eat them for two minutes.
+        # 0.8.1 seeds sequence numbers from whole seconds. A node that sends more than one message per second would
+        # reuse them after a restart, and peers would drop its messages as duplicates for two minutes.
         self.counter = time.time_ns()
 
     async def run(self) -> None:
-        """Serve until stopped; then end the thread of the seen-cache, which 0.8.1 leaves behind."""
+        """Run the service, and then stop the seen-cache thread, which 0.8.1 leaks."""
         try:
             await super().run()
         finally:
             self.seen_messages.stop()
 
     async def push_msg(self, msg_forwarder: ID, msg: rpc_pb2.Message) -> None:
-        """Take a message in. A malformed signer key or a validator's exception would cancel the whole service."""
+        """Process a message. In 0.8.1, a malformed key or a validator exception cancels the whole service."""
         forwarder = str(msg_forwarder)
         try:
             if self.admission.is_blocked(forwarder):
                 return
-            # 0.8.1 drops a bad signature without telling who sent it. Verified again below: 64 µs of a few a second.
+            # 0.8.1 does not report the sender of a bad signature. Verifying twice costs 64 µs, a few times per second.
             if not self._is_msg_seen(msg) and not signature_validator(msg):
                 self.admission.misbehaved(forwarder, "signature")
                 return
             await super().push_msg(msg_forwarder, msg)
-        except Exception as fault:  # noqa: BLE001 - supervision boundary: one message, of an unknown peer, is dropped
-            self.admission.misbehaved(forwarder, f"message: {type(fault).__name__}")
+        except Exception as exc:  # noqa: BLE001 - supervision boundary: drop only this message
+            self.admission.misbehaved(forwarder, f"message: {type(exc).__name__}")
 
     async def handle_dead_peer_queue(self) -> None:
-        """Open the stream to a peer anew whose connection is closed, where it has another one.
+        """Reopen a peer's stream if its connection has closed and another one remains.
 
-        Two that dial one another at once have two connections; so has who comes back before its end was noticed. 0.8.1
-        goes on writing to the stream of the closed one, and loses the next message.
+        Peers have two connections after a simultaneous dial or a quick reconnect. 0.8.1 keeps writing to the closed
+        one, and loses the next message.
         """
         async with self.dead_peer_receive_channel:
             self.event_handle_dead_peer_queue_started.set()
@@ -118,45 +118,45 @@ class HardenedPubsub(Pubsub):
                     self._handle_dead_peer(peer)
 
     def _forget_all_subscriptions(self, peer_id: ID) -> None:
-        """Forget what a peer listens to once it is gone. As long as it isn't, it says so only once.
+        """Delete a peer's subscriptions only once it has disconnected, because it does not repeat them.
 
-        0.8.1 forgets it with each stream of ours that ends: nothing that we publish goes to that peer any more.
+        0.8.1 deletes them whenever an outbound stream ends, and then publishes nothing more to that peer.
         """
         if self._peer_is_connected(peer_id):
-            self._replayed_recent_topics.pop(peer_id, None)  # what was on its way is sent again
+            self._replayed_recent_topics.pop(peer_id, None)  # resend the messages that were in flight
         else:
             super()._forget_all_subscriptions(peer_id)
 
     async def _send_recent_messages_to_new_peer(self, peer_id: ID) -> None:
-        """Take a peer into the mesh as soon as we can write to it, where it has told before what it listens to.
+        """Add an already subscribed peer to the mesh as soon as its stream is writable.
 
-        0.8.1 leaves it to the next heartbeat, and what is published until then never gets there.
+        0.8.1 waits for the next heartbeat, so the peer misses everything published until then.
         """
         for topic in [topic for topic, peers in self.peer_topics.items() if peer_id in peers]:
             await self.router.on_peer_subscribed(peer_id, topic)
         await super()._send_recent_messages_to_new_peer(peer_id)
 
     async def write_msg(self, stream: INetStream, rpc_msg: rpc_pb2.RPC) -> bool:
-        """Write one frame at a time (see the locks above)."""
+        """Write one frame at a time per stream."""
         async with self._write_locks.setdefault(stream, trio.Lock()):
             return await super().write_msg(stream, rpc_msg)
 
 
 class HardenedGossipSub(GossipSub):
-    """The router of one topic."""
+    """A GossipSub router restricted to one topic."""
 
     topic: str
 
     async def handle_rpc(self, rpc: rpc_pb2.RPC, sender_peer_id: ID) -> None:
-        """Heed what is about our topic. 0.8.1 keeps a record of each topic that an unknown peer names, without a bound.
+        """Ignore control messages for other topics, for which 0.8.1 would store unbounded state.
 
-        Peers that a PRUNE recommends are left out: whom we dial is the dialer's to say.
+        Peers suggested in a PRUNE are ignored too, because only the dialer decides which peers to dial.
         """
         control = rpc.control
-        for said in (control.ihave, control.graft, control.prune):
-            ours: list[Any] = [one for one in said if one.topicID == self.topic]
-            del said[:]
-            said.extend(ours)
+        for entries in (control.ihave, control.graft, control.prune):
+            relevant: list[Any] = [entry for entry in entries if entry.topicID == self.topic]
+            del entries[:]
+            entries.extend(relevant)
         for prune in control.prune:
             del prune.peers[:]
         del control.idontwant[:], control.observe[:], control.unobserve[:]
@@ -164,32 +164,32 @@ class HardenedGossipSub(GossipSub):
 
     def _periodic_security_cleanup(self) -> None:
         super()._periodic_security_cleanup()
-        # Feeds only the adaptive mode, which is off; with it off nothing ever empties this list.
+        # Only adaptive gossip uses and clears this list, and it is disabled.
         self.recent_message_deliveries.clear()
 
 
 def build_pubsub(host: BasicHost, *, topic: str, admission: Admission) -> tuple[HardenedPubsub, HardenedGossipSub]:
-    """Make the message layer and its router for one topic (table in facts/libp2p.md)."""
+    """Create the pubsub service and router for one topic."""
     router = HardenedGossipSub(
         protocols=[TProtocol(MESH_PROTOCOL)],
         degree=6,
         degree_low=4,
         degree_high=12,
-        heartbeat_interval=HEARTBEAT_S,  # 120 by default: mesh repair waits for it
-        adaptive_gossip_enabled=False,  # sets the heartbeat to 30 or 60 s where the swarm is smaller than the degree
-        spam_protection_enabled=False,  # throttles our own publishes to 10 messages a second
-        eclipse_protection_enabled=False,  # addresses are never recorded: it does nothing
-        pending_messages_ttl=0.0,  # every publish is queued for every peer that isn't subscribed …
-        max_pending_messages_per_peer=1,  # … and 0 means without bound
+        heartbeat_interval=HEARTBEAT_S,  # the default of 120 s delays mesh repair
+        adaptive_gossip_enabled=False,  # would slow the heartbeat to 30 or 60 s in swarms below the degree
+        spam_protection_enabled=False,  # would limit local publishing to 10 messages per second
+        eclipse_protection_enabled=False,  # has no effect, because addresses are never recorded
+        pending_messages_ttl=0.0,  # otherwise every message is queued for every unsubscribed peer
+        max_pending_messages_per_peer=1,  # 0 would mean unlimited
     )
     router.topic = topic
     pubsub = HardenedPubsub(
         host,
         router,
         seen_ttl=120,
-        validation_cache_size=64,  # a list that is searched for each message
+        validation_cache_size=64,  # this list is searched linearly for every message
         strict_signing=True,
-        allowed_topics={topic},  # unknown peers can't fill our memory with subscriptions
+        allowed_topics={topic},  # keeps peers from exhausting memory with subscriptions
     )
     pubsub.admission = admission
     return pubsub, router

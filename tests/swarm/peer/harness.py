@@ -1,4 +1,4 @@
-"""What the peer tests share: configurations, waiting with a deadline, and strangers that speak libp2p unhardened."""
+"""Helpers for the peer tests: configurations, polling with a deadline, and untrusted hosts."""
 
 from __future__ import annotations
 
@@ -42,31 +42,31 @@ _names = itertools.count()
 
 
 def seed_of(name: str) -> bytes:
-    """The same 32 bytes for the same name."""
+    """Derive a deterministic 32-byte seed from a name."""
     return hashlib.sha256(name.encode()).digest()
 
 
 def config(name: str | None = None, **changes: Any) -> PeerConfig:
-    """A peer on loopback, without DHT and mDNS unless asked for."""
+    """Return a loopback configuration, with the DHT and mDNS disabled by default."""
     seed = seed_of(name or f"peer {next(_names)}")
     values: dict[str, Any] = {"seed": seed, "topic": TOPIC, "rendezvous_tag": TAG, "dht": False}
     return PeerConfig(**(values | changes))
 
 
-def announcement(root: str, *, epoch: int = 1, seq: int = 1, **more: Any) -> bytes:
-    """A gossip message of a root."""
-    return msgspec.json.encode(Announcement(v=1, root=root, epoch=epoch, seq=seq, **more))
+def announcement(root: str, *, epoch: int = 1, seq: int = 1, **fields: Any) -> bytes:
+    """Encode a root's gossip message."""
+    return msgspec.json.encode(Announcement(v=1, root=root, epoch=epoch, seq=seq, **fields))
 
 
-async def eventually(holds: Callable[[], object], *, within_s: float = PATIENCE_S) -> None:
-    """Wait until it holds; fail at the deadline."""
+async def eventually(condition: Callable[[], object], *, within_s: float = PATIENCE_S) -> None:
+    """Poll until a condition is true, or fail at the deadline."""
     with trio.fail_after(within_s):
-        while not holds():  # noqa: ASYNC110 - what is waited for happens inside libp2p, which has no event for it
+        while not condition():  # noqa: ASYNC110 - libp2p has no event to wait for
             await trio.sleep(POLL_S)
 
 
 class Anyone:
-    """An admission that admits everybody and everything, and remembers what it was told."""
+    """A permissive ``Admission`` policy that records violations."""
 
     def __init__(self) -> None:
         self.faults: list[tuple[str, str]] = []
@@ -89,7 +89,7 @@ class Anyone:
 async def open_host(
     name: str | None = None, *, admission: Anyone | None = None, psk: bytes | None = None
 ) -> AsyncIterator[BasicHost]:
-    """A hardened host alone."""
+    """Run a patched host without any services."""
     key_pair = create_new_key_pair(seed_of(name or f"host {next(_names)}"))
     host = build_host(key_pair, LOOPBACK, psk=psk, admission=admission or Anyone())
     async with host.run(LOOPBACK):
@@ -103,7 +103,7 @@ async def open_host(
 async def open_pubsub(
     name: str | None = None, *, admission: Anyone | None = None, subscribe: bool = True
 ) -> AsyncIterator[tuple[BasicHost, HardenedPubsub, HardenedGossipSub]]:
-    """A hardened host with its message layer."""
+    """Run a patched host with pubsub."""
     admission = admission or Anyone()
     async with open_host(name, admission=admission) as host:
         pubsub, router = build_pubsub(host, topic=TOPIC, admission=admission)
@@ -119,7 +119,7 @@ async def open_pubsub(
 
 @contextlib.asynccontextmanager
 async def open_stranger(key_pair: KeyPair | None = None, **options: Any) -> AsyncIterator[IHost]:
-    """A host that is libp2p's own, for attacks. Noise only unless told otherwise."""
+    """Run a stock libp2p host that acts as an untrusted peer. It uses only Noise by default."""
     key_pair = key_pair or create_new_key_pair(seed_of(f"stranger {next(_names)}"))
     options.setdefault("sec_opt", {NOISE: Noise(key_pair, noise_privkey=create_noise_key_pair().private_key)})
     stranger = new_host(key_pair=key_pair, listen_addrs=LOOPBACK, muxer_preference="YAMUX", **options)
@@ -130,17 +130,17 @@ async def open_stranger(key_pair: KeyPair | None = None, **options: Any) -> Asyn
             await hang_up(stranger)  # type: ignore[arg-type]
 
 
-async def connect(one: IHost, other: IHost | str) -> None:
-    """Connect by libp2p's own means."""
+async def connect(host: IHost, other: IHost | str) -> None:
+    """Connect two hosts directly, bypassing the dialer."""
     address = other if isinstance(other, str) else str(other.get_addrs()[0])
     with trio.fail_after(PATIENCE_S):
-        await one.connect(info_from_p2p_addr(Multiaddr(address)))
+        await host.connect(info_from_p2p_addr(Multiaddr(address)))
 
 
 def signed(
     key_pair: KeyPair, data: bytes, *, seqno: int, topic: str = TOPIC, origin: bytes | None = None
 ) -> rpc_pb2.Message:
-    """A pubsub message signed by ``key_pair``; ``origin`` claims another sender."""
+    """Build a pubsub message signed by ``key_pair``. ``origin`` forges a different sender."""
     message = rpc_pb2.Message(
         data=data,
         topicIDs=[topic],

@@ -1,4 +1,4 @@
-"""mDNS as it is on a network; run by ``test_mdns.py`` in a network namespace of its own, never collected by itself."""
+"""mDNS tests, which ``test_mdns.py`` runs in a separate network namespace. They are not collected directly."""
 
 from __future__ import annotations
 
@@ -22,60 +22,60 @@ from tests.swarm.peer.harness import TAG, config, eventually
 from tests.swarm.peer.test_kubo import Rpc
 
 ADDRESS = "10.78.0.1"
-#: An address as the internet's are, in this network alone.
+#: A public address that is assigned only inside the namespace.
 PUBLIC = "9.78.0.1"
 SCOPE = scope_of(TAG)
 KEY = "12D3KooWQYhTNQdmr3ArTeUHRYzFg94BKyTkoWBDWez9kSCVe2Xo"
 
 
-def neighbour(name: str, **changes: object) -> PeerConfig:
+def lan_config(name: str, **changes: object) -> PeerConfig:
     values: dict[str, object] = {"mdns": True, "listen": (f"/ip4/{ADDRESS}/tcp/0", "/ip4/127.0.0.1/tcp/0")}
     return config(name, **(values | changes))
 
 
-async def test_two_peers_meet_within_two_seconds_of_the_later_ones_start() -> None:
-    async with open_peer(neighbour("alice")) as alice:
+async def test_peers_connect_within_two_seconds() -> None:
+    async with open_peer(lan_config("alice")) as alice:
         await eventually(lambda: alice.addrs)
-        took_s = []
+        durations_s = []
         for name in ("bob", "carol", "dave"):
-            async with open_peer(neighbour(name)) as other:
+            async with open_peer(lan_config(name)) as other:
                 started_at = time.monotonic()
                 await eventually(partial(are_connected, alice, other))
-                took_s.append(time.monotonic() - started_at)
-    assert min(took_s) < 2  # the quickest: a machine that is busy with other things is no fault of mDNS
+                durations_s.append(time.monotonic() - started_at)
+    assert min(durations_s) < 2  # use the fastest run, because the machine may be busy
 
 
 def are_connected(alice: Peer, bob: Peer) -> bool:
     return bob.id in alice.peers() and alice.id in bob.peers()
 
 
-async def test_workers_behind_a_nat_meet_and_nobody_is_told_to_ask_them() -> None:
-    root_config = neighbour("root", mdns=False, dht=True, dht_interval_s=0.2, listen=(f"/ip4/{PUBLIC}/tcp/0",))
+async def test_peers_behind_nat_connect_but_stay_out_of_routing_table() -> None:
+    root_config = lan_config("root", mdns=False, dht=True, dht_interval_s=0.2, listen=(f"/ip4/{PUBLIC}/tcp/0",))
     async with open_peer(root_config) as root:
         behind = {"mdns": False, "dht": True, "dht_interval_s": 0.2, "bootstrap": root.addrs}
         async with (
-            open_peer(neighbour("alice", **behind)) as alice,
-            open_peer(neighbour("bob", **behind)) as bob,
-            open_peer(neighbour("carol", **behind, listen=(f"/ip4/{PUBLIC}/tcp/0",))) as carol,
+            open_peer(lan_config("alice", **behind)) as alice,
+            open_peer(lan_config("bob", **behind)) as bob,
+            open_peer(lan_config("carol", **behind, listen=(f"/ip4/{PUBLIC}/tcp/0",))) as carol,
         ):
             await eventually(lambda: are_connected(alice, bob) and are_connected(alice, carol))
             rendezvous = root._alive().rendezvous
             assert rendezvous is not None
-            asked = rendezvous._dht.routing_table.peer_in_table
+            in_table = rendezvous._dht.routing_table.peer_in_table
             ids = [parse_peer_id(peer.id) for peer in (alice, bob, carol)]
 
-            await eventually(lambda: [asked(peer) for peer in ids] == [False, False, True])
+            await eventually(lambda: [in_table(peer) for peer in ids] == [False, False, True])
 
 
-async def test_two_swarms_on_one_network_dont_meet() -> None:
+async def test_swarms_on_same_network_stay_separate() -> None:
     async with (
-        open_peer(neighbour("alice")) as alice,
-        open_peer(neighbour("mallory", rendezvous_tag="/swarm/other")) as mallory,
-        open_peer(neighbour("bob")) as bob,
-        open_peer(neighbour("trudy", rendezvous_tag="/swarm/other")) as trudy,
+        open_peer(lan_config("alice")) as alice,
+        open_peer(lan_config("mallory", rendezvous_tag="/swarm/other")) as mallory,
+        open_peer(lan_config("bob")) as bob,
+        open_peer(lan_config("trudy", rendezvous_tag="/swarm/other")) as trudy,
     ):
         await eventually(lambda: are_connected(alice, bob) and are_connected(mallory, trudy))
-        async with open_peer(neighbour("carol")) as carol:  # whoever dials whom he hears of has dialled by now
+        async with open_peer(lan_config("carol")) as carol:  # allows time for any wrong dials
             await eventually(lambda: are_connected(alice, carol) and are_connected(bob, carol))
 
             assert set(carol.peers()) == {alice.id, bob.id}
@@ -83,7 +83,7 @@ async def test_two_swarms_on_one_network_dont_meet() -> None:
             assert set(mallory.peers()) == {trudy.id}
 
 
-async def test_all_other_peers_are_found_at_every_address_that_is_no_loopback() -> None:
+async def test_all_non_loopback_addresses_are_discovered() -> None:
     ids = [
         "12D3KooWQYhTNQdmr3ArTeUHRYzFg94BKyTkoWBDWez9kSCVe2Xo",
         "12D3KooWDMCQbZZvLgHiHntG1KwcHoqHPAxL37KvhgibWqFtpqUY",
@@ -103,33 +103,33 @@ async def test_all_other_peers_are_found_at_every_address_that_is_no_loopback() 
         nursery.cancel_scope.cancel()
 
 
-async def test_a_worker_lists_the_swarms_of_its_network(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_discover_option_lists_local_swarms(capsys: pytest.CaptureFixture[str]) -> None:
     pages = Advertised(name="pages", key_id=KEY, port=8765, by_invite=True)
     prices = Advertised(name="prices\x1b[2J", key_id=KEY, port=8765, url="https://prices.example")
     elsewhere = Advertised(name="elsewhere", key_id=KEY, port=8765, url="http://127.0.0.1:8765")
     async with (
-        open_peer(neighbour("pages", door=pages)),
-        open_peer(neighbour("prices", door=prices, rendezvous_tag="/swarm/other")),
-        open_peer(neighbour("elsewhere", door=elsewhere)),
-        open_peer(neighbour("a worker")),
+        open_peer(lan_config("pages", door=pages)),
+        open_peer(lan_config("prices", door=prices, rendezvous_tag="/swarm/other")),
+        open_peer(lan_config("elsewhere", door=elsewhere)),
+        open_peer(lan_config("a worker")),
     ):
-        shown: list[str] = []
+        lines: list[str] = []
         with trio.fail_after(PATIENCE_S):
-            while len(shown) < 2:  # they may still be announcing themselves
+            while len(lines) < 2:  # they may still be announcing themselves
                 assert await trio.to_thread.run_sync(main, ["--discover"]) in {0, NO_DOOR}
-                shown = [line for line in capsys.readouterr().out.splitlines() if "/join#" in line]
+                lines = [line for line in capsys.readouterr().out.splitlines() if "/join#" in line]
 
-    invited, other = sorted(shown)
+    invited, other = sorted(lines)
     assert invited.startswith(f"http://{ADDRESS}:8765/join#.{KEY}  pages  (newcomers need an invite")
     assert other == f"https://prices.example/join#.{KEY}  prices [2J"
 
 
-async def test_hostile_records_harm_nobody() -> None:
+async def test_malformed_records_do_not_prevent_discovery() -> None:
     unusable = ["/ip4/8.8.8.8/tcp/1", "nonsense", "/dns4/" + "a" * 240 + "/tcp/1"]
     junk = [b"", b"\xff" * 300, encode_txt(unusable, scope=SCOPE), b"\x08dnsaddr="]
     zeroconf = await trio.to_thread.run_sync(partial(Zeroconf, interfaces=[ADDRESS]))
     try:
-        async with open_peer(neighbour("alice")) as alice, open_peer(neighbour("bob")) as bob:
+        async with open_peer(lan_config("alice")) as alice, open_peer(lan_config("bob")) as bob:
             for n in range(100):
                 service = ServiceInfo(
                     SERVICE,
@@ -142,16 +142,16 @@ async def test_hostile_records_harm_nobody() -> None:
                 zeroconf.registry.async_add(service)
                 await trio.to_thread.run_sync(zeroconf.send, zeroconf.generate_service_broadcast(service, 4500))
             await eventually(partial(are_connected, alice, bob))
-            async with open_peer(neighbour("carol")) as carol:
+            async with open_peer(lan_config("carol")) as carol:
                 await eventually(partial(are_connected, alice, carol))
     finally:
         await trio.to_thread.run_sync(zeroconf.close)
 
 
-async def test_leaving_says_goodbye_in_a_moment() -> None:
-    async with open_peer(neighbour("alice")):
-        started_at = time.monotonic()  # also while it still registers
-    assert time.monotonic() - started_at < LEAVE_S  # it waited for nobody until its time was over
+async def test_shutdown_is_prompt() -> None:
+    async with open_peer(lan_config("alice")):
+        started_at = time.monotonic()  # registration is still in progress
+    assert time.monotonic() - started_at < LEAVE_S  # shutdown did not run into a timeout
 
 
 @pytest.fixture
@@ -161,7 +161,7 @@ def kubo(tmp_path: Path) -> Iterator[Rpc]:
         yield Rpc(daemon)
 
 
-async def test_kubo_and_a_peer_find_each_other(kubo: Rpc) -> None:
+async def test_kubo_discovers_peer(kubo: Rpc) -> None:
     kubo_id = await kubo.id()
-    async with open_peer(neighbour("alice")) as alice:
+    async with open_peer(lan_config("alice")) as alice:
         await eventually(lambda: kubo_id in alice.peers())
