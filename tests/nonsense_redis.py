@@ -1,4 +1,4 @@
-"""What listens like a Redis and isn't one: it says the same bytes to whatever it is asked."""
+"""A fake Redis server that sends the same bytes in response to every command."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import socket
 import threading
 from collections.abc import Iterator
 
-#: Bytes that no parser and no reader of an answer should choke on.
+#: Invalid or unexpected responses, none of which may crash the client.
 NONSENSE = (
     b":abc\r\n",
     b"$abc\r\n",
@@ -33,38 +33,38 @@ NONSENSE = (
 
 
 @contextlib.contextmanager
-def saying(answer: bytes, *, drip_s: float | None = None) -> Iterator[str]:
-    """A server that answers everything with these bytes; its URL.
+def saying(response: bytes, *, drip_s: float | None = None) -> Iterator[str]:
+    """Run the server and yield its URL.
 
     Args:
-        answer: what it says.
-        drip_s: it says a byte in so many seconds, and begins again at the end.
+        response: the bytes to send.
+        drip_s: if set, send one byte at this interval, repeating the response forever.
     """
-    ended = threading.Event()
-    with socket.create_server(("127.0.0.1", 0)) as listening:
+    stopped = threading.Event()
+    with socket.create_server(("127.0.0.1", 0)) as listener:
 
-        def talk(connection: socket.socket) -> None:
+        def serve(connection: socket.socket) -> None:
             with connection, contextlib.suppress(OSError):
                 while connection.recv(65_536):
                     if drip_s is None:
-                        connection.sendall(answer)
-                    for byte in itertools.cycle(answer) if drip_s is not None else ():
+                        connection.sendall(response)
+                    for byte in itertools.cycle(response) if drip_s is not None else ():
                         connection.sendall(bytes([byte]))
-                        if ended.wait(drip_s):
+                        if stopped.wait(drip_s):
                             return
 
         def listen() -> None:
             with contextlib.suppress(OSError):
                 while True:
-                    connection, _ = listening.accept()
-                    threading.Thread(target=talk, args=(connection,), daemon=True).start()
+                    connection, _ = listener.accept()
+                    threading.Thread(target=serve, args=(connection,), daemon=True).start()
 
         thread = threading.Thread(target=listen, daemon=True)
         thread.start()
         try:
-            yield f"redis://127.0.0.1:{listening.getsockname()[1]}/0"
+            yield f"redis://127.0.0.1:{listener.getsockname()[1]}/0"
         finally:
-            ended.set()
+            stopped.set()
             with contextlib.suppress(OSError):
-                listening.shutdown(socket.SHUT_RDWR)
+                listener.shutdown(socket.SHUT_RDWR)
             thread.join()

@@ -1,4 +1,4 @@
-"""A real redis-server on a port of the loopback, for tests; it can be killed and comes back with what it had."""
+"""A real redis-server on loopback that tests can kill and restart."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from tests.tied import tied
 
 
 class RedisServer:
-    """The server. What was written survives ``kill``: every write is synced.
+    """A Redis process. Every write is synced, so the data survives ``kill``.
 
     Raises:
-        RuntimeError: redis-server isn't installed.
+        RuntimeError: redis-server is not installed.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -40,33 +40,30 @@ class RedisServer:
         self.start()
 
     def start(self) -> None:
-        """Start it (again), and wait until it answers."""
+        """Start or restart the server, and wait until it responds."""
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(tied(self._argv), stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-        until(self._answers, "redis-server to answer")
+        until(self._is_ready, "redis-server to respond")
 
-    def _answers(self) -> bool | None:
+    def _is_ready(self) -> bool | None:
         if self._process.poll() is not None:
-            raise RuntimeError(f"redis-server ended: {self._log.read_text()}")
+            raise RuntimeError(f"redis-server exited: {self._log.read_text()}")
         with contextlib.suppress(RedisError):
             return bool(self.client.ping())
         return None
 
     def kill(self) -> None:
-        """SIGKILL."""
         self._process.kill()
         self._process.wait(PATIENCE_S)
 
     def freeze(self) -> None:
-        """It takes connections and answers nothing, until ``thaw``."""
+        """Suspend the process until ``thaw``. Connections are accepted but get no response."""
         self._process.send_signal(signal.SIGSTOP)
 
     def thaw(self) -> None:
-        """It goes on."""
         self._process.send_signal(signal.SIGCONT)
 
     def close(self) -> None:
-        """End it."""
         self.client.close()
         self.thaw()
         self.kill()
@@ -74,7 +71,6 @@ class RedisServer:
 
 @contextlib.contextmanager
 def running_redis(directory: Path) -> Iterator[RedisServer]:
-    """A server while the block is open."""
     server = RedisServer(directory)
     try:
         yield server

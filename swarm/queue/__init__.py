@@ -1,4 +1,4 @@
-"""The Queue port and its backends: in memory, in Redis, behind a swarm's door.
+"""A task queue interface with in-memory, Redis and root backends.
 
     with open_queue("redis://127.0.0.1:6379/0?queue=pages") as queue:
         queue.push("https://example.com/")
@@ -6,10 +6,10 @@
             print(delivery.task.urls)
             queue.ack(delivery)
 
-Delivery is at least once: what is popped and neither acknowledged nor extended in time is delivered again, to whoever
-asks. Everything here is synchronous and safe among threads. The clients that it stands on (redis-py, httpx in
-``swarm.client``) block, and so do the programs that feed a swarm; trio code calls it by ``trio.to_thread.run_sync``,
-the root by ``asyncio.to_thread``, and one implementation serves all three. ``close`` wakes whoever waits in ``pop``.
+Delivery is at least once: a task that is neither acknowledged nor extended in time is delivered again, to any consumer.
+
+Queues are synchronous and thread-safe, like the clients they use and most programs that feed a swarm. From async code,
+use ``trio.to_thread.run_sync`` or ``asyncio.to_thread``. ``close`` interrupts any thread that is waiting in ``pop``.
 """
 
 from swarm.errors import QueueClosed, QueueUnreachable

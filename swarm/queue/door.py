@@ -1,12 +1,11 @@
-"""A swarm's door as a queue: push submits, pop claims, ack completes, nack releases.
+"""A queue backed by a root's API: push submits, pop claims, ack completes and nack releases a task.
 
-Two keys make the two halves. A requester's (or operator's) key pushes, counts and exports one job; a worker's key pops,
-acknowledges and gives back. Pop is a turn that wants one task, since only the ledger knows which task this worker may
-have; it is granted as to any other worker: by pace, tier and priority. What a consumer made of the task it keeps
-itself: an acknowledgement completes it with a manifest that names no content.
+A requester or operator key pushes to, counts and exports a single job. A worker key consumes. Each pop is a poll for
+one task, which the ledger grants as it would to any worker, subject to rate limits, tier and priority. Consumers store
+their own results, so ``ack`` sends a manifest without content.
 
-The ledger's rules are the queue's: leases follow what the kind takes, a released task keeps its place in line, one that
-failed backs off, and the same task pushed twice to one job is one.
+The ledger's rules apply: lease durations adapt to the task kind, a released task keeps its position, a failed task is
+retried with backoff, and identical tasks within a job are deduplicated.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ __all__ = ["DoorQueue", "open_door_queue"]
 TIMEOUT_S: Final = 30.0
 #: A turn names at most so many leases: a consumer that holds as many pops nothing before some of them have ended.
 MAX_HELD: Final = 2 * MAX_SLOTS
-#: What a consumer is told that lost its delivery; anything else that the door refuses is a fault.
+#: What a consumer is told that lost its delivery; anything else that the door refuses is a exc.
 _LOST: Final = frozenset(
     {RefusalCode.INVALID_ASSIGNEE, RefusalCode.LEASE_EXPIRED, RefusalCode.WRONG_STATUS, RefusalCode.NOT_FOUND}
 )
@@ -71,22 +70,21 @@ class _Consumer:
         self._http: Final = http
         self._lock: Final = threading.Lock()
         self._boot: Final = uuid.uuid4().hex
-        self._n = 0
+        self._poll_number = 0
         self._leases: Final[dict[TaskId, _Lease]] = {}
-        #: Grants that were sent again after a lost answer, beyond the one that was asked for.
+        #: Surplus grants, which the root resends after a lost response.
         self._ready: Final[list[Grant]] = []
 
     def close(self) -> None:
-        """Hang up; what is held runs out."""
+        """Close the connection. Unacknowledged leases are left to expire."""
         self._http.close()
 
     def take(self) -> Delivery | None:
-        """Ask for one task."""
         with self._lock:
             if not self._ready and len(self._leases) >= MAX_HELD:
-                self._turn()  # it tells which of them ran out
+                self._poll()  # find out which leases have expired
             if not self._ready and len(self._leases) < MAX_HELD:
-                self._ready.extend(self._turn(want=1).grants)
+                self._ready.extend(self._poll(want=1).grants)
             if not self._ready:
                 return None
             grant = self._ready.pop(0)
@@ -101,132 +99,128 @@ class _Consumer:
         )
 
     def renew(self, delivery: Delivery) -> Refusal | None:
-        """Ask for more time."""
         with self._lock:
             if self._fence_of(delivery) is None:
                 return lost(delivery.id)
-            answer = self._turn(renew=delivery.id)
-        return None if any(one.task == delivery.id for one in answer.renewed) else lost(delivery.id)
+            response = self._poll(renew=delivery.id)
+        return None if any(renewal.task == delivery.id for renewal in response.renewed) else lost(delivery.id)
 
     def complete(self, delivery: Delivery) -> Refusal | None:
-        """Report it as done."""
         with self._lock:
             lease = self._leases.get(delivery.id)
         kind, meta = (lease.kind, lease.meta) if lease is not None else (delivery.task.kind, delivery.task.meta)
         manifest = Manifest(task=delivery.id, worker=self._address, kind=kind, meta=meta)
         body = encode_manifest(manifest)
-        if len(body) > MAX_INLINE_MANIFEST_BYTES:  # the ledger gives a task's meta back by itself
+        if len(body) > MAX_INLINE_MANIFEST_BYTES:  # the ledger already has the task's meta
             body = encode_manifest(msgspec.structs.replace(manifest, meta={}))
-        return self._end(delivery, "complete", {"cid": raw_cid(body), "manifest": body})
+        return self._report(delivery, "complete", {"cid": raw_cid(body), "manifest": body})
 
-    def give_back(self, delivery: Delivery, reason: str | None) -> Refusal | None:
-        """Release it, or report that it failed."""
+    def release(self, delivery: Delivery, reason: str | None) -> Refusal | None:
+        """Release the task, or report a failure if there is a reason."""
         if reason is None:
-            return self._end(delivery, "release", {})
-        return self._end(delivery, "fail", {"reason": reason})
+            return self._report(delivery, "release", {})
+        return self._report(delivery, "fail", {"reason": reason})
 
     def _fence_of(self, delivery: Delivery) -> int | None:
         lease = self._leases.get(delivery.id)
         return lease.fence if lease is not None and str(lease.fence) == delivery.token else None
 
-    def _end(self, delivery: Delivery, call: str, said: dict[str, Any]) -> Refusal | None:
-        body = encode({"fence": int(delivery.token), **said})
-        answer = self._post(f"/v1/tasks/{delivery.id}/{call}", body)
+    def _report(self, delivery: Delivery, action: str, fields: dict[str, Any]) -> Refusal | None:
+        body = encode({"fence": int(delivery.token), **fields})
+        response = self._post(f"/v1/tasks/{delivery.id}/{action}", body)
         with self._lock:
             if self._fence_of(delivery) is not None:
                 del self._leases[delivery.id]
-        return answer if isinstance(answer, Refusal) else None
+        return response if isinstance(response, Refusal) else None
 
-    def _turn(self, *, want: int = 0, renew: TaskId | None = None) -> TurnAnswer:
-        """One turn; it says what is held, so that nothing of it is given back."""
-        self._n += 1
+    def _poll(self, *, want: int = 0, renew: TaskId | None = None) -> TurnAnswer:
+        """Poll the root, listing every held lease so that the root leaves them in place."""
+        self._poll_number += 1
         held = tuple(Held(task=task, fence=lease.fence, renew=task == renew) for task, lease in self._leases.items())
-        turn = Turn(boot=self._boot, n=self._n, free=want, want=want, held=held, hello=self._hello)
-        answer = self._post("/v1/turns", encode(turn))
-        if isinstance(answer, Refusal):
-            return TurnAnswer(n=self._n)
-        answered = data_of(answer, TurnAnswer)
+        request = Turn(boot=self._boot, n=self._poll_number, free=want, want=want, held=held, hello=self._hello)
+        body = self._post("/v1/turns", encode(request))
+        if isinstance(body, Refusal):
+            return TurnAnswer(n=self._poll_number)
+        response = data_of(body, TurnAnswer)
         for task, lease in list(self._leases.items()):
-            if lease.fence in answered.lost or task in answered.cancelled:
+            if lease.fence in response.lost or task in response.cancelled:
                 del self._leases[task]
-        return answered
+        return response
 
     def _post(self, path: str, body: bytes) -> bytes | Refusal:
-        """One call: its answer, or the refusal of a lost delivery.
+        """Return the response body, or a ``Refusal`` if the lease was lost.
 
         Raises:
-            DoorUnreachable: no answer.
-            DoorRefused: the door said no for another reason.
+            DoorUnreachable: the root did not respond.
+            DoorRefused: the root rejected the request for any other reason.
         """
         try:
             return self._http.send("POST", path, body=body)
-        except DoorRefused as refused:
-            if refused.code == NOT_A_DOOR:
-                raise DoorUnreachable(self._http.url, str(refused)) from refused
-            if refused.code not in _LOST:
+        except DoorRefused as exc:
+            if exc.code == NOT_A_DOOR:
+                raise DoorUnreachable(self._http.url, str(exc)) from exc
+            if exc.code not in _LOST:
                 raise
-            return Refusal(RefusalCode(refused.code), str(refused))
+            return Refusal(RefusalCode(exc.code), str(exc))
 
 
 class DoorQueue(ClosedByBlock):
-    """The queue; made by ``open_door_queue``.
+    """A ``Queue`` backed by a root. Create one with ``open_door_queue``.
 
-    *Resource handling*: holds connections and, with a worker, the lock of its directory, until ``close``.
+    It holds its connections, and the lock on the worker directory, until it is closed.
     """
 
     def __init__(self, client: Client | None, consumer: _Consumer | None, *, url: str, name: str | None = None) -> None:
         self._client: Final = client
         self._consumer: Final = consumer
         self._name: Final = name
-        self._gate: Final = Gate(f"at {url}", release=self._hang_up)
-        self._pushing: Final = threading.Lock()
-        #: What is pushed is one job; the first push makes it.
+        self._gate: Final = Gate(f"at {url}", release=self._close_resources)
+        self._push_lock: Final = threading.Lock()
+        #: The job that receives all tasks, created by the first push.
         self.job: str | None = None
-        self._held_open: Final = contextlib.ExitStack()
+        self._resources: Final = contextlib.ExitStack()
 
     def close(self) -> None:
-        """End it; see the port."""
         self._gate.close()
 
-    def _hang_up(self) -> None:
+    def _close_resources(self) -> None:
         if self._client is not None:
             self._client.close()
         if self._consumer is not None:
             self._consumer.close()
-        self._held_open.close()
+        self._resources.close()
 
     def keep(self, resources: contextlib.ExitStack) -> None:
-        """Hold these until ``close``."""
-        self._held_open.push(resources.pop_all())
+        """Take ownership of resources, and release them on ``close``."""
+        self._resources.push(resources.pop_all())
 
-    # ── the requester's half ──────────────────────────────────────────────────────────────────────────────────────
+    # Producer
 
     def _requester(self) -> Client:
         if self._client is None:
-            raise ConfigurationError("this queue has no requester's key", hint="open_queue(link, key=…) pushes")
+            raise ConfigurationError("this queue has no requester key", hint="to push, use open_queue(link, key=…)")
         return self._client
 
     def push(self, task: NewTask | str, *, task_id: TaskId | None = None) -> TaskId:
-        """Submit a task; see the port. The door chooses its id; ``task_id`` makes a repeated push the same one."""
+        """Submit a task. The root assigns its ID, and ``task_id`` serves as an idempotency key."""
         return self._submit([as_task(task)], token=task_id)[0]
 
     def batch_submit(self, tasks: Iterable[NewTask | str]) -> list[TaskId]:
-        """Submit many tasks; see the port."""
         return self._submit((as_task(task) for task in tasks), token=None)
 
     def _submit(self, tasks: Iterable[NewTask], *, token: str | None) -> list[TaskId]:
-        waiting = iter(tasks)
-        first = next(waiting, None)
+        remaining = iter(tasks)
+        first = next(remaining, None)
         if first is None:
             self._gate.check()
             return []
-        with self._gate.call(), self._pushing:  # two first pushes would make two jobs
+        with self._gate.call(), self._push_lock:  # concurrent first pushes would create two jobs
             client = self._requester()
-            receipt = client.submit(_chain(first, waiting), job=self.job, name=self._name, token=token)
+            receipt = client.submit(_chain(first, remaining), job=self.job, name=self._name, token=token)
             self.job = receipt.job
         return list(receipt.tasks)
 
-    def _view(self) -> JobView | None:
+    def _job_view(self) -> JobView | None:
         with self._gate.call():
             client = self._requester()
             return None if self.job is None else client.job(self.job)
@@ -235,12 +229,11 @@ class DoorQueue(ClosedByBlock):
         return self.stats().pending
 
     def in_flight(self) -> int:
-        """How many tasks are in consumers' hands."""
         return self.stats().in_flight
 
     def stats(self) -> QueueStats:
-        """Totals of this queue's job; what backs off is pending."""
-        view = self._view()
+        """Return the job's task counts. Tasks that are waiting for a retry count as pending."""
+        view = self._job_view()
         counts = {} if view is None else view.counts
         return QueueStats(
             pending=counts.get(Status.PENDING, 0) + counts.get(Status.WAITING, 0),
@@ -250,32 +243,31 @@ class DoorQueue(ClosedByBlock):
         )
 
     def export(self) -> Iterator[bytes]:
-        """The pending tasks; see the port."""
-        found: list[TaskView] = []
+        views: list[TaskView] = []
         with self._gate.call():
             client = self._requester()
             for status in (Status.PENDING, Status.WAITING) if self.job is not None else ():
-                found += client.tasks(job=self.job, status=status)
-        found.sort(key=lambda view: -view.priority)
-        return (export_line(view.id, _task_of(view)) for view in found)
+                views += client.tasks(job=self.job, status=status)
+        views.sort(key=lambda view: -view.priority)
+        return (export_line(view.id, _to_new_task(view)) for view in views)
 
     def import_(self, lines: Iterable[bytes | str]) -> int:
-        """Submit an export; see the port."""
         count = 0
         for message in parse_lines(lines):
             self.push(message.task, task_id=message.id)
             count += 1
         return count
 
-    # ── the worker's half ─────────────────────────────────────────────────────────────────────────────────────────
+    # Consumer
 
     def _worker(self) -> _Consumer:
         if self._consumer is None:
-            raise ConfigurationError("this queue has no worker's keys", hint="open_queue(link, worker=DIRECTORY) pops")
+            raise ConfigurationError(
+                "this queue has no worker keys", hint="to pop, use open_queue(link, worker=DIRECTORY)"
+            )
         return self._consumer
 
     def pop(self, wait_s: float = 0.0) -> Delivery | None:
-        """Claim a task; see the port."""
         return self._gate.until(self._take, wait_s)
 
     def _take(self) -> Delivery | None:
@@ -283,17 +275,14 @@ class DoorQueue(ClosedByBlock):
             return self._worker().take()
 
     def ack(self, delivery: Delivery) -> Refusal | None:
-        """Complete it; see the port."""
         with self._gate.call():
             return self._worker().complete(delivery)
 
     def nack(self, delivery: Delivery, *, reason: str | None = None) -> Refusal | None:
-        """Release it, or report that it failed; see the port."""
         with self._gate.call():
-            return self._worker().give_back(delivery, reason)
+            return self._worker().release(delivery, reason)
 
     def extend(self, delivery: Delivery) -> Refusal | None:
-        """Renew its lease; see the port."""
         with self._gate.call():
             return self._worker().renew(delivery)
 
@@ -303,7 +292,7 @@ def _chain(first: NewTask, rest: Iterator[NewTask]) -> Iterator[NewTask]:
     yield from rest
 
 
-def _task_of(view: TaskView) -> NewTask:
+def _to_new_task(view: TaskView) -> NewTask:
     return NewTask(
         kind=view.kind,
         urls=view.urls,
@@ -320,26 +309,28 @@ def _task_of(view: TaskView) -> NewTask:
 def open_door_queue(
     location: str, *, key: str | None, worker: Path | None, kinds: Sequence[str], name: str | None = None
 ) -> DoorQueue:
-    """Open a door as a queue. Not within a running trio loop's own thread: a new worker enrols by one.
+    """Open a queue backed by a root.
+
+    Enrolment runs its own trio loop, so do not call this from a thread that is running one.
 
     Args:
-        location: the door's URL or a join link.
-        key: a requester's or operator's key: pushes.
-        worker: the directory of a worker's keys, made where there is none: pops.
-        kinds: the kinds of tasks that are popped.
-        name: of the job that is pushed.
+        location: the root's URL or a join link.
+        key: a requester or operator key, required to push.
+        worker: the directory for the worker's keys, required to pop. It is created if necessary.
+        kinds: the task kinds to pop.
+        name: the name of the job that receives pushed tasks.
 
     Raises:
-        ConfigurationError: neither key nor worker; another process uses the directory.
-        DoorUnreachable: the door doesn't answer, and the worker is no member yet; or it takes no key of its now.
-        DoorRefused: the swarm doesn't admit this worker.
-        MalformedInput: the location isn't a door's.
+        ConfigurationError: neither ``key`` nor ``worker`` was given, or another process is using the directory.
+        DoorUnreachable: the worker needs to enrol or replace its key, and the root is unavailable.
+        DoorRefused: the swarm does not admit this worker.
+        MalformedInput: the location is not a valid URL or join link.
     """
     write_unless_done("warning")
     link = parse_join_link(location)
     if key is None and worker is None:
         raise ConfigurationError(
-            "a door needs a key to be a queue", hint="key=… pushes, worker=DIRECTORY pops, both do both"
+            "a queue backed by a root needs a key", hint="pass key=… to push, worker=DIRECTORY to pop, or both"
         )
     with contextlib.ExitStack() as resources:
         consumer = None
@@ -356,18 +347,18 @@ def open_door_queue(
 
 
 async def _join(link: JoinLink, identity: Identity, hello: Hello, directory: Path) -> tuple[str, str]:
-    """Become a member: the door that answers, and this worker's key."""
+    """Enrol if necessary, and return the root's URL and the worker's API key."""
     tls = trust_certificates()
-    async with httpx.AsyncClient(verify=tls, trust_env=False, timeout=None) as http:  # noqa: S113 -- it has deadlines
-        door = DoorMember(
+    async with httpx.AsyncClient(verify=tls, trust_env=False, timeout=None) as http:  # noqa: S113 -- trio deadlines
+        member = DoorMember(
             link,
             identity,
             hello,
             directory=directory,
             payout=identity.address,
             http=http,
-            rng=random.Random(),  # noqa: S311 -- spreads waits, no secrets
+            rng=random.Random(),  # noqa: S311 -- only used for jitter
         )
-        await door.join()
-        await door.settle_key()
-        return door.url, door.api_key
+        await member.join()
+        await member.settle_key()
+        return member.url, member.api_key

@@ -1,6 +1,6 @@
-"""A queue in this process: for tests, and for programs that need no other.
+"""An in-memory queue, for tests and single-process programs.
 
-It dies with the process; choose Redis or a door where work must not. The rules are those of the port.
+Tasks are lost when the process exits. Use Redis or a root if they must survive.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ from swarm.wire import NewTask
 
 __all__ = ["DeadTask", "MemoryQueue"]
 
-#: The deadline of a task that nobody holds.
+#: The deadline of a task that is not in flight.
 NEVER: Final = float("inf")
 
 
 @attrs.frozen(kw_only=True)
 class DeadTask:
-    """A task that nobody tries any more, and why."""
+    """A task that has used up its attempts, with the reason for the last failure."""
 
     id: TaskId
     task: NewTask
@@ -45,8 +45,8 @@ class DeadTask:
 
 
 @attrs.define(kw_only=True)
-class _Held:
-    """A task of the queue; ``token`` is that of the delivery that has it."""
+class _Entry:
+    """A queued task. ``token`` identifies its current delivery."""
 
     id: TaskId
     task: NewTask
@@ -56,12 +56,12 @@ class _Held:
 
 
 class MemoryQueue(ClosedByBlock):
-    """The queue.
+    """A ``Queue`` held in memory.
 
     Args:
-        visible_s: how long a popped task is its consumer's.
-        max_deliveries: after so many failures or lost consumers a task is dead.
-        clock: monotonic seconds.
+        visible_s: the visibility timeout, in seconds.
+        max_deliveries: the number of failed or expired deliveries after which a task becomes a dead letter.
+        clock: a monotonic clock, in seconds.
     """
 
     def __init__(
@@ -76,42 +76,39 @@ class MemoryQueue(ClosedByBlock):
         self._clock: Final = clock
         self._gate: Final = Gate("in memory")
         self._lock: Final = threading.Lock()
-        self._tasks: Final[dict[TaskId, _Held]] = {}
-        #: (behind fresh work, −priority, number, id) of what waits.
+        self._tasks: Final[dict[TaskId, _Entry]] = {}
+        #: A heap of (is a retry, negated priority, sequence number, ID).
         self._waiting: Final[list[tuple[bool, int, int, TaskId]]] = []
-        self._flight: Final[dict[TaskId, _Held]] = {}
-        #: Dedupe key → the task that has it, and until when once that is done.
-        self._keys: Final[dict[str, tuple[TaskId, float]]] = {}
+        self._in_flight: Final[dict[TaskId, _Entry]] = {}
+        #: The task that owns each dedupe key, and the key's expiry time once the task is done.
+        self._dedupe_keys: Final[dict[str, tuple[TaskId, float]]] = {}
         self._dead: Final[list[DeadTask]] = []
         self._pushed = 0
         self._done = 0
 
     def close(self) -> None:
-        """End it; see the port."""
         self._gate.close()
 
     def push(self, task: NewTask | str, *, task_id: TaskId | None = None) -> TaskId:
-        """Add a task; see the port."""
         self._gate.check()
         task, task_id = as_task(task), task_id or new_id()
         with self._lock:
             if task_id in self._tasks:
                 return task_id
             if task.dedupe is not None:
-                holder, kept_until = self._keys.get(task.dedupe.key, ("", 0.0))
-                if kept_until > self._clock():
+                holder, expires_at = self._dedupe_keys.get(task.dedupe.key, ("", 0.0))
+                if expires_at > self._clock():
                     return holder
-                self._keys[task.dedupe.key] = (task_id, NEVER)
-            held = self._tasks[task_id] = _Held(id=task_id, task=task)
-            self._enqueue(held, retry=False)
+                self._dedupe_keys[task.dedupe.key] = (task_id, NEVER)
+            entry = self._tasks[task_id] = _Entry(id=task_id, task=task)
+            self._enqueue(entry, retry=False)
         return task_id
 
-    def _enqueue(self, held: _Held, *, retry: bool) -> None:
+    def _enqueue(self, entry: _Entry, *, retry: bool) -> None:
         self._pushed += 1
-        heapq.heappush(self._waiting, (retry, -held.task.priority, self._pushed, held.id))
+        heapq.heappush(self._waiting, (retry, -entry.task.priority, self._pushed, entry.id))
 
     def pop(self, wait_s: float = 0.0) -> Delivery | None:
-        """Take the most urgent task; see the port."""
         return self._gate.until(self._take, wait_s)
 
     def _take(self) -> Delivery | None:
@@ -119,96 +116,89 @@ class MemoryQueue(ClosedByBlock):
             self._reap()
             if not self._waiting:
                 return None
-            held = self._tasks[heapq.heappop(self._waiting)[-1]]
-            held.deliveries += 1
-            held.token = new_id()
-            held.visible_until = self._clock() + self._visible_s
-            self._flight[held.id] = held
+            entry = self._tasks[heapq.heappop(self._waiting)[-1]]
+            entry.deliveries += 1
+            entry.token = new_id()
+            entry.visible_until = self._clock() + self._visible_s
+            self._in_flight[entry.id] = entry
             return Delivery(
-                id=held.id,
-                task=held.task,
-                deliveries=held.deliveries,
+                id=entry.id,
+                task=entry.task,
+                deliveries=entry.deliveries,
                 visible_s=self._visible_s,
-                token=held.token,
+                token=entry.token,
             )
 
     def _reap(self) -> None:
         now = self._clock()
-        for held in [held for held in self._flight.values() if held.visible_until <= now]:
-            self._return(held, "worker_lost")
+        for entry in [entry for entry in self._in_flight.values() if entry.visible_until <= now]:
+            self._requeue(entry, "worker_lost")
 
-    def _return(self, held: _Held, reason: str | None) -> None:
-        """Take a task out of its consumer's hands; the caller has the lock."""
-        del self._flight[held.id]
-        held.token, held.visible_until = None, NEVER
+    def _requeue(self, entry: _Entry, reason: str | None) -> None:
+        """End a delivery, and requeue or dead-letter its task. The caller must hold the lock."""
+        del self._in_flight[entry.id]
+        entry.token, entry.visible_until = None, NEVER
         if reason is None:
-            held.deliveries -= 1
-        elif held.deliveries >= self._max_deliveries:
-            self._dead.append(DeadTask(id=held.id, task=held.task, reason=reason))
-            del self._tasks[held.id]
-            if held.task.dedupe is not None:
-                self._keys.pop(held.task.dedupe.key, None)
+            entry.deliveries -= 1
+        elif entry.deliveries >= self._max_deliveries:
+            self._dead.append(DeadTask(id=entry.id, task=entry.task, reason=reason))
+            del self._tasks[entry.id]
+            if entry.task.dedupe is not None:
+                self._dedupe_keys.pop(entry.task.dedupe.key, None)
             return
-        self._enqueue(held, retry=True)
+        self._enqueue(entry, retry=True)
 
-    def _held(self, delivery: Delivery) -> _Held | None:
-        """What this delivery still has; the caller has the lock."""
+    def _find_in_flight(self, delivery: Delivery) -> _Entry | None:
+        """Return a delivery's task, or None if the delivery was lost. The caller must hold the lock."""
         self._gate.check()
         self._reap()
-        held = self._flight.get(delivery.id)
-        return held if held is not None and held.token == delivery.token else None
+        entry = self._in_flight.get(delivery.id)
+        return entry if entry is not None and entry.token == delivery.token else None
 
     def ack(self, delivery: Delivery) -> Refusal | None:
-        """The task is done; see the port."""
         with self._lock:
-            held = self._held(delivery)
-            if held is None:
+            entry = self._find_in_flight(delivery)
+            if entry is None:
                 return lost(delivery.id)
-            del self._flight[held.id], self._tasks[held.id]
-            if held.task.dedupe is not None:
-                self._keys[held.task.dedupe.key] = (held.id, self._clock() + held.task.dedupe.ttl_s)
+            del self._in_flight[entry.id], self._tasks[entry.id]
+            if entry.task.dedupe is not None:
+                self._dedupe_keys[entry.task.dedupe.key] = (entry.id, self._clock() + entry.task.dedupe.ttl_s)
             self._done += 1
         return None
 
     def nack(self, delivery: Delivery, *, reason: str | None = None) -> Refusal | None:
-        """Give the task back; see the port."""
         with self._lock:
-            held = self._held(delivery)
-            if held is None:
+            entry = self._find_in_flight(delivery)
+            if entry is None:
                 return lost(delivery.id)
-            self._return(held, reason)
+            self._requeue(entry, reason)
         return None
 
     def extend(self, delivery: Delivery) -> Refusal | None:
-        """Keep the task for longer; see the port."""
         with self._lock:
-            held = self._held(delivery)
-            if held is None:
+            entry = self._find_in_flight(delivery)
+            if entry is None:
                 return lost(delivery.id)
-            held.visible_until = self._clock() + self._visible_s
+            entry.visible_until = self._clock() + self._visible_s
         return None
 
     def __len__(self) -> int:
         return self.stats().pending
 
     def in_flight(self) -> int:
-        """How many tasks are in consumers' hands."""
         return self.stats().in_flight
 
     def batch_submit(self, tasks: Iterable[NewTask | str]) -> list[TaskId]:
-        """Push many tasks; see the port."""
         return [self.push(task) for task in tasks]
 
     def export(self) -> Iterator[bytes]:
-        """The pending tasks; see the port."""
         self._gate.check()
         with self._lock:
             self._reap()
-            pending = [self._tasks[entry[-1]] for entry in sorted(self._waiting)]
-        return (export_line(held.id, held.task) for held in pending)
+            pending = [self._tasks[item[-1]] for item in sorted(self._waiting)]
+        return (export_line(entry.id, entry.task) for entry in pending)
 
     def import_(self, lines: Iterable[bytes | str]) -> int:
-        """Push an export; see the port."""
         count = 0
         for message in parse_lines(lines):
             self.push(message.task, task_id=message.id)
@@ -216,18 +206,17 @@ class MemoryQueue(ClosedByBlock):
         return count
 
     def stats(self) -> QueueStats:
-        """Totals."""
         self._gate.check()
         with self._lock:
             self._reap()
             return QueueStats(
                 pending=len(self._waiting),
-                in_flight=len(self._flight),
+                in_flight=len(self._in_flight),
                 done=self._done,
                 dead=len(self._dead),
             )
 
     def dead(self) -> list[DeadTask]:
-        """The tasks that nobody tries any more, the oldest first."""
+        """Return the dead letters, oldest first."""
         with self._lock:
             return list(self._dead)

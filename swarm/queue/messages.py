@@ -1,15 +1,14 @@
-"""What may stand in a queue that other programs write to: bytes → a task, or why not.
+"""The parser for messages that other programs push to a queue.
 
-Accepted are (docs/migrating.md shows each):
+These formats are accepted (see docs/migrating.md for examples):
 
 - a bare ``http://`` or ``https://`` URL;
-- JSON with ``url``: scrapy-redis' form, ``{"url": …, "meta": {…}}``, also with ``priority`` 0 to 9;
-- JSON with ``urls``: a task as ``POST /v1/tasks`` takes it; ``kind`` may be left out.
+- scrapy-redis JSON, ``{"url": …, "meta": {…}}``, with an optional ``priority`` from 0 to 9;
+- JSON with ``urls``, as for ``POST /v1/tasks``, except that ``kind`` is optional.
 
-JSON may have an ``id`` (or ``task_id``), which makes a repeated message the same message. ``job``, ``owner`` and
-``kept_key`` of a door's export are read over. Nothing is ever unpickled, and a request that isn't a GET is refused:
-tasks here are fetches. Everything else is refused with a sentence, so that a producer's mistake is seen and not guessed
-at.
+An optional ``id`` or ``task_id`` field identifies duplicates. The ``job``, ``owner`` and ``kept_key`` fields of a
+root's export are ignored. Anything else, including pickles and methods other than GET, is rejected with an explanation,
+so that a producer's mistakes are visible.
 """
 
 from __future__ import annotations
@@ -28,16 +27,16 @@ from swarm.wire import MAX_TASK_BYTES, KindText, NewTask, Request, Url, check_st
 __all__ = ["DEFAULT_KIND", "MAX_MESSAGE_BYTES", "Message", "parse_lines", "parse_message"]
 
 DEFAULT_KIND: Final = "fetch"
-#: Room for ``id``, ``job`` and ``owner`` around the largest task.
+#: The largest task, plus space for ``id``, ``job`` and ``owner``.
 MAX_MESSAGE_BYTES: Final = MAX_TASK_BYTES + 1024
-#: How pickle's protocols 2 to 5 begin: what scrapy-redis keeps its own requests in.
-PICKLED: Final = b"\x80"
+#: The first byte of pickle protocols 2 to 5, which scrapy-redis uses for its own requests.
+PICKLE_PREFIX: Final = b"\x80"
 
 MessageId = Annotated[str, Meta(min_length=1, max_length=128)]
 
 
 class _UrlMessage(Request, frozen=True, kw_only=True):
-    """scrapy-redis' JSON form."""
+    """A message in the JSON format of scrapy-redis."""
 
     url: Url
     meta: dict[str, Any] = msgspec.field(default_factory=dict)
@@ -49,11 +48,11 @@ class _UrlMessage(Request, frozen=True, kw_only=True):
 
 @attrs.frozen(kw_only=True)
 class Message:
-    """A message that was read.
+    """A parsed message.
 
     Args:
-        task: what it asks for.
-        id: what its producer calls it; None where it says nothing.
+        task: the requested task.
+        id: the producer's ID for the message, if any.
     """
 
     task: NewTask
@@ -61,69 +60,71 @@ class Message:
 
 
 def parse_message(raw: bytes, *, kind: str = DEFAULT_KIND) -> Message:
-    """Read one message.
+    """Parse one message.
 
     Args:
-        raw: as it was pushed.
-        kind: of a message that names none.
+        raw: the message as it was pushed.
+        kind: the default task kind.
 
     Raises:
-        MalformedInput: it is none of the accepted forms; the message says why.
+        MalformedInput: the message is not in an accepted format.
     """
     if len(raw) > MAX_MESSAGE_BYTES:
-        raise MalformedInput(f"{len(raw)} bytes where a message has at most {MAX_MESSAGE_BYTES}")
-    if raw.startswith(PICKLED):
-        raise MalformedInput("it is pickled: push a URL or JSON; nothing is unpickled here")
+        raise MalformedInput(f"the message is {len(raw)} bytes long; at most {MAX_MESSAGE_BYTES} are allowed")
+    if raw.startswith(PICKLE_PREFIX):
+        raise MalformedInput("pickled messages are not supported; push a URL or JSON")
     text = raw.strip()
     if text.startswith((b"http://", b"https://")):
-        return Message(task=_checked(decode(json.dumps({"kind": kind, "urls": [_text(text)]}), NewTask)))
+        return Message(task=_validate(decode(json.dumps({"kind": kind, "urls": [_decode_utf8(text)]}), NewTask)))
     if not text.startswith(b"{"):
-        raise MalformedInput(f"neither a URL nor a JSON object: {_text(text)[:60]!r}")
+        raise MalformedInput(f"neither a URL nor a JSON object: {_decode_utf8(text)[:60]!r}")
     fields = decode(text, dict[str, msgspec.Raw])
-    known_as = fields.pop("id", None) or fields.pop("task_id", None)
-    message_id = decode(bytes(known_as), MessageId) if known_as is not None else None
+    raw_id = fields.pop("id", None) or fields.pop("task_id", None)
+    message_id = decode(bytes(raw_id), MessageId) if raw_id is not None else None
     if "url" in fields:
-        return Message(task=_checked(_of_url(fields, kind)), id=message_id)
+        return Message(task=_validate(_parse_url_message(fields, kind)), id=message_id)
     if "urls" not in fields:
-        looks = "; it looks like Celery's: its body names code, not a page" if "headers" in fields else ""
-        raise MalformedInput(f"JSON without `url` or `urls`{looks}")
-    for ours in ("job", "owner", "kept_key"):
-        fields.pop(ours, None)
+        hint = "; this looks like a Celery message, which is not supported" if "headers" in fields else ""
+        raise MalformedInput(f"JSON without `url` or `urls`{hint}")
+    for ignored in ("job", "owner", "kept_key"):
+        fields.pop(ignored, None)
     fields.setdefault("kind", msgspec.Raw(msgspec.json.encode(kind)))
-    return Message(task=_checked(decode(msgspec.json.encode(fields), NewTask)), id=message_id)
+    return Message(task=_validate(decode(msgspec.json.encode(fields), NewTask)), id=message_id)
 
 
-def _of_url(fields: dict[str, msgspec.Raw], kind: str) -> NewTask:
-    said = decode(msgspec.json.encode(fields), _UrlMessage)
-    if said.method.upper() != "GET":
-        raise MalformedInput(f"a {said.method[:20]} request: tasks here fetch with GET")
-    return NewTask(kind=said.kind or kind, urls=(said.url,), meta=said.meta, priority=said.priority, spec=said.spec)
+def _parse_url_message(fields: dict[str, msgspec.Raw], kind: str) -> NewTask:
+    message = decode(msgspec.json.encode(fields), _UrlMessage)
+    if message.method.upper() != "GET":
+        raise MalformedInput(f"{message.method[:20]} requests are not supported; use GET")
+    return NewTask(
+        kind=message.kind or kind, urls=(message.url,), meta=message.meta, priority=message.priority, spec=message.spec
+    )
 
 
-def _checked(task: NewTask) -> NewTask:
-    fault = check_storable(task)
-    if fault is not None:
-        raise MalformedInput(fault)
+def _validate(task: NewTask) -> NewTask:
+    error = check_storable(task)
+    if error is not None:
+        raise MalformedInput(error)
     return task
 
 
-def _text(raw: bytes) -> str:
+def _decode_utf8(raw: bytes) -> str:
     try:
         return raw.decode()
-    except UnicodeDecodeError as fault:
-        raise MalformedInput("it isn't UTF-8") from fault
+    except UnicodeDecodeError as exc:
+        raise MalformedInput("the message is not valid UTF-8") from exc
 
 
 def parse_lines(lines: Iterable[bytes | str]) -> Iterator[Message]:
-    """Read an export, line by line; empty lines are skipped.
+    """Parse an export line by line, skipping blank lines.
 
     Raises:
-        MalformedInput: a line isn't a task; the message has its number.
+        MalformedInput: a line is not a valid task. The error includes the line number.
     """
     for number, line in enumerate(lines, 1):
         raw = line.encode() if isinstance(line, str) else line
         if raw.strip():
             try:
                 yield parse_message(raw)
-            except MalformedInput as fault:
-                raise MalformedInput(f"line {number}: {fault}") from fault
+            except MalformedInput as exc:
+                raise MalformedInput(f"line {number}: {exc}") from exc

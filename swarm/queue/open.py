@@ -1,4 +1,4 @@
-"""Which queue? The configuration's location decides, and nothing else: ``memory:``, a Redis URL, or a door's link."""
+"""Selection of a queue backend by location: ``memory:``, a Redis URL or a root's URL."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 __all__ = ["DEFAULT_NAME", "QUEUE_OPTIONS", "open_queue", "open_redis_queue", "option"]
 
 DEFAULT_NAME: Final = "swarm"
-#: What a Redis queue's URL may say in its query.
+#: The query parameters allowed in a Redis queue URL.
 QUEUE_OPTIONS: Final = ("queue", "visible", "deliveries", "front", "kind")
 
 T = TypeVar("T")
@@ -33,20 +33,24 @@ def open_queue(
     worker: Path | None = None,
     kinds: Sequence[str] = (DEFAULT_KIND,),
 ) -> Queue:
-    """Open the queue that a location names.
+    """Open the queue at a location.
 
     Args:
-        location: ``memory:``; ``redis://HOST:PORT/DB?queue=NAME`` (``rediss``, ``unix``; also ``visible=60s``,
-            ``deliveries=3``, ``front=right|left``, ``kind=fetch``); or a door's URL or join link.
-        key: a requester's or operator's key: pushes to a door.
-        worker: the directory of a worker's keys, made where there is none: pops from a door.
-        kinds: what a worker pops from a door.
+        location: ``memory:``, a root's URL or join link, or ``redis://HOST:PORT/DB?queue=NAME``. Redis URLs also accept
+            the ``rediss`` and ``unix`` schemes, and the options ``visible=60s``, ``deliveries=3``, ``front=right|left``
+            and ``kind=fetch``.
+        key: a requester or operator key, required to push to a root.
+        worker: the directory for the worker's keys, required to pop from a root. It is created if necessary.
+        kinds: the task kinds to pop from a root.
+
+    Returns:
+        The queue. Use it as a context manager, or call ``close``.
 
     Raises:
-        ConfigurationError: the location makes no sense.
-        QueueUnreachable: the Redis doesn't answer; no other queue was used.
-        DoorUnreachable: the door doesn't answer.
-        DoorRefused: the swarm doesn't admit this worker.
+        ConfigurationError: the location is invalid.
+        QueueUnreachable: Redis did not respond. There is no fallback to another backend.
+        DoorUnreachable: the root did not respond.
+        DoorRefused: the swarm does not admit this worker.
     """
     scheme = location.partition(":")[0]
     if scheme == "memory":
@@ -57,17 +61,17 @@ def open_queue(
         return open_door_queue(location, key=key, worker=worker, kinds=kinds)
     if scheme not in {"redis", "rediss", "unix"}:
         raise ConfigurationError(
-            f"{scheme[:20]!r} names no queue", hint="memory:, redis://HOST/DB?queue=NAME, or a door's https:// link"
+            f"unknown queue scheme {scheme[:20]!r}", hint="use memory:, redis://HOST/DB?queue=NAME or the root's URL"
         )
     return open_redis_queue(read_redis_url(location, known=QUEUE_OPTIONS))
 
 
 def open_redis_queue(where: RedisUrl) -> RedisQueue:
-    """Open a queue in Redis, and see that it answers.
+    """Open a Redis queue and check the connection.
 
     Raises:
-        ConfigurationError: an option's value makes no sense.
-        QueueUnreachable: it doesn't answer.
+        ConfigurationError: an option has an invalid value.
+        QueueUnreachable: Redis did not respond.
     """
     from swarm.queue.redis_queue import RedisQueue
 
@@ -88,15 +92,15 @@ def open_redis_queue(where: RedisUrl) -> RedisQueue:
 
 
 def option(where: RedisUrl, name: str, parse: Callable[[str], Any], default: T) -> T:
-    """One option of a Redis URL.
+    """Parse one option of a Redis URL.
 
     Raises:
-        ConfigurationError: its value can't be read.
+        ConfigurationError: the value is invalid.
     """
-    said = where.options.get(name)
-    if said is None:
+    value = where.options.get(name)
+    if value is None:
         return default
     try:
-        return parse(said)  # type: ignore[no-any-return]
-    except ValueError as fault:
-        raise ConfigurationError(f"{name}={said!r} in the URL of {where.shown} isn't {fault}") from fault
+        return parse(value)  # type: ignore[no-any-return]
+    except ValueError as exc:
+        raise ConfigurationError(f"{name}={value!r} in the URL of {where.shown} is not {exc}") from exc

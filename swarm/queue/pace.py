@@ -1,14 +1,15 @@
-"""A token bucket per host in Redis: several swarms, or a swarm and other crawlers, keep one pace together.
+"""Per-host token buckets in Redis, which let several swarms and other crawlers share a rate limit.
 
-    with open_pace("redis://127.0.0.1:6379/0") as pace:
-        pace.wait("example.com", rate_per_s=1.0, burst=5.0)
+    with open_pace("redis://127.0.0.1:6379/0") as limiter:
+        limiter.wait("example.com", rate_per_s=1.0, burst=5.0)
         fetch("https://example.com/")
 
-The numbers are those of the root's own buckets: a full bucket at first, ``rate_per_s`` tokens a second up to ``burst``,
-a token a request. Time is Redis' own, so the members' clocks don't matter. A host's bucket is the hash
-``{prefix}:{host}`` with its ``tokens`` and when they were counted (``at``, Unix microseconds); it is dropped once it
-would be full again, and begins anew, empty, where it holds something else than numbers. Nothing is given while Redis is
-away or talks nonsense: what shares a limit can't guess.
+As in the root, a bucket starts full and refills at ``rate_per_s`` up to ``burst``, and each request costs one token.
+Only the Redis server's clock is used, so clock skew between clients does not matter.
+
+A bucket is the hash ``{prefix}:{host}``, with the fields ``tokens`` and ``at`` (Unix microseconds). It expires once it
+would be full again, and a corrupt bucket is reset to empty. The limiter fails closed: it grants no tokens while Redis
+is unreachable or sends invalid responses.
 """
 
 from __future__ import annotations
@@ -28,50 +29,50 @@ if TYPE_CHECKING:
 __all__ = ["DEFAULT_PREFIX", "Ask", "Given", "RedisPace", "open_pace"]
 
 DEFAULT_PREFIX: Final = "swarm:pace"
-#: What the URL of a pace may say in its query.
+#: The query parameters allowed in the URL.
 OPTIONS: Final = ("prefix",)
 TIMEOUT_S: Final = 5.0
-#: Callers beyond these wait for each other.
-CALLS_AT_ONCE: Final = 8
+#: Additional callers block.
+MAX_CONCURRENT_CALLS: Final = 8
 
-#: KEYS: a host's bucket each. ARGV: for each the tokens that are wanted, the rate (1/s) and the burst.
-#: Answers for each: tokens given, tokens left, Unix seconds of Redis.
+#: KEYS: one bucket per host. ARGV, per bucket: tokens wanted, rate per second, burst. Returns, per bucket: tokens
+#: granted, tokens left, server time in Unix seconds.
 _TAKE: Final = """
 local clock = redis.call('TIME')
 local now = clock[1] * 1000000 + clock[2]
-local answers = {}
+local replies = {}
 for i, key in ipairs(KEYS) do
   local wanted, rate, burst = tonumber(ARGV[3 * i - 2]), tonumber(ARGV[3 * i - 1]), tonumber(ARGV[3 * i])
-  local known = redis.call('HMGET', key, 'tokens', 'at')
+  local bucket = redis.call('HMGET', key, 'tokens', 'at')
   local tokens = burst
-  if known[1] or known[2] then
-    local had, at = tonumber(known[1] or ''), tonumber(known[2] or '')
-    if had and at and had >= 0 and at >= 0 then
-      tokens = math.min(burst, had + math.max(0, now - at) / 1000000 * rate) + 1e-9
+  if bucket[1] or bucket[2] then
+    local stored, at = tonumber(bucket[1] or ''), tonumber(bucket[2] or '')
+    if stored and at and stored >= 0 and at >= 0 then
+      tokens = math.min(burst, stored + math.max(0, now - at) / 1000000 * rate) + 1e-9
     else
       tokens = 0
     end
   end
-  local given = math.min(wanted, math.floor(tokens))
-  if given < 0 then given = 0 end
-  tokens = math.max(0, tokens - given)
+  local granted = math.min(wanted, math.floor(tokens))
+  if granted < 0 then granted = 0 end
+  tokens = math.max(0, tokens - granted)
   redis.call('HSET', key, 'tokens', string.format('%.17g', tokens), 'at', string.format('%.0f', now))
   redis.call('PEXPIRE', key, math.ceil((burst - tokens) / rate * 1000) + 1000)
-  answers[i] = {given, string.format('%.17g', tokens), string.format('%.6f', now / 1000000)}
+  replies[i] = {granted, string.format('%.17g', tokens), string.format('%.6f', now / 1000000)}
 end
-return answers
+return replies
 """
 
 
 @attrs.frozen(kw_only=True)
 class Ask:
-    """Tokens of one host.
+    """A request for tokens from one host's bucket.
 
     Args:
-        host: as URLs have it.
-        wanted: how many.
-        rate_per_s: tokens that come in a second; above 0.
-        burst: the most there can be; at least 1.
+        host: the host name, as it appears in URLs.
+        wanted: the number of tokens.
+        rate_per_s: the refill rate, greater than 0.
+        burst: the bucket's capacity, at least 1.
     """
 
     host: str
@@ -82,12 +83,12 @@ class Ask:
 
 @attrs.frozen(kw_only=True)
 class Given:
-    """What was given.
+    """The result of a token request.
 
     Args:
-        taken: how many tokens; fewer than wanted where there weren't more.
-        left: how many there are now.
-        at: when, Unix seconds of Redis.
+        taken: the number of tokens granted, which may be fewer than requested.
+        left: the number of tokens remaining.
+        at: the Redis server's time, in Unix seconds.
     """
 
     taken: int
@@ -96,48 +97,46 @@ class Given:
 
 
 class RedisPace(ClosedByBlock):
-    """The buckets.
+    """A per-host rate limiter backed by Redis. Use it as a context manager, or call ``close``.
 
     Args:
-        where: the Redis; one server, not a cluster: hosts are asked for together.
-        prefix: what the keys begin with; members that share a pace share it.
-        timeout_s: how long a call may take, connecting and the whole answer included.
-
-    *Resource handling*: holds connections; use it as a context manager, or ``close`` it.
+        where: the Redis server. Redis Cluster is not supported, because one script updates several buckets.
+        prefix: the key prefix. Clients with the same prefix share their limits.
+        timeout_s: the total timeout per call, including connecting and reading the response.
     """
 
     def __init__(self, where: RedisUrl, *, prefix: str = DEFAULT_PREFIX, timeout_s: float = TIMEOUT_S) -> None:
         self.where: Final = where
         self._prefix: Final = prefix
         self._redis: Final = connect(where, timeout_s=timeout_s)
-        self._calls: Final = CallsInTime(self._redis, where, limit_s=timeout_s, at_once=CALLS_AT_ONCE)
+        self._calls: Final = CallsInTime(self._redis, where, limit_s=timeout_s, at_once=MAX_CONCURRENT_CALLS)
         self._script: Final[Script] = self._redis.register_script(_TAKE)
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connections."""
         self._calls.close()
 
     def check(self) -> None:
-        """Raise ``QueueUnreachable`` with the reason where Redis doesn't answer or doesn't let us in."""
+        """Raise ``QueueUnreachable`` if Redis does not respond or rejects the credentials."""
         with faults_of(self.where):
             self._calls.run(self._redis.ping)
 
     def take(self, asks: Sequence[Ask]) -> list[Given]:
-        """Take tokens of several hosts in one round trip; each gives what it has.
+        """Take the available tokens for several hosts in one round trip, without waiting.
 
         Raises:
-            QueueUnreachable: Redis doesn't answer, or with what can't be; whether tokens were taken isn't known.
-            ClosedError: it was closed.
+            QueueUnreachable: Redis sent no valid response. The tokens may or may not have been taken.
+            ClosedError: the limiter is closed.
         """
         if not asks:
             return []
         arguments: list[Any] = []
-        for ask in asks:
-            arguments += [ask.wanted, repr(float(ask.rate_per_s)), repr(float(max(1.0, ask.burst)))]
+        for request in asks:
+            arguments += [request.wanted, repr(float(request.rate_per_s)), repr(float(max(1.0, request.burst)))]
         with faults_of(self.where):
-            keys = [f"{self._prefix}:{ask.host}" for ask in asks]
-            answers = self._calls.run(lambda: self._script(keys=keys, args=arguments))
-            return [_given(ask, *answer) for ask, answer in zip(asks, answers, strict=True)]
+            keys = [f"{self._prefix}:{request.host}" for request in asks]
+            replies = self._calls.run(lambda: self._script(keys=keys, args=arguments))
+            return [_parse_reply(request, *reply) for request, reply in zip(asks, replies, strict=True)]
 
     def wait(
         self,
@@ -147,39 +146,51 @@ class RedisPace(ClosedByBlock):
         burst: float = 1.0,
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
-        """Wait until one request may go to this host.
+        """Block until one request to a host is allowed.
+
+        Args:
+            host: the host name, as it appears in URLs.
+            rate_per_s: the sustained rate, in requests per second.
+            burst: the number of requests allowed at once after an idle period.
+            sleep: the function used to wait.
 
         Raises:
-            QueueUnreachable: Redis doesn't answer.
-            ClosedError: it was closed, also while waiting.
+            QueueUnreachable: Redis did not respond.
+            ClosedError: the limiter was closed before or during the call.
         """
         while True:
-            (given,) = self.take([Ask(host=host, wanted=1, rate_per_s=rate_per_s, burst=burst)])
-            if given.taken:
+            (grant,) = self.take([Ask(host=host, wanted=1, rate_per_s=rate_per_s, burst=burst)])
+            if grant.taken:
                 return
-            sleep((1.0 - given.left) / rate_per_s)
+            sleep((1.0 - grant.left) / rate_per_s)
 
 
-def _given(ask: Ask, taken: Any, left: Any, at: Any) -> Given:
-    """An answer of the script; raises ValueError where a bucket can't have given it."""
-    given = Given(taken=int(taken), left=float(left), at=float(at))
-    if not (0 <= given.taken <= ask.wanted and 0.0 <= given.left <= max(1.0, ask.burst) + 1e-6 and given.at >= 0.0):
-        raise ValueError(f"{given.taken} of {ask.wanted} tokens, {given.left} left")
-    return given
+def _parse_reply(request: Ask, taken: Any, left: Any, at: Any) -> Given:
+    """Parse the script's reply for one bucket. Raise ``ValueError`` if the numbers are impossible."""
+    grant = Given(taken=int(taken), left=float(left), at=float(at))
+    if not (
+        0 <= grant.taken <= request.wanted and 0.0 <= grant.left <= max(1.0, request.burst) + 1e-6 and grant.at >= 0.0
+    ):
+        raise ValueError(f"{grant.taken} of {request.wanted} tokens, {grant.left} left")
+    return grant
 
 
 def open_pace(location: str, *, timeout_s: float = TIMEOUT_S) -> RedisPace:
-    """Open the buckets that ``redis://HOST:PORT/DB[?prefix=NAME]`` names, and see that it answers.
+    """Open a shared rate limiter and check the connection.
+
+    Args:
+        location: ``redis://HOST:PORT/DB[?prefix=NAME]``.
+        timeout_s: the total timeout per call, in seconds.
 
     Raises:
-        ConfigurationError: the location makes no sense.
-        QueueUnreachable: it doesn't answer.
+        ConfigurationError: the location is invalid.
+        QueueUnreachable: Redis did not respond.
     """
     where = read_redis_url(location, known=OPTIONS)
-    pace = RedisPace(where, prefix=where.options.get("prefix") or DEFAULT_PREFIX, timeout_s=timeout_s)
+    limiter = RedisPace(where, prefix=where.options.get("prefix") or DEFAULT_PREFIX, timeout_s=timeout_s)
     try:
-        pace.check()
+        limiter.check()
     except BaseException:
-        pace.close()
+        limiter.close()
         raise
-    return pace
+    return limiter

@@ -1,7 +1,6 @@
-"""A connection to Redis: its URL, and its faults as ours. Shared by the queue and by the root's pacing.
+"""Redis URLs, connections, timeouts and errors, shared by the queue and the rate limiter.
 
-An unreachable Redis is an error that names the address and the reason; nothing else is ever used in its place. A
-password never gets into an error or a log.
+Errors include the server's address and the cause. Passwords never appear in errors or logs.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ if TYPE_CHECKING:
 __all__ = ["CallsInTime", "RedisUrl", "connect", "faults_of", "read_redis_url"]
 
 SCHEMES: Final = frozenset({"redis", "rediss", "unix"})
-#: A local answer takes 0.1 ms, one across a continent 0.2 s.
+#: A round trip takes 0.1 ms locally, and 0.2 s across a continent.
 TIMEOUT_S: Final = 5.0
 
 T = TypeVar("T")
@@ -33,12 +32,12 @@ T = TypeVar("T")
 
 @attrs.frozen(kw_only=True)
 class RedisUrl:
-    """Where a Redis is.
+    """A parsed Redis URL.
 
     Args:
-        url: for the client; may hold a password.
-        shown: the same for display: host, port and database alone.
-        options: what the query said.
+        url: the URL for the client, which may contain a password.
+        shown: the URL for display, with only the host, port and database.
+        options: the query parameters.
     """
 
     url: str = attrs.field(repr=False)
@@ -47,79 +46,78 @@ class RedisUrl:
 
 
 def read_redis_url(text: str, *, known: Collection[str]) -> RedisUrl:
-    """Read ``redis://[[USER]:PASSWORD@]HOST[:PORT][/DB][?option=value]``; ``rediss`` is TLS, ``unix`` a socket.
+    """Parse ``redis://[[USER]:PASSWORD@]HOST[:PORT][/DB][?option=value]``.
 
     Args:
-        text: the URL.
-        known: the options that may be in its query.
+        text: the URL. The scheme may also be ``rediss`` for TLS, or ``unix`` for a socket.
+        known: the allowed query parameters.
 
     Raises:
-        ConfigurationError: it isn't one, or has an unknown option.
+        ConfigurationError: the URL is invalid or has an unknown option.
     """
     try:
         parts = urlsplit(text.strip())
         port = parts.port or 6379
-    except ValueError as fault:
-        raise ConfigurationError(f"not the URL of a Redis: {fault}", hint="such as redis://127.0.0.1:6379/0") from fault
-    whole = bool(parts.path) if parts.scheme == "unix" else bool(parts.hostname)
-    if parts.scheme not in SCHEMES or not whole or parts.fragment:
-        raise ConfigurationError("not the URL of a Redis", hint="such as redis://127.0.0.1:6379/0")
+    except ValueError as exc:
+        raise ConfigurationError(f"invalid Redis URL: {exc}", hint="example: redis://127.0.0.1:6379/0") from exc
+    has_address = bool(parts.path) if parts.scheme == "unix" else bool(parts.hostname)
+    if parts.scheme not in SCHEMES or not has_address or parts.fragment:
+        raise ConfigurationError("invalid Redis URL", hint="example: redis://127.0.0.1:6379/0")
     if parts.scheme != "unix" and not (parts.path in {"", "/"} or parts.path[1:].isdigit()):
         raise ConfigurationError(
-            f"{parts.path[1:]!r} isn't the number of a Redis database",
-            hint="a queue is named by ?queue=NAME, as in redis://127.0.0.1:6379/0?queue=pages",
+            f"{parts.path[1:]!r} is not a Redis database number",
+            hint="set the queue name with ?queue=NAME, as in redis://127.0.0.1:6379/0?queue=pages",
         )
     options = dict(parse_qsl(parts.query, keep_blank_values=True))
     for name in options:
         if name not in known:
-            close = nearest(name, known)
-            hint = f"did you mean {close}?" if close else f"known are {', '.join(sorted(known))}"
-            raise ConfigurationError(f"there is no option {name} of a Redis URL", hint=hint)
+            suggestion = nearest(name, known)
+            hint = f"did you mean {suggestion}?" if suggestion else f"valid options: {', '.join(sorted(known))}"
+            raise ConfigurationError(f"unknown option {name} in the Redis URL", hint=hint)
     host = f"[{parts.hostname}]" if parts.hostname and ":" in parts.hostname else parts.hostname
-    where = parts.path if parts.scheme == "unix" else f"{host}:{port}{parts.path.rstrip('/')}"
+    address = parts.path if parts.scheme == "unix" else f"{host}:{port}{parts.path.rstrip('/')}"
     return RedisUrl(
         url=urlunsplit((parts.scheme, parts.netloc, parts.path, "", "")),
-        shown=f"{parts.scheme}://{where}",
+        shown=f"{parts.scheme}://{address}",
         options=options,
     )
 
 
 def connect(where: RedisUrl, *, timeout_s: float = TIMEOUT_S) -> Redis:
-    """A client with its pool; it connects when it is first used, and again after a loss.
+    """Create a pooled client, which connects on first use and reconnects as needed.
 
     Raises:
-        ConfigurationError: the extra ``redis`` isn't installed.
+        ConfigurationError: the ``redis`` package is not installed.
     """
     try:
         from redis import Redis
         from redis.backoff import NoBackoff
         from redis.retry import Retry
-    except ModuleNotFoundError as fault:
-        raise ConfigurationError("the Python package redis isn't installed", hint=install_hint("redis")) from fault
-    # Nothing is sent twice behind a caller's back: a script may have run. A connection that died while it was idle is
-    # noticed when it is taken from the pool, and replaced.
-    never = Retry(NoBackoff(), retries=0)
+    except ModuleNotFoundError as exc:
+        raise ConfigurationError("the Python package redis is not installed", hint=install_hint("redis")) from exc
+    # Never retry implicitly, because the script may already have run. The pool detects and replaces connections that
+    # died while idle.
+    no_retry = Retry(NoBackoff(), retries=0)
     client: Redis = Redis.from_url(
-        where.url, socket_timeout=timeout_s, socket_connect_timeout=timeout_s, retry=never, protocol=2
+        where.url, socket_timeout=timeout_s, socket_connect_timeout=timeout_s, retry=no_retry, protocol=2
     )
     return client
 
 
 class CallsInTime:
-    """Calls of a client, each of which ends in time, whatever server, network and resolver do.
+    """A thread pool that enforces a total timeout on Redis calls.
 
-    A socket's own time-out begins anew with each byte, and none holds for the look-up of a name. So a call runs in
-    another thread, and where one isn't done in time the client's connections are closed, which ends it there: the
-    others that are under way fail with it, and are told so.
+    Socket timeouts restart with every byte and do not cover DNS lookups, so each call runs in another thread. On a
+    timeout, all of the client's connections are closed. This ends the call, and also fails any concurrent calls.
+
+    ``close`` releases the threads and the client. Running calls then finish or fail with a connection error, and queued
+    calls raise ``ClosedError``.
 
     Args:
-        client: whose calls they are.
-        where: for the error.
-        limit_s: how long a whole call may take, seconds.
-        at_once: how many calls may be under way; others wait, within their time.
-
-    *Resource handling*: holds threads, and the client; ``close`` it. A call that has begun ends by itself, or with the
-    error of a connection that was hung up; one that waited for its turn ends with ``ClosedError``.
+        client: the Redis client.
+        where: its URL, for error messages.
+        limit_s: the timeout per call, including time spent queued.
+        at_once: the maximum number of concurrent calls.
     """
 
     def __init__(self, client: Redis, where: RedisUrl, *, limit_s: float, at_once: int) -> None:
@@ -129,29 +127,28 @@ class CallsInTime:
         self._threads: Final = ThreadPoolExecutor(at_once, thread_name_prefix="redis")
 
     def run(self, call: Callable[[], T]) -> T:
-        """The call's answer, or its fault.
+        """Run a call and return its result.
 
         Raises:
-            QueueUnreachable: it wasn't done in time; whether the server did it isn't known.
-            ClosedError: the client was closed before the call began.
+            QueueUnreachable: the call timed out. The server may or may not have executed it.
+            ClosedError: the client was closed before the call started.
         """
         try:
-            under_way = self._threads.submit(call)
-        except RuntimeError as fault:
-            raise self._closed_error() from fault
+            future = self._threads.submit(call)
+        except RuntimeError as exc:
+            raise self._closed_error() from exc
         try:
-            return under_way.result(self._limit_s)
-        except CancelledError as fault:
-            raise self._closed_error() from fault
-        except TimeoutError as fault:
-            if under_way.done():  # its own, or it was done just now
-                return under_way.result()
-            under_way.cancel()
+            return future.result(self._limit_s)
+        except CancelledError as exc:
+            raise self._closed_error() from exc
+        except TimeoutError as exc:
+            if future.done():  # the call itself raised TimeoutError, or has only just finished
+                return future.result()
+            future.cancel()
             self._client.connection_pool.disconnect()
-            raise QueueUnreachable(self._where.shown, f"no whole answer within {self._limit_s:g} s") from fault
+            raise QueueUnreachable(self._where.shown, f"no complete response within {self._limit_s:g} s") from exc
 
     def close(self) -> None:
-        """Hang up."""
         self._threads.shutdown(wait=False, cancel_futures=True)
         self._client.close()
 
@@ -161,35 +158,35 @@ class CallsInTime:
 
 @contextlib.contextmanager
 def faults_of(where: RedisUrl) -> Iterator[None]:
-    """Turn the client's faults into ours.
+    """Translate redis-py's exceptions into this project's.
 
     Raises:
-        QueueUnreachable: it doesn't answer, can't do this now (full, read-only, loading, wrong password), or says what
-            no Redis says.
-        ConfigurationError: a key holds something else.
+        QueueUnreachable: Redis is unreachable, full, read-only or loading, rejects the password, or sends an invalid
+            response.
+        ConfigurationError: a key has the wrong type.
     """
     from redis.exceptions import AuthenticationError, RedisError, ResponseError
 
     try:
         yield
-    except AuthenticationError as fault:
+    except AuthenticationError as exc:
         raise QueueUnreachable(
-            where.shown, str(fault), hint="put user and password in the URL; no other queue was used"
-        ) from fault
-    except ResponseError as fault:
-        if "WRONGTYPE" in str(fault):
+            where.shown, str(exc), hint="include the username and password in the URL; no other queue was used"
+        ) from exc
+    except ResponseError as exc:
+        if "WRONGTYPE" in str(exc):
             raise ConfigurationError(
-                f"{where.shown}: {fault}", hint="a queue's key is a list, a set or a sorted set; choose another ?queue="
-            ) from fault
-        raise QueueUnreachable(where.shown, str(fault)) from fault
-    except (RedisError, OSError) as fault:
+                f"{where.shown}: {exc}", hint="the key must be a list, set or sorted set; choose another ?queue="
+            ) from exc
+        raise QueueUnreachable(where.shown, str(exc)) from exc
+    except (RedisError, OSError) as exc:
         raise QueueUnreachable(
-            where.shown, reason_of(fault), hint="is a Redis running there? no other queue was used"
-        ) from fault
-    except (ValueError, TypeError, AttributeError, LookupError, OverflowError, RecursionError) as fault:
-        # The client's parser and our readers of answers meet bytes from a peer: they have one way out.
+            where.shown, reason_of(exc), hint="check that Redis is running at this address; no other queue was used"
+        ) from exc
+    except (ValueError, TypeError, AttributeError, LookupError, OverflowError, RecursionError) as exc:
+        # A malformed response can raise any of these, in redis-py's parser or in our own code.
         raise QueueUnreachable(
             where.shown,
-            f"its answer makes no sense: {reason_of(fault)[:200]}",
-            hint="is that a Redis? nothing was taken",
-        ) from fault
+            f"invalid response: {reason_of(exc)[:200]}",
+            hint="check that this address is a Redis server; the response was ignored",
+        ) from exc
