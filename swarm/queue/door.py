@@ -16,10 +16,10 @@ import threading
 import uuid
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
-import attrs
 import httpx
 import msgspec
 import trio
@@ -39,30 +39,23 @@ from swarm.protocol.poll import Grant, Held, Turn, TurnAnswer
 from swarm.protocol.signing import JoinLink, parse_join_link
 from swarm.queue.messages import parse_lines
 from swarm.queue.port import ClosedByBlock, Delivery, Gate, QueueStats, as_task, export_line, lost
-from swarm.wire import MAX_INLINE_MANIFEST_BYTES, MAX_SLOTS, Hello, JobView, NewTask, TaskView, encode
+from swarm.wire import MAX_INLINE_MANIFEST_BYTES, Hello, JobView, NewTask, TaskView, encode
+from swarm.worker.leasing.lease_table import MAX_HELD
+from swarm.worker.leasing.reports import STALE
 
 __all__ = ["DoorQueue", "open_door_queue"]
 
 TIMEOUT_S: Final = 30.0
-#: A turn names at most so many leases: a consumer that holds as many pops nothing before some of them have ended.
-MAX_HELD: Final = 2 * MAX_SLOTS
-#: What a consumer is told that lost its delivery; anything else that the door refuses is a exc.
-_LOST: Final = frozenset(
-    {RefusalCode.INVALID_ASSIGNEE, RefusalCode.LEASE_EXPIRED, RefusalCode.WRONG_STATUS, RefusalCode.NOT_FOUND}
-)
-
-
-@attrs.frozen(kw_only=True)
-class _Lease:
-    """A task that this consumer holds."""
-
-    fence: int
-    kind: str
-    meta: dict[str, Any]
+#: Error codes that mean the delivery was lost. Any other error is raised.
+_LOST: Final = STALE | {RefusalCode.WRONG_STATUS, RefusalCode.NOT_FOUND}
 
 
 class _Consumer:
-    """The worker's half: turns and single calls, one at a time."""
+    """A minimal synchronous worker that holds up to ``MAX_HELD`` leases.
+
+    It does not use the worker's state machine, which renews leases automatically and queues its reports. A delivery
+    must expire unless it is extended, and ``ack`` must return the root's decision.
+    """
 
     def __init__(self, http: DoorHttp, address: Address, hello: Hello) -> None:
         self._address: Final = address
@@ -71,7 +64,7 @@ class _Consumer:
         self._lock: Final = threading.Lock()
         self._boot: Final = uuid.uuid4().hex
         self._poll_number = 0
-        self._leases: Final[dict[TaskId, _Lease]] = {}
+        self._leases: Final[dict[TaskId, Grant]] = {}
         #: Surplus grants, which the root resends after a lost response.
         self._ready: Final[list[Grant]] = []
 
@@ -89,7 +82,7 @@ class _Consumer:
                 return None
             grant = self._ready.pop(0)
             task = grant.task
-            self._leases[task.id] = _Lease(fence=grant.fence, kind=task.kind, meta=task.meta)
+            self._leases[task.id] = grant
         return Delivery(
             id=task.id,
             task=NewTask(kind=task.kind, urls=task.urls, spec=task.spec, meta=task.meta, max_run_s=task.max_run_s),
@@ -108,8 +101,8 @@ class _Consumer:
     def complete(self, delivery: Delivery) -> Refusal | None:
         with self._lock:
             lease = self._leases.get(delivery.id)
-        kind, meta = (lease.kind, lease.meta) if lease is not None else (delivery.task.kind, delivery.task.meta)
-        manifest = Manifest(task=delivery.id, worker=self._address, kind=kind, meta=meta)
+        task = lease.task if lease is not None else delivery.task
+        manifest = Manifest(task=delivery.id, worker=self._address, kind=task.kind, meta=task.meta)
         body = encode_manifest(manifest)
         if len(body) > MAX_INLINE_MANIFEST_BYTES:  # the ledger already has the task's meta
             body = encode_manifest(msgspec.structs.replace(manifest, meta={}))
@@ -216,7 +209,7 @@ class DoorQueue(ClosedByBlock):
             return []
         with self._gate.call(), self._push_lock:  # concurrent first pushes would create two jobs
             client = self._requester()
-            receipt = client.submit(_chain(first, remaining), job=self.job, name=self._name, token=token)
+            receipt = client.submit(chain([first], remaining), job=self.job, name=self._name, token=token)
             self.job = receipt.job
         return list(receipt.tasks)
 
@@ -285,11 +278,6 @@ class DoorQueue(ClosedByBlock):
     def extend(self, delivery: Delivery) -> Refusal | None:
         with self._gate.call():
             return self._worker().renew(delivery)
-
-
-def _chain(first: NewTask, rest: Iterator[NewTask]) -> Iterator[NewTask]:
-    yield first
-    yield from rest
 
 
 def _to_new_task(view: TaskView) -> NewTask:
