@@ -11,7 +11,6 @@ import logging
 import math
 from collections import Counter
 from collections.abc import Callable, Sequence
-from importlib import import_module
 from typing import Any, Final, Protocol
 
 import libp2p.host.basic_host
@@ -436,10 +435,3 @@ async def _close(connection: INetConn) -> None:
         await connection.close()
     except Exception as exc:  # noqa: BLE001 - one failure must not keep the other connections open
         log.debug("hang_up_failed", fault=repr(exc))
-
-
-def __getattr__(name: str) -> Any:
-    """The message layer could once be imported from here."""
-    if name.startswith("_"):
-        raise AttributeError(name)
-    return getattr(import_module("swarm.peer.patches.pubsub"), name)
