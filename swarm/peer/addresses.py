@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import ipaddress
 import socket
-from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
 import attrs
 import ifaddr
+from cachetools import FIFOCache
 from libp2p.peer.id import ID
 from multiaddr import Multiaddr  # type: ignore[import-untyped]
 from multiaddr.exceptions import BinaryParseError, ProtocolLookupError, StringParseError  # type: ignore[import-untyped]
@@ -181,15 +181,12 @@ class AddressRule:
 
     def __init__(self, networks: Iterable[IpNetwork] = ()) -> None:
         self._networks = tuple(networks)
-        self._vouched: OrderedDict[str, None] = OrderedDict()
+        self._vouched: FIFOCache[str, None] = FIFOCache(MAX_VOUCHED)
 
     def vouch(self, address: Multiaddr | str) -> None:
         """Allow an address that came from mDNS or a root."""
         transport = parse_address(address).transport
         self._vouched[transport] = None
-        self._vouched.move_to_end(transport)
-        if len(self._vouched) > MAX_VOUCHED:
-            self._vouched.popitem(last=False)
 
     def is_vouched(self, address: Multiaddr | str) -> bool:
         return parse_address(address).transport in self._vouched

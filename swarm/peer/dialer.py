@@ -8,18 +8,19 @@ for DHT lookups, follow the same rules through ``patches.host.Admission``.
 from __future__ import annotations
 
 import random
-from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 import attrs
 import structlog
 import trio
+from cachetools import FIFOCache
 from libp2p.abc import INetConn, INetStream, INetwork, INotifee
 from libp2p.host.basic_host import BasicHost
 from libp2p.network.exceptions import SwarmException
 from libp2p.peer.peerstore import PeerStoreError
 
+from swarm.backoff import backoff, backoff_delay
 from swarm.errors import MalformedInput
 from swarm.logs import LineBudget
 from swarm.peer.addresses import AddressRule, Multiaddr, parse_address, parse_peer_id
@@ -82,7 +83,7 @@ class Dialer(INotifee):
         self._reputation = reputation
         self._known = known
         self._rng = rng
-        self._failures: OrderedDict[str, _Failures] = OrderedDict()
+        self._failures: FIFOCache[str, _Failures] = FIFOCache(MAX_REMEMBERED)
         self._roots: dict[str, list[Multiaddr]] = {}
         for address in bootstrap:
             self._add_root(address)
@@ -136,11 +137,8 @@ class Dialer(INotifee):
             return
         if peer_id in self._roots:
             return
-        failures = self._failures.setdefault(peer_id, _Failures())
-        self._failures.move_to_end(peer_id)
-        if len(self._failures) > MAX_REMEMBERED:
-            self._failures.popitem(last=False)
-        wait_s = min(PEER_BACKOFF_S * 2**failures.count, PEER_BACKOFF_MAX_S)
+        failures = self._failures[peer_id] = self._failures.get(peer_id, _Failures())
+        wait_s = backoff_delay(PEER_BACKOFF_S, PEER_BACKOFF_MAX_S, retries=failures.count)
         failures.count += 1
         failures.not_before = trio.current_time() + wait_s * (0.75 + self._rng() / 2)
 
@@ -299,17 +297,16 @@ class Dialer(INotifee):
 
     async def _stay_connected(self, host: BasicHost, root: str) -> None:
         peer = parse_peer_id(root)
-        wait_s = ROOT_BACKOFF_S
+        delays = backoff(ROOT_BACKOFF_S, ROOT_BACKOFF_MAX_S)
         while True:
             changed = self._changed
             if host.get_network().get_connections(peer) or await self.dial_peer(host, root, ()):
-                wait_s = ROOT_BACKOFF_S
+                delays = backoff(ROOT_BACKOFF_S, ROOT_BACKOFF_MAX_S)
                 with trio.move_on_after(ROOT_BACKOFF_S):
                     await changed.wait()
             else:
-                with trio.move_on_after(wait_s * (0.75 + self._rng() / 2)):
+                with trio.move_on_after(next(delays) * (0.75 + self._rng() / 2)):
                     await self._redial_requested.wait()
-                wait_s = min(wait_s * 2, ROOT_BACKOFF_MAX_S)
 
     async def _dial_known_peers(self, host: BasicHost) -> None:
         peers = []

@@ -8,12 +8,12 @@ lookups pause after finding nothing. They take seconds per block.
 from __future__ import annotations
 
 import math
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import Final
 
 import structlog
 import trio
+from cachetools import FIFOCache
 
 from swarm.errors import UnreachableError
 from swarm.model import Cid
@@ -54,7 +54,7 @@ class Finder:
         self._bitswap = bitswap
         self._connected = connected
         self._providers = providers
-        self._recent_sources: OrderedDict[str, None] = OrderedDict()
+        self._recent_sources: FIFOCache[str, None] = FIFOCache(MAX_RECENT_SOURCES)
         self._next_lookup_at = -math.inf
 
     async def find(self, cids: Collection[Cid], *, timeout_s: float) -> dict[Cid, bytes]:
@@ -77,9 +77,6 @@ class Finder:
                         self._next_lookup_at = trio.current_time() + IN_VAIN_S
         for peer in search.sources:
             self._recent_sources[peer] = None
-            self._recent_sources.move_to_end(peer)
-        while len(self._recent_sources) > MAX_RECENT_SOURCES:
-            self._recent_sources.popitem(last=False)
         return search.found
 
     async def _look_up(self, search: _Search) -> None:

@@ -20,6 +20,7 @@ from libp2p.host.basic_host import BasicHost
 from libp2p.peer.id import ID
 from libp2p.tools.anyio_service import background_trio_service
 
+from swarm.backoff import backoff
 from swarm.content.cid import parse_cid
 from swarm.errors import ClosedError, ConfigurationError, MalformedInput
 from swarm.model import Cid
@@ -280,7 +281,7 @@ class Peer:
     async def _run(self) -> None:
         """Run and restart the node until ``_stop`` is set. This is shielded, so that it always disconnects cleanly."""
         with trio.CancelScope(shield=True):
-            wait_s = RESTART_S
+            delays = backoff(RESTART_S, RESTART_MAX_S)
             while not self._stop.is_set():
                 started_at = trio.current_time()
                 try:
@@ -296,10 +297,9 @@ class Peer:
                 if self._stop.is_set():
                     return
                 if trio.current_time() - started_at > RESTART_MAX_S:
-                    wait_s = RESTART_S
-                with trio.move_on_after(wait_s):
+                    delays = backoff(RESTART_S, RESTART_MAX_S)
+                with trio.move_on_after(next(delays)):
                     await self._stop.wait()
-                wait_s = min(wait_s * 2, RESTART_MAX_S)
 
     async def _run_node(self, *, task_status: TaskStatus[None]) -> None:
         dialer = Dialer(

@@ -7,10 +7,10 @@ attacker could otherwise isolate this peer by relaying through them.
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from typing import Final
 
 import attrs
+from cachetools import FIFOCache
 
 __all__ = ["FADE_PER_S", "LIMIT", "MALFORMED", "UNWANTED", "Reputation"]
 
@@ -39,7 +39,7 @@ class Reputation:
 
     def __init__(self, exempt: frozenset[str] = frozenset()) -> None:
         self.exempt = exempt
-        self._scores: OrderedDict[str, _Score] = OrderedDict()
+        self._scores: FIFOCache[str, _Score] = FIFOCache(MAX_REMEMBERED)
 
     def note(self, peer_id: str, points: float, *, now: float) -> bool:
         """Penalise a peer.
@@ -54,10 +54,7 @@ class Reputation:
         """
         if peer_id in self.exempt:
             return False
-        score = self._scores.setdefault(peer_id, _Score(points=0.0, at=now))
-        self._scores.move_to_end(peer_id)
-        if len(self._scores) > MAX_REMEMBERED:
-            self._scores.popitem(last=False)
+        score = self._scores[peer_id] = self._scores.get(peer_id, _Score(points=0.0, at=now))
         score.points = max(0.0, score.points - (now - score.at) * FADE_PER_S) + points
         score.at = now
         if score.points < LIMIT or score.blocked_until > now:

@@ -18,6 +18,7 @@ from typing import Final, Protocol, Self, TypeVar
 import attrs
 from uuid_utils import uuid7
 
+from swarm.backoff import backoff
 from swarm.errors import QueueClosed
 from swarm.model import Refusal, RefusalCode, TaskId
 from swarm.wire import NewTask, encode
@@ -247,15 +248,14 @@ class Gate:
             QueueClosed: the queue was closed before or during the call.
         """
         deadline = self._clock() + wait_s
-        pause_s = POLL_DELAY_S
+        delays = backoff(POLL_DELAY_S, MAX_POLL_DELAY_S)
         while True:
             self.check()
             result = look()
             remaining_s = deadline - self._clock()
             if result is not None or remaining_s <= 0:
                 return result
-            self._closed.wait(min(pause_s, remaining_s))
-            pause_s = min(pause_s * 2, MAX_POLL_DELAY_S)
+            self._closed.wait(min(next(delays), remaining_s))
 
 
 def new_id() -> TaskId:

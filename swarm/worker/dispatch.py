@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 import structlog
 import trio
 
+from swarm.backoff import backoff
 from swarm.model import Status, TaskId
 from swarm.protocol.poll import Done, Failed, Grant, SignedVoucher, Stats
 from swarm.worker.leasing.effects import Effect, Promised, Settled, Shelved, Start, Stop, StopReason, Verdict
@@ -112,7 +113,7 @@ class Dispatch:
         self._nursery = nursery
         self._check = SelfCheck(min_hosts=1)
         self._suspected_until = -math.inf
-        self._deferred_wait_s = DEFERRED_WAIT_S
+        self._deferred_delays = backoff(DEFERRED_WAIT_S, DEFERRED_WAIT_MAX_S)
         self._deferred_at = -DEFERRED_RESET_S
 
     # Effects from the state machine
@@ -254,9 +255,9 @@ class Dispatch:
             self.apply(self._machine.give_back(deferred.grant.fence, now))
             return
         if now - self._deferred_at > DEFERRED_RESET_S:
-            self._deferred_wait_s = DEFERRED_WAIT_S
-        wait_s = deferred.retry_after_s if deferred.disk_full else min(deferred.retry_after_s, self._deferred_wait_s)
-        self._deferred_wait_s = min(self._deferred_wait_s * 2, DEFERRED_WAIT_MAX_S)
+            self._deferred_delays = backoff(DEFERRED_WAIT_S, DEFERRED_WAIT_MAX_S)
+        delay_s = next(self._deferred_delays)
+        wait_s = deferred.retry_after_s if deferred.disk_full else min(deferred.retry_after_s, delay_s)
         self._deferred_at = now
         self._machine.hold(HOLD_NO_SPACE if deferred.disk_full else HOLD_DEFERRED, until=now + wait_s)
         log.info("task_deferred", why=deferred.detail, wait_s=round(wait_s, 3))

@@ -10,6 +10,7 @@ import enum
 import ipaddress
 from typing import Final
 
+from swarm.backoff import backoff
 from swarm.model import Reason
 
 UNRELATED_HOSTS: Final = 3
@@ -58,7 +59,7 @@ class SelfCheck:
         self._min_hosts = min_hosts
         self.standing = Standing.GOOD
         self._failed: dict[str, None] = {}
-        self._wait_s = FIRST_WAIT_S
+        self._delays = backoff(FIRST_WAIT_S, LAST_WAIT_S)
 
     @property
     def failed(self) -> tuple[str, ...]:
@@ -70,7 +71,7 @@ class SelfCheck:
         recovered = self.standing is Standing.SUSPECT
         self.standing = Standing.GOOD
         self._failed.clear()
-        self._wait_s = FIRST_WAIT_S
+        self._delays = backoff(FIRST_WAIT_S, LAST_WAIT_S)
         return recovered
 
     def failed_at(self, host: str, reason: str) -> float | None:
@@ -80,7 +81,5 @@ class SelfCheck:
         self._failed[relation(host)] = None
         if self.standing is Standing.GOOD and len(self._failed) < self._min_hosts:
             return None
-        wait_s = self._wait_s
-        self._wait_s = min(self._wait_s * 2, LAST_WAIT_S)
         self.standing = Standing.SUSPECT
-        return wait_s
+        return next(self._delays)

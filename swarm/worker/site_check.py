@@ -7,7 +7,6 @@ The worker requests a page that worked before, or the home page, and reports a b
 from __future__ import annotations
 
 import math
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from http import HTTPStatus
 from typing import Final
@@ -15,6 +14,7 @@ from typing import Final
 import attrs
 import msgspec
 import trio
+from cachetools import LRUCache
 
 from swarm.content.login import has_credentials
 from swarm.model import JobId, Reason
@@ -48,7 +48,7 @@ class SiteCheck:
 
     def __init__(self, fetch: Callable[..., Awaitable[Capture]]) -> None:
         self._fetch = fetch
-        self._sites: OrderedDict[tuple[JobId, str], _SiteHistory] = OrderedDict()
+        self._sites: LRUCache[tuple[JobId, str], _SiteHistory] = LRUCache(MAX_SITES)
 
     def record_page(self, task: TaskBody, url: str) -> None:
         """Record that the site served one of a task's URLs."""
@@ -91,7 +91,4 @@ class SiteCheck:
     def _get_site(self, task: TaskBody) -> _SiteHistory:
         key = (task.job, origin_of(task.urls[0]))
         site = self._sites[key] = self._sites.get(key) or _SiteHistory()
-        self._sites.move_to_end(key)
-        if len(self._sites) > MAX_SITES:
-            self._sites.popitem(last=False)
         return site

@@ -13,6 +13,7 @@ from typing import Final, Protocol
 import structlog
 import trio
 
+from swarm.backoff import backoff
 from swarm.content.cid import build
 from swarm.content.manifest import decode_manifest
 from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable
@@ -60,10 +61,7 @@ async def upload_all(read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_by
 
 def growing_waits(rng: random.Random) -> Iterator[float]:
     """Return the jittered retry delays, in seconds."""
-    wait_s = FIRST_WAIT_S
-    while True:
-        yield wait_s * rng.uniform(0.5, 1.0)
-        wait_s = min(wait_s * 2, LAST_WAIT_S)
+    return backoff(FIRST_WAIT_S, LAST_WAIT_S, jitter=rng)
 
 
 class BlockSender:
