@@ -44,9 +44,9 @@ def _search(seed: bytes, known: Path, url: str) -> tuple[str, int] | None:
     import trio
 
     from swarm.logs import quieten_libraries, write_unless_done
-    from swarm.peer.search import search_root
+    from swarm.peer.root_search import search_root
     from swarm.protocol.signing import peer_id_from_seed
-    from swarm.worker.join import listen_by_default
+    from swarm.worker.p2p import listen_by_default
 
     write_unless_done("error")  # the findings are what is read
     quieten_libraries()

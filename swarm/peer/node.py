@@ -26,10 +26,10 @@ from swarm.errors import ClosedError, ConfigurationError, MalformedInput
 from swarm.model import Cid
 from swarm.peer.addresses import AddressRule, expand_listen, is_behind_nat, networks_of, parse_peer_id
 from swarm.peer.bitswap import Bitswap, GetBlock
+from swarm.peer.block_finder import Finder
 from swarm.peer.config import PeerConfig
-from swarm.peer.dht import Rendezvous
 from swarm.peer.dialer import Dialer
-from swarm.peer.finder import Finder
+from swarm.peer.discovery import Rendezvous
 from swarm.peer.gossip import Gossip
 from swarm.peer.known import KnownPeers
 from swarm.peer.mdns import run_mdns, scope_of

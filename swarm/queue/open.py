@@ -56,7 +56,7 @@ def open_queue(
     if scheme == "memory":
         return MemoryQueue()
     if scheme in {"http", "https"}:
-        from swarm.queue.door import open_door_queue
+        from swarm.queue.api_queue import open_door_queue
 
         return open_door_queue(location, key=key, worker=worker, kinds=kinds)
     if scheme not in {"redis", "rediss", "unix"}:

@@ -18,7 +18,7 @@ from swarm.backoff import backoff
 from swarm.model import Status, TaskId
 from swarm.protocol.poll import Done, Failed, Grant, SignedVoucher, Stats
 from swarm.worker.leasing.effects import Effect, Promised, Settled, Shelved, Start, Stop, StopReason, Verdict
-from swarm.worker.leasing.leases import Executions
+from swarm.worker.leasing.executions import Executions
 from swarm.worker.leasing.state_machine import Turns
 from swarm.worker.outbox.journal import Journal
 from swarm.worker.outbox.upload import Hooks, Uploads

@@ -21,7 +21,7 @@ from swarm.model import Address, Reason, TaskId
 from swarm.protocol.poll import Grant
 from swarm.web.blocked import heeded
 from swarm.wire import REASON_PATTERN
-from swarm.worker.leasing.leases import Executions
+from swarm.worker.leasing.executions import Executions
 from swarm.worker.results import Broken, Deferred, Executed, Result
 
 log = structlog.get_logger()

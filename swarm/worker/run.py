@@ -40,9 +40,8 @@ from swarm.wire import CRAWL_OPTIONS, MAX_LABELS, REQUESTS, Announcement, Hello,
 from swarm.worker.cookies import SaveCookies
 from swarm.worker.dispatch import Counters, Dispatch
 from swarm.worker.execute import execute
-from swarm.worker.join import Part, find_doors, peer_config
 from swarm.worker.leasing.effects import Effect
-from swarm.worker.leasing.leases import Executions, boottime
+from swarm.worker.leasing.executions import Executions, boottime
 from swarm.worker.leasing.poll import SaysTurns, take_pushes, talk, watch
 from swarm.worker.leasing.shutdown import leave
 from swarm.worker.leasing.state_machine import Turns
@@ -54,6 +53,7 @@ from swarm.worker.outbox.ipfs_address import ipfs_address
 from swarm.worker.outbox.journal import Journal, open_journal
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.outbox.upload import Uploads, owed_roots
+from swarm.worker.p2p import Part, find_doors, peer_config
 from swarm.worker.payments.channel_watch import watch_channel
 from swarm.worker.payments.earnings import Earnings, open_earnings
 from swarm.worker.payments.sign import prove

@@ -19,7 +19,7 @@ from swarm.process.sd_notify import tell_ready
 from swarm.protocol.identity import Identity, open_identity
 from swarm.protocol.signing import JoinLink, is_address, parse_join_link
 from swarm.web.agent import trusted_cas, user_agent
-from swarm.worker.join import check_peer_options
+from swarm.worker.p2p import check_peer_options
 from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
 

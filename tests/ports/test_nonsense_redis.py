@@ -10,7 +10,7 @@ from typing import Final, NoReturn
 import pytest
 
 from swarm.errors import QueueUnreachable
-from swarm.queue.pace import Ask, RedisPace
+from swarm.queue.rate_limit import Ask, RedisPace
 from swarm.queue.redis_link import read_redis_url
 from swarm.queue.redis_queue import RedisQueue
 from tests.nonsense_redis import NONSENSE, saying

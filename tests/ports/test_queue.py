@@ -318,7 +318,7 @@ def test_a_location_that_names_no_queue_is_refused() -> None:
 def test_a_consumer_that_forgets_its_tasks_has_others_once_their_time_is_up(
     hasty_root: Root, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarm.queue.door.MAX_HELD", 2)
+    monkeypatch.setattr("swarm.queue.api_queue.MAX_HELD", 2)
     kind = f"kind{next(_numbers)}"
     with open_queue(
         hasty_root.door_url, key=hasty_root.operator_key, worker=tmp_path / "alice", kinds=(kind,)

@@ -12,7 +12,7 @@ import pytest
 
 from rendezvous.policy.rate_limit import Bucket, new_bucket, opens_at, refilled, tokens_now
 from swarm.errors import ClosedError, ConfigurationError, QueueUnreachable
-from swarm.queue.pace import Ask, RedisPace, open_pace
+from swarm.queue.rate_limit import Ask, RedisPace, open_pace
 from tests.free_port import free_port
 from tests.redis_server import RedisServer, running_redis
 

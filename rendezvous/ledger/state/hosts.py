@@ -22,7 +22,7 @@ from rendezvous.ledger.state.shared_rate_limit import AWAY_S, EVERYWHERE, Tokens
 from rendezvous.policy.eligibility import Demand
 from rendezvous.policy.rate_limit import Bucket, begun_and_finished, new_bucket, opens_at, refilled, tokens_now
 from swarm.model import Status
-from swarm.queue.pace import Ask
+from swarm.queue.rate_limit import Ask
 
 __all__ = ["EVERYWHERE", "HostState", "Hosts", "bucket_of", "repace"]
 

@@ -22,7 +22,7 @@ import attrs
 import structlog
 
 from swarm.errors import ConfigurationError, QueueUnreachable
-from swarm.queue.pace import Ask, Given, RedisPace, open_pace
+from swarm.queue.rate_limit import Ask, Given, RedisPace, open_pace
 
 __all__ = ["AWAY_S", "EVERYWHERE", "SharedPace", "Tokens", "TokensWanted", "open_shared_pace"]
 

@@ -17,7 +17,7 @@ from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.shared_rate_limit import AWAY_S, SharedPace, open_shared_pace
 from swarm.errors import QueueUnreachable
 from swarm.model import RefusalCode, Status
-from swarm.queue.pace import Ask, Given, open_pace
+from swarm.queue.rate_limit import Ask, Given, open_pace
 from tests.free_port import free_port
 from tests.redis_server import RedisServer, running_redis
 from tests.rendezvous.api_harness import door

@@ -28,7 +28,7 @@ from swarm.net.certificates import trust_certificates
 from swarm.protocol.identity import Identity, open_identity
 from swarm.protocol.poll import CancelPush, Frame, Nudge, PausePush, Turn, TurnAnswer, TurnRefused
 from swarm.protocol.signing import JoinLink, format_join_link
-from swarm.queue.door import open_door_queue
+from swarm.queue.api_queue import open_door_queue
 from swarm.wire import Announcement, Hello, decode
 from swarm.worker import signing_key
 from tests.fake_api import FakeDoor

@@ -25,7 +25,7 @@ from tests.kubo import Kubo, running_kubo
 from tests.patience import PATIENCE_S
 from tests.swarm.peer.harness import TAG, TOPIC, announcement, config, eventually, seed_of
 from tests.swarm.peer.test_bitswap import serving
-from tests.swarm.peer.test_dht import rendezvous_of
+from tests.swarm.peer.test_discovery import rendezvous_of
 
 KEY = seed_of("a pre-shared key")
 

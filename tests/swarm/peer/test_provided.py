@@ -12,16 +12,16 @@ import trio
 from swarm.content.cid import build, parse_cid, raw_cid
 from swarm.model import Cid
 from swarm.peer import provided
-from swarm.peer.dht import key_of_digest
+from swarm.peer.discovery import key_of_digest
 from swarm.peer.node import Peer, open_peer
 from swarm.peer.provided import AGAIN_S, Provided
 from swarm.storage.blocks import BlockStore
-from swarm.worker.join import Part
 from swarm.worker.outbox.storage import Storage
+from swarm.worker.p2p import Part
 from tests.patience import PATIENCE_S
 from tests.swarm.peer.harness import config, eventually
 from tests.swarm.peer.test_bitswap import serving
-from tests.swarm.peer.test_dht import member, rendezvous_of
+from tests.swarm.peer.test_discovery import member, rendezvous_of
 
 CIDS = [raw_cid(b"content %d" % n) for n in range(6)]
 

@@ -11,7 +11,7 @@ from swarm.peer.root_record import Doors, Found, key_of_root, latest_of
 from swarm.protocol.signing import peer_id_from_seed
 from tests.patience import PATIENCE_S
 from tests.swarm.peer.harness import config, eventually, seed_of
-from tests.swarm.peer.test_dht import rendezvous_of
+from tests.swarm.peer.test_discovery import rendezvous_of
 
 ROOT = seed_of("root")
 KEY_ID = peer_id_from_seed(ROOT)

@@ -24,13 +24,13 @@ from swarm.wire import Hello, PeerSettings, Settings, SwarmSettings, TaskBody, d
 from swarm.worker import Worker
 from swarm.worker.embed import FunctionExecutor
 from swarm.worker.execute import clean, run_grant
-from swarm.worker.join import listen_by_default, peer_config
 from swarm.worker.leasing.effects import StopReason
-from swarm.worker.leasing.leases import Executions, boottime
+from swarm.worker.leasing.executions import Executions, boottime
 from swarm.worker.leasing.state_machine import Turns
 from swarm.worker.notices import IDLE_EVERY_S, log_idle, why_idle
 from swarm.worker.outbox.ipfs_address import door_multiaddr, ipfs_address
 from swarm.worker.outbox.storage import ContentLostError, Storage
+from swarm.worker.p2p import listen_by_default, peer_config
 from swarm.worker.results import Broken, Deferred, Executed
 from swarm.worker.selfcheck import FIRST_WAIT_S, LAST_WAIT_S, SelfCheck, relation
 from swarm.worker.settings import WorkerSettings

@@ -29,7 +29,7 @@ from swarm.storage.blocks import BlockStore
 from swarm.testing import MemoryDoor, MemoryIpfs
 from swarm.wire import ErrorBody, TaskBody
 from swarm.worker.dispatch import DEFERRED_WAIT_S
-from swarm.worker.leasing.leases import boottime
+from swarm.worker.leasing.executions import boottime
 from swarm.worker.network_check import NetworkCheck
 from swarm.worker.outbox.block_sender import SendBlocks, upload_all
 from swarm.worker.outbox.journal import Journal, open_journal

@@ -10,7 +10,7 @@ from libp2p.peer.peerinfo import PeerInfo
 from multiaddr import Multiaddr
 from structlog.testing import capture_logs
 
-from swarm.peer.dht import IDLE_INTERVAL_S, IDLE_ROUNDS, Interval, Rendezvous, key_of_tag
+from swarm.peer.discovery import IDLE_INTERVAL_S, IDLE_ROUNDS, Interval, Rendezvous, key_of_tag
 from swarm.peer.node import Peer, PeerConfig, open_peer
 from tests.patience import PATIENCE_S
 from tests.swarm.peer.harness import TAG, announcement, config, eventually

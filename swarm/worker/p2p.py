@@ -187,7 +187,7 @@ async def find_doors(settings: WorkerSettings, identity: Identity, key_id: str, 
     if not settings.p2p or not settings.dht or not known.exists():
         return ()
     log.info("root_looked_up", key_id=key_id)
-    search: Any = await trio.to_thread.run_sync(importlib.import_module, "swarm.peer.search")
+    search: Any = await trio.to_thread.run_sync(importlib.import_module, "swarm.peer.root_search")
     quieten_libraries()
     record = await search.search_root(
         key_id,

@@ -13,14 +13,14 @@ from libp2p.bitswap.pb.bitswap_pb2 import Message
 
 from swarm.content.cid import cid_bytes, raw_cid
 from swarm.model import Cid
-from swarm.peer import finder
+from swarm.peer import block_finder
 from swarm.peer.bitswap import Bitswap
 from swarm.peer.block_server import PROTOCOLS
 from swarm.peer.node import Peer, open_peer
 from tests.patience import PATIENCE_S
 from tests.swarm.peer.harness import config, connect, eventually, open_stranger, send_frame
 from tests.swarm.peer.test_bitswap import serving
-from tests.swarm.peer.test_dht import member
+from tests.swarm.peer.test_discovery import member
 from tests.swarm.peer.test_provided import known
 
 
@@ -60,7 +60,7 @@ async def test_who_has_it_is_found_by_the_dht_where_there_is_no_connection() -> 
 async def test_a_peer_that_promises_a_block_and_never_sends_it_doesnt_keep_it_away(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(finder, "SEND_S", 0.3)
+    monkeypatch.setattr(block_finder, "SEND_S", 0.3)
     blocks = contents(1)
     (cid,) = blocks
     async with open_peer(config("root")) as root, open_stranger() as mallory:
@@ -94,13 +94,13 @@ async def test_what_nobody_has_isnt_looked_up_block_after_block(autojump_clock: 
         await trio.sleep(3.0)
         return ()
 
-    search = finder.Finder(cast(Bitswap, None), connected=tuple, providers=providers)
+    search = block_finder.Finder(cast(Bitswap, None), connected=tuple, providers=providers)
     cids = [raw_cid(b"%d" % n) for n in range(100)]
     for cid in cids:
         assert await search.find([cid], timeout_s=15.0) == {}
     assert looked_up == cids[:1]
 
-    await trio.sleep(finder.IN_VAIN_S)
+    await trio.sleep(block_finder.IN_VAIN_S)
     await search.find(cids[1:2], timeout_s=15.0)
     assert looked_up == cids[:2]
 
