@@ -1,9 +1,8 @@
-"""Who is out there, and who has a free slot? The workers as their turns show them, in memory.
+"""The API server's in-memory registry of workers, their sessions and their free slots.
 
-The door writes here at each turn; the announcer and ``spread_s`` read. Nothing that must survive a restart
-is kept here alone: what a worker said it is goes to the ledger (``SeeWorkers``) and comes back from there. A worker is
-live while its last turn is at most ``LIVE_S`` old. One that is silent for ``KEPT_S`` is forgotten, and comes back from
-the ledger when it speaks.
+Every poll updates the registry. Anything that must survive a restart is also saved to the ledger (``SeeWorkers``). A
+worker is live for ``LIVE_S`` after its last poll. It is evicted after ``KEPT_S`` of silence, and reloaded from the
+ledger if it returns.
 """
 
 from __future__ import annotations
@@ -24,51 +23,51 @@ from swarm.wire import Hello, Requires, encode
 
 T = TypeVar("T")
 
-#: How long a ``closed`` takes to arrive (measured, DESIGN §5), seconds.
+#: The measured time for a ``closed`` gossip message to reach workers.
 CLOSED_LAG_S: Final = 0.06
-#: Gossip reaches a new worker within seconds, or is cut off from it, seconds.
+#: A new worker that receives no gossip within this time is unlikely to receive any.
 NEWCOMER_S: Final = 30.0
-#: Up to so many workers with free slots may ask at once.
+#: The number of workers with free slots that may claim at once, without spreading their requests.
 ASKERS_AT_ONCE: Final = 4
-#: A live worker speaks every 10 s: several that are silent for longer were cut off together, seconds.
+#: Workers poll every 10 s, so if several are silent for longer, they were cut off together.
 SILENT_S: Final = 12.0
-#: Counting the fleet at each turn would be quadratic; a count is used for so long, seconds.
+#: Worker counts are cached for this long, because recounting on every poll would be quadratic.
 COUNT_FRESH_S: Final = 0.05
-#: A task that an idle worker was told of is kept for it so long: whoever reports a result at that moment would have it
-#: instead, and the tasks of a small job would go to one worker while others have nothing to do. Seconds.
+#: A task offered to an idle worker is reserved for this long. Otherwise, a worker that happens to be reporting a result
+#: would take it, and a small job would run on one worker while others stay idle.
 RESERVED_S: Final = 0.1
-#: Workers speak every 10 s; one that does so earlier has a reason, seconds.
+#: Heartbeats come every 10 s, so a poll that comes sooner than this is not just a heartbeat.
 BEAT_LEAST_S: Final = 9.0
-#: Idle workers say every 10 s that they would take something. What could be had was offered to them, so of many only as
-#: many as these a second look whether something was missed, and each after a minute at the latest.
+#: Idle workers are already notified of new tasks, so their heartbeats query the ledger only to catch missed ones. These
+#: checks are limited to this rate across the fleet, but each worker gets one at least once per minute.
 LOOKS_PER_S: Final = 2.0
 LOOKS_AFTER_S: Final = 60.0
-#: A silent worker is listed as offline for so long, seconds: anybody may enrol where admission is open.
+#: A silent worker is listed as offline for this long. The list must be bounded, since admission may be open.
 KEPT_S: Final = 3600.0
-_NOTHING: Final = Requires()
+_NO_REQUIREMENTS: Final = Requires()
 
 
 class Pushes(Protocol):
-    """What the door may say over a session without being asked. None of these waits."""
+    """The messages that the API server can push over a worker's session. No method blocks."""
 
     def nudge(self, tasks: tuple[TaskId, ...] = ()) -> None:
-        """Tell the worker to take a turn, and which tasks it may ask for."""
+        """Wake the worker so that it polls, optionally offering it specific tasks."""
 
     def cancel(self, tasks: tuple[TaskId, ...]) -> None:
-        """Tell the worker that these tasks were called off."""
+        """Notify the worker that these tasks were cancelled."""
 
     def grant(self, push: GrantPush) -> None:
         """Push tasks that were assigned to the worker."""
 
     def pause(self, reason: str | None) -> None:
-        """Tell the worker that the swarm was paused, or resumed (None)."""
+        """Notify the worker that the swarm was paused, or resumed if ``reason`` is None."""
 
     def close(self, code: int, reason: str) -> None:
         """End the session."""
 
 
 class WorkerState:
-    """What ``GET /v1/workers`` says of a worker."""
+    """The worker states reported by ``GET /v1/workers``."""
 
     READY: Final = "ready"
     BUSY: Final = "busy"
@@ -76,7 +75,7 @@ class WorkerState:
 
 
 def facts_of(hello: Hello | None) -> WorkerFacts:
-    """What policy needs of a hello; nothing is known of a worker that has said none."""
+    """Extract the capabilities that scheduling needs from a worker's hello, if it has sent one."""
     if hello is None:
         return WorkerFacts()
     return WorkerFacts(
@@ -90,7 +89,7 @@ def facts_of(hello: Hello | None) -> WorkerFacts:
 
 @attrs.define(kw_only=True, eq=False)
 class Worker:
-    """One worker. ``last_turn`` is in monotonic seconds, ``seen_at`` in Unix seconds."""
+    """The state of one worker. ``seen_at`` is in Unix seconds, and all other times are monotonic."""
 
     ref: WorkerRef
     payout: Address
@@ -98,51 +97,51 @@ class Worker:
     hello: Hello | None = None
     facts: WorkerFacts = attrs.field(factory=WorkerFacts)
     boot: str = ""
-    #: The number of its last turn.
+    #: The sequence number of its last poll.
     turn_n: int = 0
-    #: When tasks were last pushed to it, monotonic seconds.
+    #: The time of the last pushed grant.
     pushed_at: float = 0.0
     slots: int = 0
     free: int = 0
     gossip: bool = False
     stats: Stats = attrs.field(factory=Stats)
     last_turn: float | None = None
-    #: When it last said what it is, monotonic seconds.
+    #: The time of its last hello.
     introduced: float = float("-inf")
     seen_at: float = 0.0
-    #: When it was last dealt with, monotonic seconds.
+    #: The time this entry was last used, for eviction.
     touched: float = 0.0
     session: Pushes | None = None
-    #: When its last session ended, monotonic seconds.
+    #: The time its last session closed.
     hung_up: float = float("-inf")
-    #: Nudged since its last turn: once is enough.
+    #: True if it has been woken since its last poll. One wake-up is enough.
     nudged: bool = False
-    #: When there was last nothing for it, and it had nothing else to say, monotonic seconds.
+    #: The time of its last poll that had nothing to report and found no work.
     idle_at: float | None = None
-    #: It takes tasks that no gossip offered it.
+    #: True if it accepts tasks that were not offered through gossip.
     wants: bool = False
-    #: It wanted more in its last turn than it was granted; False while it takes one.
+    #: True if its last poll requested more tasks than it got. False during a poll.
     hungry: bool = False
     unsaved: bool = False
     removed: bool = False
 
     @property
     def free_slots(self) -> int:
-        """How many of its slots run nothing; ``free`` has the tasks that it takes ahead, too."""
+        """The number of idle slots. Unlike ``free``, this excludes prefetch capacity."""
         return min(self.free, self.slots)
 
 
-async def _nothing_kept(_ref: WorkerRef) -> None:
+async def _load_nothing(_ref: WorkerRef) -> None:
     return None
 
 
 class Fleet:
-    """The workers that reported to a root lately.
+    """The workers that have recently polled a root.
 
     Args:
-        clock: monotonic seconds.
-        fits: whether a worker may have tasks of this kind that require this.
-        recall: what the ledger keeps of a worker.
+        clock: returns monotonic seconds.
+        fits: checks a worker's capabilities against a task kind and its requirements.
+        recall: loads a worker's saved status from the ledger.
     """
 
     def __init__(
@@ -150,64 +149,64 @@ class Fleet:
         *,
         clock: Callable[[], float],
         fits: Callable[[WorkerFacts, str, Requires], bool],
-        recall: Callable[[WorkerRef], Awaitable[SeenWorker | None]] = _nothing_kept,
+        recall: Callable[[WorkerRef], Awaitable[SeenWorker | None]] = _load_nothing,
     ) -> None:
         self._clock = clock
         self._fits = fits
-        self._recall = recall
+        self._load_worker = recall
         self._workers: dict[WorkerRef, Worker] = {}
-        #: Tasks that idle workers were told of, the first one first: who, and until when they are theirs.
+        #: The worker and expiry time of each task reservation, oldest first.
         self._reserved: dict[TaskId, tuple[Worker, float]] = {}
-        #: When any worker last spoke, here or at another root, monotonic seconds.
+        #: The monotonic time of the latest poll on any root.
         self.heard_at = float("-inf")
-        #: When any last said what it is, monotonic seconds.
+        #: The monotonic time of the latest hello.
         self._introduced_at = float("-inf")
         self._counted_at = -1.0
         self._live = 0
-        self._with_free = 0
+        self._with_free_slots = 0
 
-    # ── writing ───────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── updates ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def load(self, seen: Iterable[SeenWorker]) -> None:
-        """Take over what the ledger kept: all offline until they speak."""
-        for one in seen:
-            worker = self.known(one.worker, one.payout)
-            worker.peer_id = one.peer_id
-            worker.seen_at = one.at
-            worker.boot = one.boot
-            worker.hello = _read(one.hello, Hello)
+        """Load saved workers from the ledger. They are offline until they poll."""
+        for status in seen:
+            worker = self.known(status.worker, status.payout)
+            worker.peer_id = status.peer_id
+            worker.seen_at = status.at
+            worker.boot = status.boot
+            worker.hello = _decode_or_none(status.hello, Hello)
             worker.facts = facts_of(worker.hello)
             worker.slots = worker.hello.slots if worker.hello else 0
-            worker.stats = _read(one.stats, Stats) or Stats()
+            worker.stats = _decode_or_none(status.stats, Stats) or Stats()
 
     def note_elsewhere(
         self, seen: Iterable[SeenWorker], *, now: float
     ) -> tuple[tuple[WorkerRef, WorkerFacts, float], ...]:
-        """Take in who took a turn at another root's door, as the ledger has it; such a worker has no free slot here.
+        """Merge in workers that polled other roots. They have no free slots on this root.
 
         Args:
-            seen: who spoke lately, wherever.
-            now: ledger time, Unix seconds.
+            seen: the saved status of workers that recently polled any root.
+            now: the current ledger time.
 
         Returns:
-            Those that spoke elsewhere later than here: who, what, and when (ledger seconds).
+            The identity, capabilities and poll time of each worker whose latest poll went to another root.
         """
-        elsewhere = []
-        for one in seen:
-            known = self._workers.get(one.worker)
-            if known is not None and (known.unsaved or known.session is not None or one.at <= known.seen_at):
+        remote = []
+        for status in seen:
+            known = self._workers.get(status.worker)
+            if known is not None and (known.unsaved or known.session is not None or status.at <= known.seen_at):
                 continue
-            self.load((one,))
-            worker = self._workers[one.worker]
-            worker.last_turn = self._clock() - max(0.0, now - one.at)
+            self.load((status,))
+            worker = self._workers[status.worker]
+            worker.last_turn = self._clock() - max(0.0, now - status.at)
             self.heard_at = max(self.heard_at, worker.last_turn)
             worker.gossip, worker.free = False, 0
-            elsewhere.append((one.worker, worker.facts, one.at))
+            remote.append((status.worker, worker.facts, status.at))
         self._counted_at = -1.0
-        return tuple(elsewhere)
+        return tuple(remote)
 
     def known(self, ref: WorkerRef, payout: Address) -> Worker:
-        """The worker of this identity; from now on it is known."""
+        """Return a worker's entry, creating it if necessary."""
         worker = self._workers.get(ref)
         if worker is None:
             worker = self._workers[ref] = Worker(ref=ref, payout=payout)
@@ -215,19 +214,19 @@ class Fleet:
         return worker
 
     async def met(self, ref: WorkerRef, payout: Address) -> Worker:
-        """The same, with what the ledger keeps of it where it was forgotten here.
+        """Return a worker's entry, loading it from the ledger or creating it if necessary.
 
         Raises:
-            LedgerUnavailable: it isn't known here, and the ledger can't be asked.
+            LedgerUnavailable: the worker is not in memory and the ledger can't be read.
         """
         if ref not in self._workers:
-            kept = await self._recall(ref)
-            if kept is not None and ref not in self._workers:
-                self.load((kept,))
+            saved = await self._load_worker(ref)
+            if saved is not None and ref not in self._workers:
+                self.load((saved,))
         return self.known(ref, payout)
 
     def forget_silent(self) -> None:
-        """Forget the workers without a session that were silent for ``KEPT_S``."""
+        """Evict workers that have no session and have been silent for ``KEPT_S``."""
         since = self._clock() - KEPT_S
         for worker in list(self._workers.values()):
             if worker.touched < since and worker.session is None and not worker.unsaved:
@@ -237,7 +236,7 @@ class Fleet:
         return ref in self._workers
 
     def introduce(self, worker: Worker, hello: Hello) -> None:
-        """Note what a worker says it is."""
+        """Record the capabilities in a worker's hello."""
         worker.hello = hello
         worker.facts = msgspec.structs.replace(facts_of(hello), prefix=worker.facts.prefix)
         worker.introduced = self._introduced_at = self._clock()
@@ -246,13 +245,12 @@ class Fleet:
         worker.unsaved = True
 
     def comes_from(self, worker: Worker, address: str) -> None:
-        """Note from which address a worker calls: what counts is the network that it is of."""
+        """Record the network prefix of a worker's IP address."""
         prefix = prefix_of(address)
         if prefix != worker.facts.prefix:
             worker.facts = msgspec.structs.replace(worker.facts, prefix=prefix)
 
     def took_turn(self, worker: Worker, *, free: int, gossip: bool, seen_at: float) -> None:
-        """Note that a worker took a turn just now."""
         worker.last_turn = self.heard_at = self._clock()
         worker.seen_at = seen_at
         worker.gossip = gossip
@@ -262,33 +260,32 @@ class Fleet:
         self.set_free(worker, free)
 
     def set_free(self, worker: Worker, free: int) -> None:
-        """Note how many slots a worker has left."""
         worker.free = max(0, free)
 
     def reserve(self, worker: Worker, tasks: Iterable[TaskId]) -> None:
-        """Keep these tasks, of which a worker is told now, for it, unless it is busy already."""
+        """Briefly reserve offered tasks for a worker, unless at least half of its slots are busy."""
         if 2 * worker.free > worker.slots:
             until = self._clock() + RESERVED_S
             self._reserved.update((task, (worker, until)) for task in tasks)
 
     def release(self, tasks: Iterable[TaskId]) -> None:
-        """Note that these tasks were granted, to whomever."""
+        """Drop the reservations of tasks that were granted to any worker."""
         for task in tasks:
             self._reserved.pop(task, None)
 
     def hang_up(self, worker: Worker) -> None:
-        """Note that a worker's session is over."""
+        """Record that a worker's session has closed."""
         worker.session = None
         worker.hung_up = self._clock()
 
     def leave(self, worker: Worker) -> None:
-        """Note that a worker said goodbye: it is offline until it speaks again."""
+        """Mark a worker that is shutting down as offline until it polls again."""
         worker.last_turn = None
         worker.free = 0
         self._counted_at = -1.0
 
     def remove(self, ref: WorkerRef) -> None:
-        """Take a worker off the list until it speaks again."""
+        """Hide a worker from the list until it polls again."""
         worker = self._workers.get(ref)
         if worker is not None:
             worker.removed = True
@@ -296,7 +293,7 @@ class Fleet:
             self._counted_at = -1.0
 
     def take_unsaved(self) -> tuple[SeenWorker, ...]:
-        """What the ledger should keep of the workers that spoke since the last call."""
+        """Return the status of the workers that changed since the last call, and mark them as saved."""
         unsaved = [worker for worker in self._workers.values() if worker.unsaved and not worker.removed]
         for worker in unsaved:
             worker.unsaved = False
@@ -314,64 +311,69 @@ class Fleet:
         )
 
     def put_back(self, seen: Iterable[SeenWorker]) -> None:
-        """What couldn't be written is unsaved again."""
-        for one in seen:
-            worker = self._workers.get(one.worker)
+        """Mark workers as unsaved again after a failed write."""
+        for status in seen:
+            worker = self._workers.get(status.worker)
             if worker is not None:
                 worker.unsaved = True
 
-    # ── reading ───────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── queries ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def get(self, ref: WorkerRef) -> Worker | None:
-        """The worker of this identity, if it is known."""
         worker = self._workers.get(ref)
         return None if worker is None or worker.removed else worker
 
     def all(self) -> list[Worker]:
-        """Every worker on the list, in the order of their identity."""
-        found = [worker for worker in self._workers.values() if not worker.removed]
-        return sorted(found, key=lambda worker: (worker.ref.address, worker.ref.instance))
+        """Return all listed workers, ordered by address and instance."""
+        workers = [worker for worker in self._workers.values() if not worker.removed]
+        return sorted(workers, key=lambda worker: (worker.ref.address, worker.ref.instance))
 
     def count(self) -> int:
-        """How many workers are on the list."""
         return sum(not worker.removed for worker in self._workers.values())
 
     def is_live(self, worker: Worker) -> bool:
-        """Whether the worker spoke within ``LIVE_S``."""
         return worker.last_turn is not None and self._clock() - worker.last_turn <= LIVE_S
 
     def state(self, worker: Worker) -> str:
-        """Ready, busy or offline."""
+        """Return the worker's ``WorkerState``."""
         if not self.is_live(worker):
             return WorkerState.OFFLINE
         return WorkerState.READY if worker.free > 0 else WorkerState.BUSY
 
     def is_silent(self) -> bool:
-        """Whether all workers fell silent together, several of them without hanging up: then it is our network."""
+        """Return True if the root's own network appears to be down.
+
+        That is the case if all workers went silent together, and at least two did so without closing their sessions.
+        """
         if self._clock() - self.heard_at <= SILENT_S:
             return False
-        together = [
+        last_active = [
             worker
             for worker in self._workers.values()
             if worker.last_turn is not None and self.heard_at - worker.last_turn <= SILENT_S
         ]
-        return sum(one.session is not None or one.hung_up - (one.last_turn or 0.0) > SILENT_S for one in together) > 1
+        return (
+            sum(
+                member.session is not None or member.hung_up - (member.last_turn or 0.0) > SILENT_S
+                for member in last_active
+            )
+            > 1
+        )
 
     def live(self) -> Iterator[Worker]:
-        """The workers that spoke within ``LIVE_S``."""
+        """Iterate over the workers that polled within ``LIVE_S``."""
         return (worker for worker in self._workers.values() if self.is_live(worker))
 
     def live_count(self) -> int:
-        """How many workers are live."""
-        self._count()
+        self._refresh_counts()
         return self._live
 
     def has_newcomer(self) -> bool:
-        """Whether a worker that came lately has a peer, and gets no gossip yet."""
+        """Return True if a new worker runs a peer but has not received gossip yet."""
         since = self._clock() - NEWCOMER_S
         if self._introduced_at <= since:
             return False
-        return any(  # asked at each piece of news: what few are comes first
+        return any(  # called for every announcement, so the most selective test comes first
             worker.introduced > since
             and not worker.gossip
             and worker.hello is not None
@@ -381,25 +383,25 @@ class Fleet:
         )
 
     def spread_s(self) -> float:
-        """Over how long askers should spread: ``L × max(0, f − 4)`` (DESIGN §5), seconds."""
-        self._count()
-        return round(CLOSED_LAG_S * max(0, self._with_free - ASKERS_AT_ONCE), 3)
+        """Return the period over which workers should spread their claims to avoid competing for the same offer."""
+        self._refresh_counts()
+        return round(CLOSED_LAG_S * max(0, self._with_free_slots - ASKERS_AT_ONCE), 3)
 
     def may_rest(self, worker: Worker) -> bool:
-        """Whether a worker that asks for any task needs no answer of the ledger: this is its heartbeat, as before.
+        """Return True if an idle worker's heartbeat can be answered without querying the ledger.
 
-        One that nothing tells of new tasks, neither a session nor gossip, finds them by its turns alone.
+        A worker with neither a session nor gossip finds new tasks only by polling, so its polls are never skipped.
         """
-        is_told = worker.session is not None or worker.gossip
-        if worker.idle_at is None or worker.last_turn is None or worker.nudged or not is_told:
+        is_notified = worker.session is not None or worker.gossip
+        if worker.idle_at is None or worker.last_turn is None or worker.nudged or not is_notified:
             return False
         now = self._clock()
-        self._count()
-        looks_after_s = min(self._with_free / LOOKS_PER_S, LOOKS_AFTER_S)
-        return now - worker.last_turn >= BEAT_LEAST_S and now - worker.idle_at < looks_after_s
+        self._refresh_counts()
+        check_interval_s = min(self._with_free_slots / LOOKS_PER_S, LOOKS_AFTER_S)
+        return now - worker.last_turn >= BEAT_LEAST_S and now - worker.idle_at < check_interval_s
 
     def free_slots(self, kind: str, requires: Requires) -> int:
-        """Free slots of the live workers that get gossip and may have such a task."""
+        """Count the free slots of live workers that receive gossip and are eligible for such a task."""
         return sum(
             worker.free
             for worker in self.live()
@@ -407,77 +409,77 @@ class Fleet:
         )
 
     def kinds(self) -> frozenset[str]:
-        """The kinds of task that a live worker runs."""
+        """Return the task kinds that live workers support."""
         return frozenset(kind for worker in self.live() for kind in worker.facts.kinds)
 
     def versions(self, name: str) -> frozenset[str]:
-        """The versions of the worker program (``worker``), or of a kind's executor, that live workers have."""
+        """Return the live workers' versions of the worker program (``worker``) or of a kind's executor."""
         return frozenset(worker.facts.versions[name] for worker in self.live() if name in worker.facts.versions)
 
     def anyone_fits(self, kind: str, requires: Requires) -> bool:
-        """Whether a live worker may have such a task."""
+        """Return True if any live worker is eligible for such a task."""
         return any(self._fits(worker.facts, kind, requires) for worker in self.live())
 
     def addresses_for(self, kind: str, requires: Requires, *, but_not: Container[WorkerRef] = ()) -> set[Address]:
-        """Whose live workers, none of these, may have such a task."""
+        """Return the addresses of live workers that are eligible for such a task, ignoring those in ``but_not``."""
         return {
             worker.ref.address
             for worker in self.live()
             if worker.ref not in but_not and self._fits(worker.facts, kind, requires)
         }
 
-    def idle(self, kind: str | None = None, requires: Requires = _NOTHING) -> list[Worker]:
-        """The live workers with a session and a free slot that weren't nudged since their last turn.
+    def idle(self, kind: str | None = None, requires: Requires = _NO_REQUIREMENTS) -> list[Worker]:
+        """Return the live workers that have a session and a free slot, and have not been woken since their last poll.
 
         Args:
-            kind: only those that may have such a task, and would take it although no gossip offered it to them.
-            requires: what it requires.
+            kind: return only workers that are eligible for this kind of task and would take it without a gossip offer.
+            requires: the task's requirements.
         """
-        found = [
+        workers = [
             worker for worker in self.live() if worker.session is not None and worker.free > 0 and not worker.nudged
         ]
         if kind is None:
-            return found
+            return workers
         return [
             worker
-            for worker in found
+            for worker in workers
             if (worker.wants or not worker.gossip) and self._fits(worker.facts, kind, requires)
         ]
 
     def pause(self, reason: str | None) -> None:
-        """Tell every worker with a session that the swarm was paused, or resumed (None)."""
+        """Notify all sessions that the swarm was paused, or resumed if ``reason`` is None."""
         for worker in self._workers.values():
             if worker.session is not None:
                 worker.session.pause(reason)
 
     def reserved(self, *, but_for: Worker) -> tuple[TaskId, ...]:
-        """The tasks that others were told of just now, and may have asked for."""
+        """Return the tasks that are currently reserved for other workers."""
         now = self._clock()
         while self._reserved and next(iter(self._reserved.values()))[1] <= now:
             del self._reserved[next(iter(self._reserved))]
         return tuple(task for task, (worker, _) in self._reserved.items() if worker is not but_for)
 
     def has_hungry(self) -> bool:
-        """Whether a worker with a session asked for more than it got."""
+        """Return True if a worker with a session requested more tasks than it got."""
         return any(worker.hungry and worker.session is not None for worker in self._workers.values())
 
     def hungry(self, *, since: float = float("inf")) -> list[Worker]:
-        """The workers with a session that asked for more than they got, and were silent since (monotonic seconds)."""
+        """Return the idle workers that want more tasks and have not polled after the monotonic time ``since``."""
         return [worker for worker in self.idle() if worker.hungry and (worker.last_turn or 0.0) <= since]
 
-    def _count(self) -> None:
+    def _refresh_counts(self) -> None:
         now = self._clock()
         if self._counted_at >= 0 and now - self._counted_at < COUNT_FRESH_S:
             return
         live = [worker for worker in self._workers.values() if self.is_live(worker)]
         self._live = len(live)
-        self._with_free = sum(1 for worker in live if worker.free > 0)
+        self._with_free_slots = sum(1 for worker in live if worker.free > 0)
         self._counted_at = now
 
 
-def _read(text: str, shape: type[T]) -> T | None:
-    """What an older root may have written; unreadable means unknown."""
+def _decode_or_none(text: str, struct_type: type[T]) -> T | None:
+    """Decode saved JSON. Return None if it is unreadable, as it may be if an older release wrote it."""
     try:
-        return msgspec.json.decode(text, type=shape) if text else None
+        return msgspec.json.decode(text, type=struct_type) if text else None
     except msgspec.MsgspecError:
         return None

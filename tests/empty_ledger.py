@@ -1,4 +1,4 @@
-"""A ledger without tasks as a file, made once: creating its tables anew takes 0.2 s, and most tests begin with that."""
+"""A cached empty SQLite ledger. Most tests need one, and creating the tables takes 0.2 s."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from rendezvous.ledger.db.migrate import migrate
 
 
 def write_empty_ledger(path: Path) -> None:
-    """Put one at a path where none is."""
+    """Create an empty ledger at a path that must not exist yet."""
     with path.open("xb") as file:
         file.write(_empty_ledger())
 
@@ -23,5 +23,5 @@ def _empty_ledger() -> bytes:
         engine = open_engine(str(path))
         migrate(engine)
         engine.dispose()
-        assert [each.name for each in path.parent.iterdir()] == [path.name], "the log isn't written back"
+        assert [entry.name for entry in path.parent.iterdir()] == [path.name], "the WAL was not checkpointed"
         return path.read_bytes()

@@ -1,6 +1,7 @@
-"""A real PostgreSQL for tests: a private cluster in one directory, loopback and a socket of its own, ended by its pid.
+"""A private PostgreSQL cluster for tests, listening only on loopback and its own Unix socket.
 
-A missing server is an error, never a skipped test. PostgreSQL refuses to run as root: then it runs as its own user.
+Tests fail instead of being skipped if PostgreSQL is not installed. The server refuses to run as root, so it then runs
+as the ``postgres`` user.
 """
 
 from __future__ import annotations
@@ -32,17 +33,17 @@ TEMPLATE: Final = "ledger_template"
 
 
 def find_binary(name: str) -> Path:
-    """A program of PostgreSQL, of the newest version that is installed."""
+    """Return the path of a PostgreSQL program, preferring the newest installed version."""
     on_path = shutil.which(name)
-    found = sorted(BINARIES.glob(f"*/bin/{name}"), key=lambda path: float(path.parts[-3]))
-    if found:
-        return found[-1]
+    installed = sorted(BINARIES.glob(f"*/bin/{name}"), key=lambda path: float(path.parts[-3]))
+    if installed:
+        return installed[-1]
     if on_path:
         return Path(on_path)
     raise FileNotFoundError(f"PostgreSQL's {name} isn't installed: apt-get install postgresql")
 
 
-def _as_its_user() -> dict[str, Any]:
+def _server_user() -> dict[str, Any]:
     if os.geteuid() != 0:
         return {}
     user = pwd.getpwnam("postgres")
@@ -51,7 +52,7 @@ def _as_its_user() -> dict[str, Any]:
 
 @attrs.define
 class Postgres:
-    """One cluster; ``start``, ``stop`` and ``kill`` may be called again and again. Its data stay in ``directory``."""
+    """A cluster that can be started and stopped repeatedly. Its data persists in ``directory``."""
 
     directory: Path
     durable: bool
@@ -60,11 +61,10 @@ class Postgres:
     _numbers: Iterator[int] = attrs.Factory(lambda: itertools.count(1))
 
     def url(self, database: str = "postgres") -> str:
-        """Where a database is, over loopback."""
         return f"postgresql://root@127.0.0.1:{self.port}/{database}"
 
     def start(self) -> None:
-        """Start it and wait until it answers."""
+        """Start the server and wait until it accepts connections."""
         self.port = self.port or free_port()
         settings = {
             "listen_addresses": "127.0.0.1",
@@ -77,29 +77,29 @@ class Postgres:
             "max_wal_size": "512MB",
             "autovacuum_naptime": "10s",
         }
-        given = [part for name, value in settings.items() for part in ("-c", f"{name}={value}")]
+        options = [part for name, value in settings.items() for part in ("-c", f"{name}={value}")]
         with open(self.directory / "log", "ab") as log:
             self.process = subprocess.Popen(
-                tied([find_binary("postgres"), "-D", self.directory / "data", *given], sent=signal.SIGQUIT),
+                tied([find_binary("postgres"), "-D", self.directory / "data", *options], sent=signal.SIGQUIT),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
                 cwd="/",
                 start_new_session=True,
-                **_as_its_user(),
+                **_server_user(),
             )
         deadline = time.monotonic() + PATIENCE_S
         while True:
             try:
                 psycopg.connect(self.url(), connect_timeout=2).close()
                 return
-            except psycopg.OperationalError as fault:
+            except psycopg.OperationalError as exc:
                 if self.process.poll() is not None or time.monotonic() > deadline:
-                    raise AssertionError((self.directory / "log").read_text()[-2000:]) from fault
+                    raise AssertionError((self.directory / "log").read_text()[-2000:]) from exc
                 time.sleep(0.02)
 
     def stop(self, how: signal.Signals = signal.SIGINT) -> None:
-        """End it: SIGINT cuts sessions and saves, SIGQUIT is its kind of crash."""
+        """Stop the server. SIGINT closes sessions and writes a checkpoint, and SIGQUIT simulates a crash."""
         if self.process is None:
             return
         process, self.process = self.process, None
@@ -107,7 +107,7 @@ class Postgres:
         process.wait(PATIENCE_S)
 
     def crash(self) -> None:
-        """End it at once, without a checkpoint: what was committed is in its log alone."""
+        """Stop the server without a checkpoint, so that recent commits exist only in the WAL."""
         self.stop(signal.SIGQUIT)
 
     def execute(self, statement: str, database: str = "postgres") -> list[Any]:
@@ -117,7 +117,7 @@ class Postgres:
             return cursor.fetchall() if cursor.description else []
 
     def new_database(self) -> str:
-        """The URL of a fresh database with an empty ledger."""
+        """Create a database with an empty ledger and return its URL."""
         if TEMPLATE not in [name for (name,) in self.execute("SELECT datname FROM pg_database")]:
             self.execute(f"CREATE DATABASE {TEMPLATE} TEMPLATE template0 ENCODING 'UTF8'")
             engine = open_engine(self.url(TEMPLATE))
@@ -129,9 +129,9 @@ class Postgres:
 
     @contextlib.contextmanager
     def frozen(self, url: str) -> Iterator[None]:
-        """The sessions of a database keep their connections and answer nothing while the block is open.
+        """Suspend a database's sessions, so that their connections stay open but get no responses.
 
-        The server's first process answers: it ends them all should this run be killed meanwhile.
+        The postmaster keeps running, so it can end the sessions if the test run is killed.
         """
         sessions = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'client backend' AND datname"
         pids = [pid for (pid,) in self.execute(f"{sessions} = '{url.rsplit('/', 1)[1]}'")]
@@ -145,20 +145,20 @@ class Postgres:
                     os.kill(pid, signal.SIGCONT)
 
     def drop(self, url: str) -> None:
-        """Drop a database, whoever still has it open."""
+        """Drop a database, even if it has open connections."""
         self.execute(f"DROP DATABASE IF EXISTS {url.rsplit('/', 1)[1]} WITH (FORCE)")
 
 
 @contextlib.contextmanager
 def postgres_cluster(*, durable: bool) -> Iterator[Postgres]:
-    """A running cluster.
+    """Run a temporary cluster.
 
     Args:
-        durable: whether it waits for the disk; nothing that a test can see without cutting the power hangs on it.
+        durable: enable fsync. This only affects what survives a power failure.
     """
-    directory = directory_of_this_run("swarm-pg")  # its user may not enter pytest's, and a socket's path is short
+    directory = directory_of_this_run("swarm-pg")  # pytest's directory is private, and too long for a socket path
     try:
-        as_user = _as_its_user()
+        as_user = _server_user()
         if as_user:
             os.chown(directory, as_user["user"], as_user["group"])
         subprocess.run(

@@ -1,1 +1,1 @@
-"""The ledger: the truth about every task. One writer, group commit; readers beside it."""
+"""The ledger: the authoritative record of every task, with one group-committing writer and concurrent readers."""

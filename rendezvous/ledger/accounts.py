@@ -1,4 +1,4 @@
-"""Keys, invites, enrolments, what workers reported to the door, and what the root signed for them."""
+"""Handlers for API keys, invites, worker enrolment, worker status and receipt signatures."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ __all__ = [
     "use_login_link",
 ]
 
-#: Who uses challenges that log in to the dashboard, in place of a worker's address.
+#: Stored in ``challenges`` in place of a worker's address for dashboard login links.
 LOGIN: Final = "dashboard"
 
 INSERT_KEY: Final = Sql("""
@@ -55,7 +55,7 @@ PUT_INVITE: Final = Sql("""
 USE_INVITE: Final = Sql("""
     UPDATE invites SET uses_left = uses_left - 1 WHERE digest = :digest AND uses_left > 0 AND expires_at > :now
 """)
-#: Whom an invite has admitted already: it costs them no use, since the answer may have been lost.
+#: Repeating an enrolment does not use up the invite again, because the first response may have been lost.
 INVITED: Final = Sql("""
     SELECT digest FROM invited WHERE digest = :digest AND address = :address AND instance = :instance
 """)
@@ -65,30 +65,30 @@ USE_CHALLENGE: Final = Sql("""
 """)
 
 BIND: Final = Sql("UPDATE workers SET payout = :payout, peer_id = :peer_id WHERE n = :n")
-SEE: Final = Sql("""
+SAVE_STATUS: Final = Sql("""
     UPDATE workers SET payout = :payout, peer_id = :peer_id, boot = :boot, hello = :hello, stats = :stats, seen_at = :at
     WHERE n = :n
 """)
-#: What a worker's row has of a ``SeenWorker``: all parameters but the last one.
-_seen: Final = attrgetter(*SEE.names[:-1])
-KEEP_SIGNING_KEY: Final = Sql("UPDATE workers SET signing_key = :key WHERE n = :n")
-FORGET: Final = Sql("""
+#: Extracts the statement's parameters from a ``SeenWorker``, except for the final worker number.
+_status_columns: Final = attrgetter(*SAVE_STATUS.names[:-1])
+SAVE_SIGNING_KEY: Final = Sql("UPDATE workers SET signing_key = :key WHERE n = :n")
+CLEAR_STATUS: Final = Sql("""
     UPDATE workers SET payout = NULL, peer_id = NULL, boot = NULL, hello = NULL, stats = NULL, seen_at = NULL
     WHERE n = :n
 """)
-#: What it reported, and waits for a second worker, isn't paid any more: nobody knows where to.
-FORGET_RESULTS: Final = Sql("UPDATE first_results SET result = NULL WHERE worker = :n")
-KEEP_ACCEPTANCE: Final = Sql("""
+#: A removed worker has no payout address, so its results that await confirmation can no longer be paid.
+CLEAR_RESULTS: Final = Sql("UPDATE first_results SET result = NULL WHERE worker = :n")
+SAVE_ACCEPTANCE: Final = Sql("""
     UPDATE receipts SET acceptance = :acceptance
     WHERE task = :task AND generation = :generation AND signature = :signature AND acceptance IS NULL
 """)
 
 
 def put_key(tx: Transaction, op: PutKey) -> bool:
-    """Store a key; the name's earlier one is revoked, and who was revoked is taken back by it.
+    """Store an API key, revoke the key that it replaces, and lift any revocation of its owner.
 
     Returns:
-        Whether there was an earlier one that was good.
+        True if a valid key was replaced.
     """
     tx.db.run(LIFT_REVOCATION, owner=op.owner)
     return _replace_key(tx, op.digest, op.role, op.owner, instance=op.instance, payout=op.payout)
@@ -97,86 +97,86 @@ def put_key(tx: Transaction, op: PutKey) -> bool:
 def _replace_key(
     tx: Transaction, digest: bytes, role: Role, owner: str, *, instance: str | None, payout: Address | None
 ) -> bool:
-    name = {"role": role.value, "owner": owner, "instance": instance, "now": tx.now}
-    replaced = tx.db.run(REVOKE_NAME, **name)
-    tx.db.run(INSERT_KEY, digest=digest, payout=payout, **name)
+    params = {"role": role.value, "owner": owner, "instance": instance, "now": tx.now}
+    replaced = tx.db.run(REVOKE_NAME, **params)
+    tx.db.run(INSERT_KEY, digest=digest, payout=payout, **params)
     return bool(replaced)
 
 
 def put_invite(tx: Transaction, op: PutInvite) -> None:
-    """Store an invite; the same hash again replaces it."""
+    """Store an invite, replacing any invite with the same hash."""
     tx.db.run(PUT_INVITE, digest=op.digest, uses=op.uses, expires_at=tx.now + op.expires_in_s)
 
 
 def enrol(tx: Transaction, op: Enrol) -> Refusal | None:
-    """Bind a worker to its payout address and give it a key."""
+    """Bind a worker to its payout address and store its API key."""
     address = op.worker.address
     if (refusal := tx.book.refuse_revoked(address)) is not None:
         return refusal
     if not tx.db.run(USE_CHALLENGE, challenge=op.challenge, address=address, now=tx.now):
         return Refusal(
             RefusalCode.CHALLENGE_USED,
-            "this address has used this challenge already: get GET /settings again and sign the new one",
+            "this address has already used the challenge: fetch a new one from GET /settings and sign it",
         )
-    if op.invite_digest is not None and not _is_invited(tx, op.invite_digest, op.worker):
-        return Refusal(
-            RefusalCode.INVITE_INVALID, "the invite isn't known, has run out, or was used up: ask for a new join link"
-        )
+    if op.invite_digest is not None and not _redeem_invite(tx, op.invite_digest, op.worker):
+        return Refusal(RefusalCode.INVITE_INVALID, "the invite is unknown, expired or used up: ask for a new join link")
     tx.db.run(BIND, payout=op.payout, peer_id=op.peer_id, n=tx.worker(op.worker).n)
     _replace_key(tx, op.key_digest, Role.WORKER, address, instance=op.worker.instance, payout=op.payout)
     return None
 
 
-def _is_invited(tx: Transaction, invite: bytes, worker: WorkerRef) -> bool:
-    """Whether an invite admits a worker."""
-    who = {"digest": invite, "address": worker.address, "instance": worker.instance}
-    if tx.db.rows(INVITED, **who):
+def _redeem_invite(tx: Transaction, invite: bytes, worker: WorkerRef) -> bool:
+    """Consume one use of an invite, unless it has already admitted this worker. Return False if it is invalid."""
+    params = {"digest": invite, "address": worker.address, "instance": worker.instance}
+    if tx.db.rows(INVITED, **params):
         return True
     if not tx.db.run(USE_INVITE, digest=invite, now=tx.now):
         return False
-    tx.db.run(ADMIT, **who)
+    tx.db.run(ADMIT, **params)
     return True
 
 
 def see_workers(tx: Transaction, op: SeeWorkers) -> None:
-    """Keep what workers reported to the door."""
+    """Save the status that workers last reported to the API server."""
     workers = tx.workers([seen.worker for seen in op.seen])
-    tx.db.write_rows(SEE, [(*_seen(seen), worker.n) for seen, worker in zip(op.seen, workers, strict=True)])
+    tx.db.write_rows(
+        SAVE_STATUS, [(*_status_columns(seen), worker.n) for seen, worker in zip(op.seen, workers, strict=True)]
+    )
     for seen in op.seen:
         tx.fleet.note_seen(seen.worker, at=seen.at)
 
 
 def keep_signing_key(tx: Transaction, op: KeepSigningKey) -> None:
-    """Keep a worker's key, whoever it is: only those of members that are there are published."""
-    tx.db.run(KEEP_SIGNING_KEY, key=encode(op.key).decode(), n=tx.worker(op.worker).n)
+    """Save a worker's signing key. Membership is checked later, when keys are published."""
+    tx.db.run(SAVE_SIGNING_KEY, key=encode(op.key).decode(), n=tx.worker(op.worker).n)
 
 
 def keep_acceptance(tx: Transaction, op: KeepAcceptance) -> None:
-    """Keep the root's signature; the first one stays."""
-    tx.db.run(KEEP_ACCEPTANCE, task=op.task, generation=op.generation, signature=op.signature, acceptance=op.acceptance)
+    """Save the root's signature on a receipt, unless the receipt already has one."""
+    tx.db.run(SAVE_ACCEPTANCE, task=op.task, generation=op.generation, signature=op.signature, acceptance=op.acceptance)
 
 
 def remove_worker(tx: Transaction, op: RemoveWorker) -> int:
-    """Take a worker off the list; what it holds goes back uncounted."""
+    """Remove a worker and requeue its tasks without counting an attempt."""
     note(tx, who=op.who, done="removed", subject=f"{op.worker.address}:{op.worker.instance}", why=op.why)
-    because = f": {op.why}" if op.why else ""
-    return _take_off(tx, [tx.worker(op.worker)], who=op.who, detail=f"the worker was removed{because}")
+    suffix = f": {op.why}" if op.why else ""
+    return _remove_workers(tx, [tx.worker(op.worker)], who=op.who, detail=f"the worker was removed{suffix}")
 
 
 def revoke(tx: Transaction, op: Revoke) -> Revoked:
-    """Revoke all keys of an owner, requester or worker; what its workers hold goes back."""
+    """Revoke all keys of a requester or worker address, and requeue the tasks of its workers."""
     keys = tx.db.run(REVOKE_OWNER, owner=op.owner, now=tx.now)
     workers = tx.workers_of(op.owner)
     if not keys and not workers:
         return Revoked(keys=0)
     tx.db.run(PUT_REVOCATION, owner=op.owner, who=op.who, why=op.why, now=tx.now)
     note(tx, who=op.who, done="revoked", subject=op.owner, why=op.why)
-    requeued = _take_off(tx, workers, who=op.who, detail=f"its worker was revoked: {op.why}")
+    requeued = _remove_workers(tx, workers, who=op.who, detail=f"its worker was revoked: {op.why}")
     return Revoked(keys=keys, workers=tuple(worker.ref for worker in workers), requeued=requeued)
 
 
 def admit(tx: Transaction, op: Admit) -> bool:
-    """Let a revoked address enrol again."""
+    """Allow a revoked address to enrol again."""
     lifted = bool(tx.db.run(LIFT_REVOCATION, owner=op.owner))
     if lifted:
         note(tx, who=op.who, done="admitted", subject=op.owner, why=op.why)
@@ -184,18 +184,18 @@ def admit(tx: Transaction, op: Admit) -> bool:
 
 
 def use_login_link(tx: Transaction, op: UseLoginLink) -> bool:
-    """Note that a link was used; whether it wasn't before."""
+    """Mark a login link as used. Return False if it had already been used."""
     return bool(tx.db.run(USE_CHALLENGE, challenge=op.digest, address=LOGIN, now=tx.now))
 
 
-def _take_off(tx: Transaction, workers: Sequence[WorkerRow], *, who: str, detail: str) -> int:
+def _remove_workers(tx: Transaction, workers: Sequence[WorkerRow], *, who: str, detail: str) -> int:
     if not workers:
         return 0
     held = tx.held(*(worker.n for worker in workers))
     for row in held:
         give_back(tx, row, Actor.OPERATOR, who=who, detail=detail)
     for worker in workers:
-        tx.db.run(FORGET, n=worker.n)
-        tx.db.run(FORGET_RESULTS, n=worker.n)
+        tx.db.run(CLEAR_STATUS, n=worker.n)
+        tx.db.run(CLEAR_RESULTS, n=worker.n)
         tx.fleet.forget(worker.ref)
     return len(held)

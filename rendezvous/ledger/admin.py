@@ -1,6 +1,7 @@
-"""What the operator does to the swarm: pause and resume, quarantine, pin versions, fail tasks, take leases back.
+"""Handlers for operator actions, and for cancelling and replaying tasks.
 
-Each operation is logged with who and why: those on tasks in the tasks' histories, the others in the table ``acts``.
+Each action is logged with its author and reason: in the task's history if it affects a task, and otherwise in the audit
+log (the ``acts`` table).
 """
 
 from __future__ import annotations
@@ -48,9 +49,9 @@ __all__ = [
     "unpark",
 ]
 
-#: Tasks that the log names of one operation; the others are in their own histories.
-NAMED: Final = 3
-#: How many tasks of a job one transaction handles: a few ten milliseconds of the writer.
+#: The number of task IDs listed in one audit log entry. Each task's history also records the action.
+MAX_LOGGED_TASKS: Final = 3
+#: Tasks per transaction in an operation on a whole job. A batch occupies the writer for tens of milliseconds.
 BATCH: Final = 1_000
 
 PUT_PAUSE: Final = Sql("""
@@ -87,7 +88,7 @@ DEDUPE_KEY: Final = Sql("SELECT dedupe FROM task_bodies WHERE seq = :seq")
 
 
 def pause(tx: Transaction, op: Pause) -> Refusal | None:
-    """Grant nothing any more of what is named."""
+    """Stop granting tasks for the swarm, a host or a job."""
     if op.scope is Scope.JOB and op.name not in jobs_by_id(tx, [op.name]):
         return Refusal(RefusalCode.NOT_FOUND, f"there is no job {op.name}")
     if op.scope is Scope.HOST:
@@ -98,10 +99,10 @@ def pause(tx: Transaction, op: Pause) -> Refusal | None:
 
 
 def resume(tx: Transaction, op: Resume) -> Refusal | None:
-    """End a pause; of a job's parked tasks those beyond the first batch come back with the next sweeps."""
+    """End a pause. For a job, one batch of parked tasks is requeued now, and later sweeps requeue the rest."""
     pauses = tx.book.rules.pauses
-    known = {Scope.SWARM: {"": pauses.swarm} if pauses.swarm else {}, Scope.HOST: pauses.hosts, Scope.JOB: pauses.jobs}
-    if _name(op) not in known[op.scope]:
+    paused = {Scope.SWARM: {"": pauses.swarm} if pauses.swarm else {}, Scope.HOST: pauses.hosts, Scope.JOB: pauses.jobs}
+    if _name(op) not in paused[op.scope]:
         return Refusal(RefusalCode.NOT_FOUND, f"{_subject(op)} isn't paused")
     if op.scope is Scope.JOB:
         tx.db.run(RESUME_JOB, job=op.name, resumed_to=0)
@@ -123,11 +124,7 @@ def _subject(op: Pause | Resume) -> str:
 
 
 def unpark(tx: Transaction) -> bool:
-    """Bring a batch of tasks of resumed jobs back into line.
-
-    Returns:
-        Whether more are left.
-    """
+    """Requeue one batch of the parked tasks of resumed jobs. Return True if more remain."""
     if not tx.counter(OPERATION):
         return False
     for job, after in tx.db.rows(RESUMED_JOBS):
@@ -145,47 +142,47 @@ def unpark(tx: Transaction) -> bool:
 
 
 def quarantine(tx: Transaction, op: Quarantine) -> tuple[TaskId, ...]:
-    """Keep a worker off a host; what it holds of it goes back."""
+    """Quarantine a worker on a host and requeue its tasks for that host."""
     worker = tx.worker(op.worker).n
     host = tx.hosts.named(op.host).n
     record = tx.book.records(worker).get(host, CLEAN)
     tx.book.keep_record(worker, host, quarantined(record, for_s=op.for_s, by=op.who, why=op.why, now=tx.now))
-    note(tx, who=op.who, done="quarantined", subject=_pair(op.worker, op.host), why=op.why)
+    note(tx, who=op.who, done="quarantined", subject=_worker_on_host(op.worker, op.host), why=op.why)
     return requeue_held(tx, worker, host, by=Actor.OPERATOR, who=op.who, why=op.why)
 
 
 def lift(tx: Transaction, op: LiftQuarantine) -> Refusal | None:
-    """End a quarantine before its time."""
+    """End a quarantine early."""
     worker = tx.worker(op.worker).n
     host = tx.hosts.named(op.host).n
     record = tx.book.records(worker).get(host, CLEAN)
     if check_record(record, op.host, now=tx.now) is None:
-        return Refusal(RefusalCode.NOT_FOUND, f"{_pair(op.worker, op.host)} isn't in quarantine")
+        return Refusal(RefusalCode.NOT_FOUND, f"{_worker_on_host(op.worker, op.host)} isn't in quarantine")
     tx.book.keep_record(worker, host, lifted(record))
-    note(tx, who=op.who, done="quarantine_lifted", subject=_pair(op.worker, op.host), why=op.why)
+    note(tx, who=op.who, done="quarantine_lifted", subject=_worker_on_host(op.worker, op.host), why=op.why)
     return None
 
 
 def keep_apart(tx: Transaction, op: KeepApart) -> None:
-    """Have no two workers of one network on a host at once; or let them."""
+    """Enable or disable anti-affinity for a host."""
     tx.db.run(SET_APART, apart=1 if op.apart else None, n=tx.hosts.named(op.host).n)
     tx.next(APART)
     tx.book.__dict__.pop("apart", None)
     note(tx, who=op.who, done="kept_apart" if op.apart else "let_together", subject=f"host {op.host}", why=op.why)
 
 
-def _pair(worker: WorkerRef, host: str) -> str:
+def _worker_on_host(worker: WorkerRef, host: str) -> str:
     return f"{worker.address}:{worker.instance} on {host}"
 
 
 def approve(tx: Transaction, op: ApproveVersion) -> tuple[str, ...]:
-    """Pin a version, or take it off the pinned ones."""
+    """Add a version to the approved versions, or remove it."""
     if op.approved:
         tx.db.run(PUT_APPROVAL, name=op.name, version=op.version, who=op.who, now=tx.now)
     else:
         tx.db.run(DROP_APPROVAL, name=op.name, version=op.version)
-    done = "version_approved" if op.approved else "version_withdrawn"
-    note(tx, who=op.who, done=done, subject=f"{op.name} {op.version}", why=op.why)
+    action = "version_approved" if op.approved else "version_withdrawn"
+    note(tx, who=op.who, done=action, subject=f"{op.name} {op.version}", why=op.why)
     return tuple(sorted(tx.book.rules.approved.get(op.name, ())))
 
 
@@ -193,110 +190,123 @@ def approve(tx: Transaction, op: ApproveVersion) -> tuple[str, ...]:
 
 
 def fail_by_hand(tx: Transaction, op: FailByHand) -> tuple[Ended, ...]:
-    """Count an attempt of each of these tasks as failed."""
+    """Record a failed attempt for each task."""
 
-    def one(row: TaskRow) -> Status | Refusal:
+    def handle(row: TaskRow) -> Status | Refusal:
         if row.status in TERMINAL:
-            return _wrong_status(row, "failed by hand")
+            return _wrong_status(row, "failed manually")
         fail(tx, row, Actor.OPERATOR, reason=op.reason, detail=op.detail, who=op.who, again=op.retry)
         return row.status
 
-    ended = _each(tx, dict.fromkeys(op.tasks), one)
-    failed = [one.task for one in ended if not isinstance(one.outcome, Refusal)]
+    outcomes = _apply_to_tasks(tx, dict.fromkeys(op.tasks), handle)
+    failed = [entry.task for entry in outcomes if not isinstance(entry.outcome, Refusal)]
     if failed:
-        more = f" and {len(failed) - NAMED} more" if len(failed) > NAMED else ""
-        note(tx, who=op.who, done="failed", subject=", ".join(failed[:NAMED]) + more, why=op.detail or op.reason)
-    return tuple(ended)
+        more = f" and {len(failed) - MAX_LOGGED_TASKS} more" if len(failed) > MAX_LOGGED_TASKS else ""
+        note(
+            tx,
+            who=op.who,
+            done="failed",
+            subject=", ".join(failed[:MAX_LOGGED_TASKS]) + more,
+            why=op.detail or op.reason,
+        )
+    return tuple(outcomes)
 
 
 def take_back(tx: Transaction, op: TakeBack) -> tuple[Ended, ...]:
-    """Take the leases of these tasks away."""
+    """Revoke the leases of the given tasks."""
 
-    def one(row: TaskRow) -> Status | Refusal:
+    def handle(row: TaskRow) -> Status | Refusal:
         if row.status is not Status.ACTIVE:
             return _wrong_status(row, "taken back")
         give_back(tx, row, Actor.OPERATOR, who=op.who, detail=op.why or None)
         return row.status
 
-    return tuple(_each(tx, dict.fromkeys(op.tasks), one))
+    return tuple(_apply_to_tasks(tx, dict.fromkeys(op.tasks), handle))
 
 
-def _each(
-    tx: Transaction, tasks: Collection[TaskId], one: Callable[[TaskRow], Status | Refusal], *, owner: str | None = None
+def _apply_to_tasks(
+    tx: Transaction,
+    tasks: Collection[TaskId],
+    handle: Callable[[TaskRow], Status | Refusal],
+    *,
+    owner: str | None = None,
 ) -> list[Ended]:
-    """Do it to each of these tasks that there is, and that is the owner's; None is an operator."""
+    """Call ``handle`` on each task that exists and belongs to ``owner``. An owner of None matches every task."""
     rows = tx.tasks_by_id(tasks)
     missing = [task for task in tasks if task not in rows]
     archived = {task: rest for task, *rest in tx.db.rows(ARCHIVED, ids=missing)} if missing else {}
-    ended = []
+    outcomes = []
     for task in tasks:
         row = rows.get(task)
         if task in archived and owner in (None, archived[task][1]):
-            ended.append(Ended(task=task, fence=0, outcome=_ended_long_ago(archived[task][0])))
+            outcomes.append(Ended(task=task, fence=0, outcome=_archived_refusal(archived[task][0])))
         elif row is None or owner not in (None, row.owner):
-            ended.append(Ended(task=task, fence=0, outcome=not_found(task)))
+            outcomes.append(Ended(task=task, fence=0, outcome=not_found(task)))
         else:
-            ended.append(Ended(task=task, fence=row.fence, outcome=one(row)))
-    return ended
+            outcomes.append(Ended(task=task, fence=row.fence, outcome=handle(row)))
+    return outcomes
 
 
-def _wrong_status(row: TaskRow, done_to: str) -> Refusal:
+def _wrong_status(row: TaskRow, action: str) -> Refusal:
     return Refusal(
         RefusalCode.WRONG_STATUS,
-        f"the task can't be {done_to}: it is {row.status.value}",
+        f"the task can't be {action}: it is {row.status.value}",
         details={"status": row.status.value},
     )
 
 
-def _ended_long_ago(status: str) -> Refusal:
+def _archived_refusal(status: str) -> Refusal:
     return Refusal(
-        RefusalCode.WRONG_STATUS, f"the task can't be changed: it is {status}, long since", details={"status": status}
+        RefusalCode.WRONG_STATUS,
+        f"the task can't be changed: it is {status} and has been archived",
+        details={"status": status},
     )
 
 
-# ── what requesters do as well ────────────────────────────────────────────────────────────────────────────────────
+# ── actions shared with requesters ────────────────────────────────────────────────────────────────────────────────
 #
-# An operation on a whole job does a batch; whoever asks repeats it until a batch comes back that isn't full.
+# An operation on a whole job handles one batch. The caller repeats it until it returns a partial batch.
 
 
 def cancel(tx: Transaction, op: Cancel) -> tuple[Ended, ...]:
-    """Call tasks off. A worker that holds one is told at its next turn, and its result is refused.
+    """Cancel tasks.
 
-    But where the task was funded, a result that was on its way already is honoured (``turns``).
+    A worker that holds one is notified in its next poll, and its result is rejected. For a funded task, however, a
+    result that was already in flight is still accepted (see ``tasks.report``).
     """
 
-    def one(row: TaskRow) -> Status | Refusal:
+    def handle(row: TaskRow) -> Status | Refusal:
         if row.status in TERMINAL:
             return _wrong_status(row, "cancelled")
         if row.status is not Status.ACTIVE or row.reward_wei == "0":
-            row.lease_until = None  # a funded one keeps it: until then a result on its way is honoured
+            row.lease_until = None  # a funded task keeps this as the deadline for an in-flight result
         row.wake_at = None
         tx.move(row, Move.CANCEL, Status.CANCELLED, _actor(op.owner), who=_operator(op))
         return row.status
 
-    return _each_of(tx, op, one, LIVE_OF_JOB)
+    return _apply_to_selection(tx, op, handle, LIVE_OF_JOB)
 
 
 def replay(tx: Transaction, op: Replay) -> tuple[Ended, ...]:
-    """Queue dead letters again: attempts, losses and the funding generation start anew."""
+    """Requeue dead letters, resetting their attempts and lost leases and starting a new funding generation."""
 
-    def one(row: TaskRow) -> Status | Refusal:
+    def handle(row: TaskRow) -> Status | Refusal:
         if row.status is not Status.FAILED:
             return _wrong_status(row, "replayed")
-        refusal = _take_key_again(tx, row)
+        refusal = _reclaim_dedupe_key(tx, row)
         if refusal is None and row.reward_wei != "0":
             refusal = tx.money.check(row.job_id, int(row.reward_wei))
         if refusal is not None:
             return refusal
-        lasted_s = row.expires_at - row.created_at
-        row.expires_at = max(row.expires_at, tx.now + lasted_s)
+        lifetime_s = row.expires_at - row.created_at
+        row.expires_at = max(row.expires_at, tx.now + lifetime_s)
         row.attempts, row.funding_generation = 0, row.funding_generation + 1
         row.lost = row.reason = row.detail = row.lease_until = row.wake_at = row.finished_at = None
         tx.hosts.place(row, passed_over=frozenset(), suspect=False, careful=False, parked=False)
         tx.move(row, Move.REPLAY, Status.PENDING, _actor(op.owner), who=_operator(op))
         return row.status
 
-    return _each_of(tx, op, one, FAILED_OF_JOB)
+    return _apply_to_selection(tx, op, handle, FAILED_OF_JOB)
 
 
 def _actor(owner: str | None) -> Actor:
@@ -304,12 +314,12 @@ def _actor(owner: str | None) -> Actor:
 
 
 def _operator(op: Cancel | Replay) -> str | None:
-    """Whose name the history keeps: the operator's; a requester's is the job's owner."""
+    """Return the operator's name for the history. A requester's name is not stored, since it is the job's owner."""
     return op.who if op.owner is None else None
 
 
-def _take_key_again(tx: Transaction, row: TaskRow) -> Refusal | None:
-    """Take the dedupe key of a dead letter back, unless another task has got it since."""
+def _reclaim_dedupe_key(tx: Transaction, row: TaskRow) -> Refusal | None:
+    """Reclaim a dead letter's dedupe key, unless another task has taken it."""
     ((digest,),) = tx.db.rows(DEDUPE_KEY, seq=row.seq)
     seq, task = holders_of(tx, [digest]).get(digest, (row.seq, row.id))
     if seq != row.seq:
@@ -322,14 +332,14 @@ def _take_key_again(tx: Transaction, row: TaskRow) -> Refusal | None:
     return None
 
 
-def _each_of(
-    tx: Transaction, op: Cancel | Replay, one: Callable[[TaskRow], Status | Refusal], of_job: Sql
+def _apply_to_selection(
+    tx: Transaction, op: Cancel | Replay, handle: Callable[[TaskRow], Status | Refusal], job_query: Sql
 ) -> tuple[Ended, ...]:
-    """Do it to the named tasks; and to a batch of the job's."""
-    ended = _each(tx, op.tasks, one, owner=op.owner)
+    """Call ``handle`` on the listed tasks and on one batch of the job's tasks."""
+    outcomes = _apply_to_tasks(tx, op.tasks, handle, owner=op.owner)
     if op.job is not None:
         tx.write()
         after = 0 if op.after is None else tx.tasks_by_id([op.after])[op.after].seq
-        batch = [row for row in tx.select(of_job, job=op.job, after=after) if op.owner in (None, row.owner)]
-        ended += [Ended(task=row.id, fence=row.fence, outcome=one(row)) for row in batch]
-    return tuple(ended)
+        batch = [row for row in tx.select(job_query, job=op.job, after=after) if op.owner in (None, row.owner)]
+        outcomes += [Ended(task=row.id, fence=row.fence, outcome=handle(row)) for row in batch]
+    return tuple(outcomes)

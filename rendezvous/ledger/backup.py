@@ -1,10 +1,11 @@
-"""A copy of the whole ledger in one file, and the ledger out of such a copy.
+"""Backup and restore of the whole ledger as a single file.
 
-A backup is taken while roots run, and is one moment of the ledger: SQLite by its online backup, PostgreSQL by its own
-``pg_dump``. A restore replaces all of the ledger or nothing of it, and is for a ledger that nobody uses. What happened
-after the backup is forgotten by it, but not by workers: so that no lease and no event number of that time can be taken
-for a new one, these numbers go on ``FORGOTTEN`` later. Each restore begins a later *term*: of two roots with one key,
-workers follow the one whose ledger has the later one.
+A backup is a consistent snapshot and can be taken while roots are running. It uses SQLite's online backup or
+``pg_dump``. A restore is atomic and requires all roots to be stopped.
+
+Workers still remember what happened after the backup. A restore therefore advances the fence and event counters by
+``COUNTER_GAP``, so that old numbers are never reused. It also starts a new *term*: if two roots have the same key,
+workers follow the one whose ledger has the later term.
 """
 
 from __future__ import annotations
@@ -30,95 +31,91 @@ from swarm.errors import ConfigurationError, LedgerUnavailable
 
 __all__ = ["back_up", "refuse_running", "restore"]
 
-#: More grants, and more events, than a ledger sees between two backups.
+#: Exceeds the number of grants or events that can occur between two backups.
 FORGOTTEN: Final = 1_000_000_000
 _SQLITE_MAGIC: Final = b"SQLite format 3\0"
 _POSTGRES_MAGIC: Final = b"PGDMP"
-#: libpq's variables of what a URL says; a password is seen by nobody there, on a command line by all.
+#: URL parts are passed as libpq environment variables, because other users could read a password on the command line.
 _VARIABLES: Final = {"host": "PGHOST", "port": "PGPORT", "username": "PGUSER", "password": "PGPASSWORD"}
-_GO_ON_LATER: Final = f"UPDATE counters SET value = value + {FORGOTTEN} WHERE name IN ('fence', 'event')"  # noqa: S608
+_ADVANCE_COUNTERS: Final = f"UPDATE counters SET value = value + {FORGOTTEN} WHERE name IN ('fence', 'event')"  # noqa: S608
 
-#: The root that signed with the key that pays is none of this ledger's any more: nobody waits until it is silent. Which
-#: key was held last stays known: a root without one owes by it.
+#: Expires the claim on the payer key, so that the next root need not wait for it. Subtracting preserves the order of
+#: claims: a root without a key attributes its debts to the key that was held last.
 _RELEASE_KEY: Final = "UPDATE senders SET held_until = held_until - 1000000000"
 
 
 def _begin_term() -> str:
-    """SQL for both kinds of database: the term is when it was restored, Unix seconds, or one more than it was."""
+    """Return SQL that sets the term to the current Unix time, or to the previous term plus one if that is greater."""
     return f"""
         INSERT INTO counters (name, value) VALUES ('{TERM}', {int(time.time())}) ON CONFLICT (name) DO UPDATE
         SET value = CASE WHEN excluded.value > counters.value THEN excluded.value ELSE counters.value + 1 END
-    """  # noqa: S608 -- our own words
+    """  # noqa: S608 -- only constants are interpolated
 
 
 def back_up(engine: Engine, file: Path) -> int:
-    """Write a copy of the ledger; roots may be running.
-
-    Args:
-        engine: the ledger.
-        file: where to; it mustn't be there yet.
-
-    Returns:
-        How big it is, bytes.
+    """Write a backup of the ledger to a new file and return its size in bytes. Roots may be running.
 
     Raises:
         LedgerUnavailable: the database can't be read.
-        ConfigurationError: the file can't be written, or PostgreSQL's programs aren't installed.
+        ConfigurationError: the file exists or can't be written, or the PostgreSQL client programs aren't installed.
     """
     if look(engine).present is None:
-        raise ConfigurationError(f"there is no ledger at {name_of(engine.url)}", hint="name it with --ledger or --data")
+        raise ConfigurationError(
+            f"there is no ledger at {name_of(engine.url)}", hint="specify it with --ledger or --data"
+        )
     if file.exists():
-        raise ConfigurationError(f"{file} is there already", hint="name a new file; none is overwritten")
+        raise ConfigurationError(f"{file} already exists", hint="choose a new file name; backups never overwrite files")
     if not file.parent.exists():
         raise ConfigurationError(
             f"{file} can't be written: there is no directory {file.parent}",
-            hint=f"make it first: mkdir -p {file.parent}",
+            hint=f"create it first: mkdir -p {file.parent}",
         )
     try:
-        with written_whole(file) as unfinished:
+        with written_whole(file) as temporary:
             if engine.dialect.name == "sqlite":
-                copy_sqlite(_sqlite_file(engine), unfinished)
+                copy_sqlite(_sqlite_file(engine), temporary)
             else:
-                _run(engine, "pg_dump", "--format=custom", "--no-owner", "--no-privileges", f"--file={unfinished}")
-    except OSError as fault:
-        raise ConfigurationError(f"{file} can't be written: {fault.strerror}", hint="name another file") from fault
+                _run(engine, "pg_dump", "--format=custom", "--no-owner", "--no-privileges", f"--file={temporary}")
+    except OSError as exc:
+        raise ConfigurationError(f"{file} can't be written: {exc.strerror}", hint="choose another path") from exc
     return file.stat().st_size
 
 
 def restore(engine: Engine, file: Path) -> None:
-    """Replace the ledger by a copy, and bring it up to this version. No root may use it.
+    """Replace the ledger with a backup and migrate it to this version. No root may be using the ledger.
 
     Raises:
         LedgerUnavailable: the database can't be written.
-        ConfigurationError: the file is no backup of such a database, a root runs, or a newer version wrote it.
+        ConfigurationError: the file is not a backup of this database type, a root is running, or a newer version wrote
+            the backup.
     """
-    kind = engine.dialect.name
-    found = _kind_of(file)
-    if found != kind:
+    dialect = engine.dialect.name
+    backup_dialect = _backup_dialect(file)
+    if backup_dialect != dialect:
         raise ConfigurationError(
-            f"{file} is {'no backup of a ledger' if found is None else f'a backup of {found}'}, "
-            f"the ledger at {name_of(engine.url)} is {kind}",
-            hint="restore into the kind of database that the backup is of; nothing was changed",
+            f"{file} is {'not a ledger backup' if backup_dialect is None else f'a {backup_dialect} backup'}; "
+            f"the ledger at {name_of(engine.url)} uses {dialect}",
+            hint="restore into the same type of database that was backed up; nothing was changed",
         )
     try:
-        if kind == "sqlite":
+        if dialect == "sqlite":
             _restore_sqlite(engine, file)
         else:
             _restore_postgres(engine, file)
-    except OSError as fault:  # such as no room for the copy that is looked through first
+    except OSError as exc:  # for example, no disk space for the temporary copy
         raise ConfigurationError(
-            f"{file} can't be restored: {fault.strerror or fault}", hint="the ledger is as it was before"
-        ) from fault
+            f"{file} can't be restored: {exc.strerror or exc}", hint="the ledger is unchanged"
+        ) from exc
     engine.dispose()
     migrate(engine, keeps_copy=False)
 
 
-def _kind_of(file: Path) -> str | None:
+def _backup_dialect(file: Path) -> str | None:
     try:
         with file.open("rb") as backup:
             head = backup.read(len(_SQLITE_MAGIC))
-    except OSError as fault:
-        raise ConfigurationError(f"{file} can't be read: {fault.strerror}") from fault
+    except OSError as exc:
+        raise ConfigurationError(f"{file} can't be read: {exc.strerror}") from exc
     if head == _SQLITE_MAGIC:
         return "sqlite"
     return "postgresql" if head.startswith(_POSTGRES_MAGIC) else None
@@ -133,27 +130,27 @@ def _sqlite_file(engine: Engine) -> Path:
 
 def _restore_sqlite(engine: Engine, file: Path) -> None:
     ledger = _sqlite_file(engine)
-    beside, prefix = ledger.absolute().parent, f".{ledger.name}.restore-"
-    for left in beside.glob(f"{prefix}*"):  # of a restore that was killed: a whole copy of the ledger
-        shutil.rmtree(left)
-    with tempfile.TemporaryDirectory(dir=beside, prefix=prefix) as directory:
+    parent, prefix = ledger.absolute().parent, f".{ledger.name}.restore-"
+    for leftover in parent.glob(f"{prefix}*"):  # a killed restore leaves a full copy behind
+        shutil.rmtree(leftover)
+    with tempfile.TemporaryDirectory(dir=parent, prefix=prefix) as directory:
         prepared = Path(directory) / "ledger.sqlite"
         shutil.copyfile(file, prepared)
         prepared.chmod(0o600)
         copy = open_engine(str(prepared))
         try:
             if look(copy).present is None:
-                raise ConfigurationError(f"{file} is no backup of a ledger", hint="nothing was changed")
+                raise ConfigurationError(f"{file} is not a ledger backup", hint="nothing was changed")
             with copy.begin() as connection:
-                whole = connection.exec_driver_sql("PRAGMA integrity_check(1)").scalar()
-                if whole != "ok":
-                    raise ConfigurationError(f"{file} is damaged: {whole}", hint="nothing was changed")
-                connection.exec_driver_sql(_GO_ON_LATER)
+                integrity = connection.exec_driver_sql("PRAGMA integrity_check(1)").scalar()
+                if integrity != "ok":
+                    raise ConfigurationError(f"{file} is damaged: {integrity}", hint="nothing was changed")
+                connection.exec_driver_sql(_ADVANCE_COUNTERS)
                 connection.exec_driver_sql(_begin_term())
                 connection.exec_driver_sql(_RELEASE_KEY)
-        except (SQLAlchemyError, LedgerUnavailable) as fault:
-            why = said(fault) if isinstance(fault, SQLAlchemyError) else fault.reason
-            raise ConfigurationError(f"{file} is damaged: {why}", hint="nothing was changed") from fault
+        except (SQLAlchemyError, LedgerUnavailable) as exc:
+            reason = said(exc) if isinstance(exc, SQLAlchemyError) else exc.reason
+            raise ConfigurationError(f"{file} is damaged: {reason}", hint="nothing was changed") from exc
         finally:
             copy.dispose()
         os.close(os.open(ledger, os.O_WRONLY | os.O_CREAT, 0o600))
@@ -164,10 +161,10 @@ def _restore_sqlite(engine: Engine, file: Path) -> None:
 
 
 def refuse_running(engine: Engine) -> None:
-    """See to it that no root uses a ledger on PostgreSQL. One on SQLite is known by the lock of its directory.
+    """Check that no root is using a PostgreSQL ledger. A SQLite ledger is protected by its directory lock instead.
 
     Raises:
-        ConfigurationError: one does.
+        ConfigurationError: a root is running.
         LedgerUnavailable: the database can't be read.
     """
     if engine.dialect.name == "sqlite" or look(engine).present is None:
@@ -175,12 +172,12 @@ def refuse_running(engine: Engine) -> None:
     try:
         with engine.connect() as connection:
             running = live_roots(connection)
-    except SQLAlchemyError as fault:
-        raise unavailable(engine, fault) from fault
+    except SQLAlchemyError as exc:
+        raise unavailable(engine, exc) from exc
     if running:
         raise ConfigurationError(
-            f"the root at {running[0].door} runs on the ledger at {name_of(engine.url)}",
-            hint="stop all roots first; one that was killed is forgotten after 10 s",
+            f"the root at {running[0].door} is using the ledger at {name_of(engine.url)}",
+            hint="stop all roots first; a killed root counts as stopped after 10 s",
         )
 
 
@@ -189,52 +186,51 @@ def _restore_postgres(engine: Engine, file: Path) -> None:
     tables = ", ".join(metadata.tables)
     before = f"SELECT pg_advisory_xact_lock({lock_key(WRITING)}); DROP TABLE IF EXISTS {tables} CASCADE"
     no_roots = ("UPDATE last_writer SET holder = 0", "DELETE FROM roots")
-    after = ("RESET search_path", _GO_ON_LATER, _begin_term(), _RELEASE_KEY, *no_roots)
+    after = ("RESET search_path", _ADVANCE_COUNTERS, _begin_term(), _RELEASE_KEY, *no_roots)
     with tempfile.TemporaryDirectory() as directory:
         script = Path(directory) / "ledger.sql"
-        # whole, before anything is dropped: a damaged file ends here
-        _read_backup(file, script)
-        # psql's one transaction: the ledger is the old one or the restored one, whatever happens
+        # Convert the whole dump first, so that a damaged file fails before any table is dropped.
+        _dump_to_sql(file, script)
+        # A single transaction makes the restore atomic.
         arguments = ["--no-psqlrc", "--quiet", "--output=/dev/null", "--set=ON_ERROR_STOP=1", "--single-transaction"]
         arguments += ["--command", before, "--file", str(script)]
         arguments += [part for statement in after for part in ("--command", statement)]
         _run(engine, "psql", *arguments)
 
 
-def _read_backup(file: Path, script: Path) -> None:
-    """Make SQL of a dump."""
-    done = subprocess.run(
-        [_program("pg_restore"), "--no-owner", "--no-privileges", "--exit-on-error", f"--file={script}", file],
+def _dump_to_sql(file: Path, script: Path) -> None:
+    process = subprocess.run(
+        [_find_program("pg_restore"), "--no-owner", "--no-privileges", "--exit-on-error", f"--file={script}", file],
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
         errors="replace",
         check=False,
     )
-    if done.returncode != 0:
-        raise ConfigurationError(f"{file} can't be read: {_first_lines(done.stderr)}", hint="nothing was changed")
+    if process.returncode != 0:
+        raise ConfigurationError(f"{file} can't be read: {_first_lines(process.stderr)}", hint="nothing was changed")
 
 
 def _first_lines(text: str) -> str:
     return "; ".join([line.strip() for line in text.splitlines() if line.strip()][:3])
 
 
-def _program(name: str) -> str:
-    found = shutil.which(name)
-    if found is None:
+def _find_program(name: str) -> str:
+    path = shutil.which(name)
+    if path is None:
         raise ConfigurationError(
-            f"PostgreSQL's {name} isn't installed here",
-            hint="apt-get install postgresql-client, in the server's version or a newer one",
+            f"PostgreSQL's {name} isn't installed",
+            hint="run apt-get install postgresql-client; the client must be at least as new as the server",
         )
-    return found
+    return path
 
 
 def _run(engine: Engine, program: str, *arguments: str) -> None:
-    """Run a program of PostgreSQL on the ledger's database.
+    """Run a PostgreSQL client program against the ledger's database.
 
     Raises:
-        ConfigurationError: it isn't installed.
-        LedgerUnavailable: it failed.
+        ConfigurationError: the program isn't installed.
+        LedgerUnavailable: the program failed.
     """
     url = engine.url
     environment = {**os.environ, "PGAPPNAME": "swarm-root", "PGCONNECT_TIMEOUT": "10"}
@@ -246,8 +242,8 @@ def _run(engine: Engine, program: str, *arguments: str) -> None:
         environment[f"PG{name.upper()}"] = value if isinstance(value, str) else value[0]
     if url.database:
         environment["PGDATABASE"] = url.database
-    done = subprocess.run(
-        [_program(program), "--no-password", *arguments],
+    process = subprocess.run(
+        [_find_program(program), "--no-password", *arguments],
         env=environment,
         stdin=subprocess.DEVNULL,
         stdout=subprocess.DEVNULL,
@@ -256,5 +252,7 @@ def _run(engine: Engine, program: str, *arguments: str) -> None:
         errors="replace",
         check=False,
     )
-    if done.returncode != 0:
-        raise LedgerUnavailable(name_of(url), _first_lines(done.stderr) or f"{program} ended with {done.returncode}")
+    if process.returncode != 0:
+        raise LedgerUnavailable(
+            name_of(url), _first_lines(process.stderr) or f"{program} exited with status {process.returncode}"
+        )

@@ -1,10 +1,11 @@
-"""The ledger's core: groups of operations in, answers and events out. Synchronous, and without a clock of its own.
+"""The ledger's synchronous core, which applies groups of operations and returns their results and events.
 
-A group is one transaction: each kind of operation is done for the whole group at once, in a fixed order of kinds, and
-in arrival order within a kind; each reads after the one before has written. Callers wait for their answers, so
-operations of one group are concurrent, and any order of them is a right one. Where a group fails it is rolled back
-whole and tried again one by one, so that poison hurts its sender alone; where the database itself can't be had, all get
-``LedgerUnavailable`` and nothing is half-written.
+Each group is one transaction. Operations run by type in a fixed order, and in arrival order within a type. Each sees
+the writes of those before it. Reordering is safe because callers wait for their results, so the operations in a group
+are concurrent.
+
+If a group fails, it is rolled back and its operations are retried individually, so that a bad operation affects only
+its caller. If the database is unavailable, every operation gets ``LedgerUnavailable`` and nothing is partly written.
 """
 
 from __future__ import annotations
@@ -17,11 +18,9 @@ import attrs
 import structlog
 from sqlalchemy.engine import Engine
 
-from rendezvous.ledger import accounts, admin, progress
-from rendezvous.ledger import sweep as clock
+from rendezvous.ledger import accounts, admin, progress, sweep
 from rendezvous.ledger.db.writer import open_writer
-from rendezvous.ledger.jobs import crawl, reviews, schedules
-from rendezvous.ledger.jobs import field_stats as fields
+from rendezvous.ledger.jobs import crawl, field_stats, reviews, schedules
 from rendezvous.ledger.models import admin_ops, ops
 from rendezvous.ledger.models.ops import LedgerEvent, Op
 from rendezvous.ledger.settings import LedgerSettings
@@ -43,26 +42,26 @@ log = structlog.get_logger()
 
 @attrs.frozen(kw_only=True)
 class Group:
-    """What became of a group.
+    """The outcome of a group of operations.
 
     Args:
-        answers: in the order of the operations; an exception where one failed.
-        events: the history that the group wrote, in order.
+        answers: one result or exception per operation, in order.
+        events: the events that the group wrote, in order.
     """
 
     answers: list[Any]
     events: list[LedgerEvent]
 
 
-def _take_turns(tx: Transaction, said: Sequence[ops.TakeTurn]) -> list[ops.TurnResult]:
-    turns = settle(tx, said)
+def _process_polls(tx: Transaction, requests: Sequence[ops.TakeTurn]) -> list[ops.TurnResult]:
+    polls = settle(tx, requests)
     tx.write()
-    grant(tx, turns)
+    grant(tx, polls)
     tx.write()
-    return [answer(tx, turn) for turn in turns]
+    return [answer(tx, poll) for poll in polls]
 
 
-def _set_pace(tx: Transaction, op: ops.SetHostPace) -> None:
+def _set_rate_limit(tx: Transaction, op: ops.SetHostPace) -> None:
     tx.hosts.set_pace(op.host, rate_per_s=op.rate_per_s, burst=op.burst, one_at_a_time=op.one_at_a_time)
 
 
@@ -70,8 +69,8 @@ def _probe(tx: Transaction, _op: ops.Probe) -> None:
     tx.next("probe")
 
 
-#: What is done for each operation of a kind, in this order of kinds; those of ``_TOGETHER`` are done together.
-#: What isn't in it is about money, and comes first.
+#: The handler for each operation type, in execution order. Handlers of ``_BATCHED`` types take a list of operations.
+#: Any other type is a payment operation and runs first.
 EACH: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     admin_ops.PutKey: accounts.put_key,
     ops.KeepAcceptance: accounts.keep_acceptance,
@@ -81,7 +80,7 @@ EACH: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     ops.KeepSigningKey: accounts.keep_signing_key,
     SaveCookies: save_cookies,
     HoldsProxy: holds_proxy,
-    ops.SetHostPace: _set_pace,
+    ops.SetHostPace: _set_rate_limit,
     ops.ReturnTokens: lambda tx, op: tx.hosts.return_tokens(op.grants),
     ops.HoldHost: lambda tx, op: tx.hosts.hold(op.host, for_s=op.for_s, why=op.why),
     admin_ops.Pause: admin.pause,
@@ -89,8 +88,8 @@ EACH: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     admin_ops.ApproveVersion: admin.approve,
     ops.NoteElsewhere: lambda tx, op: tx.fleet.note_elsewhere(op.workers),
     ops.Probe: _probe,
-    ops.Rearm: lambda tx, _: clock.rearm(tx),
-    ops.Sweep: lambda tx, op: clock.sweep(tx, reaps=op.reaps),
+    ops.Rearm: lambda tx, _: sweep.rearm(tx),
+    ops.Sweep: lambda tx, op: sweep.sweep(tx, reaps=op.reaps),
     ops.Submit: submit,
     ops.Follow: crawl.follow,
     ops.ChangeRules: crawl.change_rules,
@@ -110,24 +109,21 @@ EACH: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     admin_ops.Revoke: accounts.revoke,
     admin_ops.Admit: accounts.admit,
     admin_ops.UseLoginLink: accounts.use_login_link,
-    ops.TakeTurn: _take_turns,
+    ops.TakeTurn: _process_polls,
     ops.Assign: assign,
     ops.Forget: archive.forget,
     ops.ClearLanes: archive.clear_lanes,
     progress.SampleJobs: progress.sample,
-    fields.KeepFields: fields.keep,
+    field_stats.KeepFields: field_stats.keep,
     reviews.SaveReview: reviews.save_review,
-    fields.EndWarnings: fields.end_warnings,
+    field_stats.EndWarnings: field_stats.end_warnings,
 }
-_TOGETHER: Final = (ops.Submit, schedules.StartRun, ops.TakeTurn)
-_ORDER: Final = {kind: place for place, kind in enumerate(EACH)}
+_BATCHED: Final = (ops.Submit, schedules.StartRun, ops.TakeTurn)
+_ORDER: Final = {kind: index for index, kind in enumerate(EACH)}
 
 
 class LedgerCore:
-    """The one writer of a ledger. Not for several threads.
-
-    *Resource handling*: keeps one connection of the engine; ``close`` gives it back.
-    """
+    """A ledger's writer. It holds one connection until ``close``, and is not thread-safe."""
 
     def __init__(
         self,
@@ -139,81 +135,80 @@ class LedgerCore:
     ) -> None:
         self._connection: Final = open_writer(engine)
         self._settings: Final = settings or LedgerSettings()
-        self._rng: Final = rng or random.Random()  # noqa: S311 -- jitter, no secret
-        self._pace: Final = pace
+        self._rng: Final = rng or random.Random()  # noqa: S311 -- used only for jitter
+        self._shared_limiter: Final = pace
         self._fleet: Final = Fleet(self._settings.tier_shares)
-        #: The kept numbers, in the transaction that ``take_turn`` opened; None without one.
-        self._turn: dict[str, int] | None = None
-        #: Whether there are jobs some of whose results are looked at before they count; until a group has told, maybe.
+        #: The counters read by ``take_turn``, or None if it has not opened a transaction.
+        self._open_counters: dict[str, int] | None = None
+        #: True if any job uses spot checks. Assumed until the first group has read the counters.
         self.has_spot_checks = True
 
     def close(self) -> None:
-        """Give the connection back."""
         self._connection.close()
 
     @property
     def session_id(self) -> int | None:
-        """What the database's server calls the writing session; None without a server."""
+        """The PostgreSQL backend PID of the writer's session, or None on SQLite."""
         return self._connection.session_id
 
     def take_turn(self) -> None:
-        """Wait until the database is ours, before a group is closed: what comes meanwhile joins it.
+        """Begin a write transaction early, so that operations queued while waiting for the lock can join the group.
 
-        The group must follow. Where the database can't be had, the group is told.
+        ``apply`` must be called next. It reports the error if the database is unavailable.
         """
         try:
-            self._turn = self._connection.begin()
+            self._open_counters = self._connection.begin()
         except SwarmError:
             self._abandon()
 
     def apply(self, ops: Sequence[Op], *, now: float) -> Group:
-        """Do a group of operations in one transaction.
+        """Apply a group of operations in one transaction.
 
         Args:
-            ops: in order of arrival.
-            now: ledger time, Unix seconds.
+            ops: the operations, in arrival order.
+            now: the current ledger time.
 
         Returns:
-            One answer for each operation, and the events of those that were done.
+            One result per operation, and the events of those that succeeded.
         """
         try:
             return self._transact(ops, now=now)
-        except LedgerUnavailable as fault:
+        except LedgerUnavailable as exc:
             self._abandon()
-            return Group(answers=[fault] * len(ops), events=[])
-        except Exception as fault:
-            # The supervision boundary of a group: poison hurts its sender alone, the others are tried one by one.
+            return Group(answers=[exc] * len(ops), events=[])
+        except Exception as exc:
+            # Supervision boundary: retry individually, so that a bad operation affects only its caller.
             self._abandon()
             if len(ops) == 1:
-                log.warning("operation_failed", operation=type(ops[0]).__name__, exc_info=fault)
-                return Group(answers=[fault], events=[])
-        alone = [self.apply([op], now=now) for op in ops]
+                log.warning("operation_failed", operation=type(ops[0]).__name__, exc_info=exc)
+                return Group(answers=[exc], events=[])
+        retried = [self.apply([op], now=now) for op in ops]
         return Group(
-            answers=[answer for group in alone for answer in group.answers],
-            events=[event for group in alone for event in group.events],
+            answers=[answer for group in retried for answer in group.answers],
+            events=[event for group in retried for event in group.events],
         )
 
     def _abandon(self) -> None:
-        """Roll back, whatever happened."""
+        """Roll back by closing the connection, which works in any state."""
         self._connection.close()
-        self._turn = None
+        self._open_counters = None
 
     def _transact(self, ops: Sequence[Op], *, now: float) -> Group:
-        if self._pace is None:
-            return self._once(ops, now=now, tokens=None)
+        if self._shared_limiter is None:
+            return self._attempt(ops, now=now, tokens=None)
         try:
-            return self._once(ops, now=now, tokens=Tokens(self._pace.where))
-        except TokensWanted as wanted:
+            return self._attempt(ops, now=now, tokens=Tokens(self._shared_limiter.where))
+        except TokensWanted as exc:
             self._connection.rollback()
-            return self._once(ops, now=now, tokens=self._pace.tokens(wanted.asks))
+            return self._attempt(ops, now=now, tokens=self._shared_limiter.tokens(exc.asks))
 
-    def _once(self, ops: Sequence[Op], *, now: float, tokens: Tokens | None) -> Group:
-        turn, self._turn = self._turn, None
-        counters = self._connection.begin() if turn is None else turn
+    def _attempt(self, ops: Sequence[Op], *, now: float, tokens: Tokens | None) -> Group:
+        open_counters, self._open_counters = self._open_counters, None
+        counters = self._connection.begin() if open_counters is None else open_counters
         tx = Transaction(
             self._connection, counters, self._fleet, settings=self._settings, rng=self._rng, now=now, tokens=tokens
         )
-        answers = _do(tx, ops)
+        results = _dispatch(tx, ops)
         crawl.release_waiting_links(tx)
         tx.write()
         tx.hosts.finish()
@@ -221,29 +216,29 @@ class LedgerCore:
         self._connection.commit(tx.events[-1].id if tx.events else None)
         self._fleet.count(tx.outcomes)
         self.has_spot_checks = tx.counter(SPOT_CHECKED) > 0
-        return Group(answers=answers, events=tx.events)
+        return Group(answers=results, events=tx.events)
 
 
-def _do(tx: Transaction, ops: Sequence[Op]) -> list[Any]:
-    """Answer the operations, kind by kind."""
-    answers: list[Any] = [None] * len(ops)
+def _dispatch(tx: Transaction, ops: Sequence[Op]) -> list[Any]:
+    """Run the operations by type, and return their results in the original order."""
+    results: list[Any] = [None] * len(ops)
     by_kind: dict[type, list[int]] = {}
     for index, op in enumerate(ops):
         by_kind.setdefault(type(op), []).append(index)
     for kind in sorted(by_kind, key=lambda kind: _ORDER.get(kind, -1)):
-        do, places = EACH.get(kind) or load_money().OPERATIONS[kind], by_kind[kind]
-        if kind in _TOGETHER:
-            done = do(tx, [ops[place] for place in places])
+        handler, indexes = EACH.get(kind) or load_money().OPERATIONS[kind], by_kind[kind]
+        if kind in _BATCHED:
+            outcomes = handler(tx, [ops[position] for position in indexes])
         else:
-            done = [do(tx, ops[place]) for place in places]
-        for place, answered in zip(places, done, strict=True):
-            answers[place] = answered
+            outcomes = [handler(tx, ops[position]) for position in indexes]
+        for position, outcome in zip(indexes, outcomes, strict=True):
+            results[position] = outcome
         tx.write()
-    return answers
+    return results
 
 
 def weight_of(op: Op) -> int:
-    """How many tasks an operation may change; the group that it is in keeps others waiting for so long."""
+    """Return the number of tasks that an operation may change, as an estimate of its time in the writer."""
     if isinstance(op, ops.Submit | admin_ops.FailByHand | admin_ops.TakeBack):
         return len(op.tasks)
     if isinstance(op, schedules.StartRun) and isinstance(op.submit, ops.Submit):
@@ -253,5 +248,5 @@ def weight_of(op: Op) -> int:
     if isinstance(op, ops.TakeTurn):
         return len(op.done) + len(op.failed) + len(op.released) + len(op.renew) + len(op.offers) + op.want
     if isinstance(op, ops.Assign):
-        return sum(one.free for one in op.workers)
+        return sum(worker.free for worker in op.workers)
     return 1

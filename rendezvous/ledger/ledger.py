@@ -1,10 +1,10 @@
-"""The ledger as the root uses it: one writer thread, group commit, readers beside it, and the clock's sweeps.
+"""The ledger's asyncio interface: a writer thread with group commit, a reader pool and periodic sweeps.
 
-Callers put operations in a queue; the writer takes whatever waits, does it in one transaction, and answers all callers
-at once after COMMIT. It never lingers: a group forms while the one before is being committed. So an answer means
-durable, and a burst costs one fsync.
+Callers queue operations. The writer applies everything that is queued in one transaction and returns the results after
+the commit. It never waits to fill a group, because the next group forms during the current commit. Results are
+therefore always durable, and a burst of operations costs one fsync.
 
-Nothing in here knows a task: that is ``core.py``. Nothing in there knows a thread or an event loop.
+This module handles threads and the event loop. Task logic starts in ``core.py``.
 """
 
 from __future__ import annotations
@@ -59,21 +59,21 @@ __all__ = ["Ledger", "LedgerClock", "open_ledger"]
 
 log = structlog.get_logger()
 
-#: The most operations of one group (measured: more gain nothing), and the most tasks that they change together.
+#: The limits on operations and changed tasks per group. Larger groups were no faster.
 GROUP_OPS: Final = 512
 GROUP_TASKS: Final = 4_000
 READER_THREADS: Final = 4
-#: A sweep comes at least so often, seconds …
+#: The maximum interval between sweeps.
 TICK_S: Final = 1.0
-#: … and at least so long, so that many failures at once are no storm of sweeps, seconds.
-LEAST_PAUSE_S: Final = 0.02
-#: With more than this between two sweeps, workers may have been unable to renew: leases are re-armed first, seconds.
+#: The minimum interval between sweeps, so that a burst of failures doesn't cause a burst of sweeps.
+MIN_SWEEP_INTERVAL_S: Final = 0.02
+#: After a longer gap between sweeps, workers may have been unable to renew, so leases are extended first.
 STALL_S: Final = 5.0
-#: A database that doesn't answer a group for so long is away: whoever calls is told so, seconds.
+#: If a group gets no response for this long, new calls fail with ``LedgerUnavailable``.
 SILENT_S: Final = 10.0
-#: A root that ends looks so often whether its database is silent, seconds.
-LOOK_S: Final = 0.1
-#: How often the ledger is looked through for what ended long ago, seconds.
+#: The interval between checks for an unresponsive database during shutdown.
+WATCHDOG_INTERVAL_S: Final = 0.1
+#: The interval between searches for tasks to archive.
 ARCHIVE_EVERY_S: Final = 3600.0
 
 T = TypeVar("T")
@@ -81,7 +81,7 @@ Listener = Callable[[Sequence[LedgerEvent]], None]
 
 
 class Ledger:
-    """The open ledger. All methods belong to the event loop that opened it."""
+    """An open ledger. Call its methods only from the event loop that opened it."""
 
     def __init__(
         self,
@@ -91,122 +91,124 @@ class Ledger:
         clock: Callable[[], float],
         last_event: int = 0,
         together: Engine | None = None,
-        connections: Sequence[OpenConnections] = (),  # to hang up; a file has none
+        connections: Sequence[OpenConnections] = (),  # aborted if shutdown stalls; empty for SQLite
     ) -> None:
         self.reader: Final = reader
         self.neighbours: Final[Alone | RootsTogether] = (
-            Alone() if together is None else RootsTogether(together, on_news=self._on_news)
+            Alone() if together is None else RootsTogether(together, on_news=self._on_remote_commit)
         )
         self._is_shared: Final = together is not None
         self._delivery: Final = EventDelivery(last_event, read=reader.ledger_events, deliver=self._deliver)
         self._core: Final = core
         self._clock: Final = clock
         self._loop: Final = asyncio.get_running_loop()
-        self._waiting: Final[queue.SimpleQueue[tuple[Op, asyncio.Future[Any]] | None]] = queue.SimpleQueue()
-        self._writer: Final = threading.Thread(target=self._write, name="ledger-writer", daemon=True)
+        self._queue: Final[queue.SimpleQueue[tuple[Op, asyncio.Future[Any]] | None]] = queue.SimpleQueue()
+        self._writer: Final = threading.Thread(target=self._run_writer, name="ledger-writer", daemon=True)
         self._readers: Final = ThreadPoolExecutor(READER_THREADS, thread_name_prefix="ledger-reader")
         self._listeners: Final[list[Listener]] = []
-        #: Held by who hands over MBs call by call, so that those of one are in memory at a time.
+        #: Serialises callers that submit megabytes over several calls, so that only one has its data in memory.
         self.bulk: Final = asyncio.Lock()
-        #: Set when a task began to wait: it may be due before the sweep that is planned.
+        #: Set when a task is delayed, since it may be due before the next planned sweep.
         self._delayed: Final = asyncio.Event()
-        self.is_cut_off: Callable[[], bool] = lambda: False  #: no worker can be heard: then no lease ends
+        #: Returns True while no worker can reach the root. Leases are not reaped during that time.
+        self.is_cut_off: Callable[[], bool] = lambda: False
         self._swept_at: float | None = None
-        self._spares = False
-        #: How long the groups took, from the first operation's turn to the commit, seconds.
+        self._reaping_suspended = False
+        #: The duration of each group in seconds, including the wait for the write lock.
         self.commit_times: Final = Histogram(COMMIT_BOUNDS_S)
-        #: Since when the writer waits for the database, monotonic seconds; None while it doesn't.
-        self._waits_since: float | None = None
-        #: Why the last operation that failed for the database's sake did; whoever finds that it is over sets None.
+        #: The monotonic time at which the writer started waiting for the database, or None if it is idle.
+        self._blocked_since: float | None = None
+        #: The reason for the last database failure. Code that detects a recovery resets it to None.
         self.trouble: str | None = None
         self._connections: Final = tuple(connections)
-        self._leaving: asyncio.Task[None] | None = None
-        self._hung_up = False
+        self._watchdog: asyncio.Task[None] | None = None
+        self._aborted = False
         self._closed = False
 
     def now(self) -> float:
-        """Ledger time, Unix seconds."""
+        """Return the ledger time in Unix seconds."""
         return self._clock()
 
     @property
     def has_spot_checks(self) -> bool:
-        """Whether there are jobs some of whose results are looked at before they count."""
+        """True if any job uses spot checks."""
         return self._core.has_spot_checks
 
     @property
     def waiting(self) -> int:
-        """How many operations wait for the writer."""
-        return self._waiting.qsize()
+        """The number of operations queued for the writer."""
+        return self._queue.qsize()
 
-    # ── calling ───────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── calls ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
     async def call(self, op: Operation[Answer]) -> Answer:
-        """Do one operation. When it returns, what it did is durable.
+        """Apply an operation and return its result once it is durable.
 
-        A caller that is cancelled while it waits doesn't undo the operation.
+        Cancelling the caller does not cancel the operation.
 
         Raises:
-            LedgerUnavailable: the database can't be reached or written, or has been silent for ``SILENT_S``; nothing
-                was done, or where the connection was lost while it was committed, nobody knows.
-            ClosedError: the ledger was closed.
+            LedgerUnavailable: the database is unreachable, unwritable or has not responded for ``SILENT_S``. The
+                operation was not applied, unless the connection was lost during the commit, in which case the outcome
+                is unknown.
+            ClosedError: the ledger is closed.
         """
         if isinstance(op, Cancel | Replay) and op.job is not None:
-            return await self._in_batches(op)  # type: ignore[return-value]  # what both are answered with
-        return await self._put(op)
+            return await self._call_in_batches(op)  # type: ignore[return-value]  # both have this result type
+        return await self._enqueue(op)
 
-    async def _put(self, op: Operation[Answer]) -> Answer:
+    async def _enqueue(self, op: Operation[Answer]) -> Answer:
         if self._closed:
             raise ClosedError("the ledger is closed")
-        self._check_silence()
-        answer: asyncio.Future[Answer] = self._loop.create_future()
-        self._waiting.put((op, answer))
-        return await answer
+        self._check_responsive()
+        future: asyncio.Future[Answer] = self._loop.create_future()
+        self._queue.put((op, future))
+        return await future
 
-    def _check_silence(self) -> None:
-        """Raise ``LedgerUnavailable`` where the database has been silent for long."""
-        if self._hung_up:
-            raise self._lost()
-        if (silent_s := self._silent_s()) > SILENT_S:
-            raise LedgerUnavailable(self.reader.where, f"no answer for {silent_s:.0f} s")
+    def _check_responsive(self) -> None:
+        """Raise ``LedgerUnavailable`` if the database has stopped responding."""
+        if self._aborted:
+            raise self._aborted_error()
+        if (blocked_s := self._blocked_s()) > SILENT_S:
+            raise LedgerUnavailable(self.reader.where, f"no response for {blocked_s:.0f} s")
 
-    def _silent_s(self) -> float:
-        since = self._waits_since
+    def _blocked_s(self) -> float:
+        since = self._blocked_since
         return 0.0 if since is None else time.monotonic() - since
 
-    def _lost(self) -> LedgerUnavailable:
-        return LedgerUnavailable(self.reader.where, f"no answer for {SILENT_S:g} s, and this root is ending")
+    def _aborted_error(self) -> LedgerUnavailable:
+        return LedgerUnavailable(self.reader.where, f"no response for {SILENT_S:g} s, and this root is shutting down")
 
-    async def _in_batches(self, op: Cancel | Replay) -> tuple[Ended, ...]:
-        """Do a whole job batch by batch, so that workers' turns come in between."""
-        ended: list[Ended] = []
+    async def _call_in_batches(self, op: Cancel | Replay) -> tuple[Ended, ...]:
+        """Process a whole job in batches, so that worker polls can run in between."""
+        outcomes: list[Ended] = []
         while True:
-            batch: tuple[Ended, ...] = await self._put(op)
-            ended.extend(batch)
+            batch: tuple[Ended, ...] = await self._enqueue(op)
+            outcomes.extend(batch)
             if len(batch) - len(op.tasks) < BATCH:
-                return tuple(ended)
+                return tuple(outcomes)
             op = msgspec.structs.replace(op, tasks=(), after=batch[-1].task)
 
     async def read(self, query: Callable[[LedgerReader], T], *, brief: bool = False) -> T:
-        """Run a query of ``LedgerReader`` in a reader thread.
+        """Run a query in a reader thread.
 
         Args:
-            query: what to ask.
-            brief: it reads a few rows, each by an index. Of a file that is done at once: the way to another thread and
-                back costs four times as much (measured: 290 µs for a query of 74, on busy cores).
+            query: a function that takes the ``LedgerReader``.
+            brief: the query reads only a few rows by index. On SQLite it then runs inline, because switching threads
+                costs four times as much (290 µs for a 74 µs query, under load).
 
         Raises:
             LedgerUnavailable: the database can't be read.
-            ClosedError: the ledger was closed.
+            ClosedError: the ledger is closed.
         """
         if self._closed:
             raise ClosedError("the ledger is closed")
-        self._check_silence()
+        self._check_responsive()
         if brief and not self._is_shared:
             return query(self.reader)
         return await self._loop.run_in_executor(self._readers, query, self.reader)
 
     def subscribe(self, listener: Listener) -> Callable[[], None]:
-        """Call the listener on this loop after each commit with the events of the group, in order.
+        """Call a listener on the event loop after each commit, with the committed events in order.
 
         Returns:
             A function that ends the subscription.
@@ -219,15 +221,15 @@ class Ledger:
 
         return unsubscribe
 
-    # ── the writer thread ─────────────────────────────────────────────────────────────────────────────────────────
+    # ── writer thread ─────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _write(self) -> None:
+    def _run_writer(self) -> None:
         closing = False
         while not closing:
-            item = self._waiting.get()
+            item = self._queue.get()
             if item is not None:
-                self._waits_since = began = time.monotonic()
-                if not self._hung_up:
+                self._blocked_since = started_at = time.monotonic()
+                if not self._aborted:
                     self._core.take_turn()
             batch: list[tuple[Op, asyncio.Future[Any]]] = []
             tasks = 0
@@ -237,62 +239,63 @@ class Ledger:
                 if len(batch) >= GROUP_OPS or tasks >= GROUP_TASKS:
                     break
                 try:
-                    item = self._waiting.get_nowait()
+                    item = self._queue.get_nowait()
                 except queue.Empty:
                     break
             closing = item is None
             if batch:
                 group = self._apply([op for op, _ in batch])
-                self.commit_times.observe(time.monotonic() - began)
-                self._waits_since = time.monotonic()  # what others committed is read first
-                answering = partial(self._deliver, answered=[future for _, future in batch], answers=group.answers)
-                self._delivery.committed(group.events, answering)
-                self._waits_since = None
+                self.commit_times.observe(time.monotonic() - started_at)
+                self._blocked_since = time.monotonic()  # delivery may first read other roots' events
+                deliver = partial(self._deliver, futures=[future for _, future in batch], answers=group.answers)
+                self._delivery.committed(group.events, deliver)
+                self._blocked_since = None
 
     def _deliver(
         self,
         events: Sequence[LedgerEvent],
         *,
-        answered: Sequence[asyncio.Future[Any]] = (),
+        futures: Sequence[asyncio.Future[Any]] = (),
         answers: Sequence[Any] = (),
     ) -> None:
-        """Hand events, and the answers of the group that they are of, to the loop."""
-        if events and not answered and isinstance(self._clock, LedgerClock):
+        """Pass events, and the results of their group, to the event loop."""
+        if events and not futures and isinstance(self._clock, LedgerClock):
             self._clock.follow(events[-1].at)
-        with contextlib.suppress(RuntimeError):  # the loop is gone: nobody waits any more
-            self._loop.call_soon_threadsafe(self._answer, answered, answers, events)
+        with contextlib.suppress(RuntimeError):  # the loop is closed, so no caller is waiting
+            self._loop.call_soon_threadsafe(self._resolve, futures, answers, events)
 
-    def _on_news(self, news: tuple[int, int] | None) -> None:
-        """Tell listeners what another root committed; called in the neighbours' thread."""
-        if news is None:
-            with contextlib.suppress(LedgerUnavailable):  # then there will be news again
+    def _on_remote_commit(self, notification: tuple[int, int] | None) -> None:
+        """Deliver events that another root committed. Runs on the cluster's listener thread."""
+        if notification is None:
+            with contextlib.suppress(LedgerUnavailable):  # the next notification catches up
                 self._delivery.elsewhere(self.reader.last_event_id())
-        elif news[1] != self._core.session_id:
-            self._delivery.elsewhere(news[0])
+        elif notification[1] != self._core.session_id:
+            self._delivery.elsewhere(notification[0])
 
     def _apply(self, ops: list[Op]) -> Group:
-        if self._hung_up:
-            return Group(answers=[self._lost()] * len(ops), events=[])
+        if self._aborted:
+            return Group(answers=[self._aborted_error()] * len(ops), events=[])
         now = self._clock()
         reaps = [op.reaps for op in ops if isinstance(op, Sweep)]
-        heard = self._spares and any(isinstance(op, TakeTurn) for op in ops)  # it may say what it did meanwhile
-        stalled = heard or (any(reaps) and (self._swept_at is None or now - self._swept_at > STALL_S))
+        # The first poll after an outage may report results on leases that have expired in the meantime.
+        reconnected = self._reaping_suspended and any(isinstance(op, TakeTurn) for op in ops)
+        stalled = reconnected or (any(reaps) and (self._swept_at is None or now - self._swept_at > STALL_S))
         try:
             group = self._core.apply([Rearm(), *ops] if stalled else ops, now=now)
-        except Exception as fault:
-            # The supervision boundary of the writer: whatever happens, callers are answered and it goes on.
+        except Exception as exc:
+            # Supervision boundary: callers must always get a result, and the writer must keep running.
             log.exception("ledger_group_failed", operations=len(ops))
-            return Group(answers=[fault] * len(ops), events=[])
+            return Group(answers=[exc] * len(ops), events=[])
         answers = group.answers[1:] if stalled else group.answers
-        if (heard or any(reaps)) and not any(isinstance(answer, Exception) for answer in group.answers):
+        if (reconnected or any(reaps)) and not any(isinstance(result, Exception) for result in group.answers):
             if stalled and self._swept_at is not None:
                 log.warning("leases_rearmed", stalled_s=round(now - self._swept_at, 1), leases=group.answers[0])
-            self._swept_at, self._spares = now, False
+            self._swept_at, self._reaping_suspended = now, False
         elif reaps and not any(reaps):
-            self._spares = True
+            self._reaping_suspended = True
         return Group(answers=answers, events=group.events)
 
-    def _answer(
+    def _resolve(
         self, futures: Sequence[asyncio.Future[Any]], answers: Sequence[Any], events: Sequence[LedgerEvent]
     ) -> None:
         if events:
@@ -302,22 +305,22 @@ class Ledger:
                 try:
                     listener(events)
                 except Exception:
-                    # A listener's defect must not keep callers from their answers.
+                    # A bug in a listener must not prevent callers from getting their results.
                     log.exception("ledger_listener_failed", listener=repr(listener))
-        for future, answer in zip(futures, answers, strict=True):
+        for future, result in zip(futures, answers, strict=True):
             if future.done():
                 continue
-            if isinstance(answer, BaseException):
-                if isinstance(answer, LedgerUnavailable):
-                    self.trouble = answer.reason
-                future.set_exception(answer)
+            if isinstance(result, BaseException):
+                if isinstance(result, LedgerUnavailable):
+                    self.trouble = result.reason
+                future.set_exception(result)
             else:
-                future.set_result(answer)
+                future.set_result(result)
 
-    # ── what runs beside it ───────────────────────────────────────────────────────────────────────────────────────
+    # ── background tasks ──────────────────────────────────────────────────────────────────────────────────────────
 
-    async def _tick(self) -> None:
-        """Sweep whenever something is due, for as long as the ledger is open and this root is the one that does it."""
+    async def _run_sweeps(self) -> None:
+        """Sweep whenever work is due. A root without the reaper role only checks that the ledger is writable."""
         available = True
         while True:
             due_s = TICK_S
@@ -326,92 +329,93 @@ class Ledger:
                     if self.neighbours.holds(Office.REAPER):
                         due_s = await self.call(Sweep(reaps=not self.is_cut_off()))
                     else:
-                        self._swept_at = None  # the next sweep here comes after a gap that nobody renewed in, maybe
+                        self._swept_at = None  # treat a takeover as a stall: workers may not have renewed
                         await self.call(Probe())
                 if not available:
                     log.info("ledger_available")
                 available = True
-            except (LedgerUnavailable, TimeoutError) as fault:
+            except (LedgerUnavailable, TimeoutError) as exc:
                 if available:
-                    silent = f"no answer for {SILENT_S:g} s"
-                    reason = fault.reason if isinstance(fault, LedgerUnavailable) else silent
+                    timed_out = f"no response for {SILENT_S:g} s"
+                    reason = exc.reason if isinstance(exc, LedgerUnavailable) else timed_out
                     log.error("ledger_unavailable", address=self.reader.where, reason=reason)
                 available = False
             except Exception:
-                # The supervision boundary of the ticker: without sweeps leases would never run out.
+                # Supervision boundary: without sweeps, leases would never expire.
                 log.exception("ledger_sweep_failed")
             self._delayed.clear()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(min(due_s, TICK_S)):
                     await self._delayed.wait()
-            await asyncio.sleep(LEAST_PAUSE_S)
+            await asyncio.sleep(MIN_SWEEP_INTERVAL_S)
 
-    async def _archive(self, after_s: float) -> None:
-        """Let what ended long ago take less room, for as long as the ledger is open and this root does it."""
+    async def _run_archiver(self, after_s: float) -> None:
+        """Periodically archive old tasks and delete empty host queues, if this root has the reaper role."""
         while True:
             try:
                 if self.neighbours.holds(Office.REAPER):
                     if after_s:
-                        await self._move_out(after_s)
-                    await self._clear_lanes()
-            except LedgerUnavailable as fault:
-                log.warning("archive_postponed", reason=str(fault))
+                        await self._archive_tasks(after_s)
+                    await self._delete_empty_queues()
+            except LedgerUnavailable as exc:
+                log.warning("archive_postponed", reason=str(exc))
             except Exception:
-                # The supervision boundary of the archive: the next day is another try.
+                # Supervision boundary: the next round tries again.
                 log.exception("archive_failed")
             await asyncio.sleep(ARCHIVE_EVERY_S)
 
-    async def _move_out(self, after_s: float) -> None:
+    async def _archive_tasks(self, after_s: float) -> None:
         now = self.now()
         before = now - after_s
-        place: int | None = 0
-        while place is not None:
-            records, place = await self.read(partial(LedgerReader.records_before, before=before, now=now, after=place))
+        cursor: int | None = 0
+        while cursor is not None:
+            records, cursor = await self.read(
+                partial(LedgerReader.records_before, before=before, now=now, after=cursor)
+            )
             if records:
                 await self.call(Forget(tasks=tuple(records), ended_before=before, records=tuple(records.values())))
 
-    async def _clear_lanes(self) -> None:
+    async def _delete_empty_queues(self) -> None:
         last_event = await self.read(LedgerReader.last_event_id)
-        if lanes := await self.read(LedgerReader.empty_lanes):
-            await self.call(ClearLanes(lanes=tuple(lanes), last_event=last_event))
+        if queues := await self.read(LedgerReader.empty_lanes):
+            await self.call(ClearLanes(lanes=tuple(queues), last_event=last_event))
 
-    # ── the end ───────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── shutdown ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def leave(self) -> None:
-        """Say that this root is ending: what its server doesn't finish within ``SILENT_S`` is waited for no longer.
+        """Begin shutdown. From now on, abort the database connections if a call takes longer than ``SILENT_S``.
 
-        That is a limit for the group in hand, for the reads and for leaving the neighbours; whether the server is
-        frozen or merely slow isn't asked. A root that goes on keeps waiting: the answer may come, and says what became
-        of what was called.
+        The limit covers the current group, pending reads and leaving the cluster, whether the server is frozen or just
+        slow. A running root waits indefinitely instead, since only the response reveals whether a group was committed.
         """
-        if self._connections and self._leaving is None:
-            self._leaving = asyncio.create_task(self._hang_up_on_silence())
+        if self._connections and self._watchdog is None:
+            self._watchdog = asyncio.create_task(self._abort_if_unresponsive())
 
-    async def _hang_up_on_silence(self) -> None:
+    async def _abort_if_unresponsive(self) -> None:
         while True:
-            if self._hung_up or self._silent_s() > SILENT_S:
-                self._hang_up()  # once more: who fails may try again
-            await asyncio.sleep(LOOK_S)
+            if self._aborted or self._blocked_s() > SILENT_S:
+                self._abort_connections()  # repeatedly, because a failed thread may reconnect
+            await asyncio.sleep(WATCHDOG_INTERVAL_S)
 
-    def _hang_up(self) -> None:
-        """End all connections: the threads that wait on them fail, and their callers get ``LedgerUnavailable``."""
-        first, self._hung_up = not self._hung_up, True  # before the writer fails: it doesn't try again
-        ended = sum(connections.hang_up() for connections in self._connections)
+    def _abort_connections(self) -> None:
+        """Shut down all connections, so that calls blocked on them fail with ``LedgerUnavailable``."""
+        first, self._aborted = not self._aborted, True  # set first, so that the writer doesn't retry
+        count = sum(connections.hang_up() for connections in self._connections)
         if first:
-            log.error("ledger_hung_up", address=self.reader.where, waited_s=SILENT_S, connections=ended)
+            log.error("ledger_hung_up", address=self.reader.where, waited_s=SILENT_S, connections=count)
 
     async def _close(self) -> None:
         self._closed = True
         self.leave()
         if isinstance(self.neighbours, RootsTogether) and not await asyncio.to_thread(self.neighbours.stop):
-            self._hang_up()
+            self._abort_connections()
             await asyncio.to_thread(self.neighbours.stop)
-        self._waiting.put(None)
+        self._queue.put(None)
         await asyncio.to_thread(self._writer.join)
-        self._waits_since = time.monotonic()  # for the readers, from now on
+        self._blocked_since = time.monotonic()  # the watchdog now times the readers
         await asyncio.to_thread(self._readers.shutdown)
-        if self._leaving is not None:
-            self._leaving.cancel()
+        if self._watchdog is not None:
+            self._watchdog.cancel()
         self._core.close()
 
 
@@ -425,22 +429,22 @@ async def open_ledger(
     busy_timeout_ms: int = BUSY_TIMEOUT_MS,
     pace: SharedPace | None = None,
 ) -> AsyncIterator[Ledger]:
-    """Open a ledger, and bring its tables up to this version.
+    """Open a ledger and migrate it to this version.
+
+    The context owns the writer thread, the reader threads and all connections. On exit, it waits for queued operations,
+    unless PostgreSQL does not respond for ``SILENT_S``.
 
     Args:
         location: a SQLAlchemy URL, or the path of a SQLite file.
-        settings: the ledger's section.
-        clock: ledger time, Unix seconds; ``LedgerClock`` unless a test owns time.
-        rng: for jitter.
-        busy_timeout_ms: how long a statement waits for another process that holds the database.
-        pace: the pace of hosts that is shared with others; None where none is.
+        settings: the ledger's settings.
+        clock: returns the ledger time in Unix seconds. Defaults to a ``LedgerClock``.
+        rng: the source of jitter.
+        busy_timeout_ms: how long a statement waits for another process's lock on the database.
+        pace: the shared rate limiter, if any.
 
     Raises:
-        LedgerUnavailable: the database can't be opened or written; no other one was used.
-        ConfigurationError: the location makes no sense, or a newer version wrote it.
-
-    *Resource handling*: owns the writer thread, the reader threads and all connections; on exit what was called is
-    finished first, unless a server is silent for ``SILENT_S``: then it is hung up.
+        LedgerUnavailable: the database can't be opened or written. There is no fallback.
+        ConfigurationError: the location is invalid, or a newer version wrote the ledger.
     """
     settings = settings or LedgerSettings()
     engine = open_engine(location, busy_timeout_ms=busy_timeout_ms)
@@ -468,17 +472,20 @@ async def open_ledger(
         if isinstance(ledger.neighbours, RootsTogether):
             await asyncio.to_thread(ledger.neighbours.start)
         ledger._writer.start()
-        beside = [asyncio.create_task(ledger._tick()), asyncio.create_task(ledger._archive(settings.archive_after_s))]
+        background = [
+            asyncio.create_task(ledger._run_sweeps()),
+            asyncio.create_task(ledger._run_archiver(settings.archive_after_s)),
+        ]
         try:
             yield ledger
         finally:
-            for task in beside:
+            for task in background:
                 task.cancel()
-            await asyncio.gather(*beside, return_exceptions=True)
+            await asyncio.gather(*background, return_exceptions=True)
             await ledger._close()
     finally:
         engine.dispose()
         if reading is not None:
             reading.dispose()
-        for left in connections:
-            left.hang_up()  # a read that its caller gave up
+        for registry in connections:
+            registry.hang_up()  # abort reads whose callers were cancelled

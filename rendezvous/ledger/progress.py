@@ -1,8 +1,7 @@
-"""How far jobs were and when, so that their rate and their end are known after a restart, and to every root.
+"""Stored samples of job progress, so that every root can estimate rates and finish times, even after a restart.
 
-A sample is a row: when, how many tasks there were, how many of them had ended, how many had failed. Of a long job they
-stand further apart the older they are (``swarm.forecast.outlived``). Nothing of it is written by turns: ``follow`` asks
-every ``STEP_S`` for the jobs that something happened to.
+A sample has a time and the numbers of total, finished and failed tasks. Older samples are thinned out
+(``swarm.forecast.outlived``). Polls never write samples: ``rendezvous.sampler`` requests them periodically.
 """
 
 from __future__ import annotations
@@ -25,37 +24,41 @@ COUNTS: Final = Sql("""
     FROM json_each(:ids) AS j JOIN jobs ON jobs.id = j.value JOIN job_counts ON job_counts.job = jobs.n
     GROUP BY jobs.n
 """)
-LAST: Final = Sql("""
+LAST_SAMPLES: Final = Sql("""
     SELECT job, n, at, total, ended, failed FROM json_each(:numbers) AS j
     JOIN job_samples ON job = j.value AND n = (SELECT max(n) FROM job_samples latest WHERE latest.job = j.value)
 """)
-KEEP: Final = Sql("""
+INSERT_SAMPLE: Final = Sql("""
     INSERT INTO job_samples (job, n, at, total, ended, failed) VALUES (:job, :n, :at, :total, :ended, :failed)
 """)
-DROP: Final = Sql("DELETE FROM job_samples WHERE job = :job AND n = :n")
+DELETE_SAMPLE: Final = Sql("DELETE FROM job_samples WHERE job = :job AND n = :n")
 
 
 class SampleJobs(Operation[None], frozen=True, kw_only=True):
-    """Write down how far jobs are, for their rate and their end. Answer: None."""
+    """Record the current progress of these jobs."""
 
     jobs: tuple[JobId, ...]
 
 
 def sample(tx: Transaction, op: SampleJobs) -> None:
-    """Write down how far these jobs are."""
+    """Append a sample for each job, and thin out older samples."""
     tx.write()
-    counts = {job: tuple(map(int, counted)) for job, *counted in tx.db.rows(COUNTS, ids=list(op.jobs))}
-    last = {job: sample for job, *sample in tx.db.rows(LAST, numbers=list(counts))}
-    kept: list[dict[str, Any]] = []
+    counts = {job: tuple(map(int, totals)) for job, *totals in tx.db.rows(COUNTS, ids=list(op.jobs))}
+    last = {job: sample for job, *sample in tx.db.rows(LAST_SAMPLES, numbers=list(counts))}
+    new_samples: list[dict[str, Any]] = []
 
-    def keep(job: int, n: int, at: float, counted: tuple[int, ...]) -> None:
-        kept.append(dict(zip(("job", "n", "at", "total", "ended", "failed"), (job, n, at, *counted), strict=True)))
+    def add_sample(job: int, n: int, at: float, totals: tuple[int, ...]) -> None:
+        new_samples.append(
+            dict(zip(("job", "n", "at", "total", "ended", "failed"), (job, n, at, *totals), strict=True))
+        )
 
-    for job, counted in counts.items():
-        n, at, *before = last.get(job, (0, tx.now))
-        if tx.now - at > 2 * STEP_S:  # until a step ago nothing had happened since
+    for job, totals in counts.items():
+        n, at, *previous = last.get(job, (0, tx.now))
+        if tx.now - at > 2 * STEP_S:  # the job was idle until one step ago
             n += 1
-            keep(job, n, tx.now - STEP_S, tuple(before))
-        keep(job, n + 1, tx.now, counted)
-    tx.db.write(KEEP, kept)
-    tx.db.write(DROP, [{"job": sample["job"], "n": n} for sample in kept if (n := outlived(sample["n"])) > 0])
+            add_sample(job, n, tx.now - STEP_S, tuple(previous))
+        add_sample(job, n + 1, tx.now, totals)
+    tx.db.write(INSERT_SAMPLE, new_samples)
+    tx.db.write(
+        DELETE_SAMPLE, [{"job": sample["job"], "n": n} for sample in new_samples if (n := outlived(sample["n"])) > 0]
+    )

@@ -1,8 +1,7 @@
-"""What can be read of the ledger. Readers have connections of their own: they and the writer never wait for each other.
+"""The ledger's query interface. Readers use their own connections, so they and the writer never block each other.
 
-Every method is one short read transaction and may be called from any thread. Pages are keyset pages: the cursor is the
-last row's place, so that a page costs the same wherever it is. Each subject has a file of its own (``task_reader``,
-``job_reader`` …); what is here says which ready tasks can go out, and to whom.
+Queries are short and may run on any thread. Lists use keyset pagination, so every page costs the same. Most queries are
+in the ``readers`` package; those here concern ready tasks and who may get them.
 """
 
 from __future__ import annotations
@@ -31,22 +30,19 @@ __all__ = ["KeyRow", "LedgerReader"]
 
 
 class LedgerReader(TaskReader, ScheduleReader, WorkerReader, RuleReader, ResultReader, SiteReader):
-    """Reads of one ledger.
+    """All queries on a ledger.
 
-    *Resource handling*: borrows connections of the engine for the length of a call.
-
-    Raises:
-        LedgerUnavailable: (every method) the database can't be read.
+    Each call borrows a pooled connection, and raises ``LedgerUnavailable`` if the database can't be read.
     """
 
     def __init__(self, engine: Engine, *, settings: LedgerSettings | None = None) -> None:
         super().__init__(engine)
         self._settings: Final = settings or LedgerSettings()
 
-    if not TYPE_CHECKING:  # whoever is checked says ``MoneyReader(reader)``
+    if not TYPE_CHECKING:  # type-checked code should use ``MoneyReader(reader)``
 
         def __getattr__(self, name: str) -> Any:
-            """What is read of money could be asked for here."""
+            """Forward payment queries, which earlier releases defined on this class."""
             if name.startswith("_"):
                 raise AttributeError(name)
             return getattr(load_money().MoneyReader(self), name)
@@ -54,28 +50,30 @@ class LedgerReader(TaskReader, ScheduleReader, WorkerReader, RuleReader, ResultR
     def refusals(
         self, task: TaskId, workers: Sequence[tuple[WorkerRef, WorkerFacts]], *, now: float
     ) -> list[tuple[WorkerRef, Refusal | None]]:
-        """Why each of these workers doesn't get a task now; None where it would. The same code decides the grants.
+        """Return the reason why each worker can't get a task now, or None if it can.
+
+        Runs the scheduler's own checks.
 
         Args:
-            task: its id; one that doesn't exist gives an empty list.
-            workers: the live workers, and what they said they are.
-            now: ledger time, seconds.
+            task: the task ID. An unknown ID gives an empty list.
+            workers: the live workers and their capabilities.
+            now: the current ledger time.
         """
         return why_not(self._database, task, workers, settings=self._settings, now=now)
 
     def pauses(self) -> list[Pause]:
-        """What is paused: the swarm first, then hosts and jobs."""
+        """Return the active pauses: the swarm's first, then those of hosts and jobs."""
         pauses = looking(self._database, settings=self._settings, now=0.0).book.rules.pauses
         swarm = [] if pauses.swarm is None else [pauses.swarm]
         return [*swarm, *pauses.hosts.values(), *pauses.jobs.values()]
 
     def term(self) -> int:
-        """The term that the last restore of this ledger began; 0 where it never was restored."""
+        """Return the term started by the last restore, or 0 if the ledger was never restored."""
         row = self._database.row("SELECT value FROM counters WHERE name = :name", name=TERM)
         return 0 if row is None else int(row.value)
 
     def next_in_line(self, limit: int) -> list[TaskId]:
-        """Tasks that go out next: the first of each demand, then the first of hosts whose pace keeps them closed."""
+        """Return the next tasks to be granted: one per set of requirements, then the heads of rate-limited queues."""
         sql = """
             SELECT id FROM tasks WHERE seq IN (
                 SELECT seq FROM (
@@ -83,26 +81,19 @@ class LedgerReader(TaskReader, ScheduleReader, WorkerReader, RuleReader, ResultR
                         WHERE demand = demands.n AND head_seq IS NOT NULL AND opens_at IS NULL
                         ORDER BY head_rank, head_seq LIMIT 1) AS seq
                     FROM demands
-                ) AS open WHERE seq IS NOT NULL LIMIT :most
+                ) AS open WHERE seq IS NOT NULL LIMIT :limit
             )
             UNION ALL
             SELECT id FROM tasks WHERE seq IN (
                 SELECT head_seq FROM lanes WHERE opens_at IS NOT NULL AND head_seq IS NOT NULL
-                ORDER BY opens_at LIMIT :most
+                ORDER BY opens_at LIMIT :limit
             )
         """
-        return [row.id for row in self._database.rows(sql, most=limit)][:limit]
+        return [row.id for row in self._database.rows(sql, limit=limit)][:limit]
 
     def openings(self, now: float) -> tuple[float | None, int]:
-        """When the next line of ready tasks opens that its host's pace keeps closed, and how many are open by now.
-
-        Args:
-            now: ledger time, seconds.
-
-        Returns:
-            A ledger time, None where no line is closed; and how many closed lines a turn would open now.
-        """
-        # Asked for twenty times a second while workers wait for paced hosts: what stays closed isn't looked through.
+        """Return the time at which the next closed host queue opens, if any, and the number that are due by ``now``."""
+        # This runs 20 times per second while workers wait on rate limits, so it must not scan all closed queues.
         sql = """
             SELECT
                 (SELECT opens_at FROM lanes WHERE opens_at < :forever AND head_seq IS NOT NULL
@@ -113,12 +104,8 @@ class LedgerReader(TaskReader, ScheduleReader, WorkerReader, RuleReader, ResultR
         return row.next, row.open
 
     def oldest_ready_since(self) -> float | None:
-        """Since when the first submitted of the tasks that are first in their lines is ready, ledger seconds.
-
-        Returns:
-            None where none is ready.
-        """
-        # Of the lanes: the least number of all ready tasks would be looked for among all that were ever finished.
+        """Return the time at which the oldest task at the head of a queue became ready, or None if none is ready."""
+        # Use the queue heads, because min(seq) over ready tasks would scan past every finished task.
         sql = """
             SELECT events.at FROM tasks JOIN events ON events.id = tasks.last_event
             WHERE tasks.seq = (SELECT min(head_seq) FROM lanes)
@@ -127,19 +114,19 @@ class LedgerReader(TaskReader, ScheduleReader, WorkerReader, RuleReader, ResultR
         return None if row is None else float(row.at)
 
     def ready_by_host(self, limit: int) -> list[tuple[str, int]]:
-        """The hosts that have most ready tasks, and how many."""
+        """Return the hosts with the most ready tasks, and their counts."""
         sql = """
             SELECT hosts.host, CAST(sum(ready.tasks) AS BIGINT) AS tasks
             FROM (SELECT lane, count(*) AS tasks FROM tasks WHERE status = 'pending' GROUP BY lane) ready
             JOIN lanes ON lanes.n = ready.lane
             JOIN hosts ON hosts.n = lanes.host
-            GROUP BY hosts.host ORDER BY 2 DESC, 1 LIMIT :most
+            GROUP BY hosts.host ORDER BY 2 DESC, 1 LIMIT :limit
         """
-        found = self._database.rows(sql, most=limit)
-        return [(row.host, row.tasks) for row in found]
+        rows = self._database.rows(sql, limit=limit)
+        return [(row.host, row.tasks) for row in rows]
 
     def empty_lanes(self) -> list[int]:
-        """Lanes (their numbers) that no task is in."""
-        # Not NOT IN: PostgreSQL would read all tasks again for each lane.
+        """Return the numbers of the host queues that no task refers to."""
+        # With NOT IN, PostgreSQL would rescan all tasks for each queue.
         sql = "SELECT n FROM lanes WHERE head_seq IS NULL EXCEPT SELECT lane FROM tasks LIMIT 10000"
         return [row.n for row in self._database.rows(sql)]

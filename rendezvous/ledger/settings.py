@@ -1,4 +1,4 @@
-"""What an operator can set of the ledger. The defaults are DESIGN §8's and §9's."""
+"""Ledger settings."""
 
 from __future__ import annotations
 
@@ -22,24 +22,24 @@ DAY_S = 86_400.0
 
 @attrs.frozen(kw_only=True)
 class LedgerSettings:
-    """The ledger's section.
+    """The ledger's section of the root's settings.
 
     Args:
-        host_rate_per_s: requests a second to a host that nobody set another pace for; 0 is no limit.
-        host_burst: how many of them may come at once.
-        swarm_rate_per_s: requests a second of the whole swarm; 0 is no limit.
-        swarm_burst: how many of them may come at once.
-        tier_shares: the tiers and their shares of the grants; one that isn't named shares as the smallest does.
-        region_hours: when workers of a region work; a region that isn't named works at any time.
-        newcomer_budget: how many tasks a worker may hold before any of its work was accepted; 0 is no limit, ever.
-        first_lease_s: how long a lease runs before a kind has samples, seconds.
-        retry: backoff and what is retried.
-        idempotency_keep_s: how long an ``Idempotency-Key`` is remembered, seconds.
-        archive_directory: taken from older programs; what ended long ago stays in the ledger, compressed.
-        archive_after_s: how long after its end a task is archived, seconds; 0 is never.
-        signs_all: whether workers sign completions of tasks without a reward, too.
-        request_key: encrypts what the requests of jobs carry of their own, 32 bytes, secret.
-        payer: the address whose key funds and pays tasks that have a reward; None in an unpaid swarm.
+        host_rate_per_s: the default rate limit per host, in requests per second. 0 means unlimited.
+        host_burst: the burst size of that limit.
+        swarm_rate_per_s: the rate limit of the whole swarm, in requests per second. 0 means unlimited.
+        swarm_burst: the burst size of that limit.
+        tier_shares: each tier's share of the grants. An unlisted tier gets the smallest share.
+        region_hours: the working hours per region. An unlisted region works at any time.
+        newcomer_budget: the number of tasks a worker may hold before its first accepted result. 0 disables budgets.
+        first_lease_s: the lease duration for a task kind that has no duration samples yet.
+        retry: the retry and backoff rules.
+        idempotency_keep_s: how long an ``Idempotency-Key`` is remembered.
+        archive_directory: accepted for compatibility only. Archived tasks stay in the ledger, compressed.
+        archive_after_s: how long after finishing a task is archived. 0 means never.
+        signs_all: require signed completions even for tasks without a reward.
+        request_key: the 32-byte secret that encrypts request options.
+        payer: the address that funds and pays rewards, or None in an unpaid swarm.
     """
 
     host_rate_per_s: float = HOST_RATE_PER_S

@@ -1,6 +1,7 @@
-"""What time does to tasks: they wake, leases run out, tasks expire, passed-over workers are asked again.
+"""Time-driven maintenance: waking and expiring tasks, reaping leases and deleting old rows.
 
-A sweep handles a bounded batch of each and says when the next one is due; nothing here looks at a clock itself.
+A sweep handles a bounded batch of each kind of work and returns the time until the next sweep. The current time comes
+from the transaction.
 """
 
 from __future__ import annotations
@@ -21,27 +22,27 @@ from swarm.model import Actor, Move, Status
 
 __all__ = ["rearm", "sweep"]
 
-#: A sweep comes at least so often, whatever is due, seconds.
+#: The maximum interval between sweeps.
 LONGEST_PAUSE_S: Final = 60.0
-#: So long after a restore workers may still look for the root, seconds.
+#: The period after a restore during which workers may still be looking for the root.
 RESTORED_S: Final = 3600.0
-#: Challenges live for 5 min (DESIGN §4); a used one is remembered for longer than that.
+#: A used challenge must be remembered for longer than its 5-minute lifetime.
 CHALLENGE_KEEP_S: Final = 3600.0
-#: What was held against a worker is remembered for so long after it ended, seconds.
+#: The retention period of a worker's block and quarantine record after its last change.
 RECORD_KEEP_S: Final = 86_400.0
-#: Of so many combinations of versions outcomes are kept: they are what workers say of themselves, and may be anything.
+#: Caps the version combinations with stored outcomes, because workers can report arbitrary versions.
 VERSIONS_MOST: Final = 1_000
 
-RIPE_LEASES: Final = Sql("""
+EXPIRED_LEASES: Final = Sql("""
     SELECT seq FROM tasks WHERE status = 'active' AND lease_until <= :now ORDER BY lease_until LIMIT 1000
 """)
-RIPE_EXPIRING: Final = Sql("""
+EXPIRED_TASKS: Final = Sql("""
     SELECT seq FROM tasks WHERE status IN ('pending', 'waiting') AND expires_at <= :now ORDER BY expires_at LIMIT 1000
 """)
-RIPE_WAITING: Final = Sql("""
+DUE_WAITING: Final = Sql("""
     SELECT seq FROM tasks WHERE status = 'waiting' AND wake_at <= :now ORDER BY wake_at LIMIT 1000
 """)
-RIPE_PASSED_OVER: Final = Sql("""
+DUE_PASSED_OVER: Final = Sql("""
     SELECT seq FROM tasks WHERE passed_until IS NOT NULL AND passed_until <= :now ORDER BY passed_until LIMIT 1000
 """)
 NEXT_DUE: Final = Sql("""
@@ -50,23 +51,23 @@ NEXT_DUE: Final = Sql("""
            (SELECT min(expires_at) FROM tasks WHERE status IN ('pending', 'waiting')),
            (SELECT min(passed_until) FROM tasks WHERE passed_until IS NOT NULL)
 """)
-REARM: Final = Sql("UPDATE tasks SET lease_until = :least WHERE status = 'active' AND lease_until < :least")
+REARM: Final = Sql("UPDATE tasks SET lease_until = :until WHERE status = 'active' AND lease_until < :until")
 
-FORGET_ANSWERS: Final = Sql("DELETE FROM idempotency WHERE at < :before")
-FORGET_CHALLENGES: Final = Sql("DELETE FROM challenges WHERE at < :before")
-FORGET_INVITES: Final = Sql("DELETE FROM invites WHERE expires_at < :before")
-FORGET_RECORDS: Final = Sql("""
+PURGE_IDEMPOTENCY: Final = Sql("DELETE FROM idempotency WHERE at < :before")
+PURGE_CHALLENGES: Final = Sql("DELETE FROM challenges WHERE at < :before")
+PURGE_INVITES: Final = Sql("DELETE FROM invites WHERE expires_at < :before")
+PURGE_RECORDS: Final = Sql("""
     DELETE FROM records WHERE changed_at < :before AND coalesce(quarantined_until, 0) < :now
 """)
-FORGET_FLAGS: Final = Sql("DELETE FROM egress WHERE until < :before")
-FORGET_FIRST_RESULTS: Final = Sql("DELETE FROM first_results WHERE at < :before")
-FORGET_REFUTATIONS: Final = Sql("DELETE FROM refutations WHERE at < :before")
-FORGET_SESSIONS: Final = Sql("DELETE FROM contexts WHERE kind = 'session' AND used_at < :before")
+PURGE_FLAGS: Final = Sql("DELETE FROM egress WHERE until < :before")
+PURGE_FIRST_RESULTS: Final = Sql("DELETE FROM first_results WHERE at < :before")
+PURGE_FAILED_SPOT_CHECKS: Final = Sql("DELETE FROM refutations WHERE at < :before")
+PURGE_SESSIONS: Final = Sql("DELETE FROM contexts WHERE kind = 'session' AND used_at < :before")
 
-#: So that leases follow a site that becomes slower.
+#: Decays old samples, so that lease durations adapt when a site slows down.
 HALVE_DURATIONS: Final = Sql("""
     UPDATE durations SET samples = samples / 2
-    WHERE kind IN (SELECT kind FROM durations GROUP BY kind HAVING sum(samples) > :most)
+    WHERE kind IN (SELECT kind FROM durations GROUP BY kind HAVING sum(samples) > :max_samples)
 """)
 
 VERSIONS: Final = Sql("SELECT kind, worker, version FROM version_counts")
@@ -78,57 +79,53 @@ ADD_TO_VERSION: Final = Sql("""
 
 
 def sweep(tx: Transaction, *, reaps: bool = True) -> float:
-    """Do what is due.
-
-    Args:
-        tx: the ledger.
-        reaps: whether leases that ran out end.
+    """Process one batch of the work that is due. Expired leases are reaped only if ``reaps`` is set.
 
     Returns:
-        When to sweep again, seconds from now: 0 where a batch was full and more is due.
+        The seconds until the next sweep, or 0 if more work is already due.
     """
-    for row in tx.select(RIPE_LEASES, now=tx.now) if reaps else ():
+    for row in tx.select(EXPIRED_LEASES, now=tx.now) if reaps else ():
         if row.expires_at <= tx.now:
             expire(tx, row)
         else:
             lose(tx, row)
     tx.write()
-    for row in tx.select(RIPE_EXPIRING, now=tx.now):
+    for row in tx.select(EXPIRED_TASKS, now=tx.now):
         expire(tx, row)
     tx.write()
-    for row in tx.select(RIPE_WAITING, now=tx.now):
+    for row in tx.select(DUE_WAITING, now=tx.now):
         row.wake_at = None
         tx.move(row, Move.WAKE, Status.PENDING, Actor.LEDGER)
     tx.write()
-    for row in tx.select(RIPE_PASSED_OVER, now=tx.now):
+    for row in tx.select(DUE_PASSED_OVER, now=tx.now):
         reconsider_passed_over(tx, row)
         tx.hosts.place_now(row)
-    more = unpark(tx)
+    has_more = unpark(tx)
     tx.write()
-    forget_requests(tx)  # before a crawl gets tasks that no kept number counts yet
-    more = look_back(tx) or more
-    for statement, keep_s in (
-        (FORGET_ANSWERS, tx.settings.idempotency_keep_s),
-        (FORGET_CHALLENGES, CHALLENGE_KEEP_S),
-        (FORGET_INVITES, 0.0),
-        (FORGET_RECORDS, RECORD_KEEP_S),
-        (FORGET_FLAGS, 0.0),
-        (FORGET_SESSIONS, SESSION_KEPT_S),
-        (FORGET_FIRST_RESULTS, WINDOW_S),
-        (FORGET_REFUTATIONS, WINDOW_S),
+    forget_requests(tx)  # before the next step adds tasks that the job counts don't include yet
+    has_more = look_back(tx) or has_more
+    for statement, retention_s in (
+        (PURGE_IDEMPOTENCY, tx.settings.idempotency_keep_s),
+        (PURGE_CHALLENGES, CHALLENGE_KEEP_S),
+        (PURGE_INVITES, 0.0),
+        (PURGE_RECORDS, RECORD_KEEP_S),
+        (PURGE_FLAGS, 0.0),
+        (PURGE_SESSIONS, SESSION_KEPT_S),
+        (PURGE_FIRST_RESULTS, WINDOW_S),
+        (PURGE_FAILED_SPOT_CHECKS, WINDOW_S),
     ):
-        tx.db.write(statement, [{"before": tx.now - keep_s, "now": tx.now}])
-    tx.db.write(HALVE_DURATIONS, [{"most": SAMPLES_KEPT}])
+        tx.db.write(statement, [{"before": tx.now - retention_s, "now": tx.now}])
+    tx.db.write(HALVE_DURATIONS, [{"max_samples": SAMPLES_KEPT}])
     tx.fleet.forget_silent(now=tx.now)
-    _keep_tally(tx)
+    _save_version_counts(tx)
     due: list[float] = [at for at in tx.db.rows(NEXT_DUE)[0] if at is not None]
     if not reaps:
         return LONGEST_PAUSE_S
-    return 0.0 if more else max(0.0, min([at - tx.now for at in due] + [LONGEST_PAUSE_S]))
+    return 0.0 if has_more else max(0.0, min([at - tx.now for at in due] + [LONGEST_PAUSE_S]))
 
 
-def _keep_tally(tx: Transaction) -> None:
-    """Add what came out of tasks since the last sweep to what is kept by version."""
+def _save_version_counts(tx: Transaction) -> None:
+    """Add the task outcomes since the last sweep to ``version_counts``."""
     tally, tx.fleet.tally = tx.fleet.tally, {}
     if not tally:
         return
@@ -143,8 +140,8 @@ def _keep_tally(tx: Transaction) -> None:
 
 
 def rearm(tx: Transaction) -> int:
-    """Let every lease run for another while: nobody could renew them during a stall."""
+    """Extend leases after a stall, during which workers could not renew them."""
     tx.write()
     tx.forget()
     was_restored = tx.now - tx.counter(TERM) < RESTORED_S
-    return tx.db.run(REARM, least=tx.now + (REARM_S if not was_restored else RESTORED_REARM_S))
+    return tx.db.run(REARM, until=tx.now + (REARM_S if not was_restored else RESTORED_REARM_S))

@@ -1,4 +1,4 @@
-"""The databases that the ledger's tests run on: a SQLite file, or a PostgreSQL database of the session's cluster."""
+"""The fixture that runs ledger tests on both SQLite and PostgreSQL."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 @pytest.fixture(params=["sqlite", "postgresql"])
 def database(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    """Where a ledger is: one suite for both databases."""
+    """Return the location of a ledger, once per database type."""
     if request.param == "sqlite":
         return str(tmp_path / "ledger.sqlite")
     url: str = request.getfixturevalue("postgres_database")

@@ -1,4 +1,4 @@
-"""A ledger on either database, its time and randomness owned by the test, and short words for what happens to it."""
+"""A synchronous ledger harness with a manual clock, seeded randomness and shortcuts for common operations."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ OTHER_CID = "bafkrei" + "b" * 52
 
 
 def new_task(**changes: Any) -> PreparedTask:
-    """A task as the door would hand it over."""
+    """Build a task as the API server would prepare it."""
     task = str(uuid_utils.uuid7())
     host = changes.get("host", "site.test")
     values: dict[str, Any] = {
@@ -74,12 +74,12 @@ def new_task(**changes: Any) -> PreparedTask:
 
 
 class World:
-    """One ledger and its moment.
+    """A ledger with a manual clock.
 
     Args:
         location: a URL, or the path of a SQLite file.
-        settings: the ledger's.
-        engines: the writer's and the readers' of that location, where somebody has them already.
+        settings: the ledger's settings.
+        engines: existing writer and reader engines for that location.
     """
 
     def __init__(
@@ -97,8 +97,8 @@ class World:
         self.open()
 
     def open(self) -> None:
-        """Open, or open again after a crash."""
-        if not self._is_there():
+        """Open the ledger, or reopen it after a simulated crash."""
+        if not self._exists():
             write_empty_ledger(self.path)
         self.core = LedgerCore(self.engine, rng=random.Random(7), settings=self.settings)
         self.reader = LedgerReader(self.reading, settings=self.settings)
@@ -108,123 +108,119 @@ class World:
         """The SQLite file."""
         return Path(self.location)
 
-    def _is_there(self) -> bool:
-        return "://" in self.location or self.path.exists()  # a fixture made the one on a server
+    def _exists(self) -> bool:
+        return "://" in self.location or self.path.exists()  # a fixture creates PostgreSQL ledgers
 
     def close(self) -> None:
-        """Give all connections back."""
         self.core.close()
         self.engine.dispose()
         self.reading.dispose()
 
     def all(self, *ops: Op) -> list[Any]:
-        """Do a group."""
+        """Apply operations as one group and return their results."""
         group = self.core.apply(ops, now=self.now)
         self.events.extend(group.events)
         return group.answers
 
     def do(self, op: Op) -> Any:
-        """Do one operation; its fault is raised."""
-        (answer,) = self.all(op)
-        if isinstance(answer, Exception):
-            raise answer
-        return answer
+        """Apply one operation and return its result, raising it if it is an exception."""
+        (result,) = self.all(op)
+        if isinstance(result, Exception):
+            raise result
+        return result
 
     def submit(self, *tasks: PreparedTask, owner: str = "owner", **op: Any) -> list[TaskId]:
-        """Submit tasks; the ids they got."""
+        """Submit tasks and return their IDs."""
         values = {"owner": owner, "job": str(uuid_utils.uuid7()), "job_named": False, "name": None, **op}
-        answer = self.do(Submit(tasks=tasks, **values))
-        assert isinstance(answer, SubmitResult), answer
-        return [task for task, _ in answer.tasks]
+        result = self.do(Submit(tasks=tasks, **values))
+        assert isinstance(result, SubmitResult), result
+        return [task for task, _ in result.tasks]
 
     def one(self, **changes: Any) -> TaskId:
         """Submit one task."""
         return self.submit(new_task(**changes))[0]
 
-    def turn(self, worker: WorkerRef, **turn: Any) -> TurnResult:
-        """A worker's turn."""
-        values = {"boot": f"boot-of-{worker.instance}", "facts": NOOP, **turn}
-        answer = self.do(TakeTurn(worker=worker, **values))
-        assert isinstance(answer, TurnResult)
-        return answer
+    def turn(self, worker: WorkerRef, **fields: Any) -> TurnResult:
+        values = {"boot": f"boot-of-{worker.instance}", "facts": NOOP, **fields}
+        result = self.do(TakeTurn(worker=worker, **values))
+        assert isinstance(result, TurnResult)
+        return result
 
-    def claim(self, worker: WorkerRef, want: int = 1, **turn: Any) -> list[LeaseRef]:
-        """Ask for tasks; the new leases."""
-        result = self.turn(worker, want=want, **{"partial": True, **turn})
+    def claim(self, worker: WorkerRef, want: int = 1, **fields: Any) -> list[LeaseRef]:
+        """Request tasks and return the new leases."""
+        result = self.turn(worker, want=want, **{"partial": True, **fields})
         return [LeaseRef(grant.task.id, grant.fence) for grant in result.granted]
 
     def complete(self, worker: WorkerRef, lease: LeaseRef, cid: str = CID, **item: Any) -> Any:
-        """Report a result; the status or refusal."""
+        """Report a result and return the new status or the rejection."""
         done = DoneItem(task=lease.task, fence=lease.fence, cid=cid, size_bytes=10, **item)
         return self.turn(worker, done=(done,), partial=True).ended[0].outcome
 
     def fail(self, worker: WorkerRef, lease: LeaseRef, reason: str = "timeout", **item: Any) -> Any:
-        """Report a failure; the status or refusal."""
+        """Report a failure and return the new status or the rejection."""
         failed = FailedItem(task=lease.task, fence=lease.fence, reason=reason, **item)
         return self.turn(worker, failed=(failed,), partial=True).ended[0].outcome
 
     def release(self, worker: WorkerRef, lease: LeaseRef) -> Any:
-        """Give a lease back; the status or refusal."""
+        """Release a lease and return the new status or the rejection."""
         return self.turn(worker, released=(lease,), partial=True).ended[0].outcome
 
     def cancel(self, *tasks: TaskId, owner: str | None = "owner") -> list[Any]:
-        """Call tasks off; status or refusal of each."""
+        """Cancel tasks and return the new status or the rejection for each."""
         return [ended.outcome for ended in self.do(Cancel(owner=owner, who=owner or "operator", tasks=tasks))]
 
     def replay(self, *tasks: TaskId, owner: str | None = "owner") -> list[Any]:
-        """Give dead letters a new life; status or refusal of each."""
+        """Requeue dead letters and return the new status or the rejection for each."""
         return [ended.outcome for ended in self.do(Replay(owner=owner, who=owner or "operator", tasks=tasks))]
 
     def sweep(self) -> float:
-        """What the clock does."""
         due_s = self.do(Sweep())
         assert isinstance(due_s, float)
         return due_s
 
     def later(self, seconds: float) -> None:
-        """Let time pass, and sweep."""
+        """Advance the clock and sweep until nothing is due."""
         self.now += seconds
         while self.sweep() == 0.0:
             pass
 
     def task(self, task: TaskId) -> TaskView:
-        """The task as its owner sees it."""
+        """Return the view of a task that must exist."""
         view = self.reader.task(task, now=self.now)
         assert view is not None
         return view
 
     def moves(self, task: TaskId) -> list[str]:
-        """The steps of its history."""
+        """Return the names of the transitions in a task's history."""
         return [event.move for event in self.reader.history(task)]
 
     def value(self, sql: str) -> Any:
-        """A number out of the tables."""
+        """Run a query and return a single value."""
         with self.reading.connect() as connection:
             return connection.execute(text(sql)).scalar()
 
     def rows(self, sql: str) -> Sequence[Any]:
-        """Rows out of the tables."""
         with self.reading.connect() as connection:
             return connection.execute(text(sql)).all()
 
     def row(self, task: TaskId) -> Any:
-        """The task's row as it is stored."""
+        """Return a task's raw database row."""
         with self.reading.connect() as connection:
             return connection.execute(text("SELECT * FROM tasks WHERE id = :id"), {"id": task}).one()
 
 
 def check_consistency(world: World) -> None:
-    """What must hold of every ledger at every moment: kept numbers, lanes, histories, leases."""
+    """Assert the invariants of the ledger's counters, host queues, histories and leases."""
     with world.reading.connect() as connection:
 
         def rows(sql: str) -> Sequence[Any]:
             return connection.execute(text(sql)).all()
 
-        found = Counter(map(tuple, rows("SELECT job, status FROM tasks UNION ALL SELECT job, status FROM archive")))
+        actual = Counter(map(tuple, rows("SELECT job, status FROM tasks UNION ALL SELECT job, status FROM archive")))
         by_job = {(job, status): tasks for job, status, tasks in rows("SELECT * FROM job_counts") if tasks}
-        assert by_job == found
-        kept = {status: tasks for status, tasks in rows("SELECT status, tasks FROM status_counts") if tasks}
-        assert kept == Counter(status for _, status in found.elements())
+        assert by_job == actual
+        by_status = {status: tasks for status, tasks in rows("SELECT status, tasks FROM status_counts") if tasks}
+        assert by_status == Counter(status for _, status in actual.elements())
         heads = {
             lane: (rank, seq)
             for lane, rank, seq in rows(
@@ -253,7 +249,7 @@ def check_consistency(world: World) -> None:
                 assert task.lease_until is not None
         events = sorted((event for history in histories.values() for event in history), key=lambda event: event.id)
         fences = [event.fence for event in events if event.move == "granted"]
-        assert fences == sorted(set(fences)), "fences rise strictly over all grants"
+        assert fences == sorted(set(fences)), "fences must increase strictly across all grants"
         counters = dict(tuple(row) for row in rows("SELECT name, value FROM counters"))
         assert counters.get("fence", 0) >= max(fences, default=0)
         assert counters.get("event", 0) >= max((event.id for event in events), default=0)
@@ -265,19 +261,19 @@ def check_consistency(world: World) -> None:
             "WHERE unfinished IS NOT NULL GROUP BY hosts.host, unfinished"
         )
         for host, unfinished, active in delayed:
-            assert unfinished == active, f"what is unfinished of {host}, which asks for a delay"
+            assert unfinished == active, f"wrong number of active grants for {host}, which has a crawl delay"
 
 
 def plans_of(world: World, read: Callable[[LedgerReader], Any]) -> list[str]:
-    """How SQLite finds what each statement of a read asks for; what was handed to it as JSON is left out."""
-    said: list[str] = []
+    """Return SQLite's query plan for each statement that ``read`` runs, omitting scans of list parameters."""
+    statements: list[str] = []
     with world.reading.connect() as connection:
         file: Any = connection.connection.driver_connection
-    file.set_trace_callback(said.append)
+    file.set_trace_callback(statements.append)
     read(world.reader)
     file.set_trace_callback(None)
     plans = []
-    for statement in said:
+    for statement in statements:
         steps = [step for *_, step in file.execute(f"EXPLAIN QUERY PLAN {statement}")]
         plans.append("\n".join(step for step in steps if not step.startswith("SCAN json_each")))
     assert plans
@@ -285,5 +281,5 @@ def plans_of(world: World, read: Callable[[LedgerReader], Any]) -> list[str]:
 
 
 def facts(**changes: Any) -> WorkerFacts:
-    """What a worker says it is, with changes."""
+    """Return the default worker capabilities with the given changes."""
     return msgspec.structs.replace(NOOP, **changes)

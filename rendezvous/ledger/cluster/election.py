@@ -1,12 +1,12 @@
-"""The other roots of this ledger: what they commit, which of them are there, and who does what only one may do.
+"""Cluster membership and leader election for roots that share a PostgreSQL ledger.
 
-One thread, one connection of its own: it listens for the others' commits, says every ``BEAT_S`` that this root is
-there, and asks for the offices. An office (reaping leases, paying) is an advisory lock of that session: it is free the
-moment the session ends, however its root ended, and another root that asks every ``BEAT_S`` has it then. A session that
-is silent is ended by the others (a frozen root, a connection that broke on the way). A root that loses its session
-holds no office from that moment on; what it had begun is stopped by the guards of the ledger.
+A dedicated thread and connection listen for other roots' commits. Every ``BEAT_S``, they also send a heartbeat and try
+to acquire each leader role. A role is a session-level advisory lock, so it is released as soon as the session ends, for
+whatever reason. Other roots terminate sessions that go silent, for example because a root froze or its connection
+broke.
 
-With SQLite there are no neighbours: ``Alone``.
+A root that loses its session loses its roles immediately, and the ledger's guards reject any work it had started. A
+SQLite ledger has only one root and uses ``Alone``.
 """
 
 from __future__ import annotations
@@ -32,55 +32,52 @@ __all__ = ["Alone", "Office", "RootsTogether"]
 
 log = structlog.get_logger()
 
-#: A database that is away is asked for again after this, seconds.
-AGAIN_S: Final = 0.5
-#: A lone root sweeps from its first moment on; one whose database has just gone goes on without, seconds.
+#: The delay before reconnecting to the database.
+RECONNECT_DELAY_S: Final = 0.5
+#: Startup waits for the first election so that a lone root sweeps at once, but gives up if the database is down.
 START_TIMEOUT_S: Final = 5.0
-#: A stop is waited for so long, seconds: the thread may be connecting.
+#: The time allowed for the thread to stop. It may be in the middle of connecting.
 STOP_TIMEOUT_S: Final = 10.0
 
 
 class Office(StrEnum):
-    """What one root does for all."""
+    """A duty held by one root at a time, elected through an advisory lock."""
 
-    #: Sweeping: leases that ran out, tasks whose time has come; and posting the alerts that every root sees.
+    #: Sweeps expired leases and due tasks, and posts the alerts that all roots observe.
     REAPER = "reaper"
-    #: Signing and sending transactions.
+    #: Signs and sends chain transactions.
     PAYER = "payer"
 
 
 class Alone:
-    """A ledger that only one root can open."""
+    """The single-root cluster of a SQLite ledger. The root holds every leader role."""
 
-    #: Whether who holds an office knows by it that no other root does.
+    #: True if holding a role guarantees that no other root holds it.
     exclusive = False
 
     def __init__(self) -> None:
         self._card: RootCard | None = None
 
     def holds(self, office: Office) -> bool:
-        """All offices are this root's."""
         del office
         return True
 
     def roots(self) -> tuple[RootCard, ...]:
-        """This root."""
         return () if self._card is None else (self._card,)
 
     def introduce(self, card: RootCard) -> None:
-        """Nobody else is there who could mind."""
         self._card = card
 
 
 class RootsTogether:
-    """The roots of a ledger on PostgreSQL.
+    """The cluster of roots on a PostgreSQL ledger.
+
+    ``start`` starts the listener thread. ``stop`` ends it and releases its connection and roles.
 
     Args:
         engine: the ledger's database.
-        on_news: called in the thread with the last event that was committed, and by which session of the database;
-            None where some may have been missed.
-
-    *Resource handling*: ``start`` starts the thread; ``stop`` ends it and gives its connection and offices up.
+        on_news: called on the listener thread with the last committed event ID and the ID of the committing session, or
+            with None if notifications may have been missed.
     """
 
     exclusive = True
@@ -88,58 +85,53 @@ class RootsTogether:
     def __init__(self, engine: Engine, *, on_news: Callable[[tuple[int, int] | None], None]) -> None:
         self._engine: Final = engine
         self._driver: Any = engine.dialect.loaded_dbapi
-        self._on_news: Final = on_news
+        self._on_commit: Final = on_news
         self._thread: Final = threading.Thread(target=self._run, name="ledger-neighbours", daemon=True)
-        self._wakes, self._woken = socket.socketpair()
-        self._asked: Final = threading.Event()
+        self._wake_sender, self._wake_receiver = socket.socketpair()
+        self._first_election: Final = threading.Event()
         self._stopping = False
-        self._away = False
-        self._offices: frozenset[Office] = frozenset()
+        self._disconnected = False
+        self._roles: frozenset[Office] = frozenset()
         self._roots: tuple[RootCard, ...] = ()
         self._card: RootCard | None = None
 
     def holds(self, office: Office) -> bool:
-        """Whether this root has the office now."""
-        return office in self._offices
+        return office in self._roles
 
     def roots(self) -> tuple[RootCard, ...]:
-        """The roots that are there; while the database is away, those that were."""
+        """Return the live roots, or the last known ones while the database is unavailable."""
         return self._roots
 
     def introduce(self, card: RootCard) -> None:
-        """Register this root; from now on it is listed. Blocks for a transaction.
+        """Register this root. Blocks for one transaction.
 
         Raises:
-            ConfigurationError: it may not share this ledger.
+            ConfigurationError: this root may not share the ledger.
             LedgerUnavailable: the database can't be written.
         """
         register(self._engine, card)
         with self._engine.connect() as connection:
             self._roots = live_roots(connection)
         self._card = card
-        self._wakes.send(b"\0")
+        self._wake_sender.send(b"\0")
 
     def start(self) -> None:
-        """Start to listen; blocks until the offices were asked for once."""
+        """Start the listener thread and wait for the first election."""
         self._thread.start()
-        self._asked.wait(START_TIMEOUT_S)
+        self._first_election.wait(START_TIMEOUT_S)
 
     def stop(self) -> bool:
-        """Give the offices up and leave; blocks until it is done, but for at most ``STOP_TIMEOUT_S``.
-
-        Returns:
-            Whether it is done.
-        """
+        """Release all roles and leave the cluster. Return False if that takes longer than ``STOP_TIMEOUT_S``."""
         self._stopping = True
-        self._wakes.send(b"\0")
+        self._wake_sender.send(b"\0")
         self._thread.join(STOP_TIMEOUT_S)
         if self._thread.is_alive():
             return False
-        self._wakes.close()
-        self._woken.close()
+        self._wake_sender.close()
+        self._wake_receiver.close()
         return True
 
-    # ── the thread ────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── listener thread ───────────────────────────────────────────────────────────────────────────────────────────
 
     def _run(self) -> None:
         while not self._stopping:
@@ -150,62 +142,62 @@ class RootsTogether:
                         if self._card is not None:
                             unregister(connection, self._card.id)
                     finally:
-                        self._offices = frozenset()
-                        connection.invalidate()  # its locks are the session's: it must not go back to the pool
-            except (SQLAlchemyError, self._driver.Error, OSError) as fault:
-                if not self._away:
-                    log.warning("ledger_neighbours_lost", ledger=name_of(self._engine.url), reason=said(fault))
-                self._away = True
-                self._pause(AGAIN_S)
+                        self._roles = frozenset()
+                        connection.invalidate()  # the session holds the locks, so it must not return to the pool
+            except (SQLAlchemyError, self._driver.Error, OSError) as exc:
+                if not self._disconnected:
+                    log.warning("ledger_neighbours_lost", ledger=name_of(self._engine.url), reason=said(exc))
+                self._disconnected = True
+                self._wait_readable(RECONNECT_DELAY_S)
             except Exception:
-                # The supervision boundary of the thread: without it nobody here would reap or pay any more.
+                # Supervision boundary: if this thread died, the root would never sweep or pay again.
                 log.exception("ledger_neighbours_failed")
-                self._away = True
-                self._pause(AGAIN_S)
+                self._disconnected = True
+                self._wait_readable(RECONNECT_DELAY_S)
 
     def _listen(self, connection: sa.Connection) -> None:
         driver: Any = connection.connection.driver_connection
         connection.exec_driver_sql(f"LISTEN {CHANNEL}")
         while not self._stopping:
             if self._card is not None:
-                beat(connection, self._card)  # first: a database that can't be written has no offices
-            if ended := end_silent_sessions(connection, Office, silent_s=SILENT_S):
-                log.warning("silent_sessions_ended", sessions=ended)
-            self._offices = frozenset(office for office in Office if self._ask_for(connection, office))
-            self._asked.set()
+                beat(connection, self._card)  # first, so that no role is taken on a read-only database
+            if terminated := end_silent_sessions(connection, Office, silent_s=SILENT_S):
+                log.warning("silent_sessions_ended", sessions=terminated)
+            self._roles = frozenset(role for role in Office if self._try_acquire(connection, role))
+            self._first_election.set()
             self._roots = live_roots(connection)
-            if self._away:
-                self._away = False
+            if self._disconnected:
+                self._disconnected = False
                 log.info("ledger_neighbours_back", roots=len(self._roots))
-                self._on_news(None)
-            self._take_notifications(driver)
+                self._on_commit(None)
+            self._forward_notifications(driver)
 
-    def _ask_for(self, connection: sa.Connection, office: Office) -> bool:
-        if office in self._offices:
+    def _try_acquire(self, connection: sa.Connection, role: Office) -> bool:
+        if role in self._roles:
             return True
-        had = connection.exec_driver_sql(f"SELECT pg_try_advisory_lock({lock_key(office)})").scalar()
-        if had:
-            log.info("office_taken", office=office.value)
-        return bool(had)
+        acquired = connection.exec_driver_sql(f"SELECT pg_try_advisory_lock({lock_key(role)})").scalar()
+        if acquired:
+            log.info("office_taken", office=role.value)
+        return bool(acquired)
 
-    def _take_notifications(self, driver: Any) -> None:
-        """Pass news on until the next beat is due."""
+    def _forward_notifications(self, driver: Any) -> None:
+        """Forward commit notifications until the next heartbeat is due."""
         beat_at = time.monotonic() + BEAT_S
         while True:
-            # first: what came while a statement ran isn't on the socket any more
-            for note in driver.notifies(timeout=0):
-                self._on_news((int(note.payload), note.pid))
-            left_s = beat_at - time.monotonic()
-            if left_s <= 0 or not self._pause(left_s, driver.fileno()):
+            # Drain before waiting: notifications that arrived during a statement are already buffered.
+            for notification in driver.notifies(timeout=0):
+                self._on_commit((int(notification.payload), notification.pid))
+            remaining_s = beat_at - time.monotonic()
+            if remaining_s <= 0 or not self._wait_readable(remaining_s, driver.fileno()):
                 return
 
-    def _pause(self, seconds: float, *sources: int) -> bool:
-        """Wait; whether one of the sources has something."""
-        woken = self._woken.fileno()
-        waiting = select.poll()  # select() takes no descriptor above 1,023, and each session of a worker is one
-        for source in (woken, *sources):
-            waiting.register(source, select.POLLIN)
-        ready = {source for source, _ in waiting.poll(seconds * 1000)}
-        if woken in ready:
-            self._woken.recv(64)
+    def _wait_readable(self, seconds: float, *sources: int) -> bool:
+        """Wait for input, a wake-up or the timeout. Return True if one of ``sources`` is readable."""
+        wake_fd = self._wake_receiver.fileno()
+        poller = select.poll()  # select() fails on descriptors above 1023, and each worker session uses one
+        for source in (wake_fd, *sources):
+            poller.register(source, select.POLLIN)
+        ready = {source for source, _ in poller.poll(seconds * 1000)}
+        if wake_fd in ready:
+            self._wake_receiver.recv(64)
         return any(source in ready for source in sources)

@@ -1,8 +1,8 @@
-"""Hand the history to listeners: every event once, in order, whichever root committed it.
+"""Ordered, exactly-once delivery of events to listeners, whichever root committed them.
 
-Event numbers rise by one in the order of commits (``postgres.py``), so what a number skips was committed elsewhere, and
-is read from the database first. Both the writer thread and the one that listens to the other roots deliver; the one
-that has the lock delivers all that is missing up to its own events.
+Event IDs are consecutive in commit order (see ``db.postgres``). A gap therefore means that another root committed
+events, and these are read from the database first. Both the writer thread and the cluster's listener thread deliver
+events, under a shared lock.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ __all__ = ["EventDelivery"]
 
 log = structlog.get_logger()
 
-#: Events of one read, and of one delivery, where another root wrote many.
+#: The maximum number of events per read and per delivery when catching up.
 CHUNK: Final = 1_000
 
 Deliver = Callable[[Sequence[LedgerEvent]], None]
 
 
 class EventDelivery:
-    """Where the listeners are in the history.
+    """The listeners' position in the event history.
 
     Args:
-        delivered: the last event before the first that listeners are to get.
-        read: events after the first number, up to the second, at most ``CHUNK``, in order.
-        deliver: hands events to the loop of the listeners; never waits.
+        delivered: the ID of the event after which delivery starts.
+        read: returns events in order, given an exclusive lower ID, an inclusive upper ID and a limit.
+        deliver: passes events to the listeners' event loop without blocking.
     """
 
     def __init__(
@@ -44,11 +44,11 @@ class EventDelivery:
         self._lock: Final = threading.Lock()
 
     def committed(self, events: Sequence[LedgerEvent], deliver: Deliver) -> None:
-        """Deliver what our own writer committed, after all that others committed before; then answer.
+        """Deliver a locally committed group's events, after any earlier events from other roots.
 
         Args:
-            events: of one group, in order.
-            deliver: hands over this group's events together with its answers.
+            events: the group's events, in order.
+            deliver: delivers these events together with the group's results.
         """
         with self._lock:
             if events and events[0].id > self._delivered + 1:
@@ -59,7 +59,7 @@ class EventDelivery:
             deliver(new)
 
     def elsewhere(self, last: int) -> None:
-        """Deliver what others committed, up to this event."""
+        """Deliver other roots' events up to and including the ID ``last``."""
         if last <= self._delivered:
             return
         with self._lock:
@@ -69,10 +69,10 @@ class EventDelivery:
         while self._delivered < last:
             try:
                 missed = self._read(self._delivered, last, CHUNK)
-            except LedgerUnavailable as fault:
-                log.warning("events_postponed", after=self._delivered, reason=str(fault))
+            except LedgerUnavailable as exc:
+                log.warning("events_postponed", after=self._delivered, reason=str(exc))
                 return
-            # Where there is nothing, their tasks were archived meanwhile.
+            # Events can be missing if their tasks were archived in the meantime.
             self._delivered = missed[-1].id if len(missed) == CHUNK else last
             if missed:
                 self._deliver(missed)

@@ -1,7 +1,6 @@
-"""Which roots share this ledger, and may this one? A ledger belongs to one swarm, and its roots keep one set of blocks.
+"""The registry of roots that share a ledger. They must belong to the same swarm and use the same block store.
 
-A root registers when it starts and says every ``BEAT_S`` that it is there; one that is silent for ``SILENT_S`` is gone.
-All times here are the database's own. This module knows no thread and no event loop.
+A root registers at startup and then sends heartbeats. All timestamps come from the database's clock.
 """
 
 from __future__ import annotations
@@ -21,37 +20,37 @@ from swarm.errors import ConfigurationError
 
 __all__ = ["BEAT_S", "SILENT_S", "RootCard", "beat", "live_roots", "register", "unregister"]
 
-#: How often a root says that it is there, seconds.
+#: The heartbeat interval.
 BEAT_S: Final = 2.0
-#: A root that was silent for so long is gone, seconds.
+#: A root is considered dead after this long without a heartbeat.
 SILENT_S: Final = 10.0
 
 _NOW: Final = "CAST(extract(epoch FROM clock_timestamp()) AS double precision)"
 FOUNDING: Final = sa.text("SELECT key_id, network_id FROM founding")
-FOUND: Final = sa.text("INSERT INTO founding (n, key_id, network_id) VALUES (1, :key_id, :network_id)")
+INSERT_FOUNDING: Final = sa.text("INSERT INTO founding (n, key_id, network_id) VALUES (1, :key_id, :network_id)")
 BEAT: Final = sa.text(f"""
     INSERT INTO roots (id, door, peer_id, stores, seen_at) VALUES (:id, :door, :peer_id, :stores, {_NOW})
     ON CONFLICT (id) DO UPDATE
     SET door = excluded.door, peer_id = excluded.peer_id, stores = excluded.stores, seen_at = excluded.seen_at
-""")  # noqa: S608 -- our own words
-FORGET: Final = sa.text(f"DELETE FROM roots WHERE seen_at < {_NOW} - :gone_s")  # noqa: S608 -- our own words
+""")  # noqa: S608 -- only constants are interpolated
+DELETE_DEAD: Final = sa.text(f"DELETE FROM roots WHERE seen_at < {_NOW} - :gone_s")  # noqa: S608 -- only constants are interpolated
 LIVE: Final = sa.text(f"""
     SELECT id, door, peer_id, stores FROM roots WHERE seen_at > {_NOW} - :silent_s ORDER BY door, id
-""")  # noqa: S608 -- our own words
+""")  # noqa: S608 -- only constants are interpolated
 UNREGISTER: Final = sa.text("DELETE FROM roots WHERE id = :id")
 
 
 @attrs.frozen(kw_only=True)
 class RootCard:
-    """What a root says of itself to the others.
+    """A root's entry in the registry.
 
     Args:
-        id: of its data directory; stays the same over restarts.
-        key_id: of the swarm's key, which all roots of a swarm share.
-        network_id: of the swarm.
-        door: the URL of its door.
-        peer_id: the peer whose gossip workers trust; None where it runs without a peer.
-        stores: the peer ids of the Kubos that keep its blocks; none where its own directory does.
+        id: identifies its data directory, and is stable across restarts.
+        key_id: identifies the swarm key, which all roots share.
+        network_id: the swarm's network ID.
+        door: the root's URL.
+        peer_id: the peer whose gossip workers trust, or None if the root runs without a peer.
+        stores: the peer IDs of the Kubo nodes that store its blocks. Empty if it uses its data directory.
     """
 
     id: str
@@ -63,75 +62,78 @@ class RootCard:
 
 
 def register(engine: Engine, card: RootCard) -> None:
-    """Enter a root, if it may share this ledger.
+    """Add a root to the registry.
 
     Raises:
-        ConfigurationError: the ledger is another swarm's, or another root keeps its blocks elsewhere.
+        ConfigurationError: the ledger belongs to another swarm, or another root uses a different block store.
         LedgerUnavailable: the database can't be written.
     """
     try:
         with engine.begin() as connection:
             wait_for_turn(connection)
             _check_swarm(connection, card, name_of(engine.url))
-            _check_neighbours(card, live_roots(connection))
+            _check_other_roots(card, live_roots(connection))
             beat(connection, card)
-    except SQLAlchemyError as fault:
-        raise unavailable(engine, fault) from fault
+    except SQLAlchemyError as exc:
+        raise unavailable(engine, exc) from exc
 
 
-def _check_swarm(connection: sa.Connection, card: RootCard, where: str) -> None:
-    founded = connection.execute(FOUNDING).one_or_none()
-    if founded is None:
-        connection.execute(FOUND, {"key_id": card.key_id, "network_id": card.network_id})
-    elif founded.key_id != card.key_id:
+def _check_swarm(connection: sa.Connection, card: RootCard, location: str) -> None:
+    founding = connection.execute(FOUNDING).one_or_none()
+    if founding is None:
+        connection.execute(INSERT_FOUNDING, {"key_id": card.key_id, "network_id": card.network_id})
+    elif founding.key_id != card.key_id:
         raise ConfigurationError(
-            f"the ledger at {where} belongs to the swarm with the key {founded.key_id}, this root's is {card.key_id}",
-            hint="its roots share one key: swarm-root init --data NEW --swarm-of DATA_OF_THE_FIRST makes another",
+            f"the ledger at {location} belongs to the swarm with the key {founding.key_id}, but this root has "
+            f"the key {card.key_id}",
+            hint="all roots must share one key: add a root with swarm-root init --data NEW_DIR --swarm-of "
+            "FIRST_ROOT_DIR",
         )
-    elif founded.network_id != card.network_id:
+    elif founding.network_id != card.network_id:
         raise ConfigurationError(
-            f"the ledger at {where} belongs to the network {founded.network_id}, this root's is {card.network_id}",
+            f"the ledger at {location} belongs to the network {founding.network_id}, but this root is in the "
+            f"network {card.network_id}",
             hint="copy swarm.json as well as swarm.key from the first root's data directory",
         )
 
 
-def _check_neighbours(card: RootCard, others: Sequence[RootCard]) -> None:
+def _check_other_roots(card: RootCard, others: Sequence[RootCard]) -> None:
     for other in others:
         if other.id == card.id:
             if other.door != card.door:
                 raise ConfigurationError(
-                    f"a root with this one's peer.key runs at {other.door}",
-                    hint="a data directory that was copied needs a peer.key of its own: delete it in the copy",
+                    f"a root with the same peer.key is running at {other.door}",
+                    hint="a copied data directory needs its own peer.key: delete the file in the copy",
                 )
         elif not card.stores:
             raise ConfigurationError(
-                f"the root at {other.door} shares this ledger, and this root would keep its blocks to itself",
-                hint="give both the same Kubo with --ipfs, so that each can read every result",
+                f"the root at {other.door} shares this ledger, but this root would store its blocks locally",
+                hint="point both roots at the same Kubo node with --ipfs, so that each can read every result",
             )
         elif not set(other.stores) & set(card.stores):
             raise ConfigurationError(
-                f"the root at {other.door} shares this ledger, but keeps its blocks "
-                + (f"in the Kubo {', '.join(other.stores)}" if other.stores else "in its own directory"),
-                hint="give both the same Kubo with --ipfs, so that each can read every result",
+                f"the root at {other.door} shares this ledger, but stores its blocks "
+                + (f"in the Kubo node {', '.join(other.stores)}" if other.stores else "in its own directory"),
+                hint="point both roots at the same Kubo node with --ipfs, so that each can read every result",
             )
 
 
 def beat(connection: sa.Connection, card: RootCard) -> None:
-    """Say that a root is there; forget those that are gone for good."""
+    """Record a heartbeat, and delete roots that have been dead for a long time."""
     row = {"id": card.id, "door": card.door, "peer_id": card.peer_id, "stores": orjson.dumps(card.stores).decode()}
     connection.execute(BEAT, row)
-    connection.execute(FORGET, {"gone_s": 100 * SILENT_S})
+    connection.execute(DELETE_DEAD, {"gone_s": 100 * SILENT_S})
 
 
 def live_roots(connection: sa.Connection) -> tuple[RootCard, ...]:
-    """The roots that spoke lately, in the order of their doors."""
-    founded = connection.execute(FOUNDING).one_or_none()
+    """Return the roots with a recent heartbeat, ordered by URL."""
+    founding = connection.execute(FOUNDING).one_or_none()
     rows: Sequence[Any] = connection.execute(LIVE, {"silent_s": SILENT_S}).all()
     return tuple(
         RootCard(
             id=row.id,
-            key_id=founded.key_id if founded is not None else "",
-            network_id=founded.network_id if founded is not None else "",
+            key_id=founding.key_id if founding is not None else "",
+            network_id=founding.network_id if founding is not None else "",
             door=row.door,
             peer_id=row.peer_id,
             stores=tuple(orjson.loads(row.stores)),
@@ -141,5 +143,5 @@ def live_roots(connection: sa.Connection) -> tuple[RootCard, ...]:
 
 
 def unregister(connection: sa.Connection, root: str) -> None:
-    """Take a root out at once: it stopped."""
+    """Remove a stopped root without waiting for its heartbeat to time out."""
     connection.execute(UNREGISTER, {"id": root})

@@ -1,4 +1,4 @@
-"""What went wrong with the database, in words for users: where it is, what its driver said, whose fault it is."""
+"""Classification and formatting of database errors."""
 
 from __future__ import annotations
 
@@ -12,48 +12,48 @@ from swarm.errors import LedgerUnavailable, SwarmError
 
 __all__ = ["StatementFailed", "is_everybodys", "is_guard", "name_of", "said", "unavailable"]
 
-#: The classes of SQLSTATEs that a statement's values can bring about: data, constraints, limits. Whatever else a server
-#: says (no such table, no permission, read-only, out of space, ended) is nobody's operation's fault.
-_OF_VALUES: Final = frozenset({"22", "23", "54"})
-#: What a guard in a statement ends it with: nothing else of ours divides.
+#: The SQLSTATE classes that a statement's values can cause: invalid data, constraint violations and exceeded limits.
+#: Any other error (missing table, permissions, read-only, disk full, lost session) affects every operation.
+_VALUE_ERROR_CLASSES: Final = frozenset({"22", "23", "54"})
+#: Guarded updates abort by dividing by zero. No other write statement can raise this error.
 _DIVISION_BY_ZERO: Final = "22012"
 
 
 class StatementFailed(SwarmError):
-    """The database refused a statement's values; the transaction is to be rolled back."""
+    """The database rejected a statement's values. The transaction must be rolled back."""
 
 
 def name_of(url: sa.URL) -> str:
-    """A database's name as users see it: no password, and no driver of ours."""
+    """Format a database URL for display, without its password or driver name."""
     return url.set(drivername=url.get_backend_name()).render_as_string(hide_password=True)
 
 
 def said(fault: Exception) -> str:
-    """What a driver said, in one line."""
-    words = str(getattr(fault, "orig", None) or fault)
-    return "; ".join(line.strip() for line in words.splitlines() if line.strip()) or type(fault).__name__
+    """Return the driver's error message as a single line."""
+    message = str(getattr(fault, "orig", None) or fault)
+    return "; ".join(line.strip() for line in message.splitlines() if line.strip()) or type(fault).__name__
 
 
 def is_everybodys(fault: Exception, driver: Any) -> bool:
-    """Whether a fault is the database's, not a value's.
+    """Return True if an error affects the whole database, and False if one statement's values caused it.
 
     Args:
-        fault: of SQLAlchemy or of the driver.
-        driver: its module.
+        fault: an exception from SQLAlchemy or the driver.
+        driver: the DB-API module.
     """
     state = getattr(fault, "sqlstate", None)
     if state:
-        return state[:2] not in _OF_VALUES
+        return state[:2] not in _VALUE_ERROR_CLASSES
     if isinstance(fault, (SQLAlchemyError, driver.OperationalError, driver.InterfaceError)):
         return True
-    return type(fault) is driver.DatabaseError  # SQLite says so of a file that is damaged, or none of its own
+    return type(fault) is driver.DatabaseError  # SQLite raises this for a corrupt or non-SQLite file
 
 
 def is_guard(fault: Exception) -> bool:
-    """Whether a fault is raised by our own guard in a statement that must touch every row (``writer.Sql``)."""
+    """Return True if a guarded update failed because a row had changed (see ``writer.Sql``)."""
     return getattr(fault, "sqlstate", None) == _DIVISION_BY_ZERO
 
 
 def unavailable(engine: Engine, fault: Exception) -> LedgerUnavailable:
-    """The fault that callers get."""
+    """Wrap a database error for the ledger's callers."""
     return LedgerUnavailable(name_of(engine.url), said(fault))

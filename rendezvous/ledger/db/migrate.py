@@ -1,7 +1,6 @@
-"""Making a ledger's tables, and bringing older ones up to this version, with Alembic; each in one transaction.
+"""Schema creation and Alembic migrations, run in a single transaction.
 
-A SQLite ledger that has tables already is first copied to a file beside it: with that, the version that wrote it can go
-on.
+An existing SQLite ledger is copied before it is migrated, so that the operator can return to the previous version.
 """
 
 from __future__ import annotations
@@ -28,99 +27,95 @@ __all__ = ["Versions", "copy_sqlite", "look", "migrate", "written_whole"]
 
 log = structlog.get_logger()
 
-#: A long copy tells how far it is this often, seconds; between two looks at the clock it copies so many pages.
-TELL_S: Final = 5.0
-_PAGES: Final = 10_000
+#: The interval between progress messages during a long copy.
+PROGRESS_INTERVAL_S: Final = 5.0
+_PAGES_PER_STEP: Final = 10_000
 
 
-#: Each revision is a file here that begins with its name.
+#: The name of each migration file starts with its revision.
 _MIGRATIONS: Final = Path(__file__).parent / "migrations"
 
 
-def _check_encoding(connection: sa.Connection, where: str) -> None:
+def _check_encoding(connection: sa.Connection, location: str) -> None:
     if connection.dialect.name == "postgresql":
         encoding = connection.exec_driver_sql("SHOW server_encoding").scalar()
         if encoding != "UTF8":
             raise ConfigurationError(
-                f"the ledger {where} is encoded as {encoding}; a ledger needs UTF8",
-                hint="make its database with: createdb --encoding UTF8 --template template0 NAME",
+                f"the ledger {location} is encoded as {encoding}; a ledger needs UTF8",
+                hint="create the database with: createdb --encoding UTF8 --template template0 NAME",
             )
 
 
 @attrs.frozen
 class Versions:
-    """Where a ledger's tables are.
+    """The migration state of a ledger.
 
     Args:
-        present: their version; None where there are none yet.
-        missing: the versions that are to come, in order, new tables at once in the last; none where the tables are this
-            version's.
+        present: the current revision, or None if there are no tables yet.
+        missing: the pending revisions, in order. For a new ledger, this is only the latest revision.
     """
 
     present: str | None
     missing: tuple[str, ...]
 
 
-def _versions(connection: sa.Connection, where: str) -> Versions:
+def _versions(connection: sa.Connection, location: str) -> Versions:
     present: str | None = None
     if sa.inspect(connection).has_table("alembic_version"):
         present = connection.exec_driver_sql("SELECT version_num FROM alembic_version").scalar()
     known = sorted(path.name.partition("_")[0] for path in (_MIGRATIONS / "versions").glob("[0-9]*.py"))
     if present is not None and present < known[0]:
         raise ConfigurationError(
-            f"the ledger at {where} was written before the first release (its tables are at {present})",
-            hint=f"start a version in between, whose tables are at {known[0]}; nothing was changed",
+            f"the ledger at {location} was written before the first release (schema revision {present})",
+            hint=f"first run an intermediate version with schema revision {known[0]}; nothing was changed",
         )
     if present is not None and present not in known:
         raise ConfigurationError(
-            f"the ledger at {where} was written by a newer version (its tables are at {present})",
+            f"the ledger at {location} was written by a newer version (schema revision {present})",
             hint="run the version that wrote it, or a newer one; nothing was changed",
         )
     return Versions(present, tuple(known[-1:] if present is None else known[known.index(present) + 1 :]))
 
 
 def look(engine: Engine) -> Versions:
-    """Where a ledger's tables are; changes nothing.
+    """Return a ledger's migration state without changing it.
 
     Raises:
         LedgerUnavailable: the database can't be opened.
-        ConfigurationError: it was written by a newer version than this one.
+        ConfigurationError: its schema revision is not supported by this version.
     """
     try:
         with engine.connect() as connection:
             return _versions(connection, name_of(engine.url))
-    except SQLAlchemyError as fault:
-        raise unavailable(engine, fault) from fault
+    except SQLAlchemyError as exc:
+        raise unavailable(engine, exc) from exc
 
 
 def migrate(engine: Engine, *, keeps_copy: bool = True) -> Versions:
-    """Create the tables, or change those of an older version.
+    """Create or upgrade the tables, and return the previous migration state.
 
     Args:
-        engine: the ledger.
-        keeps_copy: whether a SQLite ledger that is changed is copied first, to ``NAME.before-REVISION`` beside it.
-
-    Returns:
-        Where they were.
+        engine: the ledger's database.
+        keeps_copy: copy a SQLite ledger to ``NAME.before-REVISION`` before upgrading it.
 
     Raises:
         LedgerUnavailable: the database can't be opened or written.
-        ConfigurationError: it was written by a newer version than this one.
+        ConfigurationError: its schema revision is not supported by this version.
     """
-    where = name_of(engine.url)
+    location = name_of(engine.url)
     try:
         with engine.begin() as connection:
             wait_for_turn(connection)
-            _check_encoding(connection, where)
-            found = _versions(connection, where)
-            if found.missing:
-                if found.present is None:
-                    _create(connection, version=found.missing[-1])
+            _check_encoding(connection, location)
+            versions = _versions(connection, location)
+            if versions.missing:
+                if versions.present is None:
+                    _create(connection, version=versions.missing[-1])
                 else:
-                    _upgrade(engine, connection, found, keeps_copy=keeps_copy)
-            return found
-    except SQLAlchemyError as fault:
-        raise unavailable(engine, fault) from fault
+                    _upgrade(engine, connection, versions, keeps_copy=keeps_copy)
+            return versions
+    except SQLAlchemyError as exc:
+        raise unavailable(engine, exc) from exc
 
 
 def _create(connection: sa.Connection, *, version: str) -> None:
@@ -131,81 +126,81 @@ def _create(connection: sa.Connection, *, version: str) -> None:
     connection.execute(schema.version.insert(), {"version_num": version})
 
 
-def _upgrade(engine: Engine, connection: sa.Connection, found: Versions, *, keeps_copy: bool) -> None:
-    from alembic import command  # a quarter of a second, which most starts of a root don't need
+def _upgrade(engine: Engine, connection: sa.Connection, versions: Versions, *, keeps_copy: bool) -> None:
+    from alembic import command  # takes 0.25 s to import, and most starts don't need it
     from alembic.config import Config
 
     config = Config()
     config.set_main_option("script_location", str(_MIGRATIONS).replace("%", "%%"))
     attributes: dict[str, Any] = config.attributes
     attributes["connection"] = connection
-    where, since = name_of(engine.url), time.monotonic()
-    log.info("ledger_migration_started", ledger=where, tables=found.present, missing=found.missing)
+    location, started_at = name_of(engine.url), time.monotonic()
+    log.info("ledger_migration_started", ledger=location, tables=versions.present, missing=versions.missing)
     if keeps_copy and engine.dialect.name == "sqlite":
-        _keep_copy(Path(engine.url.database or ""), before=found.missing[0])
+        _save_copy(Path(engine.url.database or ""), before=versions.missing[0])
     attributes["applied"] = lambda revision: log.info("ledger_revision_applied", revision=revision)
     command.upgrade(config, "head")
-    log.info("ledger_migrated", ledger=where, took_s=round(time.monotonic() - since, 1))
+    log.info("ledger_migrated", ledger=location, took_s=round(time.monotonic() - started_at, 1))
 
 
-def _keep_copy(ledger: Path, *, before: str) -> None:
-    """Copy the file while the migration keeps all other writers out; a copy of an earlier try is replaced."""
+def _save_copy(ledger: Path, *, before: str) -> None:
+    """Copy the ledger file while the migration holds the write lock, replacing any copy from a previous attempt."""
     copy = ledger.with_name(f"{ledger.name}.before-{before}")
-    told_at = time.monotonic()
+    logged_at = time.monotonic()
 
-    def tell(_status: int, left: int, total: int) -> None:
-        nonlocal told_at
-        if time.monotonic() - told_at > TELL_S:
-            told_at = time.monotonic()
-            log.info("ledger_copying", copy=str(copy), done=f"{1 - left / total:.0%}")
+    def log_progress(_status: int, remaining: int, total: int) -> None:
+        nonlocal logged_at
+        if time.monotonic() - logged_at > PROGRESS_INTERVAL_S:
+            logged_at = time.monotonic()
+            log.info("ledger_copying", copy=str(copy), done=f"{1 - remaining / total:.0%}")
 
     try:
-        with written_whole(copy) as unfinished:
-            copy_sqlite(ledger, unfinished, tell=tell)
-    except (OSError, LedgerUnavailable) as fault:
-        why = fault.reason if isinstance(fault, LedgerUnavailable) else fault.strerror
+        with written_whole(copy) as temporary:
+            copy_sqlite(ledger, temporary, tell=log_progress)
+    except (OSError, LedgerUnavailable) as exc:
+        reason = exc.reason if isinstance(exc, LedgerUnavailable) else exc.strerror
         raise ConfigurationError(
-            f"the ledger can't be copied to {copy} before its tables are changed: {why}",
-            hint=f"make room for {ledger.stat().st_size} bytes there; nothing was changed",
-        ) from fault
+            f"the ledger can't be copied to {copy} before the migration: {reason}",
+            hint=f"free up {ledger.stat().st_size} bytes in that directory; nothing was changed",
+        ) from exc
     log.info("ledger_copied", copy=str(copy), size_bytes=copy.stat().st_size)
 
 
 @contextlib.contextmanager
 def written_whole(file: Path) -> Iterator[Path]:
-    """What to write in place of a file, which it becomes once it is on the disk; else it is deleted.
+    """Yield a temporary path that is synced and renamed to ``file`` on success, or deleted on failure.
 
     Raises:
-        OSError: it can't be written.
+        OSError: the file can't be written.
     """
-    unfinished = file.with_name(f".{file.name}.part")
+    temporary = file.with_name(f".{file.name}.part")
     try:
-        unfinished.unlink(missing_ok=True)
-        os.close(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
-        yield unfinished
-        with unfinished.open("rb") as written:
+        temporary.unlink(missing_ok=True)
+        os.close(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+        yield temporary
+        with temporary.open("rb") as written:
             os.fsync(written.fileno())
-        os.replace(unfinished, file)
+        os.replace(temporary, file)
     finally:
-        unfinished.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
 
 
 def copy_sqlite(source: Path, target: Path, *, tell: Callable[[int, int, int], object] | None = None) -> None:
-    """The content of one file into another, in one transaction of each; whoever has them open may go on.
+    """Copy a SQLite database atomically. Other connections to either file may stay open.
 
     Args:
         source: the ledger to read.
         target: the file to write.
-        tell: called with a status, how many pages are left, and how many there are.
+        tell: a progress callback that takes a status, the remaining pages and the total pages.
 
     Raises:
-        LedgerUnavailable: one of them can't be read or written.
+        LedgerUnavailable: the source can't be read or the target can't be written.
     """
     try:
         with (
-            contextlib.closing(sqlite3.connect(f"{source.absolute().as_uri()}?mode=ro", uri=True)) as reading,
-            contextlib.closing(sqlite3.connect(target)) as writing,
+            contextlib.closing(sqlite3.connect(f"{source.absolute().as_uri()}?mode=ro", uri=True)) as source_db,
+            contextlib.closing(sqlite3.connect(target)) as target_db,
         ):
-            reading.backup(writing, pages=_PAGES if tell else -1, progress=tell, sleep=0)
-    except sqlite3.Error as fault:
-        raise LedgerUnavailable(str(source), str(fault)) from fault
+            source_db.backup(target_db, pages=_PAGES_PER_STEP if tell else -1, progress=tell, sleep=0)
+    except sqlite3.Error as exc:
+        raise LedgerUnavailable(str(source), str(exc)) from exc

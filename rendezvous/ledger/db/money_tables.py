@@ -1,4 +1,4 @@
-"""The tables of money: what is to become true on the chain, what is owed by vouchers, who may spend how much."""
+"""Payment tables: chain intents and transactions, voucher channels, and spending limits."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from sqlalchemy import (
 
 from rendezvous.ledger.db.schema import Number, metadata, partial
 
-# ── the chain (``ops`` says what each is); rows of these are never deleted ───────────────────────────────────────────
+# ── chain state (see ``rendezvous.money.ops``); rows are never deleted ───────────────────────────────────────────────
 
 intents = Table(
     "intents",
@@ -101,32 +101,32 @@ senders = Table(
     Column("stopped_at", Double),
 )
 
-# ── path B (``channels``): what a payee earned, and what is locked for it; rows of these are never deleted ─────────
+# ── payment channels: each payee's earnings and locked funds; rows are never deleted ───────────────────────────────
 
 channels = Table(
     "channels",
     metadata,
     Column("payer", String, primary_key=True),
     Column("payee", String, primary_key=True),
-    #: How many tasks were accepted on it, what they come to, and the hash chain over them.
+    #: The number of accepted tasks, their total reward, and the hash chain over them.
     Column("accepted", Number, nullable=False),
     Column("owed_wei", String, nullable=False),
     Column("tasks_root", LargeBinary, nullable=False),
-    #: What it should hold in all, and how often it was asked for funds.
+    #: The total that should be deposited, and the number of deposits requested.
     Column("target_wei", String, nullable=False),
     Column("fundings", Number, nullable=False),
-    #: As the chain had it at a final block; what was paid from it never falls.
+    #: On-chain amounts as of a final block. The settled amount never decreases.
     Column("locked_wei", String, nullable=False),
     Column("settled_wei", String, nullable=False),
     Column("exit_at", Number),
-    #: The last of its vouchers that the chain's money covers, and the last that was paid.
+    #: The last voucher covered by locked funds, and the last one paid.
     Column("covered", Number, nullable=False),
     Column("paid", Number, nullable=False),
     Column("seen_number", Number),
     sqlite_with_rowid=False,
 )
 
-#: The accepted tasks of a channel, in order: what a voucher over the first n of them says.
+#: A channel's accepted tasks, in order. Row n describes the voucher for the first n tasks.
 vouchers = Table(
     "vouchers",
     metadata,
@@ -137,7 +137,7 @@ vouchers = Table(
     Column("n", Number, nullable=False),
     Column("result", String, nullable=False),
     Column("reward_wei", String, nullable=False),
-    #: Padded with zeros, so that texts compare as numbers do.
+    #: Zero-padded, so that text order matches numeric order.
     Column("cumulative_wei", String, nullable=False),
     Column("tasks_root", LargeBinary, nullable=False),
     Column("at", Double, nullable=False),
@@ -146,9 +146,9 @@ vouchers = Table(
     sqlite_with_rowid=False,
 )
 
-# ── who may spend how much (``allowances``) ───────────────────────────────────────────────────────────────────────
+# ── spending limits ───────────────────────────────────────────────────────────────────────────────────────────────
 
-#: What the operator lets a requester spend, and what is spent or promised of it.
+#: Each requester's allowance, and the amount spent or committed.
 allowances = Table(
     "allowances",
     metadata,
@@ -158,7 +158,7 @@ allowances = Table(
     sqlite_with_rowid=False,
 )
 
-#: Of each job that pays: whose allowance it is charged to (NULL: nobody's, it is an operator's), and its cap.
+#: Each paid job's cap, and the owner whose allowance is charged (NULL for an operator's job).
 budgets = Table(
     "budgets",
     metadata,
@@ -168,7 +168,7 @@ budgets = Table(
     Column("spent_wei", String, nullable=False),
 )
 
-#: What was charged for each funding of a task, and when it was given back; rows of it are never deleted.
+#: The charge for each funding of a task, and when it was refunded. Rows are never deleted.
 charges = Table(
     "charges",
     metadata,

@@ -1,7 +1,7 @@
-"""Statements for PostgreSQL, sent one after another and answered when somebody asks: libpq's pipeline mode.
+"""A thin wrapper around libpq's pipeline mode: statements are sent at once, and results are read on demand.
 
-psycopg's cursors do the same for any program, at 50 µs of processor time a statement; here it is 8. The ledger's writer
-sends some thirty a group, while other roots wait for their turn.
+This costs 8 µs of CPU time per statement, against 50 µs for psycopg's cursors. The writer sends about thirty statements
+per group while other roots wait for the write lock.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from psycopg.pq import ExecStatus, Format
 __all__ = ["Pipeline", "Reply"]
 
 _PARAMETER: Final = re.compile(r"%\((\w+)\)s")
-#: PostgreSQL's own numbers of types.
+#: PostgreSQL type OIDs.
 _BYTES, _BIGINT, _TEXT, _FLOAT, _TEXTS, _BIGINTS = 17, 20, 25, 701, 1009, 1016
 _DONE: Final = (ExecStatus.COMMAND_OK, ExecStatus.TUPLES_OK, ExecStatus.PIPELINE_SYNC)
 
 
 class Reply:
-    """What a statement will be answered with."""
+    """The pending result of a statement."""
 
     __slots__ = ("_pipeline", "result")
 
@@ -36,138 +36,135 @@ class Reply:
         self.result: Any = None
 
     def rows(self) -> list[Any]:
-        """Its rows, once they are here."""
+        """Wait for the result and return its rows."""
         return self._pipeline.rows_of(self)
 
     def touched(self) -> int:
-        """How many rows it touched, once that is known."""
+        """Wait for the result and return the number of affected rows."""
         self._pipeline.sync()
         self._pipeline.wait_for(self)
         return int(self.result.command_tuples or 0)
 
 
 class Pipeline:
-    """A connection of psycopg's, in pipeline mode from a statement to ``finish``. Not for several threads.
+    """A psycopg connection that is in pipeline mode from the first statement until ``finish``. Not thread-safe.
 
-    A fault comes out where the answer of its statement, or of a later one, is waited for; the connection is of no use
-    then.
+    A statement's error is raised while waiting for its result or a later one. The connection is then unusable.
     """
 
     def __init__(self, connection: Any) -> None:
-        self._server: Final = connection.pgconn
-        self._values: Final = Transformer(connection)
+        self._pgconn: Final = connection.pgconn
+        self._transformer: Final = Transformer(connection)
         self._prepared: Final[dict[tuple[str, Sequence[int]], bytes]] = {}
-        self._waiting: Final[deque[Reply]] = deque()
-        self._socket: Final = select.poll()
-        #: Whether the server was asked to send what it has for all that it got.
-        self._asked = True
+        self._pending: Final[deque[Reply]] = deque()
+        self._poller: Final = select.poll()
+        #: True if the server has been asked to flush the results of all statements sent so far.
+        self._flush_requested = True
 
     def send(self, text: str, values: Mapping[str, Any] | None = None, *, once: bool = False) -> Reply:
-        """Send a statement.
+        """Send a statement without waiting for its result.
 
         Args:
-            text: with parameters like ``%(name)s``.
-            values: by name.
-            once: it won't come again; any other is prepared at its first time, and kept.
+            text: SQL with ``%(name)s`` parameters.
+            values: the parameter values, by name.
+            once: don't prepare the statement. By default, it is prepared on first use.
 
         Raises:
             psycopg.Error: a value can't be sent.
         """
-        if not self._waiting:
-            self._server.enter_pipeline_mode()  # where it isn't in it
+        if not self._pending:
+            self._pgconn.enter_pipeline_mode()  # a no-op if already in pipeline mode
         if once:
-            self._server.send_query_params(text.encode(), None)
+            self._pgconn.send_query_params(text.encode(), None)
         else:
-            query, names = _numbered(text)
-            encoded = [_encoded(values[name]) for name in names] if values else ()
+            query, names = _number_parameters(text)
+            encoded = [_encode_value(values[name]) for name in names] if values else ()
             types = tuple([oid for _, oid in encoded])
             name = self._prepared.get((text, types))
             if name is None:
                 name = self._prepared[text, types] = f"s{len(self._prepared)}".encode()
-                self._server.send_prepare(name, query, types)
-                self._waiting.append(Reply(self))
-            self._server.send_query_prepared(name, [value for value, _ in encoded], result_format=Format.BINARY)
-        self._asked = False
+                self._pgconn.send_prepare(name, query, types)
+                self._pending.append(Reply(self))
+            self._pgconn.send_query_prepared(name, [value for value, _ in encoded], result_format=Format.BINARY)
+        self._flush_requested = False
         self._flush()
         reply = Reply(self)
-        self._waiting.append(reply)
+        self._pending.append(reply)
         return reply
 
     def rows_of(self, reply: Reply) -> list[Any]:
-        """The rows of a statement."""
         self.wait_for(reply)
-        self._values.set_pgresult(reply.result)
-        return self._values.load_rows(0, reply.result.ntuples, tuple)
+        self._transformer.set_pgresult(reply.result)
+        return self._transformer.load_rows(0, reply.result.ntuples, tuple)
 
     def wait_for(self, reply: Reply) -> None:
-        """Wait until a statement is answered, and with it all before it.
+        """Wait for the results of a statement and all earlier ones.
 
         Raises:
-            psycopg.Error: one of them failed, or the connection did.
+            psycopg.Error: a statement or the connection failed.
         """
-        if reply.result is None and not self._asked:
-            self._server.send_flush_request()
-            self._asked = True
+        if reply.result is None and not self._flush_requested:
+            self._pgconn.send_flush_request()
+            self._flush_requested = True
         while reply.result is None:
             self._receive()
 
     def finish(self) -> None:
-        """Wait until all that was sent is done, and what isn't in a transaction is committed.
+        """Wait for all results and leave pipeline mode. Statements outside a transaction are committed.
 
         Raises:
-            psycopg.Error: something of it failed, or the connection did.
+            psycopg.Error: a statement or the connection failed.
         """
         self.sync()
-        while self._waiting:
+        while self._pending:
             self._receive()
-        self._server.exit_pipeline_mode()
+        self._pgconn.exit_pipeline_mode()
 
     def sync(self) -> None:
-        """Have the server count how long the session is idle, once it has done what was sent."""
-        self._server.pipeline_sync()
-        self._asked = True
-        self._waiting.append(Reply(self))
+        """Send a sync point. The server only starts its idle timeout after processing one."""
+        self._pgconn.pipeline_sync()
+        self._flush_requested = True
+        self._pending.append(Reply(self))
 
     def _receive(self) -> None:
-        """Take the next result."""
-        reply, result = self._waiting[0], self._next_result()
+        reply, result = self._pending[0], self._next_result()
         if result is None:
-            raise OperationalError("the server hung up")
+            raise OperationalError("the server closed the connection")
         if result.status not in _DONE:
             raise error_from_result(result)
-        self._waiting.popleft()
+        self._pending.popleft()
         reply.result = result
         if result.status != ExecStatus.PIPELINE_SYNC:
-            self._next_result()  # nothing, which ends a statement's results
+            self._next_result()  # consume the None that terminates each statement's results
 
     def _next_result(self) -> Any:
-        while (left := self._flush()) or self._server.is_busy():
-            self._socket.register(self._server.socket, select.POLLIN | (select.POLLOUT if left else 0))
-            self._socket.poll()
-            self._server.consume_input()
-        return self._server.get_result()
+        while (has_output := self._flush()) or self._pgconn.is_busy():
+            self._poller.register(self._pgconn.socket, select.POLLIN | (select.POLLOUT if has_output else 0))
+            self._poller.poll()
+            self._pgconn.consume_input()
+        return self._pgconn.get_result()
 
     def _flush(self) -> bool:
-        """Send what the connection takes now; whether there is more."""
+        """Send buffered output without blocking. Return True if some remains."""
         try:
-            return bool(self._server.flush())
+            return bool(self._pgconn.flush())
         except OperationalError:
-            return False  # the server hung up: what it said last says why
+            return False  # the connection is closed; the server's last message has the reason
 
 
 @functools.cache
-def _numbered(text: str) -> tuple[bytes, Sequence[str]]:
-    """A statement as the server reads it, and the names of its parameters in their order."""
+def _number_parameters(text: str) -> tuple[bytes, Sequence[str]]:
+    """Convert ``%(name)s`` parameters to ``$n``. Return the query and the parameter names in order."""
     names = list(dict.fromkeys(_PARAMETER.findall(text)))
-    return _PARAMETER.sub(lambda found: f"${names.index(found[1]) + 1}", text).replace("%%", "%").encode(), names
+    return _PARAMETER.sub(lambda match: f"${names.index(match[1]) + 1}", text).replace("%%", "%").encode(), names
 
 
-def _encoded(value: Any) -> tuple[bytes | None, int]:
-    """A value as text, and the number of its type; 0 is for the server to find out."""
+def _encode_value(value: Any) -> tuple[bytes | None, int]:
+    """Return a value in text format with its type OID. An OID of 0 lets the server infer the type."""
     if value is None:
         return None, 0
     if isinstance(value, str):
-        return _text(value), _TEXT
+        return _encode_text(value), _TEXT
     if isinstance(value, int):
         return b"%d" % value, _BIGINT
     if isinstance(value, float):
@@ -175,12 +172,12 @@ def _encoded(value: Any) -> tuple[bytes | None, int]:
     if isinstance(value, bytes):
         return b"\\x" + value.hex().encode(), _BYTES
     if value and isinstance(value[0], str):
-        quoted = [each.replace("\\", "\\\\").replace('"', '\\"') for each in value]
-        return _text('{"' + '","'.join(quoted) + '"}'), _TEXTS
-    return b"{%b}" % b",".join([b"%d" % each for each in value]), _BIGINTS
+        quoted = [item.replace("\\", "\\\\").replace('"', '\\"') for item in value]
+        return _encode_text('{"' + '","'.join(quoted) + '"}'), _TEXTS
+    return b"{%b}" % b",".join([b"%d" % item for item in value]), _BIGINTS
 
 
-def _text(value: str) -> bytes:
-    if "\0" in value:  # libpq would end the value there
-        raise DataError("a text with a NUL can't be kept")
+def _encode_text(value: str) -> bytes:
+    if "\0" in value:  # libpq would truncate the value
+        raise DataError("text containing a NUL character can't be stored")
     return value.encode()

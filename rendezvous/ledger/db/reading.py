@@ -1,9 +1,10 @@
-"""SQL as text for readers, the same for SQLite and PostgreSQL, on the connections of an engine.
+"""Read-only queries in plain SQL, for both SQLite and PostgreSQL.
 
-A statement is a constant beside its use, its values are written ``:name``, and it is never put together: both drivers
-keep what they prepared by its text. What varies in length is one value, too (``json_keys``).
+Queries use the syntax of ``writer.Sql``. Keep their text constant, because both drivers cache prepared statements by
+text. Pass a variable number of values as one list: ``id IN (SELECT value FROM json_each(:ids))``.
 
-Measured on SQLite, on busy cores: 31 µs a read, of which 14 are the driver's; 171 through SQLAlchemy's ``Connection``.
+Queries go directly to the driver. On SQLite, a read takes 31 µs (14 µs in the driver), against 171 µs through
+SQLAlchemy's ``Connection``.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from swarm.errors import MalformedInput
 
 __all__ = ["PAGE_MOST", "Reader", "ReadingDatabase", "json_keys", "numbers_of"]
 
-#: The most rows of one page.
+#: The maximum number of rows per page.
 PAGE_MOST: Final = 1_000
 
 _compile: Final = functools.cache(Sql)
@@ -36,86 +37,83 @@ def json_keys(values: Iterable[object]) -> str:
 
 
 @functools.cache
-def _row_of(columns: tuple[str, ...]) -> Callable[[Iterable[Any]], Any]:
+def _row_factory(columns: tuple[str, ...]) -> Callable[[Iterable[Any]], Any]:
     row: Any = namedtuple("Row", columns, rename=True)  # type: ignore[misc]
     return row._make
 
 
 class ReadingDatabase:
-    """Runs statements, each in a transaction of its own. Any thread may call it.
+    """A thread-safe query runner. Each call borrows a pooled connection and runs in its own transaction.
 
-    *Resource handling*: borrows a connection of the engine for the length of a call.
-
-    Raises:
-        LedgerUnavailable: (every method) the database can't be reached, or refuses the statement.
+    Every query raises ``LedgerUnavailable`` if the database is unreachable or rejects the statement.
     """
 
     def __init__(self, engine: Engine) -> None:
         self._engine: Final = engine
-        self._faults: Final = (SQLAlchemyError, engine.dialect.loaded_dbapi.Error)
+        self._errors: Final = (SQLAlchemyError, engine.dialect.loaded_dbapi.Error)
         self._is_postgres: Final = engine.dialect.name == "postgresql"
-        #: Makes a row of a statement's columns.
-        self._row_of: Final[dict[str, Callable[[Iterable[Any]], Any]]] = {}
+        #: The row constructor for each query.
+        self._row_factory: Final[dict[str, Callable[[Iterable[Any]], Any]]] = {}
 
     @property
     def where(self) -> str:
-        """The database's name as users see it."""
+        """The database's URL, formatted for display."""
         return name_of(self._engine.url)
 
     def rows(self, sql: str, **values: object) -> list[Any]:
-        """All rows that a statement answers, as named tuples."""
-        cursor, found = self._run(_compile(sql), values)
-        row = self._row_of.get(sql)
-        if row is None:
-            row = self._row_of[sql] = _row_of(tuple(column[0] for column in cursor.description))
-        return list(map(row, found))
+        """Run a query and return its rows as named tuples."""
+        cursor, rows = self._run(_compile(sql), values)
+        make_row = self._row_factory.get(sql)
+        if make_row is None:
+            make_row = self._row_factory[sql] = _row_factory(tuple(column[0] for column in cursor.description))
+        return list(map(make_row, rows))
 
     def select(self, statement: Sql, **values: Any) -> Sequence[Any]:
-        """All rows that a statement of the writer's answers."""
-        return self._run(statement, values, has_texts=self._is_postgres)[1]
+        """Run one of the writer's queries and return its rows as plain tuples."""
+        return self._run(statement, values, typed_strings=self._is_postgres)[1]
 
-    def _run(self, statement: Sql, values: Any, *, has_texts: bool = False) -> tuple[Any, Sequence[Any]]:
+    def _run(self, statement: Sql, values: Any, *, typed_strings: bool = False) -> tuple[Any, Sequence[Any]]:
         try:
             with contextlib.closing(self._engine.raw_connection()) as connection:
                 cursor = connection.cursor()
-                if has_texts:
-                    from psycopg.types.string import StrDumper  # who keeps a file needs no driver
+                if typed_strings:
+                    from psycopg.types.string import StrDumper  # optional dependency
 
-                    # else the server is to find out what a value is, and can't tell of a list
+                    # By default strings are sent untyped, and the server can't infer the type of unnest()'s argument.
                     cursor.adapters.register_dumper(str, StrDumper)
                 if self._is_postgres:
                     cursor.execute(statement.postgres, values)
                 else:
                     cursor.execute(statement.sqlite, statement.bound(values))
                 return cursor, cursor.fetchall()
-        except self._faults as fault:
-            raise unavailable(self._engine, fault) from fault
+        except self._errors as exc:
+            raise unavailable(self._engine, exc) from exc
 
     def row(self, sql: str, **values: object) -> Any:
-        """The first row that a statement answers; None where it answers none."""
-        found = self.rows(sql, **values)
-        return found[0] if found else None
+        """Run a query and return its first row, or None."""
+        rows = self.rows(sql, **values)
+        return rows[0] if rows else None
 
 
 class Reader:
-    """What the reads of every subject have in common: one database."""
+    """The base class of the ledger's readers."""
 
     def __init__(self, engine: Engine) -> None:
         self._database: Final = ReadingDatabase(engine)
 
     @property
     def where(self) -> str:
-        """The database's name as users see it."""
+        """The database's URL, formatted for display."""
         return self._database.where
 
 
 def numbers_of(cursor: str, count: int) -> list[int]:
-    """What a cursor of that many numbers says.
+    """Parse a pagination cursor that consists of ``count`` dot-separated integers.
 
     Raises:
-        MalformedInput: it isn't one of ours.
+        MalformedInput: the cursor is invalid.
     """
     parts = cursor.split(".")
     if len(parts) != count or not all(part.isascii() and part.isdigit() and len(part) <= 18 for part in parts):
-        raise MalformedInput(f"{cursor!r} isn't a cursor of this list")
+        raise MalformedInput(f"{cursor!r} isn't a valid cursor for this list")
     return [int(part) for part in parts]

@@ -1,4 +1,4 @@
-"""The tables of schedules: what is submitted when, and what became of the last runs."""
+"""Tables for schedules, their submissions and their recent runs."""
 
 from __future__ import annotations
 
@@ -25,20 +25,20 @@ schedules = Table(
     Column("timezone", String, nullable=False),
     Column("after_downtime", String, nullable=False),
     Column("overlap", String, nullable=False),
-    #: 1 where rewards are charged to the owner's allowance.
+    #: 1 if rewards are charged to the owner's allowance.
     Column("charged", Integer, nullable=False),
     Column("created_at", Double, nullable=False),
     Column("paused_at", Double),
-    #: When the next run is due; NULL where none is.
+    #: The time of the next run, if any.
     Column("due_at", Double),
-    #: When to look at it: then, or later where it waits, or at once while a run has parts that aren't submitted.
+    #: The time of the next check: ``due_at``, later if the run is waiting, or now while parts remain to be submitted.
     Column("wake_at", Double),
-    #: The number of the last run's job, and the next part of it; NULL once all are submitted.
+    #: The last run's job number, and its next part (NULL once all parts are submitted).
     Column("job", Number),
     Column("part", Integer),
-    #: Why the last run couldn't be started; NULL where it could.
+    #: The error that prevented the last run from starting, if any.
     Column("fault", Text),
-    #: What the requests carry (``requests``): the digest and ``swarm.wire.RequestOptions``, encrypted.
+    #: The digest and the encrypted ``swarm.wire.RequestOptions``.
     Column("request", Text),
     Index("schedules_by_name", "owner", "name", unique=True),
 )
@@ -50,19 +50,19 @@ schedule_parts = Table(
     metadata,
     Column("schedule", Number, primary_key=True, autoincrement=False),
     Column("part", Integer, primary_key=True, autoincrement=False),
-    #: ``swarm.wire.Submission`` as JSON, without what the requests carry.
+    #: ``swarm.wire.Submission`` as JSON, without the request options.
     Column("submission", Text, nullable=False),
     sqlite_with_rowid=False,
 )
 
-#: The key is what a run is: a moment at which the schedule was due comes once.
+#: The primary key ensures at most one run per due time.
 schedule_runs = Table(
     "schedule_runs",
     metadata,
     Column("schedule", Number, primary_key=True, autoincrement=False),
     Column("due_at", Double, primary_key=True),
     Column("at", Double, nullable=False),
-    #: Its number; NULL where there is none.
+    #: The job's number, or NULL if no job was created.
     Column("job", Number),
     Column("reason", String),
     Column("detail", Text),

@@ -1,4 +1,4 @@
-"""What the ledger's tables have in common, those of ``rendezvous.money`` too."""
+"""The metadata and helpers shared by all table definitions."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ __all__ = ["Number", "metadata", "partial", "version"]
 
 metadata = MetaData()
 
-#: Which migration was the last; Alembic's own table.
+#: Alembic's record of the current revision.
 version = Table("alembic_version", metadata, Column("version_num", String(32), primary_key=True))
 
-#: SQLite's rowid alias must be called INTEGER.
+#: SQLite only treats a primary key as the rowid if its type is exactly INTEGER.
 Number: Final = BigInteger().with_variant(Integer, "sqlite")
 
 
 def partial(name: str, *columns: Any, where: str) -> Index:
-    """An index of the rows that meet a condition."""
+    """Define a partial index for both databases."""
     return Index(name, *columns, sqlite_where=text(where), postgresql_where=text(where))

@@ -1,11 +1,11 @@
-"""The ledger's tables: one SQLAlchemy Core definition for SQLite and PostgreSQL.
+"""The ledger's tables, defined once in SQLAlchemy Core for SQLite and PostgreSQL.
 
-Tasks that the same workers may take now stand in one *lane*: (demand, host). A lane knows its first ready task, and
-whether its host may be asked now; so a claim reads only lanes that can be granted, and what can't be granted never
-stands in front of what can. Delayed tasks are ``waiting``, closed lanes have ``opens_at``: neither is filtered at a
-claim. The history is a chain: a task knows its last event, each event the one before, so that it needs no index.
+Tasks with the same host and requirements (``demands``) share a host queue (``lanes``). A queue stores its first ready
+task and the time at which its host accepts requests again. A claim reads only open queues, so blocked tasks never delay
+others. Delayed tasks have the status ``waiting``, so a claim need not filter them out either.
 
-Those of money are in ``money_tables``, those of schedules in ``schedule_tables``.
+History is a linked list and needs no index: a task points to its last event, and each event to the previous one. See
+also ``money_tables`` and ``schedule_tables``.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from sqlalchemy import (
 
 from rendezvous.ledger.db import (
     money_tables,  # noqa: F401 -- registers its tables in the metadata
-    schedule_tables,  # noqa: F401 -- tables of the same metadata
+    schedule_tables,  # noqa: F401 -- registers its tables in the metadata
 )
 from rendezvous.ledger.db.schema import Number, metadata, partial
 from swarm.model import Status
@@ -43,9 +43,9 @@ jobs = Table(
     Column("owner", String, nullable=False),
     Column("name", String),
     Column("created_at", Double, nullable=False),
-    #: How its tasks are paid for, fixed at its creation; NULL is task by task.
+    #: The settlement mode, fixed at creation. NULL means per task.
     Column("settle", String),
-    #: ``spot-check`` where some of its results are looked at before they count; NULL where workers are trusted.
+    #: ``spot-check`` if some results are verified before they are accepted, or NULL if workers are trusted.
     Column("acceptance", String),
     Index("jobs_of_owner", "owner", "n"),
 )
@@ -64,7 +64,7 @@ tasks = Table(
     Column("expires_at", Double, nullable=False),
     Column("status", String, nullable=False),
     Column("lane", Number, nullable=False),
-    #: The holder, or the last one: its late result is told from any other worker's.
+    #: The current or last holder, retained to distinguish its late result from another worker's.
     Column("worker", Number),
     Column("boot", String),
     Column("fence", Number, nullable=False),
@@ -73,11 +73,11 @@ tasks = Table(
     Column("granted_at", Double),
     #: When a waiting task becomes pending.
     Column("wake_at", Double),
-    #: Attempts that ended: failed, lost, completed.
+    #: The number of finished attempts, whether failed, lost or completed.
     Column("attempts", Integer, nullable=False),
-    #: JSON: [[worker, when it was lost, whether by a restart, its boot], …]; the last two may be absent.
+    #: Lost leases as JSON: [[worker, time, restarted, boot], …]. The last two items may be absent.
     Column("lost", Text),
-    #: When the first of the workers that the lane passes over may have it again.
+    #: The earliest time at which a passed-over worker becomes eligible again.
     Column("passed_until", Double),
     Column("reason", String),
     Column("detail", Text),
@@ -85,20 +85,20 @@ tasks = Table(
     Column("result_bytes", Number),
     Column("finished_at", Double),
     Column("funding_generation", Integer, nullable=False),
-    #: How many events it has, and the last of them.
+    #: The number of events, and the ID of the last one.
     Column("events", Integer, nullable=False),
     Column("last_event", Number, nullable=False),
     Column("accepted", Double),
     Column("on_chain", Double),
     Column("paid", Double),
     Column("refunded", Double),
-    #: Its place in line (``rendezvous.policy.order.rank``): priority and age in one.
+    #: The sort key within a queue, combining priority and age (``rendezvous.policy.order.rank``).
     Column("rank", Double, nullable=False, server_default=text("0")),
 )
 _PENDING, _WAITING, _ACTIVE = Status.PENDING.value, Status.WAITING.value, Status.ACTIVE.value
 partial("tasks_ready", tasks.c.lane, tasks.c.rank, tasks.c.seq, where=f"status = '{_PENDING}'")
 partial("tasks_waiting", tasks.c.wake_at, where=f"status = '{_WAITING}'")
-# Serves a worker's leases, and the clock, which reads it whole: what is active is as much as there are slots.
+# Used to find a worker's leases. Sweeps scan it in full, but its size is bounded by the number of worker slots.
 partial("tasks_held", tasks.c.worker, tasks.c.lease_until, where=f"status = '{_ACTIVE}'")
 partial("tasks_expiring", tasks.c.expires_at, where=f"status IN ('{_PENDING}', '{_WAITING}')")
 partial("tasks_passed_over", tasks.c.passed_until, where="passed_until IS NOT NULL")
@@ -106,7 +106,7 @@ partial("tasks_failed", tasks.c.reason, tasks.c.lane, tasks.c.seq, where=f"statu
 Index("tasks_of_job", tasks.c.job, tasks.c.seq)
 partial("tasks_failed_of_job", tasks.c.job, tasks.c.reason, tasks.c.seq, where=f"status = '{Status.FAILED.value}'")
 
-#: What only the worker, the owner and a replay read: kept aside, so that a transition rewrites a short row.
+#: Large, rarely read task data. It is stored separately so that a transition rewrites only a short row.
 task_bodies = Table(
     "task_bodies",
     metadata,
@@ -116,7 +116,7 @@ task_bodies = Table(
     Column("dedupe_ttl_s", Double, nullable=False),
 )
 
-#: Who has a dedupe key. Whether the key still holds is the task's status and time to say.
+#: The task that holds each dedupe key. The task's status and finish time determine whether the key has expired.
 dedupes = Table(
     "dedupes",
     metadata,
@@ -130,14 +130,14 @@ events = Table(
     metadata,
     Column("id", Number, primary_key=True),
     Column("seq", Number, nullable=False),
-    #: The task's own count, from 1.
+    #: The position in the task's history, starting at 1.
     Column("n", Integer, nullable=False),
     Column("previous", Number),
     Column("move", String, nullable=False),
     Column("source", String),
     Column("target", String, nullable=False),
     Column("actor", String, nullable=False),
-    #: The operator; the assignee is ``worker``, the requester the job's owner.
+    #: The operator's name. An assignee is identified by ``worker``, and a requester by the job's owner.
     Column("who", String),
     Column("worker", Number),
     Column("fence", Number),
@@ -146,7 +146,7 @@ events = Table(
     Column("at", Double, nullable=False),
 )
 
-#: Finished tasks of long ago, each with its history (``views.pack``).
+#: Old finished tasks, each compressed together with its history (``views.pack``).
 archive = Table(
     "archive",
     metadata,
@@ -159,37 +159,36 @@ archive = Table(
     Index("archive_of_job", "job", "seq"),
 )
 
-#: Jobs whose pages' links become tasks (``crawl``).
+#: Jobs that follow links.
 crawls = Table(
     "crawls",
     metadata,
     Column("job", Number, primary_key=True, autoincrement=False),
     #: JSON: ``swarm.wire.CrawlRules``.
     Column("rules", Text, nullable=False),
-    #: JSON: where the first pages led by a redirect.
+    #: JSON: the redirect targets of the start URLs.
     Column("reached", Text, nullable=False),
-    #: 1 where rewards are charged to the owner's allowance.
+    #: 1 if rewards are charged to the owner's allowance.
     Column("charged", Integer, nullable=False),
-    #: How many tasks were made, sitemaps aside.
+    #: The number of tasks created, excluding sitemaps.
     Column("pages", Number, nullable=False),
-    #: JSON: how many addresses were left out, by reason.
+    #: JSON: the number of skipped URLs per reason.
     Column("left_out", Text, nullable=False),
-    #: Of one that is compared with an earlier crawl: up to which of that one's tasks it was seen whether their pages
-    #: are still there. NULL where nothing is left to be seen.
+    #: For an incremental crawl, the last baseline task checked for a removed page. NULL if none remain to be checked.
     Column("asked_to", Number),
 )
 partial("crawls_looking_back", crawls.c.job, where="asked_to IS NOT NULL")
 
-#: What a crawl has met besides its tasks: other names of their pages, and addresses that were left out.
+#: URLs that a crawl has seen in addition to its tasks: aliases of pages, and skipped links.
 crawl_names = Table(
     "crawl_names",
     metadata,
     #: As in ``dedupes``.
     Column("digest", String, primary_key=True),
     Column("job", Number, nullable=False),
-    #: The task whose page has the name, or the first that linked to the address.
+    #: The task that the alias refers to, or the first task that linked to the URL.
     Column("seq", Number, nullable=False),
-    #: Of an address that was left out, and why.
+    #: The URL and the reason, for a skipped link.
     Column("url", Text),
     Column("reason", String),
     #: The exhausted quota (``crawl_patterns.pattern``), or the digest of the URL, that a skipped link waits for.
@@ -224,7 +223,7 @@ crawl_patterns = Table(
     sqlite_with_rowid=False,
 )
 
-#: What the requests of jobs carry of their own, secrets too (``requests``).
+#: Per-job request options, which may contain secrets (``tasks.request_options``).
 job_requests = Table(
     "job_requests",
     metadata,
@@ -236,7 +235,7 @@ job_requests = Table(
     sqlite_with_rowid=False,
 )
 
-#: The cookie jars of jobs (``cookies``).
+#: Per-job cookie jars (``tasks.cookies``).
 job_cookies = Table(
     "job_cookies",
     metadata,
@@ -249,21 +248,21 @@ job_cookies = Table(
     Column("saved_at", Double, nullable=False),
 )
 
-#: What the fields of jobs gave (``fields``).
+#: Per-job statistics on extracted fields (``jobs.field_stats``).
 job_fields = Table(
     "job_fields",
     metadata,
     Column("job", Number, primary_key=True, autoincrement=False),
-    #: The same for all runs of one crawl; empty until its first page was looked at.
+    #: Shared by all runs of the same crawl. Empty until the first page has been analysed.
     Column("run", String, nullable=False),
     #: ``rendezvous.policy.field_counts.FieldCounts``, packed.
     Column("counts", LargeBinary, nullable=False),
-    #: ``pause`` where a warning pauses the job.
+    #: ``pause`` if a warning pauses the job.
     Column("on_drop", String),
     Index("job_fields_of_run", "run", "job"),
 )
 
-#: Fields that don't give any more what they gave.
+#: Warnings about fields that no longer yield their usual values.
 field_warnings = Table(
     "field_warnings",
     metadata,
@@ -272,7 +271,7 @@ field_warnings = Table(
     Column("since", Double, nullable=False),
     #: ``swarm.wire.FieldWarning`` as JSON.
     Column("warning", Text, nullable=False),
-    #: How it ended; NULL while it lasts.
+    #: The resolution, or NULL while the warning is active.
     Column("ended", String),
 )
 partial("field_warnings_lasting", field_warnings.c.job, where="ended IS NULL")
@@ -285,7 +284,7 @@ manifests = Table(
     sqlite_with_rowid=False,
 )
 
-#: What workers signed at completion; ``acceptance`` is the root's signature (JSON), once it was asked for.
+#: Completions signed by workers. ``acceptance`` is the root's signature (JSON), created on first request.
 receipts = Table(
     "receipts",
     metadata,
@@ -302,13 +301,13 @@ receipts = Table(
     sqlite_with_rowid=False,
 )
 
-# ── lines of work ─────────────────────────────────────────────────────────────────────────────────────────────────
+# ── hosts and host queues ─────────────────────────────────────────────────────────────────────────────────────────
 
 demands = Table(
     "demands",
     metadata,
     Column("n", Number, primary_key=True),
-    #: Canonical JSON of the whole demand: what makes it one.
+    #: The requirements as canonical JSON.
     Column("key", Text, nullable=False, unique=True),
 )
 
@@ -323,16 +322,16 @@ hosts = Table(
     Column("burst", Double, nullable=False),
     Column("held_until", Double),
     Column("held_why", Text),
-    #: 1 while the operator has paused it (``pauses`` says who and why).
+    #: 1 while an operator has paused the host. The details are in ``pauses``.
     Column("paused", Integer),
-    #: Of a host that asks for a delay between requests: how many grants of it are unfinished. NULL where it doesn't.
+    #: The number of active grants if the host has a crawl delay, and otherwise NULL.
     Column("unfinished", Integer),
-    #: 1 where no two workers of one network hold tasks of it at once.
+    #: 1 for anti-affinity: only one worker per network may hold the host's tasks at a time.
     Column("apart", Integer),
-    #: Since a worker on it is in quarantine: what is left of its pace, and until when.
+    #: The fraction of the rate limit that applies after a worker was quarantined here, and when this ends.
     Column("share", Double),
     Column("share_until", Double),
-    #: It keeps its tasks for long; before this ledger time they don't take all of a worker's slots.
+    #: The host counts as slow until this time, so its tasks may not fill all of a worker's slots.
     Column("slow_until", Double),
 )
 
@@ -342,10 +341,10 @@ lanes = Table(
     Column("n", Number, primary_key=True),
     Column("demand", Number, nullable=False),
     Column("host", Number, nullable=False),
-    #: Its first ready task; NULL where there is none.
+    #: The first ready task, if any.
     Column("head_rank", Double),
     Column("head_seq", Number),
-    #: When its host may be asked again; NULL where that is now.
+    #: The time at which the host accepts requests again, or NULL if it does now.
     Column("opens_at", Double),
     Index("lanes_of_host", "host", "demand", unique=True),
 )
@@ -361,24 +360,24 @@ partial("hosts_apart", hosts.c.n, where="apart IS NOT NULL")
 partial("hosts_slow", hosts.c.n, where="slow_until IS NOT NULL")
 partial("lanes_closed", lanes.c.opens_at, where="opens_at IS NOT NULL")
 
-# ── what the operator said, and what is held against whom (``rules``) ─────────────────────────────────────────────
+# ── operator rules and quarantines ────────────────────────────────────────────────────────────────────────────────
 
-#: What is paused. A pause of a job that was ended stays until its parked tasks are back in line.
+#: Active pauses. A resumed job's row remains until all its parked tasks are requeued.
 pauses = Table(
     "pauses",
     metadata,
     Column("scope", String, primary_key=True),
-    #: The host, or the job's id; empty for the swarm.
+    #: The host or job ID. Empty for the swarm.
     Column("name", String, primary_key=True),
     Column("who", String, nullable=False),
     Column("why", Text, nullable=False),
     Column("since", Double, nullable=False),
-    #: The job's tasks up to this one (its seq) are back in line; NULL while the pause holds.
+    #: The ``seq`` of the last task requeued after resuming, or NULL while paused.
     Column("resumed_to", Number),
     sqlite_with_rowid=False,
 )
 
-#: Pinned versions; a name without any is free.
+#: Approved versions. A name with no rows is unrestricted.
 approvals = Table(
     "approvals",
     metadata,
@@ -389,24 +388,24 @@ approvals = Table(
     sqlite_with_rowid=False,
 )
 
-#: What is held against a worker on a host.
+#: Blocks and quarantines per worker and host.
 records = Table(
     "records",
     metadata,
     Column("worker", Number, primary_key=True, autoincrement=False),
     Column("host", Number, primary_key=True, autoincrement=False),
-    #: It was turned away there: it asks nothing of it before.
+    #: After being blocked, the worker gets no tasks for the host until this time.
     Column("held_until", Double),
     Column("held_why", Text),
-    #: The network that it reported from.
+    #: The worker's network at the time of its report.
     Column("prefix", String),
-    #: JSON: when it was turned away within the window.
+    #: JSON: the times of the blocks within the current window.
     Column("reports", Text),
-    #: 1 where that was with work in hand that came from another's quarantine.
+    #: 1 if it was blocked while holding a task requeued from another worker's quarantine.
     Column("careful", Integer),
     Column("changed_at", Double),
     Column("quarantined_until", Double),
-    #: The operator; NULL where the count did it.
+    #: The operator, or NULL for an automatic quarantine.
     Column("quarantined_by", String),
     Column("quarantined_why", Text),
     Column("quarantines", Integer, nullable=False),
@@ -415,12 +414,12 @@ records = Table(
     sqlite_with_rowid=False,
 )
 
-#: Results that weren't what their pages say (``policy.spot_checks``).
+#: Failed spot checks (``policy.spot_checks``).
 refutations = Table(
     "refutations",
     metadata,
     Column("worker", Number, primary_key=True, autoincrement=False),
-    #: Of the task, and of the grant.
+    #: The task and the grant.
     Column("seq", Number, primary_key=True, autoincrement=False),
     Column("fence", Number, primary_key=True, autoincrement=False),
     Column("at", Double, nullable=False),
@@ -428,24 +427,24 @@ refutations = Table(
     sqlite_with_rowid=False,
 )
 
-#: Results that wait until another worker has fetched their pages, too.
+#: Results that await confirmation by a second worker.
 first_results = Table(
     "first_results",
     metadata,
-    #: Of the task, and of the grant.
+    #: The task and the grant.
     Column("seq", Number, primary_key=True, autoincrement=False),
     Column("fence", Number, primary_key=True, autoincrement=False),
     Column("worker", Number, nullable=False),
-    #: JSON: what each field gave (``policy.spot_checks.View``).
+    #: JSON: the extracted fields (``policy.spot_checks.View``).
     Column("view", Text, nullable=False),
     Column("at", Double, nullable=False),
-    #: JSON: what its worker reported (``ops.DoneItem``); NULL where nobody is paid for it: it was kept by an earlier
-    #: release, or its worker was taken off the list since.
+    #: JSON: the worker's report (``ops.DoneItem``). NULL if it can't be paid, because an earlier release wrote the row
+    #: or the worker was removed.
     Column("result", Text),
     sqlite_with_rowid=False,
 )
 
-#: Profiles and sessions that were begun (``policy.contexts``).
+#: The worker that each profile and session is bound to (``policy.affinity``).
 contexts = Table(
     "contexts",
     metadata,
@@ -459,7 +458,7 @@ contexts = Table(
     sqlite_with_rowid=False,
 )
 
-#: How tasks of a kind came out, by what ran them.
+#: Task outcomes by kind and software version.
 version_counts = Table(
     "version_counts",
     metadata,
@@ -473,7 +472,7 @@ version_counts = Table(
     sqlite_with_rowid=False,
 )
 
-#: What is held against a network on a host.
+#: Networks that are flagged on a host.
 egress = Table(
     "egress",
     metadata,
@@ -484,25 +483,25 @@ egress = Table(
     sqlite_with_rowid=False,
 )
 
-#: What operators did that concerns no single task: append-only.
+#: The append-only audit log of operator actions that don't belong to a single task.
 acts = Table(
     "acts",
     metadata,
     Column("n", Number, primary_key=True),
     Column("at", Double, nullable=False),
     Column("who", String, nullable=False),
-    #: A word: paused, resumed, quarantined, …
+    #: The action, such as paused, resumed or quarantined.
     Column("act", String, nullable=False),
-    #: What it was done to.
+    #: The target of the action.
     Column("subject", Text, nullable=False),
     Column("why", Text, nullable=False),
 )
 
-# ── kept numbers ──────────────────────────────────────────────────────────────────────────────────────────────────
+# ── counters and statistics ───────────────────────────────────────────────────────────────────────────────────────
 
-#: In ``counters``: when this ledger was restored last (``rendezvous.ledger.backup``); it has none where it never was.
+#: The counter that holds the time of the last restore (``rendezvous.ledger.backup``). Absent if never restored.
 TERM: Final = "term"
-#: The last fence, event, task, …: one counter each.
+#: Named sequences, such as the last fence, event and task number.
 counters = Table(
     "counters",
     metadata,
@@ -528,7 +527,7 @@ job_counts = Table(
     sqlite_with_rowid=False,
 )
 
-#: How far jobs were at times, numbered from 1 (``progress``).
+#: Job progress over time, numbered from 1 (``progress``).
 job_samples = Table(
     "job_samples",
     metadata,
@@ -541,7 +540,7 @@ job_samples = Table(
     sqlite_with_rowid=False,
 )
 
-#: How long tasks of a kind took: samples in each bucket of ``rendezvous.policy.leases``.
+#: A histogram of task durations per kind, with the buckets of ``rendezvous.policy.leases``.
 durations = Table(
     "durations",
     metadata,
@@ -551,7 +550,7 @@ durations = Table(
     sqlite_with_rowid=False,
 )
 
-#: One row, which nothing reads any more: earlier releases kept there which connection wrote last.
+#: No longer read. Earlier releases stored the last writing connection in its single row.
 last_writer = Table(
     "last_writer",
     metadata,
@@ -559,7 +558,7 @@ last_writer = Table(
     Column("holder", Number, nullable=False),
 )
 
-#: One row: whose ledger this is, where roots could come that don't know (``roots.register``).
+#: A single row that identifies the swarm that owns a shared ledger (``cluster.registry``).
 founding = Table(
     "founding",
     metadata,
@@ -568,20 +567,20 @@ founding = Table(
     Column("network_id", String, nullable=False),
 )
 
-#: The roots that share the ledger; ``seen_at`` is the database's own clock, so that theirs may differ.
+#: The roots that share the ledger. ``seen_at`` uses the database's clock, so the roots' clocks may differ.
 roots = Table(
     "roots",
     metadata,
     Column("id", String, primary_key=True),
     Column("door", String, nullable=False),
-    #: The peer whose gossip workers trust; NULL where it runs without a peer.
+    #: The peer whose gossip workers trust, or NULL if the root runs without a peer.
     Column("peer_id", String),
-    #: JSON: the peer ids of the Kubos that keep its blocks; none where its directory does.
+    #: JSON: the peer IDs of the Kubo nodes that store its blocks. Empty if it uses its data directory.
     Column("stores", Text, nullable=False),
     Column("seen_at", Double, nullable=False),
 )
 
-# ── who ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── workers and credentials ───────────────────────────────────────────────────────────────────────────────────────
 
 workers = Table(
     "workers",
@@ -589,24 +588,24 @@ workers = Table(
     Column("n", Number, primary_key=True),
     Column("address", String, nullable=False),
     Column("instance", String, nullable=False),
-    #: JSON: the boots of its full turns, newest first; leases belong to the first.
+    #: JSON: the boot IDs from its full polls, newest first. Leases belong to the newest.
     Column("boots", Text, nullable=False),
-    #: What the door says of it; NULL until it does, and after it was removed.
+    #: The status saved by the API server. NULL before the first report and after removal.
     Column("payout", String),
     Column("peer_id", String),
     Column("boot", String),
     Column("hello", Text),
     Column("stats", Text),
     Column("seen_at", Double),
-    #: How much it may hold at once; NULL is a newcomer's budget.
+    #: The number of tasks it may hold at once. NULL means the newcomer budget.
     Column("budget", Integer),
-    #: 1 once some of its work was accepted.
+    #: 1 once any of its results has been accepted.
     Column("accepted", Integer),
-    #: The network that it came from last.
+    #: The network from which it last connected.
     Column("prefix", String),
     #: JSON: ``swarm.wire.SigningKey``.
     Column("signing_key", Text),
-    #: How many of its results in a row were looked at and found right.
+    #: The number of consecutive spot checks passed.
     Column("found_right", Integer),
     Index("workers_by_identity", "address", "instance", unique=True),
 )
@@ -624,7 +623,7 @@ api_keys = Table(
     Index("api_keys_of_owner", "owner", "role"),
 )
 
-#: Whose keys the operator revoked: a worker of such an address isn't enrolled again.
+#: Owners whose keys were revoked. A revoked worker address can't enrol again.
 revocations = Table(
     "revocations",
     metadata,
@@ -643,7 +642,7 @@ invites = Table(
     Column("expires_at", Double, nullable=False),
 )
 
-#: Whom an invite has admitted: they may enrol again, should the answer have been lost.
+#: The workers that each invite has admitted. They may enrol again in case the response was lost.
 invited = Table(
     "invited",
     metadata,
@@ -652,7 +651,7 @@ invited = Table(
     Column("instance", String, primary_key=True),
 )
 
-#: A challenge serves once an address; a link that logs in to the dashboard serves once (``accounts.LOGIN``).
+#: Used enrolment challenges (valid once per address) and dashboard login links (valid once; ``accounts.LOGIN``).
 challenges = Table(
     "challenges",
     metadata,

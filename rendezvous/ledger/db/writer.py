@@ -1,13 +1,10 @@
-"""Plain SQL on SQLite or PostgreSQL: the one connection that writes.
+"""The ledger's write connection, and the translation of plain SQL for SQLite and PostgreSQL.
 
-A statement is written once for both. ``Sql`` translates three things: how a parameter is written (``:name``), how a
-list becomes rows (``json_each(:names) AS j``, whose column is ``j.value``), and how a server takes many rows at once.
+On PostgreSQL, every round trip happens while other roots wait for the write lock. Writes are therefore sent without
+waiting, and their errors are raised by the next read or by the commit.
 
-With a server every exchange costs, and is made while other roots wait for their turn. So what is written isn't waited
-for: it goes out by itself, and its faults come with the next read or with the commit.
-
-Faults of the driver come out as ``LedgerUnavailable`` (the database can't be reached or written: every operation's) or
-``StatementFailed`` (one operation's values: its sender's).
+Driver errors become ``LedgerUnavailable`` if they affect every operation, or ``StatementFailed`` if one operation's
+values caused them.
 """
 
 from __future__ import annotations
@@ -36,65 +33,65 @@ __all__ = ["Sql", "Writer", "open_writer"]
 _PARAMETER: Final = re.compile(r"(?<![:\w]):([a-z_]+)\b")
 _LIST: Final = re.compile(r"json_each\(:([a-z_]+)\) AS ([a-z]+)")
 _IN_LIST: Final = re.compile(r"(?<!NOT )IN \(SELECT value FROM json_each\((:[a-z_]+)\)\)")
-#: What writes one row of values; a server takes many of them as a JSON array.
+#: Single-row statements that can be rewritten to take a whole batch as a JSON array on PostgreSQL.
 _INSERT: Final = re.compile(r"(INSERT INTO (\w+) \([^)]*\))\s+VALUES \((.*?)\)(\s+ON CONFLICT .*)?\s*", re.DOTALL)
 _UPDATE: Final = re.compile(r"(UPDATE (\w+) SET .*)(WHERE \2\..*)", re.DOTALL)
-#: Of a parameter that has the value that a column had.
-_WAS: Final = "was_"
+#: The prefix of a parameter that holds a column's expected previous value.
+_GUARD_PREFIX: Final = "was_"
 _POSTGRES: Final = postgresql.dialect()  # type: ignore[no-untyped-call]
-_MOVED: Final = "rows were moved by another writer meanwhile"
+_CONFLICT: Final = "rows were changed concurrently by another writer"
 
 Values = dict[str, Any]
 
 
 class Sql:
-    """One statement for both databases.
+    """A statement written in SQLite's dialect and translated for PostgreSQL.
 
-    Args:
-        text: as SQLite reads it, with parameters like ``:name``.
+    Parameters are written ``:name``. A list parameter is read with ``json_each``: use ``json_each(:names) AS j`` to
+    join on ``j.value``, or ``IN (SELECT value FROM json_each(:names))`` to test membership.
 
-    On a server ``INSERT … VALUES`` and ``UPDATE table SET … WHERE table.…`` write a whole batch at once, where their
-    parameters have the names of the table's columns. One like ``:was_name`` is what the column must still be: where one
-    row's isn't any more, the statement fails (it divides by zero), and with it the transaction.
+    On PostgreSQL, ``INSERT … VALUES`` and ``UPDATE table SET … WHERE table.…`` write a whole batch at once if their
+    parameters are named after the table's columns. A parameter such as ``:was_name`` is a guard that holds the column's
+    expected value. If any row no longer matches, the statement divides by zero to abort the transaction.
     """
 
     def __init__(self, text: str) -> None:
         self.sqlite: Final = _PARAMETER.sub("?", text)
-        #: The parameters, in their order.
+        #: The parameter names, in order of appearance.
         self.names: Final = tuple(_PARAMETER.findall(text))
-        #: SQLite takes values by their places in half the time that it takes to look them up by name.
-        self.bind: Final[Callable[[Values], Sequence[Any]]] = _in_order(self.names)
+        #: SQLite binds positional parameters twice as fast as named ones.
+        self.bind: Final[Callable[[Values], Sequence[Any]]] = _positional_getter(self.names)
         self.postgres: Final = _to_postgres(text)
         self._text: Final = text.strip()
 
     @cached_property
     def batch(self) -> str | None:
-        """Writes many rows on a server; None where each is sent by itself."""
-        of_row = _PARAMETER.sub(r"r.\1", self._text)
-        if found := _INSERT.fullmatch(of_row):
-            into, table, values, conflict = found.groups()
-            rows = self._rows_of(table)
+        """The PostgreSQL statement that writes a whole batch, or None if rows must be sent individually."""
+        per_row = _PARAMETER.sub(r"r.\1", self._text)
+        if match := _INSERT.fullmatch(per_row):
+            into, table, values, conflict = match.groups()
+            rows = self._recordset(table)
             return rows and f"{into} SELECT {values} {rows} {conflict or ''}"
-        if found := _UPDATE.fullmatch(of_row):
-            change, table, where = found.groups()
-            rows = self._rows_of(table)
-            if rows is None or not any(name.startswith(_WAS) for name in self.names):
+        if match := _UPDATE.fullmatch(per_row):
+            change, table, where = match.groups()
+            rows = self._recordset(table)
+            if rows is None or not any(name.startswith(_GUARD_PREFIX) for name in self.names):
                 return rows and f"{change} {rows} {where}"
-            moved = f"{change} {rows} {where} RETURNING 1"
-            return f"WITH moved AS ({moved}) SELECT 1 / (count(*) = %(expected)s)::int FROM moved"  # noqa: S608 -- our own words
+            update = f"{change} {rows} {where} RETURNING 1"
+            return f"WITH updated AS ({update}) SELECT 1 / (count(*) = %(expected)s)::int FROM updated"  # noqa: S608 -- only constants are interpolated
         return None
 
-    def _rows_of(self, table: str) -> str | None:
-        """What makes rows of a JSON array; None where a parameter is no column of the table."""
+    def _recordset(self, table: str) -> str | None:
+        """Return a FROM clause that expands a JSON array, or None if a parameter is not a column of the table."""
         columns = metadata.tables[table].columns
-        if not all(name.removeprefix(_WAS) in columns for name in self.names):
+        if not all(name.removeprefix(_GUARD_PREFIX) in columns for name in self.names):
             return None
-        kinds = (columns[name.removeprefix(_WAS)].type.compile(_POSTGRES) for name in self.names)
-        named = ", ".join(f"{name} {kind}" for name, kind in dict(zip(self.names, kinds, strict=True)).items())
-        return f"FROM json_to_recordset(%(records)s::json) AS r({named})"
+        types = (columns[name.removeprefix(_GUARD_PREFIX)].type.compile(_POSTGRES) for name in self.names)
+        definitions = ", ".join(f"{name} {kind}" for name, kind in dict(zip(self.names, types, strict=True)).items())
+        return f"FROM json_to_recordset(%(records)s::json) AS r({definitions})"
 
     def bound(self, values: Values) -> Sequence[Any]:
-        """The values as SQLite takes them: in their order, lists as JSON."""
+        """Return the values as positional SQLite parameters, with lists encoded as JSON."""
         for name, value in values.items():
             if type(value) is list:
                 values[name] = orjson.dumps(value).decode()
@@ -108,8 +105,7 @@ def _to_postgres(text: str) -> str:
     return _PARAMETER.sub(r"%(\1)s", text.replace("%", "%%"))
 
 
-def _in_order(names: Sequence[str]) -> Callable[[Values], Sequence[Any]]:
-    """What puts the values of these names into a row."""
+def _positional_getter(names: Sequence[str]) -> Callable[[Values], Sequence[Any]]:
     if len(names) > 1:
         return itemgetter(*names)
     return lambda values: [values[name] for name in names]
@@ -119,19 +115,18 @@ _COMMIT: Final = Sql("COMMIT")
 
 
 def open_writer(engine: Engine) -> Writer:
-    """The writing connection of an engine; nothing is opened before the first ``begin``."""
-    return _File(engine) if engine.dialect.name == "sqlite" else _Server(engine)
+    """Create the writer for an engine. It connects on the first ``begin``."""
+    return _SqliteWriter(engine) if engine.dialect.name == "sqlite" else _PostgresWriter(engine)
 
 
 class Writer(ABC):
-    """The one connection that writes. Not for several threads.
+    """The connection that writes to the ledger. Not thread-safe.
 
-    *Resource handling*: the connection is opened at the first ``begin`` and after any fault, and closed by ``close``.
+    It connects on the first ``begin``, and reconnects after an error or ``close``.
 
     Attributes:
-        session_id: what the server calls the newest connection's session; None where there is no server. For any
-            thread.
-        has_server: whether what is asked together is one exchange: then asking for more is cheaper than asking again.
+        session_id: the backend PID of the latest connection, or None on SQLite. Any thread may read it.
+        has_server: True if queries cost a round trip, which makes prefetching cheaper than querying again.
     """
 
     has_server = False
@@ -142,18 +137,15 @@ class Writer(ABC):
         self._pooled: Any = None
         self._cursor: Any = None
         self._driver: Final[Any] = engine.dialect.loaded_dbapi
-        self._faults: Final = (SQLAlchemyError, self._driver.Error, OverflowError, UnicodeEncodeError)
+        self._errors: Final = (SQLAlchemyError, self._driver.Error, OverflowError, UnicodeEncodeError)
 
     def begin(self) -> dict[str, int]:
-        """Open a transaction, once no other writer has one.
-
-        Returns:
-            The kept numbers (``counters``).
+        """Acquire the write lock, begin a transaction and return the contents of the ``counters`` table.
 
         Raises:
-            LedgerUnavailable: the database can't be opened or is held by another.
+            LedgerUnavailable: the database can't be opened, or the lock timed out.
         """
-        with self._translating():
+        with self._translate_errors():
             if self._cursor is None:
                 self._pooled = self._engine.raw_connection()
                 self._configure(self._pooled.driver_connection)
@@ -162,57 +154,50 @@ class Writer(ABC):
 
     @abstractmethod
     def rows(self, statement: Sql, **values: Any) -> list[Any]:
-        """Run a statement once; its rows."""
+        """Run a query and return its rows."""
 
     @abstractmethod
     def ask(self, statement: Sql, **values: Any) -> Callable[[], list[Any]]:
-        """Run a statement once, and get its rows by calling the answer.
+        """Send a query and return a function that waits for its rows.
 
-        On a server all that is asked before the first answer is had is one exchange.
+        On PostgreSQL, all queries sent before the first wait share one round trip.
         """
 
     @abstractmethod
     def each(self, statement: Sql, batch: Sequence[Values]) -> list[list[Any]]:
-        """Run a statement for each set of values, in one exchange; the rows of each."""
+        """Run a query once per set of values, in one round trip, and return the rows of each run."""
 
     @abstractmethod
     def run(self, statement: Sql, **values: Any) -> int:
-        """Run a statement once; how many rows it touched."""
+        """Run a statement and return the number of affected rows."""
 
     @abstractmethod
     def write(self, statement: Sql, batch: Sequence[Values]) -> None:
-        """Run a statement for each set of values; on a server, without waiting for it."""
+        """Run a statement once per set of values. On PostgreSQL, this doesn't wait for the result."""
 
     def write_rows(self, statement: Sql, rows: Sequence[Sequence[Any]]) -> None:
-        """The same for values in the order of the statement's parameters, which is faster; each must touch a row.
+        """Write a batch of positional values, which is faster than ``write``. Each set must affect a row.
 
         Raises:
-            StatementFailed: (now, or by a later call) one of them touched none: it was moved meanwhile. On a server the
-                statement itself sees to that.
+            StatementFailed: a row was changed concurrently. On PostgreSQL, the statement's guard detects this, and a
+                later call raises the error.
         """
-        self.write(statement, _named(statement, rows))
+        self.write(statement, _as_dicts(statement, rows))
 
     @abstractmethod
     def write_together(self, batches: Mapping[Sql, Sequence[Sequence[Any]]]) -> None:
-        """Run statements that know nothing of each other, for values in the order of their parameters.
-
-        On a server they are one.
-        """
+        """Run independent statements with positional values. On PostgreSQL, they are combined into one."""
 
     @abstractmethod
     def commit(self, last_event: int | None) -> None:
-        """Commit; when it returns the group is durable.
-
-        Args:
-            last_event: the last event that the transaction wrote, for other roots.
-        """
+        """Commit durably, and notify other roots of ``last_event``, the last event written by the transaction."""
 
     @abstractmethod
     def rollback(self) -> None:
-        """Undo the transaction, in which nothing went wrong."""
+        """Roll back a healthy transaction. After an error, use ``close`` instead."""
 
     def close(self) -> None:
-        """Close the connection; an open transaction is rolled back by it. The next ``begin`` opens another."""
+        """Close the connection, rolling back any open transaction. The next ``begin`` reconnects."""
         pooled, self._pooled, self._cursor = self._pooled, None, None
         if pooled is not None:
             with contextlib.suppress(SQLAlchemyError, self._driver.Error):
@@ -225,97 +210,88 @@ class Writer(ABC):
 
     @abstractmethod
     def _configure(self, connection: Any) -> None:
-        """Take a connection of the engine's."""
+        """Set up a new connection."""
 
     @abstractmethod
     def _begin(self) -> dict[str, int]:
-        """Open the transaction."""
+        """Begin a transaction and return the counters."""
 
     @contextlib.contextmanager
-    def _translating(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         try:
             yield
-        except self._faults as fault:
-            raise self._translated(fault) from fault
+        except self._errors as exc:
+            raise self._translate_error(exc) from exc
 
-    def _translated(self, fault: Exception) -> SwarmError:
-        if is_everybodys(fault, self._driver):
-            return unavailable(self._engine, fault)
-        return StatementFailed(_MOVED if is_guard(fault) else f"{type(fault).__name__}: {fault}")
+    def _translate_error(self, exc: Exception) -> SwarmError:
+        if is_everybodys(exc, self._driver):
+            return unavailable(self._engine, exc)
+        return StatementFailed(_CONFLICT if is_guard(exc) else f"{type(exc).__name__}: {exc}")
 
 
-class _File(Writer):
-    """Writes to SQLite, where a statement is a call."""
+class _SqliteWriter(Writer):
+    """The SQLite writer, which runs each statement immediately."""
 
     def _configure(self, connection: Any) -> None:
-        """Nothing: the engine's connections say BEGIN and COMMIT themselves."""
+        """Do nothing: the engine has already disabled implicit transactions."""
 
     def _begin(self) -> dict[str, int]:
         self._cursor.execute("BEGIN IMMEDIATE")
         return dict(self._cursor.execute("SELECT name, value FROM counters").fetchall())
 
     def rows(self, statement: Sql, **values: Any) -> list[Any]:
-        """Run a statement once; its rows."""
         return self._execute(statement, statement.bound(values)).fetchall()  # type: ignore[no-any-return]
 
     def ask(self, statement: Sql, **values: Any) -> Callable[[], list[Any]]:
-        """Run a statement once; its rows."""
-        found = self.rows(statement, **values)
-        return lambda: found
+        rows = self.rows(statement, **values)
+        return lambda: rows
 
     def each(self, statement: Sql, batch: Sequence[Values]) -> list[list[Any]]:
-        """Run a statement for each set of values; the rows of each."""
         return [self._execute(statement, statement.bind(values)).fetchall() for values in batch]
 
     def run(self, statement: Sql, **values: Any) -> int:
-        """Run a statement once; how many rows it touched."""
         return int(self._execute(statement, statement.bound(values)).rowcount)
 
     def _execute(self, statement: Sql, row: Sequence[Any]) -> Any:
         try:
             return self._cursor.execute(statement.sqlite, row)
-        except self._faults as fault:
-            raise self._translated(fault) from fault
+        except self._errors as exc:
+            raise self._translate_error(exc) from exc
 
     def write(self, statement: Sql, batch: Sequence[Values]) -> None:
-        """Run a statement for each set of values."""
         if batch:
             self._write(statement, [statement.bind(values) for values in batch])
 
     def write_rows(self, statement: Sql, rows: Sequence[Sequence[Any]]) -> None:
-        """Run a statement for each row of values."""
         if rows and self._write(statement, rows) != len(rows):
-            raise StatementFailed(_MOVED)
+            raise StatementFailed(_CONFLICT)
 
     def write_together(self, batches: Mapping[Sql, Sequence[Sequence[Any]]]) -> None:
-        """Run the statements one after another."""
         for statement, rows in batches.items():
             if rows:
                 self._write(statement, rows)
 
     def _write(self, statement: Sql, rows: Sequence[Sequence[Any]]) -> int:
-        """How many rows were touched."""
+        """Run a statement for each row of values and return the number of affected rows."""
         if len(rows) == 1:
             return int(self._execute(statement, rows[0]).rowcount)
         try:
             self._cursor.executemany(statement.sqlite, rows)
-        except self._faults as fault:
-            raise self._translated(fault) from fault
+        except self._errors as exc:
+            raise self._translate_error(exc) from exc
         return int(self._cursor.rowcount)
 
     def commit(self, last_event: int | None) -> None:
-        """Commit; nobody else listens to this file."""
-        del last_event
+        del last_event  # there are no other roots to notify
         self._execute(_COMMIT, ())
 
     def rollback(self) -> None:
-        """Undo the transaction."""
-        with self._translating():
+        with self._translate_errors():
             self._cursor.execute("ROLLBACK")
 
 
-class _Server(Writer):
-    """Writes to PostgreSQL: what is sent is waited for where rows are asked for."""
+class _PostgresWriter(Writer):
+    """The PostgreSQL writer, which pipelines statements and waits only when it needs a result."""
 
     has_server = True
 
@@ -325,52 +301,47 @@ class _Server(Writer):
         self._wrote = False
 
     def _configure(self, connection: Any) -> None:
-        from rendezvous.ledger.db.pipeline import Pipeline  # who keeps a file needs no driver
+        from rendezvous.ledger.db.pipeline import Pipeline  # needs psycopg, which is optional
 
-        connection.autocommit = True  # we say BEGIN and COMMIT ourselves
-        for words in WRITING_SESSION:
-            connection.execute(words)
+        connection.autocommit = True  # transactions are started explicitly
+        for sql in WRITING_SESSION:
+            connection.execute(sql)
         self._pipeline = Pipeline(connection)
         self.session_id = int(connection.info.backend_pid)
 
     def _begin(self) -> dict[str, int]:
         self._wrote = False
-        *_, counters = [self._pipeline.send(words) for words in OPENING]
+        *_, counters = [self._pipeline.send(sql) for sql in OPENING]
         self._pipeline.sync()
         return dict(counters.rows())
 
     def rows(self, statement: Sql, **values: Any) -> list[Any]:
-        """Run a statement once; its rows."""
         return self.ask(statement, **values)()
 
     def ask(self, statement: Sql, **values: Any) -> Callable[[], list[Any]]:
-        """Send a statement; its rows are waited for when the answer is called."""
-        with self._translating():
+        with self._translate_errors():
             reply = self._pipeline.send(statement.postgres, values)
         return lambda: self._rows(reply)
 
     def each(self, statement: Sql, batch: Sequence[Values]) -> list[list[Any]]:
-        """Run a statement for each set of values; the rows of each."""
-        with self._translating():
+        with self._translate_errors():
             replies = [self._pipeline.send(statement.postgres, values) for values in batch]
         return [self._rows(reply) for reply in replies]
 
     def _rows(self, reply: Any) -> list[Any]:
-        with self._translating():
+        with self._translate_errors():
             return reply.rows()  # type: ignore[no-any-return]
 
     def run(self, statement: Sql, **values: Any) -> int:
-        """Run a statement once; how many rows it touched."""
         self._wrote = True
-        with self._translating():
+        with self._translate_errors():
             return int(self._pipeline.send(statement.postgres, values).touched())
 
     def write(self, statement: Sql, batch: Sequence[Values]) -> None:
-        """Send a statement for each set of values."""
         if not batch:
             return
         self._wrote = True
-        with self._translating():
+        with self._translate_errors():
             if statement.batch is not None:
                 self._pipeline.send(statement.batch, {"records": _as_json(batch), "expected": len(batch)})
                 return
@@ -378,35 +349,32 @@ class _Server(Writer):
                 self._pipeline.send(statement.postgres, values)
 
     def write_together(self, batches: Mapping[Sql, Sequence[Sequence[Any]]]) -> None:
-        """Send the statements as one."""
-        given = {statement: _named(statement, rows) for statement, rows in batches.items() if rows}
-        if not given:
+        non_empty = {statement: _as_dicts(statement, rows) for statement, rows in batches.items() if rows}
+        if not non_empty:
             return
         self._wrote = True
-        with self._translating():
-            values = {f"records_{number}": _as_json(batch) for number, batch in enumerate(given.values())}
-            self._pipeline.send(_together(tuple(given)), values)
+        with self._translate_errors():
+            values = {f"records_{number}": _as_json(batch) for number, batch in enumerate(non_empty.values())}
+            self._pipeline.send(_combine_batches(tuple(non_empty)), values)
 
     def commit(self, last_event: int | None) -> None:
-        """Commit, once all that was sent is done."""
-        with self._translating():
-            committed, *_ = [self._pipeline.send(words, once=True) for words in closing(last_event, wrote=self._wrote)]
+        with self._translate_errors():
+            committed, *_ = [self._pipeline.send(sql, once=True) for sql in closing(last_event, wrote=self._wrote)]
             try:
                 self._pipeline.finish()
-            except self._faults as fault:
+            except self._errors as exc:
                 if committed.result is None:
                     raise
-                # What came behind the COMMIT failed: it was done, and must not be done again one by one.
-                raise unavailable(self._engine, fault) from fault
+                # The COMMIT succeeded and a later statement failed, so the operations must not be retried.
+                raise unavailable(self._engine, exc) from exc
 
     def rollback(self) -> None:
-        """Undo the transaction."""
-        with self._translating():
+        with self._translate_errors():
             self._pipeline.send("ROLLBACK")
             self._pipeline.finish()
 
     def close(self) -> None:
-        """Close the connection, whatever was sent on it."""
+        """Discard the connection along with any pending statements."""
         pooled, self._pooled, self._cursor, self._pipeline = self._pooled, None, None, None
         if pooled is not None:
             with contextlib.suppress(SQLAlchemyError, self._driver.Error):
@@ -414,8 +382,8 @@ class _Server(Writer):
 
 
 @functools.cache
-def _together(statements: tuple[Sql, ...]) -> str:
-    """What runs the batches of all of these statements."""
+def _combine_batches(statements: tuple[Sql, ...]) -> str:
+    """Combine batch statements into a single statement, with one CTE for each."""
     parts = [
         f"_{number} AS ({(statement.batch or '').replace('%(records)s', f'%(records_{number})s')})"
         for number, statement in enumerate(statements)
@@ -423,19 +391,19 @@ def _together(statements: tuple[Sql, ...]) -> str:
     return f"WITH {', '.join(parts)} SELECT"
 
 
-def _named(statement: Sql, rows: Sequence[Sequence[Any]]) -> Sequence[Values]:
+def _as_dicts(statement: Sql, rows: Sequence[Sequence[Any]]) -> Sequence[Values]:
     return [dict(zip(statement.names, row, strict=True)) for row in rows]
 
 
 def _as_json(batch: Sequence[Values]) -> str:
     try:
         return orjson.dumps(batch, default=_bytes_as_text).decode()
-    except orjson.JSONEncodeError as fault:  # an integer over 64 bits, half a character
-        raise StatementFailed(f"{type(fault).__name__}: {fault}") from fault
+    except orjson.JSONEncodeError as exc:  # an integer over 64 bits, or a lone surrogate
+        raise StatementFailed(f"{type(exc).__name__}: {exc}") from exc
 
 
 def _bytes_as_text(value: object) -> str:
-    """As PostgreSQL reads a ``bytea``."""
+    """Encode bytes in PostgreSQL's ``bytea`` hex format."""
     if isinstance(value, bytes):
         return f"\\x{value.hex()}"
-    raise TypeError(f"a {type(value).__name__} is no value of a table")
+    raise TypeError(f"can't store a value of type {type(value).__name__}")

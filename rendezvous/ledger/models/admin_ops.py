@@ -1,4 +1,4 @@
-"""What operators ask of the ledger, and whom they let in: values only, as in ``ops.py``."""
+"""Operations for operator actions and credentials, and their results. See also ``ops.py``."""
 
 from __future__ import annotations
 
@@ -8,30 +8,27 @@ from rendezvous.policy.affinity import ProfileState
 from rendezvous.policy.pauses import Scope
 from swarm.model import Address, Refusal, Role, TaskId, Wei
 
-# ── of operators ──────────────────────────────────────────────────────────────────────────────────────────────────
+# ── operator actions ──────────────────────────────────────────────────────────────────────────────────────────────
 #
-# ``who`` is the operator's name, ``why`` a sentence that explains it to others. Tasks that are moved have both in their
-# history; ``LedgerReader.operations`` lists the operations themselves.
+# ``who`` is the operator's name and ``why`` is a free-text reason. Both appear in the history of affected tasks and in
+# the audit log (``LedgerReader.operations``).
 
 
 class Pause(Operation[Refusal | None], frozen=True, kw_only=True):
-    """Grant nothing any more: of the swarm, of a host, or of a job. What is held goes on. Answer: None or ``Refusal``.
+    """Stop granting tasks for the swarm, a host or a job. Active leases continue.
 
-    A job that isn't there is ``not_found``. Pausing again replaces who and why. ``LedgerReader.pauses`` lists them.
+    An unknown job is rejected with ``not_found``. Pausing again replaces ``who`` and ``why``.
     """
 
     scope: Scope
-    #: The host, or the job's id; empty for the swarm.
+    #: The host or job ID. Empty for the swarm.
     name: str = ""
     who: str
     why: str
 
 
 class Resume(Operation[Refusal | None], frozen=True, kw_only=True):
-    """End a pause. Answer: None or ``Refusal`` (``not_found`` where there is no such pause).
-
-    A job's tasks come back into line a batch a sweep.
-    """
+    """End a pause, or return ``not_found`` if there is none. A job's tasks are requeued one batch per sweep."""
 
     scope: Scope
     name: str = ""
@@ -40,10 +37,10 @@ class Resume(Operation[Refusal | None], frozen=True, kw_only=True):
 
 
 class Quarantine(Operation[tuple[TaskId, ...]], frozen=True, kw_only=True):
-    """Grant a worker nothing of a host for a while; what it holds of it goes back uncounted, and not to it.
+    """Temporarily stop granting a host's tasks to a worker.
 
-    Answer: ``tuple[TaskId, ...]``, what went back. Again replaces until when, who and why.
-    ``LedgerReader.quarantines`` lists them.
+    Its tasks for that host are requeued for other workers without counting an attempt, and their IDs are returned.
+    Repeating the operation replaces the end time, ``who`` and ``why``.
     """
 
     worker: WorkerRef
@@ -54,7 +51,7 @@ class Quarantine(Operation[tuple[TaskId, ...]], frozen=True, kw_only=True):
 
 
 class LiftQuarantine(Operation[Refusal | None], frozen=True, kw_only=True):
-    """End a quarantine before its time. Answer: None or ``Refusal`` (``not_found`` where there is none)."""
+    """End a quarantine early, or return ``not_found`` if there is none."""
 
     worker: WorkerRef
     host: str
@@ -63,13 +60,13 @@ class LiftQuarantine(Operation[Refusal | None], frozen=True, kw_only=True):
 
 
 class ApproveVersion(Operation[tuple[str, ...]], frozen=True, kw_only=True):
-    """Pin a version of the worker program or of a kind's executor; or, not ``approved``, take it off the pinned ones.
+    """Approve or withdraw a version of the worker program or of an executor.
 
-    While a name has pinned versions, only workers that run one of them are granted such tasks; with none, all are.
-    Answer: ``tuple[str, ...]``, the pinned versions of that name. ``LedgerReader.approvals`` lists them.
+    If a name has approved versions, only workers that run one of them get the corresponding tasks. Returns the name's
+    approved versions.
     """
 
-    #: ``worker``, or a kind.
+    #: ``worker``, or a task kind.
     name: str
     version: str
     approved: bool = True
@@ -78,24 +75,24 @@ class ApproveVersion(Operation[tuple[str, ...]], frozen=True, kw_only=True):
 
 
 class FailByHand(Operation[tuple[Ended, ...]], frozen=True, kw_only=True):
-    """Count an attempt of tasks as failed, whoever has them. Answer: ``tuple[Ended, ...]``.
+    """Record a failed attempt for each task, whoever holds it.
 
-    Retryable reasons (by the ledger's retry rules) make it wait for the next attempt, if it has one; else it is a dead
-    letter. A task that isn't there is ``not_found``; one that has ended is ``wrong_status``.
+    A task is retried if the reason is retryable and it has attempts left. Otherwise it becomes a dead letter. Unknown
+    tasks are rejected with ``not_found``, and finished ones with ``wrong_status``.
     """
 
     tasks: tuple[TaskId, ...]
     who: str
     reason: str = "by_hand"
     detail: str = ""
-    #: Let it wait for the next attempt, if it has one, whatever the rules say of the reason.
+    #: Treat the reason as retryable, regardless of the retry rules.
     retry: bool = False
 
 
 class TakeBack(Operation[tuple[Ended, ...]], frozen=True, kw_only=True):
-    """Take leases away from whoever has them; the attempt isn't counted. Answer: ``tuple[Ended, ...]``.
+    """Revoke leases without counting an attempt.
 
-    A task that isn't there is ``not_found``; one that nobody holds is ``wrong_status``.
+    Unknown tasks are rejected with ``not_found``, and tasks that are not active with ``wrong_status``.
     """
 
     tasks: tuple[TaskId, ...]
@@ -104,7 +101,7 @@ class TakeBack(Operation[tuple[Ended, ...]], frozen=True, kw_only=True):
 
 
 class KeepApart(Operation[None], frozen=True, kw_only=True):
-    """Have no two workers of one network hold tasks of a host at once; or, not ``apart``, let them. Answer: None."""
+    """Enable or disable anti-affinity, which lets only one worker per network hold a host's tasks at a time."""
 
     host: str
     apart: bool = True
@@ -113,11 +110,11 @@ class KeepApart(Operation[None], frozen=True, kw_only=True):
 
 
 class QuarantineView(Value, frozen=True, kw_only=True):
-    """One quarantine that holds now. ``who`` is None where the count did it; ``times`` counts those before it too."""
+    """An active quarantine. ``who`` is None if it was automatic, and ``times`` includes previous quarantines."""
 
     worker: WorkerRef
     host: str
-    #: Ledger time, seconds.
+    #: Ledger time, in Unix seconds.
     until: float
     left_s: float
     who: str | None
@@ -126,19 +123,19 @@ class QuarantineView(Value, frozen=True, kw_only=True):
 
 
 class ProfileView(Value, frozen=True, kw_only=True):
-    """A profile that was used, and how far it is."""
+    """A profile that has been used, and its state."""
 
     name: str
     worker: WorkerRef
     state: ProfileState
-    #: Of its tasks.
+    #: The number of accepted tasks.
     accepted: int
-    #: How often a site turned it away.
+    #: The number of times a site blocked it.
     challenges: int
 
 
 class VersionRate(Value, frozen=True, kw_only=True):
-    """How tasks of a kind came out that ran with a release of the worker program and a version of the executor."""
+    """Task outcomes for one combination of task kind, worker release and executor version."""
 
     kind: str
     worker: str
@@ -148,15 +145,15 @@ class VersionRate(Value, frozen=True, kw_only=True):
 
     @property
     def success_rate(self) -> float:
-        """What share of the executions was done, 0 to 1."""
+        """The fraction of executions that succeeded."""
         return self.done / max(1, self.done + self.failed)
 
 
 class QuarantineCounts(Value, frozen=True, kw_only=True):
-    """Quarantines that the count brought.
+    """Counts of automatic quarantines.
 
-    Of the second order are those of workers that had taken over the work of another one in quarantine: near zero, or
-    requeueing itself is what gets workers turned away.
+    A second-order quarantine hits a worker that took over tasks from a quarantined worker. This count should stay near
+    zero; otherwise requeueing is itself getting workers blocked.
     """
 
     counted: int
@@ -164,7 +161,7 @@ class QuarantineCounts(Value, frozen=True, kw_only=True):
 
 
 class ApprovalView(Value, frozen=True, kw_only=True):
-    """One pinned version. ``at`` is ledger time, Unix seconds."""
+    """An approved version. ``at`` is ledger time, in Unix seconds."""
 
     name: str
     version: str
@@ -173,7 +170,7 @@ class ApprovalView(Value, frozen=True, kw_only=True):
 
 
 class OperationView(Value, frozen=True, kw_only=True):
-    """One operation of an operator that concerns no single task. ``at`` is ledger time, Unix seconds."""
+    """An entry in the audit log of operator actions. ``at`` is ledger time, in Unix seconds."""
 
     n: int
     at: float
@@ -181,7 +178,7 @@ class OperationView(Value, frozen=True, kw_only=True):
     #: paused, resumed, kept_apart, let_together, egress_flagged, quarantined, quarantine_lifted, version_approved,
     #: version_withdrawn, failed, revoked, admitted, removed
     act: str
-    #: ``swarm``, ``host HOST``, ``job ID``, ``ADDRESS:INSTANCE on HOST``, ``NAME VERSION``, tasks, whose keys they were
+    #: ``swarm``, ``host HOST``, ``job ID``, ``ADDRESS:INSTANCE on HOST``, ``NAME VERSION``, task IDs or a key's owner.
     subject: str
     why: str
 
@@ -190,23 +187,20 @@ class OperationView(Value, frozen=True, kw_only=True):
 
 
 class PutKey(Operation[bool], frozen=True, kw_only=True):
-    """Store an API key by its hash; one name of one role has one key: a new one replaces it.
-
-    Answer: bool, whether it replaced one.
-    """
+    """Store an API key by its hash. Returns True if it replaced a key with the same name and role."""
 
     digest: bytes
     role: Role
-    #: Who tasks belong to and who is charged; a worker's address.
+    #: The requester that owns tasks and is charged for them, or a worker's address.
     owner: str
     instance: str | None = None
     payout: Address | None = None
 
 
 class Revoke(Operation["Revoked"], frozen=True, kw_only=True):
-    """Revoke all keys of an owner; what its workers hold goes back uncounted. Answer: ``Revoked``.
+    """Revoke all keys of an owner, and requeue its workers' tasks without counting an attempt.
 
-    A worker's address isn't enrolled again until it is admitted (``Admit``); a name gets a new key by ``PutKey``.
+    A worker address can't enrol again until ``Admit``. Other owners get a new key through ``PutKey``.
     """
 
     owner: str
@@ -215,7 +209,7 @@ class Revoke(Operation["Revoked"], frozen=True, kw_only=True):
 
 
 class Revoked(Value, frozen=True, kw_only=True):
-    """How many keys were revoked, which workers are the owner's, and how many tasks of theirs went back."""
+    """The number of revoked keys, the owner's workers, and the number of requeued tasks."""
 
     keys: int
     workers: tuple[WorkerRef, ...] = ()
@@ -223,7 +217,7 @@ class Revoked(Value, frozen=True, kw_only=True):
 
 
 class Admit(Operation[bool], frozen=True, kw_only=True):
-    """Let a revoked address enrol again. Answer: bool, whether it was revoked."""
+    """Allow a revoked address to enrol again. Returns False if it was not revoked."""
 
     owner: str
     who: str
@@ -231,14 +225,14 @@ class Admit(Operation[bool], frozen=True, kw_only=True):
 
 
 class UseLoginLink(Operation[bool], frozen=True, kw_only=True):
-    """Use a link that logs in to the dashboard, at whichever root. Answer: bool, whether it is the first time."""
+    """Redeem a dashboard login link. Returns False if it was already used on any root."""
 
-    #: Of the link, as hex.
+    #: The link's hash, in hex.
     digest: str
 
 
 class SetAllowance(Operation["AllowanceView | Refusal"], frozen=True, kw_only=True):
-    """Set what a requester may spend, or change it by so much. Answer: ``AllowanceView`` or ``Refusal``."""
+    """Set a requester's allowance, or adjust it by the amount if ``relative`` is set."""
 
     owner: str
     amount_wei: Wei
@@ -246,7 +240,7 @@ class SetAllowance(Operation["AllowanceView | Refusal"], frozen=True, kw_only=Tr
 
 
 class AllowanceView(Value, frozen=True, kw_only=True):
-    """What a requester may spend in all, and what is spent or promised of it."""
+    """A requester's total allowance, and the amount spent or committed."""
 
     owner: str
     granted_wei: Wei
@@ -254,12 +248,11 @@ class AllowanceView(Value, frozen=True, kw_only=True):
 
     @property
     def left_wei(self) -> Wei:
-        """What may still be spent."""
         return max(0, self.granted_wei - self.spent_wei)
 
 
 class PutInvite(Operation[None], frozen=True, kw_only=True):
-    """Store an invite by its hash. Answer: None."""
+    """Store an invite by its hash."""
 
     digest: bytes
     uses: int
@@ -267,12 +260,12 @@ class PutInvite(Operation[None], frozen=True, kw_only=True):
 
 
 class Enrol(Operation[Refusal | None], frozen=True, kw_only=True):
-    """Bind a worker and give it a key. Answer: None or ``Refusal`` (``challenge_used``, ``invite_invalid``)."""
+    """Enrol a worker and store its key. Can fail with ``key_revoked``, ``challenge_used`` or ``invite_invalid``."""
 
     challenge: str
     worker: WorkerRef
     payout: Address
     peer_id: str
     key_digest: bytes
-    #: Hash of the invite; None where admission doesn't ask for one.
+    #: The invite's hash, or None if admission doesn't require an invite.
     invite_digest: bytes | None

@@ -1,4 +1,4 @@
-"""What all that is asked of the ledger is made of: its kind of value, and who a worker is."""
+"""Base classes for ledger operations and values, and the identity of a worker."""
 
 from __future__ import annotations
 
@@ -11,25 +11,25 @@ from swarm.model import Address
 
 __all__ = ["Answer", "Operation", "Value", "WorkerFacts", "WorkerRef"]
 
-#: What an operation is answered with.
+#: The result type of an operation.
 Answer = TypeVar("Answer")
 
 
 class Value(msgspec.Struct, frozen=True, gc=False):
-    """A value of the ledger's own. A struct although it crosses no boundary.
+    """The base class for the ledger's internal values.
 
-    Measured: a task takes about a dozen of these, from its submission to its end. An event of 18 fields takes 6.6 µs as
-    a frozen attrs class and 0.5 µs as a struct; that was half of the ledger's time. None can hold itself: the collector
-    needn't look.
+    These are structs for speed: a task needs about a dozen over its lifetime. An 18-field event takes 0.5 µs to create,
+    against 6.6 µs as a frozen attrs class, which would double the ledger's run time. Values can't form reference
+    cycles, so the garbage collector doesn't track them.
     """
 
 
 class Operation(Value, Generic[Answer], frozen=True, kw_only=True):
-    """What can be asked of the ledger, and what it is answered with."""
+    """A request to the ledger. The type parameter is the type of its result."""
 
 
 class WorkerRef(Value, frozen=True):
-    """The identity a lease is bound to: one address, one instance (data directory)."""
+    """The identity that a lease is bound to: an address and an instance (data directory)."""
 
     address: Address
     instance: str

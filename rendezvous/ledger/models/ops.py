@@ -1,8 +1,8 @@
-"""What can be asked of the ledger, and what it answers: values only.
+"""Ledger operations and their results.
 
-``ledger.py`` gathers them in groups, and ``core.py`` does a group in one transaction. The door, the announcer and the
-tests build these; none of them sees SQL. An ``Operation[Answer]`` is answered with an ``Answer``; a refusal is a
-``swarm.model.Refusal`` in it.
+Callers build these values instead of writing SQL. ``ledger.py`` collects them into groups, and ``core.py`` applies each
+group in one transaction. An ``Operation[T]`` returns a ``T``. Expected rejections are returned as
+``swarm.model.Refusal`` values.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from swarm.wire import CrawlRules, Requires, SigningKey, TaskBody
 
 
 class PreparedTask(Value, frozen=True, kw_only=True):
-    """A task that the door has checked: URLs canonical and of one host, caps held, an id chosen."""
+    """A task validated by the API server: it has an ID, is within limits, and has canonical URLs on one host."""
 
     id: TaskId
     kind: str
@@ -42,44 +42,44 @@ class PreparedTask(Value, frozen=True, kw_only=True):
     #: Already scoped: the requester's own key, or ``job:<job>:<digest>`` by default.
     dedupe_key: str
     dedupe_ttl_s: float
-    #: Of a task that comes from another ledger: its key as it was kept there (``submit.dedupe_digest``), instead.
+    #: For an imported task, the digest of its key in the source ledger. Takes the place of ``dedupe_key``.
     kept_digest: str | None = None
 
 
 class Submit(Operation["SubmitResult | Refusal"], frozen=True, kw_only=True):
-    """New tasks of one job. Answer: ``SubmitResult`` or ``Refusal``.
+    """Add tasks to a job.
 
-    It is refused as a whole: ``idempotency_mismatch``, ``not_found`` (the job), ``budget_exceeded``,
-    ``allowance_exceeded``.
+    Rejections apply to the whole submission: ``idempotency_mismatch``, ``not_found`` (unknown job), ``budget_exceeded``
+    or ``allowance_exceeded``.
     """
 
     owner: str
     job: JobId
-    #: True where the requester named the job itself: it must exist already and be the owner's.
+    #: True if the requester specified the job, which must then exist and belong to the owner.
     job_named: bool
     name: str | None
     tasks: tuple[PreparedTask, ...]
-    #: Rewards are charged to the owner's allowance; an operator's aren't.
+    #: Charge rewards to the owner's allowance. False for operators.
     charged: bool = False
-    #: The cap of a job that is made by this.
+    #: The spending cap of a new job.
     budget_wei: Wei | None = None
-    #: How a job that is made by this is settled.
+    #: The settlement mode of a new job.
     settle: Settle = Settle.TASK
     #: Makes the new job a crawl.
     crawl: CrawlRules | None = None
-    #: What the requests of its tasks carry, by the digest that their ``spec`` has; JSON.
+    #: The request options: the digest that the tasks' ``spec`` refers to, and the options as JSON.
     request: tuple[str, str] | None = None
-    #: ``pause``: a warning of a field pauses the job that is made by this.
+    #: ``pause`` to pause the new job on a field warning.
     on_drop: str | None = None
-    #: ``spot-check``: some results of the job that is made by this are looked at before they count.
+    #: ``spot-check`` to verify some of the new job's results before accepting them.
     acceptance: str | None = None
     idempotency_key: str | None = None
-    #: sha256 of the request; the same key with another body is refused.
+    #: The SHA-256 of the request. Reusing an idempotency key with a different body is rejected.
     body_digest: bytes = b""
 
 
 class SubmitResult(Value, frozen=True, kw_only=True):
-    """``(id, created)`` in the order of the tasks; where created is False the id is of the task that has the key."""
+    """An ``(id, created)`` pair per submitted task. For a duplicate, the ID is that of the existing task."""
 
     job: JobId
     tasks: tuple[tuple[TaskId, bool], ...]
@@ -96,7 +96,7 @@ class Follow(Operation[TaskId | None], frozen=True, kw_only=True):
     task: TaskId
     fence: int
     links: tuple[str, ...] = ()
-    #: Of each of the links, where a sitemap says it: when it changed last, Unix seconds.
+    #: Each link's last modification time in Unix seconds, if the page is a sitemap.
     modified: tuple[int, ...] = ()
     sitemaps: tuple[str, ...] = ()
     names: tuple[str, ...] = ()
@@ -111,23 +111,23 @@ class Follow(Operation[TaskId | None], frozen=True, kw_only=True):
 
 
 class ChangeRules(Operation[tuple[int, str | None] | Refusal], frozen=True, kw_only=True):
-    """Change what a crawl follows, and let in addresses that were left out.
+    """Change a crawl's rules, and queue the skipped URLs that they now allow.
 
-    Answer: how many came in, and where to go on (None: that was all); or ``Refusal``.
+    Returns the number of queued URLs and the cursor for the next batch, which is None after the last one.
     """
 
     owner: str | None
     job: JobId
     rules: CrawlRules
-    #: The place that the call before ended at.
+    #: The cursor returned by the previous call.
     after: str = ""
 
 
-# ── turns ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── polls ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 class SignedCompletion(Value, frozen=True, kw_only=True):
-    """What a worker signed at completion; the door has checked the signature."""
+    """A worker's signature on a completion, already verified by the API server."""
 
     generation: int
     payout: Address
@@ -135,46 +135,46 @@ class SignedCompletion(Value, frozen=True, kw_only=True):
 
 
 class DoneItem(Value, frozen=True, kw_only=True):
-    """A result that the door has verified: the manifest and all that it names are readable.
+    """A reported result.
 
-    One that wasn't ``verified``, since the door saw no lease that it could end, is answered and ends nothing.
+    If ``verified`` is set, the API server has checked that the manifest and all its blocks are readable. Otherwise the
+    server found no matching lease: the item gets an outcome but can't complete the task.
     """
 
     task: TaskId
     fence: int
     cid: Cid
     size_bytes: int
-    #: The inline manifest, to be stored with the completion; None where it is already in the block store.
+    #: The inline manifest to store with the completion, or None if it is already in the block store.
     manifest: bytes | None = None
-    #: It was taken before, after the backup that this ledger was restored from: no voucher pays for it again.
+    #: The result was already accepted, but a restore lost that record. It earns no second voucher.
     accepted: bool = False
     ran_s: float = 0.0
     signed: SignedCompletion | None = None
     verified: bool = True
-    #: Of a crawl's page: where it leads.
+    #: The outgoing links of a crawled page.
     links: ContentRef | None = None
     #: The result of ``Follow``.
     same_as: TaskId | None = None
-    #: The page isn't there any more that an earlier crawl had.
+    #: The page was in the previous crawl but no longer exists.
     is_gone: bool = False
-    #: It took something to be fetched; else its reward goes back.
+    #: False if nothing new had to be fetched, in which case the reward is refunded.
     has_news: bool = True
-    #: Its rows were looked for on the page that was stored with them, and found.
+    #: The spot check passed: the rows match the stored page.
     is_right: bool = False
-    #: They weren't, and how they differ: the result doesn't count, and another worker runs the task.
+    #: The mismatch found by a failed spot check. The result is discarded and another worker runs the task.
     refuted: str | None = None
-    #: What they say is on the page, though elsewhere: its worker may have another version of the parser.
+    #: The mismatched values appear elsewhere on the page, so the worker may have a different parser version.
     may_be_misread: bool = False
-    #: What each of its fields gave (``rendezvous.policy.spot_checks.View``), where another worker has to fetch the page
-    #: before a result counts.
+    #: The extracted fields (``rendezvous.policy.spot_checks.View``), if a second worker must confirm the result.
     waits: dict[str, str] | None = None
-    #: The grants (their fences) whose results said the same of the page, and those that were alone with theirs.
+    #: The fences of the grants whose results agreed, and of those that were outvoted.
     agreed: tuple[int, ...] = ()
     alone: tuple[int, ...] = ()
 
 
 class FailedItem(Value, frozen=True, kw_only=True):
-    """An execution that failed."""
+    """A failed execution."""
 
     task: TaskId
     fence: int
@@ -186,19 +186,24 @@ class FailedItem(Value, frozen=True, kw_only=True):
 
 
 class LeaseRef(Value, frozen=True):
-    """One lease: the task and the fence of the grant."""
+    """A lease, identified by its task and fence."""
 
     task: TaskId
     fence: int
 
 
 class TakeTurn(Operation["TurnResult"], frozen=True, kw_only=True):
-    """One worker's turn. Answer: ``TurnResult``.
+    """Process one poll from a worker.
 
-    Order within a turn: done, failed, released; leases of this worker that an earlier ``boot`` was granted, and that
-    this one doesn't hold (it may have their results), are taken back (``endings.lose_by_restart``); renewals; then
-    grants: offers first, then ``want`` others, and every live lease of this boot that is in none of ``held``, ``done``,
-    ``failed``, ``released`` is granted again, same fence, uncounted (its grant was lost).
+    The steps run in this order:
+
+    1. Apply ``done``, ``failed`` and ``released``.
+    2. Revoke the leases of the worker's previous boots, unless it still holds them (it may have their results).
+    3. Renew leases.
+    4. Grant ``offers``, then up to ``want`` other tasks.
+
+    If the poll omits a live lease of this boot, the grant was lost. It is sent again with the same fence and does not
+    count as an attempt.
     """
 
     worker: WorkerRef
@@ -211,19 +216,19 @@ class TakeTurn(Operation["TurnResult"], frozen=True, kw_only=True):
     renew: tuple[LeaseRef, ...] = ()
     offers: tuple[TaskId, ...] = ()
     want: int = 0
-    #: Tasks that idle workers were told of just now: nobody gets them who doesn't ask for these very tasks.
+    #: Tasks just offered to idle workers. They are granted only if requested by ID.
     reserved: tuple[TaskId, ...] = ()
-    #: No more new grants than this, whatever is asked: the free slots. None: as many as are asked for.
+    #: The number of free slots, which caps new grants. None means no cap.
     room: int | None = None
-    #: Fill ``TurnResult.refused`` for each offer that isn't granted (the seed's single claim); costs a query each.
+    #: Give a reason in ``TurnResult.refused`` for each offer that isn't granted. Costs one query per offer.
     explain: bool = False
-    #: The single calls (claim, complete, …) are turns that say nothing of other leases: nothing is sent again for
-    #: them, and nothing given back.
+    #: The poll doesn't list the worker's other leases, so none is resent or revoked. Used by single-task calls such as
+    #: claim and complete.
     partial: bool = False
 
 
 class Ended(Value, frozen=True, kw_only=True):
-    """What became of one done, failed or released entry: the status the task has now, or the refusal."""
+    """The outcome of an action on one task: its new status, or the rejection."""
 
     task: TaskId
     fence: int
@@ -231,7 +236,7 @@ class Ended(Value, frozen=True, kw_only=True):
 
 
 class Granted(Value, frozen=True, kw_only=True):
-    """A grant. ``again`` says it is one whose answer was lost."""
+    """A grant. ``again`` marks one that is resent because the first response was lost."""
 
     task: TaskBody
     host: str
@@ -250,31 +255,31 @@ class RenewedLease(Value, frozen=True, kw_only=True):
 
 
 class TurnResult(Value, frozen=True, kw_only=True):
-    """What a turn brought."""
+    """The result of a poll."""
 
     ended: tuple[Ended, ...] = ()
     granted: tuple[Granted, ...] = ()
     renewed: tuple[RenewedLease, ...] = ()
-    #: Fences in ``held`` or ``renew`` that this worker doesn't hold any more.
+    #: Fences in ``held`` or ``renew`` that the worker no longer holds.
     lost: tuple[int, ...] = ()
     #: Tasks in ``held`` or ``renew`` that were cancelled.
     cancelled: tuple[TaskId, ...] = ()
     refused: dict[TaskId, Refusal] = field(default_factory=dict)
-    #: Why nothing is granted at all: the swarm is paused.
+    #: The reason, if the swarm is paused.
     paused: str | None = None
-    #: Whether something was accepted that is paid for by a voucher.
+    #: True if an accepted result earned a voucher.
     earned: bool = False
-    #: When asking again can help, seconds: the swarm's own pace is used up.
+    #: The time to wait before polling again, if the swarm's rate limit was reached.
     retry_after_s: float | None = None
-    #: Another boot of this worker has spoken since: leases are that one's.
+    #: True if a newer boot of this worker has polled and now owns the leases.
     outdated: bool = False
 
 
-# ── assigning ─────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── push assignment ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
 class Assignable(Value, frozen=True, kw_only=True):
-    """A worker that tasks can be pushed to: its present boot, and how many slots it says are free."""
+    """A worker that accepts pushed tasks, with its current boot ID and free slots."""
 
     worker: WorkerRef
     boot: str
@@ -284,34 +289,34 @@ class Assignable(Value, frozen=True, kw_only=True):
 
 
 class Assign(Operation["tuple[Assigned, ...]"], frozen=True, kw_only=True):
-    """Give ready tasks to workers that didn't ask, the least loaded first. Answer: ``tuple[Assigned, ...]``."""
+    """Assign ready tasks to workers without waiting for a poll, least loaded worker first."""
 
     workers: tuple[Assignable, ...]
 
 
 class Assigned(Value, frozen=True, kw_only=True):
-    """What a worker got."""
+    """The grants assigned to one worker."""
 
     worker: WorkerRef
     granted: tuple[Granted, ...]
 
 
-# ── by the requester, the operator and the clock ──────────────────────────────────────────────────────────────────
+# ── requester, operator and maintenance operations ────────────────────────────────────────────────────────────────
 
 
 class KeepAcceptance(Operation[None], frozen=True, kw_only=True):
-    """Keep the root's signature of a receipt, once it was made. Answer: None."""
+    """Save the root's signature on a receipt."""
 
     task: TaskId
     generation: int
-    #: Of the completion that it accepts: another one's isn't kept.
+    #: The worker's signature. Nothing is saved unless it matches the stored completion.
     signature: str
     #: JSON.
     acceptance: str
 
 
 class SignedReceipt(Value, frozen=True, kw_only=True):
-    """What a worker signed for, as the ledger has it."""
+    """A stored completion with the worker's signature."""
 
     task: TaskId
     generation: int
@@ -322,90 +327,90 @@ class SignedReceipt(Value, frozen=True, kw_only=True):
     reward_wei: Wei
     signature: str
     accepted_at: float
-    #: The root's signature (JSON), where it was asked for before.
+    #: The root's signature (JSON), or None if it has not been requested yet.
     acceptance: str | None
 
 
 class Cancel(Operation["tuple[Ended, ...]"], frozen=True, kw_only=True):
-    """Call tasks off: those named, or all of a job. ``owner`` None is the operator. Answer: ``tuple[Ended, ...]``.
+    """Cancel the listed tasks, or all tasks of a job. ``owner`` is None for an operator.
 
-    A task that isn't there or isn't the owner's is ``not_found``; one that has ended is ``wrong_status``.
+    Unknown tasks and those of other owners are rejected with ``not_found``, and finished ones with ``wrong_status``.
     """
 
     owner: str | None
     who: str
     tasks: tuple[TaskId, ...] = ()
     job: JobId | None = None
-    #: A job is done in batches, in order: go on after this task.
+    #: Jobs are processed in batches. This is the last task of the previous batch.
     after: TaskId | None = None
 
 
 class Replay(Operation["tuple[Ended, ...]"], frozen=True, kw_only=True):
-    """Queue dead letters again: those named, or all failed ones of a job. Answer: ``tuple[Ended, ...]``."""
+    """Requeue the listed dead letters, or all dead letters of a job."""
 
     owner: str | None
     who: str
     tasks: tuple[TaskId, ...] = ()
     job: JobId | None = None
-    #: A job is done in batches, in order: go on after this task.
+    #: Jobs are processed in batches. This is the last task of the previous batch.
     after: TaskId | None = None
 
 
 class Sweep(Operation[float], frozen=True, kw_only=True):
-    """What the clock does: wake waiting tasks, reap leases, expire tasks. Answer: ``float``, seconds to the next.
+    """Wake delayed tasks, reap expired leases and expire tasks. Returns the seconds until the next sweep.
 
     Args:
-        reaps: False where no worker can be heard, so that none could renew its leases.
+        reaps: False while the root is cut off from its workers, which then can't renew their leases.
     """
 
     reaps: bool = True
 
 
 class Rearm(Operation[int], frozen=True, kw_only=True):
-    """After a stall of the root or the database: every lease runs for another while. Answer: int, how many.
+    """Extend leases after the root or the database stalled. Returns the number of leases extended.
 
-    Without it a sweep would reap leases whose holders could not renew them through no fault of their own.
+    Otherwise, the next sweep would reap leases that workers had no chance to renew.
     """
 
 
 class NoteElsewhere(Operation[None], frozen=True, kw_only=True):
-    """Know of workers that took a turn at another root: whether a task has another to go to. Answer: None.
+    """Record workers that polled another root, so that the scheduler counts them as candidates for a task.
 
-    Each is who it is, what it is, and when it spoke (ledger seconds).
+    Each entry has the worker, its capabilities and the ledger time of its poll.
     """
 
     workers: tuple[tuple[WorkerRef, WorkerFacts, float], ...]
 
 
-#: Its former name.
+#: A deprecated alias.
 HearOf = NoteElsewhere
 
 
 class Probe(Operation[None], frozen=True, kw_only=True):
-    """Write a number that nobody reads: whether the ledger can write at all. Answer: None."""
+    """Check that the ledger is writable by incrementing an unused counter."""
 
 
 class Forget(Operation[int], frozen=True, kw_only=True):
-    """Take finished tasks and their histories out of the tables. Answer: int, how many.
+    """Move finished tasks and their history to the archive. Returns the number of tasks moved.
 
-    Only tasks that ended before ``ended_before`` (ledger seconds) go; the others of the list stay.
+    Tasks that did not finish before ``ended_before`` (ledger time) are skipped.
     """
 
     tasks: tuple[TaskId, ...]
     ended_before: float
-    #: What the archive keeps of each of them (``views.pack``).
+    #: The archive record of each task (``views.pack``).
     records: tuple[bytes, ...] = ()
 
 
 class ClearLanes(Operation[None], frozen=True, kw_only=True):
-    """Delete lanes (their numbers) that nothing was in at an event, unless something is by now. Answer: None."""
+    """Delete host queues that were empty as of ``last_event``, unless they have been used since."""
 
     lanes: tuple[int, ...]
     last_event: int
 
 
 class HoldHost(Operation[None], frozen=True, kw_only=True):
-    """Grant nothing of this host for a while (its robots.txt can't be read). Answer: None."""
+    """Temporarily stop granting a host's tasks, for example because its robots.txt can't be fetched."""
 
     host: str
     for_s: float
@@ -413,29 +418,29 @@ class HoldHost(Operation[None], frozen=True, kw_only=True):
 
 
 class ReturnTokens(Operation[None], frozen=True, kw_only=True):
-    """Grants of hosts cost these no request after all: their pace has room for as many others. Answer: None."""
+    """Return rate limit tokens for grants that made no request. ``grants`` has the count per host."""
 
     grants: Mapping[str, int]
 
 
 class SetHostPace(Operation[None], frozen=True, kw_only=True):
-    """Change a host's pace: its crawl-delay says so, or the operator. Answer: None."""
+    """Set a host's rate limit, from its crawl delay or on an operator's request."""
 
     host: str
     rate_per_s: float
     burst: float
-    #: It asks for a delay between requests: one unfinished grant at a time, the next ``1 / rate_per_s`` after it.
+    #: Enforce a crawl delay: allow one active grant, and wait ``1 / rate_per_s`` after it finishes.
     one_at_a_time: bool = False
 
 
 class SeeWorkers(Operation[None], frozen=True, kw_only=True):
-    """What workers reported to the door since it last wrote it; written for restarts. Answer: None."""
+    """Save the latest status reported by workers, so that it survives a restart."""
 
     seen: tuple[SeenWorker, ...]
 
 
 class SeenWorker(Value, frozen=True, kw_only=True):
-    """A worker as the door knows it. ``hello`` and ``stats`` are JSON."""
+    """A worker's last reported status. ``hello`` and ``stats`` are JSON."""
 
     worker: WorkerRef
     payout: Address
@@ -447,33 +452,33 @@ class SeenWorker(Value, frozen=True, kw_only=True):
 
 
 class KeepSigningKey(Operation[None], frozen=True, kw_only=True):
-    """Keep the key that a worker signs its requests to sites with, in place of its earlier one. Answer: None."""
+    """Save or replace the key with which a worker signs its requests to sites."""
 
     worker: WorkerRef
     key: SigningKey
 
 
 class RemoveWorker(Operation[int], frozen=True, kw_only=True):
-    """Take a worker off the list; its leases go back uncounted. Answer: int, how many leases it held."""
+    """Remove a worker and requeue its tasks without counting an attempt. Returns the number of tasks requeued."""
 
     worker: WorkerRef
     who: str
     why: str = ""
 
 
-#: Whatever is asked.
+#: Any operation.
 Op = Operation[Any]
 
 
-# ── what the ledger tells its listeners after each commit ─────────────────────────────────────────────────────────
+# ── events, delivered to listeners after each commit ──────────────────────────────────────────────────────────────
 
 
 class LedgerEvent(Value, frozen=True, kw_only=True):
-    """One row of the history, with what the announcer and the event stream need to know of the task."""
+    """A history entry, with the task details that the announcer and the event stream need."""
 
     id: int
     task: TaskId
-    #: The task's own count of events, from 1.
+    #: The position in the task's history, starting at 1.
     seq: int
     move: Move
     source: Status | None
@@ -481,14 +486,14 @@ class LedgerEvent(Value, frozen=True, kw_only=True):
     by: Actor
     #: The worker's address, the requester, or the operator's name.
     who: str | None
-    #: The assignee concerned, where there is one (also of a lease that was just taken away).
+    #: The assignee, if any. Also set when its lease has just ended.
     worker: WorkerRef | None
     fence: int | None
     reason: str | None
     detail: str | None
-    #: Ledger time, Unix seconds.
+    #: Ledger time, in Unix seconds.
     at: float
-    #: When its task was submitted.
+    #: The task's submission time.
     submitted_at: float = 0.0
     job: JobId
     owner: str

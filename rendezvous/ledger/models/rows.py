@@ -1,4 +1,4 @@
-"""Tasks, their workers and what they ask for, as Python values; none of them outlives its transaction."""
+"""Task and worker rows, valid only within one transaction, and the encoding of requirements and task bodies."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ __all__ = ["Loss", "TaskRow", "WorkerRow", "demand_key", "demand_of", "encode_bo
 
 @attrs.frozen
 class Loss:
-    """A worker was lost with the task in hand.
+    """A lease that was lost because its worker disappeared.
 
     Args:
-        worker: its number.
-        at: when, ledger seconds.
-        restarted: it started anew; else its lease ran out.
-        boot: which start of it had the lease; None where that wasn't noted.
+        worker: the worker's number.
+        at: the ledger time of the loss.
+        restarted: True if the worker restarted, and False if the lease expired.
+        boot: the boot ID that held the lease, if recorded.
     """
 
     worker: int
@@ -36,7 +36,7 @@ class Loss:
 
 
 class TaskRow(msgspec.Struct, gc=False):
-    """A row of ``tasks``, and what its job, its lane and its worker are. Only ``Transaction.move`` sets its status."""
+    """A row of ``tasks``, joined with its job, host queue and worker. Only ``Transaction.move`` may set its status."""
 
     seq: int
     id: TaskId
@@ -76,45 +76,44 @@ class TaskRow(msgspec.Struct, gc=False):
     demand_key: str = ""
     address: str | None = None
     instance: str | None = None
-    #: Said with its completion: nobody is paid for it.
+    #: Set on completion if the result earns no reward. Not stored.
     is_unpaid: bool = False
 
     @property
     def demand(self) -> Demand:
-        """What it asks of a worker."""
+        """The requirements that a worker must meet."""
         return demand_of(self.demand_key)
 
     @property
     def on_channels(self) -> bool:
-        """Whether its job is paid for by vouchers."""
+        """True if the job pays with vouchers."""
         return self.settle == Settle.CHANNEL
 
     @property
     def holder(self) -> WorkerRef | None:
-        """The worker that has it, or had it last."""
+        """The current or most recent lease holder."""
         return None if self.address is None or self.instance is None else WorkerRef(self.address, self.instance)
 
     def losses(self) -> list[Loss]:
-        """The workers that were lost with it, the first one first."""
-        return [] if self.lost is None else [Loss(*said) for said in orjson.loads(self.lost)]
+        """Return the task's lost leases, oldest first."""
+        return [] if self.lost is None else [Loss(*entry) for entry in orjson.loads(self.lost)]
 
     def add_loss(self, loss: Loss) -> None:
-        """Note another one."""
-        said = [loss.worker, loss.at, loss.restarted, loss.boot]
-        self.lost = orjson.dumps([*orjson.loads(self.lost or "[]"), said]).decode()
+        entry = [loss.worker, loss.at, loss.restarted, loss.boot]
+        self.lost = orjson.dumps([*orjson.loads(self.lost or "[]"), entry]).decode()
 
 
 @attrs.define(eq=False)
 class WorkerRow:
-    """A worker as the ledger keeps it.
+    """A row of ``workers``.
 
     Args:
-        n: its number.
-        ref: who it is.
-        boots: of its full turns, the newest first; leases belong to the first.
-        budget: how much it may hold at once; None is a newcomer's budget.
-        accepted: not 0 or None once some of its work was accepted.
-        prefix: the network that it came from last.
+        n: the worker's number.
+        ref: its identity.
+        boots: the boot IDs from its full polls, newest first. Leases belong to the newest.
+        budget: the number of tasks it may hold at once. None means the newcomer budget.
+        accepted: truthy once any of its results has been accepted.
+        prefix: the network from which it last connected.
     """
 
     n: int
@@ -125,11 +124,11 @@ class WorkerRow:
     prefix: str | None = None
 
 
-# ── demands as text ───────────────────────────────────────────────────────────────────────────────────────────────
+# ── requirement keys ──────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def demand_key(demand: Demand) -> str:
-    """The canonical JSON of a demand: equal demands have equal keys."""
+    """Encode requirements as canonical JSON, so that equal requirements have equal keys."""
     requires = msgspec.to_builtins(demand.requires)
     requires.pop("labels", None)
     if demand.requires.labels:
@@ -150,9 +149,8 @@ def demand_key(demand: Demand) -> str:
     return orjson.dumps(key, option=orjson.OPT_SORT_KEYS).decode()
 
 
-@functools.lru_cache(maxsize=10_000)  # a pure function, asked for each task
+@functools.lru_cache(maxsize=10_000)  # called for every task
 def demand_of(key: str) -> Demand:
-    """The demand of a key."""
     values = orjson.loads(key)
     return Demand(
         tier=values["tier"],
@@ -166,7 +164,7 @@ def demand_of(key: str) -> Demand:
     )
 
 
-# ── bodies ────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── task bodies ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 class _Body(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -180,20 +178,20 @@ _decoder: Final = msgspec.json.Decoder(_Body)
 
 
 def encode_body(task: PreparedTask) -> str:
-    """What ``task_bodies`` keeps of a task."""
+    """Encode a task for the ``task_bodies`` table."""
     return _encoder.encode(_Body(urls=task.urls, spec=task.spec, meta=task.meta)).decode()
 
 
 def task_body(row: TaskRow, body: str, *, signed: bool) -> TaskBody:
-    """What a worker must know to run a task; with its generation where the completion is to be ``signed``."""
-    kept = _decoder.decode(body)
+    """Build the task description sent to a worker. It includes the funding generation if ``signed`` is set."""
+    decoded = _decoder.decode(body)
     return TaskBody(
         id=row.id,
         job=row.job_id,
         kind=row.demand.kind,
-        urls=kept.urls,
-        spec=kept.spec,
-        meta=kept.meta,
+        urls=decoded.urls,
+        spec=decoded.spec,
+        meta=decoded.meta,
         max_run_s=row.max_run_s,
         attempt=row.attempts + 1,
         generation=row.funding_generation if signed else None,

@@ -1,4 +1,4 @@
-"""Rows that the reader read as the values that callers get: tasks, exported tasks, events, workers."""
+"""Conversion of database rows to task views, exports, archive records, events and worker status."""
 
 from __future__ import annotations
 
@@ -28,19 +28,19 @@ __all__ = [
     "who_acted",
 ]
 
-#: Another root's events come by the thousand, and an enum's call costs as much as a column.
+#: Dictionary lookups are faster than enum calls, which matters when reading thousands of another root's events.
 _MOVES: Final = {move.value: move for move in Move}
 _STATUSES: Final = {status.value: status for status in Status}
 _ACTORS: Final = {actor.value: actor for actor in Actor}
-#: Many tasks have the same; reading one takes as long as the rest of a view.
-_demand_of: Final = functools.lru_cache(maxsize=4_096)(demand_of)
-#: An exported task expires no sooner after its import, seconds.
+#: Many tasks share a key, and decoding it takes as long as building the rest of the view.
+_cached_requirements: Final = functools.lru_cache(maxsize=4_096)(demand_of)
+#: The minimum lifetime of an exported task after it is imported.
 LEAST_EXPIRY_S: Final = 60.0
 
 
 def task_view(row: Any, *, now: float | None) -> TaskView:
-    """A task; without ``now`` (ledger seconds) nothing is said of what is left of a lease."""
-    demand = _demand_of(row.key)
+    """Build a task view. The remaining lease time is included only if ``now`` (ledger time) is given."""
+    demand = _cached_requirements(row.key)
     body = orjson.loads(row.body)
     assigned = row.status in (Status.ACTIVE, Status.COMPLETED)
     active = row.status == Status.ACTIVE
@@ -81,8 +81,8 @@ def task_view(row: Any, *, now: float | None) -> TaskView:
 
 
 def exported(row: Any, *, now: float) -> dict[str, Any]:
-    """A task as one of a submission, with its ``job`` and ``owner``, and its key as it is kept."""
-    demand = _demand_of(row.key)
+    """Return a task in submission format, plus its job, owner and stored dedupe key."""
+    demand = _cached_requirements(row.key)
     body = orjson.loads(row.body)
     task: dict[str, Any] = {
         "id": row.id,
@@ -99,7 +99,7 @@ def exported(row: Any, *, now: float) -> dict[str, Any]:
         "max_run_s": row.max_run_s,
         "kept_key": {"digest": row.dedupe, "ttl_s": row.dedupe_ttl_s},
     }
-    # What is left of them: a task that expires in an hour and waited for half of it has half an hour left.
+    # Export the remaining durations, not the original ones.
     task["expires_in_s"] = max(LEAST_EXPIRY_S, row.expires_at - now)
     if row.status == Status.WAITING and row.wake_at is not None and row.wake_at > now:
         task["not_before_s"] = row.wake_at - now
@@ -109,19 +109,19 @@ def exported(row: Any, *, now: float) -> dict[str, Any]:
 
 
 def pack(row: Any, events: Sequence[EventView]) -> bytes:
-    """What the archive keeps of a task: its row, as ``task_view`` reads it, and its history."""
+    """Compress a task's row (as read by ``task_view``) and its history into an archive record."""
     return zlib.compress(orjson.dumps({"task": row._asdict(), "events": msgspec.to_builtins(events)}))
 
 
 def unpack(record: bytes) -> tuple[Any, list[EventView]]:
-    """The same row and history again."""
-    kept = orjson.loads(zlib.decompress(record))
-    return SimpleNamespace(**kept["task"]), [EventView(**event) for event in kept["events"]]
+    """Return the row and the history stored in an archive record."""
+    decoded = orjson.loads(zlib.decompress(record))
+    return SimpleNamespace(**decoded["task"]), [EventView(**event) for event in decoded["events"]]
 
 
 def ledger_event(row: Any) -> LedgerEvent:
-    """An event, the same as the transaction told that wrote it."""
-    demand = _demand_of(row.key)
+    """Rebuild the event that the writing transaction delivered to its own listeners."""
+    demand = _cached_requirements(row.key)
     by = _ACTORS[row.actor]
     worker = None if row.address is None else WorkerRef(row.address, row.instance)
     return LedgerEvent(
@@ -151,7 +151,7 @@ def ledger_event(row: Any) -> LedgerEvent:
 
 
 def who_acted(who: str | None, by: Actor, *, owner: str, worker: WorkerRef | None) -> str | None:
-    """Whose name listeners get with an event: as logged, else that of the owner or worker who did it."""
+    """Return the name of an event's actor: the logged name if any, and otherwise the owner or the worker's address."""
     if who is not None:
         return who
     if by is Actor.REQUESTER:
@@ -160,7 +160,6 @@ def who_acted(who: str | None, by: Actor, *, owner: str, worker: WorkerRef | Non
 
 
 def seen_worker(row: Any) -> SeenWorker:
-    """A row of ``workers``."""
     return SeenWorker(
         worker=WorkerRef(row.address, row.instance),
         payout=row.payout,

@@ -23,19 +23,19 @@ from swarm.wire import LAST, RUN_WARNINGS, AddressView, CrawlRules, CrawlView
 __all__ = ["CrawlReader", "PageBefore"]
 
 #: The number of recent crawls that are searched for a URL.
-CRAWLS_ASKED: Final = 100
+CRAWLS_SEARCHED: Final = 100
 #: The number of recent crawls that are searched for a baseline.
 CRAWLS_COMPARED: Final = 1_000
 
 
 @attrs.frozen(kw_only=True)
 class PageBefore:
-    """A page's result in an earlier crawl.
+    """A page's result in a previous crawl.
 
     Args:
-        result: its manifest.
+        result: the CID of its manifest.
         spec: its task's spec.
-        begun_at: when the crawl began, ledger seconds.
+        begun_at: the ledger time at which that crawl started.
     """
 
     result: Cid
@@ -74,8 +74,8 @@ class CrawlReader(Reader):
         """
         if rules.since != LAST:
             sql = "SELECT jobs.id FROM jobs JOIN crawls ON crawls.job = jobs.n WHERE id = :job AND owner = :owner"
-            named = self._database.row(sql, job=rules.since, owner=owner)
-            return None if named is None else named.id
+            baseline = self._database.row(sql, job=rules.since, owner=owner)
+            return None if baseline is None else baseline.id
         sql = """
             SELECT jobs.id, rules FROM jobs JOIN crawls ON crawls.job = jobs.n
             WHERE owner = :owner AND n < :before AND asked_to IS NULL
@@ -85,9 +85,9 @@ class CrawlReader(Reader):
                 AND EXISTS (SELECT 1 FROM job_counts WHERE job = n AND tasks > 0 AND status = 'completed')
                 AND NOT EXISTS (
                     SELECT 1 FROM job_counts WHERE job = n AND tasks > 0 AND status NOT IN ('completed', 'failed'))
-            ORDER BY n DESC LIMIT :most
+            ORDER BY n DESC LIMIT :limit
         """
-        for row in self._database.rows(sql, owner=owner, before=before, bad=list(RUN_WARNINGS), most=CRAWLS_COMPARED):
+        for row in self._database.rows(sql, owner=owner, before=before, bad=list(RUN_WARNINGS), limit=CRAWLS_COMPARED):
             if set(msgspec.json.decode(row.rules, type=CrawlRules).start) == set(rules.start):
                 return str(row.id)
         return None
@@ -97,25 +97,25 @@ class CrawlReader(Reader):
         row = self._database.row("SELECT owner, created_at FROM jobs WHERE id = :job", job=job)
         if row is None:
             return {}
-        begun_at = row.created_at
+        started_at = row.created_at
         digests = {dedupe_digest(row.owner, key_of(job, url)): url for url in urls}
         sql = """
             SELECT digest, result, reason, body FROM dedupes
             JOIN tasks ON tasks.seq = dedupes.seq JOIN task_bodies ON task_bodies.seq = dedupes.seq
             WHERE digest IN (SELECT value FROM json_each(:digests)) AND status = 'completed'
         """
-        found = {row.digest: row for row in self._database.rows(sql, digests=list(digests))}
+        by_digest = {row.digest: row for row in self._database.rows(sql, digests=list(digests))}
         sql = """
             SELECT digest, record FROM crawl_names JOIN archive ON archive.seq = crawl_names.seq
             WHERE digest IN (SELECT value FROM json_each(:digests)) AND reason IS NULL AND status = 'completed'
         """
-        others = [digest for digest in digests if digest not in found]
-        found |= {row.digest: unpack(row.record)[0] for row in self._database.rows(sql, digests=others)}
+        others = [digest for digest in digests if digest not in by_digest]
+        by_digest |= {row.digest: unpack(row.record)[0] for row in self._database.rows(sql, digests=others)}
         return {
             digests[digest]: PageBefore(
-                result=row.result, spec=orjson.loads(row.body).get("spec", {}), begun_at=begun_at
+                result=row.result, spec=orjson.loads(row.body).get("spec", {}), begun_at=started_at
             )
-            for digest, row in found.items()
+            for digest, row in by_digest.items()
             if row.reason != GONE
         }
 
@@ -129,16 +129,16 @@ class CrawlReader(Reader):
         sql = """
             SELECT jobs.n, jobs.id, jobs.owner, rules, reached FROM crawls JOIN jobs ON jobs.n = crawls.job
             WHERE (jobs.owner = :owner OR :owner IS NULL) AND (jobs.id = :job OR :job IS NULL)
-            ORDER BY jobs.n DESC LIMIT :most
+            ORDER BY jobs.n DESC LIMIT :limit
         """
-        crawls = self._database.rows(sql, owner=owner, job=job, most=CRAWLS_ASKED)
-        foreign = None
+        crawls = self._database.rows(sql, owner=owner, job=job, limit=CRAWLS_SEARCHED)
+        out_of_scope = None
         for crawl in crawls:
             view = self._find(crawl, url) or self._explain_unseen(crawl, url)
             if view.reason != Skip.SCOPE:
                 return view
-            foreign = foreign or view
-        return foreign
+            out_of_scope = out_of_scope or view
+        return out_of_scope
 
     def _explain_unseen(self, crawl: Any, url: str) -> AddressView:
         if (stripped := folded(url)) != url and (view := self._find(crawl, stripped)):
@@ -200,8 +200,8 @@ class CrawlReader(Reader):
 
 def _task_outcome(job: JobId, url: str, task: Any) -> AddressView:
     cause = ": ".join(part for part in (task.reason, task.detail) if part)
-    ended = {Status.COMPLETED: "it was fetched", Status.FAILED: "it failed"}
-    message = ended.get(task.status, f"it is {task.status}") + (f", {cause}" if cause else "")
+    messages = {Status.COMPLETED: "it was fetched", Status.FAILED: "it failed"}
+    message = messages.get(task.status, f"it is {task.status}") + (f", {cause}" if cause else "")
     if task.reason == GONE:
-        message = "it isn't there any more: an earlier crawl had it"
+        message = "it was in a previous crawl but no longer exists"
     return AddressView(url=url, job=job, task=task.id, status=task.status, reason=task.reason, message=message)

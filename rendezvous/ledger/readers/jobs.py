@@ -1,4 +1,4 @@
-"""Reads of jobs: how far they are, and what their crawls met."""
+"""Queries about jobs: their progress, failures and remaining work."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ from swarm.wire import MAX_INT, JobView, Page
 __all__ = ["JOBS_LOOKED_AT", "STEP_S", "FailedFor", "JobReader", "SiteLeft", "slowest_s"]
 
 MOST_SITES: Final = 100
-#: … of each job, where many are listed.
+#: The number of hosts considered per job when listing many jobs.
 SITES_LISTED: Final = 20
-#: So many tasks are looked at for those that stand behind another job's, or wait.
+#: The number of tasks sampled to find those that are delayed or queued behind another job.
 LOOKED_AT: Final = 1_000
-#: Between two samples of a running job, seconds (``progress``).
+#: The interval between progress samples of a running job.
 STEP_S: Final = 10.0
-#: Jobs that are looked at for those that run: a swarm may have one for each of its tasks.
+#: The number of recent jobs searched for running ones. A swarm may have as many jobs as tasks.
 JOBS_LOOKED_AT: Final = 100_000
 
 
 @attrs.frozen(kw_only=True)
 class FailedFor:
-    """How many tasks of a job failed for a reason, up to ``COUNTED``; the latest of them, its URL and detail."""
+    """The number of a job's tasks that failed for a reason, capped at ``COUNTED``, with the latest as an example."""
 
     reason: str
     tasks: int
@@ -41,7 +41,7 @@ class FailedFor:
 
 @attrs.frozen(kw_only=True)
 class SiteLeft:
-    """How many tasks of a site are ready, up to ``COUNTED``; the next of them, and the site's pace."""
+    """A host's backlog: its number of ready tasks (capped at ``COUNTED``), the next task and its rate limit."""
 
     host: str
     tasks: int
@@ -50,86 +50,86 @@ class SiteLeft:
 
     @property
     def lasts_s(self) -> float:
-        """How long they take at least, seconds."""
+        """The minimum time that the rate limit allows for this backlog."""
         return self.tasks / self.rate_per_s if self.rate_per_s else 0.0
 
 
 def slowest_s(sites: Iterable[SiteLeft]) -> float:
-    """How long the slowest site needs at least, seconds."""
+    """Return the minimum time that the slowest host needs for its backlog."""
     return max((site.lasts_s for site in sites), default=0.0)
 
 
 class JobReader(RunReader):
-    """Jobs, their counts and their crawls."""
+    """The job queries of the ledger reader."""
 
     def job(self, job: JobId, owner: str | None = None) -> JobView | None:
-        """How far a job is; None where it doesn't exist or isn't the owner's."""
+        """Return a job, or None if it doesn't exist or belongs to another owner."""
         row = self._database.row("SELECT n, owner FROM jobs WHERE id = :job", job=job)
         return None if row is None or owner not in (None, row.owner) else self._jobs([row.n])[row.n]
 
     def has_job(self, job: JobId, owner: str | None = None) -> bool:
-        """Whether there is such a job, of this owner."""
+        """Return True if the job exists and belongs to ``owner``. An owner of None matches every job."""
         row = self._database.row("SELECT owner FROM jobs WHERE id = :job", job=job)
         return row is not None and owner in (None, row.owner)
 
     def jobs(self, owner: str | None = None, cursor: str | None = None, limit: int = 100) -> Page:
-        """Jobs, newest first.
+        """Return a page of jobs, newest first.
 
         Raises:
-            MalformedInput: the cursor isn't one of ours.
+            MalformedInput: the cursor is invalid.
         """
         before = MAX_INT if cursor is None else numbers_of(cursor, 1)[0]
         limit = min(limit, PAGE_MOST)
         if owner is None:
-            sql = "SELECT n FROM jobs WHERE n < :before ORDER BY n DESC LIMIT :most"
-            found = self._database.rows(sql, before=before, most=limit + 1)
+            sql = "SELECT n FROM jobs WHERE n < :before ORDER BY n DESC LIMIT :limit"
+            rows = self._database.rows(sql, before=before, limit=limit + 1)
         else:
-            sql = "SELECT n FROM jobs WHERE owner = :owner AND n < :before ORDER BY n DESC LIMIT :most"
-            found = self._database.rows(sql, owner=owner, before=before, most=limit + 1)
-        more = str(found[limit - 1].n) if len(found) > limit else None
-        return Page(items=tuple(self._jobs([row.n for row in found[:limit]]).values()), next=more)
+            sql = "SELECT n FROM jobs WHERE owner = :owner AND n < :before ORDER BY n DESC LIMIT :limit"
+            rows = self._database.rows(sql, owner=owner, before=before, limit=limit + 1)
+        next_cursor = str(rows[limit - 1].n) if len(rows) > limit else None
+        return Page(items=tuple(self._jobs([row.n for row in rows[:limit]]).values()), next=next_cursor)
 
     def running_jobs(self, limit: int) -> list[JobView]:
-        """Jobs with tasks that haven't ended, newest first: of the latest ``JOBS_LOOKED_AT``, and what is held."""
+        """Return unfinished jobs, newest first, from the latest ``JOBS_LOOKED_AT`` jobs and those with active tasks."""
         sql = """
             SELECT n FROM jobs
             WHERE n IN (
                 SELECT job FROM (
                     SELECT DISTINCT job FROM job_counts
-                    WHERE job > (SELECT max(n) FROM jobs) - :looked_at AND tasks > 0
+                    WHERE job > (SELECT max(n) FROM jobs) - :window AND tasks > 0
                         AND status IN ('pending', 'waiting', 'active')
-                    ORDER BY job DESC LIMIT :most) latest
+                    ORDER BY job DESC LIMIT :limit) latest
                 UNION SELECT job FROM tasks WHERE status = 'active')
-            ORDER BY n DESC LIMIT :most
+            ORDER BY n DESC LIMIT :limit
         """
-        found = self._database.rows(sql, looked_at=JOBS_LOOKED_AT, most=limit)
-        return list(self._jobs([row.n for row in found]).values())
+        rows = self._database.rows(sql, window=JOBS_LOOKED_AT, limit=limit)
+        return list(self._jobs([row.n for row in rows]).values())
 
     def running(self) -> int:
-        """How many jobs have tasks that haven't ended, among those that ``running_jobs`` looks at."""
+        """Count the unfinished jobs that ``running_jobs`` can find."""
         sql = """
             SELECT count(*) AS jobs FROM (
-                SELECT job FROM job_counts WHERE job > (SELECT max(n) FROM jobs) - :looked_at
+                SELECT job FROM job_counts WHERE job > (SELECT max(n) FROM jobs) - :window
                     AND tasks > 0 AND status IN ('pending', 'waiting', 'active')
                 UNION SELECT job FROM tasks WHERE status = 'active') running
         """
-        return int(self._database.row(sql, looked_at=JOBS_LOOKED_AT).jobs)
+        return int(self._database.row(sql, window=JOBS_LOOKED_AT).jobs)
 
     def _jobs(self, numbers: Iterable[int]) -> dict[int, JobView]:
-        """Jobs by their numbers, in this order, with how many tasks each has in which status; kept, not counted."""
+        """Return job views by number, in the given order. Task counts come from ``job_counts``, not from a scan."""
         counts: dict[int, dict[str, int]] = {number: {} for number in numbers}
-        wanted = list(counts)
+        job_numbers = list(counts)
         sql = """
             SELECT job, status, tasks FROM job_counts
             WHERE tasks > 0 AND job IN (SELECT value FROM json_each(:jobs))
         """
-        for row in self._database.rows(sql, jobs=wanted):
+        for row in self._database.rows(sql, jobs=job_numbers):
             counts[row.job][row.status] = row.tasks
         sql = """
             SELECT n, id, owner, name, created_at, settle, acceptance FROM jobs
             WHERE n IN (SELECT value FROM json_each(:jobs))
         """
-        jobs = {row.n: row for row in self._database.rows(sql, jobs=wanted)}
+        jobs = {row.n: row for row in self._database.rows(sql, jobs=job_numbers)}
         crawls, warnings = self._crawls_of(counts), self._warnings_of(counts)
         return {
             number: JobView(
@@ -149,37 +149,32 @@ class JobReader(RunReader):
         }
 
     def samples(self, view: JobView, *, now: float) -> list[Sample]:
-        """How far a job was since it was made, and how far it is.
-
-        Args:
-            view: the job, as it was just read.
-            now: ledger time, seconds.
-        """
+        """Return a job's progress from its creation until ``now``. ``view`` supplies the current counts."""
         sql = """
             SELECT at, ended, total, failed FROM jobs JOIN job_samples ON job_samples.job = jobs.n
             WHERE jobs.id = :job ORDER BY job_samples.n
         """
         samples = [Sample(*row) for row in self._database.rows(sql, job=view.id)]
         samples.insert(0, Sample(view.created_at, 0, samples[0].total if samples else view.total))
-        ended = sum(view.counts.get(status, 0) for status in TERMINAL)
-        latest = Sample(now, ended, view.total, view.counts.get(Status.FAILED, 0))
+        finished = sum(view.counts.get(status, 0) for status in TERMINAL)
+        latest = Sample(now, finished, view.total, view.counts.get(Status.FAILED, 0))
         if not view.done:
             samples.append(latest)
-        elif latest[1:] != samples[-1][1:]:  # its root ended before the next sample was due
+        elif latest[1:] != samples[-1][1:]:  # the root stopped before taking the final sample
             samples.append(latest._replace(at=min(now, samples[-1].at + STEP_S)))
         return samples
 
     def failures(self, job: JobId) -> list[FailedFor]:
-        """For which reasons tasks of a job failed, the most frequent one first."""
+        """Return a job's failures by reason, most frequent first."""
         sql = """
-            SELECT found.reason, found.tasks, tasks.id, tasks.detail, task_bodies.body FROM (
+            SELECT grouped.reason, grouped.tasks, tasks.id, tasks.detail, task_bodies.body FROM (
                 SELECT reason, count(*) AS tasks, max(seq) AS seq FROM (
                     SELECT reason, seq FROM tasks
                     WHERE job = (SELECT n FROM jobs WHERE id = :job) AND status = 'failed'
-                    ORDER BY reason, seq LIMIT :most) few
-                GROUP BY reason) found
-            JOIN tasks ON tasks.seq = found.seq JOIN task_bodies ON task_bodies.seq = found.seq
-            ORDER BY found.tasks DESC, found.reason
+                    ORDER BY reason, seq LIMIT :limit) capped
+                GROUP BY reason) grouped
+            JOIN tasks ON tasks.seq = grouped.seq JOIN task_bodies ON task_bodies.seq = grouped.seq
+            ORDER BY grouped.tasks DESC, grouped.reason
         """
         return [
             FailedFor(
@@ -189,57 +184,57 @@ class JobReader(RunReader):
                 url=orjson.loads(row.body)["urls"][0],
                 detail=row.detail or "",
             )
-            for row in self._database.rows(sql, job=job, most=COUNTED)
+            for row in self._database.rows(sql, job=job, limit=COUNTED)
         ]
 
     def sites_of(self, job: JobId) -> list[SiteLeft]:
-        """The sites that a job waits for, that with most tasks first.
+        """Return the hosts that a job is waiting for, largest backlog first.
 
-        Where another job comes first, or a task is to be tried again later, not all of them may be counted.
+        Tasks that are delayed or queued behind another job may be undercounted.
         """
         sql = """
             SELECT hosts.host, hosts.rate_per_s, tasks.id AS task, (
                 SELECT count(*) FROM (
-                    SELECT 1 FROM tasks ready WHERE ready.lane = lanes.n AND ready.status = 'pending' LIMIT :most
-                ) few) AS tasks
+                    SELECT 1 FROM tasks ready WHERE ready.lane = lanes.n AND ready.status = 'pending' LIMIT :limit
+                ) capped) AS tasks
             FROM lanes JOIN tasks ON tasks.seq = lanes.head_seq JOIN hosts ON hosts.n = lanes.host
             WHERE lanes.head_seq IS NOT NULL AND tasks.job = (SELECT n FROM jobs WHERE id = :job) LIMIT :sites
         """
-        live = """
+        unfinished_sql = """
             SELECT CAST(coalesce(sum(tasks), 0) AS BIGINT) AS tasks FROM job_counts
             WHERE job = (SELECT n FROM jobs WHERE id = :job) AND status IN ('pending', 'waiting', 'active')
         """
-        most = min(COUNTED, self._database.row(live, job=job).tasks)
+        max_count = min(COUNTED, self._database.row(unfinished_sql, job=job).tasks)
         sites: dict[str, SiteLeft] = {}
-        for row in self._database.rows(sql, job=job, most=most, sites=MOST_SITES):
+        for row in self._database.rows(sql, job=job, limit=max_count, sites=MOST_SITES):
             site = SiteLeft(**row._asdict())
-            if site.host in sites:  # its tasks ask for different workers
-                site = attrs.evolve(site, tasks=min(most, site.tasks + sites[site.host].tasks))
+            if site.host in sites:  # the host has one queue per set of requirements
+                site = attrs.evolve(site, tasks=min(max_count, site.tasks + sites[site.host].tasks))
             sites[site.host] = site
         sql = """
-            SELECT hosts.host, hosts.rate_per_s, min(few.id) AS task, count(*) AS tasks FROM (
+            SELECT hosts.host, hosts.rate_per_s, min(capped.id) AS task, count(*) AS tasks FROM (
                 SELECT id, lane FROM (
-                    SELECT id, lane, job FROM tasks WHERE status = 'waiting' ORDER BY wake_at LIMIT :some) soon
+                    SELECT id, lane, job FROM tasks WHERE status = 'waiting' ORDER BY wake_at LIMIT :window) soon
                 WHERE job = (SELECT n FROM jobs WHERE id = :job)
                 UNION SELECT id, lane FROM (
                     SELECT id, lane, status FROM tasks WHERE job = (SELECT n FROM jobs WHERE id = :job)
-                    ORDER BY seq DESC LIMIT :some) latest
-                WHERE status IN ('pending', 'waiting')) few
-            JOIN lanes ON lanes.n = few.lane JOIN hosts ON hosts.n = lanes.host
+                    ORDER BY seq DESC LIMIT :window) latest
+                WHERE status IN ('pending', 'waiting')) capped
+            JOIN lanes ON lanes.n = capped.lane JOIN hosts ON hosts.n = lanes.host
             GROUP BY hosts.host, hosts.rate_per_s
         """
-        for row in self._database.rows(sql, job=job, some=LOOKED_AT):
+        for row in self._database.rows(sql, job=job, window=LOOKED_AT):
             sites.setdefault(row.host, SiteLeft(**row._asdict()))
         return sorted(sites.values(), key=lambda site: (-site.tasks, site.host))
 
     def slowest_sites(self, jobs: Iterable[JobId]) -> dict[JobId, float]:
-        """How long the slowest site of each of these jobs needs at least, of the ``SITES_LISTED`` that open last."""
+        """Return each job's minimum remaining time, based on its ``SITES_LISTED`` host queues that open last."""
         sql = """
             SELECT job, max(tasks / rate_per_s) AS lasts_s FROM (
                 SELECT heads.job, hosts.rate_per_s, (
                     SELECT count(*) FROM (
-                        SELECT 1 FROM tasks ready WHERE ready.lane = heads.n AND ready.status = 'pending' LIMIT :most
-                    ) few) AS tasks
+                        SELECT 1 FROM tasks ready WHERE ready.lane = heads.n AND ready.status = 'pending' LIMIT :limit
+                    ) capped) AS tasks
                 FROM (
                     SELECT lanes.n, lanes.host, jobs.id AS job, row_number() OVER (
                         PARTITION BY jobs.id ORDER BY coalesce(lanes.opens_at, 0) DESC) AS place
@@ -249,10 +244,10 @@ class JobReader(RunReader):
                 WHERE place <= :sites AND hosts.rate_per_s > 0
             ) sites GROUP BY job
         """
-        found = self._database.rows(sql, jobs=list(jobs), most=COUNTED, sites=SITES_LISTED)
-        return {row.job: row.lasts_s for row in found}
+        rows = self._database.rows(sql, jobs=list(jobs), limit=COUNTED, sites=SITES_LISTED)
+        return {row.job: row.lasts_s for row in rows}
 
     def counts(self) -> dict[Status, int]:
-        """How many tasks there are in each status; kept, not counted."""
-        found = self._database.rows("SELECT status, tasks FROM status_counts")
-        return {**dict.fromkeys(Status, 0), **{Status(row.status): row.tasks for row in found}}
+        """Return the number of tasks in each status, from the stored totals."""
+        rows = self._database.rows("SELECT status, tasks FROM status_counts")
+        return {**dict.fromkeys(Status, 0), **{Status(row.status): row.tasks for row in rows}}

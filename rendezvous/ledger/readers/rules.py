@@ -1,4 +1,4 @@
-"""Reads of what operators set and did: pauses, quarantines, pinned versions; and of the records that rules go by."""
+"""Queries about quarantines, profiles, versions, anti-affinity and the audit log."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ __all__ = ["RuleReader"]
 
 
 class RuleReader(Reader):
-    """Operators' rules and the log of their operations."""
+    """The rule queries of the ledger reader."""
 
     def quarantines(
         self,
@@ -33,15 +33,15 @@ class RuleReader(Reader):
         limit: int | None = None,
         of: tuple[Address | None, str | None] | None = None,
     ) -> list[QuarantineView]:
-        """The quarantines that hold at a ledger time, those that last longest first.
+        """Return the active quarantines, latest end time first.
 
         Args:
-            now: ledger time, seconds.
-            after: only those behind one: until when, worker, instance, host.
-            limit: how many at most.
-            of: only those of workers of an address, on a host; None is all.
+            now: the current ledger time.
+            after: the end time, address, instance and host of the last entry on the previous page.
+            limit: the page size.
+            of: a worker address and a host to filter by. None matches all.
         """
-        until, *place = after or (math.inf, "", "", "")
+        until, *cursor = after or (math.inf, "", "", "")
         worker, host = of or (None, None)
         sql = """
             SELECT workers.address, workers.instance, hosts.host, records.quarantined_until, records.quarantined_by,
@@ -53,18 +53,18 @@ class RuleReader(Reader):
                 AND (workers.address = :worker OR :worker IS NULL) AND (hosts.host = :host OR :host IS NULL)
                 AND (quarantined_until < :until OR quarantined_until = :until
                     AND (workers.address, workers.instance, hosts.host) > (:after_worker, :after_instance, :after_host))
-            ORDER BY quarantined_until DESC, workers.address, workers.instance, hosts.host LIMIT :most
+            ORDER BY quarantined_until DESC, workers.address, workers.instance, hosts.host LIMIT :limit
         """
-        found = self._database.rows(
+        rows = self._database.rows(
             sql,
             now=now,
             worker=worker,
             host=host,
             until=until,
-            after_worker=place[0],
-            after_instance=place[1],
-            after_host=place[2],
-            most=MAX_INT if limit is None else limit,
+            after_worker=cursor[0],
+            after_instance=cursor[1],
+            after_host=cursor[2],
+            limit=MAX_INT if limit is None else limit,
         )
         return [
             QuarantineView(
@@ -76,23 +76,23 @@ class RuleReader(Reader):
                 why=row.quarantined_why or "",
                 times=row.quarantines,
             )
-            for row in found
+            for row in rows
         ]
 
     def quarantine_counts(self) -> QuarantineCounts:
-        """How many quarantines the count brought, and how many of them were of the second order."""
-        found = self._database.rows("SELECT name, value FROM counters WHERE name IN ('quarantine', 'second_order')")
-        kept = {row.name: row.value for row in found}
-        return QuarantineCounts(counted=kept.get("quarantine", 0), second_order=kept.get("second_order", 0))
+        """Return the numbers of automatic and second-order quarantines."""
+        rows = self._database.rows("SELECT name, value FROM counters WHERE name IN ('quarantine', 'second_order')")
+        counters = {row.name: row.value for row in rows}
+        return QuarantineCounts(counted=counters.get("quarantine", 0), second_order=counters.get("second_order", 0))
 
     def profiles(self, *, after: str = "", limit: int | None = None) -> list[ProfileView]:
-        """The profiles that were used, by name."""
+        """Return the profiles that have been used, ordered by name."""
         sql = """
             SELECT name, worker, used_at, contexts.accepted, challenges, address, instance
             FROM contexts JOIN workers ON workers.n = contexts.worker
-            WHERE kind = 'profile' AND name > :after ORDER BY name LIMIT :most
+            WHERE kind = 'profile' AND name > :after ORDER BY name LIMIT :limit
         """
-        found = self._database.rows(sql, after=after, most=MAX_INT if limit is None else limit)
+        rows = self._database.rows(sql, after=after, limit=MAX_INT if limit is None else limit)
         return [
             ProfileView(
                 name=row.name,
@@ -101,37 +101,37 @@ class RuleReader(Reader):
                 accepted=row.accepted,
                 challenges=row.challenges,
             )
-            for row in found
+            for row in rows
         ]
 
     def versions(self, *, after: tuple[str, str, str] = ("", "", ""), limit: int | None = None) -> list[VersionRate]:
-        """How tasks came out, by kind and by what ran them; as of the last sweep."""
+        """Return task outcomes by kind and software version, as of the last sweep."""
         sql = """
             SELECT kind, worker, version, done, failed FROM version_counts
-            WHERE (kind, worker, version) > (:kind, :worker, :version) ORDER BY kind, worker, version LIMIT :most
+            WHERE (kind, worker, version) > (:kind, :worker, :version) ORDER BY kind, worker, version LIMIT :limit
         """
-        found = self._database.rows(
-            sql, kind=after[0], worker=after[1], version=after[2], most=MAX_INT if limit is None else limit
+        rows = self._database.rows(
+            sql, kind=after[0], worker=after[1], version=after[2], limit=MAX_INT if limit is None else limit
         )
-        return [VersionRate(**row._asdict()) for row in found]
+        return [VersionRate(**row._asdict()) for row in rows]
 
     def approvals(self) -> list[ApprovalView]:
-        """The pinned versions; a name that has none is free."""
-        found = self._database.rows("SELECT name, version, who, at FROM approvals ORDER BY name, version")
-        return [ApprovalView(**row._asdict()) for row in found]
+        """Return the approved versions. A name with no entries is unrestricted."""
+        rows = self._database.rows("SELECT name, version, who, at FROM approvals ORDER BY name, version")
+        return [ApprovalView(**row._asdict()) for row in rows]
 
     def hosts_apart(self) -> list[str]:
-        """The hosts on which workers of one network are kept apart."""
+        """Return the hosts with anti-affinity enabled."""
         return [row.host for row in self._database.rows("SELECT host FROM hosts WHERE apart IS NOT NULL ORDER BY host")]
 
     def operations(self, *, before: int | None = None, limit: int = 100) -> list[OperationView]:
-        """What operators did that concerns no single task, newest first; before one of them (its ``n``)."""
-        found = self._database.rows(
-            "SELECT n, at, who, act, subject, why FROM acts WHERE n < :before ORDER BY n DESC LIMIT :most",
+        """Return audit log entries, newest first, optionally only those numbered below ``before``."""
+        rows = self._database.rows(
+            "SELECT n, at, who, act, subject, why FROM acts WHERE n < :before ORDER BY n DESC LIMIT :limit",
             before=MAX_INT if before is None else before,
-            most=min(limit, PAGE_MOST),
+            limit=min(limit, PAGE_MOST),
         )
-        return [OperationView(**row._asdict()) for row in found]
+        return [OperationView(**row._asdict()) for row in rows]
 
-    #: Its former name.
+    #: A deprecated alias.
     acts = operations

@@ -1,4 +1,4 @@
-"""Reads of schedules: which are due, and how their runs went."""
+"""Queries about schedules and their runs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from swarm.wire import Page, Submission
 
 __all__ = ["ScheduleReader"]
 
-#: Runs that are read at once, and the characters of their tasks, but for those of the last one.
+#: The limits on runs and on total submission size per read. The last run may exceed the size limit.
 RUNS_MOST: Final = 500
 RUNS_CHARACTERS: Final = 16_000_000
 
@@ -27,7 +27,7 @@ DUE: Final = f"""
         EXISTS (SELECT 1 FROM schedule_parts
             WHERE schedule = schedules.n AND schedule_parts.part = coalesce(schedules.part, 0) + 1) AS has_more
     FROM schedules LEFT JOIN jobs ON jobs.n = schedules.job AND schedules.part IS NOT NULL
-"""  # noqa: S608 -- our own words
+"""  # noqa: S608 -- only constants are interpolated
 COLUMNS: Final = """
     schedules.n, schedules.id, schedules.name, schedules.owner, cron, timezone, after_downtime, overlap,
     schedules.created_at, paused_at, schedules.due_at, schedules.job,
@@ -38,57 +38,57 @@ COLUMNS: Final = """
 
 
 class ScheduleReader(JobReader):
-    """Schedules and their runs."""
+    """The schedule queries of the ledger reader."""
 
     def next_wake(self) -> float | None:
-        """When the next schedule is to be looked at, ledger seconds; None where none is."""
+        """Return the ledger time at which a schedule next needs checking, if any."""
         row = self._database.row("SELECT min(wake_at) AS next FROM schedules WHERE wake_at IS NOT NULL")
         return None if row is None else row.next
 
     def due_runs(self, now: float) -> list[DueRun]:
-        """Some of the runs that are due, those first that have been for longest."""
+        """Return a batch of due runs, most overdue first."""
         sql = f"""
             SELECT * FROM (
                 SELECT due.*, sum(length(submission)) OVER (ORDER BY wake_at, schedule) - length(submission) AS before
-                FROM ({DUE} WHERE wake_at <= :now ORDER BY wake_at, schedules.n LIMIT :most) AS due) AS counted
+                FROM ({DUE} WHERE wake_at <= :now ORDER BY wake_at, schedules.n LIMIT :limit) AS due) AS counted
             WHERE before <= :characters
-        """  # noqa: S608 -- our own words
-        found = self._database.rows(sql, now=now, most=RUNS_MOST, characters=RUNS_CHARACTERS)
-        return [_due_run(row) for row in found]
+        """  # noqa: S608 -- only constants are interpolated
+        rows = self._database.rows(sql, now=now, limit=RUNS_MOST, characters=RUNS_CHARACTERS)
+        return [_due_run(row) for row in rows]
 
     def run_by_hand(self, schedule: int) -> DueRun | None:
-        """What a run of a schedule is now; None where it isn't there any more."""
+        """Return the run that a manual trigger would start, or None if the schedule was deleted."""
         row = self._database.row(f"{DUE} WHERE schedules.n = :schedule", schedule=schedule)
         return None if row is None else _due_run(row)
 
     def failing_schedules(self) -> list[tuple[str, str, str]]:
-        """Those whose last run couldn't be started, and that aren't paused: owner, name, and why."""
+        """Return the owner, name and error of unpaused schedules whose last run failed to start."""
         sql = """
             SELECT owner, name, fault FROM schedules WHERE fault IS NOT NULL AND paused_at IS NULL ORDER BY n LIMIT 100
         """
         return [tuple(row) for row in self._database.rows(sql)]
 
     def schedule(self, key: str, *, caller: str, owner: str | None) -> tuple[int, ScheduleView] | None:
-        """A schedule with its number; None where there is none.
+        """Return a schedule's number and view, or None if it is not found.
 
         Args:
-            key: its id, the name of one of the caller's, or ``OWNER/NAME``.
-            caller: who asks.
-            owner: whose are seen; None is all.
+            key: a schedule ID, the name of one of the caller's schedules, or ``OWNER/NAME``.
+            caller: the caller's name.
+            owner: the owner whose schedules are visible, or None for all.
         """
         sql = f"""
             SELECT {COLUMNS} WHERE (schedules.name = :key AND schedules.owner = :caller)
                 OR (schedules.id = :key AND (schedules.owner = :owner OR :owner IS NULL))
             ORDER BY schedules.id = :key LIMIT 1
         """
-        named, slash, name = key.rpartition("/")
-        if slash and owner in (None, named):
-            caller, key = named, name
+        key_owner, slash, name = key.rpartition("/")
+        if slash and owner in (None, key_owner):
+            caller, key = key_owner, name
         row = self._database.row(sql, key=key, caller=caller, owner=owner)
         return None if row is None else (row.n, self._schedule_views([row])[0])
 
     def begins_with(self, schedule: int) -> Submission | None:
-        """What a run of a schedule submits first, with one task; None where it isn't there any more."""
+        """Return a schedule's first submission with only its first task, or None if the schedule was deleted."""
         sql = "SELECT submission FROM schedule_parts WHERE schedule = :schedule AND part = 0"
         part = self._database.row(sql, schedule=schedule)
         if part is None:
@@ -97,41 +97,41 @@ class ScheduleReader(JobReader):
         return msgspec.structs.replace(submission, tasks=submission.tasks[:1])
 
     def schedules(self, owner: str | None, cursor: str | None, limit: int) -> Page:
-        """Schedules, the oldest first.
+        """Return a page of schedules, oldest first.
 
         Raises:
-            MalformedInput: the cursor isn't one of ours.
+            MalformedInput: the cursor is invalid.
         """
         after = 0 if cursor is None else numbers_of(cursor, 1)[0]
         limit = min(limit, PAGE_MOST)
         sql = f"""
             SELECT {COLUMNS} WHERE schedules.n > :after AND (schedules.owner = :owner OR :owner IS NULL)
-            ORDER BY schedules.n LIMIT :most
+            ORDER BY schedules.n LIMIT :limit
         """
-        found = self._database.rows(sql, after=after, owner=owner, most=limit + 1)
-        more = str(found[limit - 1].n) if len(found) > limit else None
-        return Page(items=tuple(self._schedule_views(found[:limit])), next=more)
+        rows = self._database.rows(sql, after=after, owner=owner, limit=limit + 1)
+        next_cursor = str(rows[limit - 1].n) if len(rows) > limit else None
+        return Page(items=tuple(self._schedule_views(rows[:limit])), next=next_cursor)
 
     def runs(self, schedule: int, cursor: str | None, limit: int) -> Page:
-        """What became of a schedule's runs, the latest first.
+        """Return a page of a schedule's runs, newest first.
 
         Raises:
-            MalformedInput: the cursor isn't one of ours.
+            MalformedInput: the cursor is invalid.
         """
         before = float("inf") if cursor is None else numbers_of(cursor, 1)[0] / 1_000_000
         limit = min(limit, PAGE_MOST)
         sql = """
             SELECT due_at, at, job, reason, detail FROM schedule_runs WHERE schedule = :schedule AND due_at < :before
-            ORDER BY due_at DESC LIMIT :most
+            ORDER BY due_at DESC LIMIT :limit
         """
-        found = self._database.rows(sql, schedule=schedule, before=before, most=limit + 1)
-        jobs = self._jobs(row.job for row in found[:limit] if row.job is not None)
+        rows = self._database.rows(sql, schedule=schedule, before=before, limit=limit + 1)
+        jobs = self._jobs(row.job for row in rows[:limit] if row.job is not None)
         items = [
             RunView(due_at=row.due_at, at=row.at, job=jobs.get(row.job), reason=row.reason, detail=row.detail)
-            for row in found[:limit]
+            for row in rows[:limit]
         ]
-        more = str(round(found[limit - 1].due_at * 1_000_000)) if len(found) > limit else None
-        return Page(items=tuple(items), next=more)
+        next_cursor = str(round(rows[limit - 1].due_at * 1_000_000)) if len(rows) > limit else None
+        return Page(items=tuple(items), next=next_cursor)
 
     def _schedule_views(self, rows: Sequence[Any]) -> list[ScheduleView]:
         jobs = self._jobs(number for row in rows for number in (row.job, row.last_job) if number is not None)

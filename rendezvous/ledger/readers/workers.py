@@ -1,4 +1,4 @@
-"""Reads of workers, what they hold, and the API keys that they and others come with."""
+"""Queries about workers, their leases and spot checks, and API keys."""
 
 from __future__ import annotations
 
@@ -22,45 +22,45 @@ __all__ = ["CheckedTask", "KeyRow", "SpotChecked", "WorkerReader"]
 
 @attrs.frozen(kw_only=True)
 class KeyRow:
-    """An API key, as found by its hash."""
+    """A stored API key."""
 
     role: Role
     owner: str
     instance: str | None
     payout: Address | None
     revoked: bool
-    #: By whom and why, where an operator said so.
+    #: The operator and the reason, if the owner was revoked.
     revoked_by: str | None = None
     revoked_why: str | None = None
 
 
 @attrs.frozen(kw_only=True)
 class CheckedTask:
-    """What a task asked for whose result is to be looked at."""
+    """The task details needed to spot-check a result."""
 
     kind: str
     urls: tuple[str, ...]
     spec: Mapping[str, Any]
     requires: Requires
-    #: What other workers saw on the page before: by grant (its fence), with their addresses.
+    #: The fence, worker address and extracted fields of each previous result for this page.
     earlier: Sequence[tuple[int, Address, Mapping[str, str]]] = ()
-    #: Whether its job is paid for by vouchers.
+    #: True if the job pays with vouchers.
     on_channels: bool = False
 
 
 @attrs.frozen
 class SpotChecked:
-    """How many results of a worker in a row were found right, and how many were refuted lately."""
+    """A worker's numbers of consecutively passed and recently failed spot checks."""
 
     right: int = 0
     refuted: int = 0
 
 
 class WorkerReader(Reader):
-    """Workers, their leases, and API keys."""
+    """The worker and API key queries of the ledger reader."""
 
     def key(self, digest: bytes) -> KeyRow | None:
-        """An API key by its hash."""
+        """Look up an API key by its hash."""
         sql = """
             SELECT role, api_keys.owner, instance, payout, revoked_at, who, why
             FROM api_keys LEFT JOIN revocations ON revocations.owner = api_keys.owner
@@ -70,7 +70,7 @@ class WorkerReader(Reader):
         return None if row is None else _key(row)
 
     def api_keys(self) -> list[KeyRow]:
-        """All API keys, by role and owner."""
+        """Return all API keys, ordered by role and owner."""
         sql = """
             SELECT role, api_keys.owner, instance, payout, revoked_at, who, why
             FROM api_keys LEFT JOIN revocations ON revocations.owner = api_keys.owner
@@ -79,16 +79,16 @@ class WorkerReader(Reader):
         return list(map(_key, self._database.rows(sql)))
 
     def workers(self, *, seen_since: float = 0.0) -> list[SeenWorker]:
-        """The workers that the door has seen, since then in Unix seconds, and nobody has removed."""
+        """Return the saved status of the workers seen since a Unix time, excluding removed workers."""
         sql = """
             SELECT address, instance, payout, peer_id, boot, hello, stats, seen_at
             FROM workers WHERE seen_at >= :since ORDER BY n
         """
-        found = self._database.rows(sql, since=seen_since)
-        return list(map(seen_worker, found))
+        rows = self._database.rows(sql, since=seen_since)
+        return list(map(seen_worker, rows))
 
     def worker(self, worker: WorkerRef) -> SeenWorker | None:
-        """One of them."""
+        """Return a worker's saved status, if any."""
         sql = """
             SELECT address, instance, payout, peer_id, boot, hello, stats, seen_at
             FROM workers WHERE address = :address AND instance = :instance AND seen_at IS NOT NULL
@@ -97,7 +97,7 @@ class WorkerReader(Reader):
         return None if row is None else seen_worker(row)
 
     def signing_keys(self, *, seen_since: float) -> list[SigningKey]:
-        """The keys that members sign their requests to sites with, of those that were seen since then, oldest first."""
+        """Return the request-signing keys of unrevoked workers seen since a Unix time, oldest worker first."""
         sql = """
             SELECT signing_key FROM workers
             WHERE seen_at >= :since AND signing_key IS NOT NULL AND address NOT IN (SELECT owner FROM revocations)
@@ -106,21 +106,21 @@ class WorkerReader(Reader):
         return [decode(row.signing_key, SigningKey) for row in self._database.rows(sql, since=seen_since)]
 
     def may_end(self, worker: WorkerRef, leases: Sequence[LeaseRef]) -> frozenset[LeaseRef]:
-        """Those of these leases that a result of the worker may still end, one that was called off included."""
+        """Return the leases among these for which the worker may still report a result, including cancelled ones."""
         sql = """
             SELECT tasks.id, tasks.fence FROM tasks JOIN workers ON workers.n = tasks.worker
             WHERE tasks.id IN (SELECT value FROM json_each(:tasks)) AND tasks.status IN ('active', 'cancelled')
                 AND workers.address = :address AND workers.instance = :instance
         """
-        found = self._database.rows(
+        rows = self._database.rows(
             sql, tasks=[lease.task for lease in leases], address=worker.address, instance=worker.instance
         )
-        return frozenset(leases) & {LeaseRef(row.id, row.fence) for row in found}
+        return frozenset(leases) & {LeaseRef(row.id, row.fence) for row in rows}
 
     def to_check(self, worker: WorkerRef, tasks: Sequence[TaskId]) -> tuple[int, dict[TaskId, CheckedTask]]:
-        """How many results of a worker in a row were found right, and which of these tasks ask for such a look.
+        """Return a worker's number of consecutively passed spot checks, and the tasks whose jobs use spot checks.
 
-        Those that were called off do, too: a result that was under way is paid for.
+        Cancelled tasks are included, because an in-flight result is still paid.
         """
         sql = """
             SELECT tasks.id, tasks.seq, demands.key, task_bodies.body, jobs.settle
@@ -132,81 +132,80 @@ class WorkerReader(Reader):
             WHERE tasks.id IN (SELECT value FROM json_each(:tasks)) AND jobs.acceptance = 'spot-check'
                 AND tasks.status IN ('active', 'cancelled')
         """
-        found = self._database.rows(sql, tasks=list(tasks))
-        if not found:
+        rows = self._database.rows(sql, tasks=list(tasks))
+        if not rows:
             return 0, {}
         sql = "SELECT found_right FROM workers WHERE address = :address AND instance = :instance"
         row = self._database.row(sql, address=worker.address, instance=worker.instance)
-        earlier = self._earlier_results(row.seq for row in found)
-        asked = {
+        previous = self._previous_results(row.seq for row in rows)
+        checked_tasks = {
             row.id: CheckedTask(
                 kind=demand_of(row.key).kind,
                 urls=tuple(body["urls"]),
                 spec=body.get("spec", {}),
                 requires=demand_of(row.key).requires,
-                earlier=earlier.get(row.seq, ()),
+                earlier=previous.get(row.seq, ()),
                 on_channels=row.settle == Settle.CHANNEL,
             )
-            for row in found
+            for row in rows
             if (body := orjson.loads(row.body))
         }
-        return 0 if row is None else row.found_right or 0, asked
+        return 0 if row is None else row.found_right or 0, checked_tasks
 
-    def _earlier_results(self, seqs: Iterable[int]) -> dict[int, list[tuple[int, Address, Mapping[str, str]]]]:
-        """The results of these tasks that wait, the first one first."""
+    def _previous_results(self, seqs: Iterable[int]) -> dict[int, list[tuple[int, Address, Mapping[str, str]]]]:
+        """Return each task's results that await confirmation, oldest first."""
         sql = """
             SELECT seq, fence, address, view FROM first_results JOIN workers ON workers.n = first_results.worker
             WHERE seq IN (SELECT value FROM json_each(:seqs)) ORDER BY seq, fence
         """
-        found: dict[int, list[tuple[int, Address, Mapping[str, str]]]] = {}
+        results: dict[int, list[tuple[int, Address, Mapping[str, str]]]] = {}
         for row in self._database.rows(sql, seqs=list(seqs)):
-            found.setdefault(row.seq, []).append((row.fence, row.address, orjson.loads(row.view)))
-        return found
+            results.setdefault(row.seq, []).append((row.fence, row.address, orjson.loads(row.view)))
+        return results
 
     def spot_checks(self, *, now: float) -> dict[WorkerRef, SpotChecked]:
-        """What was found of workers' results, of those that were looked at."""
+        """Return the spot check record of every worker that has been checked."""
         sql = """
             SELECT address, instance, CASE WHEN found_right > 0 THEN found_right ELSE 0 END AS found_right,
                 (SELECT count(*) FROM refutations WHERE worker = workers.n AND at > :since) AS refuted
             FROM workers WHERE found_right IS NOT NULL
         """
-        found = self._database.rows(sql, since=now - WINDOW_S)
-        return {WorkerRef(row.address, row.instance): SpotChecked(row.found_right, row.refuted) for row in found}
+        rows = self._database.rows(sql, since=now - WINDOW_S)
+        return {WorkerRef(row.address, row.instance): SpotChecked(row.found_right, row.refuted) for row in rows}
 
     def leases_of(self, worker: WorkerRef) -> list[LeaseRef]:
-        """What a worker holds."""
+        """Return a worker's active leases."""
         sql = """
             SELECT tasks.id, tasks.fence FROM tasks JOIN workers ON workers.n = tasks.worker
             WHERE tasks.status = 'active' AND workers.address = :address AND workers.instance = :instance
             ORDER BY tasks.fence
         """
-        found = self._database.rows(sql, address=worker.address, instance=worker.instance)
-        return [LeaseRef(row.id, row.fence) for row in found]
+        rows = self._database.rows(sql, address=worker.address, instance=worker.instance)
+        return [LeaseRef(row.id, row.fence) for row in rows]
 
     def active_by_worker(self) -> dict[WorkerRef, int]:
-        """How many tasks each worker holds, of those that hold any."""
+        """Return the number of active tasks for each worker that has any."""
         sql = """
             SELECT workers.address, workers.instance, held.tasks
             FROM (SELECT worker, count(*) AS tasks FROM tasks WHERE status = 'active' GROUP BY worker) held
             JOIN workers ON workers.n = held.worker
         """
-        found = self._database.rows(sql)
-        return {WorkerRef(row.address, row.instance): row.tasks for row in found}
+        rows = self._database.rows(sql)
+        return {WorkerRef(row.address, row.instance): row.tasks for row in rows}
 
     def holds_host(self, worker: WorkerRef, host: str) -> bool:
-        """Whether a worker holds a task of a host."""
+        """Return True if a worker has an active task for this host."""
         return bool(self._held_of_host(worker, host))
 
     def outran_delay(self, worker: WorkerRef, host: str) -> bool:
-        """Whether a worker holds a task of a host that was granted before the host's crawl-delay was known.
+        """Return True if a worker holds a task that was granted before the host's crawl delay was known.
 
-        Others may have been granted tasks of it at that moment too. Since then a grant of it is the only one, and
-        comes after the last one's delay; so whatever happened to the bucket after the grant says that it isn't such.
+        Other workers may have been granted tasks at the same time. Once the delay is known, only one grant is active at
+        a time, so a second active grant or a later change to the bucket shows that this grant predates the delay.
         """
         return any(row.outran for row in self._held_of_host(worker, host))
 
     def _held_of_host(self, worker: WorkerRef, host: str) -> list[Any]:
-        """The tasks of a host that a worker holds."""
         sql = """
             SELECT unfinished IS NULL OR unfinished > 1 OR granted_at < refilled_at AS outran
             FROM tasks

@@ -1,7 +1,8 @@
-"""What stands on top of the ledger: money. The ledger knows three hooks of it, and loads it once it is needed.
+"""The hooks through which the ledger calls the payment package.
 
-That is when a task has a reward, a job a budget, or somebody asks about money: never in a swarm that pays nothing. It
-is loaded by its name, as a database's driver is, so that whatever opens a ledger with money in it keeps the books.
+The package is imported on demand, when a task has a reward, a job has a budget or a caller queries payments. An unpaid
+swarm never loads it. It is imported by name, like a database driver, so that every program that opens a ledger with
+payments keeps the accounts correct.
 """
 
 from __future__ import annotations
@@ -20,13 +21,13 @@ __all__ = ["Money", "Moved"]
 
 @attrs.frozen
 class Moved:
-    """A move of a task that has a reward.
+    """A transition of a task that has a reward.
 
     Args:
-        row: the task; it may have moved on since.
-        move: which step it was.
-        to: the status that it had then.
-        lease_until: when the lease of a task that was cancelled would have run out, ledger seconds.
+        row: the task, which may have changed again since.
+        move: the transition.
+        to: the resulting status.
+        lease_until: for a cancelled task, the ledger time at which its lease would have expired.
     """
 
     row: TaskRow
@@ -36,19 +37,19 @@ class Moved:
 
 
 class Money(Protocol):
-    """What one transaction means in money."""
+    """The payment hooks of one transaction."""
 
     def check(self, job: JobId, total_wei: Wei, opened_by: Submit | None = None) -> Refusal | None:
-        """Refuse rewards that there is no room for, before anything is written.
+        """Reject rewards that exceed the budget or allowance, before anything is written.
 
         Args:
-            job: whose tasks are to have them.
-            total_wei: what they come to.
-            opened_by: the submission that makes the job, where it isn't there yet.
+            job: the job that offers the rewards.
+            total_wei: their sum.
+            opened_by: the submission that creates the job, if the job doesn't exist yet.
         """
 
     def after_moves(self, moves: Sequence[Moved]) -> None:
-        """Write what moves mean; the tasks' rows are written already."""
+        """Record the financial effects of transitions. The task rows have already been written."""
 
     def may_still_complete(self, row: TaskRow) -> bool:
-        """Whether a result that crossed its task's cancelling is paid for nevertheless."""
+        """Return True if a result that raced with its task's cancellation is still paid."""

@@ -1,6 +1,7 @@
-"""What the operator said, and what is held against workers: read where a transaction asks for it, and kept.
+"""Operator rules, quarantines and worker affinity, loaded on demand and cached per transaction.
 
-A ledger in which nobody ever paused, pinned or quarantined anything reads nothing here: the kept numbers say so.
+Counters show whether a feature has ever been used, so a ledger without pauses, approved versions or quarantines runs
+none of these queries.
 """
 
 from __future__ import annotations
@@ -33,17 +34,15 @@ __all__ = [
     "record_of",
 ]
 
-#: Kept numbers: of operators' operations, of rows in ``records``, of flagged networks, of changes to which hosts keep
-#: workers apart, of contexts that were begun, of hosts that were found slow; and of quarantines that the count brought,
-#: and of those among them that hit a worker with work from another's quarantine in hand.
-OPERATION: Final = "act"
-RECORD: Final = "record"
-EGRESS: Final = "egress"
-APART: Final = "apart"
-CONTEXT: Final = "context"
-SLOW: Final = "slow"
-QUARANTINE: Final = "quarantine"
-SECOND_ORDER: Final = "second_order"
+# Keys in the ``counters`` table.
+OPERATION: Final = "act"  # audit log entries
+RECORD: Final = "record"  # rows created in ``records``
+EGRESS: Final = "egress"  # flagged networks
+APART: Final = "apart"  # changes to anti-affinity
+CONTEXT: Final = "context"  # profiles and sessions started
+SLOW: Final = "slow"  # hosts marked as slow
+QUARANTINE: Final = "quarantine"  # automatic quarantines
+SECOND_ORDER: Final = "second_order"  # quarantines of workers that held tasks requeued from another quarantine
 
 PAUSES: Final = Sql("SELECT scope, name, who, why, since FROM pauses WHERE resumed_to IS NULL")
 APPROVALS: Final = Sql("SELECT name, version FROM approvals")
@@ -53,12 +52,12 @@ RECORDS: Final = Sql("""
            quarantined_why, quarantines
     FROM records WHERE worker = :worker
 """)
-KEPT_OFF: Final = Sql("""
+QUARANTINED_EVERYWHERE: Final = Sql("""
     SELECT address, instance FROM records JOIN workers ON workers.n = records.worker
     WHERE host = :everywhere AND quarantined_until > :now
 """)
-#: What stands for all hosts in ``records``.
-NUMBER_OF_ALL: Final = Sql("SELECT n FROM hosts WHERE host = :everywhere")
+#: Finds the host number that stands for all hosts in ``records``.
+WILDCARD_HOST: Final = Sql("SELECT n FROM hosts WHERE host = :everywhere")
 PUT_RECORD: Final = Sql("""
     INSERT INTO records (worker, host, held_until, held_why, prefix, reports, careful, changed_at, quarantined_until,
                          quarantined_by, quarantined_why, quarantines)
@@ -75,7 +74,7 @@ PUT_FLAG: Final = Sql("""
     INSERT INTO egress (prefix, host, until, why) VALUES (:prefix, :host, :until, :why)
     ON CONFLICT (prefix, host) DO UPDATE SET until = excluded.until, why = excluded.why
 """)
-APART_HOSTS: Final = Sql("SELECT n FROM hosts WHERE apart IS NOT NULL")
+ANTI_AFFINITY_HOSTS: Final = Sql("SELECT n FROM hosts WHERE apart IS NOT NULL")
 SLOW_HOSTS: Final = Sql("SELECT n, slow_until FROM hosts WHERE slow_until IS NOT NULL")
 CONTEXT_NAMED: Final = Sql("""
     SELECT worker, used_at, accepted, challenges FROM contexts WHERE kind = :kind AND name = :name
@@ -89,7 +88,7 @@ PUT_CONTEXT: Final = Sql("""
 
 
 def record_of(columns: Any) -> Record:
-    """The record of a row of ``records``."""
+    """Decode a row of ``records``."""
     _worker, _host, held_until, held_why, prefix, reports, careful, _at, until, by, why, times = columns
     return Record(
         held_until=held_until,
@@ -105,24 +104,24 @@ def record_of(columns: Any) -> Record:
 
 
 def context_of(columns: Any) -> Context:
-    """The context of (worker, used_at, accepted, challenges)."""
+    """Decode a row of ``contexts``."""
     worker, used_at, accepted, challenges = columns
     return Context(worker=worker, used_at=used_at, accepted=accepted, challenges=challenges)
 
 
 def budget_of(budget: int | None, *, newcomer: int) -> int | None:
-    """How much a worker may hold; None is no limit.
+    """Return the number of tasks that a worker may hold, or None if it is unlimited.
 
     Args:
-        budget: as it is kept; None of a newcomer.
-        newcomer: the setting; 0 is no limit for anybody.
+        budget: the stored budget, or None for a newcomer.
+        newcomer: the configured newcomer budget. 0 disables budgets for all workers.
     """
-    held = budget or newcomer
-    return None if newcomer <= 0 or held >= MOST else held
+    limit = budget or newcomer
+    return None if newcomer <= 0 or limit >= MOST else limit
 
 
 class Book:
-    """What is written down of rules and of workers, as one transaction reads it."""
+    """A per-transaction cache of operator rules and worker quarantines."""
 
     def __init__(self, tx: TransactionContext) -> None:
         self._tx: Final = tx
@@ -132,7 +131,7 @@ class Book:
 
     @cached_property
     def rules(self) -> Rules:
-        """What the operator said that holds for the whole swarm."""
+        """The swarm's pauses, approved versions and working hours."""
         tx, hours = self._tx, self._tx.settings.region_hours
         if not tx.counter(OPERATION):
             return Rules(hours=hours)
@@ -147,22 +146,24 @@ class Book:
 
     @cached_property
     def apart(self) -> frozenset[int]:
-        """The hosts (their numbers) of which no two workers of one network hold tasks at once."""
-        return frozenset(n for (n,) in self._tx.db.rows(APART_HOSTS)) if self._tx.counter(APART) else frozenset()
+        """The numbers of the hosts with anti-affinity, which admit one worker per network at a time."""
+        return (
+            frozenset(n for (n,) in self._tx.db.rows(ANTI_AFFINITY_HOSTS)) if self._tx.counter(APART) else frozenset()
+        )
 
     @cached_property
     def slow(self) -> dict[int, float]:
-        """The hosts (their numbers) that were found slow, and until when they count as such."""
+        """The time until which each slow host counts as slow, by host number."""
         return dict(map(tuple, self._tx.db.rows(SLOW_HOSTS))) if self._tx.counter(SLOW) else {}
 
     def refuse_revoked(self, owner: str) -> Refusal | None:
-        """Refuse a worker that was revoked."""
+        """Return a rejection if the owner has been revoked."""
         for who, why in self._tx.db.rows(REVOCATION, owner=owner) if self._tx.counter(OPERATION) else ():
             return Refusal(RefusalCode.KEY_REVOKED, f"{who} revoked {owner}: {why}")
         return None
 
     def records(self, worker: int) -> Mapping[int, Record]:
-        """What is held against a worker, host by host (their numbers)."""
+        """Return a worker's block and quarantine records, by host number."""
         if not self._tx.counter(RECORD):
             return {}
         if worker not in self._records:
@@ -170,29 +171,28 @@ class Book:
         return self._records[worker]
 
     def record(self, worker: int, host: int) -> Record:
-        """What is held against a worker on a host, or everywhere."""
+        """Return the record that applies to a worker on a host, taking a quarantine on all hosts into account."""
         records = self.records(worker)
-        return holding(records, host, everywhere=self._everywhere, now=self._tx.now) if records else CLEAN
+        return holding(records, host, everywhere=self._wildcard_host, now=self._tx.now) if records else CLEAN
 
     @cached_property
     def kept_off(self) -> set[WorkerRef]:
-        """The workers in quarantine on all hosts."""
-        if not self._tx.counter(RECORD) or self._everywhere is None:
+        """The workers that are quarantined on all hosts."""
+        if not self._tx.counter(RECORD) or self._wildcard_host is None:
             return set()
-        found = self._tx.db.rows(KEPT_OFF, everywhere=self._everywhere, now=self._tx.now)
-        return {WorkerRef(address, instance) for address, instance in found}
+        rows = self._tx.db.rows(QUARANTINED_EVERYWHERE, everywhere=self._wildcard_host, now=self._tx.now)
+        return {WorkerRef(address, instance) for address, instance in rows}
 
     @cached_property
-    def _everywhere(self) -> int | None:
-        return next((n for (n,) in self._tx.db.rows(NUMBER_OF_ALL, everywhere=EVERYWHERE)), None)
+    def _wildcard_host(self) -> int | None:
+        return next((n for (n,) in self._tx.db.rows(WILDCARD_HOST, everywhere=EVERYWHERE)), None)
 
     def keep_record(self, worker: int, host: int, record: Record) -> None:
-        """Write what is held against a worker on a host."""
         tx = self._tx
-        known = dict(self.records(worker))
-        if host not in known:
+        current = dict(self.records(worker))
+        if host not in current:
             tx.next(RECORD)
-        self._records[worker] = known | {host: record}
+        self._records[worker] = current | {host: record}
         values = attrs.asdict(record) | {
             "worker": worker,
             "host": host,
@@ -203,16 +203,16 @@ class Book:
         tx.db.write(PUT_RECORD, [values])
 
     def flags(self, prefix: str | None) -> Mapping[int, Flag]:
-        """What is held against a network, host by host (their numbers)."""
+        """Return a network's flags, by host number."""
         if prefix is None or not self._tx.counter(EGRESS):
             return {}
         if prefix not in self._flags:
-            found = self._tx.db.rows(FLAGS, prefix=prefix)
-            self._flags[prefix] = {host: Flag(until=until, why=why) for host, until, why in found}
+            rows = self._tx.db.rows(FLAGS, prefix=prefix)
+            self._flags[prefix] = {host: Flag(until=until, why=why) for host, until, why in rows}
         return self._flags[prefix]
 
     def flag(self, prefix: str, host: int, *, until: float, why: str) -> None:
-        """Hold something against a network on a host."""
+        """Flag a network on a host."""
         self._tx.next(EGRESS)
         self._tx.db.write(PUT_FLAG, [{"prefix": prefix, "host": host, "until": until, "why": why}])
         self._flags.pop(prefix, None)
@@ -220,7 +220,7 @@ class Book:
     # ── profiles and sessions ─────────────────────────────────────────────────────────────────────────────────────
 
     def contexts(self, demand: Demand) -> Contexts | None:
-        """What is known of the profile and session that a demand names; None where it names none."""
+        """Return the state of the required profile and session, or None if neither is required."""
         if not demand.has_context:
             return None
         return Contexts(
@@ -232,36 +232,36 @@ class Book:
         if name is None or not self._tx.counter(CONTEXT):
             return None
         if (kind, name) not in self._contexts:
-            found = self._tx.db.rows(CONTEXT_NAMED, kind=kind.value, name=name)
-            self._contexts[kind, name] = context_of(found[0]) if found else None
+            rows = self._tx.db.rows(CONTEXT_NAMED, kind=kind.value, name=name)
+            self._contexts[kind, name] = context_of(rows[0]) if rows else None
         return self._contexts[kind, name]
 
-    def _keep_context(self, kind: ContextKind, name: str, context: Context) -> None:
+    def _save_context(self, kind: ContextKind, name: str, context: Context) -> None:
         self._contexts[kind, name] = context
         self._tx.db.write(PUT_CONTEXT, [attrs.asdict(context) | {"kind": kind.value, "name": name}])
 
     def begin_contexts(self, demand: Demand, worker: int) -> None:
-        """A worker is granted a task of the profile and session that the demand names: they are its own from now on."""
+        """Bind the required profile and session to the worker that is being granted a task."""
         for kind, name in (
             (ContextKind.PROFILE, demand.requires.profile),
             (ContextKind.SESSION, demand.session),
         ):
             if name is None:
                 continue
-            known = self._context(kind, name)
-            if known is None:
+            current = self._context(kind, name)
+            if current is None:
                 self._tx.next(CONTEXT)
-            if known is None or known.worker != worker:
-                known = Context(worker=worker, used_at=self._tx.now)
-            self._keep_context(kind, name, attrs.evolve(known, used_at=self._tx.now))
+            if current is None or current.worker != worker:
+                current = Context(worker=worker, used_at=self._tx.now)
+            self._save_context(kind, name, attrs.evolve(current, used_at=self._tx.now))
 
     def note_profile(self, demand: Demand, *, accepted: bool) -> None:
-        """A task of the profile that the demand names was accepted; or a site turned the profile away."""
+        """Record an accepted result for the required profile, or a block if ``accepted`` is False."""
         name = demand.requires.profile
-        known = self._context(ContextKind.PROFILE, name)
-        if name is None or known is None:
+        current = self._context(ContextKind.PROFILE, name)
+        if name is None or current is None:
             return
-        after = attrs.evolve(known, accepted=known.accepted + 1) if accepted else challenged(known)
-        if demand.careful and ProfileState.RETIRED is state_of(after) is not state_of(known):
+        updated = attrs.evolve(current, accepted=current.accepted + 1) if accepted else challenged(current)
+        if demand.careful and ProfileState.RETIRED is state_of(updated) is not state_of(current):
             self._tx.next(SECOND_ORDER)
-        self._keep_context(ContextKind.PROFILE, name, after)
+        self._save_context(ContextKind.PROFILE, name, updated)

@@ -1,12 +1,11 @@
-"""The pace of hosts that is shared with others (``--pacing``): tokens for a group's grants, in one round trip.
+"""Per-host rate limits shared with other crawlers through Redis (``--pacing``).
 
-Nobody is asked inside a transaction. A group whose grants need tokens (``TokensWanted``) is rolled back, asks for
-them, and is done again with what it got: one round trip, however many hosts and grants it has, and none for a group
-without grants. What the shared bucket doesn't give stays pending; the ledger's own bucket then says what the shared one
-said, so that ``why``, the refusals and the next look follow it. Tokens of a group that fails are lost: the pace is
-kept, not exceeded.
+Redis is never called inside a transaction. A group that needs tokens raises ``TokensWanted``, is rolled back, and runs
+again with the tokens it obtained. This takes one round trip for any number of hosts, and none for a group without
+grants. Tasks that get no token stay pending. The local buckets then copy the shared levels, so that rejections and
+wake-up times reflect them. If a group fails, its tokens are lost, so the limit is never exceeded.
 
-Nothing is granted of paced hosts while it doesn't answer; it is asked again a second later.
+While Redis is unreachable, no tasks are granted for rate-limited hosts. It is retried every second.
 """
 
 from __future__ import annotations
@@ -28,77 +27,75 @@ __all__ = ["AWAY_S", "EVERYWHERE", "SharedPace", "Tokens", "TokensWanted", "open
 
 log = structlog.get_logger()
 
-#: The host that stands for all: its bucket is the swarm's. No URL has such a one.
+#: The wildcard host, whose bucket limits the whole swarm. No URL can have this host.
 EVERYWHERE: Final = "*"
-#: The writer waits for so long at most, seconds: a local answer takes 0.2 ms, one of the next town 10.
+#: The longest that the writer blocks on Redis. A response takes 0.2 ms locally, and about 10 ms within a region.
 TIMEOUT_S: Final = 0.25
-#: After a fault the pace isn't asked for so long, so that the writer goes on with everything else, seconds.
+#: The delay before retrying Redis after an error, so that the writer can get on with other work.
 AWAY_S: Final = 1.0
 
 
-class _Pace(Protocol):
+class _Backend(Protocol):
     def take(self, asks: Sequence[Ask]) -> list[Given]:
-        """Take tokens of several hosts at once."""
+        """Take tokens for several hosts at once."""
 
 
 class SharedPace:
-    """The shared buckets, for the writer thread alone.
+    """The writer thread's client for the shared token buckets.
 
     Args:
-        pace: asks them.
-        where: what it is called in logs and reasons.
-        clock: monotonic seconds.
+        pace: the backend that stores the buckets.
+        where: its address, for logs and messages.
+        clock: returns monotonic seconds.
     """
 
-    def __init__(self, pace: _Pace, *, where: str, clock: Callable[[], float] = time.monotonic) -> None:
-        self._pace: Final = pace
+    def __init__(self, pace: _Backend, *, where: str, clock: Callable[[], float] = time.monotonic) -> None:
+        self._backend: Final = pace
         self._clock: Final = clock
-        self._away_until: float | None = None
+        self._retry_at: float | None = None
         self.where: Final = where
 
     def tokens(self, asks: Sequence[Ask]) -> Tokens:
         """Take tokens for a group's grants."""
-        given: Sequence[Given | None] = self._take(asks) or [None] * len(asks)
-        return Tokens(self.where, {ask.host: one for ask, one in zip(asks, given, strict=True)}, asked=True)
+        replies: Sequence[Given | None] = self._take(asks) or [None] * len(asks)
+        return Tokens(
+            self.where, {request.host: reply for request, reply in zip(asks, replies, strict=True)}, asked=True
+        )
 
     def _take(self, asks: Sequence[Ask]) -> list[Given] | None:
-        """Take tokens; None while the buckets can't be asked."""
+        """Take tokens, or return None while the backend is unavailable."""
         now = self._clock()
-        if self._away_until is not None and now < self._away_until:
+        if self._retry_at is not None and now < self._retry_at:
             return None
         try:
-            given = self._pace.take(asks)
-        except (QueueUnreachable, ConfigurationError) as fault:
-            if self._away_until is None:
-                log.error("pacing_unreachable", address=self.where, reason=str(fault))
-            self._away_until = self._clock() + AWAY_S
+            replies = self._backend.take(asks)
+        except (QueueUnreachable, ConfigurationError) as exc:
+            if self._retry_at is None:
+                log.error("pacing_unreachable", address=self.where, reason=str(exc))
+            self._retry_at = self._clock() + AWAY_S
             return None
-        if self._away_until is not None:
+        if self._retry_at is not None:
             log.info("pacing_recovered", address=self.where)
-            self._away_until = None
-        return given
+            self._retry_at = None
+        return replies
 
 
 class TokensWanted(Exception):
-    """A group's grants need tokens of the shared pace.
-
-    Args:
-        asks: which ones.
-    """
+    """Raised to roll back a group whose grants need tokens from the shared rate limiter."""
 
     def __init__(self, asks: Sequence[Ask]) -> None:
-        super().__init__(f"tokens of {len(asks)} hosts")
+        super().__init__(f"tokens needed for {len(asks)} hosts")
         self.asks: Final = asks
 
 
 @attrs.frozen
 class Tokens:
-    """What the shared pace gave for a group.
+    """The tokens that the shared rate limiter issued for one group.
 
     Args:
-        where: what the pace is called.
-        given: by host; None where it didn't answer. A host that it wasn't asked for gives nothing.
-        asked: whether it was asked at all.
+        where: the limiter's address.
+        given: the reply per host, or None if the limiter didn't respond. Hosts that are missing get no tokens.
+        asked: False on the group's first attempt, before the limiter has been called.
     """
 
     where: str
@@ -106,35 +103,29 @@ class Tokens:
     asked: bool = False
 
     def most(self, host: str) -> float:
-        """How many grants a host gives at most."""
+        """Return the maximum number of grants for a host."""
         if not self.asked or host == EVERYWHERE:
             return math.inf
-        given = self.given.get(host)
-        return 0 if given is None else given.taken
+        reply = self.given.get(host)
+        return 0 if reply is None else reply.taken
 
     def want(self, asks: Sequence[Ask]) -> None:
-        """Ask for what these grants take.
-
-        Raises:
-            TokensWanted: always, but where they take nothing.
-        """
+        """Raise ``TokensWanted`` if any tokens are needed."""
         if asks:
             raise TokensWanted(asks)
 
 
 @contextlib.asynccontextmanager
 async def open_shared_pace(location: str | None) -> AsyncIterator[SharedPace | None]:
-    """The shared buckets that an operator named; None where none was.
+    """Connect to the shared rate limiter for the duration of the context. Yield None if none is configured.
 
     Raises:
-        ConfigurationError: the location makes no sense.
-        QueueUnreachable: they don't answer; no other pace was used.
-
-    *Resource handling*: the connection is closed with the context.
+        ConfigurationError: the location is invalid.
+        QueueUnreachable: Redis doesn't respond. There is no fallback.
     """
     if location is None:
         yield None
         return
-    pace: RedisPace = await asyncio.to_thread(open_pace, location, timeout_s=TIMEOUT_S)
-    with pace:
-        yield SharedPace(pace, where=pace.where.shown)
+    backend: RedisPace = await asyncio.to_thread(open_pace, location, timeout_s=TIMEOUT_S)
+    with backend:
+        yield SharedPace(backend, where=backend.where.shown)

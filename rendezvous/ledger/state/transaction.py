@@ -1,8 +1,8 @@
-"""One transaction: tasks are read, moved by ``move``, and written by one guarded statement a move.
+"""The write transaction, which caches tasks, applies transitions and writes them in batches.
 
-Operations read what they name, decide on it, and move tasks one after another, exactly as if each had run alone.
-``write`` sends what was moved, so that statements that follow see it; ``finish`` sends the history and the kept
-numbers. So a group of any size is the same few statements. Nothing that was read outlives the transaction.
+Operations read and change tasks one after another, exactly as if each ran alone. ``write`` flushes pending transitions
+so that later statements see them, and ``finish`` writes the history and the counters. A group of any size therefore
+needs only a few statements. No row is cached beyond the transaction.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from swarm.wire import RequestOptions
 
 __all__ = ["IllegalMove", "MoneyPackage", "Transaction", "load_money"]
 
-#: How long leases of a kind run is cached for so long, whatever was sampled meanwhile, seconds.
+#: The lease duration for a task kind is cached for this long, regardless of new samples.
 LEASES_TTL_S: Final = 10.0
 _STATUSES: Final = {status.value: status for status in Status}
 
@@ -50,7 +50,7 @@ TASKS_BY_SEQ, TASKS_BY_ID = (
         JOIN jobs ON jobs.n = tasks.job
         JOIN lanes ON lanes.n = tasks.lane JOIN hosts ON hosts.n = lanes.host JOIN demands ON demands.n = lanes.demand
         LEFT JOIN workers ON workers.n = tasks.worker
-    """)  # noqa: S608 -- our own words
+    """)  # noqa: S608 -- only constants are interpolated
     for key in ("seq", "id")
 )
 
@@ -58,9 +58,9 @@ HELD: Final = Sql("""
     SELECT tasks.seq FROM json_each(:workers) AS j JOIN tasks ON tasks.worker = j.value AND tasks.status = 'active'
 """)
 
-# ── how a move is written ─────────────────────────────────────────────────────────────────────────────────────────
+# ── transition statements ─────────────────────────────────────────────────────────────────────────────────────────
 #
-# Each is guarded by the task's last event: who decided on another one than there is has decided on what is past.
+# Each statement is guarded by the task's last event, so it fails if the task has changed since it was read.
 
 GRANT: Final = Sql("""
     UPDATE tasks SET status = 'active', worker = :worker, boot = :boot, via = :via, fence = :fence,
@@ -77,7 +77,7 @@ COMPLETE: Final = Sql("""
         passed_until = NULL, events = :events, last_event = :last_event
     WHERE tasks.seq = :seq AND tasks.last_event = :was_last_event
 """)
-#: Every other move: back into line, or to an end without a result.
+#: All other transitions, which requeue a task or finish it without a result.
 PUT: Final = Sql("""
     UPDATE tasks SET status = :status, lane = :lane, lease_until = :lease_until, wake_at = :wake_at,
         attempts = :attempts, lost = :lost, passed_until = :passed_until, reason = :reason, detail = :detail,
@@ -86,33 +86,30 @@ PUT: Final = Sql("""
     WHERE tasks.seq = :seq AND tasks.last_event = :was_last_event
 """)
 _WRITTEN_BY: Final[Mapping[Move, Sql]] = {Move.GRANT: GRANT, Move.RENEW: RENEW, Move.COMPLETE: COMPLETE}
-#: A task's values for each of these, in the order of its parameters but the last one.
+#: Extracts each statement's parameters from a task, except for the final guard.
 _VALUES_OF: Final = {statement: attrgetter(*statement.names[:-1]) for statement in (GRANT, RENEW, COMPLETE, PUT)}
 
 
 @functools.cache
 def _insert_events(move: Move, source: Status | None, target: Status, actor: Actor) -> Sql:
-    """Append events of one kind.
-
-    The words that are the same for all of them stand in the statement: measured, that halves what an event costs.
-    """
-    words = ", ".join("NULL" if word is None else f"'{word.value}'" for word in (move, source, target, actor))
+    """Build the statement that appends events of one type. Inlining the constant columns halves the cost per event."""
+    literals = ", ".join("NULL" if member is None else f"'{member.value}'" for member in (move, source, target, actor))
     return Sql(
         f"""
         INSERT INTO events (id, seq, n, previous, worker, fence, at, who, reason, detail, move, source, target, actor)
-        VALUES (:id, :seq, :n, :previous, :worker, :fence, :at, :who, :reason, :detail, {words})
-        """  # noqa: S608 -- words of ours
+        VALUES (:id, :seq, :n, :previous, :worker, :fence, :at, :who, :reason, :detail, {literals})
+        """  # noqa: S608 -- only constants are interpolated
     )
 
 
-#: A lane's first ready task.
+#: Recomputes a host queue's first ready task.
 UPDATE_HEAD: Final = Sql("""
     UPDATE lanes SET (head_rank, head_seq) = (
         SELECT rank, seq FROM tasks WHERE lane = lanes.n AND status = 'pending' ORDER BY rank, seq LIMIT 1)
     WHERE lanes.n = :n
 """)
 
-#: All instances of these addresses: hardly any has more than one.
+#: Loads all instances of these addresses. Most addresses have only one.
 WORKERS_OF: Final = Sql("""
     SELECT n, address, instance, boots, budget, accepted, prefix FROM json_each(:addresses) AS j
     JOIN workers ON address = j.value
@@ -144,38 +141,38 @@ DURATIONS: Final = Sql("SELECT bucket, samples FROM durations WHERE kind = :kind
 
 
 class MoneyPackage(Protocol):
-    """The module that is loaded."""
+    """The interface of ``rendezvous.money.hooks``."""
 
-    #: What is done for each operation that isn't the ledger's own.
+    #: The handlers of the payment operations.
     OPERATIONS: Mapping[type, Callable[[Transaction, Any], Any]]
-    #: Opened for a transaction, when it first comes to money.
+    #: Creates a transaction's hooks on first use.
     Hooks: Callable[[Transaction], Money]
-    #: What can be read of money, with a ``LedgerReader``.
+    #: Wraps a ``LedgerReader`` with the payment queries.
     MoneyReader: Callable[[Any], Any]
 
 
 def load_money() -> MoneyPackage:
-    """The package, loaded at the first call."""
+    """Import the payment package on demand."""
     return cast(MoneyPackage, import_module("rendezvous.money.hooks"))
 
 
 class IllegalMove(SwarmError):
-    """A transition that ``swarm.model.MOVES`` doesn't know: a defect of the ledger itself."""
+    """A transition that is not in ``swarm.model.MOVES``. This indicates a bug in the ledger."""
 
 
 class Transaction:
-    """One transaction of the writer.
+    """One write transaction.
 
     Attributes:
-        db: runs statements.
-        now: ledger time, seconds.
+        db: the connection.
+        now: the ledger time, in Unix seconds.
         fleet: the live workers.
-        hosts: the hosts' buckets and the lanes.
-        book: what is written down of rules and of workers.
-        outcomes: how tasks came out: their kind, the worker's versions, whether they were done.
-        losers: workers (their numbers) whose leases ran out in it.
-        requests: what the requests of jobs carry, by job and digest, as far as it was read (``requests``).
-        events: what listeners get of it, in order.
+        hosts: the rate limits and host queues.
+        book: the operator rules and worker quarantines.
+        outcomes: the task kind, worker versions and success of each reported execution.
+        losers: the numbers of the workers whose leases expired in this transaction.
+        requests: cached request options, by job and digest.
+        events: the events to deliver to listeners, in order.
     """
 
     def __init__(
@@ -203,58 +200,58 @@ class Transaction:
         self._tasks: Final[dict[int, TaskRow]] = {}
         self._workers: Final[dict[int, WorkerRow]] = {}
         self._worker_of: Final[dict[WorkerRef, WorkerRow]] = {}
-        #: Tasks that were moved and aren't written: how, and the event that they were read with.
-        self._moved: dict[int, tuple[TaskRow, Sql, int]] = {}
-        #: Moves of tasks that have a reward, and what such moves mean: loaded with the first that comes to money.
-        self._paid_moves: list[Moved] = []
+        #: Unwritten transitions: the task, its statement, and its last event when it was read.
+        self._unwritten: dict[int, tuple[TaskRow, Sql, int]] = {}
+        #: Transitions of tasks with a reward, and the payment hooks, which are loaded on first use.
+        self._paid_transitions: list[Moved] = []
         self._money: Money | None = None
-        #: Rows of ``events``, by what they have in common.
+        #: Unwritten ``events`` rows, grouped by their constant columns.
         self._history: Final[dict[tuple[Move, Status | None, Status, Actor], list[tuple[Any, ...]]]] = {}
-        #: Lanes whose first ready task may be another one now.
-        self._stale: Final[set[int]] = set()
+        #: Host queues whose first ready task may have changed.
+        self._stale_queues: Final[set[int]] = set()
         self._counters: Final = counters
-        self._numbered: Final[defaultdict[str, int]] = defaultdict(int)
-        self._counted: Final[defaultdict[tuple[int, Status], int]] = defaultdict(int)
-        self._sampled: Final[defaultdict[tuple[str, int], int]] = defaultdict(int)
+        self._counter_deltas: Final[defaultdict[str, int]] = defaultdict(int)
+        self._status_deltas: Final[defaultdict[tuple[int, Status], int]] = defaultdict(int)
+        self._duration_samples: Final[defaultdict[tuple[str, int], int]] = defaultdict(int)
 
     # ── tasks and workers ─────────────────────────────────────────────────────────────────────────────────────────
 
     def tasks_by_id(self, ids: Iterable[TaskId]) -> dict[TaskId, TaskRow]:
-        """The rows of those tasks that exist."""
+        """Return tasks by ID, omitting unknown IDs."""
         return self.ask_tasks(ids)()
 
     def ask_tasks(self, ids: Iterable[TaskId]) -> Callable[[], dict[TaskId, TaskRow]]:
-        """The same, in one exchange with what is asked next."""
+        """Send the query for ``tasks_by_id`` in the next round trip, and return a function that returns the tasks."""
         wanted = list(dict.fromkeys(ids))
         if not wanted:
             return dict
-        found = self.db.ask(TASKS_BY_ID, ids=wanted)
-        return lambda: {row.id: row for row in self._keep(found())}
+        fetch_rows = self.db.ask(TASKS_BY_ID, ids=wanted)
+        return lambda: {row.id: row for row in self._cache_tasks(fetch_rows())}
 
     def tasks(self, seqs: Sequence[int]) -> list[TaskRow]:
-        """The rows of these tasks, in this order; all exist."""
+        """Return tasks by sequence number, in the given order. All of them must exist."""
         missing = [seq for seq in seqs if seq not in self._tasks]
         if missing:
-            self._keep(self.db.rows(TASKS_BY_SEQ, seqs=missing))
+            self._cache_tasks(self.db.rows(TASKS_BY_SEQ, seqs=missing))
         return [self._tasks[seq] for seq in seqs]
 
     def select(self, statement: Sql, **values: Any) -> list[TaskRow]:
-        """The tasks whose numbers a statement selects."""
+        """Run a query that selects sequence numbers, and return those tasks."""
         return self.tasks([seq for (seq,) in self.db.rows(statement, **values)])
 
     def held(self, *workers: int) -> list[TaskRow]:
-        """What these workers (their numbers) hold."""
+        """Return the active tasks of the workers with these numbers."""
         self.write()
         return self.select(HELD, workers=list(workers))
 
     def forget(self) -> None:
-        """Read tasks anew from here on: a statement changed them, and what was moved is written."""
+        """Clear the task cache when a statement changes tasks directly. Pending transitions must be written first."""
         self._tasks.clear()
 
-    def _keep(self, found: Iterable[Any]) -> list[TaskRow]:
-        """What was read: one that is here already wins, since it may have been moved."""
+    def _cache_tasks(self, raw_rows: Iterable[Any]) -> list[TaskRow]:
+        """Cache task rows. An existing entry takes precedence, since it may have been modified."""
         rows = []
-        for columns in found:
+        for columns in raw_rows:
             row = self._tasks.get(columns[0])
             if row is None:
                 row = self._tasks[columns[0]] = TaskRow(*columns)
@@ -263,15 +260,15 @@ class Transaction:
         return rows
 
     def worker(self, ref: WorkerRef) -> WorkerRow:
-        """A worker; one that isn't known yet gets a number."""
+        """Return a worker, creating its row if necessary."""
         return self.workers([ref])[0]
 
     def worker_by_number(self, number: int) -> WorkerRow:
-        """A worker that is there."""
-        return self._workers.get(number) or self._keep_worker(self.db.rows(WORKER_BY_NUMBER, n=number)[0])
+        """Return a worker that must exist."""
+        return self._workers.get(number) or self._cache_worker(self.db.rows(WORKER_BY_NUMBER, n=number)[0])
 
     def workers(self, refs: Sequence[WorkerRef]) -> list[WorkerRow]:
-        """These workers; those that aren't known yet get numbers."""
+        """Return these workers, creating rows for unknown ones."""
         missing = [ref for ref in dict.fromkeys(refs) if ref not in self._worker_of]
         if missing:
             self._workers_of(dict.fromkeys([ref.address for ref in missing]))
@@ -282,32 +279,32 @@ class Transaction:
             ]
             self.db.write(INSERT_WORKER, new)
             for row in new:
-                self._keep_worker((row["n"], row["address"], row["instance"], "[]", None, None, None))
+                self._cache_worker((row["n"], row["address"], row["instance"], "[]", None, None, None))
         return [self._worker_of[ref] for ref in refs]
 
     def workers_of(self, address: str) -> list[WorkerRow]:
-        """All instances of an address that were ever seen."""
+        """Return all known instances of an address."""
         return self._workers_of([address])
 
     def _workers_of(self, addresses: Iterable[str]) -> list[WorkerRow]:
-        return [self._keep_worker(columns) for columns in self.db.rows(WORKERS_OF, addresses=list(addresses))]
+        return [self._cache_worker(columns) for columns in self.db.rows(WORKERS_OF, addresses=list(addresses))]
 
-    def _keep_worker(self, columns: Any) -> WorkerRow:
+    def _cache_worker(self, columns: Any) -> WorkerRow:
         number, address, instance, boots, *rest = columns
-        known = self._workers.get(number)
-        if known is None:
-            known = self._workers[number] = WorkerRow(number, WorkerRef(address, instance), orjson.loads(boots), *rest)
-            self._worker_of[known.ref] = known
-        return known
+        worker = self._workers.get(number)
+        if worker is None:
+            worker = self._workers[number] = WorkerRow(number, WorkerRef(address, instance), orjson.loads(boots), *rest)
+            self._worker_of[worker.ref] = worker
+        return worker
 
     def add(self, row: TaskRow) -> None:
-        """Begin the history of a new task, whose row is the caller's to insert."""
-        self._count(row.job, row.status, 1)
+        """Count a new task and record its first event. The caller inserts its row."""
+        self._adjust_count(row.job, row.status, 1)
         if row.status is Status.PENDING:
-            self._stale.add(row.lane)
-        self._record(row, Move.SUBMIT, None, Actor.REQUESTER)
+            self._stale_queues.add(row.lane)
+        self._append_event(row, Move.SUBMIT, None, Actor.REQUESTER)
 
-    # ── moving ────────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── transitions ───────────────────────────────────────────────────────────────────────────────────────────────
 
     def move(
         self,
@@ -320,44 +317,44 @@ class Transaction:
         reason: str | None = None,
         detail: str | None = None,
     ) -> None:
-        """Change a task's status and write its history. Every change of a status is this one.
+        """Change a task's status and record the event. Every status change goes through this method.
 
         Args:
-            row: the task; what else the move changes of it is set before.
-            move: which transition of the task.
-            to: the status it has then.
-            by: who does it.
+            row: the task, with any other changed fields already set.
+            move: the transition.
+            to: the new status.
+            by: the type of actor.
             who: the requester's or operator's name.
-            reason: why, for the history.
-            detail: an explanation, as text.
+            reason: a reason code for the history.
+            detail: a free-text explanation.
 
         Raises:
-            IllegalMove: the transition table has no such step.
+            IllegalMove: the transition table doesn't allow this change.
         """
         source, rule = row.status, MOVES[move]
         if source not in rule.sources or to not in rule.targets or by not in rule.actors:
             raise IllegalMove(f"{move} from {source} to {to} by {by} isn't in the transition table")
-        earlier = self._moved.get(row.seq)
-        if earlier is not None and earlier[1] is not RENEW:  # a renewal's columns are in all of them
+        pending = self._unwritten.get(row.seq)
+        if pending is not None and pending[1] is not RENEW:  # any later statement also writes a renewal's columns
             self.write()
-            earlier = None
-        self._moved[row.seq] = (row, _WRITTEN_BY.get(move, PUT), row.last_event if earlier is None else earlier[2])
+            pending = None
+        self._unwritten[row.seq] = (row, _WRITTEN_BY.get(move, PUT), row.last_event if pending is None else pending[2])
         row.status = to
         if source is not to:
-            self._count(row.job, source, -1)
-            self._count(row.job, to, 1)
+            self._adjust_count(row.job, source, -1)
+            self._adjust_count(row.job, to, 1)
             if source is Status.ACTIVE:
                 self.hosts.finished[row.host] += 1
             elif to is Status.ACTIVE:
                 self.hosts.begun[row.host] += 1
             if source is Status.PENDING or to is Status.PENDING:
-                self._stale.add(row.lane)
+                self._stale_queues.add(row.lane)
             if to in TERMINAL:
                 row.finished_at = self.now
                 row.passed_until = None
-        self._record(row, move, source, by, who=who, reason=reason, detail=detail)
+        self._append_event(row, move, source, by, who=who, reason=reason, detail=detail)
 
-    def _record(
+    def _append_event(
         self,
         row: TaskRow,
         move: Move,
@@ -368,15 +365,14 @@ class Transaction:
         reason: str | None = None,
         detail: str | None = None,
     ) -> None:
-        """Append to a task's history."""
         number, previous, status = self.next("event"), row.last_event or None, row.status
         row.events += 1
         row.last_event = number
         held = source is Status.ACTIVE or status is Status.ACTIVE
         worker, fence, ref = (row.worker, row.fence, row.holder) if held else (None, None, None)
-        written = (number, row.seq, row.events, previous, worker, fence, self.now, who, reason, detail)
-        self._history.setdefault((move, source, status, by), []).append(written)
-        demand = row.demand
+        event_row = (number, row.seq, row.events, previous, worker, fence, self.now, who, reason, detail)
+        self._history.setdefault((move, source, status, by), []).append(event_row)
+        requirements = row.demand
         self.events.append(
             LedgerEvent(
                 id=number,
@@ -395,97 +391,104 @@ class Transaction:
                 submitted_at=row.created_at,
                 job=row.job_id,
                 owner=row.owner,
-                kind=demand.kind,
+                kind=requirements.kind,
                 host=row.host_name,
                 priority=row.priority,
-                tier=demand.tier,
+                tier=requirements.tier,
                 reward_wei=int(row.reward_wei),
-                requires=demand.requires,
+                requires=requirements.requires,
             )
         )
         if row.reward_wei != "0" and (status in TERMINAL or move in (Move.SUBMIT, Move.REPLAY)):
-            # A refund waits for a result that may still be on its way to a task that was just cancelled.
+            # The refund for a cancelled task waits in case a result is still in flight.
             lease_until = row.lease_until if move is Move.CANCEL else None
-            self._paid_moves.append(Moved(row, move, status, lease_until))
+            self._paid_transitions.append(Moved(row, move, status, lease_until))
 
-    def look_at_line(self, *lanes: int) -> None:
-        """The first ready task of these lanes may be another one now."""
-        self._stale.update(lanes)
+    def look_at_line(self, *queues: int) -> None:
+        """Mark these host queues so that the next flush recomputes their heads."""
+        self._stale_queues.update(queues)
 
     @property
     def money(self) -> Money:
-        """What the transaction means in money."""
+        """The payment hooks for this transaction."""
         if self._money is None:
             self._money = load_money().Hooks(self)
         return self._money
 
-    # ── kept numbers ──────────────────────────────────────────────────────────────────────────────────────────────
+    # ── counters ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def next(self, name: str, by: int = 1) -> int:
-        """Take the next number of a kept counter; with ``by`` the first of so many."""
+        """Allocate ``by`` consecutive numbers from a counter and return the first."""
         first = self._counters.get(name, 0) + 1
         self._counters[name] = first + by - 1
-        self._numbered[name] += by
+        self._counter_deltas[name] += by
         return first
 
     def counter(self, name: str) -> int:
-        """The last number that was taken of a kept counter; 0 where none was."""
+        """Return the last number allocated from a counter, or 0."""
         return self._counters.get(name, 0)
 
-    def _count(self, job: int, status: Status, by: int) -> None:
-        """Keep the number of tasks of a job in a status."""
-        self._counted[job, status] += by
+    def _adjust_count(self, job: int, status: Status, by: int) -> None:
+        self._status_deltas[job, status] += by
 
     def counted(self, job: int) -> int:
-        """How many more tasks of a job haven't ended, than its kept numbers say yet."""
-        return sum(by for (of, status), by in self._counted.items() if of == job and status not in TERMINAL)
+        """Return the change in a job's number of unfinished tasks that is not yet in ``job_counts``."""
+        return sum(
+            delta
+            for (counted_job, status), delta in self._status_deltas.items()
+            if counted_job == job and status not in TERMINAL
+        )
 
     def sample(self, kind: str, duration_s: float) -> None:
-        """Note how long a task of a kind took."""
-        self._sampled[kind, leases.bucket_of(duration_s)] += 1
+        """Record the duration of a task."""
+        self._duration_samples[kind, leases.bucket_of(duration_s)] += 1
 
     def lease_s(self, kind: str) -> float:
-        """How long a lease of this kind runs now."""
-        until, known_s = self.fleet.leases_s.get(kind, (0.0, 0.0))
+        """Return the current lease duration for a task kind."""
+        until, duration_s = self.fleet.leases_s.get(kind, (0.0, 0.0))
         if not self.now < until <= self.now + LEASES_TTL_S:
-            known_s = leases.lease_s(dict(self.db.rows(DURATIONS, kind=kind)), first_s=self.settings.first_lease_s)
-            self.fleet.leases_s[kind] = (self.now + LEASES_TTL_S, known_s)
-        return known_s
+            duration_s = leases.lease_s(dict(self.db.rows(DURATIONS, kind=kind)), first_s=self.settings.first_lease_s)
+            self.fleet.leases_s[kind] = (self.now + LEASES_TTL_S, duration_s)
+        return duration_s
 
     # ── writing ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def write(self) -> None:
-        """Write the moved tasks and the lanes' heads, so that statements that follow see them.
+        """Flush pending transitions and queue heads, so that later statements see them.
 
         Raises:
-            StatementFailed: a task isn't what it was read as; another root moved it.
+            StatementFailed: another root changed a task after it was read.
         """
-        moved, self._moved = self._moved, {}
+        transitions, self._unwritten = self._unwritten, {}
         batches: dict[Sql, list[tuple[Any, ...]]] = {}
-        for row, statement, was in moved.values():
-            batches.setdefault(statement, []).append((*_VALUES_OF[statement](row), was))
+        for row, statement, expected_event in transitions.values():
+            batches.setdefault(statement, []).append((*_VALUES_OF[statement](row), expected_event))
         for statement, batch in batches.items():
             self.db.write_rows(statement, batch)
-        if self._paid_moves or self._money is not None:
-            paid, self._paid_moves = self._paid_moves, []
+        if self._paid_transitions or self._money is not None:
+            paid, self._paid_transitions = self._paid_transitions, []
             self.money.after_moves(paid)
-        if self._stale:
-            self.db.write(UPDATE_HEAD, [{"n": lane} for lane in sorted(self._stale)])
-            self._stale.clear()
+        if self._stale_queues:
+            self.db.write(UPDATE_HEAD, [{"n": queue} for queue in sorted(self._stale_queues)])
+            self._stale_queues.clear()
 
     def finish(self) -> None:
-        """Write everything that is left: tasks, history and kept numbers. Commit comes next."""
+        """Write the remaining transitions, the history and the counters. Call this just before committing."""
         self.write()
         for kind, rows in self._history.items():
             self.db.write_rows(_insert_events(*kind), rows)
         totals: defaultdict[str, int] = defaultdict(int)
-        for (_, status), by in self._counted.items():
-            totals[status._value_] += by
+        for (_, status), delta in self._status_deltas.items():
+            totals[status._value_] += delta
         self.db.write_together(
             {
-                ADD_TO_JOB: [(job, status._value_, by) for (job, status), by in self._counted.items() if by],
-                ADD_TO_STATUS: [(status, by) for status, by in totals.items() if by],
-                ADD_TO_DURATIONS: [(kind, bucket, samples) for (kind, bucket), samples in self._sampled.items()],
-                ADD_TO_COUNTER: [(name, by) for name, by in self._numbered.items() if by],
+                ADD_TO_JOB: [
+                    (job, status._value_, delta) for (job, status), delta in self._status_deltas.items() if delta
+                ],
+                ADD_TO_STATUS: [(status, delta) for status, delta in totals.items() if delta],
+                ADD_TO_DURATIONS: [
+                    (kind, bucket, samples) for (kind, bucket), samples in self._duration_samples.items()
+                ],
+                ADD_TO_COUNTER: [(name, delta) for name, delta in self._counter_deltas.items() if delta],
             }
         )

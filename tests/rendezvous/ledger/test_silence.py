@@ -148,7 +148,7 @@ async def test_a_database_that_doesnt_answer_is_said_and_calls_are_refused_until
                 logs.clear()  # a busy machine may have been silent before
                 waiting = asyncio.create_task(ledger.call(submission(new_task())))
                 await until(logged(logs, "ledger_unavailable"))
-                await until(lambda: ledger._silent_s() > 0.5)
+                await until(lambda: ledger._blocked_s() > 0.5)
                 (said,) = [line for line in logs if line["event"] == "ledger_unavailable"]
                 assert said["reason"].startswith("no answer for ")  # of the tick, or of a call before it
                 with pytest.raises(LedgerUnavailable, match="no answer for"):

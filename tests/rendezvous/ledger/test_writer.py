@@ -206,7 +206,7 @@ def test_a_server_keeps_no_more_statements_for_a_root_that_has_done_more(postgre
         ((prepared,),) = world.core._connection.rows(Sql("SELECT count(*) FROM pg_prepared_statements"))
         kept.append(prepared)
         world.core._connection.rollback()
-        world.core._turn = None
+        world.core._open_counters = None
     assert kept[1] == kept[2]
     world.close()
     postgres.drop(url)

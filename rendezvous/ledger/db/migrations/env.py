@@ -1,4 +1,4 @@
-"""Alembic's entry: run the migrations on the connection that ``migrate`` hands over."""
+"""The Alembic environment, which runs migrations on the connection supplied by ``migrate``."""
 
 from typing import Any
 
@@ -8,14 +8,14 @@ from sqlalchemy import Connection, Table, event, inspect
 applied = context.config.attributes.get("applied")
 
 
-def drop_left_over(table: Table, connection: Connection, **_: Any) -> None:
-    """Make room for a new table.
+def drop_leftover_table(table: Table, connection: Connection, **_: Any) -> None:
+    """Drop a leftover table that a migration is about to create.
 
-    An earlier version that was gone back to put its own tables back on PostgreSQL, and left those it doesn't know.
-    Another program's table, which has other columns, stays: then the migration ends with an error.
+    After a downgrade on PostgreSQL, the older version restores its own tables but leaves newer ones in place. A table
+    with different columns belongs to another program: it is left alone, and the migration fails.
     """
-    found = inspect(connection)
-    if found.has_table(table.name) and {one["name"] for one in found.get_columns(table.name)} >= {
+    inspector = inspect(connection)
+    if inspector.has_table(table.name) and {column["name"] for column in inspector.get_columns(table.name)} >= {
         *table.columns.keys()
     }:
         connection.exec_driver_sql(f'DROP TABLE "{table.name}"')
@@ -25,9 +25,9 @@ context.configure(
     connection=context.config.attributes["connection"],
     on_version_apply=lambda step, **_: applied(step.up_revision_id) if applied else None,
 )
-event.listen(Table, "before_create", drop_left_over)
+event.listen(Table, "before_create", drop_leftover_table)
 try:
     with context.begin_transaction():
         context.run_migrations()
 finally:
-    event.remove(Table, "before_create", drop_left_over)
+    event.remove(Table, "before_create", drop_leftover_table)

@@ -1,7 +1,7 @@
-"""Whom an invite has admitted; and sessions under the names of their owners.
+"""Record the workers that each invite admitted, and scope sessions to their owners.
 
-New tasks of a session that is in use go on where it is: it is kept under the name of each owner who has tasks of it.
-Stored tasks keep the name that they have.
+An existing session is copied for each owner with tasks in it, so that new tasks continue on the same worker. Stored
+tasks keep their session name.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def upgrade() -> None:
         sa.PrimaryKeyConstraint("digest", "address", "instance"),
     )
     connection = op.get_bind()
-    found = connection.execute(sa.text(OWNERS)).all()
-    named = {(owner, json.loads(key).get("requires", {}).get("session")) for key, owner in found}
-    for owner, name in sorted((owner, name) for owner, name in named if name is not None):
+    rows = connection.execute(sa.text(OWNERS)).all()
+    sessions = {(owner, json.loads(key).get("requires", {}).get("session")) for key, owner in rows}
+    for owner, name in sorted((owner, name) for owner, name in sessions if name is not None):
         connection.execute(sa.text(COPY), {"owned": f"{owner}\n{name}", "name": name})

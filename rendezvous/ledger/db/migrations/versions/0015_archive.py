@@ -1,4 +1,4 @@
-"""Finished tasks of long ago as one record each."""
+"""Add the archive of old finished tasks."""
 
 from __future__ import annotations
 

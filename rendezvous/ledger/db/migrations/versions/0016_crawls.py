@@ -1,4 +1,4 @@
-"""Crawls: jobs whose pages' links become tasks."""
+"""Add the crawl tables."""
 
 from __future__ import annotations
 

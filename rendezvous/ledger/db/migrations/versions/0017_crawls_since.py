@@ -1,4 +1,4 @@
-"""Crawls that look for the pages of an earlier one."""
+"""Track an incremental crawl's progress through the pages of its baseline."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the requests of jobs carry of their own."""
+"""Add per-job request options."""
 
 from __future__ import annotations
 

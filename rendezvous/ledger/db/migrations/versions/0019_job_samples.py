@@ -1,4 +1,4 @@
-"""How far jobs were, and when."""
+"""Add job progress samples."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The keys that workers sign their requests to sites with."""
+"""Add the keys with which workers sign their requests to sites."""
 
 from __future__ import annotations
 

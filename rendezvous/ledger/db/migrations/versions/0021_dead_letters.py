@@ -1,4 +1,4 @@
-"""An index of dead letters, by reason and place."""
+"""Index dead letters by reason and host queue."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Schedules: jobs that are submitted again and again."""
+"""Add schedules for recurring jobs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the fields of jobs gave, and warnings of those that dropped."""
+"""Add field statistics and field warnings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Failed tasks are found by job and reason."""
+"""Index failed tasks by job and reason."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Jobs whose results are looked at before they count, and what was found."""
+"""Add spot checks and their outcomes."""
 
 from __future__ import annotations
 

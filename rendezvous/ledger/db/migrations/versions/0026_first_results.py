@@ -1,4 +1,4 @@
-"""Results that wait until another worker has fetched their pages, too."""
+"""Add results that await confirmation by a second worker."""
 
 from __future__ import annotations
 

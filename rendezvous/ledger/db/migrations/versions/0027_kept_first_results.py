@@ -1,4 +1,4 @@
-"""What a worker reported is kept until another one has seen the same page: then it completes the task."""
+"""Store the first worker's report, so that it can complete the task once it is confirmed."""
 
 from __future__ import annotations
 

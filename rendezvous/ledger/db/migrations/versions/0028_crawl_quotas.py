@@ -1,4 +1,4 @@
-"""Quotas for suspicious URL patterns, and the trail that led to each link."""
+"""Add quotas for suspicious URL patterns, and the trail that led to each link."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The cookie jars of jobs."""
+"""Add per-job cookie jars."""
 
 from __future__ import annotations
 
