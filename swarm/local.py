@@ -139,13 +139,13 @@ class LocalClient(Client):
         awaits_repair = any(warning.is_paused for warning in view.warnings)
         if self.join_link is not None and job not in self._unfinished and not awaits_repair:
             with suppress(DoorRefused):  # it isn't paused
-                self._call("DELETE", "/v1/rules", dict[str, Any], params={"kind": "pause", "job": job})
+                self._connection.call("DELETE", "/v1/rules", dict[str, Any], params={"kind": "pause", "job": job})
             self._unfinished.add(job)
         return view
 
     def pause_others(self) -> None:
         """Keep what a killed command had under way for whoever asks for it, before there is a worker."""
-        paused = {rule.get("job") for rule in self._pages("/v1/rules", dict[str, Any], {})}
+        paused = {rule.get("job") for rule in self._connection.paginate("/v1/rules", dict[str, Any])}
         for job in self.jobs():
             if not job.done and job.id not in paused:
                 self._pause(job.id)
@@ -162,7 +162,7 @@ class LocalClient(Client):
     def _pause(self, job: JobId) -> None:
         why = f"the command that fetched it was stopped; swarm watch {job} goes on with it"
         pause = {"kind": "pause", "job": job, "why": why}
-        self._call("POST", "/v1/rules", dict[str, Any], body=orjson.dumps(pause))
+        self._connection.call("POST", "/v1/rules", dict[str, Any], body=orjson.dumps(pause))
 
 
 def directory_of(environment: Mapping[str, str]) -> Path:

@@ -11,10 +11,11 @@ from __future__ import annotations
 
 import re
 import uuid
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any
 from urllib.parse import quote
 
+from swarm.api.connection import Connection
 from swarm.api.submissions import chunks, of_new_job
 from swarm.errors import MalformedInput
 from swarm.model import JobId, Settle
@@ -27,22 +28,19 @@ __all__ = ["ScheduleCalls"]
 class ScheduleCalls:
     """The calls; each may be repeated without harm."""
 
-    if TYPE_CHECKING:  # the client's own
-        _call: Callable[..., Any]
-        _pages: Callable[..., Iterator[Any]]
+    _connection: Connection
 
     def schedules(self) -> Iterator[ScheduleView]:
         """The schedules of one's own (an operator: all), the oldest first."""
-        return self._pages("/v1/schedules", ScheduleView, {})
+        return self._connection.paginate("/v1/schedules", ScheduleView)
 
     def schedule(self, name: str) -> ScheduleView:
         """One of one's own by its name; any that one sees by its id, or as ``OWNER/NAME``."""
-        view: ScheduleView = self._call("GET", _path(name), ScheduleView)
-        return view
+        return self._connection.call("GET", _path(name), ScheduleView)
 
     def schedule_runs(self, name: str) -> Iterator[RunView]:
         """What became of the runs of a schedule, the latest first."""
-        return self._pages(f"{_path(name)}/runs", RunView, {})
+        return self._connection.paginate(f"{_path(name)}/runs", RunView)
 
     def add_schedule(
         self,
@@ -75,7 +73,7 @@ class ScheduleCalls:
         first, *rest = _parts(tasks, **asked)
         timing = {"cron": cron, "timezone": timezone, "after_downtime": after_downtime, "overlap": overlap}
         body = encode({"name": name, **timing, "submission": first, "paused": bool(rest)})
-        view: ScheduleView = self._call("POST", "/v1/schedules", ScheduleView, body=body)
+        view = self._connection.call("POST", "/v1/schedules", ScheduleView, body=body)
         return self._complete(name, rest, paused=False) if rest else view
 
     def change_schedule(
@@ -102,24 +100,24 @@ class ScheduleCalls:
         timing = {"cron": cron, "timezone": timezone, "after_downtime": after_downtime, "overlap": overlap}
         told = {**timing, "paused": True if rest else paused, "submission": first}
         body = encode({field: value for field, value in told.items() if value is not None})
-        view: ScheduleView = self._call("POST", _path(name), ScheduleView, body=body)
+        view = self._connection.call("POST", _path(name), ScheduleView, body=body)
         return self._complete(name, rest, paused=bool(paused)) if rest else view
 
     def _complete(self, name: str, rest: Sequence[Mapping[str, Any]], *, paused: bool) -> ScheduleView:
         """Send what the first submission can't hold; till then the schedule is paused, so that no run lacks it."""
         for number, submission in enumerate(rest, 1):
             body = encode({"number": number, "submission": submission})
-            self._call("POST", f"{_path(name)}/parts", dict[str, Any], body=body)
+            self._connection.call("POST", f"{_path(name)}/parts", dict[str, Any], body=body)
         return self.schedule(name) if paused else self.change_schedule(name, paused=False)
 
     def run_schedule(self, name: str) -> JobId:
         """Start a run now, besides those that are due; its job."""
         headers = {"Idempotency-Key": uuid.uuid4().hex}
-        return str(self._call("POST", f"{_path(name)}/run", dict[str, Any], headers=headers)["job"])
+        return str(self._connection.call("POST", f"{_path(name)}/run", dict[str, Any], headers=headers)["job"])
 
     def remove_schedule(self, name: str) -> None:
         """Delete a schedule; its jobs stay."""
-        self._call("DELETE", _path(name), dict[str, Any])
+        self._connection.call("DELETE", _path(name), dict[str, Any])
 
 
 def _path(name: str) -> str:

@@ -135,7 +135,7 @@ def show_progress(client: Client, job: str) -> JobView:
     Raises:
         JobPaused: a field has dropped, and the job waits for somebody to look at it.
     """
-    from swarm.client import check_paused
+    from swarm.api.job_polling import check_paused
 
     with _screen(client, job) as screen:
         for view in client.watch(job):

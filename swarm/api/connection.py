@@ -1,0 +1,109 @@
+"""Retries, response decoding and pagination for the synchronous client."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final, TypeVar
+
+import msgspec
+
+from swarm.api.http import DoorHttp, data_of
+from swarm.backoff import backoff
+from swarm.errors import DoorRefused, DoorUnreachable
+from swarm.wire import decode
+
+#: HTTP statuses with which an older root responds to an endpoint that it does not have.
+UNSUPPORTED_STATUSES: Final = frozenset({404, 405})
+RETRY_STATUSES: Final = frozenset({429, 503})
+INITIAL_RETRY_DELAY_S: Final = 0.25
+MAX_RETRY_DELAY_S: Final = 5.0
+PAGE_SIZE: Final = 200
+
+T = TypeVar("T")
+
+
+class _ListPage(msgspec.Struct, frozen=True):
+    items: list[msgspec.Raw]
+    next: str | None = None
+
+
+class Connection:
+    """A connection to the root that retries requests for up to ``patience_s`` seconds. Requests must be idempotent.
+
+    Network errors are retried only after the root has responded once, so that a wrong URL fails immediately.
+    """
+
+    def __init__(
+        self,
+        http: DoorHttp,
+        *,
+        patience_s: float,
+        sleep: Callable[[float], None],
+        clock: Callable[[], float],
+        rng: random.Random,
+    ) -> None:
+        self._http = http
+        self._patience_s = patience_s
+        self._sleep = sleep
+        self._clock = clock
+        self._rng = rng
+        self._has_responded = False
+
+    def close(self) -> None:
+        self._http.close()
+
+    def call(
+        self,
+        method: str,
+        path: str,
+        response_type: type[T],
+        *,
+        params: dict[str, str] | None = None,
+        body: bytes | None = None,
+        headers: dict[str, str] | None = None,
+    ) -> T:
+        """Send a request and decode the response's ``data`` field."""
+        return data_of(self.send(method, path, params=params, body=body, headers=headers), response_type)
+
+    def paginate(self, path: str, item_type: type[T], params: Mapping[str, str] | None = None) -> Iterator[T]:
+        """Yield every item of a list endpoint, fetching pages lazily."""
+        cursor: str | None = None
+        while True:
+            items, cursor = self.get_page(path, item_type, cursor, params)
+            yield from items
+            if cursor is None:
+                return
+
+    def get_page(
+        self, path: str, item_type: type[T], cursor: str | None, params: Mapping[str, str] | None = None
+    ) -> tuple[list[T], str | None]:
+        """Return one page of a list endpoint and the cursor of the next page."""
+        query = {**(params or {}), "limit": str(PAGE_SIZE), **({"cursor": cursor} if cursor else {})}
+        page = self.call("GET", path, _ListPage, params=query)
+        return [decode(bytes(item), item_type) for item in page.items], page.next
+
+    def send(self, method: str, path: str, **options: Any) -> bytes:
+        """Send a request and return the response body."""
+        deadline = self._clock() + self._patience_s
+        delays = backoff(INITIAL_RETRY_DELAY_S, MAX_RETRY_DELAY_S)
+        while True:
+            error: DoorRefused | DoorUnreachable
+            try:
+                body = self._http.send(method, path, **options)
+            except DoorUnreachable as exc:
+                if not self._has_responded:
+                    raise
+                error, delay_s = exc, next(delays)
+            except DoorRefused as exc:
+                self._has_responded = True
+                if exc.status not in RETRY_STATUSES:
+                    raise
+                error, delay_s = exc, max(next(delays), exc.retry_after_s or 0)
+            else:
+                self._has_responded = True
+                return body
+            delay_s *= 1 + self._rng.random() / 4
+            if self._clock() + delay_s > deadline:
+                raise error
+            self._sleep(delay_s)

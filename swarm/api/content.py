@@ -1,0 +1,140 @@
+"""Batched downloads of results and stored pages, verified against their CIDs."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from collections import deque
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from functools import partial
+from multiprocessing.pool import AsyncResult, ThreadPool
+from typing import Final, TypeVar
+
+import attrs
+
+from swarm.api.connection import UNSUPPORTED_STATUSES, Connection
+from swarm.api.results import MAX_CONTENT_BYTES, Result, result_of
+from swarm.content.car import CarReader
+from swarm.content.manifest import UrlOutcome, decode_manifest
+from swarm.content.walk import FileWalk
+from swarm.errors import ContentMismatch, DoorRefused, MalformedInput
+from swarm.model import Cid, TaskId
+from swarm.wire import ResultView, encode
+
+#: Results per request.
+BATCH_SIZE: Final = 25
+#: The root serves a batch in milliseconds, so concurrency mainly hides network latency.
+CONCURRENT_REQUESTS: Final = 8
+
+T = TypeVar("T")
+
+
+@attrs.frozen(kw_only=True)
+class Page:
+    """A stored page.
+
+    Attributes:
+        result: The result of the task that fetched the page.
+        outcome: The page's URL, HTTP status and headers.
+        body: The response body. Empty if ``problem`` is set.
+        problem: An error message if the body could not be read or verified.
+    """
+
+    result: Result
+    outcome: UrlOutcome
+    body: bytes
+    problem: str | None = None
+
+
+class ContentReader:
+    """A reader of the root's content store that verifies every block."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+        self._supports_batches = True
+
+    def read(self, cid: Cid, max_bytes: int = MAX_CONTENT_BYTES, *, blocks: Mapping[Cid, bytes] | None = None) -> bytes:
+        """Assemble a file, downloading any block that is not in ``blocks``."""
+        walk = FileWalk(cid, max_bytes=max_bytes)
+        chunks: list[bytes] = []
+        while (block_cid := walk.wanted) is not None:
+            block = blocks.get(block_cid) if blocks else None
+            if block is None:
+                block = self._connection.send("GET", f"/v1/content/{block_cid}")
+            chunks.append(walk.feed(block))
+        return b"".join(chunks)
+
+    def read_many(self, cids: Sequence[Cid]) -> Iterator[bytes]:
+        for batch in _batches(cids):
+            blocks = self._fetch_blocks(batch)
+            yield from (self.read(cid, blocks=blocks) for cid in batch)
+
+    def read_results(self, views: Sequence[ResultView], known: Container[TaskId] = ()) -> list[Result]:
+        """Download a batch's manifests in one request and its records in another, except those of ``known`` tasks."""
+        blocks = self._fetch_blocks(
+            [view.result for view in views if view.result is not None and view.task not in known]
+        )
+        record_cids: list[Cid] = []
+        for block in blocks.values():
+            with contextlib.suppress(MalformedInput):  # reported below, in Result.problem
+                record_cids += [outcome.records.cid for outcome in decode_manifest(block).outcomes if outcome.records]
+        blocks |= self._fetch_blocks(record_cids)
+        read = partial(self.read, blocks=blocks)
+        return [result_of(view, None if view.task in known else read) for view in views]
+
+    def read_groups(self, groups: Iterable[list[ResultView]], known: Container[TaskId]) -> Iterator[list[Result]]:
+        """Yield the results of each group of tasks, downloading a group's batches concurrently."""
+        with ThreadPool(CONCURRENT_REQUESTS) as pool:
+            for views in groups:
+                batches = pool.map(partial(self.read_results, known=known), _batches(views), chunksize=1)
+                yield [result for batch in batches for result in batch]
+
+    def read_pages(self, results: Iterable[Result]) -> list[Page]:
+        stored = [
+            (result, outcome, outcome.body.cid)
+            for result in results
+            for outcome in (result.manifest.outcomes if result.manifest else ())
+            if outcome.body is not None
+        ]
+        blocks = self._fetch_blocks([cid for _, _, cid in stored])
+        pages = []
+        for result, outcome, cid in stored:
+            try:
+                body, problem = self.read(cid, blocks=blocks), None
+            except (ContentMismatch, MalformedInput, DoorRefused) as exc:
+                body, problem = b"", str(exc)
+            pages.append(Page(result=result, outcome=outcome, body=body, problem=problem))
+        return pages
+
+    def _fetch_blocks(self, cids: Sequence[Cid]) -> dict[Cid, bytes]:
+        """Download unverified blocks in one request. Some may be missing, or all of them with an older root."""
+        if len(cids) < 2 or not self._supports_batches:
+            return {}
+        blocks: dict[Cid, bytes] = {}
+        car = CarReader()
+        try:
+            blocks.update(car.feed(self._connection.send("POST", "/v1/contents", body=encode({"cids": cids}))))
+        except DoorRefused as exc:
+            self._supports_batches = exc.status not in UNSUPPORTED_STATUSES
+        except MalformedInput:
+            self._supports_batches = False
+        return blocks
+
+
+def prefetch(views: Iterable[ResultView], read: Callable[[Sequence[ResultView]], T]) -> Iterator[T]:
+    """Yield ``read(batch)`` for each batch in order, while threads read the following batches."""
+    # ThreadPoolExecutor joins its threads at exit, which could delay Ctrl-C by 60 s per request.
+    with ThreadPool(CONCURRENT_REQUESTS) as pool:
+        pending: deque[AsyncResult[T]] = deque()
+        for batch in _batches(views):
+            pending.append(pool.apply_async(read, (batch,)))
+            if len(pending) > CONCURRENT_REQUESTS:
+                yield pending.popleft().get()
+        while pending:
+            yield pending.popleft().get()
+
+
+def _batches(items: Iterable[T]) -> Iterator[list[T]]:
+    iterator = iter(items)
+    while batch := list(itertools.islice(iterator, BATCH_SIZE)):
+        yield batch

@@ -1,0 +1,87 @@
+"""Polling loops that follow a job until it finishes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from swarm.api.connection import PAGE_SIZE
+from swarm.errors import JobPaused
+from swarm.model import Status, TaskId
+from swarm.wire import JobView, ResultView
+
+#: Polling starts fast so that small jobs return promptly, then slows down to limit the load on the root.
+MIN_INTERVAL_S: Final = 0.1
+MAX_INTERVAL_S: Final = 1.0
+INTERVAL_GROWTH: Final = 1.5
+
+
+def poll_job(get_job: Callable[[], JobView], sleep: Callable[[float], None]) -> Iterator[JobView]:
+    """Yield a job's status until the job is done."""
+    interval_s = MIN_INTERVAL_S
+    while True:
+        job = get_job()
+        yield job
+        if job.done:
+            return
+        sleep(interval_s)
+        interval_s = min(MAX_INTERVAL_S, interval_s * INTERVAL_GROWTH)
+
+
+def poll_finished_tasks(
+    get_job: Callable[[], JobView],
+    get_page: Callable[[str | None], tuple[list[ResultView], str | None]],
+    sleep: Callable[[float], None],
+) -> Iterator[list[ResultView]]:
+    """Yield lists of newly finished tasks, possibly empty, until the job is done.
+
+    A full page of the result list is not fetched again, unless it contains a failed task. Such pages are fetched once
+    more at the end, and a failed task that has since been retried successfully is yielded a second time.
+    """
+    # Both map the cursor of a full page to the cursor of the next page.
+    final_pages: dict[str | None, str] = {}
+    pages_with_failures: dict[str | None, str] = {}
+    seen: set[TaskId] = set()
+    failed: set[TaskId] = set()
+    interval_s = MIN_INTERVAL_S
+    while True:
+        job = get_job()
+        cursor: str | None = None
+        new_count = 0
+        while True:
+            while cursor in final_pages or (cursor in pages_with_failures and not job.done):
+                cursor = final_pages.get(cursor) or pages_with_failures[cursor]
+            views, next_cursor = get_page(cursor)
+            retried = {view.task for view in views if view.status == Status.COMPLETED and view.task in failed}
+            new = [view for view in views if view.task not in seen or view.task in retried]
+            yield new
+            new_count += len(new)
+            seen.update(view.task for view in new)
+            failed.difference_update(retried)
+            failed.update(view.task for view in new if view.status == Status.FAILED)
+            if len(views) == PAGE_SIZE and next_cursor:
+                if failed.isdisjoint(view.task for view in views):
+                    final_pages[cursor] = next_cursor
+                    seen.difference_update(view.task for view in views)
+                else:
+                    pages_with_failures[cursor] = next_cursor
+            cursor = next_cursor
+            # Tasks finish roughly in submission order, so the pages after an empty one are probably empty too.
+            if cursor is None or not (views or job.done):
+                break
+        if job.done:
+            return
+        if not new_count:
+            check_paused(job)
+        interval_s = MIN_INTERVAL_S if new_count else min(MAX_INTERVAL_S, interval_s * INTERVAL_GROWTH)
+        sleep(interval_s)
+
+
+def check_paused(job: JobView) -> None:
+    """Raise ``JobPaused`` if a field warning has paused the job and no task is still running."""
+    warning = next((warning for warning in job.warnings if warning.is_paused), None)
+    if warning is not None and not job.counts.get(Status.ACTIVE):
+        raise JobPaused(
+            f"{job.id} is paused: {warning.message}",
+            hint=f"{warning.hint}\nif the change is expected, run: swarm fields {job.id} --accept {warning.field}",
+        )
