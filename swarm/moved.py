@@ -384,6 +384,7 @@ RENAMED: Final = {
     "swarm.peer.hardened:HardenedPubsub": "swarm.peer.patches.pubsub:HardenedPubsub",
     "swarm.peer.hardened:MESH_PROTOCOL": "swarm.peer.patches.pubsub:MESH_PROTOCOL",
     "swarm.peer.hardened:build_pubsub": "swarm.peer.patches.pubsub:build_pubsub",
+    "swarm.outputs.database:quoted": "swarm.outputs.identifiers:quote_identifier",
     "swarm.worker.choose:OfferBook.forget_heard_until": "forget_until",
     "swarm.worker.choose:OfferBook.hear": "announced",
     "swarm.worker.execute:execute(results)": "take",

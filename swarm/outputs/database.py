@@ -7,59 +7,20 @@ Rows of other URLs are kept. ``_run`` identifies the job and options that wrote 
 from __future__ import annotations
 
 import contextlib
-import hashlib
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from swarm.model import TaskId
+from swarm.outputs.sql import Database
 from swarm.outputs.target import Target
 
-__all__ = ["Database", "open_table", "quoted"]
+__all__ = ["Database", "open_table"]
 
 #: What each row has; the index on ``_url`` finds what is to be replaced.
 OURS: Final = ("_url", "_task", "_cid", "_run")
 
 #: As many as are listed at a time: a transaction costs milliseconds.
 TASKS_TOGETHER: Final = 200
-
-
-class Database(Protocol):
-    """One table of a database, and what its kind of SQL says in its own way."""
-
-    def columns(self) -> list[str]:
-        """The table's columns, after it was made where there was none."""
-
-    def column_for(self, name: str, taken: Sequence[str]) -> str:
-        """What a new column may be called, where others are there."""
-
-    def add_columns(self, columns: Sequence[str]) -> None:
-        """Add columns that take anything."""
-
-    def known(self, run: str) -> frozenset[TaskId]:
-        """The tasks of a run whose rows are there."""
-
-    def count(self, run: str) -> int:
-        """How many rows of a run there are."""
-
-    def has_other_runs(self, run: str) -> bool:
-        """Return whether the table has rows that this run did not write."""
-
-    def replace(
-        self,
-        run: str,
-        tasks: Sequence[TaskId],
-        columns: Sequence[str],
-        rows: Sequence[Sequence[Any]],
-        *,
-        urls: Sequence[str] = (),
-    ) -> None:
-        """Replace the rows of the same tasks, and other runs' rows for the same URLs, in one transaction.
-
-        The first of ``columns`` is ``_url``. ``urls`` are additional pages whose old rows are deleted.
-        """
-
-    def close(self) -> None:
-        """Hang up."""
 
 
 @contextlib.contextmanager
@@ -139,13 +100,3 @@ class Table:
             self._columns[name] = column
         if added:
             self._database.add_columns(added)
-
-
-def quoted(name: str) -> str:
-    """A name as both kinds of SQL take any."""
-    return '"' + name.replace('"', '""') + '"'
-
-
-def marked(name: str) -> str:
-    """An ending that tells a name from others that a database takes for the same."""
-    return f"_{hashlib.sha256(name.encode()).hexdigest()[:6]}"

@@ -14,6 +14,7 @@ from typing import IO, Any, Final
 
 import orjson
 
+from swarm.outputs.identifiers import quote_identifier
 from swarm.outputs.spool import spool_directory
 
 __all__ = ["write_parquet"]
@@ -105,7 +106,7 @@ class _Columns:
 
     def named(self) -> str:
         """SQL that gives them their own names."""
-        return ", ".join(f'{column} AS "{name.replace(chr(34), chr(34) * 2)}"' for name, column in self._names.items())
+        return ", ".join(f"{column} AS {quote_identifier(name)}" for name, column in self._names.items())
 
 
 class _Long:

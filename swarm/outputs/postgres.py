@@ -17,7 +17,8 @@ from psycopg.conninfo import conninfo_to_dict
 
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.model import TaskId
-from swarm.outputs.database import marked, quoted
+from swarm.outputs.identifiers import hash_suffix, quote_identifier
+from swarm.outputs.sql import Database, Rows
 from swarm.outputs.target import Target
 
 __all__ = ["Postgres"]
@@ -32,13 +33,15 @@ _PAUSE_S: Final = 1.0
 T = TypeVar("T")
 
 
-class Postgres:
+class Postgres(Database):
     """A table on a server; see ``swarm.outputs.database.Database``."""
+
+    _placeholder = "%s"
 
     def __init__(self, target: Target) -> None:
         *_, last = parts = target.table.split(".")
-        self._name, self._table = target.name, ".".join(map(quoted, parts))
-        self._index = quoted(_fitting(f"{last}__url"))
+        self._name, self._table = target.name, ".".join(map(quote_identifier, parts))
+        self._index = quote_identifier(_fitting(f"{last}__url"))
         try:
             self._where = {"connect_timeout": CONNECT_TIMEOUT_S, "application_name": "task-swarm"}
             self._where |= conninfo_to_dict(target.place)
@@ -66,38 +69,21 @@ class Postgres:
         return _fitting(name)
 
     def add_columns(self, columns: Sequence[str]) -> None:
-        added = ", ".join(f"ADD COLUMN IF NOT EXISTS {quoted(column)} text" for column in columns)
+        added = ", ".join(f"ADD COLUMN IF NOT EXISTS {quote_identifier(column)} text" for column in columns)
         self._do(lambda connection: connection.execute(f"ALTER TABLE {self._table} {added}".encode()))
 
-    def known(self, run: str) -> frozenset[TaskId]:
-        found = f"SELECT DISTINCT _task FROM {self._table} WHERE _run = %s AND _cid IS NOT NULL"  # noqa: S608 -- quoted
-        return self._do(lambda connection: frozenset(task for (task,) in connection.execute(found.encode(), (run,))))
+    def _select(self, query: str, parameter: str) -> list[Any]:
+        return self._do(lambda connection: [value for (value,) in connection.execute(query.encode(), (parameter,))])
 
-    def count(self, run: str) -> int:
-        found = f"SELECT count(*) FROM {self._table} WHERE _run = %s"  # noqa: S608 -- quoted
-        return self._do(lambda connection: int(connection.execute(found.encode(), (run,)).fetchall()[0][0]))
-
-    def has_other_runs(self, run: str) -> bool:
-        query = f"SELECT 1 FROM {self._table} WHERE _run IS DISTINCT FROM %s LIMIT 1"  # noqa: S608 -- quoted
-        return self._do(lambda connection: connection.execute(query.encode(), (run,)).fetchone() is not None)
-
-    def replace(
-        self,
-        run: str,
-        tasks: Sequence[TaskId],
-        columns: Sequence[str],
-        rows: Sequence[Sequence[Any]],
-        *,
-        urls: Sequence[str] = (),
-    ) -> None:
+    def _replace(self, run: str, tasks: list[TaskId], urls: list[str], columns: Sequence[str], rows: Rows) -> None:
         delete = f"""
             DELETE FROM {self._table} WHERE _url = ANY(%s) AND (_run IS DISTINCT FROM %s OR _task = ANY(%s))
         """  # noqa: S608 -- quoted
-        copy = f"COPY {self._table} ({', '.join(map(quoted, columns))}) FROM STDIN"
+        copy = f"COPY {self._table} ({', '.join(map(quote_identifier, columns))}) FROM STDIN"
         written = [[_text(value) for value in row] for row in rows]
 
         def write(connection: psycopg.Connection[Any]) -> None:
-            connection.execute(delete.encode(), ([*urls, *(row[0] for row in written)], run, [*tasks]))
+            connection.execute(delete.encode(), ([_text(url) for url in urls], run, tasks))
             with connection.cursor() as cursor, cursor.copy(copy.encode()) as lines:
                 for row in written:
                     lines.write_row(row)
@@ -142,7 +128,7 @@ def _fitting(name: str) -> str:
     encoded = name.encode()
     if len(encoded) <= MAX_NAME_BYTES:
         return name
-    ending = marked(name)
+    ending = hash_suffix(name)
     return encoded[: MAX_NAME_BYTES - len(ending)].decode(errors="ignore") + ending
 
 

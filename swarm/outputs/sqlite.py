@@ -12,7 +12,8 @@ import orjson
 
 from swarm.errors import SwarmError
 from swarm.model import TaskId
-from swarm.outputs.database import marked, quoted
+from swarm.outputs.identifiers import hash_suffix, quote_identifier
+from swarm.outputs.sql import Database, Rows
 from swarm.outputs.target import Target
 
 __all__ = ["Sqlite"]
@@ -22,11 +23,15 @@ BUSY_TIMEOUT_S: Final = 60.0
 _LONG: Final = 2**63
 
 
-class Sqlite:
+class Sqlite(Database):
     """A table in a file; see ``swarm.outputs.database.Database``."""
 
+    _placeholder = "?"
+
     def __init__(self, target: Target) -> None:
-        self._name, self._table, self._index = target.name, quoted(target.table), quoted(f"{target.table}__url")
+        self._name = target.name
+        self._table = quote_identifier(target.table)
+        self._index = quote_identifier(f"{target.table}__url")
         # One thread at a time uses it, but not always the same.
         self._connection = sqlite3.connect(
             target.place, timeout=BUSY_TIMEOUT_S, isolation_level=None, check_same_thread=False
@@ -40,48 +45,27 @@ class Sqlite:
 
     def column_for(self, name: str, taken: Sequence[str]) -> str:
         """SQLite takes ``Title`` and ``title`` for the same."""
-        return name + marked(name) if name.lower() in {column.lower() for column in taken} else name
+        return name + hash_suffix(name) if name.lower() in {column.lower() for column in taken} else name
 
     def add_columns(self, columns: Sequence[str]) -> None:
         with self._told():
             for column in columns:
-                self._connection.execute(f"ALTER TABLE {self._table} ADD COLUMN {quoted(column)}")
+                self._connection.execute(f"ALTER TABLE {self._table} ADD COLUMN {quote_identifier(column)}")
 
-    def known(self, run: str) -> frozenset[TaskId]:
-        found = f"SELECT DISTINCT _task FROM {self._table} WHERE _run = ? AND _cid IS NOT NULL"  # noqa: S608 -- quoted
+    def _select(self, query: str, parameter: str) -> list[Any]:
         with self._told():
-            return frozenset(task for (task,) in self._connection.execute(found, (run,)))
+            return [value for (value,) in self._connection.execute(query, (parameter,))]
 
-    def count(self, run: str) -> int:
-        with self._told():
-            found = self._connection.execute(f"SELECT count(*) FROM {self._table} WHERE _run = ?", (run,))  # noqa: S608
-            return int(found.fetchone()[0])
-
-    def has_other_runs(self, run: str) -> bool:
-        query = f"SELECT 1 FROM {self._table} WHERE _run IS NOT ? LIMIT 1"  # noqa: S608 -- quoted
-        with self._told():
-            return self._connection.execute(query, (run,)).fetchone() is not None
-
-    def replace(
-        self,
-        run: str,
-        tasks: Sequence[TaskId],
-        columns: Sequence[str],
-        rows: Sequence[Sequence[Any]],
-        *,
-        urls: Sequence[str] = (),
-    ) -> None:
+    def _replace(self, run: str, tasks: list[TaskId], urls: list[str], columns: Sequence[str], rows: Rows) -> None:
         delete = f"""
             DELETE FROM {self._table} WHERE _url IN (SELECT value FROM json_each(?))
             AND (_run IS NOT ? OR _task IN (SELECT value FROM json_each(?)))
         """  # noqa: S608 -- quoted
-        insert = f"""
-            INSERT INTO {self._table} ({", ".join(map(quoted, columns))}) VALUES ({", ".join("?" * len(columns))})
-        """  # noqa: S608 -- quoted
-        replaced = json.dumps([*urls, *(row[0] for row in rows)])
+        names, placeholders = ", ".join(map(quote_identifier, columns)), ", ".join("?" * len(columns))
+        insert = f"INSERT INTO {self._table} ({names}) VALUES ({placeholders})"  # noqa: S608 -- quoted
         with self._told(), self._connection:
             self._connection.execute("BEGIN IMMEDIATE")
-            self._connection.execute(delete, (replaced, run, json.dumps(tasks)))
+            self._connection.execute(delete, (json.dumps(urls), run, json.dumps(tasks)))
             self._connection.executemany(insert, ([_value(value) for value in row] for row in rows))
 
     def close(self) -> None:

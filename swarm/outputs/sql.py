@@ -1,0 +1,68 @@
+"""The base class of the SQLite and PostgreSQL output backends."""
+
+# ruff: noqa: S608 -- table names are quoted, and values are bound parameters
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Sequence
+from typing import Any, ClassVar
+
+from swarm.model import TaskId
+
+Rows = Sequence[Sequence[Any]]
+
+
+class Database(ABC):
+    """One output table in a database. Subclasses provide the connection and the dialect-specific SQL."""
+
+    #: The driver's placeholder for a bound parameter.
+    _placeholder: ClassVar[str]
+    #: The quoted table name.
+    _table: str
+
+    @abstractmethod
+    def columns(self) -> list[str]:
+        """Create the table if necessary, and return its column names."""
+
+    @abstractmethod
+    def column_for(self, name: str, taken: Sequence[str]) -> str:
+        """Return a valid column name for a field, given the existing columns."""
+
+    @abstractmethod
+    def add_columns(self, columns: Sequence[str]) -> None:
+        """Add columns that accept any value."""
+
+    @abstractmethod
+    def close(self) -> None: ...
+
+    def known(self, run: str) -> frozenset[TaskId]:
+        """Return the tasks whose rows this run has already written."""
+        query = f"SELECT DISTINCT _task FROM {self._table} WHERE _run = {self._placeholder} AND _cid IS NOT NULL"
+        return frozenset(self._select(query, run))
+
+    def count(self, run: str) -> int:
+        """Return the number of rows that this run has written."""
+        return int(self._select(f"SELECT count(*) FROM {self._table} WHERE _run = {self._placeholder}", run)[0])
+
+    def has_other_runs(self, run: str) -> bool:
+        """Return whether the table has rows that this run did not write."""
+        query = f"SELECT 1 FROM {self._table} WHERE _run IS NULL OR _run <> {self._placeholder} LIMIT 1"
+        return bool(self._select(query, run))
+
+    def replace(
+        self, run: str, tasks: Sequence[TaskId], columns: Sequence[str], rows: Rows, *, urls: Sequence[str] = ()
+    ) -> None:
+        """Replace the rows of the same tasks, and other runs' rows for the same URLs, in one transaction.
+
+        The first of ``columns`` is ``_url``. ``urls`` are additional pages whose old rows are deleted.
+        """
+        self._replace(run, list(tasks), [*urls, *(row[0] for row in rows)], columns, rows)
+
+    @abstractmethod
+    def _select(self, query: str, parameter: str) -> list[Any]:
+        """Run a single-column query and return its values."""
+
+    @abstractmethod
+    def _replace(self, run: str, tasks: list[TaskId], urls: list[str], columns: Sequence[str], rows: Rows) -> None:
+        """Delete the outdated rows for ``urls`` and insert ``rows``, atomically."""
