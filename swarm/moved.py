@@ -214,6 +214,8 @@ MOVED: Final = {
     "swarm.content.values": "swarm.extract.values",
     "swarm.content.xml_tree": "swarm.extract.xml_tree",
     "swarm.content.xpath": "swarm.extract.xpath",
+    "swarm.doctor.door": "swarm.doctor.connectivity",
+    "swarm.doctor.standing": "swarm.doctor.eligibility",
     "swarm.door": "swarm.api",
     "swarm.door.address": "swarm.api.address",
     "swarm.door.calls": "swarm.api.calls",

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from swarm.client import Client
-from swarm.doctor.door import ANSWER_S
+from swarm.doctor.connectivity import ANSWER_S
 from swarm.doctor.finding import LOW_DISK_BYTES, Finding, of_fault, ok, warning, wrong
 from swarm.errors import DoorRefused, DoorUnreachable
 from swarm.model import Role, Status

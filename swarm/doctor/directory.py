@@ -15,9 +15,9 @@ from msgspec import Meta
 
 from swarm.api.credentials import read_membership
 from swarm.api.http import DoorHttp, data_of
-from swarm.doctor.door import ANSWER_S
+from swarm.doctor.connectivity import ANSWER_S
+from swarm.doctor.eligibility import Standing, check_standing
 from swarm.doctor.finding import LOW_DISK_BYTES, Finding, of_fault, ok, warning, wrong
-from swarm.doctor.standing import Standing, check_standing
 from swarm.errors import ConfigurationError, DoorRefused, DoorUnreachable, MalformedInput
 from swarm.model import TERMINAL
 from swarm.protocol.identity import is_locked, read_address, read_private

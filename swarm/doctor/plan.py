@@ -11,8 +11,8 @@ from typing import Any, Final
 import attrs
 
 from swarm.doctor.account import check_account
+from swarm.doctor.connectivity import check_door
 from swarm.doctor.directory import Home, check_root, check_worker, find_home
-from swarm.doctor.door import check_door
 from swarm.doctor.finding import Finding, wrong
 from swarm.doctor.moved import successor_of
 from swarm.errors import ConfigurationError
