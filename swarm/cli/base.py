@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
+from swarm.cli.help import COMMAND_SECTIONS
 from swarm.errors import (
     BadRun,
     ConfigurationError,
@@ -26,7 +27,7 @@ from swarm.errors import (
     UnreachableError,
 )
 from swarm.model import RefusalCode
-from swarm.process.command_line import EXIT_INTERRUPTED, EXIT_USAGE, Command, complain
+from swarm.process.command_line import EXIT_INTERRUPTED, EXIT_USAGE, Command, SectionedGroup, complain
 from swarm.process.command_line import run as run_program
 
 if TYPE_CHECKING:
@@ -67,13 +68,15 @@ KEY_REFUSALS: Final = frozenset({"unauthorized", "key_revoked"})
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
 
-class LazyGroup(click.Group):
+class LazyGroup(SectionedGroup):
     """A group that imports a command when it is asked for.
 
     Args:
         lazy: command name → ``module:attribute``, in the order of the help.
         former: a command's former name → today's; it works as ever, and no help names it.
     """
+
+    command_sections = COMMAND_SECTIONS
 
     def __init__(
         self, *args: Any, lazy: Mapping[str, str], former: Mapping[str, str] = MappingProxyType({}), **kwargs: Any

@@ -26,6 +26,7 @@ from swarm.cli.base import (
 )
 from swarm.cli.crawl_rules import DEFAULTS, check_globs, rules_options
 from swarm.cli.fields import on_drop_option, print_warnings
+from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import local_options, open_swarm
 from swarm.cli.options.extraction import extraction_options, task_spec
 from swarm.cli.options.output import output_options, target_of
@@ -43,6 +44,7 @@ MAX_TIME: Final = "7d"
 
 @click.command(
     cls=Command,
+    option_sections=OPTION_SECTIONS,
     short_help="Follow a site's links; make a table of its pages.",
     examples=[
         (

@@ -13,6 +13,7 @@ import click
 import orjson
 
 from swarm.cli.base import EXIT_REFUSED, Command, complain, connect, job_argument, latest_job, named_job
+from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.options.extraction import extraction_options, fitting, say_broken, task_spec
 from swarm.cli.options.output import output_options, target_of, without_ids
 from swarm.cli.results import write_rows
@@ -28,6 +29,7 @@ _Found = tuple[str, list[dict[str, Any]], list[str]]
 
 @click.command(
     cls=Command,
+    option_sections=OPTION_SECTIONS,
     short_help="Take other fields from stored pages.",
     examples=[
         ("one more field of the latest job's pages", "swarm parse -e price=.price::text -o prices.csv"),

@@ -27,6 +27,7 @@ from swarm.cli.base import (
     named_job,
 )
 from swarm.cli.fields import print_warnings, say_warnings
+from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.options.extraction import fitting, say_broken
 from swarm.cli.options.output import output_options, target_of, without_ids
 from swarm.errors import BadRun, ConfigurationError, DoorRefused, DoorUnreachable, PeerError
@@ -54,6 +55,7 @@ MAX_NAME_CHARS: Final = 150
 
 @click.command(
     cls=Command,
+    option_sections=OPTION_SECTIONS,
     short_help="Print what a job found, verified.",
     examples=[
         ("the latest job's, for a look", "swarm results | head"),

@@ -18,6 +18,7 @@ import click
 
 from swarm.cli.base import Command, acceptance_option, as_json, is_logged_in
 from swarm.cli.fields import on_drop_option
+from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import local_options, open_swarm
 from swarm.cli.options.extraction import extraction_options, split_pairs, task_spec
 from swarm.cli.options.requests import check_one_site, request_options
@@ -42,6 +43,7 @@ SHOWN_PROGRESS_FROM: Final = 2_000
 
 @click.command(
     cls=Command,
+    option_sections=OPTION_SECTIONS,
     short_help="Submit one task a URL, as one job.",
     examples=[
         ("the pages as they are", "swarm submit urls.txt"),

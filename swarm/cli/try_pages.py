@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from swarm.cli.base import EXIT_REFUSED, Command, complain, is_logged_in
+from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import site_ca_option
 from swarm.cli.options.extraction import extraction_options, fitting, say_broken, task_spec
 from swarm.cli.options.requests import check_one_site, request_options
@@ -46,6 +47,7 @@ FORMATS: Final = ("jsonl", "csv", "tsv", "json")
 @click.command(
     "try",
     cls=Command,
+    option_sections=OPTION_SECTIONS,
     short_help="Fetch a page here, and show what selectors find.",
     examples=[
         ("what is there", "swarm try https://example.com/"),

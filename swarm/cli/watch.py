@@ -28,6 +28,7 @@ from swarm.cli.base import (
     named_job,
 )
 from swarm.cli.fields import say_warnings
+from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import as_typed, local_options, open_swarm
 from swarm.cli.output import counts_text, failure_text, number_of
 from swarm.errors import DoorRefused, JobPaused, SwarmError
@@ -55,6 +56,7 @@ LINE_EVERY_S: Final = 10.0
 
 @click.command(
     cls=Command,
+    option_sections=OPTION_SECTIONS,
     short_help="Watch a job until it is done.",
     examples=[
         ("the latest job", "swarm watch"),

@@ -15,42 +15,41 @@ import click
 from swarm import __version__
 from swarm.errors import DirectoryLocked, DoorRefused, SwarmError, UnreachableError
 from swarm.model import RefusalCode
-from swarm.process.command_line import run, setting_option
+from swarm.process.command_line import Command, HelpSections, run, setting_option
 from swarm.settings import declared, load
 from swarm.worker.settings import ROOT_PREFIX, WorkerSettings
 
-DRAINED: Final = 0
-USAGE: Final = 2
-NO_DOOR: Final = 3
-VERSION: Final = 4
-REVOKED: Final = 5
-LOCKED: Final = 6
+EXIT_DRAINED: Final = 0
+EXIT_USAGE: Final = 2
+EXIT_UNREACHABLE: Final = 3
+EXIT_VERSION: Final = 4
+EXIT_REVOKED: Final = 5
+EXIT_LOCKED: Final = 6
 
-#: What else this program does; ``swarm.cli.worker_money`` has them.
-MONEY_COMMANDS: Final = ("wallet", "redeem", "release")
+EXIT_CODES: Final = {
+    EXIT_DRAINED: "Clean shutdown: every task was finished or released.",
+    EXIT_USAGE: "Invalid option or setting, or the swarm did not admit this worker.",
+    EXIT_UNREACHABLE: "The root is unreachable (for wallet and redeem, the Ethereum node).",
+    EXIT_VERSION: "The swarm does not support this version.",
+    EXIT_REVOKED: "The worker's key was revoked.",
+    EXIT_LOCKED: "Another process is using the data directory.",
+}
 
-EXAMPLES: Final = """\b
-Examples:
-  swarm-worker 'https://root.example/join#INVITE.KEYID'
-  swarm-worker                                    go on in the swarm that it joined last
-  swarm-worker --discover                         choose among the swarms of this network
-  swarm-worker LINK --slots 2 --max-disk 2GB --contact mailto:me@example.org
-  swarm-worker LINK --payout 0x71C7656EC7ab88b098defB751B7401B5f6d8976F
-  swarm-worker LINK --data ~/second-worker        another one on this machine
-  swarm-worker LINK --p2p off                     HTTPS to the door alone
-  swarm-worker wallet                             what this worker has and is owed
-  swarm-worker redeem                             have its vouchers paid out, without the root
-  swarm-worker release                            give back what is locked for it, before it leaves for good
+#: Implemented in ``swarm.cli.worker_money``, which is imported only to run one of them.
+MONEY_COMMANDS: Final = {
+    "wallet": "Show this worker's balance and unpaid earnings.",
+    "redeem": "Redeem vouchers on chain, without the root.",
+    "release": "Release the funds locked for this worker before it retires.",
+}
 
-\b
-Exit codes:
-  0  drained: everything was finished or given back
-  2  a wrong option or setting, or the swarm doesn't admit this worker
-  3  no door answered (wallet, redeem: no node of the chain)
-  4  the swarm doesn't take this version
-  5  the worker's key was revoked
-  6  another process uses the data directory
-"""
+#: Options are identified by their ``WorkerSettings`` field names.
+OPTION_SECTIONS: Final[HelpSections] = {
+    "Worker": ("discover", "data", "slots", "max_disk_bytes", "labels", "region", "ca_file", "grace_s"),
+    "Crawling": ("contact", "allow_private", "max_body_bytes", "fetch_timeout_s", "site_ca_file"),
+    "Peer-to-peer network": ("p2p", "listen", "dht", "mdns", "psk", "serve_to"),
+    "Payments": ("payout", "rpc", "max_unpaid"),
+    "Monitoring": ("metrics_bind", "log_level"),
+}
 
 
 def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
@@ -59,7 +58,25 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
     return command
 
 
-@click.command(epilog=EXAMPLES, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110})
+@click.command(
+    cls=Command,
+    option_sections=OPTION_SECTIONS,
+    tables={"Commands": MONEY_COMMANDS, "Exit codes": EXIT_CODES},
+    examples=[
+        ("join a swarm", "swarm-worker 'https://root.example/join#INVITE.KEYID'"),
+        ("rejoin the last swarm", "swarm-worker"),
+        ("choose a swarm on the local network", "swarm-worker --discover"),
+        (
+            "limit resource use and identify yourself to sites",
+            "swarm-worker LINK --slots 2 --max-disk 2GB --contact mailto:me@example.org",
+        ),
+        ("send rewards to your own wallet", "swarm-worker LINK --payout 0x71C7656EC7ab88b098defB751B7401B5f6d8976F"),
+        ("run a second worker on this machine", "swarm-worker LINK --data ~/second-worker"),
+        ("connect only to the root, not to peers", "swarm-worker LINK --p2p off"),
+        ("show earnings", "swarm-worker wallet"),
+    ],
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
+)
 @click.argument("link", metavar="[LINK]", required=False)
 @click.option(
     "--discover",
@@ -103,13 +120,13 @@ def worker(link: str | None, discover: bool, **given: Any) -> None:
 def exit_code(fault: SwarmError) -> int:
     """The exit code that says what went wrong."""
     if isinstance(fault, DirectoryLocked):
-        return LOCKED
+        return EXIT_LOCKED
     if isinstance(fault, UnreachableError):
-        return NO_DOOR
+        return EXIT_UNREACHABLE
     if isinstance(fault, DoorRefused):
-        codes = {RefusalCode.VERSION_UNSUPPORTED: VERSION, RefusalCode.KEY_REVOKED: REVOKED}
-        return codes.get(RefusalCode(fault.code), USAGE) if fault.code in set(RefusalCode) else USAGE
-    return USAGE
+        codes = {RefusalCode.VERSION_UNSUPPORTED: EXIT_VERSION, RefusalCode.KEY_REVOKED: EXIT_REVOKED}
+        return codes.get(RefusalCode(fault.code), EXIT_USAGE) if fault.code in set(RefusalCode) else EXIT_USAGE
+    return EXIT_USAGE
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import errno
 import os
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 __all__ = ["EXIT_USAGE", "Command", "complain", "run", "setting_option"]
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
+#: Section title → the names of its commands or parameters, in display order.
+HelpSections = Mapping[str, Sequence[str]]
 
 EXIT_USAGE: Final = 2
 #: The output couldn't be written.
@@ -33,23 +35,68 @@ FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO})
 
 
 class Command(click.Command):
-    """A command with examples at the end of its help.
+    """A command whose help has option sections and examples.
 
     Args:
-        examples: what one wants, and what one types.
+        examples: Pairs of a description and a command line.
+        option_sections: The sections to group options into. Unlisted options follow under "Options".
+        tables: Extra sections such as exit codes, as title → term → description.
     """
 
-    def __init__(self, *args: Any, examples: Sequence[tuple[str, str]] = (), **kwargs: Any) -> None:
+    def __init__(
+        self,
+        *args: Any,
+        examples: Sequence[tuple[str, str]] = (),
+        option_sections: HelpSections | None = None,
+        tables: Mapping[str, Mapping[Any, str]] | None = None,
+        **kwargs: Any,
+    ) -> None:
         super().__init__(*args, **kwargs)
         self.examples = examples
+        self.option_sections = option_sections or {}
+        self.tables = tables or {}
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        options = [param for param in self.get_params(ctx) if isinstance(param, click.Option)]
+        rows = {option.name: row for option in options if (row := option.get_help_record(ctx)) is not None}
+        _write_sections(formatter, rows, self.option_sections, default_title="Options")
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the examples."""
+        for title, table in self.tables.items():
+            with formatter.section(title):
+                formatter.write_dl([(str(term), description) for term, description in table.items()])
         if self.examples:
             with formatter.section("Examples"):
-                for wanted, typed in self.examples:
-                    formatter.write(f"{'':{formatter.current_indent}}# {wanted}\n")
-                    formatter.write(f"{'':{formatter.current_indent}}{typed}\n")
+                indent = " " * formatter.current_indent
+                for description, command_line in self.examples:
+                    formatter.write(f"{indent}# {description}\n{indent}{command_line}\n")
+
+
+class SectionedGroup(click.Group):
+    """A group whose help lists its commands in sections. Unlisted commands follow under "Commands"."""
+
+    command_sections: HelpSections
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        names = self.list_commands(ctx)
+        name_width = max(map(len, names), default=0)
+        rows = {
+            name: (name.ljust(name_width), command.get_short_help_str(formatter.width - name_width - 4))
+            for name in names
+            if (command := self.get_command(ctx, name)) is not None and not command.hidden
+        }
+        _write_sections(formatter, rows, self.command_sections, default_title="Commands")
+
+
+def _write_sections(
+    formatter: click.HelpFormatter, rows: Mapping[str, tuple[str, str]], sections: HelpSections, *, default_title: str
+) -> None:
+    """Write help rows by section, omitting empty sections so that commands can share one section table."""
+    remaining = dict(rows)
+    for title, names in (*sections.items(), (default_title, tuple(rows))):
+        if section_rows := [remaining.pop(name) for name in names if name in remaining]:
+            with formatter.section(title):
+                formatter.write_dl(section_rows)
 
 
 def setting_option(one: Declared) -> Callable[[Decorated], Decorated]:

@@ -41,7 +41,7 @@ def test_systemd_accepts_units(tmp_path: Path) -> None:
 
 def test_services_do_not_restart_after_permanent_errors() -> None:
     root = {root_cli.EXIT_USAGE, root_cli.EXIT_LOCKED}
-    of_worker = {worker_cli.USAGE, worker_cli.VERSION, worker_cli.REVOKED, worker_cli.LOCKED}
+    of_worker = {worker_cli.EXIT_USAGE, worker_cli.EXIT_VERSION, worker_cli.EXIT_REVOKED, worker_cli.EXIT_LOCKED}
 
     assert {int(code) for code in read_directive("swarm-root.service", "RestartPreventExitStatus")[0].split()} == root
     assert {

@@ -11,7 +11,7 @@ import pytest
 import trio
 from zeroconf import ServiceInfo, Zeroconf
 
-from swarm.cli.worker import NO_DOOR, main
+from swarm.cli.worker import EXIT_UNREACHABLE, main
 from swarm.peer.addresses import parse_peer_id
 from swarm.peer.config import Advertised
 from swarm.peer.mdns import SERVICE, encode_txt, run_mdns, scope_of
@@ -116,11 +116,11 @@ async def test_discover_option_lists_local_swarms(capsys: pytest.CaptureFixture[
         lines: list[str] = []
         with trio.fail_after(PATIENCE_S):
             while len(lines) < 2:  # they may still be announcing themselves
-                assert await trio.to_thread.run_sync(main, ["--discover"]) in {0, NO_DOOR}
+                assert await trio.to_thread.run_sync(main, ["--discover"]) in {0, EXIT_UNREACHABLE}
                 lines = [line for line in capsys.readouterr().out.splitlines() if "/join#" in line]
 
     invited, other = sorted(lines)
-    assert invited.startswith(f"http://{ADDRESS}:8765/join#.{KEY}  pages  (newcomers need an invite")
+    assert invited.startswith(f"http://{ADDRESS}:8765/join#.{KEY}  pages  (invite required")
     assert other == f"https://prices.example/join#.{KEY}  prices [2J"
 
 
