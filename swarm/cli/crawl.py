@@ -24,11 +24,12 @@ from swarm.cli.base import (
     complain,
     is_logged_in,
 )
-from swarm.cli.crawl_rules import DEFAULTS, check_globs, rules_options
+from swarm.cli.crawl_rules import DEFAULTS, check_globs, check_rule_limits, rules_options
 from swarm.cli.fields import on_drop_option, print_warnings
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import local_options, open_swarm
 from swarm.cli.options.extraction import extraction_options, task_spec
+from swarm.cli.options.limits import check_limit, field_constraints
 from swarm.cli.options.output import output_options, target_of
 from swarm.cli.options.requests import check_one_site, request_options
 from swarm.cli.options.sources import is_file
@@ -230,15 +231,25 @@ def _rules(urls: Iterable[str], rules: Mapping[str, Any]) -> CrawlRules:
             hint=f"swarm submit {lists[0]} fetches the pages that it lists",
         )
     try:
-        return CrawlRules(start=starts_of(urls), **rules)
-    except MalformedInput as fault:
-        raise ConfigurationError(str(fault), hint="such as https://example.com/") from fault
+        start = starts_of(urls)
+    except MalformedInput as exc:
+        raise ConfigurationError(str(exc), hint="example: https://example.com/") from exc
+    check_limit("URL", start, CrawlRules, "start")
+    check_rule_limits(rules)
+    return CrawlRules(start=start, **rules)
 
 
 def _seconds(max_time: str) -> float:
     from swarm.settings import duration_s
+    from swarm.wire import NewTask
 
     try:
-        return duration_s(max_time)
-    except ValueError as fault:
-        raise ConfigurationError(f"--max-time {max_time} isn't {fault}") from fault
+        max_time_s = duration_s(max_time)
+    except ValueError as exc:
+        raise ConfigurationError(f"--max-time must be {exc}, not {max_time!r}") from exc
+    limit_s = field_constraints(NewTask, "expires_in_s").le
+    if max_time_s > limit_s:
+        raise ConfigurationError(f"--max-time can be at most {limit_s / duration_s('1d'):g}d")
+    if max_time_s <= 0:
+        raise ConfigurationError("--max-time must be greater than 0")
+    return max_time_s

@@ -8,6 +8,7 @@ from typing import Any, Final, TypeVar
 import click
 
 from swarm.cli.base import Command, connect, job_argument, latest_job, named_job
+from swarm.cli.options.limits import check_limit
 from swarm.errors import ConfigurationError
 
 __all__ = ["DEFAULTS", "change", "rules_options"]
@@ -39,6 +40,17 @@ def check_globs(_: click.Context, option: click.Parameter, globs: tuple[str, ...
             meant = f"paths begin with /, as in '/{glob}'; '*{glob}' is for any beginning"
             click.echo(f"warning: {option.opts[0]} {glob} matches nothing: {meant}", err=True)
     return globs
+
+
+def check_rule_limits(rules: Mapping[str, Any]) -> None:
+    """Raise ``ConfigurationError`` if a rule option exceeds the API's limits."""
+    from swarm.wire import CrawlRules
+
+    check_limit("--include", rules.get("include"), CrawlRules, "include")
+    check_limit("--exclude", rules.get("exclude"), CrawlRules, "exclude")
+    check_limit("--max-pages", rules.get("max_pages"), CrawlRules, "max_pages")
+    check_limit("--disable-guard", rules.get("disabled_guards"), CrawlRules, "disabled_guards")
+    check_limit("--since", rules.get("since"), CrawlRules, "since", hint="use 'last' or a job ID")
 
 
 def _options(defaults: Mapping[str, Any]) -> tuple[Callable[[Any], Any], ...]:
@@ -114,6 +126,7 @@ def change(job: str | None, **given: Any) -> None:
     changes = {name: value for name, value in given.items() if value not in (None, ())}
     if not changes:
         raise ConfigurationError("nothing to change is given", hint="such as --max-pages 500000")
+    check_rule_limits(changes)
     with connect() as client:
         job = latest_job(client, job)
         with named_job(client, job):

@@ -21,6 +21,7 @@ from swarm.cli.fields import on_drop_option
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import local_options, open_swarm
 from swarm.cli.options.extraction import extraction_options, split_pairs, task_spec
+from swarm.cli.options.limits import check_limit
 from swarm.cli.options.requests import check_one_site, request_options
 from swarm.cli.options.sources import (
     STDIN,
@@ -148,11 +149,16 @@ def submit(
             "--detach needs a swarm that runs on without this command",
             hint="swarm-root run starts one, or: swarm login URL",
         )
+    check_limit("--kind", kind or None, NewTask, "kind", hint="use fetch, scrape, noop or a plugin's kind")
+    check_limit("--tier", tier, NewTask, "tier", hint="example: --tier interactive")
+    check_limit("--label", label, Requires, "labels")
     told = task_spec(extract, each, require, spec, schema)
     wanted = kind or ("scrape" if extract else "fetch")
     if kind is not None or spec is not None:
         _check_spec(wanted, told)
     given = dict(split_pairs("--meta", meta, example="batch=2026-11"))
+    if len(encode(given)) > MAX_META_BYTES:
+        raise ConfigurationError(f"--meta can be at most {MAX_META_BYTES} bytes in total")
     shape: dict[str, Any] = {
         "kind": wanted,
         "spec": told,

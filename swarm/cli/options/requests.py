@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
+from swarm.cli.options.limits import check_limit
 from swarm.errors import ConfigurationError, MalformedInput
 
 if TYPE_CHECKING:
@@ -121,6 +122,7 @@ def _options(
     if cookie_jar and not (headers or cookies or proxy or method or body is not None):
         return None
     from swarm.web.own_request import read_options
+    from swarm.wire import RequestOptions
 
     named = dict(_pairs("--header", _lines("--header", headers), ":", "'Accept-Language: de'"))
     pasted = [named.pop(name) for name in [*named] if name.lower() == "cookie"]
@@ -132,6 +134,8 @@ def _options(
         "proxy": _read("--proxy", proxy).decode().strip() if proxy else None,
         "cookie_jar": cookie_jar,
     }
+    for option, field in (("--header", "headers"), ("--cookie", "cookies"), ("--body", "body"), ("--proxy", "proxy")):
+        check_limit(option, asked[field], RequestOptions, field, hint="nothing was sent")
     try:
         return read_options(asked)
     except MalformedInput as fault:
