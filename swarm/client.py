@@ -1,15 +1,7 @@
-"""Submit, watch, results: a requester's and operator's side of the door, for the CLI, scripts and notebooks (sync).
+"""The synchronous Python client for requesters and operators.
 
-    with Client("https://root.example", key) as client:
-        job = client.submit([NewTask(kind="fetch", urls=("https://example.com/",))]).job
-        for view in client.watch(job):
-            print(view.counts)
-        for result in client.results(job):
-            print(result.urls, result.records)
-
-Invariants: what is submitted is submitted once, however often a request is repeated; nothing is handed out that
-doesn't hash to its CID. A door that has answered once is waited for when it goes away. This module reads no
-environment and no files, and knows nothing of workers, gossip or the ledger.
+Retries, downloads and polling are implemented in ``swarm.api``. The client does not read the saved login; see
+``swarm.profile`` for that.
 """
 
 from __future__ import annotations
@@ -60,20 +52,20 @@ if TYPE_CHECKING:
 
 __all__ = ["MAX_CONTENT_BYTES", "Client", "Page", "Receipt", "Result"]
 
-#: How long a door that has answered before is waited for, seconds: a restart with recovery takes a few.
+#: Long enough for a root to restart and recover, which takes a few seconds.
 PATIENCE_S: Final = 60.0
 
 
 @attrs.frozen(kw_only=True)
 class Receipt:
-    """What became of a submission.
+    """The outcome of a submission.
 
-    Args:
-        job: the job that the tasks belong to.
-        created: how many tasks are new.
-        duplicates: how many the swarm knew already.
-        warnings: what the door wants to be known, such as a kind that no live worker has.
-        tasks: the ids in the order of submission; that of the known task for a duplicate.
+    Attributes:
+        job: The job ID.
+        created: The number of new tasks.
+        duplicates: The number of tasks that already existed.
+        warnings: Warnings from the root, for example that no online worker supports the task kind.
+        tasks: The task IDs in submission order. A duplicate has the ID of the existing task.
     """
 
     job: JobId
@@ -84,22 +76,35 @@ class Receipt:
 
 
 class Client(ScheduleCalls):
-    """A door, seen by somebody with a key.
+    """A client for submitting jobs to a swarm and reading their results.
+
+    Requests are retried without creating duplicate tasks, and all content is verified against its CID. The client is
+    thread-safe. Use it as a context manager, or call ``close``.
+
+    Any request can raise ``DoorRefused`` if the root returns an error, or ``DoorUnreachable`` if it does not respond.
 
     Args:
-        url: where the door is, such as ``https://root.example``.
-        key: the API key of a requester or operator.
-        timeout_s: how long one answer may take.
-        patience_s: how long a door that has answered before is waited for.
-        transport: how requests travel; None is the network.
-        sleep: how to wait; tests bring their own.
-        clock: monotonic seconds; tests bring their own.
-        rng: the jitter of retries.
+        url: The root's URL, such as ``https://root.example``.
+        key: The API key of a requester or operator.
+        timeout_s: The timeout per request, in seconds.
+        patience_s: The number of seconds to keep retrying while the root is busy or down. If the root has never
+            responded to this client, a connection error is raised immediately.
+        transport: A custom httpx transport.
+        sleep: A replacement for ``time.sleep``, for tests.
+        clock: A replacement for ``time.monotonic``, for tests.
+        rng: The source of retry jitter.
 
     Attributes:
-        has_recovered: whether the root had lost something that was read, and has it again from workers.
+        url: The root's URL.
+        has_recovered: True if this client read content that the root had lost and recovered from workers.
 
-    Resource handling: holds connections; use it as a context manager, or ``close`` it. Safe to share among threads.
+    Example:
+        ::
+
+            with Client("https://root.example", key) as client:
+                job = client.submit([NewTask(kind="fetch", urls=("https://example.com/",))]).job
+                for result in client.results(job, follow=True):
+                    print(result.urls, result.status)
     """
 
     def __init__(
@@ -131,10 +136,10 @@ class Client(ScheduleCalls):
         self.close()
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the client's connections."""
         self._connection.close()
 
-    # ── submit, watch ───────────────────────────────────────────────────────────────────────────────────────────
+    # Submitting
 
     def submit(
         self,
@@ -151,183 +156,215 @@ class Client(ScheduleCalls):
         acceptance: AcceptedBy | None = None,
         on_progress: Callable[[int], None] | None = None,
     ) -> Receipt:
-        """Submit any number of tasks as one job, in chunks that the door takes.
+        """Submit any number of tasks as one job, splitting them across requests as needed.
+
+        ``name``, ``budget_wei``, ``settle``, ``crawl``, ``on_drop`` and ``acceptance`` apply only to a new job.
 
         Args:
-            tasks: consumed as they are sent.
-            name: what the job is called in lists.
-            job: an existing job of yours to add to; a new one begins without it.
-            token: makes a later call with the same token and tasks go on where this one was cut off, instead of
-                submitting twice. Choose it anew for each submission that you mean.
-            budget_wei: the most that the rewards of a new job may come to, wei; later submissions to it included.
-            settle: how the tasks of a new job are paid for, for good; None is each by itself.
-            crawl: makes a crawl of a new job: what its tasks of the kind ``crawl-page`` link to becomes tasks of it.
-            request: what the requests of these tasks carry, such as headers and cookies; kept until the job has ended.
-            on_drop: ``pause`` pauses a new job once a field doesn't give any more what it gave; by default it only
-                warns.
-            acceptance: ``spot-check`` has some results of a new job looked at before they count; by default workers are
-                trusted.
-            on_progress: called with the number of tasks submitted so far.
+            tasks: The tasks. The iterable is consumed lazily.
+            name: The job's display name.
+            job: The ID of one of your jobs to add the tasks to. By default, a new job is created.
+            token: An idempotency token. Repeating a call with the same token and tasks resumes it instead of submitting
+                twice. Use a new token for each distinct submission.
+            budget_wei: The maximum total of the job's rewards in wei, including tasks added later.
+            settle: The payment method: per task (the default) or by channel. It cannot be changed later.
+            crawl: Rules that make the job a crawl. Links found by its ``crawl-page`` tasks become new tasks.
+            request: HTTP options for these tasks, such as headers and cookies. The root stores them until the job
+                finishes.
+            on_drop: The action if a selector stops matching: ``warn`` (the default), or also ``pause`` the job.
+            acceptance: ``trust`` (the default), or ``spot-check`` to verify a sample of results before accepting them.
+            on_progress: Called after each request with the number of tasks submitted so far.
+
+        Returns:
+            The job ID, the task IDs and any warnings.
 
         Raises:
-            MalformedInput: a task is longer than the door takes.
-            DoorRefused: the door said no; tasks of earlier chunks are submitted.
-            DoorUnreachable: the door went away for longer than ``patience_s``.
+            MalformedInput: A task is too large, or a new job has no tasks.
+            DoorRefused: The root rejected a request. Tasks from earlier requests remain submitted.
+            DoorUnreachable: The root was unreachable for longer than ``patience_s``.
         """
         token = token or uuid.uuid4().hex
         ids: list[TaskId] = []
         warnings: dict[str, None] = {}
-        carried = {} if request is None else {"request": request}
+        common = {} if request is None else {"request": request}
         created = 0
-        of_job = of_new_job(
+        job_fields = of_new_job(
             name=name, budget_wei=budget_wei, settle=settle, crawl=crawl, on_drop=on_drop, acceptance=acceptance
         )
         for number, chunk in enumerate(chunks(tasks)):
-            told = of_job if job is None else {}
-            body = encode({"tasks": chunk, "job": job, **told, **carried})
+            extra = job_fields if job is None else {}
+            body = encode({"tasks": chunk, "job": job, **extra, **common})
             key = hashlib.sha256(b"%s/%d/%s" % (token.encode(), number, body)).hexdigest()
-            answer = self._connection.call("POST", "/v1/tasks", Submitted, body=body, headers={"Idempotency-Key": key})
-            job = answer.job
-            ids += [task.id for task in answer.tasks]
-            created += sum(task.status == "created" for task in answer.tasks)
-            warnings.update(dict.fromkeys(answer.warnings))
+            response = self._connection.call(
+                "POST", "/v1/tasks", Submitted, body=body, headers={"Idempotency-Key": key}
+            )
+            job = response.job
+            ids += [task.id for task in response.tasks]
+            created += sum(task.status == "created" for task in response.tasks)
+            warnings.update(dict.fromkeys(response.warnings))
             if on_progress:
                 on_progress(len(ids))
         if job is None:
-            raise MalformedInput("a submission without tasks")
+            raise MalformedInput("a submission needs at least one task")
         return Receipt(
             job=job, created=created, duplicates=len(ids) - created, warnings=tuple(warnings), tasks=tuple(ids)
         )
 
     def watch(self, job: JobId) -> Iterator[JobView]:
-        """Look at a job until all its tasks have ended; the last view says ``done``."""
+        """Poll a job and yield its status until it finishes. The last status has ``done`` set."""
         return poll_job(partial(self.job, job), self._sleep)
 
-    # ── look ────────────────────────────────────────────────────────────────────────────────────────────────────
+    # Inspecting jobs and tasks
 
     def job(self, job: JobId) -> JobView:
-        """How far a job is."""
+        """Return a job's status, including its task counts and warnings."""
         return self._connection.call("GET", f"/v1/jobs/{job}", JobView)
 
     def progress(self, job: JobId) -> JobProgress:
-        """How quickly a job goes, when it is likely to end, and which sites it waits for."""
+        """Return a job's speed, its estimated remaining time, and the hosts that it is waiting for."""
         return self._connection.call("GET", f"/v1/jobs/{job}/progress", JobProgress)
 
     def jobs(self) -> Iterator[JobView]:
-        """The jobs of one's own (an operator: all), the newest first."""
+        """Iterate over your jobs, newest first. Operators see all jobs."""
         return self._connection.paginate("/v1/jobs", JobView)
 
     def task(self, task: TaskId) -> TaskView:
-        """One task."""
+        """Return a task's definition and status."""
         return self._connection.call("GET", f"/v1/tasks/{task}", TaskView)
 
     def tasks(self, *, job: JobId | None = None, status: Status | None = None) -> Iterator[TaskView]:
-        """Tasks of one's own (an operator: all), page by page as they are consumed."""
-        wanted = {"job": job, "status": status}
-        return self._connection.paginate(
-            "/v1/tasks", TaskView, {name: value for name, value in wanted.items() if value}
-        )
+        """Iterate over your tasks, fetching them lazily. Operators see all tasks.
+
+        Args:
+            job: Include only this job's tasks.
+            status: Include only tasks with this status.
+        """
+        query = {"job": job, "status": status}
+        return self._connection.paginate("/v1/tasks", TaskView, {name: value for name, value in query.items() if value})
 
     def history(self, task: TaskId) -> Iterator[EventView]:
-        """What happened to a task, the oldest first."""
+        """Iterate over a task's events, oldest first."""
         return self._connection.paginate(f"/v1/tasks/{task}/events", EventView)
 
     def why(self, task: TaskId) -> dict[str, Any]:
-        """Why a task isn't running: its own state, and each live worker's refusal."""
+        """Explain why a task is not running.
+
+        Returns:
+            A dictionary with the task's ``status``, a summary ``message``, and ``workers``, which lists each online
+            worker and any reason why it cannot run the task.
+        """
         return self._connection.call("GET", f"/v1/tasks/{task}/why", dict[str, Any])
 
     def address(self, url: str, *, job: JobId | None = None) -> AddressView:
-        """What became of an address in one's latest crawl that met it, or in this one."""
-        wanted = {"url": url, "job": job}
+        """Report what happened to a URL in a crawl.
+
+        Args:
+            url: The URL to look up.
+            job: The crawl's job ID. Defaults to your latest crawl that encountered the URL.
+        """
+        query = {"url": url, "job": job}
         return self._connection.call(
-            "GET", "/v1/addresses", AddressView, params={name: value for name, value in wanted.items() if value}
+            "GET", "/v1/addresses", AddressView, params={name: value for name, value in query.items() if value}
         )
 
     def fields(self, job: JobId) -> FieldsView:
-        """What the fields of a job give, and gave in its last good run; all that it has completed was looked at."""
+        """Return up-to-date statistics for a job's fields, compared with its last good run."""
         return self._connection.call("GET", f"/v1/jobs/{job}/fields", FieldsView)
 
     def warnings(self, job: JobId) -> tuple[FieldWarning, ...]:
-        """Which fields of a job don't give any more what they gave; none where the door doesn't look at fields yet."""
+        """Return a job's warnings about broken fields or a bad run. Empty if the root is too old to report them."""
         try:
             return self.fields(job).warnings
-        except DoorRefused as fault:
-            if fault.status not in UNSUPPORTED_STATUSES:
+        except DoorRefused as exc:
+            if exc.status not in UNSUPPORTED_STATUSES:
                 raise
             return ()
 
     def account(self) -> AccountView:
-        """What one may spend on rewards, and what the chain asks for now."""
+        """Return your role, your allowance for rewards, and the chain's current base fee."""
         return self._connection.call("GET", "/v1/account", AccountView)
 
     def status(self) -> dict[str, Any]:
-        """Totals of the swarm."""
+        """Return swarm-wide totals and alerts. Requires an operator key."""
         return self._connection.call("GET", "/v1/status", dict[str, Any])
 
     def workers(self) -> Iterator[dict[str, Any]]:
-        """The workers that the door knows (for operators)."""
+        """Iterate over the swarm's workers. Requires an operator key."""
         return self._connection.paginate("/v1/workers", dict[str, Any])
 
-    # ── change ──────────────────────────────────────────────────────────────────────────────────────────────────
-
     def receipt(self, task: TaskId) -> SignedReceipt:
-        """A completed task's receipt; its signatures are the caller's to check (``swarm.protocol.receipts``)."""
+        """Return a completed task's signed receipt, unverified. Verify it with ``swarm.protocol.receipts``."""
         return self._connection.call("GET", f"/v1/tasks/{task}/receipt", SignedReceipt)
 
+    # Changing jobs and tasks
+
     def cancel(self, task: TaskId) -> dict[str, Any]:
-        """Call one task off."""
+        """Cancel a task, and return a dictionary with its new ``status``."""
         return self._connection.call("POST", f"/v1/tasks/{task}/cancel", dict[str, Any])
 
     def cancel_job(self, job: JobId) -> dict[str, Any]:
-        """Call off all tasks of a job that haven't ended."""
+        """Cancel a job's unfinished tasks, and return a dictionary with their number in ``changed``."""
         return self._connection.call("POST", f"/v1/jobs/{job}/cancel", dict[str, Any])
 
     def change_rules(self, job: JobId, rules: CrawlRules) -> dict[str, Any]:
-        """Change what a crawl follows, also while it runs; what was left out and is in now is fetched."""
+        """Replace a crawl's rules, even while it runs. Skipped URLs that the new rules allow are fetched.
+
+        Args:
+            job: The crawl's job ID.
+            rules: The complete new rules.
+
+        Returns:
+            A dictionary with the number of newly queued pages in ``changed``.
+        """
         return self._connection.call("POST", f"/v1/jobs/{job}/rules", dict[str, Any], body=encode(rules))
 
     def end_warnings(
         self, job: JobId, fields: Iterable[str], how: Literal["repaired", "accepted"] = "repaired"
     ) -> FieldsView:
-        """End warnings of fields; a job that they paused goes on.
+        """Clear field warnings, and resume the job if they paused it.
 
         Args:
-            job: whose.
-            fields: which.
-            how: the rows were repaired; or the site is like that now, and later runs are compared with this one.
+            job: The job ID.
+            fields: The names of the fields.
+            how: ``repaired`` if the rows were fixed, or ``accepted`` if the site has changed and later runs should be
+                compared with this one.
+
+        Returns:
+            The job's updated field statistics.
         """
         body = encode({"fields": list(fields), "how": how})
         return self._connection.call("POST", f"/v1/jobs/{job}/fields", FieldsView, body=body)
 
     def retry(self, task: TaskId) -> dict[str, Any]:
-        """Queue a failed task again; its attempts are counted anew."""
+        """Requeue a failed task and reset its attempt count. Return a dictionary with its new ``status``."""
         return self._connection.call("POST", f"/v1/tasks/{task}/replay", dict[str, Any])
 
     def retry_job(self, job: JobId) -> dict[str, Any]:
-        """Queue all failed tasks of a job again."""
+        """Requeue a job's failed tasks, and return a dictionary with their number in ``changed``."""
         return self._connection.call("POST", f"/v1/jobs/{job}/replay", dict[str, Any])
 
-    #: Their former names.
+    #: Aliases for the former method names.
     replay, replay_job = retry, retry_job
 
-    # ── results ─────────────────────────────────────────────────────────────────────────────────────────────────
+    # Reading results
 
     def results(self, job: JobId, *, follow: bool = False) -> Iterator[Result]:
-        """The tasks of a job that have ended, with results that were checked against their CIDs.
+        """Iterate over the results of a job's finished tasks.
+
+        A result that cannot be read or verified has ``problem`` set instead of raising an error, so that it does not
+        hide the others. Results are prefetched in threads. Stopping early, including with Ctrl-C, does not wait for
+        them.
 
         Args:
-            job: whose.
-            follow: wait for the rest, too: each task comes once, soon after it ended.
+            job: The job ID.
+            follow: Wait for the job to finish, yielding each result soon after its task does.
 
-        Whatever can't be read, or isn't what its CID promises, comes with a ``problem`` instead of content, so that one
-        bad result doesn't hide the others.
+        Yields:
+            A ``Result`` for each finished task, including failed ones.
 
         Raises:
-            DoorUnreachable: the door went away for longer than ``patience_s``.
-            JobPaused: (``follow``) a field has dropped, and the job waits for somebody to look at it.
-
-        Resource handling: who stops early, by Ctrl-C too, waits for no fetch: those not begun are dropped, the few
-        that are under way end by themselves, and hold up no program's end.
+            DoorUnreachable: The root was unreachable for longer than ``patience_s``.
+            JobPaused: ``follow`` is set, and a field warning paused the job.
         """
         if follow:
             for batch in self.results_together(job):
@@ -337,46 +374,52 @@ class Client(ScheduleCalls):
                 yield from batch
 
     def results_together(self, job: JobId, *, known: Container[TaskId] = ()) -> Iterator[list[Result]]:
-        """The tasks of a job soon after they ended, until all have: those at a time that ended since the last ones.
+        """Follow a job until it finishes, yielding its results in batches.
 
-        Where none has ended for some seconds that is none, so that the caller can do something else, or stop. One that
-        failed comes again once it is completed: somebody had it tried again.
+        A failed task appears a second time if it is retried and completes.
 
         Args:
-            job: whose.
-            known: tasks whose results aren't read again; they come without manifest and records.
+            job: The job ID.
+            known: Tasks whose content should not be downloaded. Their results have no manifest or records.
+
+        Yields:
+            The results that finished since the previous batch. While there are none, empty batches let the caller do
+            other work or stop.
 
         Raises:
-            DoorUnreachable: the door went away for longer than ``patience_s``.
-            JobPaused: a field has dropped, and the job waits for somebody to look at it.
+            DoorUnreachable: The root was unreachable for longer than ``patience_s``.
+            JobPaused: A field warning paused the job.
         """
         get_page = partial(self._connection.get_page, f"/v1/jobs/{job}/results", ResultView)
         return self._reader.read_groups(poll_finished_tasks(partial(self.job, job), get_page, self._sleep), known)
 
     def pages(self, job: JobId) -> Iterator[list[Page]]:
-        """The pages that a job has stored, some at a time, in the order of its tasks; none is fetched from its site.
-
-        Raises:
-            DoorUnreachable: the door went away for longer than ``patience_s``.
-        """
+        """Iterate over a job's stored pages in batches, in task order. No requests are sent to the sites."""
         return prefetch(self._list_results(job), lambda views: self.pages_of(self._reader.read_results(views)))
 
     def pages_of(self, results: Iterable[Result]) -> list[Page]:
-        """The pages that some results have stored: all their bodies in one request."""
+        """Download the stored pages of some results as one batch."""
         return self._reader.read_pages(results)
 
     def content(self, cid: Cid, *, max_bytes: int = MAX_CONTENT_BYTES) -> bytes:
-        """A content by the CID of its root block; every block is checked.
+        """Download a stored file, such as a response body, and verify every block.
+
+        Args:
+            cid: The file's CID.
+            max_bytes: The maximum file size.
+
+        Returns:
+            The file's contents.
 
         Raises:
-            ContentMismatch: the door gave other bytes.
-            MalformedInput: it has more than ``max_bytes``, or isn't a file.
-            DoorRefused: ``not_found``: it isn't there, or isn't yours.
+            ContentMismatch: The data does not match the CID.
+            MalformedInput: The content exceeds ``max_bytes`` or is not a file.
+            DoorRefused: The content does not exist or is not yours (``not_found``).
         """
         return self._reader.read(cid, max_bytes)
 
     def contents(self, cids: Sequence[Cid]) -> Iterator[bytes]:
-        """Yield several contents in order, fetched in batches. Raises the same errors as ``content``."""
+        """Download stored files in batches and yield them in order. Raises the same errors as ``content``."""
         return self._reader.read_many(cids)
 
     def _list_results(self, job: JobId) -> Iterator[ResultView]:

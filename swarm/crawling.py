@@ -1,12 +1,4 @@
-"""Crawl a site from a program or a notebook: ``from swarm import crawl``.
-
-::
-
-    for row in crawl("https://shop.example/", title="h1::text", price=".price::text"):
-        print(row["title"], row["price"])
-
-Rows come as pages are done. It is what ``swarm crawl`` does, with the same words.
-"""
+"""``crawl`` and ``acrawl``, the Python equivalents of ``swarm crawl``."""
 
 from __future__ import annotations
 
@@ -28,7 +20,7 @@ if TYPE_CHECKING:
 
 __all__ = ["acrawl", "begin", "crawl", "starts_of", "submission_of"]
 
-#: Until a crawl fetches no more, where nobody says otherwise: a week, seconds.
+#: The default time limit for a crawl: one week.
 MAX_TIME_S = 604_800.0
 _END: Final[Any] = object()
 
@@ -53,35 +45,46 @@ def crawl(
     extract_from: str | Sequence[str] = (),
     **fields: str | bool,
 ) -> Rows:
-    """Fetch all pages that some lead to; a row for each on which a selector finds something.
+    """Crawl a site and yield the extracted rows as pages finish.
+
+    Without ``client``, a local swarm runs until the iterator is exhausted, closed or discarded. ``rate_per_s``,
+    ``allow_private``, ``contact`` and ``site_ca_file`` apply only to that local swarm.
 
     Args:
-        urls: where it begins.
-        extract: selectors by the names of fields; for names that aren't Python's, or are taken here.
-        each: one row for each element that it finds, instead of one for the page.
-        require: a field, or several, without which a page gives no row.
-        schema: a JSON Schema; a row that doesn't fit it is left out.
-        client: of a swarm that is there; without it one runs here until the last row.
-        rate_per_s: requests a second to one site, by the swarm that runs here.
-        allow_private: let that one reach this machine and its networks.
-        contact: where a site's owner can reach you.
-        max_time_s: fetch no more after this.
-        rules: how far links are followed: ``scope``, ``include``, ``exclude``, ``depth``, ``max_pages``, as in
-            ``swarm.wire.CrawlRules``; and ``since``, the crawl that it is compared with.
-        request: what requests carry of your own, to the sites of ``urls`` alone: ``headers`` and ``cookies``, each a
-            dictionary, and ``proxy`` (``HTTP_PROXY`` is not used).
-        resumable: where the iteration ends early, also by a crash, the same call goes on: it gives the rows so far
-            again, from what was stored, and then the rest. Without it nobody wants the rest.
-        site_ca_file: a PEM file of additional CA certificates to trust for sites.
-        extract_from: globs for the pages that give rows. Other pages are only crawled for links.
-        fields: selectors by the names of fields; ``markdown=True``, ``jsonld=True`` and ``links=True`` need none.
+        urls: The start URLs.
+        extract: A mapping of field names to selectors, for names that cannot be passed as keyword arguments.
+        each: A selector. Each matching element produces a row, instead of one row per page.
+        require: One or more required fields. Pages without them produce no rows.
+        schema: A JSON Schema. Rows that fail validation are skipped.
+        client: A client for an existing swarm.
+        rate_per_s: The maximum number of requests per second per site, or 0 for no limit.
+        allow_private: Allow requests to localhost and private networks.
+        contact: A URL or email address for site owners, sent in the ``User-Agent`` header.
+        max_time_s: The number of seconds after which no more pages are fetched. At most 30 days.
+        rules: Fields of ``swarm.wire.CrawlRules``: ``scope``, ``include``, ``exclude``, ``depth``, ``max_pages``,
+            ``follow_nofollow``, ``disabled_guards``, and ``since`` to compare with an earlier crawl.
+        request: HTTP options: ``headers`` and ``cookies``, which are dictionaries sent only to the sites of ``urls``,
+            and ``proxy``. The ``HTTP_PROXY`` environment variable is not used.
+        resumable: If iteration stops early or the program crashes, let an identical call resume the crawl. That call
+            yields the stored rows again, then the rest. By default, stopping early cancels the crawl.
+        site_ca_file: A PEM file with additional CA certificates to trust for sites.
+        extract_from: Globs for the pages to extract rows from. Other pages are only crawled for links.
+        fields: Field names and their selectors. ``markdown=True``, ``jsonld=True`` and ``links=True`` need none.
+
+    Returns:
+        An iterator of dictionaries with ``_url`` and the extracted fields. Pages where no selector matches produce no
+        row. If no fields are given, each row has the response body in ``_body``.
 
     Raises:
-        MalformedInput: a URL, a selector or the schema can't be read, or the request can't be sent.
-        BadRun: after the last row, if the login expired or the rows of the previous run were lost.
-        SwarmError: no swarm could be started, or it said no, or no page at all could be had.
+        MalformedInput: A URL, a selector, the schema or the request options are invalid.
+        BadRun: The login expired, or rows from the previous run are missing. Raised after the last row.
+        SwarmError: The swarm failed to start or rejected the job, a result was unreadable, or every page failed.
 
-    *Resource handling*: the swarm that runs here ends with the iteration; break out of it, or ``close`` it.
+    Example:
+        ::
+
+            for row in crawl("https://shop.example/", title="h1::text", price=".price::text"):
+                print(row["title"], row["price"])
     """
     from swarm.extract.fields import check_here
     from swarm.extract.parse import check_selectors
@@ -91,12 +94,12 @@ def crawl(
     from swarm.wire import CrawlRules
 
     selectors = dict(extract or {})
-    known = [name for name in CrawlRules.__struct_fields__ if name != "start"]
+    rule_names = [name for name in CrawlRules.__struct_fields__ if name != "start"]
     for name, text in fields.items():
-        if name in known or not isinstance(text, str | bool):
+        if name in rule_names or not isinstance(text, str | bool):
             raise MalformedInput(
-                f"{name}={text!r} isn't taken as a selector: what is followed goes into rules, headers and "
-                "cookies into request, a field of this name into extract"
+                f"{name}={text!r} is not a field selector; pass crawl rules in rules=, headers and "
+                "cookies in request=, or a field with this name in extract="
             )
     selectors |= {name: f"{name}:" if text is True else str(text) for name, text in fields.items() if text is not False}
     if selectors:
@@ -112,9 +115,9 @@ def crawl(
         "schema": schema,
         "extract_from": [extract_from] if isinstance(extract_from, str) else list(extract_from),
     }
-    if unknown := [name for name in rules or () if name not in known]:
-        raise MalformedInput(f"rules has {unknown[0]}, and may have {', '.join(known)}")
-    told = CrawlRules(start=starts_of(urls), **(rules or {}))
+    if unknown := [name for name in rules or () if name not in rule_names]:
+        raise MalformedInput(f"unknown rule {unknown[0]}; valid rules are {', '.join(rule_names)}")
+    crawl_rules = CrawlRules(start=starts_of(urls), **(rules or {}))
     options = read_options(request) if request else None
     settings = LocalSettings(
         workers=1,
@@ -128,56 +131,60 @@ def crawl(
         return open_local(settings, os.environ) if client is None else nullcontext(client)
 
     spec = {name: value for name, value in spec.items() if value}
-    begun = Begun.of(("crawl()", rules_key(told), repr(spec), repr(request)), os.environ) if resumable else None
-    return Rows(_looks(open_swarm, told, spec, max_time_s=max_time_s, request=options, begun=begun))
+    resume_file = (
+        Begun.of(("crawl()", rules_key(crawl_rules), repr(spec), repr(request)), os.environ) if resumable else None
+    )
+    return Rows(
+        _run_crawl(open_swarm, crawl_rules, spec, max_time_s=max_time_s, request=options, resume_file=resume_file)
+    )
 
 
 class Rows(Iterator[dict[str, Any]]):
-    """The rows of a crawl.
+    """An iterator over a crawl's rows.
 
     Args:
-        looks: gives them, and None each time that there is nothing new yet.
+        steps: A generator of rows. It also yields None after each poll, so that ``acrawl`` can be cancelled.
     """
 
-    def __init__(self, looks: Generator[dict[str, Any] | None]) -> None:
-        self.looks = looks
+    def __init__(self, steps: Generator[dict[str, Any] | None]) -> None:
+        self.steps = steps
 
     def __next__(self) -> dict[str, Any]:
-        while (row := next(self.looks)) is None:
+        while (row := next(self.steps)) is None:
             pass
         return row
 
     def close(self) -> None:
-        """Want no more of them."""
-        self.looks.close()
+        """Stop the crawl."""
+        self.steps.close()
 
 
-def _looks(
+def _run_crawl(
     open_swarm: Callable[[], AbstractContextManager[Client]],
     rules: CrawlRules,
     spec: Mapping[str, Any],
     *,
     max_time_s: float,
     request: RequestOptions | None,
-    begun: Begun | None,
+    resume_file: Begun | None,
 ) -> Generator[dict[str, Any] | None]:
-    with open_swarm() as here:
-        job, is_whole = None if begun is None else begun.job(here), False
+    with open_swarm() as client:
+        job, is_complete = None if resume_file is None else resume_file.job(client), False
         if job is None:
-            job = begin(here, rules, spec, max_time_s=max_time_s, request=request)
-        if begun is not None:
-            begun.keep(job)
+            job = begin(client, rules, spec, max_time_s=max_time_s, request=request)
+        if resume_file is not None:
+            resume_file.keep(job)
         try:
-            yield from _found(here, job, has_fields="extract" in spec)
-            is_whole = True
-            _log_skips(here, job)
-            _report_warnings(here, job)
+            yield from _iter_rows(client, job, has_fields="extract" in spec)
+            is_complete = True
+            _log_skips(client, job)
+            _report_warnings(client, job)
         finally:
-            if is_whole and begun is not None:
-                begun.forget()
-            elif not is_whole and begun is None:  # nobody wants the rest
-                with suppress(SwarmError):  # which would hide why it ended
-                    here.cancel_job(job)
+            if is_complete and resume_file is not None:
+                resume_file.forget()
+            elif not is_complete and resume_file is None:  # the crawl cannot be resumed
+                with suppress(SwarmError):  # do not mask the original error
+                    client.cancel_job(job)
 
 
 def _log_skips(client: Client, job: str) -> None:
@@ -201,13 +208,13 @@ def _report_warnings(client: Client, job: str) -> None:
         warnings.warn(message, stacklevel=1)
 
 
-def _found(client: Client, job: str, *, has_fields: bool) -> Iterator[dict[str, Any] | None]:
-    """The rows of a job as its pages are done; None after each look."""
+def _iter_rows(client: Client, job: str, *, has_fields: bool) -> Iterator[dict[str, Any] | None]:
+    """Yield a job's rows as its pages finish, and None after each poll."""
     pages, failure = 0, None
     unreadable: list[str] = []
-    for together in client.results_together(job):
+    for batch in client.results_together(job):
         yield None
-        for result in together:
+        for result in batch:
             if result.problem is not None:
                 unreadable.append(f"{result.urls[0]}: {result.problem}")
                 continue
@@ -218,38 +225,54 @@ def _found(client: Client, job: str, *, has_fields: bool) -> Iterator[dict[str, 
                 continue
             pages += 1
             change = result.manifest.change
-            ours = {"_url": result.urls[0]} | ({"_change": change} if change else {})
+            base = {"_url": result.urls[0]} | ({"_change": change} if change else {})
             if has_fields:
-                yield from (ours | record for record in result.records)
+                yield from (base | record for record in result.records)
                 continue
             for outcome in result.manifest.outcomes:
-                if outcome.record_count is None:  # else it is a list of pages
-                    yield ours | {"_body": None if outcome.body is None else client.content(outcome.body.cid)}
+                if outcome.record_count is None:  # otherwise it is a sitemap or feed
+                    yield base | {"_body": None if outcome.body is None else client.content(outcome.body.cid)}
     if unreadable:
-        raise SwarmError(f"results that can't be read: {len(unreadable)}, such as {unreadable[0]}")
+        raise SwarmError(f"unreadable results: {len(unreadable)}, such as {unreadable[0]}")
     if not pages and failure is not None:
-        raise SwarmError(f"no page could be had: {failure.urls[0]}: {failure.reason}: {failure.detail}")
+        raise SwarmError(f"no page could be fetched: {failure.urls[0]}: {failure.reason}: {failure.detail}")
 
 
-async def acrawl(*urls: str, **asked: Any) -> AsyncIterator[dict[str, Any]]:
-    """Crawl as ``crawl`` does, in a program with a loop: asyncio's or trio's."""
+async def acrawl(*urls: str, **options: Any) -> AsyncIterator[dict[str, Any]]:
+    """Crawl a site asynchronously, under asyncio or trio.
+
+    The crawl runs in a thread, so it does not block the event loop. It raises the same errors as ``crawl``.
+
+    Args:
+        urls: The start URLs.
+        options: The keyword arguments of ``crawl``.
+
+    Yields:
+        The same rows as ``crawl``.
+
+    Example:
+        ::
+
+            async for row in acrawl("https://shop.example/", title="h1::text"):
+                print(row["title"])
+    """
     import anyio
 
-    looks = crawl(*urls, **asked).looks
+    steps = crawl(*urls, **options).steps
     try:
-        while (row := await anyio.to_thread.run_sync(next, looks, _END)) is not _END:
+        while (row := await anyio.to_thread.run_sync(next, steps, _END)) is not _END:
             if row is not None:
                 yield row
     finally:
         with anyio.CancelScope(shield=True):
-            await anyio.to_thread.run_sync(looks.close)
+            await anyio.to_thread.run_sync(steps.close)
 
 
 def starts_of(urls: Iterable[str]) -> tuple[str, ...]:
-    """Where a crawl begins, each address once; a scheme may be left out.
+    """Normalise and deduplicate start URLs, adding a scheme if one is missing.
 
     Raises:
-        MalformedInput: one isn't an address.
+        MalformedInput: A URL is invalid.
     """
     from swarm.urls.canonical import canonical, with_scheme
     from swarm.urls.scope import strip_visitor_parameters
@@ -258,8 +281,8 @@ def starts_of(urls: Iterable[str]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(strip_visitor_parameters(url, keep_session=True) for url in starts))
 
 
-class Taker(Protocol):
-    """Who takes a job's tasks: a client, or who keeps them for later."""
+class Submitter(Protocol):
+    """A receiver of jobs: a client, or the recorder that ``swarm schedule`` uses."""
 
     def submit(
         self,
@@ -271,11 +294,11 @@ class Taker(Protocol):
         on_drop: OnDrop | None = None,
         acceptance: AcceptedBy | None = None,
     ) -> Receipt:
-        """Take them as one job."""
+        """Submit tasks as one job."""
 
 
 def begin(
-    client: Taker,
+    client: Submitter,
     rules: CrawlRules,
     spec: Mapping[str, Any],
     *,
@@ -285,14 +308,10 @@ def begin(
     on_drop: OnDrop | None = None,
     acceptance: AcceptedBy | None = None,
 ) -> str:
-    """Submit the first pages of a crawl; the rest follows from them.
-
-    Returns:
-        The job.
-    """
-    first = submission_of(rules, spec, name=name, max_time_s=max_time_s, request=request)
-    of_job: dict[str, Any] = {"crawl": first.crawl, "request": first.request, "on_drop": on_drop}
-    return client.submit(first.tasks, name=first.name, **of_job, acceptance=acceptance).job
+    """Submit a crawl's start URLs and return the job ID."""
+    submission = submission_of(rules, spec, name=name, max_time_s=max_time_s, request=request)
+    job_options: dict[str, Any] = {"crawl": submission.crawl, "request": submission.request, "on_drop": on_drop}
+    return client.submit(submission.tasks, name=submission.name, **job_options, acceptance=acceptance).job
 
 
 def submission_of(
@@ -303,19 +322,19 @@ def submission_of(
     max_time_s: float = MAX_TIME_S,
     request: RequestOptions | None = None,
 ) -> Submission:
-    """The first pages of a crawl, as a door takes them."""
+    """Build the submission that starts a crawl."""
     import msgspec
 
     from swarm.extract.fields import labels_of
     from swarm.urls.canonical import host_of
     from swarm.wire import CRAWL_OPTIONS, NewTask, Requires, Submission
 
-    told = {**spec, "sitemaps": rules.scope != "page"}
+    task_spec = {**spec, "sitemaps": rules.scope != "page"}
     has_options = spec.get("extract_from") or rules.follow_nofollow or rules.disabled_guards
     requires = Requires(labels=(*labels_of(spec), *([CRAWL_OPTIONS] if has_options else [])))
     return Submission(
         tasks=tuple(
-            NewTask(kind="crawl-page", urls=(url,), spec=told, requires=requires, expires_in_s=max_time_s)
+            NewTask(kind="crawl-page", urls=(url,), spec=task_spec, requires=requires, expires_in_s=max_time_s)
             for url in rules.start
         ),
         name=(name or host_of(rules.start[0]))[:64],

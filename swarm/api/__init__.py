@@ -1,1 +1,1 @@
-"""The worker's and the client's side of a root's door."""
+"""Clients of the root's API, for workers and requesters."""

@@ -1,4 +1,4 @@
-"""What users name a door by: its address, and a key to it. All commands take and refuse the same."""
+"""Validation of root URLs and API keys, shared by all commands."""
 
 from __future__ import annotations
 
@@ -11,38 +11,40 @@ __all__ = ["door_address", "key_line"]
 
 
 def door_address(text: str) -> str:
-    """A door's address in its canonical form: http or https, a host and maybe a path, no slash at the end.
+    """Return a root's URL in canonical form: HTTP or HTTPS, a host, an optional path and no trailing slash.
 
-    What is compared with another address, and what is connected to, is then the same: clients read a
-    backslash or a user's name in an address in different ways.
+    HTTP clients disagree on how to parse backslashes and user names. Normalising first ensures that the URL that is
+    compared is also the one that is connected to.
 
     Raises:
-        ConfigurationError: it isn't one.
+        ConfigurationError: The URL is invalid.
     """
     try:
         parts = urlsplit(text.strip())
         if parts.fragment:
             raise ConfigurationError(
-                "this is a join link: it is for workers",
-                hint=f"swarm-worker takes it; here it is {parts.scheme}://{parts.netloc}",
+                "this is a join link for workers, not the root's URL",
+                hint=f"pass the link to swarm-worker, or use {parts.scheme}://{parts.netloc} here",
             )
         if parts.scheme not in {"http", "https"} or not parts.hostname:
-            raise ConfigurationError(f"{text} isn't the address of a door", hint=f"did you mean {with_scheme(text)}?")
+            raise ConfigurationError(f"{text} is not a valid root URL", hint=f"did you mean {with_scheme(text)}?")
         if "\\" in text:
-            raise MalformedInput("a URL with a backslash in it")
+            raise MalformedInput("it contains a backslash")
         parts = urlsplit(canonical(text))
-    except (MalformedInput, ValueError) as fault:
-        raise ConfigurationError(f"{text!r} isn't the address of a door: {fault}") from fault
+    except (MalformedInput, ValueError) as exc:
+        raise ConfigurationError(f"{text!r} is not a valid root URL: {exc}") from exc
     return f"{parts.scheme}://{parts.netloc}{parts.path.rstrip('/')}"
 
 
 def key_line(text: str) -> str:
-    """A key as it is sent.
+    """Return an API key without surrounding whitespace.
 
     Raises:
-        ConfigurationError: it isn't one.
+        ConfigurationError: The key is empty or contains invalid characters.
     """
     key = text.strip()
     if not key or not key.isascii() or not key.isprintable() or " " in key:
-        raise ConfigurationError("this isn't a key", hint="a key is one line of letters and digits, from the operator")
+        raise ConfigurationError(
+            "invalid API key", hint="a key is one line of letters and digits, issued by the operator"
+        )
     return key

@@ -1,6 +1,6 @@
-"""One call to a door: the request, its deadline, and an answer that is data, a typed refusal, or silence.
+"""Single asynchronous API requests, with a timeout and a response size limit.
 
-It keeps nothing and knows no session; ``member`` and ``client`` decide which door is asked, and what follows.
+Choosing a root and retrying are left to ``swarm.api.enrolment`` and ``swarm.api.client``.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from swarm.wire import MAX_TURN_BYTES
 __all__ = ["CALL_S", "call", "data_of"]
 
 CALL_S: Final = 10.0
-MAX_ANSWER_BYTES: Final = MAX_TURN_BYTES
+MAX_RESPONSE_BYTES: Final = MAX_TURN_BYTES
 
 
 async def call(
@@ -33,20 +33,13 @@ async def call(
     body: bytes | None = None,
     timeout_s: float = CALL_S,
 ) -> bytes:
-    """One request. Returns the whole body of an answer that is a yes.
+    """Send a request and return the body of a successful response.
 
-    Args:
-        http: without a time-out of its own.
-        method: of HTTP.
-        url: the whole of it.
-        api_key: None for what needs none.
-        params: of the query.
-        body: JSON.
-        timeout_s: for all of it.
+    ``body`` is JSON. ``timeout_s`` covers the whole exchange, so ``http`` should have no timeout of its own.
 
     Raises:
-        DoorRefused: the door says no.
-        DoorUnreachable: it doesn't answer in time, or not as a door does.
+        DoorRefused: The root returned an error response.
+        DoorUnreachable: The request failed or timed out, or the response did not come from a root.
     """
     headers = {"Content-Type": "application/json"} if body is not None else {}
     if api_key is not None:
@@ -54,28 +47,30 @@ async def call(
     try:
         with trio.fail_after(timeout_s):
             async with http.stream(method, url, params=params, content=body, headers=headers) as response:
-                answer = await _read(response, url)
-    except (httpx.HTTPError, httpx.InvalidURL, trio.TooSlowError, ssl.SSLError) as fault:
-        untrusted = "name its certificate with --ca-file, if it is yours" if is_untrusted(fault) else None
-        raise unreachable(url, fault, hint=untrusted or _proxy_hint(url)) from fault
+                content = await _read_body(response, url)
+    except (httpx.HTTPError, httpx.InvalidURL, trio.TooSlowError, ssl.SSLError) as exc:
+        tls_hint = "if you trust this certificate, pass it with --ca-file" if is_untrusted(exc) else None
+        raise unreachable(url, exc, hint=tls_hint or _proxy_hint(url)) from exc
     if response.is_success:
-        return answer
-    refused = refused_by(response.status_code, answer)
-    if refused is not None:
-        raise refused
-    raise DoorUnreachable(url, f"it answered {response.status_code}, and not as a door does", hint=_proxy_hint(url))
+        return content
+    error = refused_by(response.status_code, content)
+    if error is not None:
+        raise error
+    raise DoorUnreachable(
+        url, f"received HTTP {response.status_code} from a server that is not a swarm root", hint=_proxy_hint(url)
+    )
 
 
 def _proxy_hint(url: str) -> str | None:
     return "the request used the proxy from the environment; NO_PROXY exempts a host" if find_proxy(url) else None
 
 
-async def _read(response: httpx.Response, url: str) -> bytes:
+async def _read_body(response: httpx.Response, url: str) -> bytes:
     parts = []
     length = 0
     async for part in response.aiter_bytes():
         length += len(part)
-        if length > MAX_ANSWER_BYTES:
-            raise DoorUnreachable(url, f"it answered with more than {MAX_ANSWER_BYTES} bytes")
+        if length > MAX_RESPONSE_BYTES:
+            raise DoorUnreachable(url, f"the response exceeds {MAX_RESPONSE_BYTES} bytes")
         parts.append(part)
     return b"".join(parts)

@@ -1,8 +1,7 @@
-"""The worker's side of the door: a member with a session that is kept, and calls beside it.
+"""The worker's API client: a persistent WebSocket session, plus HTTP requests.
 
-Refusals are typed (``DoorRefused``), silence is ``DoorUnreachable``. While the session is down it is opened again with
-jittered backoff, at the other doors that the settings name as well. This module knows no tasks; a turn is a value to
-it. Whom the worker trusts and which key it has is ``door_member``'s.
+A lost session is reopened with jittered backoff, at any of the root URLs in the swarm's settings. Poll messages are
+passed through without being interpreted. Trust and API keys are handled by ``swarm.api.enrolment``.
 """
 
 from __future__ import annotations
@@ -47,28 +46,28 @@ __all__ = ["DoorClient", "open_door"]
 
 log = structlog.get_logger()
 
-#: robots.txt may have to be fetched by the root first.
+#: The root may have to fetch robots.txt first.
 ROBOTS_S: Final = 30.0
-#: A session in which a turn was answered, or that lived so long, was a good one: the next attempt starts with the short
-#: wait. A root that is killed time and again is thus met again soon.
+#: The backoff is reset after a session that lasted this long or completed a poll, so that workers reconnect quickly to
+#: a root that restarts repeatedly.
 GOOD_SESSION_S: Final = 5.0
-#: Where WebSockets don't pass, turns go by POST and the session is tried again after this.
+#: If WebSockets are blocked, the worker polls over HTTP for this long before trying a session again.
 PLAIN_FOR_S: Final = 60.0
-#: How often a door that gossip names is tried: a root's gossip comes every ten seconds.
+#: The minimum interval between checks of an announced URL. Roots announce themselves every ten seconds.
 FOLLOW_EVERY_S: Final = 5.0
-#: More blocks than this are uploaded beside the session: pings and cancels wait behind what is sent.
+#: Larger uploads bypass the session, where they would delay pings and cancellations.
 MAX_SENT_BYTES: Final = 1024 * 1024
-#: A WebSocket close takes milliseconds; a frozen door's takes ``door_session.CLOSE_S``.
+#: A WebSocket close normally takes milliseconds, or ``session.CLOSE_TIMEOUT_S`` if the root is frozen.
 GOODBYE_S: Final = 2.5
 
 
 class DoorClient(DoorMember):
-    """The door; made by ``open_door``.
+    """A worker's connection to the root. Create it with ``open_door``.
 
     Attributes:
-        pushes: what the door says first, and a nudge when a session was opened. Hints: one that doesn't fit is dropped,
-            the next turn tells the same.
-        sessions: how many sessions were opened; a change means that the door may not know us any more.
+        pushes: Messages pushed by the root, plus a wake-up whenever a session opens. They are dropped if the channel is
+            full, because the next poll carries the same information.
+        sessions: The number of sessions opened. When it changes, the root may have lost its state for this worker.
     """
 
     def __init__(
@@ -89,86 +88,86 @@ class DoorClient(DoorMember):
         self._tls = tls
         self._session: Session | None = None
         self._opened = trio.Event()
-        self._plain = False
-        self._answered = False
+        self._polls_over_http = False
+        self._poll_succeeded = False
         self._closing = False
-        #: No blocks are sent over the session before: one broke under them, as behind a slow line.
-        self._blocks_from = -math.inf
-        #: Set while gossip names a door that we may have to go to.
-        self._moved = trio.Event()
-        #: Set when the root proved to be there.
-        self._found = trio.Event()
-        self._push, self.pushes = trio.open_memory_channel[Push](64)
+        #: Blocks bypass the session until this time, because a session broke while sending them, as on a slow link.
+        self._send_blocks_after = -math.inf
+        #: Set when an announced URL needs to be checked.
+        self._url_announced = trio.Event()
+        #: Set when the root has been verified at that URL.
+        self._root_verified = trio.Event()
+        self._push_sender, self.pushes = trio.open_memory_channel[Push](64)
 
-    # ── what the worker does with it ──────────────────────────────────────────────────────────────────────────────
+    # Requests
 
     @property
     def connected(self) -> bool:
-        """Whether turns can be said now."""
-        return self._session is not None or self._plain
+        """True if the client can poll."""
+        return self._session is not None or self._polls_over_http
 
     @property
     def saying_goodbye(self) -> bool:
-        """Whether an open session is being closed."""
+        """True while an open session is being closed."""
         return self._closing and self._session is not None
 
     async def wait_joined(self) -> None:
-        """Wait until a door has taken our key and turns can be said."""
+        """Wait until a root has accepted the API key and the client can poll."""
         await self._opened.wait()
 
     async def turn(self, turn: Turn) -> TurnAnswer | TurnRefused:
-        """Say one turn; one at a time.
+        """Send a poll and return its response. Only one poll may be in flight.
 
         Raises:
-            DoorUnreachable: no answer; repeat the same turn.
-            DoorRefused: the door turned this worker away.
+            DoorUnreachable: No response arrived. Resend the same poll.
+            DoorRefused: The root rejected this worker.
         """
         if self._session is not None and self._session.ending.is_set():
-            self._session_over("the session is being closed")
-        if not self._opened.is_set():  # waiting for what is there lets all other tasks run first
+            self._on_session_closed("the session is being closed")
+        if not self._opened.is_set():  # avoid a checkpoint, which would let all other tasks run first
             with trio.move_on_after(CALL_S):
                 await self._opened.wait()
         if self._session is not None:
-            answer = await self._session.exchange(turn)
-            self._answered = True
-            return answer
-        if self._plain:
-            return await self._turn_by_post(turn)
-        raise DoorUnreachable(self.url, self._why)
+            response = await self._session.exchange(turn)
+            self._poll_succeeded = True
+            return response
+        if self._polls_over_http:
+            return await self._poll_over_http(turn)
+        raise DoorUnreachable(self.url, self._last_error)
 
     async def send_blocks(self, read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_bytes: int) -> bool:
-        """Send what the results of the next turn need, over the session: a request less for the door.
+        """Send the blocks of the next poll's results over the session, which saves an HTTP request.
 
         Args:
-            read: gives the blocks; sync, called in a thread.
-            size_bytes: of all together.
+            read: A blocking function that returns the blocks. It runs in a thread.
+            size_bytes: The total size of the blocks.
 
         Returns:
-            False where they have to be uploaded instead.
+            False if the caller must upload the blocks instead.
         """
         session = self._session
-        if session is None or not session.takes_blocks or trio.current_time() < self._blocks_from:
+        if session is None or not session.takes_blocks or trio.current_time() < self._send_blocks_after:
             return False
         if size_bytes > MAX_SENT_BYTES:
             return False
         blocks = await trio.to_thread.run_sync(read)
         return not blocks or await session.send_blocks(blocks)
 
-    async def _turn_by_post(self, turn: Turn) -> TurnAnswer | TurnRefused:
+    async def _poll_over_http(self, request: Turn) -> TurnAnswer | TurnRefused:
         try:
-            body = await call(self._http, "POST", f"{self.url}/v1/turns", api_key=self.api_key, body=encode(turn))
-        except DoorRefused as refused:
-            if refused.code in TURNS_AWAY:
+            body = await call(self._http, "POST", f"{self.url}/v1/turns", api_key=self.api_key, body=encode(request))
+        except DoorRefused as exc:
+            if exc.code in TURNS_AWAY:
                 raise
-            return TurnRefused(n=turn.n, error=_error_body(refused))
-        return self._read(body, TurnAnswer)
+            return TurnRefused(n=request.n, error=_error_body(exc))
+        return self._decode(body, TurnAnswer)
 
     async def robots(self, origin: str) -> RobotsAnswer:
-        """The rules of an origin's robots.txt for our agent.
+        """Return an origin's robots.txt rules for the swarm's user agent.
 
         Raises:
-            DoorRefused: ``robots_unavailable`` where the site doesn't give it.
-            DoorUnreachable: the door doesn't answer.
+            DoorRefused: The site's robots.txt could not be fetched (``robots_unavailable``).
+            DoorUnreachable: The root did not respond.
         """
         body = await call(
             self._http,
@@ -178,7 +177,7 @@ class DoorClient(DoorMember):
             params={"origin": origin},
             timeout_s=ROBOTS_S,
         )
-        return self._read(body, RobotsAnswer)
+        return self._decode(body, RobotsAnswer)
 
     async def proxied_robots(self, origin: str, proxy: str) -> RobotsAnswer:
         """Get an origin's rules like ``robots``, fetched through a job's proxy."""
@@ -186,7 +185,7 @@ class DoorClient(DoorMember):
         body = await call(
             self._http, "POST", f"{self.url}/v1/robots", api_key=self.api_key, body=request, timeout_s=ROBOTS_S
         )
-        return self._read(body, RobotsAnswer)
+        return self._decode(body, RobotsAnswer)
 
     async def save_cookies(self, task: str, update: CookieUpdate) -> None:
         """Update the cookie jar of a task's job.
@@ -198,135 +197,133 @@ class DoorClient(DoorMember):
         await call(self._http, "POST", f"{self.url}/v1/tasks/{task}/cookies", api_key=self.api_key, body=encode(update))
 
     async def tell_signing_key(self, key: SigningKey) -> None:
-        """Have the key published that our requests to sites are signed with.
+        """Ask the root to publish the public key that verifies this worker's requests to sites.
 
         Raises:
-            DoorRefused: the swarm doesn't publish it.
-            DoorUnreachable: the door doesn't answer.
+            DoorRefused: The root declined to publish the key.
+            DoorUnreachable: The root did not respond.
         """
         await call(self._http, "PUT", f"{self.url}/v1/signing-key", api_key=self.api_key, body=encode(key))
 
     def hear(self, announcement: Announcement) -> None:
-        """A root's gossip says where its door is: of use where ours is away, or of an earlier term."""
-        is_later = announcement.term > self.settings.swarm.term
-        if announcement.door is not None and (is_later or self._session is None):
-            self._told = announcement.door
-            self._moved.set()
+        """Check a gossiped root URL if there is no session or the announcement has a newer term."""
+        is_newer_term = announcement.term > self.settings.swarm.term
+        if announcement.door is not None and (is_newer_term or self._session is None):
+            self._announced_url = announcement.door
+            self._url_announced.set()
 
     async def follow_root(self) -> None:
-        """Go where gossip says that the root is now, once it proves there that it is; runs until it is cancelled."""
+        """Switch to announced URLs after verifying the root there. Runs until cancelled."""
         while True:
-            await self._moved.wait()
-            self._moved = trio.Event()
-            url, term = self._told, self.settings.swarm.term
+            await self._url_announced.wait()
+            self._url_announced = trio.Event()
+            url, term = self._announced_url, self.settings.swarm.term
             try:
                 if url is not None:
-                    await self._learn_from(url)
-            except (DoorUnreachable, UntrustedSettings) as fault:
-                log.info("told_door_unusable", url=url, reason=str(fault))
+                    await self._fetch_settings_from(url)
+            except (DoorUnreachable, UntrustedSettings) as exc:
+                log.info("told_door_unusable", url=url, reason=str(exc))
             else:
-                # A door that wants to be left alone for a while is, unless another one took its place.
-                if self.settings.swarm.term > term or trio.current_time() >= self._ask_again_at:
-                    self._found.set()
-                    self._found = trio.Event()
+                # Respect the root's retry delay, unless another root has replaced it.
+                if self.settings.swarm.term > term or trio.current_time() >= self._retry_at:
+                    self._root_verified.set()
+                    self._root_verified = trio.Event()
             if self._session is not None and self.settings.swarm.term > term:
                 self._session.ending.set()
             await trio.sleep(FOLLOW_EVERY_S)
 
-    # ── the session ───────────────────────────────────────────────────────────────────────────────────────────────
+    # Session management
 
     async def keep_session(self) -> None:
-        """Hold a session open until ``close``, at whichever door answers.
+        """Keep a session open with any reachable root until ``close`` is called.
 
         Raises:
-            DoorRefused: this worker was turned away for good.
-            UntrustedSettings: the root isn't the one that we trust any more.
+            DoorRefused: The root rejected this worker permanently.
+            UntrustedSettings: The settings are no longer signed by the trusted key.
         """
-        waits = self._waits()
-        doors = iter(self._own_doors())
+        delays = self._retry_delays()
+        urls = iter(self._trusted_urls())
         while not self._closing:
-            url = next(doors, None)
+            url = next(urls, None)
             if url is None:
-                await trio.sleep(next(waits))
-                doors = iter(self._own_doors())
+                await trio.sleep(next(delays))
+                urls = iter(self._trusted_urls())
                 continue
-            began, self._answered = trio.current_time(), False
+            started_at, self._poll_succeeded = trio.current_time(), False
             try:
-                await run_session(url, self.api_key, tls=self._tls, push=self._take_push, opened=self._session_opened)
-            except NoWebSocket as unreachable:
-                self._session_over(unreachable.reason)
+                await run_session(url, self.api_key, tls=self._tls, push=self._on_push, opened=self._on_session_opened)
+            except NoWebSocket as exc:
+                self._on_session_closed(exc.reason)
                 with contextlib.suppress(DoorUnreachable):
-                    await self._go_plain(url)
-            except DoorUnreachable as away:
-                self._session_over(away.reason)
-            except DoorRefused as refused:
-                self._session_over(str(refused))
-                await self._turned_away(refused)
+                    await self._fall_back_to_http(url)
+            except DoorUnreachable as exc:
+                self._on_session_closed(exc.reason)
+            except DoorRefused as exc:
+                self._on_session_closed(str(exc))
+                await self._handle_rejection(exc)
             if self._closing:
                 return
-            if self._answered or trio.current_time() - began > GOOD_SESSION_S:
-                waits = self._waits()
-            with trio.move_on_at(max(trio.current_time() + next(waits), self._ask_again_at)):
-                await self._found.wait()
-            named = self._named()
+            if self._poll_succeeded or trio.current_time() - started_at > GOOD_SESSION_S:
+                delays = self._retry_delays()
+            with trio.move_on_at(max(trio.current_time() + next(delays), self._retry_at)):
+                await self._root_verified.wait()
+            previous_urls = self._signed_urls()
             try:
                 await self.learn_settings()
             except DoorUnreachable:
-                self._is_stale = True
-            if self._named() != named or not self._is_own(url):
-                doors = iter(self._own_doors())
+                self._settings_are_stale = True
+            if self._signed_urls() != previous_urls or not self._is_trusted(url):
+                urls = iter(self._trusted_urls())
 
-    def _session_opened(self, session: Session) -> None:
+    def _on_session_opened(self, session: Session) -> None:
         if self._closing:
             session.ending.set()
         self.url = session.url
         self._session = session
-        self._plain = False
+        self._polls_over_http = False
         self._key_is_fresh = True
         self.sessions += 1
-        if self._is_stale:
-            self._told = session.url
-            self._moved.set()
+        if self._settings_are_stale:
+            self._announced_url = session.url
+            self._url_announced.set()
         self._opened.set()
-        self._take_push(Nudge())  # say hello now: a root that was restarted doesn't know us yet
+        self._on_push(Nudge())  # poll now, because a restarted root does not know this worker yet
         log.info("session_opened", url=session.url)
 
-    def _session_over(self, reason: str) -> None:
-        """Forget the session, so that turns wait for the next one; who notices first says so."""
-        self._why = reason
+    def _on_session_closed(self, reason: str) -> None:
+        """Discard the session so that polls wait for the next one. Only the first call logs the loss."""
+        self._last_error = reason
         if self._session is not None:
             if not self._closing:
                 log.warning("session_lost", url=self.url, reason=str(self._session.fault()))
             if self._session.owes_blocks:
-                self._blocks_from = trio.current_time() + PLAIN_FOR_S
+                self._send_blocks_after = trio.current_time() + PLAIN_FOR_S
             self._session = None
             self._opened = trio.Event()
 
-    async def _go_plain(self, url: str) -> None:
+    async def _fall_back_to_http(self, url: str) -> None:
         self.url = url
         if not await self.check_key():
-            return  # the next attempt comes here again
-        log.warning("websocket_does_not_pass", url=url, instead="turns by POST")
-        self._plain = self._key_is_fresh = True
+            return  # retried on the next connection attempt
+        log.warning("websocket_does_not_pass", url=url, instead="polling over HTTP")
+        self._polls_over_http = self._key_is_fresh = True
         self.sessions += 1
         self._opened.set()
         await trio.sleep(PLAIN_FOR_S)
 
-    def _take_push(self, push: Push) -> None:
+    def _on_push(self, push: Push) -> None:
         with contextlib.suppress(trio.WouldBlock):
-            self._push.send_nowait(push)
+            self._push_sender.send_nowait(push)
 
     def close(self) -> None:
-        """Say goodbye; ``open_door`` waits for it."""
+        """Start closing the session. ``open_door`` waits for the close to finish."""
         self._closing = True
         if self._session is not None:
             self._session.ending.set()
 
 
-def _error_body(refused: DoorRefused) -> ErrorBody:
-    return ErrorBody(
-        code=refused.code, message=str(refused), retry_after_s=refused.retry_after_s, details=refused.details or None
-    )
+def _error_body(exc: DoorRefused) -> ErrorBody:
+    return ErrorBody(code=exc.code, message=str(exc), retry_after_s=exc.retry_after_s, details=exc.details or None)
 
 
 @contextlib.asynccontextmanager
@@ -342,25 +339,25 @@ async def open_door(
     find: FindDoors = find_nowhere,
     on_join: Callable[[DoorClient], None] | None = None,
 ) -> AsyncIterator[DoorClient]:
-    """Become a member of the swarm, and keep a session with its door until the context is left.
+    """Join a swarm and maintain a session with its root.
+
+    Leaving the context closes the WebSocket, which typically takes 3 ms and at most 2 s.
 
     Args:
-        link: where the swarm is.
-        identity: who we are.
-        hello: what we are.
-        directory: where membership and settings are kept, 0700.
-        payout: who is paid; by default the worker itself.
-        tls: checks the door's certificate; by default against the machine's and certifi's CAs.
-        rng: spreads the waits.
-        find: looks up where the swarm's doors are, by its key.
-        on_join: called with the client once it is a member, before the first session.
+        link: The swarm's join link.
+        identity: The worker's keys.
+        hello: The worker's version and capabilities.
+        directory: The private (0700) directory for saved credentials and settings.
+        payout: The address that receives rewards. Defaults to the worker's own.
+        tls: Verifies the root's certificate. Defaults to the system's and certifi's CAs.
+        rng: The source of retry jitter.
+        find: Looks up the swarm's root URLs by its key ID.
+        on_join: Called with the client after it has joined, before the first session.
 
     Raises:
-        DoorUnreachable: no door answers.
-        DoorRefused: the swarm doesn't admit us, or turned us away for good.
-        UntrustedSettings: the root isn't the one that we trust.
-
-    *Resource handling*: leaving the block says goodbye (a WebSocket close, 3 ms as a rule, 2 s at most).
+        DoorUnreachable: No root responded.
+        DoorRefused: The swarm did not admit this worker, or rejected it permanently.
+        UntrustedSettings: The settings are not signed by the trusted key.
     """
     context = trust_certificates() if tls is None else tls
     if variables := list_proxy_variables(os.environ):
@@ -368,7 +365,7 @@ async def open_door(
             "proxy_variables_found", names=variables, used_for_root=bool(find_proxy(link.url)), used_for_sites=False
         )
     async with httpx.AsyncClient(transport=ProxyTransport(context), timeout=None) as http:  # noqa: S113 -- fail_after
-        door = DoorClient(
+        api = DoorClient(
             link,
             identity,
             hello,
@@ -376,33 +373,33 @@ async def open_door(
             payout=payout or identity.address,
             http=http,
             tls=context,
-            rng=rng or random.Random(),  # noqa: S311 -- spreads waits, no secrets
+            rng=rng or random.Random(),  # noqa: S311 -- used only for jitter
             find=find,
         )
-        await door.join()
+        await api.join()
         if on_join is not None:
-            on_join(door)
+            on_join(api)
         try:
             async with trio.open_nursery() as nursery:
-                ended = trio.Event()
+                stopped = trio.Event()
 
-                async def keep() -> None:
+                async def run() -> None:
                     try:
-                        await door.keep_session()
+                        await api.keep_session()
                     finally:
-                        ended.set()
+                        stopped.set()
 
-                nursery.start_soon(keep)
-                nursery.start_soon(door.follow_root)
+                nursery.start_soon(run)
+                nursery.start_soon(api.follow_root)
                 try:
-                    yield door
+                    yield api
                 finally:
-                    door.close()
-                with trio.move_on_after(GOODBYE_S if door.saying_goodbye else 0):
-                    await ended.wait()
+                    api.close()
+                with trio.move_on_after(GOODBYE_S if api.saying_goodbye else 0):
+                    await stopped.wait()
                 nursery.cancel_scope.cancel()
-        except BaseExceptionGroup as group:
-            alone = the_one_fault(group)
-            if alone is None:
+        except BaseExceptionGroup as exc:
+            error = the_one_fault(exc)
+            if error is None:
                 raise
-            raise alone from None
+            raise error from None

@@ -1,6 +1,6 @@
-"""What a data directory is to one swarm, kept between starts: its API key, and the settings that the root signed last.
+"""A worker's saved credentials: its API key and the latest signed settings.
 
-Both are written whole or not at all, 0600. A file that is damaged is as good as none. This module asks no door.
+Both files are written atomically with mode 0600. A corrupt file is treated as missing.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ MAX_MEMBERSHIP_BYTES: Final = 4_096
 
 
 class Membership(Answer, frozen=True):
-    """What this data directory is to one swarm.
+    """A worker's enrolment in one swarm.
 
     Attributes:
-        key_id: the root's.
-        network_id: the swarm's.
-        api_key: ours.
-        payout: who is paid; None: the worker itself.
-        url: the door that gave the key; None in files of earlier versions.
+        key_id: The ID of the root's signing key.
+        network_id: The swarm's ID.
+        api_key: The worker's API key.
+        payout: The address that receives rewards, or None for the worker's own.
+        url: The root URL that issued the key. None in files written by older versions.
     """
 
     key_id: str
@@ -44,44 +44,44 @@ class Membership(Answer, frozen=True):
 
 
 def read_membership(directory: Path) -> Membership | None:
-    """The membership of this directory; None where it has none, or none that can be understood.
+    """Return the saved membership, or None if it is missing or corrupt.
 
     Raises:
-        ConfigurationError: the file can't be read.
+        ConfigurationError: The file exists but cannot be read.
     """
     path = directory / MEMBERSHIP_FILE
     try:
-        kept = decode(path.read_bytes()[: MAX_MEMBERSHIP_BYTES + 1], Membership, max_bytes=MAX_MEMBERSHIP_BYTES)
-        if kept.api_key is not None:
-            key_line(kept.api_key)
-        return kept
+        membership = decode(path.read_bytes()[: MAX_MEMBERSHIP_BYTES + 1], Membership, max_bytes=MAX_MEMBERSHIP_BYTES)
+        if membership.api_key is not None:
+            key_line(membership.api_key)
+        return membership
     except FileNotFoundError:
         return None
-    except MalformedInput as fault:
-        log.warning("membership_damaged", error=str(fault))
-    except OSError as fault:
-        raise ConfigurationError(f"{path}: {fault.strerror}", hint="move it away: the worker enrols anew") from fault
+    except MalformedInput as exc:
+        log.warning("membership_damaged", error=str(exc))
+    except OSError as exc:
+        raise ConfigurationError(f"{path}: {exc.strerror}", hint="move the file away to enrol again") from exc
     except ConfigurationError:
-        log.warning("membership_damaged", error="what it keeps as a key is none")
+        log.warning("membership_damaged", error="the saved API key is invalid")
     return None
 
 
 def keep_membership(directory: Path, membership: Membership) -> None:
-    """Keep a membership in place of the one before.
+    """Replace the saved membership.
 
     Raises:
-        ConfigurationError: the disk doesn't take it.
+        ConfigurationError: The file cannot be written.
     """
     try:
         write_private(directory / MEMBERSHIP_FILE, encode(membership))
-    except OSError as fault:
+    except OSError as exc:
         raise ConfigurationError(
-            f"the API key can't be kept in {directory}: {fault.strerror}", hint="free some space"
-        ) from fault
+            f"cannot save the API key in {directory}: {exc.strerror}", hint="free some disk space"
+        ) from exc
 
 
 def read_settings(directory: Path, *, key_id: str) -> tuple[Settings, str] | None:
-    """The settings that were kept, and who signed them; None where there are none by this key."""
+    """Return the saved settings and their signer, or None unless they are signed by ``key_id``."""
     try:
         body = (directory / SETTINGS_FILE).read_bytes()
         return verify_settings(body[:MAX_SETTINGS_BYTES], key_id=key_id)
@@ -90,8 +90,8 @@ def read_settings(directory: Path, *, key_id: str) -> tuple[Settings, str] | Non
 
 
 def keep_settings(directory: Path, body: bytes) -> None:
-    """Keep a door's answer; it is only of use if the door is down at the next start."""
+    """Cache a settings response, in case the root is down at the next start. Failures are only logged."""
     try:
         write_private(directory / SETTINGS_FILE, body)
-    except OSError as full:
-        log.warning("settings_not_kept", reason=full.strerror)
+    except OSError as exc:
+        log.warning("settings_not_kept", reason=exc.strerror)

@@ -1,12 +1,12 @@
-"""A worker as a member of a swarm: whom it trusts, which doors its key is for, and how it gets one.
+"""Worker enrolment: verifying the root, obtaining an API key, and deciding where that key may be sent.
 
-Trust: settings are signed. A join link names the key; without one the first key seen is trusted, said aloud and kept,
-and another one is refused from then on. The API key goes to the doors that signed settings name, and to the one that
-gave it. Showing such settings proves nothing: anybody can repeat them. A link's address that is neither is enrolled at
-anew, when the worker starts and none of its doors answers. What is given then is only as safe as that address: whoever
-sits there can pass an enrolment on to the root, and reads the key in the answer; old settings name doors of old.
+A swarm's settings are signed, and a join link identifies the signing key. If the link has no key, the first key seen is
+trusted, logged and saved, and any other key is rejected from then on.
 
-This module keeps no session; ``door_client`` does.
+Anyone can replay signed settings, so serving them proves nothing. The API key is therefore sent only to trusted URLs:
+those listed in the settings, and the one that issued the key. If none of them responds at startup, the worker enrols
+again at the link's URL. The new key is only as safe as that URL, because a server there can relay the enrolment to the
+root and read the key from the response. Replayed settings may also list URLs that the root no longer uses.
 """
 
 from __future__ import annotations
@@ -39,52 +39,45 @@ __all__ = ["DoorMember", "FindDoors", "find_nowhere"]
 log = structlog.get_logger()
 
 T = TypeVar("T")
-#: Looks up by a swarm's key where its doors are.
+#: A function that looks up a swarm's root URLs by its key ID.
 FindDoors = Callable[[str], Awaitable[tuple[str, ...]]]
 
-#: How long a first start tries to reach any door; a member of the swarm starts without one. An attempt is
-#: finished in its own time, also then: a door where many join at once is slow, and not away.
+#: The time for which a new worker retries; an enrolled worker starts even if the root is down. An attempt in progress
+#: may run past this limit, because a root is slow when many workers join at once.
 START_S: Final = 10.0
-#: One attempt may take all of that, and says little: a busy root didn't come to it.
+#: With a busy root, a single attempt can use up all of that time.
 LEAST_ATTEMPTS: Final = 2
-#: Waits between attempts: half to whole of these, doubling. They stay short for a minute, since a root that restarts is
-#: back within seconds, and a lease may be only 15 s long; then they grow on.
+#: The backoff has a low cap for the first minute, because a root restarts within seconds and a lease may last only 15
+#: s. Jitter shortens each delay by up to half.
 FIRST_WAIT_S: Final = 0.4
 SHORT_WAIT_S: Final = 2.0
 SHORT_FOR_S: Final = 60.0
 LAST_WAIT_S: Final = 15.0
-#: A door that asks for a longer wait is tried again after this, after the others.
+#: The cap on a retry delay that the root requests.
 LONGEST_WAIT_S: Final = 300.0
 ENROL_TRIES: Final = 3
 
-_TRY_AGAIN: Final = frozenset({RefusalCode.CHALLENGE_EXPIRED, RefusalCode.CHALLENGE_USED})
-#: The key opens nothing here, whatever it is used for.
-_KEY_REFUSED: Final = frozenset({RefusalCode.UNAUTHORIZED, RefusalCode.KEY_REVOKED})
+_STALE_CHALLENGE_CODES: Final = frozenset({RefusalCode.CHALLENGE_EXPIRED, RefusalCode.CHALLENGE_USED})
+#: Errors that mean the API key is invalid for every endpoint.
+_INVALID_KEY_CODES: Final = frozenset({RefusalCode.UNAUTHORIZED, RefusalCode.KEY_REVOKED})
 
 
 async def find_nowhere(_: str) -> tuple[str, ...]:
-    """Look up nothing: for who has no peers."""
+    """Return no URLs. This is the lookup for workers without peer-to-peer networking."""
     return ()
 
 
 class DoorMember:
-    """A member, or one who wants to be.
+    """The base of the worker's API client, responsible for settings and the API key.
+
+    See ``open_door`` for the arguments. ``http`` should have no timeout of its own. ``find`` is used only if the worker
+    is not yet enrolled and the link's URL is unreachable.
 
     Attributes:
-        settings: what the swarm is; verified.
-        key_id: the key that signed them.
-        api_key: this worker's.
-        url: the door that answers; once joined, one that our key is for.
-
-    Args:
-        link: where the swarm is.
-        identity: who we are.
-        hello: what we are.
-        directory: where membership and settings are kept, 0700.
-        payout: who is paid.
-        http: without a time-out of its own.
-        rng: spreads the waits.
-        find: asked where the swarm is by who isn't its member yet, and finds no door where the link says.
+        settings: The swarm's verified settings.
+        key_id: The ID of the key that signed them.
+        api_key: The worker's API key.
+        url: The current root URL. After joining, it is always a trusted one.
     """
 
     settings: Settings
@@ -112,180 +105,186 @@ class DoorMember:
         self._http = http
         self._rng = rng
         self._find = find
-        self._why = "no session yet"
-        #: The door that gave our key, where that is known.
-        self._enrolled_at: str | None = None
-        #: Where gossip says that the root's door is.
-        self._told: str | None = None
-        #: Whether the settings are from before the door was away: it may be a restored root's now.
-        self._is_stale = False
-        #: Whether the key was got or taken in this process: then a revocation is meant for us as we are.
+        self._last_error = "no session yet"
+        #: The URL that issued the API key, if known.
+        self._issuer_url: str | None = None
+        #: The root URL from the latest gossip announcement.
+        self._announced_url: str | None = None
+        #: True if the settings predate an outage, during which the root may have been restored elsewhere.
+        self._settings_are_stale = False
+        #: True if the key was issued or accepted during this process. A revocation is then final.
         self._key_is_fresh = False
-        #: A door that refused us asked not to be asked again before this.
-        self._ask_again_at = -math.inf
+        #: The earliest retry time that the root requested.
+        self._retry_at = -math.inf
 
-    # ── settings and trust ────────────────────────────────────────────────────────────────────────────────────────
+    # Settings and trust
 
-    def _doors(self) -> list[str]:
-        """The doors to ask for settings: the one that answered last, the link's, those that are ours, the told one."""
-        gave = [self._enrolled_at] if self._enrolled_at is not None else []
-        told = [self._told] if self._told is not None else []
-        return list(dict.fromkeys([self.url, self._link.url, *gave, *self._named(), *told]))
+    def _candidate_urls(self) -> list[str]:
+        """Return the URLs to fetch settings from, in order of preference."""
+        issuer = [self._issuer_url] if self._issuer_url is not None else []
+        announced = [self._announced_url] if self._announced_url is not None else []
+        return list(dict.fromkeys([self.url, self._link.url, *issuer, *self._signed_urls(), *announced]))
 
-    def _own_doors(self) -> list[str]:
-        """Those of them that our key is for."""
-        return [url for url in self._doors() if self._is_own(url)]
+    def _trusted_urls(self) -> list[str]:
+        """Return the candidate URLs that may receive the API key."""
+        return [url for url in self._candidate_urls() if self._is_trusted(url)]
 
-    def _is_own(self, url: str) -> bool:
-        return any(is_same(url, own) for own in (self._enrolled_at, *self._named()) if own is not None)
+    def _is_trusted(self, url: str) -> bool:
+        return any(is_same(url, trusted) for trusted in (self._issuer_url, *self._signed_urls()) if trusted is not None)
 
-    def _named(self) -> list[str]:
-        """The doors that the root's settings name."""
-        return [door.rstrip("/") for door in self.settings.swarm.doors] if hasattr(self, "settings") else []
+    def _signed_urls(self) -> list[str]:
+        """Return the root URLs listed in the signed settings."""
+        return [url.rstrip("/") for url in self.settings.swarm.doors] if hasattr(self, "settings") else []
 
     def _trusted_key(self) -> str | None:
         if self._link.key_id is not None:
             return self._link.key_id
-        kept = read_membership(self._directory)
-        return kept.key_id if kept is not None else None
+        membership = read_membership(self._directory)
+        return membership.key_id if membership is not None else None
 
     async def learn_settings(self) -> str:
-        """Get the settings from the first door that answers, and check who signed them.
+        """Fetch and verify the settings from the first root that responds.
 
         Returns:
-            Where they were got; our key may not be for that one.
+            The URL that served them, which is not necessarily trusted with the API key.
 
         Raises:
-            DoorUnreachable: no door answers.
-            UntrustedSettings: all of them answer, and none is the root that we trust.
+            DoorUnreachable: No root responded.
+            UntrustedSettings: Every URL responded, but none with settings signed by the trusted key.
         """
-        fault: DoorUnreachable | None = None
-        impostor: UntrustedSettings | None = None
-        for url in self._doors():
+        unreachable: DoorUnreachable | None = None
+        untrusted: UntrustedSettings | None = None
+        for url in self._candidate_urls():
             try:
-                await self._learn_from(url)
-            except DoorUnreachable as unreachable:
-                fault = fault or unreachable
-            except UntrustedSettings as untrusted:
-                log.warning("door_untrusted", url=url, reason=str(untrusted))
-                impostor = untrusted
+                await self._fetch_settings_from(url)
+            except DoorUnreachable as exc:
+                unreachable = unreachable or exc
+            except UntrustedSettings as exc:
+                log.warning("door_untrusted", url=url, reason=str(exc))
+                untrusted = exc
             else:
                 return url
-        why = fault or impostor  # a root that is away may be back; an impostor doesn't end a worker before
-        assert why is not None  # noqa: S101 -- there is always the link's door
-        raise why
+        # Prefer the retryable error, so that an impostor cannot stop the worker while the real root is down.
+        error = unreachable or untrusted
+        assert error is not None  # noqa: S101 -- the link's URL is always a candidate
+        raise error
 
-    async def _learn_from(self, url: str) -> None:
+    async def _fetch_settings_from(self, url: str) -> None:
         try:
             body = await call(self._http, "GET", f"{url}/settings", api_key=None)
             trusted = self._trusted_key()
             settings, key_id = verify_settings(body, key_id=trusted)
-        except (DoorRefused, MalformedInput) as strange:
-            raise DoorUnreachable(url, f"it doesn't answer as a door does: {strange}") from strange
-        term = self._term_of(settings, key_id)
+        except (DoorRefused, MalformedInput) as exc:
+            raise DoorUnreachable(url, f"the server did not respond like a swarm root: {exc}") from exc
+        term = self._latest_term(settings, key_id)
         if settings.swarm.term < term:
-            raise DoorUnreachable(url, "an old copy of the swarm's root answers there: it was restored elsewhere")
+            raise DoorUnreachable(url, "this is an outdated copy of the root, which has been restored elsewhere")
         if trusted is None:
             log.warning(
-                "root_trusted_on_first_use", key_id=key_id, url=url, hint="a join link with a key would check it"
+                "root_trusted_on_first_use",
+                key_id=key_id,
+                url=url,
+                hint="use a join link with a key ID to verify the root",
             )
-        self.settings, self.key_id, self._is_stale = settings, key_id, False
+        self.settings, self.key_id, self._settings_are_stale = settings, key_id, False
         if settings.swarm.term > term:
-            await self._leave_former(url)
-        if self._is_own(url):
+            await self._drop_old_issuer(url)
+        if self._is_trusted(url):
             self.url = url
         await trio.to_thread.run_sync(keep_settings, self._directory, body)
 
-    def _term_of(self, settings: Settings, key_id: str) -> int:
-        """The latest term of this swarm that we know of."""
+    def _latest_term(self, settings: Settings, key_id: str) -> int:
+        """Return the latest known term of this swarm, or 0."""
         known = self.settings if hasattr(self, "settings") else None
         if known is None:
-            kept = read_settings(self._directory, key_id=key_id)
-            known = kept[0] if kept is not None else None
-        same = known is not None and known.swarm.network_id == settings.swarm.network_id
-        return known.swarm.term if known is not None and same else 0
+            saved = read_settings(self._directory, key_id=key_id)
+            known = saved[0] if saved is not None else None
+        is_same_swarm = known is not None and known.swarm.network_id == settings.swarm.network_id
+        return known.swarm.term if known is not None and is_same_swarm else 0
 
-    async def _leave_former(self, url: str) -> None:
-        """A restored root took the place of the one that gave our key, which isn't for that one's door any more."""
+    async def _drop_old_issuer(self, url: str) -> None:
+        """Stop trusting the URL that issued the API key, because a restored root has replaced that one."""
         member = read_membership(self._directory)
-        self._enrolled_at = url if self._is_own(url) else None
+        self._issuer_url = url if self._is_trusted(url) else None
         if member is not None and member.key_id == self.key_id:
             log.info("root_restored_elsewhere", url=url)
-            moved = msgspec.structs.replace(member, url=self._enrolled_at)
-            await trio.to_thread.run_sync(keep_membership, self._directory, moved)
+            updated = msgspec.structs.replace(member, url=self._issuer_url)
+            await trio.to_thread.run_sync(keep_membership, self._directory, updated)
 
     def recall_settings(self) -> bool:
-        """Use the settings that were kept, where they are of the swarm that the link means and we are its member."""
+        """Load the saved settings if the worker is enrolled in the link's swarm. Return whether they are usable."""
         member = read_membership(self._directory)
-        if member is None or member.api_key is None or self._payout_of(member) != self._payout:
+        if member is None or member.api_key is None or self._payout_address(member) != self._payout:
             return False
-        kept = read_settings(self._directory, key_id=self._link.key_id or member.key_id)
-        if kept is None or kept[0].swarm.network_id != member.network_id:
+        saved = read_settings(self._directory, key_id=self._link.key_id or member.key_id)
+        if saved is None or saved[0].swarm.network_id != member.network_id:
             return False
-        settings, key_id = kept
-        self.settings, self.key_id, self.api_key, self._is_stale = settings, key_id, member.api_key, True
-        self._enrolled_at = member.url
-        own = self._own_doors()
-        if own:
-            self.url = own[0]
-        return bool(own)
+        settings, key_id = saved
+        self.settings, self.key_id, self.api_key, self._settings_are_stale = settings, key_id, member.api_key, True
+        self._issuer_url = member.url
+        urls = self._trusted_urls()
+        if urls:
+            self.url = urls[0]
+        return bool(urls)
 
-    def _payout_of(self, member: Membership) -> Address:
+    def _payout_address(self, member: Membership) -> Address:
         return member.payout or self._identity.address
 
-    # ── enrolment ─────────────────────────────────────────────────────────────────────────────────────────────────
+    # Enrolment
 
     async def enrol_if_needed(self, url: str, *, again: bool = False) -> None:
-        """Get an API key for this swarm and payout address, unless there is one for a door that answers.
+        """Enrol, unless a saved key matches this swarm and payout address and a trusted URL responds.
 
         Args:
-            url: the door that showed its settings; it is enrolled at.
-            again: even if there is one: the door doesn't know it.
+            url: The URL that served the settings, and at which to enrol.
+            again: Ignore the saved key, because the root has rejected it.
 
         Raises:
-            DoorRefused: the swarm doesn't admit us.
-            DoorUnreachable: the door doesn't answer.
+            DoorRefused: The swarm did not admit this worker.
+            DoorUnreachable: The root did not respond.
         """
         member = read_membership(self._directory)
-        fits = (
+        is_reusable = (
             member is not None
             and member.api_key is not None
             and (member.key_id, member.network_id) == (self.key_id, self.settings.swarm.network_id)
-            and self._payout_of(member) == self._payout
+            and self._payout_address(member) == self._payout
         )
-        if fits and not again and member is not None and member.api_key is not None:
-            self.api_key, self._enrolled_at = member.api_key, member.url
-            if await self._find_own_door(url):
+        if is_reusable and not again and member is not None and member.api_key is not None:
+            self.api_key, self._issuer_url = member.api_key, member.url
+            if await self._reach_trusted_url(url):
                 return
-            log.warning("door_not_named", url=url, instead="enrolling there; the kept key is for other doors")
+            log.warning(
+                "door_not_named", url=url, instead="enrolling there, because the saved key belongs to other URLs"
+            )
         for attempt in range(ENROL_TRIES):
             try:
                 enrolled = await self._enrol(url)
                 break
-            except DoorRefused as refused:
-                if refused.code not in _TRY_AGAIN or attempt == ENROL_TRIES - 1:
+            except DoorRefused as exc:
+                if exc.code not in _STALE_CHALLENGE_CODES or attempt == ENROL_TRIES - 1:
                     raise
                 await self.learn_settings()
         self.api_key, self._key_is_fresh = enrolled.api_key, True
-        self.url = self._enrolled_at = url
-        kept = Membership(
+        self.url = self._issuer_url = url
+        membership = Membership(
             key_id=self.key_id,
             network_id=self.settings.swarm.network_id,
             api_key=enrolled.api_key,
             payout=self._payout,
             url=url,
         )
-        await trio.to_thread.run_sync(keep_membership, self._directory, kept)
-        log.info("worker_enrolled", worker=enrolled.address, payout=enrolled.payout, network=kept.network_id)
+        await trio.to_thread.run_sync(keep_membership, self._directory, membership)
+        log.info("worker_enrolled", worker=enrolled.address, payout=enrolled.payout, network=membership.network_id)
 
-    async def _find_own_door(self, url: str) -> bool:
-        """Whether a door answers that our key is for: the one that just did, or another one."""
-        if self._is_own(url):
+    async def _reach_trusted_url(self, url: str) -> bool:
+        """Return whether ``url`` is trusted or another trusted URL responds."""
+        if self._is_trusted(url):
             return True
-        for own in self._own_doors():
+        for candidate in self._trusted_urls():
             with contextlib.suppress(DoorUnreachable, UntrustedSettings):
-                await self._learn_from(own)
-                if self._is_own(own):
+                await self._fetch_settings_from(candidate)
+                if self._is_trusted(candidate):
                     return True
         return False
 
@@ -304,7 +303,7 @@ class DoorMember:
             hello=self._hello,
         )
         body = await call(self._http, "POST", f"{url}/v1/enrolments", api_key=None, body=encode(enrolment))
-        return self._read(body, Enrolled)
+        return self._decode(body, Enrolled)
 
     def _digest(self) -> bytes:
         return enrolment_digest(
@@ -317,143 +316,142 @@ class DoorMember:
         )
 
     async def join(self) -> None:
-        """Learn the settings and become a member; with kept settings a door that is down is no hindrance.
+        """Fetch the settings and enrol. If the root is down, fall back to the saved settings.
 
         Raises:
-            DoorUnreachable: no door answers, and this directory isn't a member yet.
-            DoorRefused: the swarm doesn't admit us.
-            UntrustedSettings: the root isn't the one that we trust.
+            DoorUnreachable: No root responded, and the worker is not yet enrolled.
+            DoorRefused: The swarm did not admit this worker.
+            UntrustedSettings: The settings are not signed by the trusted key.
         """
-        waits = self._waits()
-        last_attempt_at = trio.current_time() + START_S
+        delays = self._retry_delays()
+        deadline = trio.current_time() + START_S
         log.info("joining_began", url=self.url, tries_for_s=START_S)
         for attempt in itertools.count(1):
-            wait_s = next(waits)
+            delay_s = next(delays)
             try:
                 await self.enrol_if_needed(await self.learn_settings())
                 return
-            except DoorUnreachable as unreachable:
+            except DoorUnreachable as exc:
                 if self.recall_settings():
-                    log.warning("door_unreachable", url=unreachable.address, reason=unreachable.reason)
+                    log.warning("door_unreachable", url=exc.address, reason=exc.reason)
                     return
-                if unreachable.hint is not None:
-                    raise  # trying again won't change it
-                self._why = unreachable.reason
+                if exc.hint is not None:
+                    raise  # an error with a hint needs a configuration change, not a retry
+                self._last_error = exc.reason
                 if attempt == 1:
-                    log.warning("door_unreachable", url=unreachable.address, reason=unreachable.reason)
-                    if await self._find_moved():
+                    log.warning("door_unreachable", url=exc.address, reason=exc.reason)
+                    if await self._discover_root():
                         continue
-            except DoorRefused as refused:
-                if refused.retry_after_s is None:
+            except DoorRefused as exc:
+                if exc.retry_after_s is None:
                     raise
-                self._why = str(refused)
-                wait_s += refused.retry_after_s
-            if attempt >= LEAST_ATTEMPTS and trio.current_time() + wait_s > last_attempt_at:
-                raise DoorUnreachable(self.url, self._why, hint="is the link right, and is the root up?")
-            await trio.sleep(wait_s)
+                self._last_error = str(exc)
+                delay_s += exc.retry_after_s
+            if attempt >= LEAST_ATTEMPTS and trio.current_time() + delay_s > deadline:
+                raise DoorUnreachable(self.url, self._last_error, hint="check the link and that the root is running")
+            await trio.sleep(delay_s)
 
-    async def _find_moved(self) -> bool:
-        """Look the root up by its key; True where it answers at a door that it says is its own."""
+    async def _discover_root(self) -> bool:
+        """Look up the root by its key ID, and return whether it responds at a trusted URL."""
         key_id = self._trusted_key()
         for url in await self._find(key_id) if key_id is not None else ():
             with contextlib.suppress(DoorUnreachable, UntrustedSettings):
-                await self._learn_from(url)
-                if self._is_own(url):
+                await self._fetch_settings_from(url)
+                if self._is_trusted(url):
                     log.info("root_found_elsewhere", url=url)
                     return True
         return False
 
-    # ── whether the key is taken ──────────────────────────────────────────────────────────────────────────────────────
+    # API key validation
 
     async def check_key(self) -> bool:
-        """Ask the door whether it takes our key, and enrol again where it doesn't and would have us.
+        """Check the API key, and enrol again if it is rejected and enrolling might help.
 
         Returns:
-            Whether we have a key that it takes, be it another one; ask again where we haven't.
+            True if the worker now has a valid key. Otherwise, retry later.
 
         Raises:
-            DoorRefused: it turned this worker away.
-            DoorUnreachable: the door doesn't answer, or not now.
+            DoorRefused: The root rejected this worker.
+            DoorUnreachable: The root is unreachable or temporarily unavailable.
         """
         try:
             await call(self._http, "GET", f"{self.url}/v1/robots", api_key=self.api_key)
-        except DoorRefused as refused:  # that no origin was named says that the key was taken
-            if refused.code in _KEY_REFUSED:
-                return await self._turned_away(refused)
-            if refused.retry_after_s is not None or refused.status >= httpx.codes.INTERNAL_SERVER_ERROR:
-                raise DoorUnreachable(self.url, str(refused)) from refused
+        except DoorRefused as exc:  # an error about the missing origin means that the key was accepted
+            if exc.code in _INVALID_KEY_CODES:
+                return await self._handle_rejection(exc)
+            if exc.retry_after_s is not None or exc.status >= httpx.codes.INTERNAL_SERVER_ERROR:
+                raise DoorUnreachable(self.url, str(exc)) from exc
         return True
 
     async def settle_key(self) -> None:
-        """Get a key that the door takes, where it refuses the one we have; one that is away refuses none.
+        """Replace the API key if the root rejects it. If the root is down, the key is assumed to be valid.
 
         Raises:
-            DoorRefused: it turned this worker away.
-            DoorUnreachable: it refused our key, and gave us no other one within ``START_S``.
+            DoorRefused: The root rejected this worker.
+            DoorUnreachable: The root rejected the key and issued no new one within ``START_S``.
         """
-        waits = self._waits()
-        last_attempt_at = trio.current_time() + START_S
+        delays = self._retry_delays()
+        deadline = trio.current_time() + START_S
         was_refused = False
         while True:
             try:
                 if await self.check_key():
                     return
                 was_refused = True
-            except DoorUnreachable as unreachable:
+            except DoorUnreachable as exc:
                 if not was_refused:
                     return
-                self._why = unreachable.reason
-            again_at = max(trio.current_time() + next(waits), self._ask_again_at)
-            if again_at > last_attempt_at:
-                said = f"it doesn't take this worker's key, and gave no other one: {self._why}"
-                raise DoorUnreachable(self.url, said, hint="try again later")
-            await trio.sleep_until(again_at)
+                self._last_error = exc.reason
+            retry_at = max(trio.current_time() + next(delays), self._retry_at)
+            if retry_at > deadline:
+                message = f"the root rejected this worker's key and did not issue a new one: {self._last_error}"
+                raise DoorUnreachable(self.url, message, hint="try again later")
+            await trio.sleep_until(retry_at)
 
-    async def _turned_away(self, refused: DoorRefused) -> bool:
-        """The key isn't taken: enrol again where the root has forgotten it or may have us again, else give up.
+    async def _handle_rejection(self, error: DoorRefused) -> bool:
+        """Enrol again if the key is unknown or was revoked before this start, and return whether there is a new key.
 
-        Returns:
-            Whether we have another key now.
+        Other permanent rejections are raised, and temporary ones set the retry time.
         """
-        was_revoked_before = refused.code == RefusalCode.KEY_REVOKED and not self._key_is_fresh
-        if refused.code == RefusalCode.UNAUTHORIZED or was_revoked_before:
-            log.warning("key_not_taken", url=self.url, reason=str(refused), instead="enrolling again")
-            return await self._enrol_again(refused)
-        if refused.code in TURNS_AWAY:
-            raise refused
-        self._wait_for(refused)
+        was_revoked_before = error.code == RefusalCode.KEY_REVOKED and not self._key_is_fresh
+        if error.code == RefusalCode.UNAUTHORIZED or was_revoked_before:
+            log.warning("key_not_taken", url=self.url, reason=str(error), instead="enrolling again")
+            return await self._enrol_again(error)
+        if error.code in TURNS_AWAY:
+            raise error
+        self._schedule_retry(error)
         return False
 
-    async def _enrol_again(self, why: DoorRefused) -> bool:
-        """Get another key for the same identity; what a revoked worker is refused then is why it ends."""
+    async def _enrol_again(self, cause: DoorRefused) -> bool:
+        """Request a new key for the same identity. If a revoked worker is rejected, raise the revocation."""
         try:
             await self.learn_settings()
             await self.enrol_if_needed(self.url, again=True)
-        except DoorUnreachable as unreachable:
-            self._why = unreachable.reason
+        except DoorUnreachable as exc:
+            self._last_error = exc.reason
             return False
-        except DoorRefused as refused:
-            if refused.retry_after_s is not None:
-                self._why = str(refused)
-                self._wait_for(refused)
+        except DoorRefused as exc:
+            if exc.retry_after_s is not None:
+                self._last_error = str(exc)
+                self._schedule_retry(exc)
                 return False
-            if why.code != RefusalCode.KEY_REVOKED or refused.code == RefusalCode.KEY_REVOKED:
+            if cause.code != RefusalCode.KEY_REVOKED or exc.code == RefusalCode.KEY_REVOKED:
                 raise
-            said = f"{why}; enrolling again was refused too: {refused}"
-            raise DoorRefused(why.code, said, status=why.status, details=why.details) from refused
+            message = f"{cause}; enrolling again also failed: {exc}"
+            raise DoorRefused(cause.code, message, status=cause.status, details=cause.details) from exc
         return True
 
-    def _wait_for(self, refused: DoorRefused) -> None:
-        self._ask_again_at = trio.current_time() + min(refused.retry_after_s or FIRST_WAIT_S, LONGEST_WAIT_S)
+    def _schedule_retry(self, error: DoorRefused) -> None:
+        self._retry_at = trio.current_time() + min(error.retry_after_s or FIRST_WAIT_S, LONGEST_WAIT_S)
 
-    def _read(self, body: bytes, shape: type[T]) -> T:
-        """The data of an answer; one that makes no sense is as good as none."""
+    def _decode(self, body: bytes, response_type: type[T]) -> T:
+        """Decode a response's data, treating a malformed response as no response."""
         try:
-            return data_of(body, shape)
-        except MalformedInput as fault:
-            raise DoorUnreachable(self.url, f"its answer makes no sense: {fault}") from fault
+            return data_of(body, response_type)
+        except MalformedInput as exc:
+            raise DoorUnreachable(self.url, f"invalid response: {exc}") from exc
 
-    def _waits(self) -> Iterator[float]:
+    def _retry_delays(self) -> Iterator[float]:
         wait_s, waited_s = FIRST_WAIT_S, 0.0
         while True:
             yield wait_s * self._rng.uniform(0.5, 1.0)

@@ -1,6 +1,6 @@
-"""Calls of a door by programs that wait for each answer; and what every client reads out of an answer, or of silence.
+"""A synchronous HTTP client for the root's API, and the response parsing that all clients share.
 
-Nothing is repeated here, and no redirect is followed: a key is for one door.
+Requests are not retried. Redirects are not followed, because an API key must reach only its own root.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from swarm.net.error_text import reason_of
 from swarm.urls.canonical import is_this_machine
 from swarm.wire import MAX_TURN_BYTES, Answer, ErrorBody, decode
 
-if TYPE_CHECKING:  # it is slow to import, and whoever starts a swarm first does that meanwhile
+if TYPE_CHECKING:  # httpx is slow to import, so a local crawl imports it while its root starts
     import httpx
 
 __all__ = ["NOT_A_DOOR", "DoorHttp", "data_of", "refused_by", "unreachable"]
 
-#: The code of a "no" that didn't come from a door.
+#: The error code for an HTTP error that did not come from a root.
 NOT_A_DOOR: Final = "not_a_door"
 
 T = TypeVar("T")
@@ -38,20 +38,20 @@ class _Error(Answer, frozen=True):
 
 
 def data_of(body: bytes, shape: type[T]) -> T:
-    """The data of an answer that is a yes.
+    """Decode the ``data`` field of a successful response.
 
     Raises:
-        MalformedInput: it isn't of that shape.
+        MalformedInput: The response does not match the expected type.
     """
     try:
         data = bytes(decode(body, _Data).data)
-    except MalformedInput as fault:
-        raise MalformedInput(f"this isn't an answer of a swarm's door: {fault}") from fault
+    except MalformedInput as exc:
+        raise MalformedInput(f"the response is not from a swarm root: {exc}") from exc
     return decode(data, shape)
 
 
 def refused_by(status: int, body: bytes | None) -> DoorRefused | None:
-    """The door's "no" in an HTTP answer; None where the answer isn't one of our door's."""
+    """Parse an error response. Return None if it is not in the root's error format."""
     try:
         error = decode(body or b"", _Error, max_bytes=MAX_TURN_BYTES).error
     except MalformedInput:
@@ -62,24 +62,22 @@ def refused_by(status: int, body: bytes | None) -> DoorRefused | None:
 
 
 def unreachable(url: str, fault: BaseException, *, hint: str | None = None) -> DoorUnreachable:
-    """Why a door doesn't answer, and what to do about it."""
+    """Convert a network error to ``DoorUnreachable``, with a hint."""
     return DoorUnreachable(url, reason_of(fault), hint=plain_hint(url) if speaks_plain_http(fault) else hint)
 
 
 class DoorHttp:
-    """Connections to one door, with one key.
+    """A thread-safe HTTP client for one root and one API key. Use it as a context manager, or call ``close``.
 
     Args:
-        url: the door's.
-        key: sent with each call; None for calls that need none.
-        timeout_s: how long one answer may take.
-        proxies: whether those of the environment are used; none can reach our own loopback.
-        transport: how requests travel; None is the network.
-        hint: what to do where it doesn't answer.
-        ca_file: certificates to trust the door by, beside the usual.
-        hear: is given the headers of each answer that is a yes.
-
-    Resource handling: use it as a context manager, or ``close`` it. Safe to share among threads.
+        url: The root's URL.
+        key: The API key, or None for public endpoints.
+        timeout_s: The timeout per request.
+        proxies: Use the environment's proxy settings. They never apply to loopback URLs.
+        transport: A custom httpx transport.
+        hint: The hint to attach to connection errors.
+        ca_file: Additional CA certificates to trust.
+        hear: Called with the headers of each successful response.
     """
 
     def __init__(
@@ -90,25 +88,25 @@ class DoorHttp:
         timeout_s: float = 30.0,
         proxies: bool = True,
         transport: httpx.BaseTransport | None = None,
-        hint: str | None = "is a root running there, and is the address right?",
+        hint: str | None = "check the URL and that the root is running",
         ca_file: Path | None = None,
         hear: Callable[[Mapping[str, str]], None] = lambda _: None,
     ) -> None:
         import httpx
 
         self.url = url.rstrip("/")
-        address = httpx.URL(self.url)
-        is_here = is_this_machine(address.host)
+        parsed = httpx.URL(self.url)
+        is_local = is_this_machine(parsed.host)
         self._hint = hint
-        self._hear = hear
+        self._on_headers = hear
         self._http = httpx.Client(
             base_url=self.url,
             headers={} if key is None else {"Authorization": f"Bearer {key}"},
             timeout=timeout_s,
             transport=transport,
-            # Reading certificates takes a twentieth of a second, and plain HTTP on this machine has none.
-            verify=not (is_here and address.scheme == "http") and trust_certificates(ca_file),
-            trust_env=proxies and not is_here,
+            # Loading CA certificates takes 50 ms, which plain HTTP on loopback does not need.
+            verify=not (is_local and parsed.scheme == "http") and trust_certificates(ca_file),
+            trust_env=proxies and not is_local,
         )
 
     def __enter__(self) -> DoorHttp:
@@ -118,50 +116,46 @@ class DoorHttp:
         self.close()
 
     def close(self) -> None:
-        """Hang up."""
         self._http.close()
 
-    def send(self, method: str, path: str, *, body: bytes | None = None, **how: Any) -> bytes:
-        """One call.
+    def send(self, method: str, path: str, *, body: bytes | None = None, **options: Any) -> bytes:
+        """Send a request and return the body of a successful response.
 
         Args:
-            method: of HTTP.
-            path: below the door's URL.
-            body: JSON.
-            how: ``params`` and ``headers``.
-
-        Returns:
-            The body of an answer that is a yes.
+            method: The HTTP method.
+            path: A path relative to the root's URL.
+            body: A JSON request body.
+            options: ``params`` and ``headers`` for httpx.
 
         Raises:
-            DoorUnreachable: no answer came.
-            DoorRefused: the answer is a no; of ``NOT_A_DOOR`` where no door said it.
-            ClosedError: it was closed.
+            DoorUnreachable: No response arrived.
+            DoorRefused: The response is an error. Its code is ``NOT_A_DOOR`` if it did not come from a root.
+            ClosedError: The client is closed.
         """
-        with self.stream(method, path, body=body, **how) as response:
+        with self.stream(method, path, body=body, **options) as response:
             return response.read()
 
     @contextlib.contextmanager
-    def stream(self, method: str, path: str, *, body: bytes | None = None, **how: Any) -> Iterator[httpx.Response]:
-        """The same, with a body that is read while it comes."""
+    def stream(self, method: str, path: str, *, body: bytes | None = None, **options: Any) -> Iterator[httpx.Response]:
+        """Send a request like ``send``, and stream the response."""
         import httpx
 
-        if self._http.is_closed:  # by another thread, which has what it wanted
-            raise ClosedError("this client has hung up")
+        if self._http.is_closed:  # a prefetch thread may outlive the thread that closed the client
+            raise ClosedError("the client is closed")
         if body is not None:
-            how["headers"] = {"Content-Type": "application/json", **(how.get("headers") or {})}
+            options["headers"] = {"Content-Type": "application/json", **(options.get("headers") or {})}
         try:
-            with self._http.stream(method, path, content=body, **how) as response:
+            with self._http.stream(method, path, content=body, **options) as response:
                 if not response.is_success:
-                    raise _refusal(response)
-                self._hear(response.headers)
+                    raise _response_error(response)
+                self._on_headers(response.headers)
                 yield response
-        except httpx.HTTPError as fault:
-            raise unreachable(self.url, fault, hint=self._hint) from fault
+        except httpx.HTTPError as exc:
+            raise unreachable(self.url, exc, hint=self._hint) from exc
 
 
-def _refusal(response: httpx.Response) -> DoorRefused:
+def _response_error(response: httpx.Response) -> DoorRefused:
     status = response.status_code
     return refused_by(status, response.read()) or DoorRefused(
-        NOT_A_DOOR, f"{response.url} answered {status} and isn't a swarm's door", status=status
+        NOT_A_DOOR, f"{response.url} returned HTTP {status} and is not a swarm root", status=status
     )

@@ -1,4 +1,4 @@
-"""What a task gave, put together from its manifest and the records that it names: by a client, and by the root."""
+"""Task results, assembled from a manifest and its records. Used by both the client and the root."""
 
 from __future__ import annotations
 
@@ -16,20 +16,27 @@ from swarm.wire import MAX_MANIFEST_BYTES, ResultView
 
 __all__ = ["MAX_CONTENT_BYTES", "Result", "result_of"]
 
-#: No single content is read into memory beyond this; a worker's own cap on a page is far below.
+#: The size limit for reading one file into memory. A worker's limit per page is much lower.
 MAX_CONTENT_BYTES: Final = 256 * 1024 * 1024
 
 
 @attrs.frozen(kw_only=True)
 class Result:
-    """One task that has ended; verified, where it has a result.
+    """A finished task and its output, verified against its CID.
 
-    Args:
-        cid: the CID of the manifest; None where the task has no result.
-        records: what the selectors found, over all URLs; empty for kinds that find none.
-        broken: records that break the job's schema, each with ``_detail``.
-        problem: why the result can't be handed out: it can't be read, or isn't what its CID promises.
-        finished_at: when the task ended, Unix seconds; None from older doors.
+    Attributes:
+        task: The task ID.
+        urls: The task's URLs.
+        status: The task's status.
+        meta: The metadata submitted with the task.
+        reason: A code that explains why the task failed or its result was discarded, if either happened.
+        detail: A human-readable explanation of ``reason``.
+        cid: The CID of the manifest, or None if the task has no result.
+        manifest: The outcome of each URL, including its HTTP status and the CID of its body.
+        records: The records extracted from all of the task's URLs. Empty for task kinds that extract nothing.
+        broken: The records that failed the job's schema. Each has the validation error in ``_detail``.
+        problem: An error message if the result could not be read or did not match its CID.
+        finished_at: The Unix time at which the task finished. None if the root is too old to report it.
     """
 
     task: TaskId
@@ -47,11 +54,11 @@ class Result:
 
 
 def result_of(view: ResultView, content: Callable[[Cid, int], bytes] | None) -> Result:
-    """A task's result.
+    """Load a task's result.
 
     Args:
-        view: the task, as the door tells of it.
-        content: gives a content by its CID, of so many bytes at most; None leaves out what was found.
+        view: The task as listed by the API.
+        content: Reads a file, given its CID and a size limit in bytes. If None, the manifest and records are omitted.
     """
     result = Result(
         task=view.task,
@@ -68,12 +75,12 @@ def result_of(view: ResultView, content: Callable[[Cid, int], bytes] | None) -> 
     try:
         manifest = decode_manifest(content(view.result, MAX_MANIFEST_BYTES))
         if manifest.task != view.task:
-            raise ContentMismatch(view.result, f"the manifest names task {manifest.task}, not {view.task}")
-        named = [outcome.records.cid for outcome in manifest.outcomes if outcome.records]
-        contents = [content(cid, MAX_CONTENT_BYTES) for cid in named]
+            raise ContentMismatch(view.result, f"the manifest belongs to task {manifest.task}, not {view.task}")
+        record_cids = [outcome.records.cid for outcome in manifest.outcomes if outcome.records]
+        contents = [content(cid, MAX_CONTENT_BYTES) for cid in record_cids]
         records = [orjson.loads(line) for content in contents for line in content.splitlines() if line]
-    except (PeerError, DoorRefused, ValueError) as fault:
-        return attrs.evolve(result, problem=str(fault))
+    except (PeerError, DoorRefused, ValueError) as exc:
+        return attrs.evolve(result, problem=str(exc))
     broken = tuple(record for record in records if record.get("_reason") == BROKEN)
-    fitting = tuple(record for record in records if record.get("_reason") != BROKEN) if broken else tuple(records)
-    return attrs.evolve(result, manifest=manifest, records=fitting, broken=broken)
+    valid = tuple(record for record in records if record.get("_reason") != BROKEN) if broken else tuple(records)
+    return attrs.evolve(result, manifest=manifest, records=valid, broken=broken)

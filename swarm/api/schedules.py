@@ -1,11 +1,4 @@
-"""Schedules, as somebody with a key sees them.
-
-    client.add_schedule("shop", "0 6 * * 1", tasks, timezone="Europe/Berlin")
-    for view in client.schedules():
-        print(view.name, view.next_at, view.job)
-
-This is the part of ``swarm.client.Client`` that is about them.
-"""
+"""The schedule methods of ``swarm.client.Client``."""
 
 from __future__ import annotations
 
@@ -26,20 +19,24 @@ __all__ = ["ScheduleCalls"]
 
 
 class ScheduleCalls:
-    """The calls; each may be repeated without harm."""
+    """A mixin for managing schedules. Its requests are safe to retry."""
 
     _connection: Connection
 
     def schedules(self) -> Iterator[ScheduleView]:
-        """The schedules of one's own (an operator: all), the oldest first."""
+        """Iterate over your schedules, oldest first. Operators see all schedules."""
         return self._connection.paginate("/v1/schedules", ScheduleView)
 
     def schedule(self, name: str) -> ScheduleView:
-        """One of one's own by its name; any that one sees by its id, or as ``OWNER/NAME``."""
+        """Return a schedule.
+
+        Args:
+            name: The name of one of your schedules, or the ID or ``OWNER/NAME`` of any schedule that you can see.
+        """
         return self._connection.call("GET", _path(name), ScheduleView)
 
     def schedule_runs(self, name: str) -> Iterator[RunView]:
-        """What became of the runs of a schedule, the latest first."""
+        """Iterate over a schedule's runs, newest first."""
         return self._connection.paginate(f"{_path(name)}/runs", RunView)
 
     def add_schedule(
@@ -51,30 +48,34 @@ class ScheduleCalls:
         timezone: str = "UTC",
         after_downtime: AfterDowntime = AfterDowntime.ONCE,
         overlap: Overlap = Overlap.SKIP,
-        **asked: Any,
+        **job_options: Any,
     ) -> ScheduleView:
-        """Have a job submitted whenever it is due.
+        """Create a schedule that submits a job periodically.
 
         Args:
-            name: letters, digits, ``_``, ``.`` and ``-``. Its jobs are called so, too, unless there is a ``job_name``.
-            cron: minute, hour, day of the month, month, day of the week; or ``@daily`` and its like.
-            tasks: of each run.
-            timezone: whose clock it goes by.
-            after_downtime: what becomes of runs that were missed while no root was there.
-            overlap: what becomes of a run while the last one still goes.
-            asked: what ``submit`` takes of a new job: ``budget_wei``, ``settle``, ``crawl``, ``request``.
+            name: A name made of letters, digits, ``_``, ``.`` and ``-``. It is also the default name of each job.
+            cron: A cron expression (minute, hour, day of month, month, day of week), or a shortcut such as ``@daily``.
+            tasks: The tasks to submit on each run.
+            timezone: The time zone of ``cron``, such as ``Europe/Berlin``.
+            after_downtime: The policy for runs that were missed while the root was down.
+            overlap: The policy for a run that is due while the previous one is still running.
+            job_options: ``job_name``, and these arguments of ``submit``: ``budget_wei``, ``settle``, ``crawl``,
+                ``request``, ``on_drop`` and ``acceptance``.
+
+        Returns:
+            The new schedule.
 
         Raises:
-            MalformedInput: a schedule can't have this name.
-            DoorRefused: there is one of this name, or no run could be made of it.
+            MalformedInput: The name is invalid, or there are no tasks or too many.
+            DoorRefused: The name is already in use, or the root rejected the timing or the tasks.
         """
         if not re.match(SCHEDULE_NAME, name):
-            raise MalformedInput(f"{name!r} can't name a schedule: take letters, digits, _, . and -, such as my-shop")
-        first, *rest = _parts(tasks, **asked)
+            raise MalformedInput(f"invalid schedule name {name!r}: use letters, digits, _, . and -, as in my-shop")
+        first, *rest = _build_submissions(tasks, **job_options)
         timing = {"cron": cron, "timezone": timezone, "after_downtime": after_downtime, "overlap": overlap}
         body = encode({"name": name, **timing, "submission": first, "paused": bool(rest)})
         view = self._connection.call("POST", "/v1/schedules", ScheduleView, body=body)
-        return self._complete(name, rest, paused=False) if rest else view
+        return self._upload_parts(name, rest, paused=False) if rest else view
 
     def change_schedule(
         self,
@@ -86,37 +87,50 @@ class ScheduleCalls:
         overlap: Overlap | None = None,
         paused: bool | None = None,
         tasks: Iterable[NewTask] | None = None,
-        **asked: Any,
+        **job_options: Any,
     ) -> ScheduleView:
-        """Change when a schedule runs, pause it, or have it submit other tasks; what isn't said stays.
+        """Update, pause or resume a schedule. Omitted settings are unchanged.
+
+        Args:
+            name: The schedule's name.
+            cron: A new cron expression.
+            timezone: A new time zone.
+            after_downtime: A new policy for missed runs.
+            overlap: A new policy for overlapping runs.
+            paused: True to pause the schedule, False to resume it.
+            tasks: New tasks. They replace the schedule's whole job, including its options.
+            job_options: The options for ``tasks``, as in ``add_schedule``.
+
+        Returns:
+            The updated schedule.
 
         Raises:
-            DoorRefused: there is none, or no run could be made of it.
+            DoorRefused: The schedule does not exist, or the root rejected the timing or the tasks.
         """
-        parts = [] if tasks is None else _parts(tasks, **asked)
+        parts = [] if tasks is None else _build_submissions(tasks, **job_options)
         first, rest = next(iter(parts), None), parts[1:]
         if rest and paused is None:
             paused = self.schedule(name).paused_at is not None
         timing = {"cron": cron, "timezone": timezone, "after_downtime": after_downtime, "overlap": overlap}
-        told = {**timing, "paused": True if rest else paused, "submission": first}
-        body = encode({field: value for field, value in told.items() if value is not None})
+        changes = {**timing, "paused": True if rest else paused, "submission": first}
+        body = encode({field: value for field, value in changes.items() if value is not None})
         view = self._connection.call("POST", _path(name), ScheduleView, body=body)
-        return self._complete(name, rest, paused=bool(paused)) if rest else view
+        return self._upload_parts(name, rest, paused=bool(paused)) if rest else view
 
-    def _complete(self, name: str, rest: Sequence[Mapping[str, Any]], *, paused: bool) -> ScheduleView:
-        """Send what the first submission can't hold; till then the schedule is paused, so that no run lacks it."""
+    def _upload_parts(self, name: str, rest: Sequence[Mapping[str, Any]], *, paused: bool) -> ScheduleView:
+        """Upload the remaining submissions. The schedule stays paused until then, so that no run is incomplete."""
         for number, submission in enumerate(rest, 1):
             body = encode({"number": number, "submission": submission})
             self._connection.call("POST", f"{_path(name)}/parts", dict[str, Any], body=body)
         return self.schedule(name) if paused else self.change_schedule(name, paused=False)
 
     def run_schedule(self, name: str) -> JobId:
-        """Start a run now, besides those that are due; its job."""
+        """Start an extra run now and return its job ID."""
         headers = {"Idempotency-Key": uuid.uuid4().hex}
         return str(self._connection.call("POST", f"{_path(name)}/run", dict[str, Any], headers=headers)["job"])
 
     def remove_schedule(self, name: str) -> None:
-        """Delete a schedule; its jobs stay."""
+        """Delete a schedule. Its jobs are kept."""
         self._connection.call("DELETE", _path(name), dict[str, Any])
 
 
@@ -124,7 +138,7 @@ def _path(name: str) -> str:
     return f"/v1/schedules/{quote(name, safe='')}"
 
 
-def _parts(
+def _build_submissions(
     tasks: Iterable[NewTask],
     *,
     job_name: str | None = None,
@@ -135,14 +149,18 @@ def _parts(
     on_drop: OnDrop | None = None,
     acceptance: AcceptedBy | None = None,
 ) -> list[dict[str, Any]]:
-    """The submissions of a run; the first makes its job."""
-    told = of_new_job(
+    """Split a run into submissions. The first one creates the job."""
+    job_fields = of_new_job(
         name=job_name, budget_wei=budget_wei, settle=settle, crawl=crawl, on_drop=on_drop, acceptance=acceptance
     )
-    carried = {} if request is None else {"request": request}
-    parts = [{"tasks": chunk, **(told if number == 0 else {}), **carried} for number, chunk in enumerate(chunks(tasks))]
+    common = {} if request is None else {"request": request}
+    parts = [
+        {"tasks": chunk, **(job_fields if number == 0 else {}), **common} for number, chunk in enumerate(chunks(tasks))
+    ]
     if not parts:
-        raise MalformedInput("a schedule without tasks")
+        raise MalformedInput("a schedule needs at least one task")
     if len(parts) > MAX_PARTS:
-        raise MalformedInput(f"a run of {len(parts)} submissions; at most {MAX_PARTS} are kept for a schedule")
+        raise MalformedInput(
+            f"too many tasks: they need {len(parts)} submissions, and a schedule can store at most {MAX_PARTS}"
+        )
     return parts

@@ -1,9 +1,11 @@
-"""One session with the door: turns and pushes over one WebSocket, from the handshake to a clean close.
+"""One WebSocket session with the root, carrying polls and pushed messages.
 
-The recipes and traps of facts/skeleton.md §4 are kept here: TLS is shaken hands on before the WebSocket is (an
-untrusted certificate would hang otherwise), a reader always reads (unread messages stop pongs), pings find a frozen
-door, the close is waited for while the reader lives, and the socket is closed by ourselves (the library leaves it open
-after a close by the server). It knows no enrolment, no retries and no other doors.
+This module works around several pitfalls of trio-websocket:
+
+- The TLS handshake is completed first, because an untrusted certificate would hang the WebSocket handshake.
+- A reader runs until the close has finished, because unread messages block pongs.
+- Pings detect a frozen root.
+- The socket is closed explicitly, because the library leaves it open after the server closes the WebSocket.
 """
 
 from __future__ import annotations
@@ -48,22 +50,22 @@ Push = Nudge | CancelPush | PausePush | GrantPush
 
 CONNECT_S: Final = 10.0
 HANDSHAKE_S: Final = 10.0
-#: An answer that takes longer than the shortest lease is as good as lost; the turn is repeated by number.
+#: A response slower than the shortest lease counts as lost. The poll is then resent with the same number.
 ANSWER_S: Final = 15.0
 PING_EVERY_S: Final = 5.0
 PONG_S: Final = 5.0
 CLOSE_S: Final = 2.0
-#: Answers carry up to 256 tasks of 64 KiB in the worst case; more than a turn may be.
+#: A response can hold 256 tasks of 64 KiB each, which exceeds the size limit for a request.
 MAX_FRAME_BYTES: Final = 4 * MAX_TURN_BYTES
 #: The library's default of one stops pongs as soon as three messages are unread.
 QUEUED_MESSAGES: Final = 64
 
 
 class Session:
-    """An open session; made by ``run_session``.
+    """An open session, created by ``run_session``.
 
     Attributes:
-        ending: set when the session is over or is to be closed.
+        ending: Set when the session has ended or should be closed.
     """
 
     def __init__(self, url: str, socket: WebSocketConnection, push: Callable[[Push], None]) -> None:
@@ -71,48 +73,47 @@ class Session:
         self.ending = trio.Event()
         self._socket = socket
         self._push = push
-        #: Whether the door takes blocks here.
+        #: True if the root accepts blocks over this session.
         self.takes_blocks = (b"accept", CAR_TYPE.encode()) in socket.handshake_headers
-        #: Whether blocks were sent, and no turn was answered since.
+        #: True if blocks were sent since the last poll response.
         self.owes_blocks = False
-        #: Held by the turn that is under way, or the blocks of the next one.
-        self._speaking = trio.Lock()
-        self._put, self._answers = trio.open_memory_channel[TurnAnswer | TurnRefused](QUEUED_MESSAGES)
-        self._why = "the session was closed"
-        self._code: int | None = None
-        #: What the operator said of it.
-        self._said = ""
+        #: Held while a poll is in flight or blocks are being sent.
+        self._lock = trio.Lock()
+        self._response_sender, self._responses = trio.open_memory_channel[TurnAnswer | TurnRefused](QUEUED_MESSAGES)
+        self._close_reason = "the session was closed"
+        self._close_code: int | None = None
+        self._revocation_reason = ""
 
     async def exchange(self, turn: Turn) -> TurnAnswer | TurnRefused:
-        """Say one turn and wait for its answer.
+        """Send a poll and wait for its response.
 
         Raises:
-            DoorUnreachable: no answer came; the session is over, the same turn has to be repeated in another one.
-            DoorRefused: the session was ended since the key was revoked.
+            DoorUnreachable: No response arrived and the session has ended. Resend the poll in a new session.
+            DoorRefused: The root closed the session because the key was revoked.
         """
-        async with self._alone():
+        async with self._locked():
             try:
                 with trio.fail_after(ANSWER_S):
                     await self._socket.send_message(encode(turn))
                     while True:
-                        answer = await self._answers.receive()
-                        if answer.n == turn.n or (answer.n == 0 and isinstance(answer, TurnRefused)):
+                        response = await self._responses.receive()
+                        if response.n == turn.n or (response.n == 0 and isinstance(response, TurnRefused)):
                             self.owes_blocks = False
-                            return answer
-            except (trio.TooSlowError, trio.EndOfChannel, ConnectionClosed) as fault:
-                self._why = "no answer to a turn in time" if isinstance(fault, trio.TooSlowError) else self._why
+                            return response
+            except (trio.TooSlowError, trio.EndOfChannel, ConnectionClosed) as exc:
+                self._close_reason = "the poll timed out" if isinstance(exc, trio.TooSlowError) else self._close_reason
                 self.ending.set()
-                raise self.fault() from fault
+                raise self.fault() from exc
 
     async def send_blocks(self, blocks: Sequence[tuple[Cid, bytes]]) -> bool:
-        """Send what the next turn's results need; the door keeps it before it reads that turn.
+        """Send the blocks of the next poll's results. The root stores them before it reads that poll.
 
-        While a turn is under way this waits, so that what gathers meanwhile goes together.
+        This waits for any poll in flight, so results that finish in the meantime are batched.
 
         Returns:
-            False where the session is over.
+            False if the session has ended.
         """
-        async with self._alone():
+        async with self._locked():
             self.owes_blocks = True
             try:
                 with trio.fail_after(ANSWER_S):
@@ -123,53 +124,53 @@ class Session:
         return True
 
     @asynccontextmanager
-    async def _alone(self) -> AsyncIterator[None]:
-        """Speak while nobody else does; where nobody does, without letting the slots of a busy worker run first."""
+    async def _locked(self) -> AsyncIterator[None]:
+        """Hold the lock. If it is free, skip the checkpoint, which would let a busy worker's tasks run first."""
         try:
-            self._speaking.acquire_nowait()
+            self._lock.acquire_nowait()
         except trio.WouldBlock:
-            await self._speaking.acquire()
+            await self._lock.acquire()
         try:
             yield
         finally:
-            self._speaking.release()
+            self._lock.release()
 
     def fault(self) -> DoorUnreachable | DoorRefused:
-        """Why the session is over."""
-        if self._code == CLOSE_REVOKED:
-            why = f": {self._said}" if self._said else ""
-            return DoorRefused(RefusalCode.KEY_REVOKED, f"the operator revoked this worker's key{why}", status=401)
-        return DoorUnreachable(self.url, self._why)
+        """Return the error that ended the session."""
+        if self._close_code == CLOSE_REVOKED:
+            suffix = f": {self._revocation_reason}" if self._revocation_reason else ""
+            return DoorRefused(RefusalCode.KEY_REVOKED, f"the operator revoked this worker's key{suffix}", status=401)
+        return DoorUnreachable(self.url, self._close_reason)
 
     async def read(self) -> None:
-        """Take in frames until the socket is closed."""
-        with self._put:
+        """Dispatch incoming frames until the socket closes."""
+        with self._response_sender:
             try:
                 while True:
                     frame = decode(await self._socket.get_message(), Frame, max_bytes=MAX_FRAME_BYTES)  # type: ignore[arg-type,var-annotated]
                     if isinstance(frame, (TurnAnswer, TurnRefused)):
-                        self._put.send_nowait(frame)
+                        self._response_sender.send_nowait(frame)
                     else:
                         self._push(frame)
-            except ConnectionClosed as closed:
-                if closed.reason is not None and not self.ending.is_set():  # else we closed it, and know why
-                    self._code = closed.reason.code
-                    self._said = (closed.reason.reason or "").partition(": ")[2].strip()
-                    self._why = f"the door closed the session ({closed.reason.code} {closed.reason.reason or ''})"
-            except (MalformedInput, trio.WouldBlock) as fault:
-                self._why = f"the door sent what can't be understood: {fault}"
+            except ConnectionClosed as exc:
+                if exc.reason is not None and not self.ending.is_set():  # a local close already has a reason
+                    self._close_code = exc.reason.code
+                    self._revocation_reason = (exc.reason.reason or "").partition(": ")[2].strip()
+                    self._close_reason = f"the root closed the session ({exc.reason.code} {exc.reason.reason or ''})"
+            except (MalformedInput, trio.WouldBlock) as exc:
+                self._close_reason = f"invalid message from the root: {exc}"
             finally:
                 self.ending.set()
 
     async def beat(self) -> None:
-        """Ping, so that a frozen or half-open door is noticed within ten seconds."""
+        """Send pings to detect a frozen root or a half-open connection within ten seconds."""
         try:
             while True:
                 await trio.sleep(PING_EVERY_S)
                 with trio.fail_after(PONG_S):
                     await self._socket.ping()
         except trio.TooSlowError:
-            self._why = f"the door didn't answer a ping within {PONG_S:g} s"
+            self._close_reason = f"the root did not respond to a ping within {PONG_S:g} s"
         except ConnectionClosed:
             pass
         finally:
@@ -184,31 +185,31 @@ async def run_session(
     push: Callable[[Push], None],
     opened: Callable[[Session], None],
 ) -> None:
-    """Open a session and keep it until its ``ending`` is set, by the door, by a fault, or by the caller.
+    """Open a session and run it until the root, an error or the caller sets its ``ending`` event.
+
+    The socket is always closed on exit, with a WebSocket close if there is time.
 
     Args:
-        url: the door's base URL.
-        api_key: the worker's.
-        tls: checks the door's certificate.
-        push: called with what the door says first; must not block.
-        opened: called with the session once turns can be said.
+        url: The root's URL.
+        api_key: The worker's API key.
+        tls: Verifies the root's certificate.
+        push: Called with each pushed message. It must not block.
+        opened: Called with the session when it is ready for polls.
 
     Raises:
-        DoorUnreachable: there was no session, or it broke.
-        DoorRefused: the door turned this worker away.
-
-    *Resource handling*: the socket is closed when this returns, by a WebSocket close where there is time for one.
+        DoorUnreachable: The session could not be opened, or has ended.
+        DoorRefused: The root rejected this worker.
     """
-    where = urlsplit(url)
-    stream = await _connect(url, where, tls)
+    parts = urlsplit(url)
+    stream = await _connect(url, parts, tls)
     try:
         async with trio.open_nursery() as nursery:
             with trio.fail_after(HANDSHAKE_S):
                 socket = await trio_websocket.wrap_client_stream(
                     nursery,
                     stream,
-                    where.netloc.rpartition("@")[2],
-                    f"{where.path}/v1/session",
+                    parts.netloc.rpartition("@")[2],
+                    f"{parts.path}/v1/session",
                     extra_headers=[(b"Authorization", f"Bearer {api_key}".encode())],
                     message_queue_size=QUEUED_MESSAGES,
                     max_message_size=MAX_FRAME_BYTES,
@@ -222,18 +223,18 @@ async def run_session(
             with trio.move_on_after(CLOSE_S):
                 await socket.aclose()
             nursery.cancel_scope.cancel()
-    except BaseExceptionGroup as group:
-        fault = _translated(url, group)
-        if fault is None:
+    except BaseExceptionGroup as exc:
+        error = _translate_error(url, exc)
+        if error is None:
             raise
-        raise fault from group
+        raise error from exc
     finally:
         await trio.aclose_forcefully(stream)
     raise session.fault()
 
 
-async def _connect(url: str, where: SplitResult, tls: ssl.SSLContext) -> trio.SocketStream | trio.SSLStream:
-    host, port = where.hostname or "", where.port or (443 if where.scheme == "https" else 80)
+async def _connect(url: str, parts: SplitResult, tls: ssl.SSLContext) -> trio.SocketStream | trio.SSLStream:
+    host, port = parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
     proxy = proxy_of(proxy_url) if (proxy_url := find_proxy(url)) else None
     stream: trio.SocketStream | trio.SSLStream | None = None
     try:
@@ -242,31 +243,33 @@ async def _connect(url: str, where: SplitResult, tls: ssl.SSLContext) -> trio.So
             if proxy is not None and not await request_tunnel(tcp, proxy, host, port):
                 await trio.aclose_forcefully(tcp)
                 raise NoWebSocket(url, "the proxy refused to open a tunnel")
-            if where.scheme == "https":
+            if parts.scheme == "https":
                 stream = trio.SSLStream(tcp, tls, server_hostname=host, https_compatible=True)
                 await stream.do_handshake()
             return stream
-    except (OSError, trio.TooSlowError, trio.BrokenResourceError, UnicodeError) as fault:
+    except (OSError, trio.TooSlowError, trio.BrokenResourceError, UnicodeError) as exc:
         if stream is not None:
             await trio.aclose_forcefully(stream)
-        raise DoorUnreachable(url, reason_of(fault)) from fault
+        raise DoorUnreachable(url, reason_of(exc)) from exc
 
 
-def _translated(url: str, group: BaseExceptionGroup[BaseException]) -> DoorUnreachable | DoorRefused | None:
-    """The one fault that says what happened; None where it is more than a door that failed."""
-    known, rest = group.split((ConnectionRejected, ConnectionClosed, trio.TooSlowError, trio_websocket.HandshakeError))
-    if rest is not None or known is None:
+def _translate_error(url: str, group: BaseExceptionGroup[BaseException]) -> DoorUnreachable | DoorRefused | None:
+    """Convert a group of connection errors to one API error. Return None if it contains any other exception."""
+    expected, rest = group.split(
+        (ConnectionRejected, ConnectionClosed, trio.TooSlowError, trio_websocket.HandshakeError)
+    )
+    if rest is not None or expected is None:
         return None
-    first: BaseException = known
+    first: BaseException = expected
     while isinstance(first, BaseExceptionGroup):
         first = first.exceptions[0]
     if isinstance(first, ConnectionRejected):
-        refused = refused_by(first.status_code, first.body)
-        if refused is not None:
-            return refused
-        return NoWebSocket(url, f"it answered {first.status_code} to a WebSocket")
+        error = refused_by(first.status_code, first.body)
+        if error is not None:
+            return error
+        return NoWebSocket(url, f"the WebSocket handshake failed with HTTP {first.status_code}")
     return DoorUnreachable(url, reason_of(first))
 
 
 class NoWebSocket(DoorUnreachable):
-    """Something between us and the door doesn't pass WebSockets."""
+    """A proxy or other intermediary blocks WebSockets."""

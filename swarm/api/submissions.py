@@ -1,4 +1,4 @@
-"""What a submission is made of: its tasks cut to what a door takes at once, and what is said of the new job."""
+"""Helpers that build submission requests within the API's size limits."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from swarm.wire import (
 
 __all__ = ["chunks", "of_new_job"]
 
-#: Room for what surrounds the tasks in a submission: job, name, brackets.
+#: Space reserved for the rest of the request: the job ID, the name and JSON syntax.
 ENVELOPE_BYTES: Final = 1024
 
 
@@ -35,8 +35,8 @@ def of_new_job(
     on_drop: OnDrop | None,
     acceptance: AcceptedBy | None,
 ) -> dict[str, Any]:
-    """What the submission that makes a job says of it."""
-    told = {
+    """Return the job-level fields of the submission that creates a job."""
+    fields = {
         "name": name,
         "budget_wei": None if budget_wei is None else str(budget_wei),
         "settle": settle,
@@ -44,17 +44,17 @@ def of_new_job(
         "on_drop": on_drop,
         "acceptance": acceptance,
     }
-    return {key: value for key, value in told.items() if value}
+    return {key: value for key, value in fields.items() if value}
 
 
 def chunks(tasks: Iterable[NewTask]) -> Iterator[list[msgspec.Raw]]:
-    """Cut tasks into submissions by number and length."""
+    """Split tasks into chunks that respect a submission's count and size limits."""
     chunk: list[msgspec.Raw] = []
     chunk_bytes = ENVELOPE_BYTES
     for task in tasks:
         encoded = encode(task)
         if len(encoded) > MAX_TASK_BYTES:
-            raise MalformedInput(f"the task of {task.urls[0]} has {len(encoded)} bytes; at most {MAX_TASK_BYTES} pass")
+            raise MalformedInput(f"the task for {task.urls[0]} is {len(encoded)} bytes; the limit is {MAX_TASK_BYTES}")
         if len(chunk) == MAX_TASKS_PER_SUBMISSION or chunk_bytes + len(encoded) + 1 > MAX_SUBMISSION_BYTES:
             yield chunk
             chunk, chunk_bytes = [], ENVELOPE_BYTES
