@@ -1,11 +1,4 @@
-"""Where the rows and pages of a job go: files, databases, buckets and web archives.
-
-``save`` writes them while the job runs, and goes on where an earlier call was cut off::
-
-    from swarm.outputs import save
-
-    save(client, job, "pages.parquet")
-"""
+"""Export of a job's rows and pages to files, databases, S3 and web archives. See ``save``."""
 
 from typing import TYPE_CHECKING, Any
 
@@ -16,7 +9,7 @@ __all__ = ["save"]
 
 
 def __getattr__(name: str) -> Any:
-    """``save`` is imported when it is asked for: most commands write nothing."""
+    """Import ``save`` lazily, because most commands do not need it."""
     if name == "save":
         from swarm.outputs.saving import save
 

@@ -16,19 +16,19 @@ from swarm.outputs.target import Target
 
 __all__ = ["Database", "open_table"]
 
-#: What each row has; the index on ``_url`` finds what is to be replaced.
-OURS: Final = ("_url", "_task", "_cid", "_run")
+#: Every row has these columns. An index on ``_url`` finds the rows to replace.
+METADATA_COLUMNS: Final = ("_url", "_task", "_cid", "_run")
 
-#: As many as are listed at a time: a transaction costs milliseconds.
-TASKS_TOGETHER: Final = 200
+#: A transaction takes milliseconds, so each covers one page of the API's result list.
+TASKS_PER_TRANSACTION: Final = 200
 
 
 @contextlib.contextmanager
 def open_table(target: Target, run: str) -> Iterator[Table]:
-    """The table that a target names.
+    """Open a target's database table.
 
     Raises:
-        ConfigurationError, SwarmError: the database can't be reached, or isn't one.
+        ConfigurationError, SwarmError: The database is invalid or unreachable.
     """
     database: Database
     if target.shape == "sqlite":
@@ -46,56 +46,51 @@ def open_table(target: Target, run: str) -> Iterator[Table]:
 
 
 class Table:
-    """An ``Output`` that is a table.
-
-    Args:
-        database: where it is.
-        run: what writes to it.
-    """
+    """An ``Output`` that writes one run's rows to a database table in batches."""
 
     def __init__(self, database: Database, run: str) -> None:
         self._database, self._run = database, run
-        self._present = database.columns()
-        #: Field → its column.
+        self._existing_columns = database.columns()
+        #: Field name → column name.
         self._columns: dict[str, str] = {}
-        self._waiting: dict[TaskId, Sequence[Mapping[str, Any]]] = {}
+        self._pending: dict[TaskId, Sequence[Mapping[str, Any]]] = {}
         self._emptied: list[str] = []
-        self._have([name for name in OURS if name not in self._present])
+        self._ensure_columns([name for name in METADATA_COLUMNS if name not in self._existing_columns])
         self.known = database.known(run)
         self.has_previous = database.has_other_runs(run)
 
     def add(self, task: TaskId, found: Sequence[Any], *, is_final: bool = True, emptied: Sequence[str] = ()) -> None:
         """Add a task's rows to the next batch."""
-        self._waiting[task] = found
+        self._pending[task] = found
         self._emptied += emptied
-        if len(self._waiting) >= TASKS_TOGETHER:
+        if len(self._pending) >= TASKS_PER_TRANSACTION:
             self.flush()
 
     def flush(self) -> None:
-        """Write what was taken in."""
-        if not self._waiting:
+        """Write the pending rows."""
+        if not self._pending:
             return
-        rows = [row for found in self._waiting.values() for row in found]
+        rows = [row for task_rows in self._pending.values() for row in task_rows]
         names = [*dict.fromkeys(["_url", *(name for row in rows for name in row)])]
-        self._have([name for name in names if name not in self._columns])
+        self._ensure_columns([name for name in names if name not in self._columns])
         columns = [*(self._columns[name] for name in names), "_run"]
         values = [[*(row.get(name) for name in names), self._run] for row in rows]
-        self._database.replace(self._run, [*self._waiting], columns, values, urls=self._emptied)
-        self._waiting.clear()
+        self._database.replace(self._run, [*self._pending], columns, values, urls=self._emptied)
+        self._pending.clear()
         self._emptied.clear()
 
     def finish(self) -> int:
-        """Write the rest; how many rows of this run the table has."""
+        """Write the remaining rows, and return this run's row count."""
         self.flush()
         return self._database.count(self._run)
 
-    def _have(self, names: Sequence[str]) -> None:
-        """Find a column for each name, or add it."""
+    def _ensure_columns(self, names: Sequence[str]) -> None:
+        """Map each field to a column, adding missing columns."""
         added = []
         for name in names:
-            column = name if name in self._present else self._database.column_for(name, self._present)
-            if column not in self._present:
-                self._present.append(column)
+            column = name if name in self._existing_columns else self._database.column_for(name, self._existing_columns)
+            if column not in self._existing_columns:
+                self._existing_columns.append(column)
                 added.append(column)
             self._columns[name] = column
         if added:

@@ -1,7 +1,6 @@
-"""The formats that rows are written in, each by its name.
+"""The registry of row formats.
 
-Adding one is a function that writes rows to a file, and a line in ``FORMATS``. This module knows nothing of what the
-rows mean, nor of where the file goes.
+To add a format, write a function that writes rows to a file, and list it in ``FORMATS``.
 """
 
 from __future__ import annotations
@@ -24,11 +23,11 @@ Row = Mapping[str, Any]
 
 @attrs.frozen
 class Format:
-    """How rows become a file.
+    """A file format for rows.
 
     Args:
-        write: writes rows to an open file, and says how many there were.
-        encoding: of its text; None where it writes bytes.
+        write: Writes rows to an open file and returns their number.
+        encoding: The text encoding, or None for a binary format.
     """
 
     write: Callable[[Iterable[Row], IO[Any]], int]
@@ -36,21 +35,17 @@ class Format:
 
 
 def write_rows(rows: Iterable[Row], shape: str, output: str | None) -> int:
-    """Write rows to a file, which is there when it is whole, or to stdout.
-
-    Returns:
-        How many rows were written.
-    """
-    form = FORMATS[shape]
+    """Write rows atomically to a file, or to stdout if ``output`` is None, and return their number."""
+    writer = FORMATS[shape]
     if output is not None:
-        mode, encoding = ("wb", "") if form.encoding is None else ("w", form.encoding)
+        mode, encoding = ("wb", "") if writer.encoding is None else ("w", writer.encoding)
         with open_outfile(output, mode, encoding=encoding) as file:
-            return form.write(rows, file)
-    if form.encoding is None:
-        return form.write(rows, sys.stdout.buffer)
-    text = io.TextIOWrapper(sys.stdout.buffer, encoding=form.encoding, newline="", line_buffering=sys.stdout.isatty())
+            return writer.write(rows, file)
+    if writer.encoding is None:
+        return writer.write(rows, sys.stdout.buffer)
+    text = io.TextIOWrapper(sys.stdout.buffer, encoding=writer.encoding, newline="", line_buffering=sys.stdout.isatty())
     try:
-        return form.write(rows, text)
+        return writer.write(rows, text)
     finally:
         text.detach()  # stdout stays open
 
@@ -83,7 +78,7 @@ FORMATS: Final[Mapping[str, Format]] = {
     "csv": Format(write_csv),
     "tsv": Format(write_tsv),
     "json": Format(_write_json),
-    # UTF-16 is known to Excel in every country, UTF-8 only where a byte-order mark tells.
+    # Excel recognises UTF-16 in every locale, but UTF-8 only with a byte order mark.
     "excel": Format(write_excel, "utf-16-le"),
     "parquet": Format(_write_parquet, None),
 }

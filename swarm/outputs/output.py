@@ -37,7 +37,7 @@ class Output(Protocol):
 
     @property
     def has_previous(self) -> bool:
-        """Whether ``finish`` may replace existing data."""
+        """True if ``finish`` may replace existing data."""
 
     def add(self, task: TaskId, found: Sequence[Any], *, is_final: bool = True, emptied: Sequence[str] = ()) -> None:
         """Add a task's rows or pages.
@@ -58,12 +58,7 @@ class Output(Protocol):
 
 @contextlib.contextmanager
 def open_output(target: Target, run: str) -> Iterator[Output]:
-    """An output for the rows of one run.
-
-    Args:
-        target: where to.
-        run: names the job and what is taken of it: the same run goes on where it was cut off.
-    """
+    """Open an output. ``run`` identifies the job and its options; reopening the same run resumes it."""
     if target.shape in DATABASES:
         from swarm.outputs.database import open_table
 
@@ -113,15 +108,15 @@ class _File:
 
     def __init__(self, target: Target, run: str) -> None:
         self._target = target
-        self._encode, self._write = _archive(target) if target.shape in PAGES else _table(target.shape)
+        self._encode, self._write = _archive_codec(target) if target.shape in PAGES else _row_codec(target.shape)
         self._bucket: Bucket | None = None
         if target.is_object:
             from swarm.outputs.s3 import Bucket
 
             self._bucket = Bucket(target)
-        place = target.place if target.is_object else os.path.realpath(target.place)
+        location = target.place if target.is_object else os.path.realpath(target.place)
         self._directory = spool_directory(os.environ)
-        self._spool = Spool(self._directory, (run, place, target.shape))
+        self._spool = Spool(self._directory, (run, location, target.shape))
         self.known = self._spool.known
         self._encoding = None if target.shape in PAGES else FORMATS[target.shape].encoding
 
@@ -143,15 +138,15 @@ class _File:
             return file.tell()
 
     def add(self, task: TaskId, found: Sequence[Any], *, is_final: bool = True, emptied: Sequence[str] = ()) -> None:
-        with self._told():
+        with self._discard_on_error():
             self._spool.add(task, self._encode(found), is_final=is_final)
 
     def flush(self) -> None:
-        with self._told():
+        with self._discard_on_error():
             self._spool.flush()
 
     def finish(self) -> int:
-        with self._told():
+        with self._discard_on_error():
             self._spool.flush()
         mode, encoding = ("wb", "") if self._encoding is None else ("w", self._encoding)
         with self._open(mode, encoding) as file:
@@ -168,10 +163,10 @@ class _File:
         return open_outfile(self._target.place, mode, encoding=encoding)
 
     @contextlib.contextmanager
-    def _told(self) -> Iterator[None]:
-        """Where there is no room, take none."""
+    def _discard_on_error(self) -> Iterator[None]:
+        """Delete the spool if a write fails, to free the disk space."""
         try:
-            hint = f"what was kept for it in {self._directory} is gone again; XDG_STATE_HOME names another place"
+            hint = f"its temporary data in {self._directory} was removed; set XDG_STATE_HOME to use another directory"
             with told(self._target.name, hint=hint):
                 yield
         except SwarmError:
@@ -179,31 +174,31 @@ class _File:
             raise
 
 
-#: How what a task gave is kept, and how a file is made of what was kept.
-_Way = tuple[Callable[[Sequence[Any]], bytes], Callable[[Iterable[bytes], IO[Any]], int]]
+#: One function that encodes a task's spool entry, and one that writes the final file from all entries.
+_Codec = tuple[Callable[[Sequence[Any]], bytes], Callable[[Iterable[bytes], IO[Any]], int]]
 
 
-def _table(shape: str) -> _Way:
+def _row_codec(shape: str) -> _Codec:
     def encode(rows: Sequence[Any]) -> bytes:
         return b"".join(orjson.dumps(row, option=orjson.OPT_APPEND_NEWLINE) for row in rows)
 
-    def write(pieces: Iterable[bytes], file: IO[Any]) -> int:
-        return FORMATS[shape].write(_Rows(pieces), file)
+    def write(entries: Iterable[bytes], file: IO[Any]) -> int:
+        return FORMATS[shape].write(_Rows(entries), file)
 
     return encode, write
 
 
 class _Rows:
-    """The rows of all pieces, as often as they are asked for."""
+    """The rows of a spool, which can be iterated repeatedly."""
 
-    def __init__(self, pieces: Iterable[bytes]) -> None:
-        self._pieces = pieces
+    def __init__(self, entries: Iterable[bytes]) -> None:
+        self._entries = entries
 
     def __iter__(self) -> Iterator[dict[str, Any]]:
-        return (orjson.loads(line) for piece in self._pieces for line in piece.splitlines())
+        return (orjson.loads(line) for entry in self._entries for line in entry.splitlines())
 
 
-def _archive(target: Target) -> _Way:
+def _archive_codec(target: Target) -> _Codec:
     from swarm.outputs.warc import records_of, write_wacz, write_warc
 
     if target.shape == "wacz":

@@ -1,7 +1,7 @@
-"""The part of ``swarm.outputs.database`` that is PostgreSQL's.
+"""The PostgreSQL output backend.
 
-New columns are text, so that no later value is of another type; who wants numbers makes the table, or the column,
-beforehand: PostgreSQL reads the text as what the column is.
+New columns have type ``text``, so that later values always fit. To store other types, create the table or column
+beforehand; PostgreSQL then converts the text.
 """
 
 from __future__ import annotations
@@ -23,80 +23,82 @@ from swarm.outputs.target import Target
 
 __all__ = ["Postgres"]
 
-#: What PostgreSQL cuts a name to, in silence.
+#: PostgreSQL silently truncates longer identifiers.
 MAX_NAME_BYTES: Final = 63
 CONNECT_TIMEOUT_S: Final = 10
-#: How long a server that was there is waited for, seconds: a restart takes a few.
-PATIENCE_S: Final = 60.0
-_PAUSE_S: Final = 1.0
+#: The time to keep reconnecting after a lost connection. A restart takes a few seconds.
+RECONNECT_TIMEOUT_S: Final = 60.0
+_RECONNECT_INTERVAL_S: Final = 1.0
 
 T = TypeVar("T")
 
 
 class Postgres(Database):
-    """A table on a server; see ``swarm.outputs.database.Database``."""
+    """An output table on a PostgreSQL server."""
 
     _placeholder = "%s"
 
     def __init__(self, target: Target) -> None:
         *_, last = parts = target.table.split(".")
         self._name, self._table = target.name, ".".join(map(quote_identifier, parts))
-        self._index = quote_identifier(_fitting(f"{last}__url"))
+        self._index = quote_identifier(_shorten_identifier(f"{last}__url"))
         try:
-            self._where = {"connect_timeout": CONNECT_TIMEOUT_S, "application_name": "task-swarm"}
-            self._where |= conninfo_to_dict(target.place)
-        except psycopg.ProgrammingError:  # which repeats what was typed, the password too
+            self._conninfo = {"connect_timeout": CONNECT_TIMEOUT_S, "application_name": "task-swarm"}
+            self._conninfo |= conninfo_to_dict(target.place)
+        except psycopg.ProgrammingError:  # its message would reveal the password
             raise ConfigurationError(
-                f"{self._name} isn't the URL of a database",
-                hint="such as postgresql://USER@HOST/DATABASE, with the password in PGPASSWORD or ~/.pgpass",
+                f"{self._name} is not a valid database URL",
+                hint="use postgresql://USER@HOST/DATABASE, with the password in PGPASSWORD or ~/.pgpass",
             ) from None
-        with self._told():
+        with self._translate_errors():
             self._connection = self._connect()
 
     def columns(self) -> list[str]:
-        def make(connection: psycopg.Connection[Any]) -> list[str]:
+        def create(connection: psycopg.Connection[Any]) -> list[str]:
             run = connection.execute
             run("SET LOCAL client_min_messages = warning")
             run(f"CREATE TABLE IF NOT EXISTS {self._table} (_url text, _task text, _cid text)".encode())
-            # A hash: a URL may be longer than what a tree takes.
+            # A URL can exceed the size limit of a B-tree index entry.
             run(f"CREATE INDEX IF NOT EXISTS {self._index} ON {self._table} USING hash (_url)".encode())
-            found = "SELECT attname FROM pg_attribute WHERE attrelid = %s::regclass AND attnum > 0 AND NOT attisdropped"
-            return [name for (name,) in run(found, (self._table,))]
+            sql = "SELECT attname FROM pg_attribute WHERE attrelid = %s::regclass AND attnum > 0 AND NOT attisdropped"
+            return [name for (name,) in run(sql, (self._table,))]
 
-        return self._do(make)
+        return self._transact(create)
 
     def column_for(self, name: str, taken: Sequence[str]) -> str:
-        return _fitting(name)
+        return _shorten_identifier(name)
 
     def add_columns(self, columns: Sequence[str]) -> None:
         added = ", ".join(f"ADD COLUMN IF NOT EXISTS {quote_identifier(column)} text" for column in columns)
-        self._do(lambda connection: connection.execute(f"ALTER TABLE {self._table} {added}".encode()))
+        self._transact(lambda connection: connection.execute(f"ALTER TABLE {self._table} {added}".encode()))
 
     def _select(self, query: str, parameter: str) -> list[Any]:
-        return self._do(lambda connection: [value for (value,) in connection.execute(query.encode(), (parameter,))])
+        return self._transact(
+            lambda connection: [value for (value,) in connection.execute(query.encode(), (parameter,))]
+        )
 
     def _replace(self, run: str, tasks: list[TaskId], urls: list[str], columns: Sequence[str], rows: Rows) -> None:
         delete = f"""
             DELETE FROM {self._table} WHERE _url = ANY(%s) AND (_run IS DISTINCT FROM %s OR _task = ANY(%s))
         """  # noqa: S608 -- quoted
         copy = f"COPY {self._table} ({', '.join(map(quote_identifier, columns))}) FROM STDIN"
-        written = [[_text(value) for value in row] for row in rows]
+        text_rows = [[_text(value) for value in row] for row in rows]
 
         def write(connection: psycopg.Connection[Any]) -> None:
             connection.execute(delete.encode(), ([_text(url) for url in urls], run, tasks))
             with connection.cursor() as cursor, cursor.copy(copy.encode()) as lines:
-                for row in written:
+                for row in text_rows:
                     lines.write_row(row)
 
-        self._do(write)
+        self._transact(write)
 
     def close(self) -> None:
         self._connection.close()
 
-    def _do(self, work: Callable[[psycopg.Connection[Any]], T]) -> T:
-        """Run it in a transaction; once more where the server went away, for what we do may be repeated."""
-        give_up_at = time.monotonic() + PATIENCE_S
-        with self._told():
+    def _transact(self, work: Callable[[psycopg.Connection[Any]], T]) -> T:
+        """Run an idempotent function in a transaction, retrying if the connection is lost."""
+        deadline = time.monotonic() + RECONNECT_TIMEOUT_S
+        with self._translate_errors():
             while True:
                 try:
                     if self._connection.closed:
@@ -104,36 +106,36 @@ class Postgres(Database):
                     with self._connection.transaction():
                         return work(self._connection)
                 except psycopg.OperationalError:
-                    if not self._connection.closed or time.monotonic() > give_up_at:
+                    if not self._connection.closed or time.monotonic() > deadline:
                         raise
-                    time.sleep(_PAUSE_S)
+                    time.sleep(_RECONNECT_INTERVAL_S)
 
     def _connect(self) -> psycopg.Connection[Any]:
-        return psycopg.connect(**self._where, autocommit=True)  # type: ignore[arg-type]
+        return psycopg.connect(**self._conninfo, autocommit=True)  # type: ignore[arg-type]
 
     @contextlib.contextmanager
-    def _told(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         try:
             yield
-        except psycopg.Error as fault:
-            said = str(fault).strip().splitlines() or [type(fault).__name__]
+        except psycopg.Error as exc:
+            details = str(exc).strip().splitlines() or [type(exc).__name__]
             hint = None
-            if isinstance(fault, psycopg.DataError):
-                hint = f"{said[-1]}\nmake the column text, and the same command goes on"
-            raise SwarmError(f"{self._name} can't be written: {said[0]}", hint=hint) from fault
+            if isinstance(exc, psycopg.DataError):
+                hint = f"{details[-1]}\nchange the column's type to text, then rerun this command to resume"
+            raise SwarmError(f"cannot write {self._name}: {details[0]}", hint=hint) from exc
 
 
-def _fitting(name: str) -> str:
-    """A name that PostgreSQL keeps whole."""
+def _shorten_identifier(name: str) -> str:
+    """Shorten a name to PostgreSQL's limit while keeping it unique."""
     encoded = name.encode()
     if len(encoded) <= MAX_NAME_BYTES:
         return name
-    ending = hash_suffix(name)
-    return encoded[: MAX_NAME_BYTES - len(ending)].decode(errors="ignore") + ending
+    suffix = hash_suffix(name)
+    return encoded[: MAX_NAME_BYTES - len(suffix)].decode(errors="ignore") + suffix
 
 
 def _text(value: Any) -> str | None:
-    """A value as text, without the one character that PostgreSQL has no room for."""
+    """Convert a value to text, replacing NUL, which PostgreSQL cannot store."""
     if value is None:
         return None
     return (value if isinstance(value, str) else orjson.dumps(value).decode()).replace("\0", "�")

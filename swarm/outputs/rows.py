@@ -1,8 +1,7 @@
-"""The rows of a result.
+"""Conversion of task results to output rows.
 
-A row is a record; where a kind makes none, a row is a URL with what was stored of it. Fields of ours begin with an
-underscore, and ``swarm submit`` refuses such names; what another kind calls by a name of ours is left out. The columns
-of the list that the URL came from stand beside it.
+Each record becomes a row. For task kinds without records, each URL does. Metadata fields start with an underscore.
+``swarm submit`` rejects such field names, and conflicting fields from plugins are dropped.
 """
 
 from __future__ import annotations
@@ -17,38 +16,43 @@ if TYPE_CHECKING:
 
 __all__ = ["URL_FIELDS", "rows_of"]
 
-OURS: Final = frozenset({"_url", "_task", "_meta", "_cid", "_status", "_reason", "_detail", "_change"})
-#: What is told of a URL whose kind makes no records.
+METADATA_FIELDS: Final = frozenset({"_url", "_task", "_meta", "_cid", "_status", "_reason", "_detail", "_change"})
+#: The fields of a row for task kinds that produce no records.
 URL_FIELDS: Final = frozenset({"status", "final_url", "content_type", "body", "size_bytes"})
 
 
 def rows_of(result: Result) -> Iterator[dict[str, Any]]:
-    """The rows of one result: its records, or else its URLs; each beside every row of the list that has the URL."""
-    listed, meta = columns_of(result.meta)
-    for row in _found(result, meta):
-        for columns in listed or ({},):
+    """Yield a result's rows, each joined with every input row that has its URL."""
+    input_rows, meta = columns_of(result.meta)
+    for row in _result_rows(result, meta):
+        for columns in input_rows or ({},):
             yield beside(row, columns)
 
 
-def _found(result: Result, meta: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    ours: dict[str, Any] = {"_url": result.urls[0], "_task": result.task}
+def _result_rows(result: Result, meta: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    metadata: dict[str, Any] = {"_url": result.urls[0], "_task": result.task}
     if meta:
-        ours["_meta"] = meta
+        metadata["_meta"] = meta
     if result.manifest is None:
-        yield {**ours, "_status": result.status, "_reason": result.reason or result.status, "_detail": result.detail}
+        yield {
+            **metadata,
+            "_status": result.status,
+            "_reason": result.reason or result.status,
+            "_detail": result.detail,
+        }
         return
-    ours["_cid"] = result.cid
+    metadata["_cid"] = result.cid
     if result.manifest.change is not None:
-        ours["_change"] = result.manifest.change
+        metadata["_change"] = result.manifest.change
     for record in result.records:
-        yield ours | {name: value for name, value in record.items() if name not in OURS}
+        yield metadata | {name: value for name, value in record.items() if name not in METADATA_FIELDS}
     for record in result.broken:
-        row = ours | {"_reason": record["_reason"], "_detail": record.get("_detail")}
-        yield row | {name: value for name, value in record.items() if name not in OURS}
+        row = metadata | {"_reason": record["_reason"], "_detail": record.get("_detail")}
+        yield row | {name: value for name, value in record.items() if name not in METADATA_FIELDS}
     for outcome in result.manifest.outcomes:
         if outcome.reason is None and (outcome.records is not None or outcome.record_count is not None):
-            continue  # its kind makes records, though it may have found none
-        row = {**ours, "_url": outcome.url, "status": outcome.status, "final_url": outcome.final_url}
+            continue  # this task kind produces records, even if it found none here
+        row = {**metadata, "_url": outcome.url, "status": outcome.status, "final_url": outcome.final_url}
         row["content_type"] = outcome.headers.get("content-type")
         if outcome.body is not None:
             row |= {"body": outcome.body.cid, "size_bytes": outcome.body.size_bytes}

@@ -1,4 +1,4 @@
-"""Objects in a bucket of S3, or of what speaks like it. Keys and endpoint come from where every AWS tool has them."""
+"""Output to S3 and compatible services, using the standard AWS credentials and endpoint configuration."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ __all__ = ["Bucket"]
 
 
 class Bucket:
-    """Where an object goes.
+    """The destination of an S3 upload. Write access is checked on construction.
 
     Raises:
-        ConfigurationError: there are no keys, or no such bucket.
-        SwarmError: the service doesn't answer, or the keys don't allow it.
+        ConfigurationError: There are no credentials, or the bucket does not exist.
+        SwarmError: The service is unreachable or denied access.
     """
 
     def __init__(self, target: Target) -> None:
@@ -29,32 +29,32 @@ class Bucket:
 
         self._name = target.name
         self._bucket, _, self._key = target.place.removeprefix("s3://").partition("/")
-        self._faults = (BotoCoreError, ClientError, boto3.exceptions.Boto3Error)
-        with self._told():
+        self._error_types = (BotoCoreError, ClientError, boto3.exceptions.Boto3Error)
+        with self._translate_errors():
             session = boto3.session.Session()
             if session.get_credentials() is None:
                 raise ConfigurationError(
-                    f"{self._name} needs keys, and none were found",
-                    hint="set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE; AWS_ENDPOINT_URL where it"
-                    " isn't Amazon's",
+                    f"no AWS credentials found for {self._name}",
+                    hint="set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE; for other "
+                    "providers, also set AWS_ENDPOINT_URL",
                 )
-            # S3 knows no other place than this one for a request that names none.
+            # us-east-1 is S3's default region.
             self._client = session.client("s3", region_name=session.region_name or "us-east-1")
             try:
                 self._client.head_bucket(Bucket=self._bucket)
-            except ClientError as fault:  # who may write mayn't always look
-                if fault.response["Error"]["Code"] == "404":
-                    raise ConfigurationError(f"{self._name}: there is no bucket {self._bucket}") from fault
-            # An upload that is begun and dropped tells whether one may write.
-            begun = self._client.create_multipart_upload(Bucket=self._bucket, Key=self._key)
+            except ClientError as exc:  # write-only credentials may not inspect the bucket
+                if exc.response["Error"]["Code"] == "404":
+                    raise ConfigurationError(f"{self._name}: bucket {self._bucket} does not exist") from exc
+            # Test write access by starting an upload and aborting it.
+            upload = self._client.create_multipart_upload(Bucket=self._bucket, Key=self._key)
             with contextlib.suppress(ClientError):
-                self._client.abort_multipart_upload(Bucket=self._bucket, Key=self._key, UploadId=begun["UploadId"])
+                self._client.abort_multipart_upload(Bucket=self._bucket, Key=self._key, UploadId=upload["UploadId"])
 
     def read_size(self) -> int | None:
         """Return the object's size in bytes: 0 if it does not exist, None if the keys do not allow reading it."""
         from botocore.exceptions import ClientError
 
-        with self._told():
+        with self._translate_errors():
             try:
                 return int(self._client.head_object(Bucket=self._bucket, Key=self._key)["ContentLength"])
             except ClientError as exc:
@@ -62,21 +62,21 @@ class Bucket:
 
     @contextlib.contextmanager
     def open(self, mode: str, encoding: str, directory: Path) -> Iterator[IO[Any]]:
-        """Write an object, which is there when the block has ended well; it is kept in ``directory`` until then."""
-        with tempfile.TemporaryFile(dir=directory) as kept:
+        """Open a temporary file in ``directory``, and upload it if the block succeeds."""
+        with tempfile.TemporaryFile(dir=directory) as buffer:
             if "b" in mode:
-                yield kept
+                yield buffer
             else:
-                text = io.TextIOWrapper(kept, encoding=encoding, newline="")
+                text = io.TextIOWrapper(buffer, encoding=encoding, newline="")
                 yield text
                 text.detach()
-            kept.seek(0)
-            with self._told():
-                self._client.upload_fileobj(kept, self._bucket, self._key)
+            buffer.seek(0)
+            with self._translate_errors():
+                self._client.upload_fileobj(buffer, self._bucket, self._key)
 
     @contextlib.contextmanager
-    def _told(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         try:
             yield
-        except self._faults as fault:
-            raise SwarmError(f"{self._name} can't be written: {fault}") from fault
+        except self._error_types as exc:
+            raise SwarmError(f"cannot write {self._name}: {exc}") from exc

@@ -1,4 +1,4 @@
-"""Write what a job finds, while it runs."""
+"""Export of a job's results while it runs."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 
 __all__ = ["save"]
 
-#: Pages that are in memory at once.
-PAGES_TOGETHER: Final = 25
+#: Limits the number of page bodies in memory.
+PAGE_BATCH_SIZE: Final = 25
 
 
-def usual_rows(result: Result) -> Iterator[dict[str, Any]]:
-    """The rows of a result, but for failures."""
+def default_rows(result: Result) -> Iterator[dict[str, Any]]:
+    """Return a result's rows, except those that describe failures."""
     return (row for row in rows_of(result) if "_reason" not in row)
 
 
@@ -36,60 +36,68 @@ def save(
     output: str | Target,
     *,
     table: str = TABLE,
-    rows: Callable[[Result], Iterable[Mapping[str, Any]]] = usual_rows,
+    rows: Callable[[Result], Iterable[Mapping[str, Any]]] = default_rows,
     chosen: str = "",
     each: Callable[[Result], object] = lambda result: None,
     force: bool = False,
 ) -> int:
-    """Write a job's rows or pages, waiting for it to end. Repeat the call to resume after an interruption.
+    """Export a job's rows or pages, waiting for the job to finish.
 
-    Existing data is kept if the run is bad, extracted nothing or had only failures.
+    Repeat the call to resume after an interruption. Existing data is kept if the run is bad, extracted nothing or had
+    only failures.
 
     Args:
-        client: a client of the job's swarm.
-        job: the job's ID.
-        output: a file, whose extension selects the format; ``postgresql://…`` or ``s3://BUCKET/KEY``.
-        table: the table, if the output is a database.
-        rows: returns the rows of a result; by default all except failures.
-        chosen: a name for a custom ``rows``. A call resumes only from an earlier call with the same name.
-        each: called with every finished task. Those that an earlier call wrote come without content.
-        force: replace existing data in any case.
+        client: A client for the job's swarm.
+        job: The job ID.
+        output: A file name, ``postgresql://HOST/DATABASE`` or ``s3://BUCKET/KEY``. The extension selects the format:
+            ``.jsonl`` (the default), ``.json``, ``.csv``, ``.tsv``, ``.parquet``, ``.sqlite``, ``.warc`` or ``.wacz``.
+        table: The table name, if the output is a database.
+        rows: A function that returns the rows to write for a ``Result``. The default omits failures.
+        chosen: A label for a custom ``rows`` function. A call resumes only an export with the same label.
+        each: Called with every ``Result``. Results that an earlier call wrote have no manifest or records.
+        force: Replace existing data even if the run is bad or empty.
 
     Returns:
-        The total number of rows or pages; 0 if every task failed.
+        The total number of rows, or of pages for a web archive. It is 0 if every task failed.
 
     Raises:
-        BadRun: existing data was kept because the run is bad or extracted nothing.
-        ConfigurationError, OSError: the output is not writable or its format is not supported.
-        SwarmError: writing failed or the root became unreachable.
+        BadRun: Existing data was kept because the run is bad or extracted nothing.
+        ConfigurationError: The output or its format is not supported.
+        OSError: The file cannot be created.
+        SwarmError: Writing failed, or the root became unreachable.
+
+    Example:
+        ::
+
+            save(client, job, "pages.parquet")
     """
     target = output if isinstance(output, Target) else read_target(output, table=table)
     if target.is_stream:
-        return write_rows(_streamed(client, job, each, rows), target.shape, target.place)
+        return write_rows(_stream_rows(client, job, each, rows), target.shape, target.place)
 
-    find = partial(_with_pages, client) if target.shape in PAGES else partial(_with_rows, rows)
-    with open_output(target, f"{job}+{chosen}" if chosen else job) as into:
-        has_data, pages = bool(into.known), 0
-        for together in client.results_together(job, known=into.known):
-            for result, found in find(together):
+    load = partial(_with_pages, client) if target.shape in PAGES else partial(_with_rows, rows)
+    with open_output(target, f"{job}+{chosen}" if chosen else job) as writer:
+        has_data, pages = bool(writer.known), 0
+        for batch in client.results_together(job, known=writer.known):
+            for result, items in load(batch):
                 each(result)
                 pages += result.status != Status.FAILED
-                if result.problem is None and result.task not in into.known:
+                if result.problem is None and result.task not in writer.known:
                     is_extracted = result.records and target.shape not in PAGES
-                    has_data = has_data or (has_values(result.records) if is_extracted else bool(found))
+                    has_data = has_data or (has_values(result.records) if is_extracted else bool(items))
                     # Nothing is final before there is data, so a known task proves that the run is not empty.
-                    is_final = has_data and bool(found) and result.manifest is not None
+                    is_final = has_data and bool(items) and result.manifest is not None
                     emptied = _list_emptied_urls(result) if target.shape in DATABASES else ()
-                    if found or emptied:
-                        into.add(result.task, found, is_final=is_final, emptied=emptied)
-            into.flush()
-        if not force and into.has_previous:
+                    if items or emptied:
+                        writer.add(result.task, items, is_final=is_final, emptied=emptied)
+            writer.flush()
+        if not force and writer.has_previous:
             if not (has_data or pages):
                 return 0
             check_verdict(target, client.warnings(job))
             if not has_data:
                 check_empty_run(target, pages=pages)
-        return into.finish()
+        return writer.finish()
 
 
 def _list_emptied_urls(result: Result) -> Sequence[str]:
@@ -103,24 +111,23 @@ def _list_emptied_urls(result: Result) -> Sequence[str]:
 def _with_rows(
     rows: Callable[[Result], Iterable[Mapping[str, Any]]], results: Sequence[Result]
 ) -> Iterator[tuple[Result, Sequence[Any]]]:
-    """Results with their rows."""
     return ((result, [*rows(result)] if result.problem is None else ()) for result in results)
 
 
 def _with_pages(client: Client, results: Sequence[Result]) -> Iterator[tuple[Result, Sequence[Any]]]:
-    """Results with the pages that they stored; one whose pages can't be had has a problem."""
-    for start in range(0, len(results), PAGES_TOGETHER):
-        some = results[start : start + PAGES_TOGETHER]
+    """Pair each result with its stored pages, setting ``problem`` if a page cannot be read."""
+    for start in range(0, len(results), PAGE_BATCH_SIZE):
+        batch = results[start : start + PAGE_BATCH_SIZE]
         pages: dict[str, list[Page]] = {}
-        for page in client.pages_of(some):
+        for page in client.pages_of(batch):
             pages.setdefault(page.result.task, []).append(page)
-        for result in some:
-            found = pages.get(result.task, [])
-            problem = next((page.problem for page in found if page.problem is not None), result.problem)
-            yield evolve(result, problem=problem), found
+        for result in batch:
+            items = pages.get(result.task, [])
+            problem = next((page.problem for page in items if page.problem is not None), result.problem)
+            yield evolve(result, problem=problem), items
 
 
-def _streamed(
+def _stream_rows(
     client: Client,
     job: str,
     each: Callable[[Result], object],

@@ -1,4 +1,4 @@
-"""The part of ``swarm.outputs.database`` that is SQLite's. A column holds values of any type, each as it came."""
+"""The SQLite output backend. Columns are untyped, so values keep their own types."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from swarm.outputs.target import Target
 
 __all__ = ["Sqlite"]
 
-#: Somebody may be reading a large table, seconds.
+#: Another process may be reading a large table.
 BUSY_TIMEOUT_S: Final = 60.0
-_LONG: Final = 2**63
+_INT64_LIMIT: Final = 2**63
 
 
 class Sqlite(Database):
-    """A table in a file; see ``swarm.outputs.database.Database``."""
+    """An output table in a SQLite file."""
 
     _placeholder = "?"
 
@@ -32,28 +32,28 @@ class Sqlite(Database):
         self._name = target.name
         self._table = quote_identifier(target.table)
         self._index = quote_identifier(f"{target.table}__url")
-        # One thread at a time uses it, but not always the same.
+        # The connection is used by several threads, but never concurrently.
         self._connection = sqlite3.connect(
             target.place, timeout=BUSY_TIMEOUT_S, isolation_level=None, check_same_thread=False
         )
 
     def columns(self) -> list[str]:
-        with self._told():
+        with self._translate_errors():
             self._connection.execute(f"CREATE TABLE IF NOT EXISTS {self._table} (_url TEXT, _task TEXT, _cid TEXT)")
             self._connection.execute(f"CREATE INDEX IF NOT EXISTS {self._index} ON {self._table} (_url)")
             return [row[1] for row in self._connection.execute(f"PRAGMA table_info({self._table})")]
 
     def column_for(self, name: str, taken: Sequence[str]) -> str:
-        """SQLite takes ``Title`` and ``title`` for the same."""
+        """Add a suffix if the name differs from an existing column only in case, which SQLite ignores."""
         return name + hash_suffix(name) if name.lower() in {column.lower() for column in taken} else name
 
     def add_columns(self, columns: Sequence[str]) -> None:
-        with self._told():
+        with self._translate_errors():
             for column in columns:
                 self._connection.execute(f"ALTER TABLE {self._table} ADD COLUMN {quote_identifier(column)}")
 
     def _select(self, query: str, parameter: str) -> list[Any]:
-        with self._told():
+        with self._translate_errors():
             return [value for (value,) in self._connection.execute(query, (parameter,))]
 
     def _replace(self, run: str, tasks: list[TaskId], urls: list[str], columns: Sequence[str], rows: Rows) -> None:
@@ -63,7 +63,7 @@ class Sqlite(Database):
         """  # noqa: S608 -- quoted
         names, placeholders = ", ".join(map(quote_identifier, columns)), ", ".join("?" * len(columns))
         insert = f"INSERT INTO {self._table} ({names}) VALUES ({placeholders})"  # noqa: S608 -- quoted
-        with self._told(), self._connection:
+        with self._translate_errors(), self._connection:
             self._connection.execute("BEGIN IMMEDIATE")
             self._connection.execute(delete, (json.dumps(urls), run, json.dumps(tasks)))
             self._connection.executemany(insert, ([_value(value) for value in row] for row in rows))
@@ -72,16 +72,16 @@ class Sqlite(Database):
         self._connection.close()
 
     @contextlib.contextmanager
-    def _told(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         try:
             yield
-        except sqlite3.Error as fault:
-            raise SwarmError(f"{self._name} can't be written: {fault}") from fault
+        except sqlite3.Error as exc:
+            raise SwarmError(f"cannot write {self._name}: {exc}") from exc
 
 
 def _value(value: Any) -> Any:
     if isinstance(value, (list, dict)):
         return orjson.dumps(value).decode()
-    if type(value) is int and not -_LONG <= value < _LONG:
+    if type(value) is int and not -_INT64_LIMIT <= value < _INT64_LIMIT:
         return str(value)
     return value

@@ -1,4 +1,4 @@
-"""What ``-o`` names: a file, a database or an object in a bucket; refused before anybody waits for rows."""
+"""Parsing and early validation of output targets: files, databases and S3 objects."""
 
 from __future__ import annotations
 
@@ -18,19 +18,18 @@ from swarm.outputs.outfile import check_outfile
 
 __all__ = ["DATABASES", "PAGES", "SHAPES", "TABLE", "Target", "read_target"]
 
-#: Formats of whole pages, not of rows.
+#: Formats that store whole pages instead of rows.
 PAGES: Final = ("warc", "wacz")
-#: What rows go into as they come; what was there stays.
+#: Formats that are updated in place, keeping unrelated rows.
 DATABASES: Final = ("sqlite", "postgresql")
-#: What ``--format`` takes.
+#: The choices of ``--format``.
 SHAPES: Final = (*FORMATS, "sqlite", *PAGES)
-#: The table of a database, unless one is named.
+#: The default table name.
 TABLE: Final = "pages"
-#: How files are called that have a format of ours, beside the format's own name.
-ENDINGS: Final = {".warc.gz": "warc", ".sqlite3": "sqlite", ".ndjson": "jsonl"}
-#: What files are called that no format of ours is.
-NOT_WRITTEN: Final = (".xlsx", ".xls", ".ods")
-#: What isn't there in each installation: the library, and the extra that brings it.
+#: File extensions that differ from their format's name.
+EXTENSIONS: Final = {".warc.gz": "warc", ".sqlite3": "sqlite", ".ndjson": "jsonl"}
+UNSUPPORTED_EXTENSIONS: Final = (".xlsx", ".xls", ".ods")
+#: Optional dependencies, as format → (module, extra).
 LIBRARIES: Final = {
     "parquet": ("duckdb", "parquet"),
     "postgresql": ("psycopg", "postgres"),
@@ -42,13 +41,13 @@ LIBRARIES: Final = {
 
 @attrs.frozen(kw_only=True)
 class Target:
-    """Where rows or pages go.
+    """A destination for rows or pages.
 
     Args:
-        place: a file's name, or a URL; it may hold a password.
-        name: the same for people, without one.
-        shape: the format, or the kind of database.
-        table: of a database.
+        place: A file name or URL, which may contain a password.
+        name: The same without the password, for messages.
+        shape: The file format or database type.
+        table: The table name, for a database.
     """
 
     place: str = attrs.field(repr=False)
@@ -58,7 +57,7 @@ class Target:
 
     @property
     def is_stream(self) -> bool:
-        """Whether it is a pipe or a device, which takes rows as they come, once."""
+        """True for a pipe or device, which is written directly and cannot be resumed."""
         try:
             return self.shape in FORMATS and not stat.S_ISREG(os.stat(self.place).st_mode)
         except OSError:
@@ -66,59 +65,56 @@ class Target:
 
     @property
     def is_there(self) -> bool:
-        """Whether it is a file that holds something already."""
+        """True for an existing file that is not empty."""
         return self.shape not in DATABASES and Path(self.place).is_file() and os.path.getsize(self.place) > 0
 
     @property
     def holds(self) -> str:
-        """What it has many of."""
+        """The noun for the target's items in messages."""
         return "page" if self.shape in PAGES else "row"
 
     @property
     def is_object(self) -> bool:
-        """Whether it is in a bucket."""
+        """True for an S3 object."""
         return self.place.startswith("s3://")
 
 
 def read_target(output: str, shape: str | None = None, *, table: str = TABLE) -> Target:
-    """What an output names.
+    """Parse and validate a file name, ``postgresql://…`` or ``s3://BUCKET/KEY``.
 
-    Args:
-        output: a file, ``postgresql://…`` or ``s3://BUCKET/KEY``.
-        shape: the format; None: by the name.
-        table: of a database.
+    Unless a format is given, the extension selects it.
 
     Raises:
-        ConfigurationError, OSError: it can't be written, or its name promises another format.
+        ConfigurationError, OSError: The target is not writable, or its format is not supported.
     """
     scheme = output.partition("://")[0] if "://" in output else ""
     if scheme in ("postgresql", "postgres"):
         if shape is not None:
-            raise ConfigurationError(f"rows of a database have no format: leave --format {shape} out")
+            raise ConfigurationError(f"--format {shape} cannot be used with a database URL")
         _check_library("postgresql")
         return Target(place=output, name=_without_password(output), shape="postgresql", table=table)
-    ending = os.path.splitext(output)[1].lower()
-    if ending in NOT_WRITTEN:
+    extension = os.path.splitext(output)[1].lower()
+    if extension in UNSUPPORTED_EXTENSIONS:
         name = os.path.splitext(output)[0]
         raise ConfigurationError(
-            f"{output}: {ending} files aren't written",
-            hint=f"-f excel -o {name}.csv is a table that Excel opens, -o {name}.csv one for other programs",
+            f"{output}: {extension} files are not supported",
+            hint=f"use -f excel -o {name}.csv for Excel, or -o {name}.csv for other programs",
         )
-    shape = shape or _shape_of(output)
+    shape = shape or _detect_format(output)
     _check_library(shape)
     if scheme == "s3":
         _check_library(scheme)
         parts = urlsplit(output)
         if not parts.netloc or "@" in parts.netloc or parts.path in ("", "/") or output.endswith("/"):
             raise ConfigurationError(
-                "that isn't the place of an object: write s3://BUCKET/KEY",
-                hint="the keys of your account are taken from AWS_ACCESS_KEY_ID and its kin, or ~/.aws",
+                "invalid S3 URL: expected s3://BUCKET/KEY",
+                hint="credentials are read from AWS_ACCESS_KEY_ID and related variables, or from ~/.aws",
             )
         if shape == "sqlite":
-            raise ConfigurationError(f"{output}: a database can't be written in a bucket", hint="name a .parquet")
+            raise ConfigurationError(f"{output}: SQLite output to S3 is not supported", hint="use a .parquet file")
     elif scheme and not os.path.exists(f"{scheme}:"):
         raise ConfigurationError(
-            f"nothing is written to {scheme}://", hint="name a file, postgresql://HOST/DATABASE or s3://BUCKET/KEY"
+            f"unsupported output scheme {scheme}://", hint="use a file, postgresql://HOST/DATABASE or s3://BUCKET/KEY"
         )
     else:
         check_outfile(output)
@@ -129,20 +125,19 @@ def _check_library(shape: str) -> None:
     library, extra = LIBRARIES.get(shape, ("", ""))
     if library and find_spec(library) is None:
         raise ConfigurationError(
-            f"{shape} needs {library}, which isn't installed",
+            f"{shape} output requires {library}, which is not installed",
             hint=install_hint("psycopg[binary]" if extra == "postgres" else library),
         )
 
 
-def _shape_of(output: str) -> str:
-    """The format that a name promises."""
+def _detect_format(output: str) -> str:
+    """Return the format for a file name's extension."""
     lowered = output.lower()
-    endings = ENDINGS | {f".{shape}": shape for shape in SHAPES}
-    return next((shape for ending, shape in endings.items() if lowered.endswith(ending)), "jsonl")
+    extensions = EXTENSIONS | {f".{shape}": shape for shape in SHAPES}
+    return next((shape for extension, shape in extensions.items() if lowered.endswith(extension)), "jsonl")
 
 
 def _without_password(url: str) -> str:
-    """A database's URL as it may be shown."""
     parts = urlsplit(url)
     user, has_user, host = parts.netloc.rpartition("@")
     return f"{parts.scheme}://{unquote(user.partition(':')[0])}{has_user}{host}{parts.path}"

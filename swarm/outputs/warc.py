@@ -1,7 +1,7 @@
-"""Pages as a web archive: WARC, or WACZ, which is a WARC with its index in one file.
+"""Web archive output: WARC, and WACZ, which packages a WARC with its index.
 
-A page has a record of its answer, and one for each redirect on the way to it. Bodies are stored as they were unpacked,
-so headers that speak of their transfer are kept as ``X-Archive-Orig-…``. Cookies were never stored.
+Each page has a response record, plus one per redirect that led to it. Bodies are stored decoded, so the original
+transfer headers are renamed to ``X-Archive-Orig-…``. Cookies are never stored.
 """
 
 from __future__ import annotations
@@ -32,18 +32,18 @@ if TYPE_CHECKING:
 
 __all__ = ["records_of", "write_wacz", "write_warc"]
 
-#: Headers that were true of the bytes on the wire, not of what is stored.
-_OF_TRANSFER: Final = frozenset({"content-encoding", "content-length", "transfer-encoding"})
+#: Headers that describe the bytes on the wire, not the stored body.
+_TRANSFER_HEADERS: Final = frozenset({"content-encoding", "content-length", "transfer-encoding"})
 _SOFTWARE: Final = f"{AGENT}/{swarm.__version__}"
-_PLAIN: Final = "".join(char for char in string.punctuation if char not in "#%")
+_SAFE_CHARACTERS: Final = "".join(char for char in string.punctuation if char not in "#%")
 _TITLE: Final = re.compile(rb"<title[^>]*>([^<]{1,500})", re.IGNORECASE)
-#: Where a title is looked for.
+#: The length of the prefix that is searched for a title.
 _HEAD_BYTES: Final = 64 * 1024
 _ARCHIVE: Final = "data.warc.gz"
 
 
-class Indexed(msgspec.Struct, array_like=True):
-    """Where a record is among those of its task, and what an index says of it."""
+class IndexEntry(msgspec.Struct, array_like=True):
+    """The index data of one WARC record."""
 
     url: str
     captured_at: str
@@ -55,21 +55,16 @@ class Indexed(msgspec.Struct, array_like=True):
 
 
 def records_of(pages: Sequence[Page], *, packed: bool = True) -> bytes:
-    """The records of some pages, behind a line of JSON that says where each is.
-
-    Args:
-        pages: whose.
-        packed: each record by gzip, as is usual.
-    """
+    """Encode pages as WARC records, preceded by a JSON index line. ``packed`` compresses each record with gzip."""
     buffer = io.BytesIO()
     writer = WARCWriter(buffer, gzip=packed, warc_version="WARC/1.1")
     index = []
     for page in pages:
-        # Older doors don't say when a task ended; its id says when it was made.
-        ended_at = page.result.finished_at or int(page.result.task.replace("-", "")[:12], 16) / 1_000
-        captured_at = datetime.fromtimestamp(ended_at, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-        for url, head, body in _answers(page):
-            began = buffer.tell()
+        # Older roots do not report the finish time, so fall back to the creation time in the task's UUIDv7.
+        finished_at = page.result.finished_at or int(page.result.task.replace("-", "")[:12], 16) / 1_000
+        captured_at = datetime.fromtimestamp(finished_at, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+        for url, head, body in _responses(page):
+            start = buffer.tell()
             headers = _headers(head, len(body))
             record = writer.create_warc_record(
                 url,
@@ -81,30 +76,30 @@ def records_of(pages: Sequence[Page], *, packed: bool = True) -> bytes:
             )
             writer.write_record(record)
             index.append(
-                Indexed(
+                IndexEntry(
                     url=url,
                     captured_at=captured_at,
                     status=headers.get_statuscode(),
                     mime=(headers.get_header("content-type") or "unk").partition(";")[0].strip(),
                     digest=record.rec_headers.get_header("WARC-Payload-Digest"),
-                    length=buffer.tell() - began,
+                    length=buffer.tell() - start,
                     title=_title(body, headers.get_header("content-type") or ""),
                 )
             )
     return msgspec.json.encode(index) + b"\n" + buffer.getvalue()
 
 
-def _answers(page: Page) -> Iterator[tuple[str, str, bytes]]:
-    """URL, head and body of each answer on the way to a page."""
+def _responses(page: Page) -> Iterator[tuple[str, str, bytes]]:
+    """Yield the URL, HTTP head and body of each redirect and of the final response."""
     outcome = page.outcome
-    *way, last = outcome.answers or (None,)
-    for answer in way:
-        if answer is not None and re.search(r"^location:", answer.head, re.IGNORECASE | re.MULTILINE):
-            yield answer.url, answer.head, b""
+    *redirects, last = outcome.answers or (None,)
+    for response in redirects:
+        if response is not None and re.search(r"^location:", response.head, re.IGNORECASE | re.MULTILINE):
+            yield response.url, response.head, b""
     if last is not None:
         yield last.url, last.head, page.body
         return
-    # Results of earlier versions have some headers, and not as they were sent.
+    # Results from older versions have only some headers, in normalised form.
     status = outcome.status or HTTPStatus.OK
     phrase = HTTPStatus(status).phrase if status in {*HTTPStatus} else ""
     lines = [f"HTTP/1.1 {status} {phrase}", *(f"{name}: {value}" for name, value in outcome.headers.items())]
@@ -112,15 +107,15 @@ def _answers(page: Page) -> Iterator[tuple[str, str, bytes]]:
 
 
 def _title(body: bytes, content_type: str) -> str:
-    """What a list of pages calls one."""
-    found = _TITLE.search(body, 0, _HEAD_BYTES) if "html" in content_type.lower() else None
-    if found is None:
+    """Return a page's HTML title, or an empty string."""
+    match = _TITLE.search(body, 0, _HEAD_BYTES) if "html" in content_type.lower() else None
+    if match is None:
         return ""
-    return " ".join(html.unescape(found[1].decode(charset_of(content_type) or "utf-8", "replace")).split())
+    return " ".join(html.unescape(match[1].decode(charset_of(content_type) or "utf-8", "replace")).split())
 
 
 def _headers(head: str, length: int) -> StatusAndHeaders:
-    """The head of an answer, fitting for the body that is stored."""
+    """Parse an HTTP head, and adjust its headers to match the stored body."""
     first, *lines = head.split("\r\n")
     protocol, _, status = first.partition(" ")
     headers = []
@@ -128,90 +123,84 @@ def _headers(head: str, length: int) -> StatusAndHeaders:
         name, _, value = line.partition(":")
         if name.lower() == "content-length" and value.strip() == str(length):
             continue
-        kept = f"X-Archive-Orig-{name}" if name.lower() in _OF_TRANSFER else name
-        headers.append((kept, value.strip()))
-    status = status.encode("ascii", "replace").decode()  # warcio escapes what others than ASCII are in headers alone
+        stored_name = f"X-Archive-Orig-{name}" if name.lower() in _TRANSFER_HEADERS else name
+        headers.append((stored_name, value.strip()))
+    status = status.encode("ascii", "replace").decode()  # warcio escapes non-ASCII characters only in headers
     return StatusAndHeaders(status, [*headers, ("Content-Length", str(length))], protocol=protocol)
 
 
 def write_warc(pieces: Iterable[bytes], file: IO[bytes], *, packed: bool = True) -> int:
-    """Write the records of all tasks below one that says who wrote them.
-
-    Returns:
-        How many pages there are.
-    """
-    file.write(_first_record(packed=packed))
+    """Write a WARC file from encoded records, and return the number of pages."""
+    file.write(_warcinfo_record(packed=packed))
     written = 0
     for piece in pieces:
         index, records = _parts(piece)
         file.write(records)
-        written += _pages_in(index)
+        written += _count_pages(index)
     return written
 
 
 def write_wacz(pieces: Iterable[bytes], file: IO[bytes]) -> int:
-    """Write records, their index and a list of the pages as one file, which ReplayWeb.page opens.
-
-    Returns:
-        How many pages there are.
-    """
+    """Write a WACZ package that ReplayWeb.page can open, and return the number of pages."""
     lines, pages, written = [], [b'{"format":"json-pages-1.0","id":"pages","title":"All pages"}\n'], 0
     with zipfile.ZipFile(file, "w") as package:
         resources = _Resources(package)
         with resources.open(f"archive/{_ARCHIVE}") as archive:
-            offset = archive.write(_first_record(packed=True))
+            offset = archive.write(_warcinfo_record(packed=True))
             for piece in pieces:
                 index, records = _parts(piece)
                 archive.write(records)
-                written += _pages_in(index)
-                for one in index:
-                    lines.append(_index_line(one, offset))
-                    offset += one.length
+                written += _count_pages(index)
+                for entry in index:
+                    lines.append(_index_line(entry, offset))
+                    offset += entry.length
                 pages += [
-                    orjson.dumps({"id": str(len(pages)), "url": one.url, "ts": one.captured_at, "title": one.title})
+                    orjson.dumps(
+                        {"id": str(len(pages)), "url": entry.url, "ts": entry.captured_at, "title": entry.title}
+                    )
                     + b"\n"
-                    for one in index
-                    if one.mime in ("text/html", "application/xhtml+xml") and not one.status.startswith("3")
+                    for entry in index
+                    if entry.mime in ("text/html", "application/xhtml+xml") and not entry.status.startswith("3")
                 ]
         lines.sort()
         for name, content in (("indexes/index.cdx", lines), ("pages/pages.jsonl", pages)):
             with resources.open(name) as part:
                 for line in content:
                     part.write(line)
-        resources.describe()
+        resources.write_manifest()
     return written
 
 
 class _Resources:
-    """The parts of a WACZ, each with its hash."""
+    """The files in a WACZ package."""
 
     def __init__(self, package: zipfile.ZipFile) -> None:
         self._package = package
         self._parts: list[_Part] = []
 
     def open(self, name: str) -> _Part:
-        """Begin a part; it isn't packed, so that a reader can take pieces of it."""
+        """Add a file. It is stored uncompressed to allow random access."""
         part = _Part(name, self._package.open(name, "w", force_zip64=True))
         self._parts.append(part)
         return part
 
-    def describe(self) -> None:
-        """Write what the package consists of."""
-        told = {
+    def write_manifest(self) -> None:
+        """Write ``datapackage.json`` and its digest."""
+        fields = {
             "profile": "data-package",
             "wacz_version": "1.1.1",
             "software": _SOFTWARE,
             "created": datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
-            "resources": [part.described() for part in self._parts],
+            "resources": [part.descriptor() for part in self._parts],
         }
-        description = orjson.dumps(told, option=orjson.OPT_INDENT_2)
+        description = orjson.dumps(fields, option=orjson.OPT_INDENT_2)
         self._package.writestr("datapackage.json", description)
         digest = {"path": "datapackage.json", "hash": f"sha256:{hashlib.sha256(description).hexdigest()}"}
         self._package.writestr("datapackage-digest.json", orjson.dumps(digest))
 
 
 class _Part:
-    """A file in a package that is being written."""
+    """A file in a package, hashed as it is written."""
 
     def __init__(self, name: str, file: IO[bytes]) -> None:
         self._name, self._file = name, file
@@ -228,8 +217,8 @@ class _Part:
         self._size_bytes += len(data)
         return self._file.write(data)
 
-    def described(self) -> dict[str, Any]:
-        """What a package says of it."""
+    def descriptor(self) -> dict[str, Any]:
+        """Return the file's entry in ``datapackage.json``."""
         name = self._name.rpartition("/")[2]
         return {
             "name": name,
@@ -239,38 +228,38 @@ class _Part:
         }
 
 
-def _first_record(*, packed: bool) -> bytes:
+def _warcinfo_record(*, packed: bool) -> bytes:
     buffer = io.BytesIO()
     writer = WARCWriter(buffer, gzip=packed, warc_version="WARC/1.1")
     writer.write_record(writer.create_warcinfo_record(None, {"software": _SOFTWARE, "format": "WARC File Format 1.1"}))
     return buffer.getvalue()
 
 
-def _parts(piece: bytes) -> tuple[list[Indexed], bytes]:
+def _parts(piece: bytes) -> tuple[list[IndexEntry], bytes]:
     head, _, records = piece.partition(b"\n")
-    return msgspec.json.decode(head, type=list[Indexed]), records
+    return msgspec.json.decode(head, type=list[IndexEntry]), records
 
 
-def _pages_in(index: Sequence[Indexed]) -> int:
-    return sum(not (one.status.startswith("3") and one.status != "304") for one in index)
+def _count_pages(index: Sequence[IndexEntry]) -> int:
+    return sum(not (entry.status.startswith("3") and entry.status != "304") for entry in index)
 
 
-def _index_line(one: Indexed, offset: int) -> bytes:
-    """A line of CDXJ."""
-    told = {
-        "url": one.url,
-        "mime": one.mime,
-        "status": one.status,
-        "digest": one.digest,
-        "length": str(one.length),
+def _index_line(entry: IndexEntry, offset: int) -> bytes:
+    """Format a CDXJ index line."""
+    fields = {
+        "url": entry.url,
+        "mime": entry.mime,
+        "status": entry.status,
+        "digest": entry.digest,
+        "length": str(entry.length),
         "offset": str(offset),
         "filename": _ARCHIVE,
     }
-    return f"{key_of(one.url)} {re.sub(r'[^0-9]', '', one.captured_at)} ".encode() + orjson.dumps(told) + b"\n"
+    return f"{key_of(entry.url)} {re.sub(r'[^0-9]', '', entry.captured_at)} ".encode() + orjson.dumps(fields) + b"\n"
 
 
 def key_of(url: str) -> str:
-    """What an index finds a URL by: ``example,shop)/tea?a=1&b=2`` (SURT, as the Internet Archive's tools have it)."""
+    """Return a URL's index key in the Internet Archive's SURT form, such as ``example,shop)/tea?a=1&b=2``."""
     parts = urlsplit(url)
     host = re.sub(r"^www\d*\.", "", parts.hostname or "")
     port = f":{parts.port}" if parts.port else ""
@@ -280,5 +269,5 @@ def key_of(url: str) -> str:
 
 
 def _escaped(text: str) -> str:
-    """With those characters escaped that must be, and no others."""
-    return quote(unquote_to_bytes(text), safe=_PLAIN)
+    """Normalise percent-encoding, so that only the characters that need it are escaped."""
+    return quote(unquote_to_bytes(text), safe=_SAFE_CHARACTERS)
