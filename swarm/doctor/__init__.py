@@ -1,1 +1,1 @@
-"""What ``swarm doctor`` looks at: a door, the key to it, and the data directories of this machine."""
+"""The checks that ``swarm doctor`` runs."""

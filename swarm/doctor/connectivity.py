@@ -1,6 +1,6 @@
-"""Can a door be reached from here, is it the one that it should be, and can it take work?
+"""Checks that a root is reachable, authentic and ready.
 
-Beside the door only what its settings name is asked: the swarm's other doors, the root's peer, the node of its chain.
+Apart from the root, only endpoints in its settings are contacted: its other URLs, its peer port and its Ethereum node.
 """
 
 from __future__ import annotations
@@ -34,104 +34,111 @@ from swarm.wire import EthereumSettings, PeerSettings, Settings
 
 __all__ = ["ANSWER_S", "check_door"]
 
-#: How long one answer may take.
 ANSWER_S: Final = 5.0
-#: How long a connection may take.
-CONNECT_S: Final = 2.0
-#: Clocks may differ by this much, seconds: signed requests and certificates are good for longer.
-CLOCK_SKEW_S: Final = 30.0
-#: A certificate that ends within this should have been renewed by now: Let's Encrypt's are at 30 days.
-RENEWED_S: Final = 14 * 86_400.0
-#: Other doors, and addresses of the root's peer, that are asked at most.
-MAX_DOORS: Final = 4
+CONNECT_TIMEOUT_S: Final = 2.0
+#: Signed requests and certificates tolerate at least this much clock difference.
+MAX_CLOCK_SKEW_S: Final = 30.0
+#: A certificate this close to expiry is overdue: Let's Encrypt renews with 30 days left.
+EXPIRY_WARNING_S: Final = 14 * 86_400.0
+#: The limit on additional root URLs, and on peer addresses, to try.
+MAX_ENDPOINTS: Final = 4
 
-_READ_LOG: Final = "the root's log says more; swarm-root run --help has the options of its ledger"
+_READ_LOG: Final = "see the root's log, and the ledger options in swarm-root run --help"
 
 
 def check_door(
     url: str, *, key_id: str | None = None, proxies: bool = True, ca_file: Path | None = None
 ) -> Iterator[Finding]:
-    """Look at a door as somebody without a key.
+    """Check a root without an API key.
 
     Args:
-        url: where it is.
-        key_id: the swarm's key, where it is known.
-        proxies: whether those of the environment are used.
-        ca_file: certificates to trust it by, beside the usual.
+        url: The root's URL.
+        key_id: The ID of the swarm's signing key, if known.
+        proxies: Use the environment's proxy settings.
+        ca_file: Additional CA certificates to trust.
     """
-    with DoorHttp(url, None, timeout_s=ANSWER_S, proxies=proxies, ca_file=ca_file) as door:
-        began = time.monotonic()
+    with DoorHttp(url, None, timeout_s=ANSWER_S, proxies=proxies, ca_file=ca_file) as api:
+        started_at = time.monotonic()
         try:
-            with door.stream("GET", "/settings") as answer:
-                expires_at = _certificate_ends(answer)
-                settings, _ = verify_settings(answer.read(), key_id=key_id)
-        except DoorUnreachable as fault:
-            yield _unreachable(url, fault)
+            with api.stream("GET", "/settings") as response:
+                expires_at = _certificate_expiry(response)
+                settings, _ = verify_settings(response.read(), key_id=key_id)
+        except DoorUnreachable as exc:
+            yield _diagnose_unreachable(url, exc)
             return
-        except (DoorRefused, MalformedInput) as strange:
-            yield wrong("door", f"{url} isn't a swarm's door: {strange}", "is the address right?")
+        except (DoorRefused, MalformedInput) as exc:
+            yield wrong("door", f"{url} is not a swarm root: {exc}", "check the URL")
             return
-        except UntrustedSettings as impostor:
-            yield of_fault("door", impostor)
+        except UntrustedSettings as exc:
+            yield of_fault("door", exc)
             return
-        took_ms = 1000 * (time.monotonic() - began)
-        yield ok("door", f"{url} answers in {took_ms:.0f} ms: the swarm {settings.swarm.name}")
+        took_ms = 1000 * (time.monotonic() - started_at)
+        yield ok("door", f"{url} responded in {took_ms:.0f} ms (swarm {settings.swarm.name})")
         if expires_at is not None:
             yield _check_certificate(expires_at - time.time())
         yield _check_version(settings.swarm.versions.get("root", ""))
-        yield from _check_ready(door)
+        yield from _check_ready(api)
     yield from _check_admission(url, settings)
-    others = [one for one in settings.swarm.doors if not is_same(one, url)]
-    for other in others[:MAX_DOORS]:
-        yield _check_other(other, settings, ca_file)
+    others = [candidate for candidate in settings.swarm.doors if not is_same(candidate, url)]
+    for other in others[:MAX_ENDPOINTS]:
+        yield _check_public_url(other, settings, ca_file)
     if settings.peer is not None:
-        yield from _check_peer(settings.peer, is_here=is_this_machine(urlsplit(url).hostname or ""))
+        yield from _check_peer(settings.peer, is_local=is_this_machine(urlsplit(url).hostname or ""))
     if settings.ethereum is not None and settings.ethereum.rpc is not None:
         yield _check_chain(settings.ethereum, settings.ethereum.rpc)
 
 
-def _unreachable(url: str, fault: DoorUnreachable) -> Finding:
-    """Say which part of the way is broken."""
+def _diagnose_unreachable(url: str, error: DoorUnreachable) -> Finding:
+    """Determine whether DNS, TLS or the connection failed."""
     host = urlsplit(url).hostname or ""
     try:
         socket.getaddrinfo(host, None)
-    except OSError as unknown:
-        said = f"{host} has no address: {unknown.strerror}"
-        return wrong("dns", said, f"is the name right? getent hosts {host} asks this machine's resolver")
-    if is_untrusted(fault):
-        return wrong("tls", str(fault), "its operator renews the certificate; a worker trusts one's own by --ca-file")
+    except OSError as exc:
+        message = f"cannot resolve {host}: {exc.strerror}"
+        return wrong("dns", message, f"check the host name with: getent hosts {host}")
+    if is_untrusted(error):
+        return wrong(
+            "tls",
+            str(error),
+            "ask the operator to renew the certificate, or trust a private CA with swarm-worker --ca-file",
+        )
     if is_this_machine(host):
-        is_off = fault.reason == os.strerror(errno.ECONNREFUSED)
-        step = "start it: swarm-root run" if is_off else "its log says what it is at; end it and start it again"
-        return wrong("door", str(fault), step)
-    return wrong("door", str(fault), fault.hint or "is a root running there, and does a firewall let its port pass?")
+        is_off = error.reason == os.strerror(errno.ECONNREFUSED)
+        step = "start it: swarm-root run" if is_off else "check the root's log, then restart it"
+        return wrong("door", str(error), step)
+    return wrong(
+        "door", str(error), error.hint or "check that the root is running and that no firewall blocks its port"
+    )
 
 
-def _certificate_ends(answer: httpx.Response) -> float | None:
-    """When the door's certificate ends, Unix seconds; None where it has none."""
-    stream = answer.extensions.get("network_stream")
+def _certificate_expiry(response: httpx.Response) -> float | None:
+    """Return the Unix time at which the server's certificate expires, or None without TLS."""
+    stream = response.extensions.get("network_stream")
     tls = stream.get_extra_info("ssl_object") if stream is not None else None
     certificate = tls.getpeercert() if tls is not None else None
     return ssl.cert_time_to_seconds(str(certificate["notAfter"])) if certificate else None
 
 
 def _check_certificate(left_s: float) -> Finding:
-    said = f"its certificate is good for {age(left_s)}"
-    return (
-        ok("tls", said) if left_s > RENEWED_S else warning("tls", f"{said} only", "renew it where the door is served")
-    )
+    if left_s > EXPIRY_WARNING_S:
+        return ok("tls", f"the certificate is valid for {age(left_s)}")
+    return warning("tls", f"the certificate expires in {age(left_s)}", "renew the root's certificate")
 
 
-def _check_version(theirs: str) -> Finding:
-    said = f"the root runs {theirs or 'an unknown version'}, this machine {__version__}"
-    if theirs.split(".")[:2] == __version__.split(".")[:2]:
-        return ok("version", said)
-    return warning("version", said, "upgrade the older one: releases next to each other work together, others don't")
+def _check_version(root_version: str) -> Finding:
+    message = f"the root runs {root_version or 'an unknown version'}, this machine {__version__}"
+    if root_version.split(".")[:2] == __version__.split(".")[:2]:
+        return ok("version", message)
+    return warning("version", message, "upgrade the older one; only consecutive releases are compatible")
 
 
 def _check_admission(url: str, settings: Settings) -> Iterator[Finding]:
     """Warn if other machines can reach a root that admits any worker."""
-    public = [one for one in (url, *settings.swarm.doors) if not is_this_machine(urlsplit(one).hostname or "")]
+    public = [
+        candidate
+        for candidate in (url, *settings.swarm.doors)
+        if not is_this_machine(urlsplit(candidate).hostname or "")
+    ]
     if public and settings.swarm.admission == "open":
         yield warning(
             "admission",
@@ -140,20 +147,20 @@ def _check_admission(url: str, settings: Settings) -> Iterator[Finding]:
         )
 
 
-def _check_ready(door: DoorHttp) -> Iterator[Finding]:
-    """Whether it can take work; nobody keeps this answer, so that its date is that of now."""
+def _check_ready(api: DoorHttp) -> Iterator[Finding]:
+    """Check readiness, and compare clocks using the response's ``Date``, which is never cached."""
     try:
-        with door.stream("GET", "/readyz") as answer:
-            date = answer.headers.get("Date")
-        yield ok("ledger", "the root can take work")
-    except DoorRefused as refused:
-        if refused.code == RefusalCode.SHUTTING_DOWN:
-            yield wrong("ledger", str(refused), "wait for its next start")
+        with api.stream("GET", "/readyz") as response:
+            date = response.headers.get("Date")
+        yield ok("ledger", "the root is ready")
+    except DoorRefused as exc:
+        if exc.code == RefusalCode.SHUTTING_DOWN:
+            yield wrong("ledger", str(exc), "wait for the root to restart")
         else:
-            yield wrong("ledger", f"the root can't take work: {refused}", _READ_LOG)
+            yield wrong("ledger", f"the root is not ready: {exc}", _READ_LOG)
         return
-    except DoorUnreachable as fault:
-        yield of_fault("ledger", fault)
+    except DoorUnreachable as exc:
+        yield of_fault("ledger", exc)
         return
     if date is not None:
         yield _check_clock(date)
@@ -163,59 +170,63 @@ def _check_clock(date: str) -> Finding:
     try:
         ahead_s = time.time() - parsedate_to_datetime(date).timestamp()
     except ValueError:
-        return warning("clock", "the door's answers have no date that can be read", "compare the clocks by hand: date")
-    if abs(ahead_s) <= CLOCK_SKEW_S:
-        return ok("clock", "as the root's")
-    way = "ahead of" if ahead_s > 0 else "behind"
-    said = f"this machine's is {age(abs(ahead_s))} {way} the root's"
-    return wrong("clock", said, "set the wrong one by NTP: timedatectl set-ntp true")
+        return warning("clock", "the root's Date header is invalid", "compare the clocks manually with: date")
+    if abs(ahead_s) <= MAX_CLOCK_SKEW_S:
+        return ok("clock", "in sync with the root")
+    direction = "ahead of" if ahead_s > 0 else "behind"
+    message = f"this machine's clock is {age(abs(ahead_s))} {direction} the root's"
+    return wrong("clock", message, "enable NTP on the machine with the wrong time: timedatectl set-ntp true")
 
 
-def _check_other(url: str, settings: Settings, ca_file: Path | None) -> Finding:
-    """Whether another of the swarm's doors is open to here, as it has to be for workers; they use no proxy."""
+def _check_public_url(url: str, settings: Settings, ca_file: Path | None) -> Finding:
+    """Check that another URL in the swarm's settings is reachable, as it must be for workers."""
     try:
-        with DoorHttp(url, None, timeout_s=ANSWER_S, ca_file=ca_file) as door:
-            found, _ = verify_settings(door.send("GET", "/settings"), key_id=None)
-    except SwarmError as fault:
+        with DoorHttp(url, None, timeout_s=ANSWER_S, ca_file=ca_file) as api:
+            remote, _ = verify_settings(api.send("GET", "/settings"), key_id=None)
+    except SwarmError as exc:
         return wrong(
             "public door",
-            f"{url}, which the swarm's settings name, can't be used from here: {fault}",
-            "workers are sent there: open it, or give swarm-root run another --public-url",
+            f"{url} is listed in the swarm's settings, but is unusable from this machine: {exc}",
+            "workers connect to this URL; make it reachable, or change swarm-root run --public-url",
         )
-    if found.swarm.network_id != settings.swarm.network_id:
-        said = f"{url}, which the swarm's settings name, is the door of another swarm, {found.swarm.name}"
-        return wrong("public door", said, "give swarm-root run the right --public-url")
-    return ok("public door", f"{url} answers, too")
+    if remote.swarm.network_id != settings.swarm.network_id:
+        message = f"{url} is listed in the swarm's settings, but belongs to another swarm, {remote.swarm.name}"
+        return wrong("public door", message, "pass the correct --public-url to swarm-root run")
+    return ok("public door", f"{url} is also reachable")
 
 
-def _check_peer(peer: PeerSettings, *, is_here: bool) -> Iterator[Finding]:
-    """Whether the port of the root's peer is open to here; one address is enough."""
-    faults: list[str] = []
+def _check_peer(peer: PeerSettings, *, is_local: bool) -> Iterator[Finding]:
+    """Check that at least one of the root's peer addresses accepts connections."""
+    errors: list[str] = []
     for address in peer.addrs:
-        parts = urlsplit(rpc_url(address.partition("/p2p/")[0]))  # of the same form
+        parts = urlsplit(rpc_url(address.partition("/p2p/")[0]))  # reuses the IPFS multiaddr parser
         host, port = parts.hostname or "", parts.port or 0
-        if (is_this_machine(host) and not is_here) or len(faults) == MAX_DOORS:
+        if (is_this_machine(host) and not is_local) or len(errors) == MAX_ENDPOINTS:
             continue
         try:
-            with socket.create_connection((host, port), timeout=CONNECT_S):
-                needs = ", by workers with the network's --psk" if peer.closed else ""
-                yield ok("peer port", f"{host}:{port} is open: gossip can be heard from here{needs}")
+            with socket.create_connection((host, port), timeout=CONNECT_TIMEOUT_S):
+                needs = " to workers with the network's --psk" if peer.closed else ""
+                yield ok("peer port", f"{host}:{port} is open: gossip is available{needs}")
                 return
-        except OSError as fault:
-            faults.append(f"{host}:{port} ({reason_of(fault)})")
-    said = f"the root's peer can't be reached from here: {', '.join(faults) or 'it listens on its own machine alone'}"
-    yield warning("peer port", said, "open its port (--p2p-listen); tasks come from the door meanwhile")
+        except OSError as exc:
+            errors.append(f"{host}:{port} ({reason_of(exc)})")
+    message = f"the root's peer is unreachable: {', '.join(errors) or 'it listens only on loopback'}"
+    yield warning("peer port", message, "open its port (--p2p-listen); until then, workers get tasks through the API")
 
 
 def _check_chain(ethereum: EthereumSettings, rpc: str) -> Finding:
-    """Whether the node that the settings name answers, is of their chain, and shows money for gas."""
+    """Check that the Ethereum node responds, is on the right chain, and that the payer has ether for gas."""
     try:
         with open_chain_reader(rpc) as node:
             node.check_chain(ethereum.chain_id)
             left_wei = node.ether(ethereum.payer) if ethereum.payer is not None else None
-    except SwarmError as fault:
-        return wrong("chain", str(fault), "is it up? the operator names a node by swarm-root run --rpc")
+    except SwarmError as exc:
+        return wrong(
+            "chain", str(exc), "check that the node is running; the operator sets it with swarm-root run --rpc"
+        )
     if left_wei == 0:
-        return wrong("chain", f"{ethereum.payer} has no ether for gas", "the operator sends it some: swarm-root wallet")
+        return wrong(
+            "chain", f"{ethereum.payer} has no ether for gas", "the operator must fund it; see swarm-root wallet"
+        )
     money = f"; {show_wei(left_wei)} for gas" if left_wei is not None else ""
-    return ok("chain", f"{node.shown} answers for chain {ethereum.chain_id}{money}")
+    return ok("chain", f"{node.shown} is on chain {ethereum.chain_id}{money}")

@@ -1,4 +1,4 @@
-"""The data directories of this machine: whose they are, whether somebody works in them, their keys, and their disk."""
+"""Checks of local data directories: running processes, key files and disk space."""
 
 from __future__ import annotations
 
@@ -27,32 +27,31 @@ __all__ = ["Home", "check_root", "check_worker", "find_home"]
 
 ROOT_FILE: Final = "swarm.json"
 LEDGER_FILE: Final = "ledger.sqlite"
-#: What only their owner may read, by what is there.
+#: Files that only their owner may read, if they exist.
 ROOT_KEYS: Final = ("swarm.key", "operator.key", "peer.key", "wallet.json")
 WORKER_KEYS: Final = ("eth.key", "peer.key", "instance", "membership.json")
-#: How a peer was found.
-_WAYS: Final = {"dht": "by the DHT", "mdns": "by mDNS"}
-_OTHER_WAY: Final = "in other ways"
+_DISCOVERY_METHODS: Final = {"dht": "by the DHT", "mdns": "by mDNS"}
+_OTHER_METHOD: Final = "in other ways"
 
 
 class _RootFile(Answer, frozen=True):
-    """``swarm.json``, as far as it is needed here."""
+    """The relevant part of ``swarm.json``."""
 
     url: Annotated[str, Meta(max_length=2048)] | None = None
 
 
 @attrs.frozen(kw_only=True)
 class Home:
-    """A data directory.
+    """The data directory of a root or worker.
 
     Args:
-        is_root: a root's; else a worker's.
-        is_named: somebody asks about it; else it is just there, and may be one that nobody uses any more.
-        url: the door that belongs to it, where that is known.
-        key: to that door: the operator's or the worker's.
-        key_id: the swarm's key, where it is known.
-        ca_file: what its owner trusts the door by, beside the usual.
-        successor: the door of the root that took the place of this one, which is stopped.
+        is_root: True for a root, False for a worker.
+        is_named: True if the user specified it. A directory at the default location may be abandoned.
+        url: The root's URL, if known.
+        key: The operator's or worker's API key.
+        key_id: The ID of the swarm's signing key, if known.
+        ca_file: Additional CA certificates to trust for the root.
+        successor: The URL of the root that replaced this stopped one.
     """
 
     path: Path
@@ -66,10 +65,10 @@ class Home:
 
 
 def find_home(path: Path, *, is_named: bool) -> Home | None:
-    """Whose data directory this is; None where it is none.
+    """Inspect a path, and return None if it is not a data directory.
 
     Raises:
-        ConfigurationError: it can't be read.
+        ConfigurationError: The directory cannot be read.
     """
     try:
         if (path / ROOT_FILE).exists():
@@ -77,8 +76,8 @@ def find_home(path: Path, *, is_named: bool) -> Home | None:
             return Home(path=path, is_root=True, is_named=is_named, url=root.url, key=_operator_key(path))
         if not (path / "eth.key").exists():
             return None
-    except (OSError, MalformedInput) as fault:
-        raise ConfigurationError(f"{path} can't be read: {fault}", hint="are you its owner?") from fault
+    except (OSError, MalformedInput) as exc:
+        raise ConfigurationError(f"cannot read {path}: {exc}", hint="check its owner and permissions") from exc
     member = read_membership(path)
     bundle = path / "trusted.pem"
     return Home(
@@ -93,7 +92,7 @@ def find_home(path: Path, *, is_named: bool) -> Home | None:
 
 
 def _operator_key(path: Path) -> str | None:
-    """The operator's key; None where there is none that can be used, which the check of the files explains."""
+    """Return the operator's key, or None if it is unusable. The file check reports why."""
     try:
         body = read_private(path / "operator.key")
     except ConfigurationError:
@@ -102,12 +101,12 @@ def _operator_key(path: Path) -> str | None:
 
 
 def check_root(home: Home) -> Iterator[Finding]:
-    """Look at a root's data directory."""
+    """Check a root's data directory."""
     if is_locked(home.path):
-        yield ok("root", f"runs on {home.path}")
+        yield ok("root", f"running in {home.path}")
     elif home.successor is not None:
-        said = f"{home.path} is an old copy: the root was restored elsewhere, and is at {home.successor} now"
-        yield warning("root", said, "don't start it; delete it once nothing in it is needed any more")
+        message = f"{home.path} is an outdated copy: the root was restored and now runs at {home.successor}"
+        yield warning("root", message, "do not start it; delete it when you no longer need its data")
     else:
         yield _stopped(home, "root", "swarm-root run")
         yield from _check_ledger(home.path / LEDGER_FILE)
@@ -116,73 +115,80 @@ def check_root(home: Home) -> Iterator[Finding]:
 
 
 def check_worker(home: Home) -> Iterator[Finding]:
-    """Look at a worker's data directory, and ask its door whether it takes the worker's key."""
-    runs = is_locked(home.path)
-    if runs:
-        yield ok("worker", f"runs on {home.path}")
+    """Check a worker's data directory, and whether the root accepts its key."""
+    is_running = is_locked(home.path)
+    if is_running:
+        yield ok("worker", f"running in {home.path}")
     else:
         yield _stopped(home, "worker", "swarm-worker LINK")
     yield from _check_files(home.path, WORKER_KEYS)
     yield from _check_peers(home.path)
     if home.url is None or home.key is None:
-        yield wrong("key", "this worker has joined no swarm", f"swarm-worker LINK --data {home.path}")
+        yield wrong("key", "this worker has not joined a swarm", f"swarm-worker LINK --data {home.path}")
         return
-    standing = None
+    diagnostics = None
     try:
-        with DoorHttp(home.url, home.key, timeout_s=ANSWER_S, ca_file=home.ca_file) as door:
-            standing = data_of(door.send("GET", "/v1/standing"), Standing)
+        with DoorHttp(home.url, home.key, timeout_s=ANSWER_S, ca_file=home.ca_file) as api:
+            diagnostics = data_of(api.send("GET", "/v1/standing"), Standing)
     except DoorUnreachable:
-        return  # the check of the door says so
-    except DoorRefused as refused:  # earlier roots don't know the call, and took the key
-        if refused.status in {401, 403}:
+        return  # reported by the connectivity check
+    except DoorRefused as exc:  # other errors mean an older root that accepted the key but lacks this endpoint
+        if exc.status in {401, 403}:
             address = read_address(home.path)
-            yield of_fault("key", refused, f"its operator may let it in again: swarm-root admit {address}")
+            yield of_fault("key", exc, f"the operator can readmit it with: swarm-root admit {address}")
             return
-    yield ok("key", f"{home.url} takes this worker's key")
-    if runs and standing is not None:
-        yield from check_standing(standing)
+    yield ok("key", f"{home.url} accepts this worker's key")
+    if is_running and diagnostics is not None:
+        yield from check_standing(diagnostics)
 
 
 def _check_ledger(file: Path) -> Iterator[Finding]:
-    """What waits for a root that is stopped; a ledger on PostgreSQL is for a root to read."""
+    """Report a stopped root's unfinished tasks. Only SQLite ledgers are read."""
     if not file.exists():
         return
     try:
         with closing(sqlite3.connect(f"{file.absolute().as_uri()}?mode=ro", uri=True)) as ledger:
             counts = dict(ledger.execute("SELECT status, tasks FROM status_counts WHERE tasks > 0"))
-    except sqlite3.Error as fault:
-        said = f"{file} can't be read: {fault}"
-        yield wrong("ledger", said, "swarm-root restore makes a new directory of a backup")
+    except sqlite3.Error as exc:
+        message = f"cannot read {file}: {exc}"
+        yield wrong("ledger", message, "restore a backup into a new directory with swarm-root restore")
         return
-    left = sum(tasks for status, tasks in counts.items() if status not in TERMINAL)
-    yield ok("ledger", f"{left} tasks wait for this root, {sum(counts.values()) - left} have ended")
+    unfinished = sum(tasks for status, tasks in counts.items() if status not in TERMINAL)
+    yield ok("ledger", f"{unfinished} unfinished and {sum(counts.values()) - unfinished} finished tasks")
 
 
 def _check_peers(path: Path) -> Iterator[Finding]:
-    """Say how the peers were found whom the program met; it writes that down every half a minute."""
+    """Report how the known peers were discovered. The list is saved every 30 seconds."""
     try:
-        from swarm.peer.known import KnownPeers  # refuses another libp2p than it is written for
-    except ConfigurationError as fault:
-        yield of_fault("libp2p", fault)
+        from swarm.peer.known import KnownPeers  # raises if the installed libp2p version is unsupported
+    except ConfigurationError as exc:
+        yield of_fault("libp2p", exc)
         return
     known = list(KnownPeers(path / "peers.json"))
     if known:
-        ways = Counter(_WAYS.get(peer.found_by or "", _OTHER_WAY) for peer in known)
-        yield ok("peers", f"{len(known)} met: {', '.join(f'{count} {way}' for way, count in ways.most_common())}")
+        methods = Counter(_DISCOVERY_METHODS.get(peer.found_by or "", _OTHER_METHOD) for peer in known)
+        yield ok(
+            "peers",
+            f"{len(known)} discovered: {', '.join(f'{count} {method}' for method, count in methods.most_common())}",
+        )
 
 
-def _stopped(home: Home, what: str, command: str) -> Finding:
-    say = wrong if home.is_named else warning
-    return say(what, f"none runs on {home.path}", f"{command} --data {home.path}")
+def _stopped(home: Home, program: str, command: str) -> Finding:
+    report = wrong if home.is_named else warning
+    return report(program, f"not running in {home.path}", f"{command} --data {home.path}")
 
 
 def _check_files(path: Path, keys: tuple[str, ...]) -> Iterator[Finding]:
-    """Whether keys are their owner's alone, and whether there is room."""
+    """Check key file permissions and free disk space."""
     for name in keys:
         try:
             read_private(path / name)
-        except ConfigurationError as fault:
-            yield of_fault("files", fault, f"chown it to whoever runs the program: {path / name}")
+        except ConfigurationError as exc:
+            yield of_fault("files", exc, f"make {path / name} owned by the user who runs the program")
     free = shutil.disk_usage(path).free
-    said = f"{free / 1000**3:.1f} GB free for {path}"
-    yield ok("disk", said) if free >= LOW_DISK_BYTES else wrong("disk", said, "free some space, or move the directory")
+    message = f"{free / 1000**3:.1f} GB free for {path}"
+    yield (
+        ok("disk", message)
+        if free >= LOW_DISK_BYTES
+        else wrong("disk", message, "free some space, or move the directory")
+    )

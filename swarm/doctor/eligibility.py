@@ -1,4 +1,4 @@
-"""How the root sees the worker of this machine: is it there, does it hear gossip, and why does it get no work?"""
+"""Checks of a local worker from the root's point of view: its session, gossip, and eligibility for tasks."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from swarm.wire import Answer, ErrorBody
 
 __all__ = ["Standing", "check_standing"]
 
-#: A root says something every 10 s, and a worker takes a while to open its peer.
-YOUNG_S: Final = 60.0
+#: A worker takes a while to start its peer, and the root announces itself only every 10 s.
+STARTUP_GRACE_S: Final = 60.0
 
 
 class _Stats(Answer, frozen=True):
@@ -23,7 +23,7 @@ class _Stats(Answer, frozen=True):
 
 
 class _Worker(Answer, frozen=True):
-    """As ``GET /v1/workers`` has it."""
+    """A subset of an item of ``GET /v1/workers``."""
 
     status: str
     slots: int
@@ -36,7 +36,7 @@ class _Worker(Answer, frozen=True):
 
 
 class Standing(Answer, frozen=True):
-    """``GET /v1/standing``."""
+    """The response to ``GET /v1/standing``."""
 
     worker: _Worker
     next_tasks: int
@@ -46,23 +46,23 @@ class Standing(Answer, frozen=True):
 
 
 def check_standing(standing: Standing) -> Iterator[Finding]:
-    """Look at a worker that runs, as its root sees it."""
+    """Check the root's diagnostics for a running worker."""
     worker = standing.worker
     if worker.last_seen_s is None:
-        yield warning("session", "the root hasn't heard this worker yet", "look again in a minute, then at its log")
+        yield warning("session", "the root has not seen this worker yet", "retry in a minute, then check its log")
         return
     if worker.status == "offline":
-        said = f"the root hasn't heard this worker for {age(worker.last_seen_s)}"
-        yield wrong("session", said, "the worker's log says what it waits for")
+        message = f"the root has not seen this worker for {age(worker.last_seen_s)}"
+        yield wrong("session", message, "check the worker's log")
         return
     if worker.session:
         yield ok("session", "open")
     else:
         yield warning(
             "session",
-            "none: the worker polls for tasks",
-            "where its log says websocket_does_not_pass, have the proxy before the door pass WebSockets (Upgrade); "
-            "else it has its session with another root",
+            "no WebSocket session; the worker polls over HTTP",
+            "if its log has websocket_does_not_pass, enable WebSocket upgrades in the proxy in front of "
+            "the root; otherwise its session is with another root",
         )
     yield _check_gossip(standing)
     yield _check_work(standing)
@@ -71,27 +71,27 @@ def check_standing(standing: Standing) -> Iterator[Finding]:
 def _check_gossip(standing: Standing) -> Finding:
     worker = standing.worker
     if worker.gossip:
-        return ok("gossip", f"heard lately; {worker.stats.peers} peers")
-    if worker.stats.uptime_s < YOUNG_S:
+        return ok("gossip", f"received recently; {worker.stats.peers} peers")
+    if worker.stats.uptime_s < STARTUP_GRACE_S:
         return ok("gossip", "none yet; the worker has just started")
     if not standing.addrs:
-        return ok("gossip", "off; tasks come from the door alone")
-    said = f"none is heard, with {worker.stats.peers} peers; tasks come from the door alone"
-    return warning("gossip", said, "let this machine connect to the root's peer, at its --p2p-listen")
+        return ok("gossip", "off; tasks come only from the API")
+    message = f"none received from {worker.stats.peers} peers; tasks come only from the API"
+    return warning("gossip", message, "allow this machine to connect to the root's --p2p-listen port")
 
 
 def _check_work(standing: Standing) -> Finding:
     worker = standing.worker
     if worker.active:
-        return ok("work", f"{worker.active} tasks run in {worker.slots} slots")
+        return ok("work", f"{worker.active} tasks running in {worker.slots} slots")
     if not worker.free:
-        return warning("work", "the worker takes none now", "its log says why, in the lines idle")
+        return warning("work", "the worker is not accepting tasks", "see the idle events in its log")
     if not standing.next_tasks:
         return ok("work", "no task is ready")
     if standing.may_have:
-        return ok("work", "a task is on its way")
+        return ok("work", "a task is about to be assigned")
     reasons = "; ".join(refusal.message for refusal in standing.refusals)
-    said = f"what is next in line ({standing.next_tasks}) isn't for this worker now: {reasons}"
+    message = f"this worker is not eligible for the next tasks ({standing.next_tasks}): {reasons}"
     return warning(
-        "work", said, "give it what it lacks (--label, a plugin); the rest passes, or is the operator's rule"
+        "work", message, "add any missing --label or plugin; other causes are temporary or set by the operator"
     )

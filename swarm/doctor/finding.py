@@ -1,4 +1,4 @@
-"""What a check found: one line, and the next step where there is one."""
+"""The results of diagnostic checks."""
 
 from __future__ import annotations
 
@@ -12,30 +12,30 @@ from swarm.errors import SwarmError
 __all__ = ["LOW_DISK_BYTES", "Finding", "Verdict", "of_fault", "ok", "warning", "wrong"]
 
 
-#: Less free space than this ends soon, bytes: a root writes a ledger, a worker whole pages.
+#: A root's ledger or a worker's stored pages would soon fill less free space than this.
 LOW_DISK_BYTES: Final = 1_000_000_000
 
 
 class Verdict(enum.StrEnum):
-    """How bad it is."""
+    """The severity of a finding."""
 
-    #: Nothing to do.
+    #: No action is needed.
     OK = "ok"
-    #: It works, and somebody should look at it.
+    #: It works, but needs attention.
     WARNING = "warning"
-    #: Something doesn't work.
+    #: The check failed.
     WRONG = "wrong"
 
 
 @attrs.frozen
 class Finding:
-    """What a check found.
+    """The result of one check. ``swarm doctor --json`` prints these fields, so they must stay stable.
 
     Args:
-        check: what was looked at, in a word or two.
-        verdict: how bad it is.
-        says: what was found.
-        next_step: what to do about it.
+        check: The name of the check.
+        verdict: The severity.
+        says: A one-line message.
+        next_step: The suggested fix.
     """
 
     check: str
@@ -45,20 +45,17 @@ class Finding:
 
 
 def ok(check: str, says: str) -> Finding:
-    """Nothing to do."""
     return Finding(check, Verdict.OK, says)
 
 
 def warning(check: str, says: str, next_step: str) -> Finding:
-    """Somebody should look at it."""
     return Finding(check, Verdict.WARNING, says, next_step)
 
 
 def wrong(check: str, says: str, next_step: str | None) -> Finding:
-    """It doesn't work."""
     return Finding(check, Verdict.WRONG, says, next_step)
 
 
 def of_fault(check: str, fault: SwarmError, next_step: str | None = None) -> Finding:
-    """What went wrong, with the fault's own hint where it has one."""
+    """Convert an error to a failed check. The error's own hint takes precedence over ``next_step``."""
     return wrong(check, str(fault), fault.hint or next_step)

@@ -1,4 +1,4 @@
-"""Where a root went whose data directory is still here: restored on another machine, or moved there."""
+"""Discovery of a root that was moved or restored to another machine."""
 
 from __future__ import annotations
 
@@ -14,30 +14,30 @@ from swarm.protocol.identity import read_private
 
 __all__ = ["successor_of"]
 
-#: Somebody waits for the answer, and the peers that are there give it within a second or two.
-SEARCH_S: Final = 5.0
+#: The user is waiting, and online peers respond within a second or two.
+SEARCH_TIMEOUT_S: Final = 5.0
 
 
 def successor_of(path: Path, url: str) -> str | None:
-    """The door of the root that was restored later than the one that is stopped here; None where nobody says so.
+    """Return the URL of the root that replaced a stopped one, or None if no peer knows of one.
 
     Args:
-        path: its data directory.
-        url: where its door was.
+        path: The stopped root's data directory.
+        url: Its last URL.
     """
-    term, known = _term(path / "ledger.sqlite"), path / "peers.json"
-    if term is None or not known.exists():
+    term, peers_file = _read_term(path / "ledger.sqlite"), path / "peers.json"
+    if term is None or not peers_file.exists():
         return None
     try:
         seed = bytes.fromhex((read_private(path / "swarm.key") or b"").decode().strip())
-        found = _search(seed, known, url)
-    except (ConfigurationError, OSError, ValueError):  # other checks say what is wrong with the files
+        location = _search(seed, peers_file, url)
+    except (ConfigurationError, OSError, ValueError):  # other checks report unreadable files
         return None
-    return found[0] if found is not None and found[1] > term else None
+    return location[0] if location is not None and location[1] > term else None
 
 
-def _search(seed: bytes, known: Path, url: str) -> tuple[str, int] | None:
-    """The door that the DHT names, and its ledger's term."""
+def _search(seed: bytes, peers_file: Path, url: str) -> tuple[str, int] | None:
+    """Look up the root's URL and term in the DHT."""
     import secrets
     from functools import partial
 
@@ -48,29 +48,29 @@ def _search(seed: bytes, known: Path, url: str) -> tuple[str, int] | None:
     from swarm.protocol.signing import peer_id_from_seed
     from swarm.worker.p2p import listen_by_default
 
-    write_unless_done("error")  # the findings are what is read
+    write_unless_done("error")  # keep log lines out of the findings
     quieten_libraries()
-    with tempfile.TemporaryDirectory() as ours:  # nothing is written into the directory that is looked at
-        copy = Path(shutil.copy(known, ours))
+    with tempfile.TemporaryDirectory() as scratch:  # never write to the directory being checked
+        copy = Path(shutil.copy(peers_file, scratch))
         search = partial(
             search_root,
             peer_id_from_seed(seed),
             seed=secrets.token_bytes(32),
             listen=listen_by_default(url),
             known_peers=copy,
-            timeout_s=SEARCH_S,
+            timeout_s=SEARCH_TIMEOUT_S,
         )
-        found = trio.run(search)
-    return (found.urls[0], found.term) if found is not None else None
+        location = trio.run(search)
+    return (location.urls[0], location.term) if location is not None else None
 
 
-def _term(ledger: Path) -> int | None:
-    """The term of a ledger; None where there is none that can be read here."""
+def _read_term(ledger: Path) -> int | None:
+    """Return a ledger's term, or None if the file is missing or unreadable."""
     if not ledger.exists():
         return None
     try:
-        with closing(sqlite3.connect(f"{ledger.absolute().as_uri()}?mode=ro", uri=True)) as opened:
-            row = opened.execute("SELECT value FROM counters WHERE name = 'term'").fetchone()
+        with closing(sqlite3.connect(f"{ledger.absolute().as_uri()}?mode=ro", uri=True)) as connection:
+            row = connection.execute("SELECT value FROM counters WHERE name = 'term'").fetchone()
     except sqlite3.Error:
         return None
     return 0 if row is None else int(row[0])

@@ -1,4 +1,4 @@
-"""Which checks concern this machine: by the login, and by the data directories that are here."""
+"""Selection of the checks to run, based on the login and the local data directories."""
 
 from __future__ import annotations
 
@@ -29,15 +29,15 @@ _DATA: Final = "a data directory"
 
 
 @attrs.frozen(kw_only=True)
-class _Place:
-    """Where a worker of this machine keeps its data."""
+class _WorkerPaths:
+    """The data directory setting of a worker."""
 
     data: Path = setting(_DATA, default=DEFAULT_DATA, parse=directory, in_data_home=True)
 
 
 @attrs.frozen(kw_only=True)
-class _RootPlace(_Place):
-    """Where a root of this machine does."""
+class _RootPaths(_WorkerPaths):
+    """The data directory setting of a root."""
 
     data: Path = setting(_DATA, default=DEFAULT_DATA.with_name("root"), parse=directory, in_data_home=True)
 
@@ -45,53 +45,55 @@ class _RootPlace(_Place):
 def plan(
     url: str | None, data: Path | None, login: tuple[str, str] | None, environment: Mapping[str, str]
 ) -> dict[str, Check]:
-    """The checks to make, by what they look at.
+    """Return the checks to run, keyed by a description of their target.
 
     Args:
-        url: a door that was named; other doors are left alone then.
-        data: a data directory that was named; other directories and the login are left alone then.
-        login: the door and the key of whoever is logged in.
-        environment: where directories may be named, too.
+        url: If given, other roots are not checked.
+        data: If given, other data directories and the login are not checked.
+        login: The saved root URL and API key.
+        environment: The environment, which may also specify data directories.
 
     Raises:
-        ConfigurationError: what was named isn't a data directory.
+        ConfigurationError: ``data`` is not a data directory.
     """
-    homes = [_named(data)] if data is not None else list(_found(environment))
+    homes = [_open_directory(data)] if data is not None else list(_find_default_directories(environment))
     if data is not None:
         login = None
-    logged_in_at = login
-    homes, login = _follow(homes, login)
-    # A directory that nobody uses any more names a door that is no trouble of whoever is logged in elsewhere.
+    saved_login = login
+    homes, login = _follow_moved_roots(homes, login)
+    # If the user is logged in, skip the roots that only unused directories refer to.
     used = [home for home in homes if home.is_named or login is None or is_locked(home.path)]
     keys = [login] if login is not None else []
     keys += [(home.url, home.key) for home in used if home.is_root and home.url and home.key]
-    doors: dict[str, dict[str, Any]] = {}
-    for one in [url, *(door for door, _ in keys), *(home.url for home in used)]:
-        if one is not None and not any(is_same(one, known) for known in doors):
-            doors[one] = {}
+    roots: dict[str, dict[str, Any]] = {}
+    for candidate in [url, *(root_url for root_url, _ in keys), *(home.url for home in used)]:
+        if candidate is not None and not any(is_same(candidate, known) for known in roots):
+            roots[candidate] = {}
     if url is not None:
-        doors = {url: {}}
-        keys = [(door, key) for door, key in keys if is_same(door, url)]
+        roots = {url: {}}
+        keys = [(root_url, key) for root_url, key in keys if is_same(root_url, url)]
         homes = [home for home in homes if data is not None or (home.url is not None and is_same(home.url, url))]
     for home in homes:
         if not home.is_root:
-            for door in doors:
-                if home.url is not None and is_same(home.url, door):  # as the worker sees it
-                    doors[door] = {"key_id": home.key_id, "ca_file": home.ca_file}
+            for root_url in roots:
+                if home.url is not None and is_same(home.url, root_url):  # check it with the worker's trust settings
+                    roots[root_url] = {"key_id": home.key_id, "ca_file": home.ca_file}
     checks: dict[str, Check] = {}
-    if url is None and login is not None and logged_in_at is not None and login != logged_in_at:
-        said = f"it is for {logged_in_at[0]}, and the root has moved to {login[0]}; your key stays good"
-        checks["the login"] = lambda: [wrong("login", said, f"swarm login {login[0]}")]
-    checks |= {door: partial(check_door, door, **how) for door, how in doors.items()}
-    for door, key in keys:
-        checks.setdefault(f"the key to {door}", partial(check_account, door, key))
+    if url is None and login is not None and saved_login is not None and login != saved_login:
+        message = (
+            f"you are logged in to {saved_login[0]}, but the root has moved to {login[0]}; your key is still valid"
+        )
+        checks["the login"] = lambda: [wrong("login", message, f"swarm login {login[0]}")]
+    checks |= {root_url: partial(check_door, root_url, **options) for root_url, options in roots.items()}
+    for root_url, key in keys:
+        checks.setdefault(f"the key for {root_url}", partial(check_account, root_url, key))
     for home in homes:
         checks[str(home.path)] = partial(check_root if home.is_root else check_worker, home)
     return checks
 
 
-def _follow(homes: list[Home], login: tuple[str, str] | None) -> tuple[list[Home], tuple[str, str] | None]:
-    """The same, with the door that a root has now which was restored elsewhere."""
+def _follow_moved_roots(homes: list[Home], login: tuple[str, str] | None) -> tuple[list[Home], tuple[str, str] | None]:
+    """Update the directories and the login with the new URL of any root that was restored elsewhere."""
     followed = []
     for home in homes:
         successor = None
@@ -106,20 +108,21 @@ def _follow(homes: list[Home], login: tuple[str, str] | None) -> tuple[list[Home
     return followed, login
 
 
-def _named(data: Path) -> Home:
+def _open_directory(data: Path) -> Home:
     home = find_home(data.expanduser(), is_named=True)
     if home is None:
         raise ConfigurationError(
-            f"{data} is neither a root's nor a worker's data directory", hint="swarm doctor alone looks at the usual"
+            f"{data} is neither a root's nor a worker's data directory",
+            hint="omit --data to check the default locations",
         )
     return home
 
 
-def _found(environment: Mapping[str, str]) -> Iterator[Home]:
-    """The usual directories, as far as they are there."""
-    for place, prefix in ((_RootPlace, ROOT_PREFIX), (_Place, ENVIRONMENT_PREFIX)):
+def _find_default_directories(environment: Mapping[str, str]) -> Iterator[Home]:
+    """Yield the default data directories that exist."""
+    for section, prefix in ((_RootPaths, ROOT_PREFIX), (_WorkerPaths, ENVIRONMENT_PREFIX)):
         variable = f"{prefix}DATA"
         known = {name: environment[name] for name in (variable, "XDG_DATA_HOME") if name in environment}
-        path = load(place, {}, known, prefix=prefix).data.expanduser()
+        path = load(section, {}, known, prefix=prefix).data.expanduser()
         if os.access(path, os.X_OK) and (home := find_home(path, is_named=variable in environment)) is not None:
             yield home
