@@ -1,7 +1,8 @@
-"""When a job ends, as a range: a crawl finds more while it fetches, and sites aren't equally quick at all times.
+"""Estimates of a job's remaining time.
 
-The range comes of how the rate has varied: over the whole job, and over ever shorter parts of it up to now. How often
-it holds is measured by ``tests/swarm/test_forecast.py``, on jobs of several kinds.
+The estimate is a range, because crawls keep discovering pages and site speeds vary. It is derived from the rates over
+the whole job and over progressively shorter recent windows. ``tests/swarm/test_forecast.py`` measures its accuracy on
+several kinds of job.
 """
 
 from __future__ import annotations
@@ -15,35 +16,35 @@ from swarm.durations import age
 
 __all__ = ["Forecast", "Sample", "outlived", "rate_text"]
 
-#: How much must have been seen to say anything: seconds, and tasks that ended.
+#: The minimum duration and number of finished tasks for an estimate.
 LEAST_S: Final = 4.0
 LEAST_ENDED: Final = 4
-#: The rate that is told is that of the last so many seconds; where few tasks ended since, of up to so many.
+#: The window for the displayed rate, and the longer one used if few tasks finished within it.
 LATELY_S: Final = 60.0
 STILL_S: Final = 600.0
 UNITS: Final = (("second", 1), ("minute", 60), ("hour", 3_600))
-#: Parts of the job up to now whose rates are compared.
+#: The windows whose rates are compared, as fractions of the elapsed time.
 PARTS: Final = (1 / 16, 1 / 8, 1 / 4, 1 / 2, 1.0)
-#: A rate that varied will vary on: the range is wider than what was seen by this power of its spread (of what there is
-#: of it up to a limit), and by this factor anyway. Found by trial on simulated jobs.
+#: A rate that has varied will keep varying. The range is widened by a power of the capped ratio between the fastest and
+#: slowest rates, and by a constant factor. These values were tuned on simulated jobs.
 SPREAD: Final = 1.25
 MOST_SPREAD: Final = 2.0
 MARGIN: Final = 1.1
-#: How exact it is what a job's slowest site needs.
+#: The uncertainty in the time that the slowest host needs.
 SITE_MARGIN: Final = 1.25
-#: A job stood still, where so many seconds brought less than this part of what they bring on average.
+#: A job counts as idle in an interval of at least this length with less than this fraction of its average rate.
 IDLE_S: Final = 120.0
 IDLE_PART: Final = 0.1
-#: A crawl that finds nearly a page more for each that it fetches has no end in sight.
+#: A crawl that discovers this many new pages per fetched page has no upper estimate.
 ENDLESS: Final = 0.95
-#: Two ends as close as this are told as one.
+#: Bounds within this ratio are shown as a single value.
 ALIKE: Final = 1.6
-#: Samples are kept twice as far apart where they are twice as old; so many of each distance, a power of two.
+#: The spacing of retained samples doubles each time their age does. This power of two sets their density.
 KEPT: Final = 64
 
 
 class Sample(NamedTuple):
-    """How far a job was: when (seconds of any clock), how many tasks had ended, how many there were and had failed."""
+    """A job's finished, total and failed task counts at one time, in seconds on any clock."""
 
     at: float
     ended: int
@@ -52,20 +53,19 @@ class Sample(NamedTuple):
 
 
 def outlived(number: int) -> int:
-    """The sample that is dropped when one with this number (from 1) is kept, so that few are kept of a long job.
+    """Return the number of the sample to evict when sample ``number`` is added, which thins out old samples.
 
-    Returns:
-        Its number; below 1 is none.
+    Samples are numbered from 1. A result below 1 means that nothing is evicted.
     """
     return number - KEPT * (number & -number)
 
 
 class Forecast:
-    """How quickly a job ends, from what was seen of it.
+    """An estimator of a job's rate and remaining time.
 
     Args:
-        samples: what was seen so far, in order.
-        slowest_s: how long the slowest of its sites needs at least, where that is known, seconds.
+        samples: The job's history, oldest first.
+        slowest_s: The minimum time that its slowest host needs, if known.
     """
 
     def __init__(self, samples: Iterable[Sample] = (), *, slowest_s: float = 0.0) -> None:
@@ -76,16 +76,16 @@ class Forecast:
             self.see(sample.at, ended=sample.ended, total=sample.total)
 
     def see(self, now: float, *, ended: int, total: int) -> None:
-        """Take in how many tasks have ended of those that there are, at a time in seconds."""
+        """Record the number of finished and total tasks at a given time."""
         before = [self._samples[number].ended for number in (self._last - 1, self._last) if number in self._samples]
-        if before != [ended, ended]:  # else it stands still: the last sample moves on
+        if before != [ended, ended]:  # while the job is stalled, overwrite the last sample
             self._last += 1
             self._samples.pop(outlived(self._last), None)
         self._samples[self._last] = Sample(now, ended, total)
 
     @property
     def per_s(self) -> float | None:
-        """How many tasks end a second, lately; None where it is too early to say."""
+        """The recent rate in tasks per second, or None if there is too little data."""
         samples = list(self._samples.values())
         now, ended = samples[-1].at, samples[-1].ended
         if now - samples[0].at < LEAST_S or ended - samples[0].ended < LEAST_ENDED:
@@ -97,67 +97,68 @@ class Forecast:
 
     @property
     def left_s(self) -> tuple[float, float | None] | None:
-        """The least and the most that is left, seconds: no most where no end is in sight.
+        """The lower and upper bounds of the remaining seconds. The upper bound is None while a crawl keeps growing.
 
-        None where it is too early, and where all has ended: a crawl is read to its end then.
+        The result is None if there is too little data, or if all known tasks have finished.
         """
         if not self.per_s or self._samples[self._last].ended == self._samples[self._last].total:
             return None
         samples = _without_idling(list(self._samples.values()))
         now, ended, total, _ = samples[-1]
-        rates, found_each = [], []
-        for part in PARTS:
-            since = samples[bisect_right(samples, now - part * (now - samples[0].at), key=lambda sample: sample.at) - 1]
+        rates, discovery_ratios = [], []
+        for fraction in PARTS:
+            since = samples[
+                bisect_right(samples, now - fraction * (now - samples[0].at), key=lambda sample: sample.at) - 1
+            ]
             if now - since.at >= LEAST_S and ended - since.ended >= LEAST_ENDED:
                 rates.append((ended - since.ended) / (now - since.at))
-                found_each.append((total - since.total) / (ended - since.ended))
+                discovery_ratios.append((total - since.total) / (ended - since.ended))
         if not rates:
             return None
-        left, quickest, slowest = total - ended, max(rates), min(rates)
-        margin = MARGIN * min(quickest / slowest, MOST_SPREAD) ** SPREAD * (1 + (ended - samples[0].ended) ** -0.5)
+        left, fastest, slowest = total - ended, max(rates), min(rates)
+        margin = MARGIN * min(fastest / slowest, MOST_SPREAD) ** SPREAD * (1 + (ended - samples[0].ended) ** -0.5)
         slowing = min(1.0, rates[0] / rates[-1])
-        least = max(left / quickest / margin, self.slowest_s / SITE_MARGIN)
-        found = max(0.0, *found_each[:2])
-        if found >= ENDLESS:
-            return least, None
-        return least, max(left / (1 - found) / slowest * margin / slowing, self.slowest_s * SITE_MARGIN)
+        lower = max(left / fastest / margin, self.slowest_s / SITE_MARGIN)
+        discovery_ratio = max(0.0, *discovery_ratios[:2])
+        if discovery_ratio >= ENDLESS:
+            return lower, None
+        return lower, max(left / (1 - discovery_ratio) / slowest * margin / slowing, self.slowest_s * SITE_MARGIN)
 
     @property
     def rate(self) -> str:
-        """``4.9 a second``; nothing where it is too early, or nothing moves."""
+        """The rate as text, such as ``4.9 per second``. Empty if it is unknown or zero."""
         return rate_text(self.per_s) if self.per_s else ""
 
     @property
     def end(self) -> str:
-        """``2 min to 5 min left``; nothing where it is too early, nothing moves, or all has ended."""
+        """The remaining time as text, such as ``2 min to 5 min left``. Empty if there is no estimate."""
         if self.left_s is None:
             return ""
-        least, most = self.left_s
-        if most is None:
-            return f"at least {age(least)} left"
-        if most <= ALIKE * least or age(least) == age(most):
-            return f"about {age((least * most) ** 0.5)} left"
-        return f"{age(least)} to {age(most)} left"
+        lower, upper = self.left_s
+        if upper is None:
+            return f"at least {age(lower)} left"
+        if upper <= ALIKE * lower or age(lower) == age(upper):
+            return f"about {age((lower * upper) ** 0.5)} left"
+        return f"{age(lower)} to {age(upper)} left"
 
     def __str__(self) -> str:
-        """``4.9 a second, 2 min to 5 min left``; nothing where it is too early."""
         return ", ".join(filter(None, (self.rate, self.end)))
 
 
 def rate_text(per_s: float) -> str:
-    """``4.9 a second``, ``30 a minute``."""
-    unit, unit_s = next(one for one in UNITS if per_s * one[1] >= 1 or one is UNITS[-1])
-    each = per_s * unit_s
-    return f"{each:.{0 if each >= 10 else 1}f} a {unit}"
+    """Format a rate, as in ``4.9 per second`` or ``30 per minute``."""
+    unit, unit_s = next(entry for entry in UNITS if per_s * entry[1] >= 1 or entry is UNITS[-1])
+    per_unit = per_s * unit_s
+    return f"{per_unit:.{0 if per_unit >= 10 else 1}f} per {unit}"
 
 
 def _without_idling(samples: list[Sample]) -> list[Sample]:
-    """The samples by a clock that stands still while the job did: paused, or without a worker."""
-    usual = (samples[-1].ended - samples[0].ended) / (samples[-1].at - samples[0].at)
-    idled_s, worked = 0.0, [samples[0]]
+    """Shift the samples to exclude idle periods, when the job was paused or had no workers."""
+    average_rate = (samples[-1].ended - samples[0].ended) / (samples[-1].at - samples[0].at)
+    idled_s, adjusted = 0.0, [samples[0]]
     for before, sample in pairwise(samples):
-        passed_s = sample.at - before.at
-        if passed_s >= IDLE_S and sample.ended - before.ended < IDLE_PART * usual * passed_s:
-            idled_s += passed_s
-        worked.append(sample._replace(at=sample.at - idled_s))
-    return worked
+        elapsed_s = sample.at - before.at
+        if elapsed_s >= IDLE_S and sample.ended - before.ended < IDLE_PART * average_rate * elapsed_s:
+            idled_s += elapsed_s
+        adjusted.append(sample._replace(at=sample.at - idled_s))
+    return adjusted

@@ -1,7 +1,7 @@
-"""A swarm of one's own on this machine, for whoever has none: a root and a worker that live as long as a command.
+"""The local swarm: a root and a worker that run for the duration of one command.
 
-They are the programs that everybody runs, ``swarm-root`` and ``swarm-worker``, on a data directory of their own. So
-what was begun goes on at the next command, and another machine can join. Their logs are in that directory.
+They are ordinary ``swarm-root`` and ``swarm-worker`` processes with a dedicated data directory, which also holds their
+logs. A later command can therefore resume a job, and other machines can join.
 """
 
 from __future__ import annotations
@@ -33,25 +33,25 @@ from swarm.wire import JobView
 
 __all__ = ["LocalClient", "LocalSettings", "is_there", "open_local"]
 
-START_S: Final = 60.0
-#: Longer than a worker's grace for what it is doing.
-STOP_S: Final = 15.0
-POLL_S: Final = 0.01
+START_TIMEOUT_S: Final = 60.0
+#: Longer than a worker's shutdown grace period.
+STOP_TIMEOUT_S: Final = 15.0
+POLL_INTERVAL_S: Final = 0.01
 SHARED_PORT: Final = 8765
 _PR_SET_PDEATHSIG: Final = 1
 
 
 @attrs.frozen(kw_only=True)
 class LocalSettings:
-    """What the local swarm is told.
+    """The settings of the local swarm.
 
     Args:
-        workers: how many are started; 0 for a command that only looks.
-        rate_per_s: requests a second to one site; 0 is no limit.
-        allow_private: reach this machine and its networks.
-        contact: where a site's owner can reach one.
-        share: let other machines join.
-        site_ca_file: a PEM file of additional CA certificates to trust for sites.
+        workers: The number of workers to start. Commands that only read data need none.
+        rate_per_s: The maximum number of requests per second per site, or 0 for no limit.
+        allow_private: Allow requests to localhost and private networks.
+        contact: Contact details for site owners.
+        share: Let other machines join.
+        site_ca_file: A PEM file with additional CA certificates to trust for sites.
     """
 
     workers: int = 0
@@ -63,44 +63,41 @@ class LocalSettings:
 
 
 class Programs:
-    """What was started, the root first.
+    """The local swarm's child processes, starting with the root.
 
-    A program is told to end when the *thread* is gone that started it, so that a killed command leaves none behind.
-    That thread is one of its own, which lives until ``stop``.
+    Linux signals a child when the *thread* that started it exits, which prevents orphans if the command is killed.
+    Children are therefore started from a dedicated thread that lives until ``stop``.
     """
 
     def __init__(self) -> None:
-        self._started: list[subprocess.Popen[bytes]] = []
+        self._processes: list[subprocess.Popen[bytes]] = []
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="local-swarm")
 
     @property
-    def has_lost_one(self) -> bool:
-        """Whether one has ended by itself."""
-        return any(program.poll() is not None for program in self._started)
+    def any_exited(self) -> bool:
+        """True if a process has exited unexpectedly."""
+        return any(program.poll() is not None for program in self._processes)
 
     def start(
-        self, log: Path, command: list[str], environment: dict[str, str], *, told: bool = False
+        self, log: Path, command: list[str], environment: dict[str, str], *, pipe_stdin: bool = False
     ) -> subprocess.Popen[bytes]:
-        """Start a program of ours in a group of its own: Ctrl-C is this command's, which ends the root last.
+        """Start a program with its output redirected to ``log``.
 
-        Args:
-            log: where all that it says goes.
-            command: its name and arguments.
-            environment: all of it.
-            told: its standard input is a pipe, which is the caller's to close.
+        It gets its own process group, so that Ctrl-C reaches only this command, which then stops the root last. If
+        ``pipe_stdin`` is set, the caller must close the pipe.
         """
-        stdin = subprocess.PIPE if told else subprocess.DEVNULL
+        stdin = subprocess.PIPE if pipe_stdin else subprocess.DEVNULL
         program = self._thread.submit(_start, log, command, environment, stdin).result()
-        self._started.append(program)
+        self._processes.append(program)
         return program
 
     def stop(self) -> None:
-        """End them, the root last; whoever doesn't go in time, or when told again, is killed."""
-        while self._started:
-            program = self._started.pop()
+        """Stop the processes, the root last. Kill a process on timeout or on another Ctrl-C."""
+        while self._processes:
+            program = self._processes.pop()
             program.terminate()
             try:
-                program.wait(STOP_S)
+                program.wait(STOP_TIMEOUT_S)
             except (subprocess.TimeoutExpired, KeyboardInterrupt):
                 program.kill()
                 program.wait()
@@ -110,14 +107,14 @@ class Programs:
 
 
 class LocalClient(Client):
-    """A client of the local swarm, which ends with it.
+    """A client that stops the local swarm when it is closed.
 
-    With workers it is there for the jobs that are asked about. What they have left is kept for the next command that
-    asks: another one has other options, and would fetch their pages by those.
+    Its workers run only the jobs that this client queries. Unfinished jobs are paused on exit, because an unrelated
+    command would otherwise fetch their pages with its own options.
 
     Args:
-        programs: what was started for it, the root first.
-        join_link: by which another machine joins; None for one that has no workers.
+        programs: The processes to stop on close.
+        join_link: The link for other machines, or None if there are no workers.
     """
 
     def __init__(self, url: str, key: str, programs: Programs, join_link: str | None) -> None:
@@ -127,31 +124,31 @@ class LocalClient(Client):
         self._unfinished: set[JobId] = set()
 
     def job(self, job: JobId) -> JobView:
-        """How far a job is.
+        """Return a job's status, and resume the job if this client has workers.
 
         Raises:
-            SwarmError: one of the programs that work on it has ended.
+            SwarmError: The root or a worker has exited.
         """
-        if self._programs.has_lost_one:
-            where = directory_of(os.environ)
-            raise SwarmError("the local swarm has ended", hint=f"the logs in {where} say why; the same command goes on")
+        if self._programs.any_exited:
+            hint = f"see the logs in {directory_of(os.environ)}; rerun this command to resume"
+            raise SwarmError("the local swarm stopped unexpectedly", hint=hint)
         view = super().job(job)
         awaits_repair = any(warning.is_paused for warning in view.warnings)
         if self.join_link is not None and job not in self._unfinished and not awaits_repair:
-            with suppress(DoorRefused):  # it isn't paused
+            with suppress(DoorRefused):  # the job was not paused
                 self._connection.call("DELETE", "/v1/rules", dict[str, Any], params={"kind": "pause", "job": job})
             self._unfinished.add(job)
         return view
 
     def pause_others(self) -> None:
-        """Keep what a killed command had under way for whoever asks for it, before there is a worker."""
+        """Pause the jobs that a killed command left running. Call this before any worker joins."""
         paused = {rule.get("job") for rule in self._connection.paginate("/v1/rules", dict[str, Any])}
         for job in self.jobs():
             if not job.done and job.id not in paused:
                 self._pause(job.id)
 
     def close(self) -> None:
-        """Hang up, and end the worker, which gives back what it hasn't done; then the root."""
+        """Pause unfinished jobs, then stop the workers, which release their tasks, and the root."""
         with suppress(SwarmError):
             for job in self._unfinished:
                 if not self.job(job).done:
@@ -160,85 +157,87 @@ class LocalClient(Client):
         self._programs.stop()
 
     def _pause(self, job: JobId) -> None:
-        why = f"the command that fetched it was stopped; swarm watch {job} goes on with it"
-        pause = {"kind": "pause", "job": job, "why": why}
+        reason = f"the command that ran this job was stopped; to resume: swarm watch {job}"
+        pause = {"kind": "pause", "job": job, "why": reason}
         self._connection.call("POST", "/v1/rules", dict[str, Any], body=orjson.dumps(pause))
 
 
 def directory_of(environment: Mapping[str, str]) -> Path:
-    """Where the local swarm keeps all that it has."""
+    """Return the local swarm's data directory."""
     return Path(environment.get("XDG_DATA_HOME") or "~/.local/share").expanduser() / "task-swarm" / "local"
 
 
 def is_there(environment: Mapping[str, str]) -> bool:
-    """Whether there ever was a local swarm."""
+    """Return whether a local swarm has ever run."""
     return (directory_of(environment) / "root" / "ledger.sqlite").exists()
 
 
 def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> LocalClient:
-    """Start the local swarm, or look into the one that another command runs.
+    """Start the local swarm, or connect to the one that another command is running.
 
     Raises:
-        SwarmError: it doesn't start, or another command runs it and this one needs workers of its own.
+        SwarmError: The swarm failed to start, or workers are needed while another command is running it.
     """
     if settings.site_ca_file is not None:
         trusted_cas(settings.site_ca_file)  # report a bad file here instead of in a log
     directory = directory_of(environment)
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     ready = directory / "ready.json"
-    running = _running(ready)
+    running = _find_running(ready)
     if running is not None:
         if settings.workers:
             raise SwarmError(
-                "another command runs the local swarm already",
-                hint="wait for its end; or keep one for all of them: swarm-root run, and swarm-worker with its link",
+                "another command is already running the local swarm",
+                hint="wait for it to finish, or run several jobs at once with swarm-root run and swarm-worker LINK",
             )
-        return LocalClient(running["door"], _key(running), Programs(), None)
+        return LocalClient(running["door"], _read_operator_key(running), Programs(), None)
     ready.unlink(missing_ok=True)
-    kept = {name: value for name, value in environment.items() if not name.startswith("SWARM_")}
-    for name in list_proxy_variables(kept):  # with --share, the worker would reach the root through the proxy
-        del kept[name]
-    kept["SWARM_PROFILE"] = str(directory / "root" / "profile.json")  # nobody is logged in by it
+    child_env = {name: value for name, value in environment.items() if not name.startswith("SWARM_")}
+    for name in list_proxy_variables(child_env):  # with --share, the worker would reach the root through the proxy
+        del child_env[name]
+    child_env["SWARM_PROFILE"] = str(directory / "root" / "profile.json")  # keep the root from logging the user in
     programs = Programs()
     try:
-        root = programs.start(directory / "root.log", _root(settings, directory, ready), kept)
+        root = programs.start(directory / "root.log", _root_command(settings, directory, ready), child_env)
         names = [f"worker-{number}" for number in range(1, settings.workers + 1)]
-        # They import what they need meanwhile, and are told whom to join when that one is there.
+        # Workers load their modules while the root starts, then read the join link from stdin.
         workers = [
-            programs.start(directory / f"{name}.log", _worker(settings, directory / name), kept, told=True)
+            programs.start(
+                directory / f"{name}.log", _worker_command(settings, directory / name), child_env, pipe_stdin=True
+            )
             for name in names
         ]
-        importlib.import_module("httpx")  # so does this command, whose client needs it
-        found = _until_ready(ready, root, directory / "root.log")
-        link = found["join_link"]
-        client = LocalClient(found["door"], _key(found), programs, link if workers else None)
+        importlib.import_module("httpx")  # likewise, preload it for the client
+        info = _wait_until_ready(ready, root, directory / "root.log")
+        link = info["join_link"]
+        client = LocalClient(info["door"], _read_operator_key(info), programs, link if workers else None)
         if workers:
             client.pause_others()
         for worker in workers:
-            with suppress(BrokenPipeError), cast(IO[bytes], worker.stdin) as told:  # it has ended: its log says why
-                told.write(f"{link}\n".encode())
+            with suppress(BrokenPipeError), cast(IO[bytes], worker.stdin) as stdin:  # the worker may have exited
+                stdin.write(f"{link}\n".encode())
         if settings.workers:
-            _until_joined(client, settings.workers)
+            _wait_for_workers(client, settings.workers)
         return client
     except BaseException:
         programs.stop()
         raise
 
 
-def _root(settings: LocalSettings, directory: Path, ready: Path) -> list[str]:
+def _root_command(settings: LocalSettings, directory: Path, ready: Path) -> list[str]:
     command = ["swarm-root", "run", "--data", str(directory / "root"), "--ready-file", str(ready)]
     command += ["--host-rate", f"{settings.rate_per_s:g}", "--allow-private", _on(settings.allow_private)]
     if settings.share:
         port = _free_port()
-        command += ["--bind", f"0.0.0.0:{port}", "--public-url", f"http://{_own_address()}:{port}"]
+        command += ["--bind", f"0.0.0.0:{port}", "--public-url", f"http://{_lan_address()}:{port}"]
     else:
         command += ["--bind", "127.0.0.1:0", "--p2p", "off"]
     return command + _site_options(settings)
 
 
-def _worker(settings: LocalSettings, directory: Path) -> list[str]:
+def _worker_command(settings: LocalSettings, directory: Path) -> list[str]:
     command = ["swarm-worker", "-", "--data", str(directory), "--allow-private", _on(settings.allow_private)]
-    command += ["--p2p", "off"]  # the root is at hand
+    command += ["--p2p", "off"]  # the root is on this machine
     return command + _site_options(settings)
 
 
@@ -261,54 +260,54 @@ def _start(log: Path, command: list[str], environment: dict[str, str], stdin: in
             stderr=file,
             env=environment,
             process_group=0,
-            preexec_fn=_end_with_parent if sys.platform == "linux" else None,  # noqa: PLW1509 -- it takes no lock
+            preexec_fn=_exit_with_parent if sys.platform == "linux" else None,  # noqa: PLW1509 -- it takes no lock
         )
 
 
-def _end_with_parent() -> None:
-    """Be told to end when the command is gone, however it went."""
+def _exit_with_parent() -> None:
+    """Ask Linux to send SIGTERM when the parent exits, for any reason."""
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
 
 
-def _until_ready(ready: Path, root: subprocess.Popen[bytes], log: Path) -> dict[str, Any]:
-    deadline = time.monotonic() + START_S
+def _wait_until_ready(ready: Path, root: subprocess.Popen[bytes], log: Path) -> dict[str, Any]:
+    deadline = time.monotonic() + START_TIMEOUT_S
     while time.monotonic() < deadline:
         if ready.exists():
-            found: dict[str, Any] = orjson.loads(ready.read_bytes())
-            return found
+            info: dict[str, Any] = orjson.loads(ready.read_bytes())
+            return info
         if root.poll() is not None:
-            said = [line for line in log.read_text(errors="replace").splitlines() if line.strip()]
-            raise SwarmError(f"the local swarm doesn't start: {' '.join(said[:2])[:500]}", hint=f"{log} has more")
-        time.sleep(POLL_S)
-    raise SwarmError(f"the local swarm didn't start within {START_S:.0f} s", hint=f"{log} says more")
+            lines = [line for line in log.read_text(errors="replace").splitlines() if line.strip()]
+            raise SwarmError(f"the local swarm failed to start: {' '.join(lines[:2])[:500]}", hint=f"see {log}")
+        time.sleep(POLL_INTERVAL_S)
+    raise SwarmError(f"the local swarm did not start within {START_TIMEOUT_S:.0f} s", hint=f"see {log}")
 
 
-def _until_joined(client: LocalClient, workers: int) -> None:
-    """Wait for the workers, so that nobody is told that none is there; the door also knows earlier ones."""
-    deadline = time.monotonic() + START_S
+def _wait_for_workers(client: LocalClient, workers: int) -> None:
+    """Wait for the workers' sessions, to avoid a "no workers" warning. The root also lists workers of past runs."""
+    deadline = time.monotonic() + START_TIMEOUT_S
     while time.monotonic() < deadline:
         if sum(1 for worker in client.workers() if worker.get("session") and worker.get("kinds")) >= workers:
             return
-        time.sleep(5 * POLL_S)
+        time.sleep(5 * POLL_INTERVAL_S)
 
 
-def _running(ready: Path) -> dict[str, Any] | None:
-    """Where the local swarm's door is, if it is open."""
+def _find_running(ready: Path) -> dict[str, Any] | None:
+    """Return the contents of the ready file if its root accepts connections."""
     try:
-        found: dict[str, Any] = orjson.loads(ready.read_bytes())
-        host, _, port = str(found["door"]).rpartition("://")[2].rpartition(":")
+        info: dict[str, Any] = orjson.loads(ready.read_bytes())
+        host, _, port = str(info["door"]).rpartition("://")[2].rpartition(":")
         with socket.create_connection((host, int(port)), timeout=1.0):
-            return found
+            return info
     except (OSError, ValueError, KeyError):
         return None
 
 
-def _key(ready: Mapping[str, Any]) -> str:
+def _read_operator_key(ready: Mapping[str, Any]) -> str:
     return Path(ready["operator_key_file"]).read_text().strip()
 
 
 def _free_port() -> int:
-    """The port by which firewalls may know us, else any."""
+    """Return the standard port, which firewalls may already allow, or else any free one."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -318,15 +317,17 @@ def _free_port() -> int:
         return int(probe.getsockname()[1])
 
 
-def _own_address() -> str:
-    """This machine's address in its network: of the interface that leads out, else of any. No packet is sent."""
+def _lan_address() -> str:
+    """Return this machine's IP address, preferring the default route's interface. No packet is sent."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe, suppress(OSError):
         probe.connect(("192.0.2.1", 9))  # reserved for documentation
         return str(probe.getsockname()[0])
     import ifaddr
 
-    found = (ip_address(one.ip) for card in ifaddr.get_adapters() for one in card.ips if isinstance(one.ip, str))
-    for address in found:
+    addresses = (ip_address(ip.ip) for adapter in ifaddr.get_adapters() for ip in adapter.ips if isinstance(ip.ip, str))
+    for address in addresses:
         if not (address.is_loopback or address.is_link_local):
             return str(address)
-    raise ConfigurationError("--share: this machine is in no network", hint="connect it to one, or leave --share out")
+    raise ConfigurationError(
+        "--share: this machine has no network address", hint="connect to a network, or omit --share"
+    )

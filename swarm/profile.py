@@ -1,8 +1,8 @@
-"""The door that one logged in to, and the key: a file of one's own, or the environment.
+"""The saved login: a root's URL and an API key.
 
-``SWARM_URL`` and ``SWARM_KEY`` win over the file, ``SWARM_PROFILE`` says where the file is. A key and a door belong
-together: neither the file's key nor the environment's goes to the other's door. The file can be read by its owner
-alone; the key is in no ``repr``.
+``SWARM_URL`` and ``SWARM_KEY`` override the profile file, and ``SWARM_PROFILE`` sets its path. A key is sent only to
+its own root, so a key from one source is never combined with a different URL from the other. Only the owner can read
+the file, and the key never appears in a ``repr``.
 """
 
 from __future__ import annotations
@@ -29,60 +29,59 @@ PATH_VARIABLE: Final = "SWARM_PROFILE"
 
 @attrs.frozen(kw_only=True)
 class Profile:
-    """A door and a key to it."""
+    """A root's URL and an API key for it."""
 
     url: str
     key: str = attrs.field(repr=False)
 
 
 def profile_path(environment: Mapping[str, str]) -> Path:
-    """Where the profile is kept."""
-    if named := environment.get(PATH_VARIABLE):
-        return Path(named).expanduser()
+    if path := environment.get(PATH_VARIABLE):
+        return Path(path).expanduser()
     base = environment.get("XDG_CONFIG_HOME") or "~/.config"
     return Path(base).expanduser() / "swarm" / "profile.json"
 
 
 def read_profile(environment: Mapping[str, str]) -> Profile:
-    """The profile in force.
+    """Return the login from the environment or the profile file.
 
     Raises:
-        ConfigurationError: there is none, or it can't be read, or its key is for another door than the environment's,
-            or its door isn't known to be that of the environment's key.
+        ConfigurationError: There is no login, the file is invalid, or the key might belong to another root.
     """
     url, key = environment.get(URL_VARIABLE), environment.get(KEY_VARIABLE)
     if not (url and key):
         path = profile_path(environment)
         try:
             file = orjson.loads(path.read_bytes())
-            kept = Profile(url=str(file["url"]), key=str(file["key"]))
+            saved = Profile(url=str(file["url"]), key=str(file["key"]))
         except FileNotFoundError:
             missing = URL_VARIABLE if not url else KEY_VARIABLE
             raise ConfigurationError(
-                f"not logged in: there is no {path}, and {missing} isn't set",
-                hint="swarm login URL keeps a door and a key; the operator gives both\nswarm crawl URL needs neither",
+                f"not logged in: {path} does not exist, and {missing} is not set",
+                hint="ask the operator for a URL and an API key, then run: swarm login URL\nor crawl locally "
+                "with: swarm crawl URL",
             ) from None
-        except (orjson.JSONDecodeError, KeyError, TypeError, OSError) as fault:
+        except (orjson.JSONDecodeError, KeyError, TypeError, OSError) as exc:
             raise ConfigurationError(
-                f"{path} isn't a profile: {fault}", hint="swarm login URL writes it anew"
-            ) from fault
-        if not key and url and not is_same(door_address(url), kept.url):
+                f"{path} is not a valid profile: {exc}", hint="recreate it with: swarm login URL"
+            ) from exc
+        if not key and url and not is_same(door_address(url), saved.url):
             raise ConfigurationError(
-                f"{KEY_VARIABLE} isn't set: the key in {path} is for {kept.url}, not for {url}; nothing was sent",
-                hint=f"set {KEY_VARIABLE} as well, or leave {URL_VARIABLE} out",
+                f"{KEY_VARIABLE} is not set: the key in {path} is for {saved.url}, not for {url}; nothing was sent",
+                hint=f"set {KEY_VARIABLE} as well, or unset {URL_VARIABLE}",
             )
-        if key and not url and key != kept.key:
+        if key and not url and key != saved.key:
             raise ConfigurationError(
-                f"{KEY_VARIABLE} is set without {URL_VARIABLE}, and isn't the key in {path} for {kept.url}; "
+                f"{KEY_VARIABLE} is set without {URL_VARIABLE}, and is not the key in {path} for {saved.url}; "
                 "nothing was sent",
-                hint=f"set {URL_VARIABLE} as well, or leave {KEY_VARIABLE} out",
+                hint=f"set {URL_VARIABLE} as well, or unset {KEY_VARIABLE}",
             )
-        url, key = url or kept.url, key or kept.key
+        url, key = url or saved.url, key or saved.key
     return Profile(url=door_address(url), key=key_line(key))
 
 
 def write_profile(environment: Mapping[str, str], profile: Profile) -> Path:
-    """Keep a profile, readable by its owner alone; the old one stays until the new one is whole."""
+    """Save a profile atomically, readable only by its owner, and return its path."""
     path = profile_path(environment)
     path.parent.mkdir(parents=True, exist_ok=True)
     with open_outfile(str(path), "wb", private=True) as file:
@@ -91,6 +90,6 @@ def write_profile(environment: Mapping[str, str], profile: Profile) -> Path:
 
 
 def is_plain(url: str) -> bool:
-    """Whether the key would travel unencrypted beyond this machine."""
+    """Return whether an API key sent to this URL would cross the network unencrypted."""
     parts = urlsplit(url)
     return parts.scheme == "http" and not is_this_machine(parts.hostname or "")

@@ -32,11 +32,7 @@ def rules_key(rules: CrawlRules) -> str:
 
 
 class Begun:
-    """A file that holds a crawl's job ID until all its rows have been written.
-
-    Args:
-        path: the file.
-    """
+    """A file that holds a crawl's job ID until all its rows have been written."""
 
     def __init__(self, path: Path) -> None:
         self.path = path

@@ -1,4 +1,4 @@
-"""``swarm`` as it is run in a test's own process: what it is called like, and what it said."""
+"""Types for running the ``swarm`` command in the test process."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Said:
 
     @property
     def rows(self) -> list[dict[str, Any]]:
-        """What was printed, without what tells one result from another."""
+        """The printed rows, without their ID columns."""
         rows = [json.loads(line) for line in self.out.splitlines()]
         return [{name: cell for name, cell in row.items() if name not in {"_task", "_cid"}} for row in rows]
 

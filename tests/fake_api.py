@@ -1,7 +1,6 @@
-"""A door in memory: enough of the HTTP interface for tests of the client and the CLI. No ledger, no workers.
+"""An in-memory subset of the root's API, for testing the client and the CLI.
 
-``answer`` maps a request to an answer; it stands behind ``httpx.MockTransport`` or, for the CLI, behind a real server
-on loopback (``served``).
+Use ``transport`` for an httpx mock, or ``served`` for a real server on loopback.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ def task_id(number: int) -> str:
 
 
 class FakeDoor:
-    """Tasks are ended by hand: ``finish`` and ``fail``."""
+    """A fake API without a ledger or workers. Tests end tasks with ``finish`` and ``fail``."""
 
     def __init__(self) -> None:
         self.tasks: dict[str, dict[str, Any]] = {}
@@ -39,24 +38,24 @@ class FakeDoor:
         self.answered: dict[str, bytes] = {}
         #: Task → its receipt.
         self.receipts: dict[str, dict[str, Any]] = {}
-        #: What alice may spend.
+        #: The response to ``GET /v1/account``.
         self.account: dict[str, Any] = {"owner": "alice", "role": "requester"}
         #: (method, path) of every request.
         self.requests: list[tuple[str, str]] = []
-        #: Answers to give before anything else: a status with an error, or an exception to raise; consumed in order.
+        #: Errors to inject, one per request: a status with an error body, or an exception to raise.
         self.faults: list[tuple[int, dict[str, Any]] | Exception] = []
-        #: Called with each job that is asked for, so that time goes by.
+        #: Called with the job ID when its status is requested, so that a test can advance the job.
         self.on_look: Callable[[str], object] = lambda job: None
         #: Called with the job ID when its results are requested.
         self.on_results: Callable[[str], object] = lambda job: None
-        #: Called with the CID of each content that is asked for.
+        #: Called with each requested CID.
         self.on_content: Callable[[str], object] = lambda cid: None
-        #: Doors before 0.2 give one block at a time.
+        #: Older roots serve only one block per request.
         self.gives_many = True
-        #: Called with the number of tasks of each submission that was taken.
+        #: Called with the number of tasks in each accepted submission.
         self.on_submit: Callable[[int], object] = lambda count: None
 
-    # ── what tests do ───────────────────────────────────────────────────────────────────────────────────────────
+    # Test controls
 
     def store(self, data: bytes) -> ContentRef:
         dag = build(data)
@@ -66,20 +65,20 @@ class FakeDoor:
     def finish(
         self, task: str, *records: dict[str, Any], body: bytes | None = None, record_count: int | None = None
     ) -> str:
-        found = self.tasks[task]
+        view = self.tasks[task]
         lines = b"".join(json.dumps(record).encode() + b"\n" for record in records)
         outcome = UrlOutcome(
-            url=found["urls"][0],
+            url=view["urls"][0],
             status=200,
             headers={"content-type": "text/html"},
             body=self.store(body) if body is not None else None,
             records=self.store(lines) if records else None,
             record_count=len(records) or record_count,
         )
-        manifest = Manifest(task=task, worker=WORKER, kind=found["kind"], outcomes=(outcome,))
-        found["status"], found["result"] = "completed", self.store(encode_manifest(manifest)).cid
-        found["assignee"], found["via"] = WORKER, "offer"
-        return str(found["result"])
+        manifest = Manifest(task=task, worker=WORKER, kind=view["kind"], outcomes=(outcome,))
+        view["status"], view["result"] = "completed", self.store(encode_manifest(manifest)).cid
+        view["assignee"], view["via"] = WORKER, "offer"
+        return str(view["result"])
 
     def fail(self, task: str, reason: str) -> None:
         self.tasks[task] |= {"status": "failed", "reason": reason}
@@ -95,7 +94,7 @@ class FakeDoor:
 
     @contextlib.contextmanager
     def served(self) -> Iterator[str]:
-        door = self
+        api = self
 
         class Handler(BaseHTTPRequestHandler):
             protocol_version = "HTTP/1.1"
@@ -103,7 +102,7 @@ class FakeDoor:
             def do_GET(self) -> None:
                 length = int(self.headers.get("content-length", 0))
                 headers = {name.lower(): value for name, value in self.headers.items()}
-                status, body = door.answer(self.command, self.path, headers, self.rfile.read(length))
+                status, body = api.answer(self.command, self.path, headers, self.rfile.read(length))
                 self.send_response(status)
                 self.send_header("content-length", str(len(body)))
                 self.end_headers()
@@ -116,7 +115,7 @@ class FakeDoor:
 
         class Server(ThreadingHTTPServer):
             def handle_error(self, *_: object) -> None:
-                """A client that hangs up is nothing to print about; a fault of ours shows in its missing answer."""
+                """Ignore client disconnects. A handler error shows up as a missing response."""
 
         with Server(("127.0.0.1", 0), Handler) as server:
             thread = threading.Thread(target=server.serve_forever, args=(0.01,))
@@ -127,18 +126,18 @@ class FakeDoor:
                 server.shutdown()
                 thread.join()
 
-    # ── what the door does ──────────────────────────────────────────────────────────────────────────────────────
+    # Request handling
 
     def answer(self, method: str, target: str, headers: dict[str, str], body: bytes) -> tuple[int, bytes]:
         path, query = urlsplit(target).path, dict(parse_qsl(urlsplit(target).query))
         self.requests.append((method, path))
         if self.faults:
-            fault = self.faults.pop(0)
-            if isinstance(fault, Exception):
-                raise fault
-            return fault[0], json.dumps({"error": fault[1]}).encode()
+            error = self.faults.pop(0)
+            if isinstance(error, Exception):
+                raise error
+            return error[0], json.dumps({"error": error[1]}).encode()
         if headers.get("authorization") != f"Bearer {KEY}":
-            return _error(401, "unauthorized", "this key isn't one of this swarm")
+            return _error(401, "unauthorized", "unknown API key")
         match [method, *path.strip("/").split("/")]:
             case ["POST", "v1", "tasks"]:
                 return self._submit(headers["idempotency-key"], body)
@@ -151,12 +150,12 @@ class FakeDoor:
                 return _data(self.answer_job(job))
             case ["GET", "v1", "jobs", job, "results"] if job in self.jobs:
                 self.on_results(job)
-                ended = [task for task in self.tasks.values() if task["job"] == job and task["status"] != "pending"]
-                rows = [{**task, "task": task["id"]} for task in ended]
+                finished = [task for task in self.tasks.values() if task["job"] == job and task["status"] != "pending"]
+                rows = [{**task, "task": task["id"]} for task in finished]
                 return self._page(rows, query)
             case ["GET", "v1", "tasks"]:
-                found = self.tasks.values()
-                rows = [task for task in found if query.get("job", task["job"]) == task["job"]]
+                matches = self.tasks.values()
+                rows = [task for task in matches if query.get("job", task["job"]) == task["job"]]
                 return self._page(
                     [task for task in rows if query.get("status", task["status"]) == task["status"]], query
                 )
@@ -168,36 +167,39 @@ class FakeDoor:
             case ["GET", "v1", "tasks", task, "receipt"] if task in self.receipts:
                 return _data(self.receipts[task])
             case ["GET", "v1", "tasks", task, "why"] if task in self.tasks:
-                paced = {"code": "host_paced", "message": "site takes 1 request/s", "retry_after_s": 3.0}
-                held = {"code": "cooling_off", "message": "it asks again in 31 s", "retry_after_s": 31.2}
-                workers = [{"worker": WORKER, "instance": "i", "refusal": paced}, {"worker": OTHER, "instance": "j"}]
-                workers.append({"worker": OTHER, "instance": "k", "refusal": held})
-                message = "a live worker may have it"
-                why = {"task": task, "status": "pending", "message": message, "live_workers": 2}
-                return _data({**why, "workers": workers})
+                rate_limited = {"code": "host_paced", "message": "site is limited to 1 request/s", "retry_after_s": 3.0}
+                cooling_off = {"code": "cooling_off", "message": "retry in 31 s", "retry_after_s": 31.2}
+                workers = [
+                    {"worker": WORKER, "instance": "i", "refusal": rate_limited},
+                    {"worker": OTHER, "instance": "j"},
+                ]
+                workers.append({"worker": OTHER, "instance": "k", "refusal": cooling_off})
+                message = "an online worker is eligible"
+                explanation = {"task": task, "status": "pending", "message": message, "live_workers": 2}
+                return _data({**explanation, "workers": workers})
             case ["POST", "v1", "jobs", job, "cancel" | "replay" as verb] if job in self.jobs:
                 return _data({"job": job, "changed": self._change([*self.tasks], verb)})
             case ["POST", "v1", "tasks", task, "cancel" | "replay" as verb] if task in self.tasks:
                 self._change([task], verb)
                 return _data({"task": task, "fence": 0, "status": self.tasks[task]["status"]})
             case ["POST", "v1", "contents"] if self.gives_many:
-                found = [cid for cid in json.loads(body)["cids"] if cid in self.blocks]
-                for cid in found:
+                matches = [cid for cid in json.loads(body)["cids"] if cid in self.blocks]
+                for cid in matches:
                     self.on_content(cid)
-                car = b"".join(encode_car([(cid, self.blocks[cid]) for cid in found]))
+                car = b"".join(encode_car([(cid, self.blocks[cid]) for cid in matches]))
                 return 200, car
             case ["GET", "v1", "content", cid] if cid in self.blocks:
                 self.on_content(cid)
                 return 200, self.blocks[cid]
             case _:
-                return _error(404, "not_found", f"there is no {path}, or it isn't yours")
+                return _error(404, "not_found", f"{path} was not found")
 
     def _change(self, tasks: list[str], verb: str) -> int:
         source, to = {"cancel": ("pending", "cancelled"), "replay": ("failed", "pending")}[verb]
-        moved = [task for task in tasks if self.tasks[task]["status"] == source]
-        for task in moved:
+        changed = [task for task in tasks if self.tasks[task]["status"] == source]
+        for task in changed:
             self.tasks[task]["status"] = to
-        return len(moved)
+        return len(changed)
 
     def _submit(self, key: str, body: bytes) -> tuple[int, bytes]:
         digest = f"{key}/{hashlib.sha256(body).hexdigest()}"
@@ -221,8 +223,8 @@ class FakeDoor:
             if url not in known:
                 known[url] = results[-1]["id"] = task_id(len(self.tasks))
                 base = {"priority": 5, "tier": "bulk", "host": urlsplit(url).netloc, "status": "pending"}
-                own = {"id": known[url], "job": job, "owner": "alice", "created_at": 1.0}
-                self.tasks[known[url]] = {**base, **new, **own}
+                ids = {"id": known[url], "job": job, "owner": "alice", "created_at": 1.0}
+                self.tasks[known[url]] = {**base, **new, **ids}
         self.on_submit(len(results))
         self.answered[digest] = _data({"job": job, "tasks": results})[1]
         return 200, self.answered[digest]
@@ -235,8 +237,8 @@ class FakeDoor:
 
     def _page(self, rows: list[dict[str, Any]], query: dict[str, str]) -> tuple[int, bytes]:
         start, limit = int(query.get("cursor", 0)), int(query["limit"])
-        following = str(start + limit) if start + limit < len(rows) else None
-        return _data({"items": rows[start : start + limit], "next": following})
+        next_cursor = str(start + limit) if start + limit < len(rows) else None
+        return _data({"items": rows[start : start + limit], "next": next_cursor})
 
 
 def _data(data: Any) -> tuple[int, bytes]:

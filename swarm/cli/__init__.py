@@ -1,1 +1,1 @@
-"""The programs `swarm` and `swarm-worker`; lazily imported, so that their help is quick."""
+"""The ``swarm`` and ``swarm-worker`` programs. Imports are deferred to keep ``--help`` fast."""

@@ -16,18 +16,18 @@ __all__: list[str] = []
 
 
 def accept_run(client: Client, job: str) -> None:
-    """End all of a job's warnings, which makes it the baseline for later runs."""
+    """Clear all of a job's warnings, which makes it the baseline for later runs."""
     if fields := [warning.field for warning in client.warnings(job)]:
         client.end_warnings(job, fields, "accepted")
 
 
-def report_kept_output(error: BadRun, job: str, target: Target, *, shape: str | None, chosen: str) -> None:
+def report_kept_output(error: BadRun, job: str, target: Target, *, output_format: str | None, chosen: str) -> None:
     """Print that an output was kept, and the command that replaces it anyway.
 
-    ``shape`` is the ``--format`` option, and ``chosen`` the flags that select rows, joined by ``+``.
+    ``output_format`` is the ``--format`` option, and ``chosen`` the flags that select rows, joined by ``+``.
     """
     command = ["swarm", "results", job, "--accept", "-o", target.name]
-    command += ["-f", shape] if shape else []
+    command += ["-f", output_format] if output_format else []
     command += ["--table", target.table] if target.table != TABLE else []
     command += [f"--{flag}" for flag in chosen.split("+") if flag]
     complain(str(error), f"to see its rows: swarm results {job}\nto write them anyway: {shlex.join(command)}")

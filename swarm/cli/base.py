@@ -1,7 +1,7 @@
-"""What the commands of ``swarm`` have in common: lazy loading, examples in the help, errors that help, exit codes.
+"""Shared code for the ``swarm`` commands: lazy loading, error hints, exit codes and job lookup.
 
-A command's module is imported when the command is asked for, and imports what is slow (httpx, rich) when it runs: help
-and usage errors stay quick. This module knows no command.
+A command's module is imported on demand, and slow dependencies such as httpx and rich only when the command runs. This
+keeps help and usage errors fast.
 """
 
 from __future__ import annotations
@@ -50,17 +50,17 @@ __all__ = [
     "run",
 ]
 
-#: The door said no, or some of what was asked for can't be had.
+#: The root rejected the request, or some of the requested data is unavailable.
 EXIT_REFUSED: Final = 1
 EXIT_NO_DOOR: Final = 3
-#: A job that was waited for has ended, and some of its tasks gave nothing.
+#: The job finished, but some of its tasks have no result.
 EXIT_TASKS_FAILED: Final = 4
-#: The key isn't known, or was revoked.
+#: The API key is unknown or revoked.
 EXIT_KEY: Final = 5
 #: The job finished, but a field broke or the run is bad.
 EXIT_FIELD_DROPPED: Final = 6
 
-#: Of a job or task.
+#: A job or task ID.
 _ID: Final = re.compile("[0-9a-f-]{36}")
 
 KEY_REFUSALS: Final = frozenset({"unauthorized", "key_revoked"})
@@ -69,11 +69,11 @@ Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
 
 class LazyGroup(SectionedGroup):
-    """A group that imports a command when it is asked for.
+    """A group that imports its commands on demand.
 
     Args:
-        lazy: command name → ``module:attribute``, in the order of the help.
-        former: a command's former name → today's; it works as ever, and no help names it.
+        lazy: Command name → ``module:attribute``.
+        former: Old command name → current name. Old names still work, but are not listed in the help.
     """
 
     command_sections = COMMAND_SECTIONS
@@ -86,11 +86,9 @@ class LazyGroup(SectionedGroup):
         self.former = former
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """The names of all commands, none of which is imported."""
         return list(self.lazy)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Import one command."""
         path = self.lazy.get(self.former.get(cmd_name, cmd_name))
         if path is None:
             return None
@@ -102,71 +100,68 @@ class LazyGroup(SectionedGroup):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the command, or name the nearest ones."""
+        """Resolve a command, suggesting similar names if it does not exist."""
         try:
             return super().resolve_command(ctx, args)
-        except click.NoSuchCommand as fault:
-            raise click.NoSuchCommand(fault.command_name, possibilities=self.lazy, ctx=ctx) from None
+        except click.NoSuchCommand as exc:
+            raise click.NoSuchCommand(exc.command_name, possibilities=self.lazy, ctx=ctx) from None
 
 
 def run(command: click.Command, arguments: Sequence[str] | None = None, *, program: str) -> int:
-    """Run a command line, and say what went wrong; returns the exit code."""
+    """Run a command line, print any error, and return the exit code."""
 
-    def explain(fault: SwarmError) -> tuple[str | None, int]:
-        hint = fault.hint or _hint(fault)
-        if isinstance(fault, DoorUnreachable) and program == "swarm" and _is_in_file():
-            hint = f"{hint or ''}\nswarm logout forgets it: crawl and submit then start a swarm of their own"
-        return hint, _exit_code(fault)
+    def explain(error: SwarmError) -> tuple[str | None, int]:
+        hint = error.hint or _default_hint(error)
+        if isinstance(error, DoorUnreachable) and program == "swarm" and _uses_saved_login():
+            hint = f"{hint or ''}\nto crawl locally instead of through this root, run: swarm logout"
+        return hint, _exit_code(error)
 
     return run_program(command, arguments, program=program, explain=explain)
 
 
-def _hint(fault: SwarmError) -> str | None:
-    if isinstance(fault, DoorRefused):
-        if fault.code in KEY_REFUSALS:
-            return "ask the operator for a key, then: swarm login URL"
-        if fault.retry_after_s:
-            return f"try again in {fault.retry_after_s:.0f} s"
-        if fault.code == RefusalCode.NOT_FOUND:
-            return "swarm ls lists your jobs, swarm ls JOB the tasks of one, swarm schedule list your schedules"
-        return f"the door's code for this is {fault.code}"
+def _default_hint(error: SwarmError) -> str | None:
+    if isinstance(error, DoorRefused):
+        if error.code in KEY_REFUSALS:
+            return "ask the operator for an API key, then run: swarm login URL"
+        if error.retry_after_s:
+            return f"try again in {error.retry_after_s:.0f} s"
+        if error.code == RefusalCode.NOT_FOUND:
+            return "list jobs with 'swarm ls', tasks with 'swarm ls JOB', and schedules with 'swarm schedule list'"
+        return f"error code: {error.code}"
     return None
 
 
-def _exit_code(fault: SwarmError) -> int:
-    if isinstance(fault, BadRun):
+def _exit_code(error: SwarmError) -> int:
+    if isinstance(error, BadRun):
         return EXIT_FIELD_DROPPED
-    if isinstance(fault, UnreachableError):
+    if isinstance(error, UnreachableError):
         return EXIT_NO_DOOR
-    if isinstance(fault, DoorRefused) and fault.code in KEY_REFUSALS:
+    if isinstance(error, DoorRefused) and error.code in KEY_REFUSALS:
         return EXIT_KEY
-    if isinstance(fault, (ConfigurationError, MalformedInput)):
+    if isinstance(error, (ConfigurationError, MalformedInput)):
         return EXIT_USAGE
     return EXIT_REFUSED
 
 
-# ── what commands share ───────────────────────────────────────────────────────────────────────────────────────────
-
-
 def is_logged_in() -> bool:
-    """Whether a door is known: by the profile, or the environment."""
+    """Return whether a profile or the environment configures a root."""
     from swarm.profile import KEY_VARIABLE, URL_VARIABLE, profile_path
 
     return bool(os.environ.get(URL_VARIABLE) or os.environ.get(KEY_VARIABLE)) or profile_path(os.environ).exists()
 
 
-def _is_in_file() -> bool:
-    """Whether the door is known by the profile alone."""
+def _uses_saved_login() -> bool:
+    """Return whether the root's URL comes from the profile rather than the environment."""
     from swarm.profile import URL_VARIABLE, profile_path
 
     return not os.environ.get(URL_VARIABLE) and profile_path(os.environ).exists()
 
 
 def connect() -> Client:
-    """A client for the door and key of the profile or the environment; without them, for what ran here, to look at it.
+    """Connect to the configured root. If there is none, open the local swarm without workers.
 
     Raises:
-        ConfigurationError: nobody has logged in, and none ever ran here.
+        ConfigurationError: The user is not logged in and has never run a local crawl.
     """
     from swarm.client import Client
     from swarm.profile import read_profile
@@ -181,72 +176,70 @@ def connect() -> Client:
 
 
 def latest_job(client: Client, job: str | None) -> str:
-    """The job that was named, by its id or by the schedule whose last run it is; or else one's latest.
+    """Resolve a ``JOB`` argument: a job ID, a schedule name for its last run, or None for the latest job.
 
     Raises:
-        ConfigurationError: there is none yet.
+        ConfigurationError: There is no such job yet.
     """
     if job is not None:
         return job if _ID.fullmatch(job) else _last_run(client, job)
     for view in client.jobs():
         return view.id
-    raise ConfigurationError("there is no job yet", hint="swarm submit URL makes one")
+    raise ConfigurationError("no jobs yet", hint="create one with: swarm submit URL")
 
 
 def _last_run(client: Client, name: str) -> str:
-    """The job of a schedule's last run; the name itself where there is no such schedule."""
+    """Return the job of a schedule's last run, or ``name`` unchanged if it is not a schedule."""
     try:
         view = client.schedule(name)
     except DoorRefused:
         return name
     if view.job is None:
-        raise ConfigurationError(f"{name} hasn't run yet", hint=f"swarm schedule run {name} starts it now")
+        raise ConfigurationError(f"{name} has not run yet", hint=f"start it now with: swarm schedule run {name}")
     return view.job.id
 
 
 @contextlib.contextmanager
 def explained(look: Callable[[DoorRefused], SwarmError]) -> Iterator[None]:
-    """Where what is asked for isn't there, look once more, and tell what was found instead.
+    """Replace a "not found" error with the more helpful one that a callback returns.
 
-    Args:
-        look: asks the door for something else, and makes the error of it; where that isn't there either, the first
-            refusal is told.
+    The callback may query the root. If that query is rejected too, the original error is raised.
     """
     try:
         yield
-    except DoorRefused as fault:
-        if fault.code != RefusalCode.NOT_FOUND:
+    except DoorRefused as exc:
+        if exc.code != RefusalCode.NOT_FOUND:
             raise
         try:
-            told = look(fault)
+            error = look(exc)
         except DoorRefused:
-            raise fault from None
-        raise told from fault
+            raise exc from None
+        raise error from exc
 
 
 def named_job(client: Client, id_: str) -> contextlib.AbstractContextManager[None]:
-    """Look at a job by its id; say so where it is a task's."""
+    """Return a context that explains a "not found" error if ``id_`` is a task instead of a job."""
 
-    def look(_: DoorRefused) -> SwarmError:
-        return SwarmError(f"{id_} is a task, of the job {client.task(id_).job}", hint=f"swarm show {id_} shows it")
+    def diagnose(_: DoorRefused) -> SwarmError:
+        return SwarmError(f"{id_} is a task in job {client.task(id_).job}", hint=f"view it with: swarm show {id_}")
 
-    return explained(look)
+    return explained(diagnose)
 
 
 def named_task(client: Client, id_: str) -> contextlib.AbstractContextManager[None]:
-    """Look at a task by its id; say so where it is a job's."""
+    """Return a context that explains a "not found" error if ``id_`` is a job instead of a task."""
 
-    def look(_: DoorRefused) -> SwarmError:
+    def diagnose(_: DoorRefused) -> SwarmError:
         client.job(id_)
-        return SwarmError(f"{id_} is a job; name one of its tasks", hint=f"swarm ls {id_} lists them")
+        return SwarmError(f"{id_} is a job, not a task", hint=f"list its tasks with: swarm ls {id_}")
 
-    return explained(look)
+    return explained(diagnose)
 
 
 job_argument = click.argument("job", required=False)
-as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON, for scripts.")
+as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 acceptance_option = click.option(
     "--acceptance",
     type=click.Choice(["trust", "spot-check"]),
-    help="Take workers' rows as they are, or look some up on the stored pages before they count.  [default: trust]",
+    help="Trust workers' rows, or check a sample against the stored pages before accepting them.  [default: trust]",
 )

@@ -1,4 +1,4 @@
-"""``swarm cancel`` and ``swarm retry``: call work off, or queue failed work again."""
+"""The ``swarm cancel`` and ``swarm retry`` commands."""
 
 from __future__ import annotations
 
@@ -11,53 +11,53 @@ from swarm.cli.base import Command, as_json, connect
 from swarm.errors import DoorRefused
 
 
-@click.command(cls=Command, examples=[("a whole job", "swarm cancel JOB"), ("one task", "swarm cancel TASK")])
+@click.command(cls=Command, examples=[("cancel a job", "swarm cancel JOB"), ("cancel one task", "swarm cancel TASK")])
 @click.argument("id_", metavar="JOB|TASK")
 @as_json
 def cancel(id_: str, as_json: bool) -> None:
-    """Call off a job or a task; what has ended stays as it is."""
+    """Cancel a job or task. Finished tasks are kept."""
     with connect() as client:
-        _tell(_either(id_, client.cancel_job, client.cancel), "cancelled", as_json)
+        _print_response(_apply_to_job_or_task(id_, client.cancel_job, client.cancel), "cancelled", as_json)
 
 
 @click.command(
     cls=Command,
-    short_help="Queue failed tasks again.",
-    examples=[("all that failed of a job", "swarm retry JOB"), ("one task", "swarm retry TASK")],
+    short_help="Retry failed tasks.",
+    examples=[("retry a job's failed tasks", "swarm retry JOB"), ("retry one task", "swarm retry TASK")],
 )
 @click.argument("id_", metavar="JOB|TASK")
 @as_json
 def retry(id_: str, as_json: bool) -> None:
-    """Queue the failed tasks of a job, or one task, again; their attempts are counted anew."""
+    """Requeue a job's failed tasks, or a single task, and reset their attempt counts."""
     with connect() as client:
-        _tell(_either(id_, client.retry_job, client.retry), "queued again", as_json)
+        _print_response(_apply_to_job_or_task(id_, client.retry_job, client.retry), "requeued", as_json)
 
 
-def _either(
-    id_: str, of_job: Callable[[str], dict[str, Any]], of_task: Callable[[str], dict[str, Any]]
+def _apply_to_job_or_task(
+    id_: str, job_action: Callable[[str], dict[str, Any]], task_action: Callable[[str], dict[str, Any]]
 ) -> dict[str, Any]:
-    """An id of either: jobs are asked first."""
+    """Treat the ID as a job ID first, then as a task ID."""
     try:
-        return of_job(id_)
-    except DoorRefused as fault:
-        if fault.status != 404:
+        return job_action(id_)
+    except DoorRefused as exc:
+        if exc.status != 404:
             raise
     try:
-        return of_task(id_)
-    except DoorRefused as fault:
-        if fault.status != 404:
+        return task_action(id_)
+    except DoorRefused as exc:
+        if exc.status != 404:
             raise
-        raise DoorRefused(fault.code, f"there is no job or task {id_} of yours", status=fault.status) from fault
+        raise DoorRefused(exc.code, f"you have no job or task with ID {id_}", status=exc.status) from exc
 
 
-def _tell(answer: dict[str, Any], done: str, as_json: bool) -> None:
+def _print_response(response: dict[str, Any], verb: str, as_json: bool) -> None:
     from swarm.cli.output import number_of, print_json
 
     if as_json:
-        print_json(answer)
-    elif "task" in answer:
-        click.echo(f"task {answer['task']} is {answer.get('status')}")
+        print_json(response)
+    elif "task" in response:
+        click.echo(f"task {response['task']} is {response.get('status')}")
     else:
-        click.echo(f"{number_of(answer.get('changed', 0), 'task')} {done}")
-        for fault in answer.get("faults", ()):
-            click.echo(f"left alone: {fault['task']}: {fault['error']['message']}", err=True)
+        click.echo(f"{number_of(response.get('changed', 0), 'task')} {verb}")
+        for failure in response.get("faults", ()):
+            click.echo(f"skipped: {failure['task']}: {failure['error']['message']}", err=True)

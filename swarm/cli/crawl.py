@@ -1,4 +1,4 @@
-"""``swarm crawl``: follow a site's links, and make a table of its pages. Whoever has no swarm gets one for it."""
+"""The ``swarm crawl`` command."""
 
 from __future__ import annotations
 
@@ -40,29 +40,32 @@ if TYPE_CHECKING:
     from swarm.cli.crawl_summary import Tally
     from swarm.wire import AcceptedBy, CrawlRules, OnDrop, RequestOptions
 
-MAX_TIME: Final = "7d"
+DEFAULT_MAX_TIME: Final = "7d"
 
 
 @click.command(
     cls=Command,
     option_sections=OPTION_SECTIONS,
-    short_help="Follow a site's links; make a table of its pages.",
+    short_help="Crawl a site and extract data from its pages.",
     examples=[
         (
-            "a table of a shop",
+            "export titles and prices to CSV",
             "swarm crawl https://shop.example/ -e title=h1::text -e 'price=.price number:' -o shop.csv",
         ),
         (
-            "a record a row of its lists",
+            "extract one row per product in a listing",
             "swarm crawl https://shop.example/ --each .product -e name=h2::text",
         ),
-        ("its text, as Markdown", "swarm crawl https://docs.example/ --markdown -o docs.jsonl"),
-        ("a part of a site", "swarm crawl https://docs.example/guide/ --scope prefix -e title=h1::text"),
-        ("some of its pages", "swarm crawl https://shop.example/ --exclude '*/reviews/*' -e title=h1::text"),
-        ("rows from product pages only", "swarm crawl https://shop.example/ --extract-from '/p/*' -e title=h1::text"),
-        ("an archive of a site", "swarm crawl https://shop.example/ -o shop.wacz"),
-        ("what has changed since", "swarm crawl https://shop.example/ -e title=h1::text --since last"),
-        ("on several machines", "swarm crawl https://shop.example/ -e title=h1::text --rate 5 --share"),
+        ("save page text as Markdown", "swarm crawl https://docs.example/ --markdown -o docs.jsonl"),
+        ("crawl one section", "swarm crawl https://docs.example/guide/ --scope prefix -e title=h1::text"),
+        ("skip some pages", "swarm crawl https://shop.example/ --exclude '*/reviews/*' -e title=h1::text"),
+        (
+            "extract from product pages only",
+            "swarm crawl https://shop.example/ --extract-from '/p/*' -e title=h1::text",
+        ),
+        ("archive a site", "swarm crawl https://shop.example/ -o shop.wacz"),
+        ("compare with the last crawl", "swarm crawl https://shop.example/ -e title=h1::text --since last"),
+        ("crawl with several machines", "swarm crawl https://shop.example/ -e title=h1::text --rate 5 --share"),
     ],
 )
 @click.argument("urls", nargs=-1, required=True, metavar="URL...")
@@ -72,18 +75,25 @@ MAX_TIME: Final = "7d"
     multiple=True,
     metavar="GLOB",
     callback=check_globs,
-    help="Take rows only from matching paths or URLs, such as '/products/*'. Other pages are still crawled for links.",
+    help="Extract rows only from matching paths or URLs, such as '/products/*'. Other pages are still crawled "
+    "for links.",
 )
 @request_options(has_body=False)
 @rules_options(DEFAULTS)
 @click.option(
     "--since",
     metavar="last|JOB",
-    help="Compare with the last crawl from URL, or with another: rows say in _change what is new, changed or gone.",
+    help="Compare with the last crawl of URL, or with JOB. The _change column marks rows as new, changed or gone.",
 )
-@click.option("--max-time", default=MAX_TIME, show_default=True, metavar="TIME", help="Such as 30m or 12h.")
-@click.option("--name", metavar="TEXT", help="What the job is called in lists.  [default: the host]")
-@click.option("--strict", is_flag=True, help="Exit with code 4 if a page failed or a link was skipped on a guess.")
+@click.option(
+    "--max-time",
+    default=DEFAULT_MAX_TIME,
+    show_default=True,
+    metavar="TIME",
+    help="Time limit for the crawl, such as 30m or 12h. At most 30d.",
+)
+@click.option("--name", metavar="TEXT", help="Job name.  [default: the host]")
+@click.option("--strict", is_flag=True, help="Exit with code 4 if a page failed or a heuristic skipped a link.")
 @on_drop_option
 @acceptance_option
 @output_options
@@ -101,21 +111,20 @@ def crawl(
     on_drop: OnDrop | None,
     acceptance: AcceptedBy | None,
     output: str | None,
-    shape: str | None,
+    output_format: str | None,
     table: str,
     no_ids: bool,
     extract_from: tuple[str, ...] = (),
     strict: bool = False,
-    own: Mapping[str, Any],
+    local_settings: Mapping[str, Any],
     **rules: Any,
 ) -> int:
-    """Fetch all pages that URL leads to, and print what the selectors find.
+    """Crawl a site starting at URL, and print the extracted rows.
 
-    Follows links, sitemaps and feeds, and obeys robots.txt. A page on which no selector finds anything gives no row.
-    Ctrl-C pauses; the same command goes on.
+    Follows links, sitemaps and feeds, and obeys robots.txt. Pages where no selector matches produce no row.
 
-    Where you aren't logged in to a swarm, one runs here for as long as the command does. --rate, --allow-private,
-    --contact and --share are for that one; in others the operator decides.
+    If you are not logged in to a swarm, the crawl runs locally. Press Ctrl-C to pause it, and rerun the command to
+    resume. If you are logged in, the operator controls the settings under "Local crawls".
     """
     from swarm.cli.crawl_summary import Tally, check_strict, print_summary
     from swarm.cli.output import number_of
@@ -130,76 +139,79 @@ def crawl(
     spec = task_spec(extract, each, require, None, schema) | (
         {"extract_from": list(extract_from)} if extract_from else {}
     )
-    told, max_time_s = _rules(urls, rules), _seconds(max_time)
+    crawl_rules, max_time_s = _build_rules(urls, rules), _parse_max_time(max_time)
     recorder = active_recorder()
     if recorder is not None:
-        recorder.refuse(output=output, format=shape, no_ids=no_ids, strict=strict)
-    target = target_of(output, shape, table, no_ids=no_ids)
-    check_one_site(request, told.start)
-    begun = Begun.of((rules_key(told), repr(spec), *([] if request is None else [encode(request)])), os.environ)
-    of_job: dict[str, Any] = {"request": request, "on_drop": on_drop, "acceptance": acceptance}
-    with open_swarm(own) as client:
+        recorder.refuse(output=output, format=output_format, no_ids=no_ids, strict=strict)
+    target = target_of(output, output_format, table, no_ids=no_ids)
+    check_one_site(request, crawl_rules.start)
+    resume_file = Begun.of(
+        (rules_key(crawl_rules), repr(spec), *([] if request is None else [encode(request)])), os.environ
+    )
+    job_options: dict[str, Any] = {"request": request, "on_drop": on_drop, "acceptance": acceptance}
+    with open_swarm(local_settings) as client:
         if recorder is not None:
             begin(
                 recorder,
-                told,
+                crawl_rules,
                 spec,
                 name=name or recorder.name,
                 max_time_s=max_time_s,
-                **of_job,
+                **job_options,
             )
             return 0
-        job = begun.job(client)
+        job = resume_file.job(client)
         if job is None:
-            job = begin(client, told, spec, name=name, max_time_s=max_time_s, **of_job)
-            begun.keep(job)
+            job = begin(client, crawl_rules, spec, name=name, max_time_s=max_time_s, **job_options)
+            resume_file.keep(job)
         else:
-            click.echo("going on where it was paused", err=True)
+            click.echo("resuming the crawl", err=True)
         started, tally = time.monotonic(), Tally(no_ids=no_ids)
-        was_there = target is not None and target.is_there
+        output_existed = target is not None and target.is_there
         rejection, chosen = None, "no-ids" * no_ids
         try:
             to_terminal = target is None and sys.stdout.isatty()
-            if to_terminal and shape not in (None, "jsonl"):
-                show_progress(client, job)  # the rows come together, once all are known
-            # Rows that come to a terminal one by one are progress enough.
+            if to_terminal and output_format not in (None, "jsonl"):
+                show_progress(client, job)  # this format is printed only after the crawl has finished
+            # A progress bar is redundant while rows stream to the terminal.
             with contextlib.nullcontext() if to_terminal else progress_shown(client, job), tidy_when_told_to_end():
                 if target is None:
-                    written = write_rows(tally.rows(client.results(job, follow=True)), shape or "jsonl", None)
+                    written = write_rows(tally.rows(client.results(job, follow=True)), output_format or "jsonl", None)
                 else:
                     written = save(client, job, target, rows=tally.rows_in, chosen=chosen, each=tally.note)
         except KeyboardInterrupt:
             done = client.job(job).counts.get("completed", 0)
-            state, again = ("the crawl goes on", "shows it again") if is_logged_in() else ("paused", "goes on")
-            click.echo(f"\n{state}, after {number_of(done, 'page')}; the same command {again}", err=True)
+            state, action = ("the crawl is still running", "reattach") if is_logged_in() else ("paused", "resume")
+            click.echo(f"\n{state} after {number_of(done, 'page')}; rerun this command to {action}", err=True)
             return EXIT_INTERRUPTED
-        except JobPaused as paused:
-            complain(str(paused), f"{paused.hint}\nthen the same command goes on")
+        except JobPaused as exc:
+            complain(str(exc), f"{exc.hint}\nthen rerun this command to resume")
             return EXIT_FIELD_DROPPED
         except BadRun as exc:
             rejection, written = exc, 0
-        begun.forget()
-        where = " written" if rejection else f" in {target.name}" if target else ""
+        resume_file.forget()
+        destination = " written" if rejection else f" in {target.name}" if target else ""
         pages = f"{number_of(tally.pages, 'page')} in {time.monotonic() - started:.0f} s"
-        click.echo(f"{number_of(written, target.holds if target else 'row')}{where}, of {pages}", err=True)
+        click.echo(f"{number_of(written, target.holds if target else 'row')}{destination}, from {pages}", err=True)
         warnings = client.warnings(job)
         is_bad = any(warning.is_bad_run for warning in warnings)
         if not is_bad:
             _print_changes(tally, written=written)
         view = client.job(job)
         print_summary(client, view, tally, has_fields=bool(extract))
-        if target and was_there and tally.failed and not (tally.pages or tally.discarded):
-            click.echo(f"{target.name} stays as it was", err=True)
+        if target and output_existed and tally.failed and not (tally.pages or tally.discarded):
+            click.echo(f"{target.name} was left unchanged", err=True)
         has_nofollow = view.crawl is not None and "nofollow" in view.crawl.left_out  # the likelier cause
         if extract and not written and tally.pages and not (tally.broken or is_bad or has_nofollow):
             limit = f" on pages that match --extract-from {shlex.join(extract_from)}" if extract_from else ""
             click.echo(
-                f"no selector found anything{limit}; swarm try {told.start[0]} -e {shlex.quote(extract[0])} helps",
+                f"no selector matched{limit}; debug it with: swarm try {crawl_rules.start[0]} -e "
+                f"{shlex.quote(extract[0])}",
                 err=True,
             )
         print_warnings(warnings)
         if rejection and target:
-            report_kept_output(rejection, job, target, shape=shape, chosen=chosen)
+            report_kept_output(rejection, job, target, output_format=output_format, chosen=chosen)
     if tally.problems or (tally.failed and not tally.pages):
         return EXIT_REFUSED
     if warnings or rejection:
@@ -221,14 +233,14 @@ def _print_changes(tally: Tally, *, written: int) -> None:
         )
 
 
-def _rules(urls: Iterable[str], rules: Mapping[str, Any]) -> CrawlRules:
+def _build_rules(urls: Iterable[str], rules: Mapping[str, Any]) -> CrawlRules:
     from swarm.crawling import starts_of
     from swarm.wire import CrawlRules
 
-    if lists := [url for url in urls if is_file(url) and Path(url).is_file()]:
+    if files := [url for url in urls if is_file(url) and Path(url).is_file()]:
         raise ConfigurationError(
-            f"{lists[0]} is a file, and a crawl begins at URLs",
-            hint=f"swarm submit {lists[0]} fetches the pages that it lists",
+            f"{files[0]} is a file, but a crawl starts from URLs",
+            hint=f"to fetch the URLs in it, run: swarm submit {files[0]}",
         )
     try:
         start = starts_of(urls)
@@ -239,7 +251,7 @@ def _rules(urls: Iterable[str], rules: Mapping[str, Any]) -> CrawlRules:
     return CrawlRules(start=start, **rules)
 
 
-def _seconds(max_time: str) -> float:
+def _parse_max_time(max_time: str) -> float:
     from swarm.settings import duration_s
     from swarm.wire import NewTask
 

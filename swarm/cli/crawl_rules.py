@@ -1,4 +1,4 @@
-"""What a crawl follows: the options that ``crawl`` and ``change`` share, and ``swarm change``."""
+"""The link-following options of ``swarm crawl``, and the ``swarm change`` command."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
 SCOPES: Final = ("page", "prefix", "host", "domain")
 GUARDS: Final = ("traps", "file-types", "parameters", "duplicates", "actions", "logout")
-#: Given to ``crawl`` where nothing else is said.
+#: The defaults of ``swarm crawl``. ``swarm change`` has none.
 DEFAULTS: Final = {"scope": "host", "max_pages": 100_000, "follow_nofollow": False}
 
 
@@ -37,8 +37,8 @@ def check_globs(_: click.Context, option: click.Parameter, globs: tuple[str, ...
     for glob in globs:
         start = glob.partition("*")[0]
         if not start.startswith(("/", "http")) and not "http".startswith(start):
-            meant = f"paths begin with /, as in '/{glob}'; '*{glob}' is for any beginning"
-            click.echo(f"warning: {option.opts[0]} {glob} matches nothing: {meant}", err=True)
+            hint = f"paths start with /; use '/{glob}', or '*{glob}' to match any prefix"
+            click.echo(f"warning: {option.opts[0]} {glob} matches nothing: {hint}", err=True)
     return globs
 
 
@@ -60,7 +60,8 @@ def _options(defaults: Mapping[str, Any]) -> tuple[Callable[[Any], Any], ...]:
             type=click.Choice(SCOPES),
             default=defaults.get("scope"),
             show_default=bool(defaults),
-            help="How far links are followed: not at all, below URL's path, in its host, in the hosts below it too.",
+            help="Which links to follow: none (page), those under URL's path (prefix), on its host (host), or "
+            "also on its subdomains (domain).",
         ),
         click.option(
             "--include",
@@ -76,7 +77,7 @@ def _options(defaults: Mapping[str, Any]) -> tuple[Callable[[Any], Any], ...]:
             callback=check_globs,
             help="Skip links whose path or URL matches.",
         ),
-        click.option("--depth", type=click.IntRange(0, 1_000), metavar="N", help="Follow links N times from URL on."),
+        click.option("--depth", type=click.IntRange(0, 1_000), metavar="N", help="Follow links at most N levels deep."),
         click.option(
             "--max-pages",
             type=click.IntRange(1),
@@ -105,33 +106,35 @@ def _options(defaults: Mapping[str, Any]) -> tuple[Callable[[Any], Any], ...]:
 
 @click.command(
     cls=Command,
-    short_help="Change what a crawl follows.",
+    short_help="Change which links a crawl follows.",
     examples=[
-        ("let in what was beyond the limit", "swarm change --max-pages 500000"),
-        ("leave out a part from now on", "swarm change JOB --exclude '/reviews/*'"),
+        ("raise the page limit", "swarm change --max-pages 500000"),
+        ("skip a section from now on", "swarm change JOB --exclude '/reviews/*'"),
     ],
 )
 @job_argument
 @rules_options({})
-def change(job: str | None, **given: Any) -> None:
-    """Change what JOB, a crawl (the latest job unless named), follows; also while it runs.
+def change(job: str | None, **options: Any) -> None:
+    """Change which links a crawl follows, even while it runs. JOB defaults to the latest job.
 
-    What isn't given stays. Pages that were left out till now, and are in by the new rules, are fetched. What was queued
-    before stays queued.
+    Omitted options keep their values. Skipped pages that the new rules allow are fetched. Pages that are already queued
+    stay queued.
     """
     import msgspec
 
     from swarm.cli.output import number_of
 
-    changes = {name: value for name, value in given.items() if value not in (None, ())}
+    changes = {name: value for name, value in options.items() if value not in (None, ())}
     if not changes:
-        raise ConfigurationError("nothing to change is given", hint="such as --max-pages 500000")
+        raise ConfigurationError("no changes specified", hint="example: --max-pages 500000")
     check_rule_limits(changes)
     with connect() as client:
         job = latest_job(client, job)
         with named_job(client, job):
             crawl = client.job(job).crawl
         if crawl is None:
-            raise ConfigurationError(f"{job} isn't a crawl", hint="swarm ls lists your jobs")
-        answer = client.change_rules(job, msgspec.structs.replace(crawl.rules, **changes))
-    click.echo(f"{number_of(answer.get('changed', 0), 'page')} more to fetch; swarm watch {job} shows how it goes")
+            raise ConfigurationError(f"{job} is not a crawl", hint="list your jobs with: swarm ls")
+        response = client.change_rules(job, msgspec.structs.replace(crawl.rules, **changes))
+    click.echo(
+        f"{number_of(response.get('changed', 0), 'more page')} to fetch; follow progress with: swarm watch {job}"
+    )

@@ -73,7 +73,7 @@ class Tally:
 
     def note(self, result: Result) -> None:
         """Count one result."""
-        self.failed.pop(result.task, None)  # it was retried by hand
+        self.failed.pop(result.task, None)  # the task was retried manually
         if result.problem is not None:
             self.problems.append(f"{result.urls[0]}: {result.problem}")
         elif AGAIN in result.meta:
@@ -101,7 +101,7 @@ def print_summary(client: Client, job: JobView, tally: Tally, *, has_fields: boo
     """Print where the rows came from, what was skipped and why, and options for a better crawl."""
     for problem in tally.problems:
         click.echo(f"error: {problem}", err=True)
-    say_broken(tally.broken, f"; swarm results {job.id} --failed shows all")
+    say_broken(tally.broken, f"; list them with: swarm results {job.id} --failed")
     pages: dict[str, CrawledPage] = {}
     if has_fields and len(tally.manifests) <= MAX_ANALYSED_PAGES:
         with contextlib.suppress(SwarmError):  # the rows are written; the analysis is only advice
@@ -109,7 +109,7 @@ def print_summary(client: Client, job: JobView, tally: Tally, *, has_fields: boo
     lines = [*_describe_rows(pages), *_describe_failures(tally), *_describe_discarded(tally)]
     if job.crawl is not None:
         lines += [*_describe_skips(job.crawl), *_suggest(job.crawl, pages, tally)]
-    lines.append(f"swarm why URL explains what happened to a URL; swarm results {job.id} prints the rows again")
+    lines.append(f"Run 'swarm why URL' to see what happened to a URL, or 'swarm results {job.id}' to print the rows.")
     click.echo("\n".join(lines), err=True)
 
 
@@ -119,7 +119,7 @@ def check_strict(job: JobView, tally: Tally) -> bool:
     guessed = sum(count for reason, count in job.crawl.left_out.items() if reason in GUESSES) if job.crawl else 0
     if failed or guessed:
         click.echo(
-            f"error: --strict: {number_of(failed, 'page')} failed, {number_of(guessed, 'link')} skipped on a guess",
+            f"error: --strict: {number_of(failed, 'page')} failed, {number_of(guessed, 'link')} skipped by heuristics",
             err=True,
         )
     return not (failed or guessed)
@@ -134,13 +134,13 @@ def _load_link_graph(client: Client, manifests: Mapping[Cid, bool]) -> dict[str,
     ]
     pages = {}
     for (outcome, _, is_kept), body in zip(outcomes, client.contents([cid for _, cid, _ in outcomes]), strict=True):
-        found = decode(body, Found, max_bytes=MAX_CONTENT_BYTES)
-        count = outcome.record_count or 0 if found.rows and is_kept else 0
+        outlinks = decode(body, Found, max_bytes=MAX_CONTENT_BYTES)
+        count = outcome.record_count or 0 if outlinks.rows and is_kept else 0
         pages[outcome.url] = CrawledPage(
-            links=tuple(map(sys.intern, (*found.links, *found.sitemaps, *found.originals))),
-            nofollow=tuple(map(sys.intern, found.nofollow)),
-            rows=found.fingerprint.rows[:count] or [(found.rows, index) for index in range(count)],
-            noindex=found.fingerprint.noindex,
+            links=tuple(map(sys.intern, (*outlinks.links, *outlinks.sitemaps, *outlinks.originals))),
+            nofollow=tuple(map(sys.intern, outlinks.nofollow)),
+            rows=outlinks.fingerprint.rows[:count] or [(outlinks.rows, index) for index in range(count)],
+            noindex=outlinks.fingerprint.noindex,
         )
     return pages
 
@@ -173,7 +173,7 @@ def _describe_failures(tally: Tally) -> Iterator[str]:
     for reason, results in sorted(failures.items()):
         pages, url = number_of(len(results), "page"), results[0].urls[0]
         if reason == Reason.ROBOTS:
-            yield f"{pages} left out by the site's robots.txt, such as {url}"
+            yield f"{pages} disallowed by robots.txt, such as {url}"
         else:
             yield f"{pages} failed: {failure_text(reason, url, results[0].detail)}"
 

@@ -1,4 +1,4 @@
-"""``swarm doctor``: find what is wrong, and say the next step."""
+"""The ``swarm doctor`` command."""
 
 from __future__ import annotations
 
@@ -19,29 +19,31 @@ if TYPE_CHECKING:
     from swarm.doctor.finding import Finding
     from swarm.doctor.plan import Check
 
-#: All checks together; each answer is waited for much shorter.
-PATIENCE_S: Final = 30.0
+#: The time limit for all checks together. Each request has a much shorter timeout.
+TIMEOUT_S: Final = 30.0
 SYMBOLS: Final = {"ok": ("✓", "green"), "warning": ("!", "yellow"), "wrong": ("✗", "red")}
+#: Display names for checks. The JSON output keeps the stable names on the left.
+LABELS: Final = {"door": "API", "public door": "public URL", "fault": "error"}
 
 
 @click.command(
     cls=Command,
-    short_help="Find what is wrong, and say the next step.",
+    short_help="Diagnose problems and suggest fixes.",
     examples=[
-        ("where one is logged in, or runs a root or a worker", "swarm doctor"),
-        ("a door, as somebody without a key", "swarm doctor --url https://root.example"),
-        ("a worker or a root that keeps its data elsewhere", "swarm doctor --data ~/second-worker"),
-        ("what needs somebody, for a script", "swarm doctor --json | jq 'select(.verdict != \"ok\")'"),
+        ("check your login, and any root or worker on this machine", "swarm doctor"),
+        ("check a root without an API key", "swarm doctor --url https://root.example"),
+        ("check a root or worker with a custom data directory", "swarm doctor --data ~/second-worker"),
+        ("list only the problems", "swarm doctor --json | jq 'select(.verdict != \"ok\")'"),
     ],
 )
-@click.option("--url", help="Look at this door alone.")
-@click.option("--data", type=click.Path(path_type=Path), help="Look at this data directory and its door alone.")
+@click.option("--url", help="Check only the root at this URL.")
+@click.option("--data", type=click.Path(path_type=Path), help="Check only this data directory and its root.")
 @as_json
 def doctor(url: str | None, data: Path | None, as_json: bool) -> int:
-    """Find what is wrong, and say the next step.
+    """Diagnose problems and suggest fixes.
 
-    Looks at the door that you are logged in to, at what your key may see, and at the root and the worker of this
-    machine. The exit code is 0 where nothing is wrong, else 1; a warning (!) isn't wrong.
+    Checks the root that you are logged in to, your account and jobs, and any root or worker on this machine. Exits with
+    code 1 if a check fails. Warnings (!) do not affect the exit code.
     """
     from swarm.api.address import door_address
     from swarm.cli.output import print_json_lines
@@ -50,81 +52,85 @@ def doctor(url: str | None, data: Path | None, as_json: bool) -> int:
     from swarm.errors import ConfigurationError
     from swarm.profile import profile_path, read_profile
 
-    login, found = None, []
+    login, findings = None, []
     if data is None and is_logged_in():
         try:
             profile = read_profile(os.environ)
             login = (profile.url, profile.key)
-        except ConfigurationError as fault:
-            found.append(of_fault("login", fault))
+        except ConfigurationError as exc:
+            findings.append(of_fault("login", exc))
         path = profile_path(os.environ)
         if path.exists() and path.stat().st_mode & 0o077:
-            found.append(warning("login", f"others may read {path}, which holds your key", f"chmod 600 {path}"))
-    with _waiting("looking for what concerns this machine"):  # peers are asked where a root went that is stopped here
+            findings.append(warning("login", f"other users can read your API key in {path}", f"chmod 600 {path}"))
+    with _spinner("looking for local roots and workers"):  # may ask peers whether a stopped root has moved
         checks = plan(door_address(url) if url else None, data, login, os.environ)
-    if not (checks or found):
-        found.append(warning("login", "none, and neither a root nor a worker is here", "swarm login URL, or --url URL"))
+    if not (checks or findings):
+        findings.append(
+            warning(
+                "login", "not logged in, and no root or worker found on this machine", "swarm login URL, or --url URL"
+            )
+        )
     verdicts = set()
-    for finding in [*found, *_run(checks)] if as_json else _shown(found, checks):
+    for finding in [*findings, *_run_checks(checks)] if as_json else _print_findings(findings, checks):
         verdicts.add(finding.verdict)
         if as_json:
             print_json_lines([finding])
     return EXIT_REFUSED if Verdict.WRONG in verdicts else 0
 
 
-def _shown(found: list[Finding], checks: Mapping[str, Check]) -> Iterator[Finding]:
-    """Print findings as they come; on a terminal it shows below them who is asked."""
-    waiting = _waiting(f"asking {', '.join(checks)}")
-    findings = itertools.chain(found, _run(checks))
+def _print_findings(initial: list[Finding], checks: Mapping[str, Check]) -> Iterator[Finding]:
+    """Print and yield findings as they arrive, showing a spinner in between."""
+    spinner = _spinner(f"checking {', '.join(checks)}")
+    findings = itertools.chain(initial, _run_checks(checks))
     while True:
-        with waiting:
+        with spinner:
             finding = next(findings, None)
         if finding is None:
             return
         symbol, colour = SYMBOLS[finding.verdict]
         step = f" → {finding.next_step}" if finding.next_step else ""
-        said = f"{finding.check:<12} {finding.says}{step}"
-        text = "".join(each if each.isprintable() else " " for each in said)  # doors and nodes say what they like
+        line = f"{LABELS.get(finding.check, finding.check):<12} {finding.says}{step}"
+        text = "".join(char if char.isprintable() else " " for char in line)  # remote text is untrusted
         click.echo(f"{click.style(f'{symbol} {finding.verdict:<8}', fg=colour)} {text}")
         yield finding
 
 
-def _waiting(why: str) -> AbstractContextManager[object]:
-    """Show on a terminal why nothing comes yet."""
+def _spinner(message: str) -> AbstractContextManager[object]:
+    """Return a context that shows a spinner if stderr is a terminal."""
     if not sys.stderr.isatty():
         return nullcontext()
     from rich.console import Console
 
-    return Console(stderr=True).status(why)
+    return Console(stderr=True).status(message)
 
 
-def _run(checks: Mapping[str, Check]) -> Iterator[Finding]:
-    """Make all checks at once; what they found comes in their order."""
-    from multiprocessing import TimeoutError as TooLate
-    from multiprocessing.pool import ThreadPool  # the end of the program waits for none of its threads
+def _run_checks(checks: Mapping[str, Check]) -> Iterator[Finding]:
+    """Run the checks concurrently and yield their findings in order."""
+    from multiprocessing import TimeoutError as PoolTimeoutError
+    from multiprocessing.pool import ThreadPool  # its threads do not block the program's exit
 
     from swarm.doctor.finding import wrong
 
     if not checks:
         return
-    give_up_at = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     with ThreadPool(len(checks)) as pool:
-        asked = {name: pool.apply_async(_make, (check,)) for name, check in checks.items()}
-        for name, answer in asked.items():
+        pending = {name: pool.apply_async(_run_check, (check,)) for name, check in checks.items()}
+        for name, result in pending.items():
             try:
-                yield from answer.get(max(0.0, give_up_at - time.monotonic()))
-            except TooLate:
-                yield wrong("deadline", f"{name}: no answer within {PATIENCE_S:.0f} s", "try again later")
+                yield from result.get(max(0.0, deadline - time.monotonic()))
+            except PoolTimeoutError:
+                yield wrong("deadline", f"{name}: no response within {TIMEOUT_S:.0f} s", "try again later")
 
 
-def _make(check: Check) -> list[Finding]:
-    """All that a check found, up to a fault that it doesn't know itself."""
+def _run_check(check: Check) -> list[Finding]:
+    """Collect a check's findings. An unhandled error becomes the last finding."""
     from swarm.doctor.finding import of_fault
     from swarm.errors import SwarmError
 
-    found: list[Finding] = []
+    findings: list[Finding] = []
     try:
-        found.extend(check())
-    except SwarmError as fault:
-        found.append(of_fault("fault", fault, "swarm doctor again; if it stays, the root's log says more"))
-    return found
+        findings.extend(check())
+    except SwarmError as exc:
+        findings.append(of_fault("fault", exc, "rerun swarm doctor; if the error persists, see the root's log"))
+    return findings

@@ -1,4 +1,4 @@
-"""``swarm fields``: what the fields of a job give, and gave; and what commands say where one has dropped."""
+"""The ``swarm fields`` command, and the field warnings that other commands print."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ on_drop_option = click.option(
 
 @click.command(
     cls=Command,
-    short_help="Show what the fields of a job give.",
+    short_help="Show how often each field was found.",
     examples=[
-        ("of the latest job", "swarm fields"),
-        ("a site that doesn't have a price any more", "swarm fields JOB --accept price"),
+        ("inspect the latest job", "swarm fields"),
+        ("confirm that the site no longer shows prices", "swarm fields JOB --accept price"),
     ],
 )
 @job_argument
@@ -36,14 +36,14 @@ on_drop_option = click.option(
     "--accept",
     multiple=True,
     metavar="FIELD",
-    help="It is right as it is: end the warning, and compare later runs with this one.",
+    help="Accept the change in this field: clear its warning and use this run as the baseline.",
 )
 @as_json
 def fields(job: str | None, accept: tuple[str, ...], as_json: bool) -> None:
-    """Show how many rows of JOB (the latest one unless named) have each field, of which type, and an example.
+    """Show each field's coverage, type and an example value. JOB defaults to the latest job.
 
-    Beside it stands the last good run of the same crawl or list. Of a job that is quick some of the pages are looked
-    at.
+    Coverage is compared with the last good run of the same crawl or URL list. For fast jobs, it is based on a sample of
+    the pages.
     """
     from swarm.cli.output import number_of, print_json, print_table
 
@@ -55,13 +55,13 @@ def fields(job: str | None, accept: tuple[str, ...], as_json: bool) -> None:
         print_json(view)
         return
     rows = (
-        (one.name, one.now.found, one.now.gives, one.before and one.before.found, one.now.example)
-        for one in view.fields
+        (field.name, field.now.found, field.now.gives, field.before and field.before.found, field.now.example)
+        for field in view.fields
     )
-    nothing = f"no page of the job {job} gave fields yet; swarm fields JOB shows another one's"
-    print_table(("field", "found", "type", "last time", "example"), rows, empty=nothing)
+    empty_message = f"job {job} has no extracted fields yet; to select another job, run: swarm fields JOB"
+    print_table(("field", "found", "type", "last run", "example"), rows, empty=empty_message)
     if view.fields:
-        click.echo(f"by {number_of(view.pages, 'page')}", err=True)
+        click.echo(f"based on {number_of(view.pages, 'page')}", err=True)
     print_warnings(view.warnings)
 
 

@@ -18,7 +18,7 @@ COMMAND_SECTIONS: Final[HelpSections] = {
 OPTION_SECTIONS: Final[HelpSections] = {
     "Extraction": ("extract", "each", "markdown", "jsonld", "links", "require", "schema", "extract_from"),
     "Input": ("pages", "url_column", "columns", "sheet", "encoding"),
-    "Output": ("output", "shape", "table", "no_ids", "bodies", "by_url"),
+    "Output": ("output", "output_format", "table", "no_ids", "bodies", "by_url"),
     "Link following": ("scope", "include", "exclude", "depth", "max_pages", "follow_nofollow", "disabled_guards"),
     "Requests": ("headers", "cookies", "no_cookie_jar", "method", "body", "proxy"),
     "Job": ("name", "since", "max_time", "strict", "on_drop", "acceptance", "detach", "wait"),

@@ -1,7 +1,4 @@
-"""The swarm that a command works with: the one that somebody is logged in to, else one that runs here meanwhile.
-
-The options for the latter are those of ``crawl``, ``submit`` and ``watch``.
-"""
+"""The local crawl options of ``crawl``, ``submit`` and ``watch``, and the choice of a remote or local swarm."""
 
 from __future__ import annotations
 
@@ -36,41 +33,52 @@ OPTIONS: Final = (
         "rate_per_s",
         type=click.FloatRange(0),
         metavar="N",
-        help="Requests a second to a site; 0 is no limit.  [default: 1]",
+        help="Maximum requests per second per site, or 0 for no limit.  [default: 1]",
     ),
-    click.option("--allow-private", type=click.BOOL, metavar="on|off", help="Reach this machine and its networks."),
-    click.option("--contact", metavar="URL|MAIL", help="Where a site's owner can reach you; goes into User-Agent."),
-    click.option("--share", is_flag=True, default=None, help="Let other machines join, and print how."),
+    click.option(
+        "--allow-private", type=click.BOOL, metavar="on|off", help="Allow requests to localhost and private networks."
+    ),
+    click.option(
+        "--contact", metavar="URL|MAIL", help="Contact details for site owners, sent in the User-Agent header."
+    ),
+    click.option(
+        "--share", is_flag=True, default=None, help="Let other machines join as workers, and print the command to run."
+    ),
     site_ca_option,
 )
 
 
 def local_options(command: Decorated) -> Callable[..., Any]:
-    """The options; the command gets ``own``, those of ``swarm.local.LocalSettings`` that were given."""
+    """Add the local crawl options, and pass those that were set to the command as ``local_settings``."""
 
     @functools.wraps(command)
-    def with_own(**others: Any) -> Any:
-        own = {name: others.pop(name) for name in ("rate_per_s", "allow_private", "contact", "share", "site_ca_file")}
-        return command(own={setting: value for setting, value in own.items() if value is not None}, **others)
+    def wrapper(**options: Any) -> Any:
+        names = ("rate_per_s", "allow_private", "contact", "share", "site_ca_file")
+        settings = {name: value for name in names if (value := options.pop(name)) is not None}
+        return command(local_settings=settings, **options)
 
-    decorated: Callable[..., Any] = with_own
+    decorated: Callable[..., Any] = wrapper
     for option in reversed(OPTIONS):
         decorated = option(decorated)
     return decorated
 
 
 def open_swarm(own: Mapping[str, Any]) -> Client:
-    """The swarm that one is logged in to, else one of one's own with a worker.
+    """Connect to the configured root, or start a local swarm with one worker.
 
     Raises:
-        ConfigurationError: options are given that an operator has decided already.
+        ConfigurationError: Local crawl options were given while logged in.
     """
     if is_logged_in():
         if own:
-            command, given = click.get_current_context().command_path, ", ".join(map(_option, own))
+            from swarm.profile import read_profile
+
+            command, flags = click.get_current_context().command_path, ", ".join(map(_flag, own))
+            verb, noun = ("applies", "this setting") if len(own) == 1 else ("apply", "these settings")
             raise ConfigurationError(
-                f"{given}: that is for the operator of the swarm to say that you are logged in to",
-                hint=f"leave it out; or be logged in to none: SWARM_PROFILE=none {command} …",
+                f"{flags} {verb} only to local crawls",
+                hint=f"you are logged in to {read_profile(os.environ).url}, whose operator controls {noun}\n"
+                f"omit {flags}, or crawl locally with: SWARM_PROFILE=none {command} …",
             )
         return connect()
     from swarm.local import LocalSettings, open_local
@@ -78,20 +86,20 @@ def open_swarm(own: Mapping[str, Any]) -> Client:
     client = open_local(LocalSettings(workers=1, **own), os.environ)
     if "share" in own:
         options = as_typed({name: own[name] for name in ("allow_private", "contact") if name in own})
-        click.echo(f"another machine helps by: swarm-worker '{client.join_link}'{options}", err=True)
+        click.echo(f"to add another machine, run: swarm-worker '{client.join_link}'{options}", err=True)
     return client
 
 
 def as_typed(own: Mapping[str, Any]) -> str:
-    """The options for a command line that goes on with the same swarm."""
-    shown = {True: "on", False: "off"}
-    typed = ""
+    """Format local crawl settings as command-line options, each with a leading space."""
+    switches = {True: "on", False: "off"}
+    text = ""
     for setting, value in own.items():
-        typed += f" {_option(setting)}"
+        text += f" {_flag(setting)}"
         if setting != "share":
-            typed += f" {shown[value] if isinstance(value, bool) else shlex.quote(str(value))}"
-    return typed
+            text += f" {switches[value] if isinstance(value, bool) else shlex.quote(str(value))}"
+    return text
 
 
-def _option(setting: str) -> str:
+def _flag(setting: str) -> str:
     return f"--{setting.removesuffix('_per_s').replace('_', '-')}"

@@ -1,4 +1,4 @@
-"""``swarm login`` and ``logout``: keep a door and a key, after the door has taken them, and forget them."""
+"""The ``swarm login`` and ``swarm logout`` commands."""
 
 from __future__ import annotations
 
@@ -15,51 +15,51 @@ from swarm.errors import ConfigurationError
 
 @click.command(
     cls=Command,
-    short_help="Keep a door and your key.",
+    short_help="Save a root's URL and your API key.",
     examples=[
-        ("asks for the key", "swarm login https://root.example"),
+        ("enter the key at a prompt", "swarm login https://root.example"),
         (
-            "a root of one's own, on this machine",
+            "log in to your own root on this machine",
             "swarm login http://127.0.0.1:8765 --key-file ~/.local/share/task-swarm/root/operator.key",
         ),
-        ("from a secret store", "pass swarm | swarm login https://root.example --key-file -"),
+        ("read the key from a password manager", "pass swarm | swarm login https://root.example --key-file -"),
     ],
 )
 @click.argument("url")
-@click.option("--key-file", metavar="FILE", help="Read the key from FILE, `-` for stdin, instead of asking.")
+@click.option("--key-file", metavar="FILE", help="Read the API key from FILE (- for stdin) instead of prompting.")
 def login(url: str, key_file: str | None) -> None:
-    """Keep the door at URL and your key, for all other commands."""
+    """Save a root's URL and your API key for other commands to use."""
     from swarm.client import Client
     from swarm.profile import Profile, is_plain, write_profile
 
     url = door_address(url)
     key = _read_key(key_file, url)
     with Client(url, key) as client:
-        next(client.tasks(), None)  # the door knows the key, or refuses it
+        next(client.tasks(), None)  # raises if the root rejects the key
     path = write_profile(os.environ, Profile(url=url, key=key))
     if is_plain(url):
-        click.echo("warning: the key travels unencrypted; use https beyond this machine", err=True)
-    click.echo(f"logged in to {url}; kept in {path}")
+        click.echo("warning: the API key is sent unencrypted; use HTTPS for a remote root", err=True)
+    click.echo(f"logged in to {url}; credentials saved in {path}")
 
 
 @click.command(
     cls=Command,
-    short_help="Forget the door and your key.",
-    examples=[("before a crawl that needs no root", "swarm logout")],
+    short_help="Remove the saved URL and API key.",
+    examples=[("switch back to local crawls", "swarm logout")],
 )
 def logout() -> None:
-    """Forget the door and the key that login, or a root on this machine, kept.
+    """Remove the URL and API key saved by login, or by a root on this machine.
 
-    Without them crawl and submit start a swarm of their own. The key stays good; its operator can revoke it.
+    Afterwards, crawl and submit run locally. The key stays valid until the operator revokes it.
     """
     from swarm.profile import KEY_VARIABLE, URL_VARIABLE, profile_path
 
     path = profile_path(os.environ)
-    is_there = path.exists()
+    existed = path.exists()
     path.unlink(missing_ok=True)
-    click.echo(f"logged out: {path} is gone" if is_there else f"not logged in: there is no {path}")
-    if still := [name for name in (URL_VARIABLE, KEY_VARIABLE) if os.environ.get(name)]:
-        click.echo(f"warning: {' and '.join(still)} in the environment still count; unset them", err=True)
+    click.echo(f"logged out: removed {path}" if existed else f"not logged in: {path} does not exist")
+    if variables := [name for name in (URL_VARIABLE, KEY_VARIABLE) if os.environ.get(name)]:
+        click.echo(f"warning: to log out completely, also unset {' and '.join(variables)}", err=True)
 
 
 def _read_key(key_file: str | None, url: str) -> str:
@@ -71,19 +71,21 @@ def _read_key(key_file: str | None, url: str) -> str:
         _check_environment(url)
         key = from_environment
     elif sys.stdin.isatty():
-        key = click.prompt("key", hide_input=True, err=True)
+        key = click.prompt("API key", hide_input=True, err=True)
     else:
-        raise ConfigurationError("no key is given, and there is no terminal to ask at", hint="--key-file - reads stdin")
+        raise ConfigurationError(
+            "cannot prompt for the API key without a terminal", hint="use --key-file - to read it from stdin"
+        )
     return key_line(key)
 
 
 def _check_environment(url: str) -> None:
-    """Refuse the environment's key where it is said to be for another door."""
+    """Refuse to send ``SWARM_KEY`` to any root other than ``SWARM_URL``."""
     from swarm.urls.canonical import is_same
 
-    its_door = os.environ.get("SWARM_URL")
-    if its_door and not is_same(its_door, url):
+    configured_url = os.environ.get("SWARM_URL")
+    if configured_url and not is_same(configured_url, url):
         raise ConfigurationError(
-            f"SWARM_KEY is for SWARM_URL, {its_door}, not for {url}; nothing was sent",
-            hint="give the key for this door by --key-file, or leave SWARM_URL out",
+            f"SWARM_KEY belongs to SWARM_URL ({configured_url}), not to {url}; nothing was sent",
+            hint="pass this root's key with --key-file, or unset SWARM_URL",
         )

@@ -1,7 +1,7 @@
-"""How things are shown: tables for people, JSON for scripts, times and sizes in words.
+"""Formatting of command output as tables, JSON and short summaries.
 
-On a terminal tables have colour and fit the width; elsewhere they are plain and never cut, so that ``grep`` and ``cut``
-see all of them. Results go to stdout, all talk to stderr.
+On a terminal, tables are coloured and fit its width. Otherwise they are plain and never wrapped, so that ``grep`` and
+``cut`` see whole rows. Results go to stdout and messages to stderr.
 """
 
 from __future__ import annotations
@@ -45,36 +45,36 @@ STYLES: Final[Mapping[str, str]] = {
     "busy": "cyan",
     "offline": "red",
 }
-SHOWN_ORDER: Final = (
+STATUS_ORDER: Final = (
     *(Status.COMPLETED, Status.FAILED, Status.CANCELLED),
     *(Status.ACTIVE, Status.PENDING, Status.WAITING),
 )
-#: What to do about a failure, where that isn't plain.
+#: Hints for failure reasons that need an explanation.
 ADVICE: Final = {
-    "address_refused": "--allow-private on lets it reach this machine and its networks",
+    "address_refused": "pass --allow-private on to crawl localhost and private networks",
     "blocked": "the site is blocking or rate-limiting the crawler",
     "forbidden": "if the page needs a login, pass --cookie or --header",
     "login_required": "pass a current login with --cookie or --header",
     "robots_unavailable": "a site is not crawled while its robots.txt is unreadable",
-    "robots": "no worker fetches it",
+    "robots": "workers always obey robots.txt",
 }
-#: Wider than any row: what isn't a terminal gets no line breaks inside a row.
+#: The width for piped output, large enough that no row wraps.
 UNLIMITED_COLUMNS: Final = 10_000
 
 
 def print_json(value: Any) -> None:
-    """One JSON document, indented."""
+    """Print one indented JSON document."""
     click.echo(orjson.dumps(msgspec.to_builtins(value), option=orjson.OPT_INDENT_2).decode())
 
 
 def print_json_lines(values: Iterable[Any]) -> None:
-    """One JSON document a line, as they come."""
+    """Print one JSON document per line."""
     for value in values:
         click.echo(orjson.dumps(msgspec.to_builtins(value)).decode())
 
 
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, empty: str) -> None:
-    """A table on stdout; where it has no rows, ``empty`` on stderr."""
+    """Print a table to stdout, or the message ``empty`` to stderr if there are no rows."""
     from rich.console import Console
     from rich.table import Table
     from rich.text import Text
@@ -90,7 +90,7 @@ def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]], *, emp
 
 
 def print_pairs(pairs: Iterable[tuple[str, object]]) -> None:
-    """Names and values below each other; those without a value are left out."""
+    """Print aligned names and values, skipping empty values."""
     shown = [(name, _text(value)) for name, value in pairs if value not in (None, "", {}, ())]
     width = max((len(name) for name, _ in shown), default=0)
     for name, value in shown:
@@ -102,13 +102,13 @@ def _text(value: object) -> str:
 
 
 def counts_text(view: JobView) -> str:
-    """``20 completed, 1 failed, 3 active``: statuses that occur, what has ended first."""
-    said = [f"{view.counts[status]} {status}" for status in SHOWN_ORDER if view.counts.get(status)]
-    return ", ".join(said) or "no tasks"
+    """Format a job's task counts, as in ``20 completed, 1 failed, 3 active``."""
+    parts = [f"{view.counts[status]} {status}" for status in STATUS_ORDER if view.counts.get(status)]
+    return ", ".join(parts) or "no tasks"
 
 
 def broken_text(view: JobView) -> str:
-    """``; broken fields: price, stock`` behind a job's counts; nothing where all is well."""
+    """Format a job's warnings as a suffix, as in ``; broken fields: price, stock``."""
     if any(warning.is_bad_run for warning in view.warnings):
         return "; bad run"
     fields = ", ".join(warning.field for warning in view.warnings)
@@ -116,14 +116,14 @@ def broken_text(view: JobView) -> str:
 
 
 def number_of(count: int, noun: str) -> str:
-    """``1 task``, ``2 tasks``."""
+    """Format a count with its noun, as in ``1 task`` or ``2 tasks``."""
     return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
 def failure_text(reason: str, url: str, detail: str | None) -> str:
-    """``http_4xx, such as https://shop.example/tea: answered 404``, with what to do where that is known."""
-    told = f": {detail.removeprefix(f'{url} ')}" if detail else ""
+    """Format a failure reason with an example URL, its detail and any hint."""
+    suffix = f": {detail.removeprefix(f'{url} ')}" if detail else ""
     advice = ADVICE.get(reason)
     if reason == Reason.ADDRESS_REFUSED and is_logged_in():
-        advice = "a root and workers that are started with --allow-private on reach their machines and networks"
-    return f"{reason}, such as {url}{told}" + (f"; {advice}" if advice else "")
+        advice = "start the root and workers with --allow-private on to crawl localhost and private networks"
+    return f"{reason}, such as {url}{suffix}" + (f"; {advice}" if advice else "")

@@ -1,4 +1,4 @@
-"""``swarm quote``: what a submission would cost, before it is one. Nothing is submitted, nothing reserved."""
+"""The ``swarm quote`` command."""
 
 from __future__ import annotations
 
@@ -10,14 +10,17 @@ from swarm.cli.options.sources import Reading, encoding_option, open_urls, sheet
 
 @click.command(
     cls=Command,
-    short_help="Say what a submission would cost.",
+    short_help="Estimate the cost of a paid job.",
     examples=[
-        ("a reward for each page", "swarm quote urls.txt --reward 0.001eth"),
-        ("submit only what fits", "swarm quote urls.txt --reward 20gwei && swarm submit urls.txt --reward 20gwei"),
+        ("estimate the cost of a URL list", "swarm quote urls.txt --reward 0.001eth"),
+        (
+            "submit only if your allowance covers it",
+            "swarm quote urls.txt --reward 20gwei && swarm submit urls.txt --reward 20gwei",
+        ),
     ],
 )
 @click.argument("sources", nargs=-1, required=True, metavar="FILE|URL|-...")
-@click.option("--reward", required=True, metavar="AMOUNT", help="What each task pays: 0.001eth, 20gwei, 5000wei.")
+@click.option("--reward", required=True, metavar="AMOUNT", help="Reward per task, such as 0.001eth, 20gwei or 5000wei.")
 @url_column_option
 @sheet_option
 @encoding_option
@@ -31,9 +34,9 @@ def quote(
     encoding: str | None,
     as_json: bool,
 ) -> int:
-    """Say what one task for each URL would cost: rewards, and the gas to fund and pay them now.
+    """Estimate the rewards and the current gas cost for one task per URL.
 
-    Ends with 1 where your allowance has less left than the rewards come to. Nothing is submitted.
+    Nothing is submitted or reserved. Exits with code 1 if the rewards exceed your remaining allowance.
     """
     from swarm.cli.output import print_json, print_pairs
     from swarm.cli.submit import check_paid
@@ -56,17 +59,17 @@ def quote(
     if as_json:
         amounts = {"reward_wei": reward_wei, "rewards_wei": total_wei, "base_fee_wei": base_fee_wei}
         amounts |= {"gas_wei": gas_wei, "allowance_left_wei": left_wei}
-        shown = {name: None if wei is None else str(wei) for name, wei in amounts.items()}
-        print_json({"tasks": tasks, **shown, "gas": gas, "fits": fits})
+        formatted = {name: None if wei is None else str(wei) for name, wei in amounts.items()}
+        print_json({"tasks": tasks, **formatted, "gas": gas, "fits": fits})
         return 0 if fits else 1
     pairs: list[tuple[str, object]] = [("tasks", tasks), ("rewards", f"{show_wei(total_wei)} ({tasks} x {reward})")]
     pairs.append(
-        ("gas", f"about {gas:,} to fund and pay each, less with --settle channel; the swarm's operator pays it")
+        ("gas", f"about {gas:,} if tasks are settled individually, less with --settle channel; paid by the operator")
     )
     if gas_wei is not None and base_fee_wei is not None:
-        pairs.append(("gas now", f"about {show_wei(gas_wei)} at a base fee of {show_wei(base_fee_wei)}"))
+        pairs.append(("gas cost", f"about {show_wei(gas_wei)} at a base fee of {show_wei(base_fee_wei)}"))
     pairs.append(("allowance", None if left_wei is None else f"{show_wei(left_wei)} left"))
     print_pairs(pairs)
     if not fits:
-        click.echo("the rewards are more than your allowance has left: the door would refuse them", err=True)
+        click.echo("the rewards exceed your remaining allowance, so the root would reject this job", err=True)
     return 0 if fits else 1

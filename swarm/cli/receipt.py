@@ -1,4 +1,4 @@
-"""``swarm receipt`` gets receipts, ``swarm verify`` checks them, without the swarm, and says what each worker did."""
+"""The ``swarm receipt`` and ``swarm verify`` commands."""
 
 from __future__ import annotations
 
@@ -18,51 +18,56 @@ if TYPE_CHECKING:
     from swarm.client import Client
     from swarm.wire import Receipt
 
-#: The receipt isn't what it claims.
+#: A receipt failed verification.
 EXIT_INVALID = 1
-#: Of the year 9999, after which no date can be written; a root may sign any number.
-LAST_SECOND = 253_402_300_799
+#: The end of the year 9999, the latest time that ``datetime`` supports. A root can sign any number.
+MAX_TIMESTAMP = 253_402_300_799
 
 
 @click.command(
     cls=Command,
-    short_help="Get a task's receipt.",
+    short_help="Download a task's signed receipt.",
     examples=[
-        ("keep it", "swarm receipt TASK -o receipt.json"),
-        ("check it at once", "swarm receipt TASK | swarm verify -"),
-        ("those of a job, and what each worker did", "swarm receipt --job JOB | swarm verify -"),
+        ("save a receipt", "swarm receipt TASK -o receipt.json"),
+        ("download and verify it", "swarm receipt TASK | swarm verify -"),
+        ("verify a job's receipts and show totals per worker", "swarm receipt --job JOB | swarm verify -"),
     ],
 )
 @click.argument("task", required=False)
-@click.option("--job", metavar="JOB", help="Get those of all tasks of this job instead, one a line.")
+@click.option("--job", metavar="JOB", help="Download the receipts of all tasks in this job, one per line.")
 @click.option("--output", "-o", type=click.Path(path_type=Path), help="Write to this file. [default: stdout]")
 def receipt(task: str | None, job: str | None, output: Path | None) -> None:
-    """Get the receipt of a completed TASK: signed by its worker and by the root, whoever of them is gone later."""
+    """Download the receipt of a completed TASK.
+
+    A receipt is signed by the worker and the root, and can be verified later without either of them.
+    """
     from swarm.cli.output import print_json
 
     if (task is None) == (job is None):
-        raise ConfigurationError("name a task or a job", hint="swarm receipt TASK, or swarm receipt --job JOB")
+        raise ConfigurationError(
+            "specify either a task or a job", hint="swarm receipt TASK, or swarm receipt --job JOB"
+        )
     if output is not None:
         check_outfile(str(output))
     with connect() as client:
         if task is None:
-            assert job is not None  # noqa: S101 -- one of them is
+            assert job is not None  # noqa: S101 -- checked above
             _write_all(client, job, output)
             return
 
-        def look(fault: DoorRefused) -> SwarmError:
-            client.task(task)  # it is there: the door's reason is what counts, not where tasks are listed
-            return SwarmError(str(fault), hint=f"swarm show {task} shows how far it is")
+        def diagnose(error: DoorRefused) -> SwarmError:
+            client.task(task)  # the task exists, so the default hint about listing tasks would not help
+            return SwarmError(str(error), hint=f"check its status with: swarm show {task}")
 
-        with named_task(client, task), explained(look):
-            found = client.receipt(task)
+        with named_task(client, task), explained(diagnose):
+            signed_receipt = client.receipt(task)
     if output is None:
-        print_json(found)
+        print_json(signed_receipt)
         return
     import msgspec
 
     with open_outfile(str(output), "wb") as file:
-        file.write(msgspec.json.format(msgspec.json.encode(found)) + b"\n")
+        file.write(msgspec.json.format(msgspec.json.encode(signed_receipt)) + b"\n")
     click.echo(f"wrote {output}", err=True)
 
 
@@ -71,7 +76,7 @@ def _write_all(client: Client, job: str, output: Path | None) -> None:
 
     with named_job(client, job):
         completed = client.job(job).counts.get(Status.COMPLETED, 0)
-    lacking = 0
+    missing = 0
     with contextlib.ExitStack() as stack:
         file = sys.stdout.buffer if output is None else stack.enter_context(open_outfile(str(output), "wb"))
         tasks = client.tasks(job=job, status=Status.COMPLETED)
@@ -80,38 +85,42 @@ def _write_all(client: Client, job: str, output: Path | None) -> None:
         ):
             try:
                 file.write(msgspec.json.encode(client.receipt(view.id)) + b"\n")
-            except DoorRefused as fault:
-                if fault.code != RefusalCode.NOT_FOUND:
+            except DoorRefused as exc:
+                if exc.code != RefusalCode.NOT_FOUND:
                     raise
-                lacking += 1
+                missing += 1
     if output is not None:
         click.echo(f"wrote {output}", err=True)
-    if lacking:
-        click.echo(f"{lacking} of {completed} tasks have no receipt", err=True)
+    if missing:
+        click.echo(f"{missing} of {completed} tasks have no receipt", err=True)
 
 
 @click.command(
     cls=Command,
-    short_help="Check a receipt, offline.",
+    short_help="Verify receipts offline.",
     examples=[
-        ("both signatures", "swarm verify receipt.json"),
+        ("verify both signatures", "swarm verify receipt.json"),
         (
-            "and that a certain key accepted it",
+            "require a specific signer",
             "swarm verify receipt.json --signer 0x71C7656EC7ab88b098defB751B7401B5f6d8976F",
         ),
-        ("and the result itself", "swarm verify receipt.json --manifest manifest.json"),
-        ("several, one a line, and what each worker did", "swarm verify receipts.jsonl"),
+        ("also verify the result", "swarm verify receipt.json --manifest manifest.json"),
+        ("verify many receipts and show totals per worker", "swarm verify receipts.jsonl"),
     ],
 )
 @click.argument("file", metavar="FILE|-")
-@click.option("--signer", metavar="ADDRESS|PEER-ID", help="Who must have accepted it: the payer, or the swarm's key.")
-@click.option("--manifest", type=click.Path(path_type=Path), help="The result that it must be a receipt of.")
+@click.option(
+    "--signer",
+    metavar="ADDRESS|PEER-ID",
+    help="Require acceptance by this signer: the payer's address or the swarm's key.",
+)
+@click.option("--manifest", type=click.Path(path_type=Path), help="Require the receipt to match this result manifest.")
 def verify(file: str, signer: str | None, manifest: Path | None) -> int:
-    """Check the signatures of a receipt; nobody is asked. Ends with 1, and the reason, where it isn't good.
+    """Verify a receipt's signatures offline. Exits with code 1 if the receipt is invalid.
 
-    It says that this worker signed this result, and that this root accepted it for this reward. Who the root is you
-    have to know: compare the signer, or name it with --signer. Whether it was paid is on the chain, under the task's id
-    there.
+    A valid receipt proves that the worker signed the result, and that its signer accepted the result for the stated
+    reward. To confirm that the signer is a root you trust, compare it or pass --signer. To confirm payment, look up the
+    on-chain ID in the contract.
     """
     from swarm.cli.output import print_pairs
     from swarm.content.cid import verify_block
@@ -124,35 +133,35 @@ def verify(file: str, signer: str | None, manifest: Path | None) -> int:
     lines = body.splitlines()
     if len(lines) > 1 and lines[0].endswith(b"}"):
         if manifest is not None:
-            raise ConfigurationError("--manifest is of one receipt, and these are several")
+            raise ConfigurationError("--manifest requires a single receipt, but the input has several")
         return _verify_all(lines, signer)
-    found = read_receipt(body)
-    fault = receipt_fault(found, signer=signer)
-    completion, acceptance = found.completion, found.acceptance
-    if fault is None and manifest is not None:
+    signed_receipt = read_receipt(body)
+    error = receipt_fault(signed_receipt, signer=signer)
+    completion, acceptance = signed_receipt.completion, signed_receipt.acceptance
+    if error is None and manifest is not None:
         try:
             verify_block(completion.result, manifest.read_bytes())
-        except ContentMismatch as mismatch:
-            fault = f"{manifest} isn't the result: {mismatch}"
-    if fault is not None:
-        complain(f"the receipt isn't good: {fault}")
+        except ContentMismatch as exc:
+            error = f"{manifest} does not match the result: {exc}"
+    if error is not None:
+        complain(f"invalid receipt: {error}")
         return EXIT_INVALID
     pairs: list[tuple[str, object]] = [("task", completion.task), ("result", completion.result)]
-    pairs += [("done by", completion.worker), ("paid to", completion.payout), ("accepted by", acceptance.signer)]
+    pairs += [("worker", completion.worker), ("paid to", completion.payout), ("accepted by", acceptance.signer)]
     if acceptance.ethereum is not None:
         pairs.append(("reward", show_wei(int(acceptance.reward_wei))))
         chain = f"{acceptance.ethereum.contract} on chain {acceptance.ethereum.chain_id}"
         pairs += [
             ("contract", chain),
-            ("task there", "0x" + chain_task_id(completion.task, completion.generation).hex()),
+            ("on-chain ID", "0x" + chain_task_id(completion.task, completion.generation).hex()),
         ]
     print_pairs(pairs)
-    click.echo("good: both signatures fit", err=True)
+    click.echo("both signatures are valid", err=True)
     return 0
 
 
 def _verify_all(lines: list[bytes], signer: str | None) -> int:
-    """Check receipts, and print what each worker did by them."""
+    """Verify receipts and print the totals per worker."""
     from datetime import UTC, datetime
 
     from swarm.cli.output import print_table
@@ -161,25 +170,25 @@ def _verify_all(lines: list[bytes], signer: str | None) -> int:
     from swarm.protocol.receipts import accepted_work, read_receipt, receipt_fault
 
     def day(at: int) -> str:
-        return f"{datetime.fromtimestamp(min(at, LAST_SECOND), UTC):%Y-%m-%d}"
+        return f"{datetime.fromtimestamp(min(at, MAX_TIMESTAMP), UTC):%Y-%m-%d}"
 
-    good: list[Receipt] = []
+    receipts: list[Receipt] = []
     for number, line in enumerate(lines, 1):
         try:
-            good.append(read_receipt(line))
-            fault = receipt_fault(good[-1], signer=signer)
-        except MalformedInput as malformed:
-            fault = str(malformed)
-        if fault is not None:
-            complain(f"the receipt in line {number} isn't good: {fault}")
+            receipts.append(read_receipt(line))
+            error = receipt_fault(receipts[-1], signer=signer)
+        except MalformedInput as exc:
+            error = str(exc)
+        if error is not None:
+            complain(f"invalid receipt on line {number}: {error}")
             return EXIT_INVALID
-    if signer is None and len(signers := {one.acceptance.signer for one in good}) > 1:
-        complain(f"they were accepted by {', '.join(sorted(signers))}: name with --signer whom you trust")
+    if signer is None and len(signers := {item.acceptance.signer for item in receipts}) > 1:
+        complain(f"the receipts have several signers ({', '.join(sorted(signers))}); choose one with --signer")
         return EXIT_INVALID
     rows = [
-        (worker, done.results, show_wei(done.reward_wei), day(done.first_at), day(done.last_at))
-        for worker, done in sorted(accepted_work(good).items())
+        (worker, work.results, show_wei(work.reward_wei), day(work.first_at), day(work.last_at))
+        for worker, work in sorted(accepted_work(receipts).items())
     ]
     print_table(("worker", "accepted", "rewards", "first", "last"), rows, empty="")
-    click.echo(f"good: all signatures of {len(good)} receipts fit; accepted by {good[0].acceptance.signer}", err=True)
+    click.echo(f"all {len(receipts)} receipts are valid; accepted by {receipts[0].acceptance.signer}", err=True)
     return 0

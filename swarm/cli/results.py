@@ -1,4 +1,4 @@
-"""``swarm results``: what a job found, each result checked against its CID; on stdout, or wherever ``-o`` says."""
+"""The ``swarm results`` command."""
 
 from __future__ import annotations
 
@@ -46,37 +46,37 @@ if TYPE_CHECKING:
 
 __all__ = ["URL_FIELDS", "results", "rows_of", "save_bodies", "write_rows"]
 
-#: How often it is looked for a new run of a schedule, seconds, and among how many of the last ones.
-FOLLOW_S: Final = 10.0
-RUNS_LOOKED_AT: Final = 100
-#: Of an address in the name of a file, which may have 255 bytes.
+#: The interval at which ``--follow`` polls a schedule, and the number of recent runs that it checks.
+FOLLOW_INTERVAL_S: Final = 10.0
+MAX_RECENT_RUNS: Final = 100
+#: The limit for the URL part of a file name. A whole name can have 255 bytes.
 MAX_NAME_CHARS: Final = 150
 
 
 @click.command(
     cls=Command,
     option_sections=OPTION_SECTIONS,
-    short_help="Print what a job found, verified.",
+    short_help="Print or export a job's results.",
     examples=[
-        ("the latest job's, for a look", "swarm results | head"),
-        ("as a table for other programs", "swarm results -o titles.csv"),
-        ("into a database, while the job runs", "swarm results -o postgresql://db.example/shop"),
-        ("to open in Excel", "swarm results -f excel -o titles.csv"),
-        ("with what failed, and why", "swarm results --failed | jq -c 'select(._reason)'"),
-        ("the pages themselves", "swarm results JOB --bodies pages/ --by-url -o pages.jsonl"),
-        ("of each run of a schedule, a file", "swarm results shop --follow -o 'shop-{date}.csv'"),
+        ("preview the latest job's rows", "swarm results | head"),
+        ("export to CSV", "swarm results -o titles.csv"),
+        ("write to a database while the job runs", "swarm results -o postgresql://db.example/shop"),
+        ("export for Excel", "swarm results -f excel -o titles.csv"),
+        ("list failures and their reasons", "swarm results --failed | jq -c 'select(._reason)'"),
+        ("save the fetched pages", "swarm results JOB --bodies pages/ --by-url -o pages.jsonl"),
+        ("write a file for each scheduled run", "swarm results shop --follow -o 'shop-{date}.csv'"),
     ],
 )
 @job_argument
 @output_options
-@click.option("--failed", is_flag=True, help="Rows for tasks that gave nothing, too, with their _reason.")
-@click.option("--changed", is_flag=True, help="Of a crawl with --since: no rows for pages that are as they were.")
-@click.option("--bodies", metavar="DIRECTORY", help="Save what was fetched, each as a file named by its CID.")
-@click.option("--by-url", is_flag=True, help="Name these files by URL and type instead, for people to open.")
+@click.option("--failed", is_flag=True, help="Include rows for failed tasks, with the cause in _reason.")
+@click.option("--changed", is_flag=True, help="Omit unchanged pages of a crawl that used --since.")
+@click.option("--bodies", metavar="DIRECTORY", help="Save each response body to a file named after its CID.")
+@click.option("--by-url", is_flag=True, help="Name the --bodies files after their URL and content type instead.")
 @click.option(
     "--follow",
     is_flag=True,
-    help="Of a schedule: write the rows of each run, from the last one on. {date} in FILE is the day of the run.",
+    help="Write each run of a schedule, starting with the latest. {date} in FILE expands to the run's date.",
 )
 @click.option(
     "--accept",
@@ -87,7 +87,7 @@ def results(
     *,
     job: str | None,
     output: str | None,
-    shape: str | None,
+    output_format: str | None,
     table: str,
     no_ids: bool,
     failed: bool,
@@ -97,70 +97,66 @@ def results(
     follow: bool,
     accept: bool = False,
 ) -> int:
-    """Print what JOB (the latest one unless named) found, each result checked against its CID.
+    """Print or export a job's results, verifying each against its CID.
 
-    JOB may be the name of a schedule: that is its last run.
+    JOB is a job ID, or a schedule name for its last run. It defaults to the latest job.
 
-    Prints what is there by now; with -o it waits until all tasks have ended, and goes on where it was cut off.
+    Without -o, prints the rows available now. With -o, waits for the job to finish, and resumes an interrupted export.
     """
     if by_url and bodies is None:
-        raise ConfigurationError("--by-url names the files of --bodies", hint="swarm results --bodies pages/ --by-url")
+        raise ConfigurationError("--by-url requires --bodies", hint="example: swarm results --bodies pages/ --by-url")
     if accept and follow:
         raise ConfigurationError("--accept applies to one run and cannot be used with --follow")
-    wanted = {"accept": accept, "failed": failed, "changed": changed, "no_ids": no_ids, "by_url": by_url}
-    target = None if follow else target_of(output, shape, table, no_ids=no_ids)
+    flags = {"accept": accept, "failed": failed, "changed": changed, "no_ids": no_ids, "by_url": by_url}
+    target = None if follow else target_of(output, output_format, table, no_ids=no_ids)
     with connect() as client, tidy_when_told_to_end():
         if not follow:
-            return _write(client, latest_job(client, job), target, shape, bodies, **wanted)
+            return _write_job(client, latest_job(client, job), target, output_format, bodies, **flags)
         if job is None or output is None:
-            raise ConfigurationError("--follow needs a schedule and -o", hint="swarm results shop --follow -o shop.csv")
+            raise ConfigurationError(
+                "--follow requires a schedule and -o", hint="example: swarm results shop --follow -o shop.csv"
+            )
 
         def write(run: str, day: str) -> int:
-            into = target_of(output.replace("{date}", day), shape, table, no_ids=no_ids)
-            return _write(client, run, into, shape, bodies, **wanted)
+            run_target = target_of(output.replace("{date}", day), output_format, table, no_ids=no_ids)
+            return _write_job(client, run, run_target, output_format, bodies, **flags)
 
         return _follow(client, job, write)
 
 
 def _follow(client: Client, schedule: str, write: Callable[[str, str], int]) -> int:
-    """Write the runs of a schedule as they come, from the last one on, until Ctrl-C.
-
-    Args:
-        client: of its swarm.
-        schedule: its name.
-        write: is given each run's job, and the day on which it was due.
-    """
+    """Call ``write(job, due_date)`` for a schedule's latest run and each later one, until interrupted."""
     written_at = 0.0
     while True:
         try:
-            for run, day in _runs(client, schedule, since=written_at):
+            for run, day in _new_runs(client, schedule, since=written_at):
                 if run.job is not None and write(run.job.id, day) == EXIT_INTERRUPTED:
                     return EXIT_INTERRUPTED
                 written_at = run.at
-        except DoorUnreachable as fault:
+        except DoorUnreachable as exc:
             if not written_at:
                 raise
-            click.echo(f"{fault}; it is asked again", err=True)
-        time.sleep(FOLLOW_S)
+            click.echo(f"{exc}; retrying", err=True)
+        time.sleep(FOLLOW_INTERVAL_S)
 
 
-def _runs(client: Client, schedule: str, *, since: float) -> list[tuple[RunView, str]]:
-    """The runs that began since a moment, the first of them first; the last one alone where that is none."""
+def _new_runs(client: Client, schedule: str, *, since: float) -> list[tuple[RunView, str]]:
+    """Return the runs after ``since`` with their due dates, oldest first. If ``since`` is 0, return only the latest."""
     from datetime import datetime
     from zoneinfo import ZoneInfo
 
     zone = ZoneInfo(client.schedule(schedule).timezone)
-    runs = itertools.islice(client.schedule_runs(schedule), RUNS_LOOKED_AT)
-    found = [run for run in runs if run.job is not None and run.at > since]
-    wanted = found[::-1] if since else found[:1]
-    return [(run, f"{datetime.fromtimestamp(run.due_at, zone):%Y-%m-%d}") for run in wanted]
+    runs = itertools.islice(client.schedule_runs(schedule), MAX_RECENT_RUNS)
+    started = [run for run in runs if run.job is not None and run.at > since]
+    selected = started[::-1] if since else started[:1]
+    return [(run, f"{datetime.fromtimestamp(run.due_at, zone):%Y-%m-%d}") for run in selected]
 
 
-def _write(
+def _write_job(
     client: Client,
     job: str,
     target: Target | None,
-    shape: str | None,
+    output_format: str | None,
     bodies: str | None,
     *,
     failed: bool,
@@ -169,7 +165,7 @@ def _write(
     by_url: bool,
     accept: bool,
 ) -> int:
-    """Write the rows of one job, and say what isn't among them."""
+    """Write a job's rows, report anything missing from them, and return the exit code."""
     from swarm.cli.output import number_of
     from swarm.model import TERMINAL, Status
 
@@ -178,16 +174,16 @@ def _write(
     if accept:
         accept_run(client, job)
     save_body = partial(save_bodies, client, directory=Path(bodies), by_url=by_url) if bodies else None
-    seen = _Seen(save_body, failed=failed, changed=changed, no_ids=no_ids)
+    collector = _ResultCollector(save_body, failed=failed, changed=changed, no_ids=no_ids)
     if target is None:
-        write_rows(seen.rows_of_all(client.results(job)), shape or "jsonl", None)
+        write_rows(collector.collect_rows(client.results(job)), output_format or "jsonl", None)
     else:
         try:
-            written = _save(client, view, target, seen, force=accept)
+            written = _save(client, view, target, collector, force=accept)
         except BadRun as exc:
             say_warnings(client, job)
-            report_kept_output(exc, job, target, shape=shape, chosen=seen.chosen)
-            return seen.report_problems() or EXIT_FIELD_DROPPED
+            report_kept_output(exc, job, target, output_format=output_format, chosen=collector.chosen)
+            return collector.report_problems() or EXIT_FIELD_DROPPED
         if written is None:
             return EXIT_INTERRUPTED
         if accept and not view.done:  # the verdict came while we waited
@@ -195,49 +191,53 @@ def _write(
         click.echo(f"{number_of(written, target.holds)} in {target.name}", err=True)
         view = client.job(job)
     if client.has_recovered:
-        click.echo("some of it was lost at the root; workers still had it, and the root has it again", err=True)
-    if seen.empty:
-        click.echo(f"{number_of(len(seen.empty), 'page')} had 0 rows, such as {seen.empty[0]}", err=True)
-    gave_nothing = view.counts.get(Status.FAILED, 0)
-    if gave_nothing and not failed:
-        click.echo(f"{number_of(gave_nothing, 'task')} failed; --failed shows why", err=True)
-    say_broken(seen.broken, "; --failed shows all")
+        click.echo("the root had lost some results and recovered them from workers", err=True)
+    if collector.empty_urls:
+        click.echo(
+            f"{number_of(len(collector.empty_urls), 'page')} had 0 rows, such as {collector.empty_urls[0]}", err=True
+        )
+    failed_count = view.counts.get(Status.FAILED, 0)
+    if failed_count and not failed:
+        click.echo(f"{number_of(failed_count, 'task')} failed; add --failed to see why", err=True)
+    say_broken(collector.broken, "; add --failed to list them")
     if open_tasks := view.total - sum(view.counts.get(status, 0) for status in TERMINAL):
-        click.echo(f"{open_tasks} of {view.total} tasks haven't ended; swarm watch {job}", err=True)
+        click.echo(
+            f"{open_tasks} of {view.total} tasks are unfinished; follow progress with: swarm watch {job}", err=True
+        )
     verdicts = [warning for warning in client.warnings(job) if warning.is_bad_run] if view.done else []
     print_warnings(verdicts)
-    return seen.report_problems() or (EXIT_FIELD_DROPPED if verdicts and target is not None else 0)
+    return collector.report_problems() or (EXIT_FIELD_DROPPED if verdicts and target is not None else 0)
 
 
-def _save(client: Client, view: JobView, target: Target, seen: _Seen, *, force: bool) -> int | None:
-    """Write a job's rows with its progress on stderr; None where Ctrl-C ended that."""
+def _save(client: Client, view: JobView, target: Target, collector: _ResultCollector, *, force: bool) -> int | None:
+    """Save a job's rows while showing progress. Return their number, or None if interrupted."""
     from swarm.cli.watch import progress_shown
     from swarm.outputs import save
 
-    write = partial(save, client, view.id, target, rows=seen.rows_in, chosen=seen.chosen, force=force)
+    write = partial(save, client, view.id, target, rows=collector.rows_in, chosen=collector.chosen, force=force)
     if view.done:
         with _progress(view.total) as step:
 
-            def each(result: Result) -> None:
-                seen.note(result)
+            def on_result(result: Result) -> None:
+                collector.record(result)
                 step()
 
-            return write(each=each)
+            return write(each=on_result)
     is_database = target.shape in DATABASES
-    when = "as rows arrive, or at the end if it has earlier rows" if is_database else "once the job has ended"
-    click.echo(f"{target.name} is written {when}; Ctrl-C stops waiting, never the job", err=True)
+    when = "as rows arrive, or at the end if it has earlier rows" if is_database else "when the job finishes"
+    click.echo(f"{target.name} will be written {when}; Ctrl-C stops waiting but does not cancel the job", err=True)
     try:
         with progress_shown(client, view.id):
-            return write(each=seen.note)
+            return write(each=collector.record)
     except KeyboardInterrupt:
         state = f"{target.name} does not have all rows yet" if is_database else f"nothing was written to {target.name}"
-        click.echo(f"\n{state}; the job goes on", err=True)
+        click.echo(f"\n{state}; the job was not cancelled", err=True)
         return None
 
 
 @contextlib.contextmanager
-def _progress(ended: int) -> Iterator[Callable[[], None]]:
-    """A bar on stderr, where that is a terminal; to be told of each result."""
+def _progress(total: int) -> Iterator[Callable[[], None]]:
+    """Show a progress bar if stderr is a terminal, and yield a function that advances it."""
     if not sys.stderr.isatty():
         yield lambda: None
         return
@@ -246,42 +246,42 @@ def _progress(ended: int) -> Iterator[Callable[[], None]]:
 
     columns = (BarColumn(), MofNCompleteColumn(), TimeRemainingColumn(), TextColumn("{task.description}"))
     with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
-        bar = progress.add_task("results read and checked", total=ended)
+        bar = progress.add_task("results verified", total=total)
         yield lambda: progress.update(bar, advance=1)
 
 
-class _Seen:
-    """Which rows of results are wanted, and what is to be said once they are written.
+class _ResultCollector:
+    """A row filter that also collects the problems to report afterwards.
 
     Args:
-        save: saves the bodies of one; None where nobody wants them.
-        failed: rows of failures, too.
-        changed: none of pages that are as they were.
-        no_ids: without the columns for other commands.
+        save: Saves a result's response bodies, or None to skip them.
+        failed: Include rows for failures.
+        changed: Omit unchanged pages.
+        no_ids: Omit the ID columns.
     """
 
     def __init__(self, save: Callable[[Result], None] | None, *, failed: bool, changed: bool, no_ids: bool) -> None:
         self._save = save
         self._failed, self._changed, self._no_ids = failed, changed, no_ids
         choices = {"failed": failed, "changed": changed, "no-ids": no_ids}
-        #: Names the choice of rows, where it isn't the usual one.
+        #: The active filters, which distinguish exports of the same job.
         self.chosen = "+".join(name for name, is_on in choices.items() if is_on)
-        #: A sentence for each that isn't what it promises.
-        self.bad: list[str] = []
-        #: Pages on which nothing was found.
-        self.empty: list[str] = []
-        #: A sentence for each row that breaks the schema.
+        #: A message for each result that could not be read or verified.
+        self.problems: list[str] = []
+        #: Pages where no selector matched.
+        self.empty_urls: list[str] = []
+        #: A message for each row that failed schema validation.
         self.broken: list[str] = []
 
-    def rows_of_all(self, results: Iterable[Result]) -> Iterator[dict[str, Any]]:
-        """The rows of all results, each noted."""
+    def collect_rows(self, results: Iterable[Result]) -> Iterator[dict[str, Any]]:
+        """Record each result and yield its rows."""
         for result in results:
-            self.note(result)
+            self.record(result)
             if result.problem is None:
                 yield from self.rows_in(result)
 
     def rows_in(self, result: Result) -> Iterator[dict[str, Any]]:
-        """The rows of one."""
+        """Return the filtered rows of one result."""
         rows = rows_of(result)
         if self._changed:
             rows = (row for row in rows if row.get("_change") != "unchanged")
@@ -289,26 +289,26 @@ class _Seen:
 
     def report_problems(self) -> int:
         """Print the results that could not be read, and return the exit code."""
-        for problem in self.bad:
+        for problem in self.problems:
             click.echo(f"error: {problem}", err=True)
-        return EXIT_REFUSED if self.bad else 0
+        return EXIT_REFUSED if self.problems else 0
 
-    def note(self, result: Result) -> None:
-        """Look at one; save its bodies."""
+    def record(self, result: Result) -> None:
+        """Record a result's problems and save its bodies."""
         if result.problem is not None:
-            self.bad.append(f"task {result.task} ({result.urls[0]}): {result.problem}; it isn't in the output")
+            self.problems.append(f"task {result.task} ({result.urls[0]}): {result.problem}; omitted from the output")
             return
         if self._save is not None and result.cid is not None and result.reason not in DISCARDED:
             try:
                 self._save(result)
-            except (PeerError, DoorRefused) as fault:  # a lost door or a full disk is no matter of one result
-                self.bad.append(f"task {result.task} ({result.urls[0]}): its body: {fault}")
+            except (PeerError, DoorRefused) as exc:  # an unreachable root or a full disk aborts the export instead
+                self.problems.append(f"task {result.task} ({result.urls[0]}): cannot save the body: {exc}")
         outcomes = result.manifest.outcomes if result.manifest else ()
-        self.empty += [outcome.url for outcome in outcomes if outcome.record_count == 0 and outcome.reason is None]
+        self.empty_urls += [outcome.url for outcome in outcomes if outcome.record_count == 0 and outcome.reason is None]
 
 
 def save_bodies(client: Client, result: Result, directory: Path, *, by_url: bool = False) -> None:
-    """Save the fetched bodies of a result as files named by their CIDs, or URLs; what is there already is kept."""
+    """Save a result's response bodies to files named after their CIDs or URLs. Existing files are kept."""
     from swarm.content.manifest import decode_manifest
 
     manifest = result.manifest
@@ -327,9 +327,9 @@ def save_bodies(client: Client, result: Result, directory: Path, *, by_url: bool
 
 
 def _readable_name(outcome: UrlOutcome) -> str:
-    """``shop.example_tea_1-q5xkz2fa.html``: what any system takes, with the end of the CID to tell alike ones apart."""
-    kind = outcome.headers.get("content-type", "").partition(";")[0].strip().lower()
-    suffix = mimetypes.guess_extension(kind) or ""
-    address = re.sub(r"[^\w.-]+", "_", outcome.url.partition("://")[2], flags=re.ASCII).strip("_.")
+    """Return a portable file name such as ``shop.example_tea_1-q5xkz2fa.html``, made unique by the end of the CID."""
+    content_type = outcome.headers.get("content-type", "").partition(";")[0].strip().lower()
+    suffix = mimetypes.guess_extension(content_type) or ""
+    slug = re.sub(r"[^\w.-]+", "_", outcome.url.partition("://")[2], flags=re.ASCII).strip("_.")
     cid = outcome.body.cid if outcome.body else ""
-    return f"{address.removesuffix(suffix)[:MAX_NAME_CHARS]}-{cid[-8:]}{suffix}"
+    return f"{slug.removesuffix(suffix)[:MAX_NAME_CHARS]}-{cid[-8:]}{suffix}"

@@ -1,4 +1,4 @@
-"""``swarm schedule``: jobs that the root submits by itself, as a cron line says."""
+"""The ``swarm schedule`` commands."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import functools
 import itertools
 from collections.abc import Callable
 from datetime import datetime
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from zoneinfo import ZoneInfo
 
@@ -22,49 +23,48 @@ if TYPE_CHECKING:
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
-#: What can be scheduled.
-JOBS: Final = ("crawl", "submit")
-#: Runs that ``show`` lists.
-SHOWN_RUNS: Final = 20
+#: The commands that can be scheduled.
+JOB_COMMANDS: Final = ("crawl", "submit")
+MAX_SHOWN_RUNS: Final = 20
 
 OPTIONS: Final = (
-    click.option("--timezone", metavar="ZONE", help="Such as Europe/Berlin.  [default: this machine's]"),
+    click.option("--timezone", metavar="ZONE", help="Time zone, such as Europe/Berlin.  [default: this machine's]"),
     click.option(
         "--after-downtime",
-        type=click.Choice([each.value for each in AfterDowntime]),
-        help="What becomes of runs that were missed while no root was running: one run for all, none, or each.  "
+        type=click.Choice([policy.value for policy in AfterDowntime]),
+        help="How to handle runs missed while the root was down: run once, skip them, or run them all.  "
         "[default: once]",
     ),
     click.option(
         "--overlap",
-        type=click.Choice([each.value for each in Overlap]),
-        help="What becomes of a run while the last one still goes.  [default: skip]",
+        type=click.Choice([policy.value for policy in Overlap]),
+        help="What to do if a run is due while the previous one is still running.  [default: skip]",
     ),
 )
 
 
 class JobCommand(Command):
-    """A command that ends with another one: ``crawl`` or ``submit``, whose options are its own."""
+    """A command whose arguments end with a complete ``crawl`` or ``submit`` command line."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Take nothing of what stands behind that command's name for an option of this one."""
-        place = next((place for place, word in enumerate(args) if word in JOBS and place), len(args))
-        if "--" not in args[:place]:
-            args = [*args[:place], "--", *args[place:]]
+        """Leave everything from the nested command's name onwards unparsed."""
+        index = next((index for index, word in enumerate(args) if word in JOB_COMMANDS and index), len(args))
+        if "--" not in args[:index]:
+            args = [*args[:index], "--", *args[index:]]
         return super().parse_args(ctx, args)
 
 
 def timing_options(command: Decorated) -> Callable[..., Any]:
-    """When a schedule runs; the command gets ``timing``, of what was given."""
+    """Add the timing options, and pass those that were set to the command as ``timing``."""
 
     @functools.wraps(command)
-    def with_timing(*, timezone: str | None, after_downtime: str | None, overlap: str | None, **others: Any) -> Any:
+    def with_timing(*, timezone: str | None, after_downtime: str | None, overlap: str | None, **options: Any) -> Any:
         timing = {
             "timezone": timezone,
             "after_downtime": after_downtime and AfterDowntime(after_downtime),
             "overlap": overlap and Overlap(overlap),
         }
-        return command(timing={name: value for name, value in timing.items() if value}, **others)
+        return command(timing={name: value for name, value in timing.items() if value}, **options)
 
     decorated: Callable[..., Any] = with_timing
     for option in reversed(OPTIONS):
@@ -73,7 +73,9 @@ def timing_options(command: Decorated) -> Callable[..., Any]:
 
 
 class Schedules(LazyGroup, Command):
-    """A group of commands with examples at the end of its help."""
+    """A command group with examples in its help."""
+
+    command_sections = MappingProxyType({})
 
 
 schedule = Schedules(
@@ -82,15 +84,15 @@ schedule = Schedules(
         name: f"swarm.cli.schedule:{name}_"
         for name in ("add", "list", "show", "run", "pause", "resume", "change", "remove")
     },
-    short_help="Run jobs by themselves, each night or week.",
-    help="Have the root run crawls and other jobs by itself, each night or week, whether you are there or not.",
+    short_help="Manage recurring jobs.",
+    help="Manage recurring jobs. The root starts them, so this machine does not need to be online.",
     examples=[
         (
-            "a shop, each Monday at 6",
+            "crawl a shop every Monday at 06:00",
             "swarm schedule add shop '0 6 * * 1' crawl https://shop.example/ -e price=.price::text --since last",
         ),
-        ("how it went", "swarm schedule list"),
-        ("the rows of the last run", "swarm results shop -o shop.csv"),
+        ("check recent outcomes", "swarm schedule list"),
+        ("export the last run", "swarm results shop -o shop.csv"),
     ],
 )
 
@@ -98,206 +100,214 @@ schedule = Schedules(
 @click.command(
     "add",
     cls=JobCommand,
-    short_help="Run a job again and again.",
+    short_help="Create a schedule.",
     examples=[
         (
-            "a shop, each Monday at 6",
+            "crawl a shop every Monday at 06:00",
             "swarm schedule add shop '0 6 * * 1' crawl https://shop.example/ -e price=.price::text --since last",
         ),
-        ("a list, each midnight", "swarm schedule add prices @daily submit urls.txt -e price=.price::text"),
-        ("by another clock", "swarm schedule add news '30 8 * * *' --timezone America/New_York submit feeds.txt"),
-        ("its rows, each time", "swarm results shop --follow -o shop.csv"),
+        ("fetch a URL list every midnight", "swarm schedule add prices @daily submit urls.txt -e price=.price::text"),
+        ("use another time zone", "swarm schedule add news '30 8 * * *' --timezone America/New_York submit feeds.txt"),
+        ("export every run", "swarm results shop --follow -o shop.csv"),
     ],
 )
 @click.argument("name")
-@click.argument("cron", metavar="'CRON LINE'")
+@click.argument("cron", metavar="CRON")
 @click.argument("job", nargs=-1, type=click.UNPROCESSED, metavar="crawl|submit ...")
 @timing_options
 def add_(name: str, cron: str, job: tuple[str, ...], timing: dict[str, Any]) -> None:
-    """Submit a job whenever a cron line says so: minute, hour, day of the month, month, day of the week.
+    """Create a schedule that runs a job periodically.
 
-    The job is written as if it were to run now: `crawl` or `submit` with their options. @hourly, @daily, @weekly,
-    @monthly and @yearly are cron lines, too. A list of URLs is kept as it is now.
+    CRON is a quoted cron expression (minute, hour, day of month, month, day of week), or one of @hourly, @daily,
+    @weekly, @monthly and @yearly. Follow it with a `crawl` or `submit` command and its options. A URL list is read
+    once, when the schedule is created.
     """
     if not job:
-        raise ConfigurationError("what is to run isn't said", hint="end with: crawl URL …, or submit FILE …")
+        raise ConfigurationError("no job specified", hint="end the command with: crawl URL …, or submit FILE …")
     if not is_logged_in():
         raise ConfigurationError(
-            "a schedule needs a swarm that runs when nobody is there",
-            hint="swarm-root run starts one, swarm login URL uses one; or have this machine's cron run: swarm "
-            + " ".join(job[:2]),
+            "schedules require a running root, but you are not logged in",
+            hint="start one with 'swarm-root run', or log in with 'swarm login URL'\nalternatively, add this "
+            "to your crontab: swarm " + " ".join(job[:2]),
         )
-    timing.setdefault("timezone", _own_timezone())
+    timing.setdefault("timezone", _local_timezone())
     with connect() as client:
 
-        def keep(tasks: Any, **asked: Any) -> None:
-            _tell(client.add_schedule(name, cron, tasks, **timing, **asked))
+        def save(tasks: Any, **job_options: Any) -> None:
+            _print_next_run(client.add_schedule(name, cron, tasks, **timing, **job_options))
 
-        _run_job(job, SubmissionRecorder(name, keep))
-    click.echo(f"swarm results {name} --follow -o {name}.csv writes the rows of each run", err=True)
+        _record_job(job, SubmissionRecorder(name, save))
+    click.echo(f"to export every run: swarm results {name} --follow -o {name}.csv", err=True)
 
 
-@click.command("list", cls=Command, examples=[("when they run, and how it went", "swarm schedule list")])
+@click.command("list", cls=Command, examples=[("list your schedules", "swarm schedule list")])
 @as_json
 def list_(as_json: bool) -> None:
-    """List your schedules: their next runs, and how the last ones ended."""
+    """List schedules with their next run and last outcome."""
     from swarm.cli.output import print_json_lines, print_table
 
     with connect() as client:
-        found = client.schedules()
+        schedules = client.schedules()
         if as_json:
-            print_json_lines(found)
+            print_json_lines(schedules)
             return
-        views = list(found)
-        has_others = len({view.owner for view in views}) > 1  # an operator sees all
+        views = list(schedules)
+        show_owner = len({view.owner for view in views}) > 1  # operators see everyone's schedules
         rows = (
-            (f"{view.owner}/{view.name}" if has_others else view.name, _when(view), _next(view), *_last(view))
+            (
+                f"{view.owner}/{view.name}" if show_owner else view.name,
+                _format_cron(view),
+                _format_next_run(view),
+                *_format_last_run(view),
+            )
             for view in views
         )
         columns = ("schedule", "runs at", "next run", "last run", "outcome")
-        print_table(columns, rows, empty="no schedules yet; swarm schedule add makes one")
+        print_table(columns, rows, empty="no schedules yet; create one with: swarm schedule add")
 
 
-@click.command("show", cls=Command, examples=[("its last runs", "swarm schedule show shop")])
+@click.command("show", cls=Command, examples=[("show recent runs", "swarm schedule show shop")])
 @click.argument("name")
 @as_json
 def show_(name: str, as_json: bool) -> None:
-    """Show what a schedule runs, and the outcome of its last runs."""
+    """Show a schedule's settings and recent runs."""
     from swarm.cli.output import print_json, print_pairs, print_table
 
     with connect() as client:
         view = client.schedule(name)
-        runs = list(itertools.islice(client.schedule_runs(name), SHOWN_RUNS))
+        runs = list(itertools.islice(client.schedule_runs(name), MAX_SHOWN_RUNS))
     if as_json:
         print_json({"schedule": view, "runs": runs})
         return
-    pairs: list[tuple[str, object]] = [("schedule", view.name), ("owner", view.owner), ("runs at", _when(view))]
-    pairs += [("next run", _next(view)), ("after downtime", view.after_downtime), ("overlap", view.overlap)]
+    pairs: list[tuple[str, object]] = [("schedule", view.name), ("owner", view.owner), ("runs at", _format_cron(view))]
+    pairs += [("next run", _format_next_run(view)), ("after downtime", view.after_downtime), ("overlap", view.overlap)]
     if view.submission is not None:
         first, crawl = view.submission.tasks[0], view.submission.crawl
         spec = {name: value for name, value in first.spec.items() if name != REQUEST}
         pairs += [("kind", first.kind), ("urls", " ".join(crawl.start if crawl else first.urls)), ("spec", spec)]
     print_pairs(pairs)
     click.echo()
-    rows = ((_moment(run.due_at, view), run.job and run.job.id, _ended(run)) for run in runs)
-    print_table(("due", "job", "outcome"), rows, empty="it hasn't run yet")
+    rows = ((_format_time(run.due_at, view), run.job and run.job.id, _format_outcome(run)) for run in runs)
+    print_table(("due", "job", "outcome"), rows, empty="no runs yet")
 
 
-@click.command("run", cls=Command, examples=[("without waiting for Monday", "swarm schedule run shop")])
+@click.command("run", cls=Command, examples=[("run a schedule now", "swarm schedule run shop")])
 @click.argument("name")
 def run_(name: str) -> None:
-    """Start a run now, besides those that are due; print its job."""
+    """Start an extra run now and print its job ID."""
     with connect() as client:
         click.echo(client.run_schedule(name))
-    click.echo("swarm watch shows how it goes", err=True)
+    click.echo("follow progress with: swarm watch", err=True)
 
 
-@click.command("pause", cls=Command, examples=[("until further notice", "swarm schedule pause shop")])
+@click.command("pause", cls=Command, examples=[("pause a schedule", "swarm schedule pause shop")])
 @click.argument("name")
 def pause_(name: str) -> None:
-    """Start no more runs; what runs goes on."""
+    """Pause a schedule. A run in progress continues."""
     with connect() as client:
-        _tell(client.change_schedule(name, paused=True))
+        _print_next_run(client.change_schedule(name, paused=True))
 
 
-@click.command("resume", cls=Command, examples=[("from its next run on", "swarm schedule resume shop")])
+@click.command("resume", cls=Command, examples=[("resume a schedule", "swarm schedule resume shop")])
 @click.argument("name")
 def resume_(name: str) -> None:
-    """Start runs again from the next one that is due; missed ones aren't made up for."""
+    """Resume a paused schedule. Runs missed while it was paused are skipped."""
     with connect() as client:
-        _tell(client.change_schedule(name, paused=False))
+        _print_next_run(client.change_schedule(name, paused=False))
 
 
 @click.command(
     "change",
     cls=JobCommand,
-    short_help="Change when a schedule runs, or what.",
+    short_help="Change a schedule's timing or job.",
     examples=[
-        ("an hour later", "swarm schedule change shop --cron '0 7 * * 1'"),
-        ("another field", "swarm schedule change shop crawl https://shop.example/ -e price=.price::text --since last"),
+        ("change the time", "swarm schedule change shop --cron '0 7 * * 1'"),
+        (
+            "replace the job",
+            "swarm schedule change shop crawl https://shop.example/ -e price=.price::text --since last",
+        ),
     ],
 )
 @click.argument("name")
 @click.argument("job", nargs=-1, type=click.UNPROCESSED, metavar="[crawl|submit ...]")
-@click.option("--cron", metavar="'CRON LINE'", help="Minute, hour, day of the month, month, day of the week.")
+@click.option("--cron", metavar="CRON", help="Cron expression: minute, hour, day of month, month, day of week.")
 @timing_options
 def change_(name: str, job: tuple[str, ...], cron: str | None, timing: dict[str, Any]) -> None:
-    """Change when a schedule runs, or what; what isn't said stays."""
+    """Change a schedule's timing or replace its job. Omitted settings are unchanged."""
     if cron:
         timing["cron"] = cron
     if not (timing or job):
-        raise ConfigurationError("nothing to change is given", hint="such as --cron '0 7 * * 1'")
+        raise ConfigurationError("no changes specified", hint="example: --cron '0 7 * * 1'")
     with connect() as client:
         if not job:
-            _tell(client.change_schedule(name, **timing))
+            _print_next_run(client.change_schedule(name, **timing))
             return
 
-        def keep(tasks: Any, **asked: Any) -> None:
-            _tell(client.change_schedule(name, tasks=tasks, **timing, **asked))
+        def save(tasks: Any, **job_options: Any) -> None:
+            _print_next_run(client.change_schedule(name, tasks=tasks, **timing, **job_options))
 
-        _run_job(job, SubmissionRecorder(name, keep))
+        _record_job(job, SubmissionRecorder(name, save))
 
 
-@click.command("remove", cls=Command, examples=[("its jobs stay", "swarm schedule remove shop")])
+@click.command("remove", cls=Command, examples=[("delete a schedule", "swarm schedule remove shop")])
 @click.argument("name")
 def remove_(name: str) -> None:
-    """Delete a schedule; its jobs and their results stay."""
+    """Delete a schedule. Its jobs and results are kept."""
     with connect() as client:
         client.remove_schedule(name)
 
 
-def _run_job(job: tuple[str, ...], recorder: SubmissionRecorder) -> None:
+def _record_job(job: tuple[str, ...], recorder: SubmissionRecorder) -> None:
     from swarm.cli.swarm import cli
 
     word, *arguments = job
-    command = cli.get_command(click.get_current_context(), word) if word in JOBS else None
+    command = cli.get_command(click.get_current_context(), word) if word in JOB_COMMANDS else None
     if command is None:
         raise ConfigurationError(
-            f"{word} can't be scheduled",
-            hint="crawl URL … and submit FILE … can; a cron line stands in quotes, such as '0 6 * * 1'",
+            f"{word} cannot be scheduled",
+            hint="use crawl URL … or submit FILE …, and quote the cron expression, as in '0 6 * * 1'",
         )
     run_recorded(command, arguments, recorder)
 
 
-def _own_timezone() -> str:
-    """The name of this machine's time zone."""
+def _local_timezone() -> str:
     from tzlocal import get_localzone_name
 
     return get_localzone_name() or "UTC"
 
 
-def _tell(view: ScheduleView) -> None:
-    """When it runs next."""
-    click.echo(f"{view.name}: next run {_next(view)}" if view.paused_at is None else f"{view.name} is paused")
+def _print_next_run(view: ScheduleView) -> None:
+    click.echo(
+        f"{view.name}: next run {_format_next_run(view)}" if view.paused_at is None else f"{view.name} is paused"
+    )
 
 
-def _when(view: ScheduleView) -> str:
+def _format_cron(view: ScheduleView) -> str:
     return f"{view.cron} {view.timezone}"
 
 
-def _next(view: ScheduleView) -> str:
+def _format_next_run(view: ScheduleView) -> str:
     if view.paused_at is not None:
         return "paused"
-    return _moment(view.next_at, view) or "never"
+    return _format_time(view.next_at, view) or "never"
 
 
-def _moment(at: float | None, view: ScheduleView) -> str | None:
-    """A moment as clocks of the schedule's time zone show it."""
+def _format_time(at: float | None, view: ScheduleView) -> str | None:
+    """Format a timestamp in the schedule's time zone."""
     if at is None:
         return None
     return datetime.fromtimestamp(at, ZoneInfo(view.timezone)).strftime("%a %Y-%m-%d %H:%M %Z")
 
 
-def _last(view: ScheduleView) -> tuple[str | None, str | None]:
-    """When the last run was, and what became of it."""
+def _format_last_run(view: ScheduleView) -> tuple[str | None, str | None]:
+    """Return the time and outcome of the last run."""
     run = view.last_run
-    return (None, None) if run is None else (_moment(run.due_at, view), _ended(run))
+    return (None, None) if run is None else (_format_time(run.due_at, view), _format_outcome(run))
 
 
-def _ended(run: RunView) -> str:
-    """What became of a run."""
+def _format_outcome(run: RunView) -> str:
     from swarm.cli.output import broken_text, counts_text
 
     if run.job is None:
-        return LEFT_OUT.get(run.reason or "", f"didn't start: {run.detail or run.reason}")
-    return counts_text(run.job) + ("" if run.job.done else ", still going") + broken_text(run.job)
+        return LEFT_OUT.get(run.reason or "", f"did not start: {run.detail or run.reason}")
+    return counts_text(run.job) + ("" if run.job.done else ", still running") + broken_text(run.job)

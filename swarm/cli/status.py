@@ -1,4 +1,4 @@
-"""``swarm ls``, ``show``, ``why``, ``status``, ``workers``: what there is and how it goes."""
+"""The ``swarm ls``, ``show``, ``why``, ``status`` and ``workers`` commands."""
 
 from __future__ import annotations
 
@@ -17,28 +17,29 @@ if TYPE_CHECKING:
     from swarm.client import Client
     from swarm.wire import TaskView
 
-#: Rows of a list that is for people, unless they ask for more.
-LISTED: Final = 20
+DEFAULT_LIMIT: Final = 20
 
 
 @click.command(
     cls=Command,
-    short_help="List jobs, or the tasks of one.",
+    short_help="List jobs, or a job's tasks.",
     examples=[
-        ("the latest jobs", "swarm ls"),
-        ("the tasks of a job that failed", "swarm ls JOB --status failed"),
-        ("all of them, for a script", "swarm ls JOB --all --json | jq -r .id"),
+        ("list recent jobs", "swarm ls"),
+        ("list a job's failed tasks", "swarm ls JOB --status failed"),
+        ("print every task ID", "swarm ls JOB --all --json | jq -r .id"),
     ],
 )
 @click.argument("job", required=False)
 @click.option(
-    "--status", "-s", type=click.Choice([status.value for status in Status]), help="Only tasks of this status."
+    "--status", "-s", type=click.Choice([status.value for status in Status]), help="List only tasks with this status."
 )
-@click.option("--limit", "-n", type=click.IntRange(1), default=LISTED, show_default=True, help="How many at most.")
-@click.option("--all", "everything", is_flag=True, help="All of them.")
+@click.option(
+    "--limit", "-n", type=click.IntRange(1), default=DEFAULT_LIMIT, show_default=True, help="Maximum number of rows."
+)
+@click.option("--all", "everything", is_flag=True, help="List all rows, ignoring --limit.")
 @as_json
 def ls(job: str | None, status: str | None, limit: int, everything: bool, as_json: bool) -> None:
-    """List your jobs, or the tasks of JOB; with --status, tasks of all jobs."""
+    """List your jobs, or the tasks of JOB. With --status and no JOB, list matching tasks from all jobs."""
     from swarm.cli.output import age, broken_text, counts_text, print_json_lines, print_table
 
     now = time.time()
@@ -53,11 +54,13 @@ def ls(job: str | None, status: str | None, limit: int, everything: bool, as_jso
                 (view.id, view.name, age(now - view.created_at), view.total, counts_text(view) + broken_text(view))
                 for view in jobs
             )
-            print_table(("job", "name", "age", "tasks", "status"), rows, empty="no jobs yet; swarm submit makes one")
+            print_table(
+                ("job", "name", "age", "tasks", "status"), rows, empty="no jobs yet; create one with: swarm submit URL"
+            )
             return
         if job is not None:
             if not job.strip():
-                raise ConfigurationError("JOB is empty", hint="swarm ls lists your jobs")
+                raise ConfigurationError("JOB is empty", hint="list your jobs with: swarm ls")
             with named_job(client, job):
                 client.job(job)
         tasks = itertools.islice(client.tasks(job=job, status=Status(status) if status else None), count)
@@ -65,7 +68,7 @@ def ls(job: str | None, status: str | None, limit: int, everything: bool, as_jso
             print_json_lines(tasks)
             return
         columns = ("task", "status", "url", "attempts", "reason or result")
-        print_table(columns, (_task_row(task) for task in tasks), empty="no such tasks")
+        print_table(columns, (_task_row(task) for task in tasks), empty="no matching tasks")
 
 
 def _task_row(task: TaskView) -> tuple[object, ...]:
@@ -74,14 +77,14 @@ def _task_row(task: TaskView) -> tuple[object, ...]:
 
 
 @click.command(
-    cls=Command, examples=[("a job", "swarm show JOB"), ("a task and what happened to it", "swarm show TASK")]
+    cls=Command, examples=[("show a job", "swarm show JOB"), ("show a task and its history", "swarm show TASK")]
 )
 @click.argument("id_", required=False, metavar="[JOB|TASK]")
 @as_json
 def show(id_: str | None, as_json: bool) -> None:
     """Show a job, or a task with its history.
 
-    Without an id it is the latest job.
+    Defaults to the latest job.
     """
     from swarm.cli.fields import warning_lines
     from swarm.cli.output import counts_text, print_json, print_pairs
@@ -90,8 +93,8 @@ def show(id_: str | None, as_json: bool) -> None:
         id_ = latest_job(client, id_)
         try:
             job = client.job(id_)
-        except DoorRefused as fault:
-            if fault.status != 404:
+        except DoorRefused as exc:
+            if exc.status != 404:
                 raise
             _show_task(client, id_, as_json)
             return
@@ -99,7 +102,7 @@ def show(id_: str | None, as_json: bool) -> None:
             print_json(job)
             return
         pairs: list[tuple[str, object]] = [("job", job.id), ("name", job.name), ("owner", job.owner)]
-        pairs += [("created", _clock(job.created_at)), ("tasks", job.total), ("status", counts_text(job))]
+        pairs += [("created", _format_time(job.created_at)), ("tasks", job.total), ("status", counts_text(job))]
         pairs += [("done", "yes" if job.done else "no"), ("not followed", job.crawl.left_out if job.crawl else None)]
         print_pairs(pairs)
         for line in warning_lines(job.warnings):
@@ -121,129 +124,137 @@ def _show_task(client: Client, id_: str, as_json: bool) -> None:
     if task.reward_wei != "0":
         pairs.append(("reward", show_wei(int(task.reward_wei))))
     flags = {"on chain": task.on_chain, "accepted": task.accepted, "paid": task.paid, "refunded": task.refunded}
-    print_pairs([*pairs, *((flag, at and _clock(at)) for flag, at in flags.items())])
+    print_pairs([*pairs, *((flag, at and _format_time(at)) for flag, at in flags.items())])
     click.echo()
     rows = (
-        (_clock(event.at), event.move, event.to, event.who or event.by, event.fence, event.reason) for event in history
+        (_format_time(event.at), event.move, event.to, event.who or event.by, event.fence, event.reason)
+        for event in history
     )
-    print_table(("at", "what", "status", "by", "fence", "reason"), rows, empty="no history")
+    print_table(("time", "event", "status", "by", "fence", "reason"), rows, empty="no history")
 
 
-def _clock(at: float) -> str:
+def _format_time(at: float) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at)) + f".{at % 1:.3f}"[2:]
 
 
 @click.command(
     cls=Command,
-    short_help="Say why a task isn't running, or what became of a URL.",
+    short_help="Explain why a task is waiting, or what happened to a URL.",
     examples=[
-        ("a task that doesn't start", "swarm why TASK"),
-        ("a page that a crawl should have found", "swarm why https://example.com/page"),
+        ("diagnose a task that does not start", "swarm why TASK"),
+        ("find out why a crawl missed a page", "swarm why https://example.com/page"),
     ],
 )
 @click.argument("task", metavar="TASK|URL")
 @as_json
 def why(task: str, as_json: bool) -> None:
-    """Say why TASK isn't running: what each live worker lacks, pacing, pauses; or what became of URL in a crawl."""
+    """Explain why TASK is not running, or what happened to URL in a crawl.
+
+    For a task, shows rate limits, pauses, and each online worker's unmet requirements.
+    """
     from swarm.cli.output import print_json, print_table
 
     if task.startswith("/"):
-        raise ConfigurationError(f"{task} is a path", hint="give the whole URL, or a task's id")
+        raise ConfigurationError(f"{task} is a path", hint="pass a full URL or a task ID")
     if "://" in task:
         with connect() as client:
-            found = client.address(task)
+            view = client.address(task)
         if as_json:
-            print_json(found)
+            print_json(view)
         else:
-            click.echo(found.message)
-            click.echo(f"in the crawl {found.job}" + (f"; swarm show {found.task}" if found.task else ""), err=True)
+            click.echo(view.message)
+            click.echo(f"crawl: {view.job}" + (f"; swarm show {view.task}" if view.task else ""), err=True)
         return
     with connect() as client, named_task(client, task):
-        answer = client.why(task)
+        response = client.why(task)
     if as_json:
-        print_json(answer)
+        print_json(response)
         return
-    click.echo(answer.get("message"))
-    if workers := answer.get("workers"):
-        print_table(("worker", "may have it", "why not"), (_why_row(worker) for worker in workers), empty="")
+    click.echo(response.get("message"))
+    if workers := response.get("workers"):
+        print_table(("worker", "eligible", "reason"), (_why_row(worker) for worker in workers), empty="")
 
 
 def _why_row(worker: Mapping[str, Any]) -> tuple[object, ...]:
     refusal = worker.get("refusal")
     if refusal is None:
         return worker.get("worker"), "yes", ""
-    later = f"in {refusal['retry_after_s']:.0f} s" if refusal.get("retry_after_s") else ""
-    later = f"; {later}" if later and later.removeprefix("in ") not in str(refusal.get("message")) else ""
-    return worker.get("worker"), "no", f"{refusal.get('code')}: {refusal.get('message')}{later}"
+    retry = f"in {refusal['retry_after_s']:.0f} s" if refusal.get("retry_after_s") else ""
+    retry = f"; {retry}" if retry and retry.removeprefix("in ") not in str(refusal.get("message")) else ""
+    return worker.get("worker"), "no", f"{refusal.get('code')}: {refusal.get('message')}{retry}"
 
 
 @click.command(
-    cls=Command, examples=[("every two seconds", "watch swarm status"), ("for a script", "swarm status --json")]
+    cls=Command, examples=[("refresh every two seconds", "watch swarm status"), ("print JSON", "swarm status --json")]
 )
 @as_json
 def status(as_json: bool) -> None:
-    """Show the totals of the swarm (for operators)."""
+    """Show swarm-wide totals (operators only)."""
     from swarm.cli.output import print_json, print_pairs
 
     with connect() as client:
-        answer = client.status()
+        response = client.status()
     if as_json:
-        print_json(answer)
+        print_json(response)
     else:
-        answer["workers"] |= answer.pop("counted", {})  # what they counted, each since its own start
-        told = [(name, say(one)) for field, name, say in _BY_HAND for one in answer.pop(field, [])]
-        print_pairs([*_flat(answer), *told])
+        response["workers"] |= response.pop("counted", {})  # each worker counts from its own start
+        entries = [
+            (name, format_entry(entry))
+            for field, name, format_entry in _LIST_FIELDS
+            for entry in response.pop(field, [])
+        ]
+        print_pairs([*_flatten(response), *entries])
 
 
-def _act(act: Mapping[str, Any]) -> str:
-    return f"{_clock(float(act['at']))} {act['who']}: {act['act']} {act['subject']} ({act['why']})"
+def _format_action(action: Mapping[str, Any]) -> str:
+    return f"{_format_time(float(action['at']))} {action['who']}: {action['act']} {action['subject']} ({action['why']})"
 
 
-def _alert(alert: Mapping[str, Any]) -> str:
+def _format_alert(alert: Mapping[str, Any]) -> str:
     return f"{alert['code']}: {alert['message']}; {alert['hint']}"
 
 
-def _pause(pause: Mapping[str, Any]) -> str:
-    what = " ".join(part for part in (pause["scope"], pause.get("name")) if part)
-    return f"{what} since {_clock(float(pause['since']))}, by {pause['who']}: {pause['why']}"
+def _format_pause(pause: Mapping[str, Any]) -> str:
+    scope = " ".join(part for part in (pause["scope"], pause.get("name")) if part)
+    return f"{scope} since {_format_time(float(pause['since']))}, by {pause['who']}: {pause['why']}"
 
 
-def _quarantine(one: Mapping[str, Any]) -> str:
-    who = one.get("who") or "the root"
-    where = "every site" if one["host"] == "*" else one["host"]
-    return f"{one['worker']} on {where} for {one['left_s']:.0f} s more, by {who}: {one['why']}"
+def _format_quarantine(rule: Mapping[str, Any]) -> str:
+    author = rule.get("who") or "the root"
+    host = "every site" if rule["host"] == "*" else rule["host"]
+    return f"{rule['worker']} on {host} for another {rule['left_s']:.0f} s, by {author}: {rule['why']}"
 
 
-def _pinned(one: Mapping[str, Any]) -> str:
-    return f"{one['name']} {', '.join(one['versions'])}"
+def _format_approval(approval: Mapping[str, Any]) -> str:
+    return f"{approval['name']} {', '.join(approval['versions'])}"
 
 
-#: What of the status is told in a line of its own each: its field, what it is called, and how it reads.
-_BY_HAND: Final = (
-    ("alerts", "alert", _alert),
-    ("paused", "paused", _pause),
-    ("quarantines", "quarantine", _quarantine),
-    ("approved", "only version", _pinned),
-    ("acts", "operator", _act),
+#: Status fields that get one line per item, as (field, label, formatter).
+_LIST_FIELDS: Final = (
+    ("alerts", "alert", _format_alert),
+    ("paused", "paused", _format_pause),
+    ("quarantines", "quarantine", _format_quarantine),
+    ("approved", "approved version", _format_approval),
+    ("acts", "operator", _format_action),
 )
 
 
-@click.command(cls=Command, examples=[("who is there", "swarm workers")])
+@click.command(cls=Command, examples=[("list all workers", "swarm workers")])
 @as_json
 def workers(as_json: bool) -> None:
-    """List the swarm's workers (for operators)."""
+    """List the swarm's workers (operators only)."""
     from swarm.cli.output import print_json_lines, print_table
 
     with connect() as client:
-        found = list(client.workers())
+        views = list(client.workers())
     if as_json:
-        print_json_lines(found)
+        print_json_lines(views)
         return
-    rows = (_worker_row(worker) for worker in found)
+    rows = (_worker_row(worker) for worker in views)
     print_table(
-        ("worker", "status", "active", "slots", "done", "failed", "refuted", "seen", "version"),
+        ("worker", "status", "active", "slots", "done", "failed", "failed checks", "last seen", "version"),
         rows,
-        empty="no worker yet",
+        empty="no workers yet",
     )
 
 
@@ -265,18 +276,18 @@ def _worker_row(worker: Mapping[str, Any]) -> tuple[object, ...]:
     )
 
 
-def _shown(value: object) -> object:
+def _format_value(value: object) -> object:
     if isinstance(value, list):
         return ", ".join(map(str, value))
     return round(value, 1) if isinstance(value, float) else value
 
 
-def _flat(answer: Mapping[str, Any], prefix: str = "") -> list[tuple[str, object]]:
-    """Nested objects as ``a.b`` names, for people."""
+def _flatten(response: Mapping[str, Any], prefix: str = "") -> list[tuple[str, object]]:
+    """Flatten nested objects into pairs with dotted names."""
     pairs: list[tuple[str, object]] = []
-    for name, value in answer.items():
+    for name, value in response.items():
         if isinstance(value, dict):
-            pairs += _flat(value, f"{prefix}{name}.")
+            pairs += _flatten(value, f"{prefix}{name}.")
         else:
-            pairs.append((prefix + name, _shown(value)))
+            pairs.append((prefix + name, _format_value(value)))
     return pairs

@@ -1,4 +1,4 @@
-"""Records what ``crawl`` and ``submit`` would submit, for ``swarm schedule``."""
+"""Recording of the jobs that ``crawl`` and ``submit`` build, for ``swarm schedule``."""
 
 from __future__ import annotations
 
@@ -21,44 +21,40 @@ _RECORDER: Final = "swarm.cli.submission_recorder"
 
 @attrs.frozen
 class SubmissionRecorder:
-    """Takes the tasks of a job in place of a client, and submits nothing.
+    """A stand-in for the client that passes a job to a callback instead of submitting it.
 
     Args:
-        name: of the schedule.
-        keep: called with the tasks, and with what the submission says of the job.
+        name: The schedule's name.
+        keep: Called with the tasks and the job's options.
     """
 
     name: str
     keep: Callable[..., object]
 
-    def submit(self, tasks: Iterable[NewTask], *, name: str | None = None, **asked: Any) -> Receipt:
-        """Keep them; there is no job yet."""
+    def submit(self, tasks: Iterable[NewTask], *, name: str | None = None, **job_options: Any) -> Receipt:
+        """Record the tasks and return an empty receipt."""
         from swarm.client import Receipt
 
-        self.keep(tasks, job_name=name, **asked)
+        self.keep(tasks, job_name=name, **job_options)
         return Receipt(job="", created=0, duplicates=0)
 
-    def refuse(self, **given: object) -> None:
-        """Refuse options by which a command waits for its job, and says where the rows go.
-
-        Raises:
-            ConfigurationError: one of them is given.
-        """
-        if found := [option for option, value in given.items() if value]:
+    def refuse(self, **options: object) -> None:
+        """Raise ``ConfigurationError`` if any of these options, which wait for a job or write its rows, is set."""
+        if unsupported := [option for option, value in options.items() if value]:
             raise ConfigurationError(
-                f"--{found[0].replace('_', '-')} isn't for a schedule: its jobs run whether this machine is on or not",
-                hint=f"leave it out; then swarm results {self.name} --follow -o FILE writes the rows of each run",
+                f"--{unsupported[0].replace('_', '-')} cannot be used in a schedule, whose jobs run on the root",
+                hint=f"omit it, and export each run with: swarm results {self.name} --follow -o FILE",
             )
 
 
 def active_recorder() -> SubmissionRecorder | None:
-    """What records this command's submission; None where it is to be submitted."""
+    """Return the current command's recorder, or None if it should submit normally."""
     recorder: SubmissionRecorder | None = click.get_current_context().meta.get(_RECORDER)
     return recorder
 
 
 def run_recorded(command: click.Command, arguments: Iterable[str], recorder: SubmissionRecorder) -> None:
-    """Run a command of ``swarm``, and record what it would submit."""
+    """Run a ``swarm`` command and record the job that it would submit."""
     with command.make_context(f"swarm {command.name}", list(arguments)) as context:
         context.meta[_RECORDER] = recorder
         command.invoke(context)

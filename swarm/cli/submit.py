@@ -1,7 +1,4 @@
-"""``swarm submit``: read URLs, make one task of each, submit them as one job, and watch it on a terminal.
-
-A submission that was cut off goes on when the same command is given again: its token is kept until it is through.
-"""
+"""The ``swarm submit`` command."""
 
 from __future__ import annotations
 
@@ -39,55 +36,63 @@ from swarm.errors import ConfigurationError, DoorRefused, SwarmError
 if TYPE_CHECKING:
     from swarm.wire import AcceptedBy, AccountView, OnDrop, RequestOptions
 
-SHOWN_PROGRESS_FROM: Final = 2_000
+MIN_TASKS_FOR_PROGRESS: Final = 2_000
 
 
 @click.command(
     cls=Command,
     option_sections=OPTION_SECTIONS,
-    short_help="Submit one task a URL, as one job.",
+    short_help="Fetch or scrape a list of URLs.",
     examples=[
-        ("the pages as they are", "swarm submit urls.txt"),
-        ("one record a page", "swarm submit urls.txt --extract title=h1::text --extract price=.price::text"),
-        ("one record a row", "swarm submit https://example.com/list --each 'tr:has(td)' -e name='td text:'"),
-        ("a table: its other columns come back", "swarm submit shop.csv --url-column Link -e price=.price::text"),
-        ("from another program", "generate-urls | swarm submit - --extract title=title::text --name nightly"),
-        ("paid, and never more than this", "swarm submit urls.txt --reward 0.001eth --budget 1eth"),
-        ("many small rewards", "swarm submit urls.txt --reward 20gwei --settle channel"),
-        ("a site in another language", "swarm submit urls.txt -H 'Accept-Language: de' -e title=h1::text"),
-        ("a search", "swarm submit https://example.com/search --body 'q=tea' -e hit=.hit::text"),
-        ("in a script, to its end", "swarm submit urls.txt --wait && swarm results -o out.jsonl"),
-        ("in a script, for later", "job=$(swarm submit urls.txt --detach) && swarm results $job -o out.jsonl"),
+        ("fetch and store pages", "swarm submit urls.txt"),
+        ("extract one row per page", "swarm submit urls.txt --extract title=h1::text --extract price=.price::text"),
+        ("extract an HTML table", "swarm submit https://example.com/list --each 'tr:has(td)' -e name='td text:'"),
+        ("read a CSV file and keep its other columns", "swarm submit shop.csv --url-column Link -e price=.price::text"),
+        ("read URLs from stdin", "generate-urls | swarm submit - --extract title=title::text --name nightly"),
+        ("pay workers, within a budget", "swarm submit urls.txt --reward 0.001eth --budget 1eth"),
+        ("pay many small rewards with less gas", "swarm submit urls.txt --reward 20gwei --settle channel"),
+        ("set a request header", "swarm submit urls.txt -H 'Accept-Language: de' -e title=h1::text"),
+        ("post a form", "swarm submit https://example.com/search --body 'q=tea' -e hit=.hit::text"),
+        ("wait for the job in a script", "swarm submit urls.txt --wait && swarm results -o out.jsonl"),
+        ("submit now and export later", "job=$(swarm submit urls.txt --detach) && swarm results $job -o out.jsonl"),
     ],
 )
 @click.argument("sources", nargs=-1, required=True, metavar="FILE|URL|-...")
 @extraction_options
 @request_options(has_body=True)
 @click.option(
-    "--kind", metavar="KIND", help="fetch, scrape, noop or a plugin's. [default: scrape with --extract, else fetch]"
+    "--kind",
+    metavar="KIND",
+    help="Task kind: fetch, scrape, noop or a plugin's.  [default: scrape with --extract, otherwise fetch]",
 )
-@click.option("--spec", metavar="JSON", help="What a plugin's kind wants to know.")
-@click.option("--name", metavar="TEXT", help="What the job is called in lists. [default: the file's name, or the host]")
-@click.option("--priority", type=click.IntRange(0, 9), default=5, show_default=True, help="9 goes first.")
-@click.option("--tier", default="bulk", show_default=True, help="The share of the capacity: interactive or bulk.")
-@click.option("--label", multiple=True, metavar="LABEL", help="Only workers that carry this label.")
-@click.option("--meta", multiple=True, metavar="KEY=VALUE", help="Returned with each result.")
+@click.option("--spec", metavar="JSON", help="Parameters for the task kind, as a JSON object.")
+@click.option("--name", metavar="TEXT", help="Job name.  [default: the file name or host]")
+@click.option(
+    "--priority",
+    type=click.IntRange(0, 9),
+    default=5,
+    show_default=True,
+    help="Task priority. Higher values run first.",
+)
+@click.option("--tier", default="bulk", show_default=True, help="Capacity tier: interactive or bulk.")
+@click.option("--label", multiple=True, metavar="LABEL", help="Run only on workers with this label.")
+@click.option("--meta", multiple=True, metavar="KEY=VALUE", help="Attach metadata that is returned with each result.")
 @url_column_option
 @columns_option
 @sheet_option
 @encoding_option
-@click.option("--reward", metavar="AMOUNT", help="What each task pays the worker: 0.001eth, 20gwei, 5000wei.")
-@click.option("--budget", metavar="AMOUNT", help="The most that the job's rewards may come to.")
+@click.option("--reward", metavar="AMOUNT", help="Reward per task, such as 0.001eth, 20gwei or 5000wei.")
+@click.option("--budget", metavar="AMOUNT", help="Maximum total of the job's rewards.")
 @click.option(
     "--settle",
     type=click.Choice(["task", "channel"]),
-    help="How rewards are paid: each task by itself, or by vouchers, for a fraction of the gas.  [default: task]",
+    help="Pay each task on chain, or use vouchers on a payment channel, which costs far less gas.  [default: task]",
 )
-@click.option("--detach", "-d", is_flag=True, help="Don't watch; print the job's id and leave.")
+@click.option("--detach", "-d", is_flag=True, help="Print the job ID and exit without watching.")
 @click.option(
     "--wait",
     is_flag=True,
-    help="Wait for the end in a script, too; exit code 4 where a task failed, 6 where a field dropped.",
+    help="Wait for the job even without a terminal. Exit with code 4 if a task failed, or 6 if a field broke.",
 )
 @on_drop_option
 @acceptance_option
@@ -119,18 +124,18 @@ def submit(
     wait: bool,
     on_drop: OnDrop | None,
     acceptance: AcceptedBy | None,
-    own: Mapping[str, Any],
+    local_settings: Mapping[str, Any],
     as_json: bool,
 ) -> int:
-    """Submit one task for each URL in files, on stdin (`-`), or given as such.
+    """Submit a job with one task per URL, from files, stdin (-) or arguments.
 
-    A file has one URL per line, with # before comments, or is a table (CSV, TSV, .xlsx, JSON or JSON Lines).
+    A file has one URL per line, with # starting a comment, or is a table (CSV, TSV, .xlsx, JSON or JSON Lines).
 
-    Prints the job's id. On a terminal, or with --wait, it then watches until the job is done; Ctrl-C stops watching,
-    never the job.
+    Prints the job ID. On a terminal, or with --wait, then shows progress until the job finishes. Ctrl-C does not cancel
+    the job.
 
-    Where you aren't logged in to a swarm, one runs here until the job is done. --rate, --allow-private, --contact and
-    --share are for that one; in others the operator decides.
+    If you are not logged in to a swarm, the job runs locally. If you are logged in, the operator controls the settings
+    under "Local crawls".
     """
     from swarm.cli.results import URL_FIELDS
     from swarm.cli.submission_recorder import active_recorder
@@ -143,46 +148,46 @@ def submit(
     if recorder is not None:
         recorder.refuse(detach=detach, wait=wait, json=as_json)
     if detach and wait:
-        raise ConfigurationError("--detach leaves at once, and --wait stays", hint="choose one")
+        raise ConfigurationError("--detach and --wait cannot be used together", hint="choose one")
     if detach and not is_logged_in():
         raise ConfigurationError(
-            "--detach needs a swarm that runs on without this command",
-            hint="swarm-root run starts one, or: swarm login URL",
+            "--detach requires a running root, but you are not logged in",
+            hint="start one with 'swarm-root run', or log in with 'swarm login URL'",
         )
     check_limit("--kind", kind or None, NewTask, "kind", hint="use fetch, scrape, noop or a plugin's kind")
     check_limit("--tier", tier, NewTask, "tier", hint="example: --tier interactive")
     check_limit("--label", label, Requires, "labels")
-    told = task_spec(extract, each, require, spec, schema)
-    wanted = kind or ("scrape" if extract else "fetch")
+    full_spec = task_spec(extract, each, require, spec, schema)
+    task_kind = kind or ("scrape" if extract else "fetch")
     if kind is not None or spec is not None:
-        _check_spec(wanted, told)
-    given = dict(split_pairs("--meta", meta, example="batch=2026-11"))
-    if len(encode(given)) > MAX_META_BYTES:
+        _check_spec(task_kind, full_spec)
+    metadata = dict(split_pairs("--meta", meta, example="batch=2026-11"))
+    if len(encode(metadata)) > MAX_META_BYTES:
         raise ConfigurationError(f"--meta can be at most {MAX_META_BYTES} bytes in total")
-    shape: dict[str, Any] = {
-        "kind": wanted,
-        "spec": told,
-        "meta": given,
+    template: dict[str, Any] = {
+        "kind": task_kind,
+        "spec": full_spec,
+        "meta": metadata,
         "priority": priority,
         "tier": tier,
-        "requires": Requires(labels=(*label, *(labels_of(told) if extract else ()))),
+        "requires": Requires(labels=(*label, *(labels_of(full_spec) if extract else ()))),
     }
-    reading = Reading(
+    input_options = Reading(
         url_column=url_column,
         columns=columns,
         sheet=sheet,
         encoding=encoding,
-        taken=told.get("extract", ()) if wanted == "scrape" else URL_FIELDS,
-        room_bytes=MAX_META_BYTES - len(encode({**given, COLUMNS_KEY: []})),
+        taken=full_spec.get("extract", ()) if task_kind == "scrape" else URL_FIELDS,
+        room_bytes=MAX_META_BYTES - len(encode({**metadata, COLUMNS_KEY: []})),
     )
-    with open_urls(sources, reading) as urls, open_swarm(own) as client:
+    with open_urls(sources, input_options) as urls, open_swarm(local_settings) as client:
         total = len(urls)
-        reward_wei, budget_wei = _money(reward, budget, tasks=total)
+        reward_wei, budget_wei = _parse_amounts(reward, budget, tasks=total)
         if reward_wei:
-            shape["reward_wei"] = str(reward_wei)
+            template["reward_wei"] = str(reward_wei)
         check_one_site(request, (url for url, _ in urls.texts()))
-        tasks = (NewTask(urls=(url,), **{**shape, "meta": with_columns(given, rows)}) for url, rows in urls)
-        of_job: dict[str, Any] = {
+        tasks = (NewTask(urls=(url,), **{**template, "meta": with_columns(metadata, rows)}) for url, rows in urls)
+        job_options: dict[str, Any] = {
             "budget_wei": budget_wei,
             "settle": Settle(settle) if settle else None,
             "request": request,
@@ -190,13 +195,13 @@ def submit(
             "acceptance": acceptance,
         }
         if recorder is not None:
-            recorder.submit(tasks, name=name or recorder.name, **of_job)
+            recorder.submit(tasks, name=name or recorder.name, **job_options)
             return 0
         name = name or next((Path(source).name for source in sources if is_file(source)), None)
-        choices = [repr(shape), str(budget_wei), *([settle] if settle else [])]
+        choices = [repr(template), str(budget_wei), *([settle] if settle else [])]
         choices += [] if request is None else [encode(request).decode()]
-        token = Token.of(name, chain(_parts(urls), choices), os.environ)
-        if reward_wei and not token.goes_on:
+        token = Token.of(name, chain(_url_fingerprints(urls), choices), os.environ)
+        if reward_wei and not token.is_resumed:
             try:
                 account = client.account()
                 check_paid(account)
@@ -205,8 +210,8 @@ def submit(
                 token.forget()
                 raise
         progress = _Progress(total)
-        name = (name or _host(sources, urls) or "")[:64] or None
-        receipt = client.submit(tasks, name=name, token=token.value, **of_job, on_progress=progress)
+        name = (name or _default_name(sources, urls) or "")[:64] or None
+        receipt = client.submit(tasks, name=name, token=token.value, **job_options, on_progress=progress)
         progress.end()
         token.forget()
         repeated = urls.listed - total
@@ -219,16 +224,16 @@ def submit(
             print_json({"job": receipt.job, **counts, "warnings": receipt.warnings})
         else:
             click.echo(receipt.job)
-            _say_duplicates(total, listed=urls.listed, known=receipt.duplicates)
+            _report_duplicates(total, listed=urls.listed, known=receipt.duplicates)
         if is_logged_in() and not wait and (as_json or detach or not sys.stderr.isatty()):
             return 0
         from swarm.cli.watch import watch_job
 
-        return watch_job(client, receipt.job, own, all_matter=wait)
+        return watch_job(client, receipt.job, local_settings, all_matter=wait)
 
 
-def _host(sources: tuple[str, ...], urls: Urls) -> str | None:
-    """The site of the first URL, where a job is of nothing but such as were typed."""
+def _default_name(sources: tuple[str, ...], urls: Urls) -> str | None:
+    """Return the first URL's host if all URLs were passed as arguments."""
     from swarm.urls.canonical import host_of
 
     if any(is_file(source) or source == STDIN for source in sources):
@@ -236,76 +241,66 @@ def _host(sources: tuple[str, ...], urls: Urls) -> str | None:
     return next((host_of(url) for url, _ in urls.texts()), None)
 
 
-def _say_duplicates(total: int, *, listed: int, known: int) -> None:
+def _report_duplicates(total: int, *, listed: int, known: int) -> None:
     if listed > total:
         from swarm.cli.output import number_of
 
         click.echo(f"{number_of(total, 'task')} for {listed} URLs: {number_of(listed - total, 'duplicate')}", err=True)
     if known:
-        click.echo(f"{known} of {total} the job has already", err=True)
+        click.echo(f"{known} of {total} tasks were already in the job", err=True)
 
 
-# ── what is asked for ─────────────────────────────────────────────────────────────────────────────────────────────
-
-
-def _parts(urls: Urls) -> Iterator[str]:
-    """What tells one list from another."""
+def _url_fingerprints(urls: Urls) -> Iterator[str]:
+    """Yield the strings that identify a URL list in the resume token."""
     for url, rows in urls.texts():
         yield f"{url} {rows}" if rows else url
 
 
 def _check_spec(kind: str, spec: Mapping[str, Any]) -> None:
-    """What the kind's executor would refuse would fail every task of the job."""
+    """Reject an invalid spec early, because it would fail every task of the job."""
     from swarm.executors.base import TaskFailed
     from swarm.executors.registry import check_spec
 
     try:
         check_spec(kind, spec)
-    except TaskFailed as fault:
-        if "unknown field" in fault.detail and not (kind == "fetch" and "extract" in spec):
-            # newer workers may know it
-            click.echo(f"warning: the kind {kind} of this version doesn't know all of that: {fault.detail}", err=True)
+    except TaskFailed as exc:
+        if "unknown field" in exc.detail and not (kind == "fetch" and "extract" in spec):
+            # Newer workers may support the field.
+            click.echo(f"warning: this version does not recognise part of the {kind} spec: {exc.detail}", err=True)
             return
-        hint = "nothing was submitted; --spec says what the kind wants to know, --kind which kind it is"
+        hint = "nothing was submitted; check --kind and its parameters in --spec"
         if kind == "scrape" and "extract" not in spec:
-            hint = "nothing was submitted; say what to take, such as --extract title=h1::text"
+            hint = "nothing was submitted; add a field, such as --extract title=h1::text"
         elif "extract" in spec:
-            hint = "nothing was submitted; --kind scrape extracts, fetch takes pages as they are"
-        raise ConfigurationError(f"the kind {kind}: {fault.detail}", hint=hint) from fault
+            hint = "nothing was submitted; use --kind scrape to extract fields, because fetch only stores pages"
+        raise ConfigurationError(f"invalid spec for kind {kind}: {exc.detail}", hint=hint) from exc
 
 
-# ── money ─────────────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-def _money(reward: str | None, budget: str | None, *, tasks: int) -> tuple[int, int | None]:
-    """The reward of a task and the job's budget, wei; refused before the door is asked where they don't fit."""
+def _parse_amounts(reward: str | None, budget: str | None, *, tasks: int) -> tuple[int, int | None]:
+    """Return the reward per task and the budget in wei, after checking that the budget covers all tasks."""
     from swarm.eth.amounts import parse_wei, show_wei
 
     reward_wei = parse_wei(reward) if reward else 0
     budget_wei = parse_wei(budget) if budget else None
     if budget_wei is not None and tasks * reward_wei > budget_wei:
         raise ConfigurationError(
-            f"budget_exceeded: {tasks} tasks at {reward} come to {show_wei(tasks * reward_wei)}, above {budget}",
+            f"budget_exceeded: {tasks} tasks at {reward} cost {show_wei(tasks * reward_wei)}, more than {budget}",
             hint="nothing was submitted; raise --budget, or lower --reward",
         )
     return reward_wei, budget_wei
 
 
 def check_paid(account: AccountView) -> None:
-    """Refuse rewards in a swarm that has no chain.
-
-    Raises:
-        DoorRefused: with the code that the door would give.
-    """
+    """Raise ``DoorRefused``, as the root would, if the swarm does not support payments."""
     if account.ethereum is None:
         raise DoorRefused(
             "unpaid_swarm",
-            "this swarm has no contract, so nobody can be paid: submit without --reward",
+            "this swarm has no payment contract; submit without --reward",
         )
 
 
 def _check_allowance(account: AccountView, total_wei: int) -> None:
-    """Refuse rewards that the door would refuse, before the first of many submissions is made."""
+    """Check the allowance up front, so that a large job is not rejected after part of it was submitted."""
     from swarm.eth.amounts import show_wei
 
     if account.allowance_wei is not None:
@@ -313,24 +308,21 @@ def _check_allowance(account: AccountView, total_wei: int) -> None:
         if total_wei > left_wei:
             raise DoorRefused(
                 "allowance_exceeded",
-                f"these rewards come to {show_wei(total_wei)}, and your allowance has {show_wei(left_wei)} left: "
-                "submit fewer tasks, lower --reward, or ask the operator for more",
+                f"the rewards total {show_wei(total_wei)}, but your allowance has {show_wei(left_wei)} "
+                "left; submit fewer tasks, lower --reward, or ask the operator for more",
                 status=402,
             )
 
 
-# ── a submission that is cut off ──────────────────────────────────────────────────────────────────────────────────
-
-
 class Token:
-    """What makes the same command go on where it was cut off: kept in a file until the submission is through."""
+    """An idempotency token, saved until a submission completes so that rerunning the command resumes it."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.goes_on = path.exists()
+        self.is_resumed = path.exists()
         try:
             self.value = path.read_text()
-            click.echo("going on with the submission that was cut off", err=True)
+            click.echo("resuming the interrupted submission", err=True)
         except FileNotFoundError:
             self.value = uuid.uuid4().hex
             path.parent.mkdir(parents=True, exist_ok=True)
@@ -338,7 +330,7 @@ class Token:
 
     @classmethod
     def of(cls, name: str | None, parts: Iterable[str], environment: Mapping[str, str]) -> Token:
-        """The token of the submission that consists of these parts."""
+        """Load or create the token of the submission that ``parts`` identifies."""
         digest = hashlib.sha256(f"{environment.get('SWARM_URL')}\n{name}\n".encode())
         for part in parts:
             digest.update(part.encode() + b"\n")
@@ -346,21 +338,21 @@ class Token:
         return cls(base / "swarm" / "submissions" / digest.hexdigest()[:32])
 
     def forget(self) -> None:
-        """The submission is through: the same command is a new one from now on."""
+        """Delete the token, so that rerunning the command creates a new job."""
         self.path.unlink(missing_ok=True)
 
 
 class _Progress:
-    """Says how far a long submission is."""
+    """A progress counter for large submissions."""
 
     def __init__(self, total: int) -> None:
         self.total = total
-        self.shown = total >= SHOWN_PROGRESS_FROM and sys.stderr.isatty()
+        self.is_visible = total >= MIN_TASKS_FOR_PROGRESS and sys.stderr.isatty()
 
     def __call__(self, submitted: int) -> None:
-        if self.shown:
+        if self.is_visible:
             click.echo(f"\rsubmitted {submitted} of {self.total}", nl=False, err=True)
 
     def end(self) -> None:
-        if self.shown:
+        if self.is_visible:
             click.echo(err=True)

@@ -1,4 +1,4 @@
-"""``swarm``: submit tasks, watch them, read results. One file a command; each is imported when it is asked for."""
+"""The entry point of the ``swarm`` program."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from swarm.cli.base import LazyGroup, run
 
 __all__ = ["COMMANDS", "cli", "main"]
 
-#: Every command and where it lives, in the order of a first day.
+#: Command name → import path. Commands are imported on demand.
 COMMANDS: Final = {
     "try": "swarm.cli.try_pages:try_pages",
     "crawl": "swarm.cli.crawl:crawl",
@@ -38,22 +38,22 @@ COMMANDS: Final = {
 }
 
 
-#: Former names, which go on working.
-FORMER: Final = {"replay": "retry"}
+#: Old command names that still work.
+COMMAND_ALIASES: Final = {"replay": "retry"}
 
 
 @click.group(
     cls=LazyGroup,
     lazy=COMMANDS,
-    former=FORMER,
-    epilog="Begin with: swarm try URL -e title=h1::text, then swarm crawl URL with the same options",
+    former=COMMAND_ALIASES,
+    epilog="To get started, test a selector with 'swarm try URL -e title=h1::text', then run 'swarm crawl' with "
+    "the same arguments.",
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 @click.version_option(package_name="task-swarm", message="%(version)s")
 def cli() -> None:
-    """Scrape with a swarm: submit tasks, watch them, read results."""
+    """Crawl websites and extract structured data, on one machine or many."""
 
 
 def main() -> None:
-    """The console script."""
     sys.exit(run(cli, program="swarm"))

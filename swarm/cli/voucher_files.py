@@ -1,7 +1,7 @@
-"""Vouchers of several workers at once: of their data directories, and of what ``swarm-worker redeem --show`` printed.
+"""Import and export of vouchers, so that those of several workers can be redeemed together.
 
-A voucher pays its worker alone, so it may go through any hands. One that was changed on the way is refused here, where
-its file can be named: the contract would refuse all that are sent along with it.
+A voucher can pay only its own worker, so it is safe to share. Signatures are checked on import, where the error can
+name the file: in the contract, one altered voucher would revert the whole batch.
 """
 
 from __future__ import annotations
@@ -23,14 +23,13 @@ from swarm.worker.payments.voucher_store import VOUCHERS_FILE, NotedAccount, Not
 
 __all__ = ["last_vouchers", "print_vouchers", "read_vouchers"]
 
-#: As a file's name: standard input.
-PIPE: Final = Path("-")
+STDIN: Final = Path("-")
 
 Word = Annotated[str, msgspec.Meta(pattern=r"^0x[0-9a-f]{64}$(?!\n)")]
 
 
-class ShownVoucher(msgspec.Struct, frozen=True, kw_only=True):
-    """A voucher as it is printed, and ``call``: the contract's function with it, for any wallet to send."""
+class ExportedVoucher(msgspec.Struct, frozen=True, kw_only=True):
+    """A voucher in its JSON form. ``call`` is the calldata that redeems it from any wallet."""
 
     chain_id: int
     contract: AddressText
@@ -45,74 +44,74 @@ class ShownVoucher(msgspec.Struct, frozen=True, kw_only=True):
 
 def print_vouchers(vouchers: Iterable[NotedVoucher]) -> None:
     """Print vouchers as JSON."""
-    shown = [_shown(noted.kept) for noted in vouchers]
-    click.echo(msgspec.json.format(msgspec.json.encode(shown), indent=2).decode())
+    exported = [_export(stored.kept) for stored in vouchers]
+    click.echo(msgspec.json.format(msgspec.json.encode(exported), indent=2).decode())
 
 
-def _shown(kept: KeptVoucher) -> ShownVoucher:
-    return ShownVoucher(
-        chain_id=kept.escrow.chain_id,
-        contract=kept.escrow.address,
-        requester=kept.voucher.requester,
-        worker=kept.voucher.worker,
-        cumulative_wei=str(kept.cumulative_wei),
-        tasks_root="0x" + kept.voucher.tasks_root.hex(),
-        r="0x" + kept.signature[:32].hex(),
-        vs="0x" + kept.signature[32:].hex(),
-        call="0x" + redeem_data(kept.voucher, kept.signature).hex(),
+def _export(signed: KeptVoucher) -> ExportedVoucher:
+    return ExportedVoucher(
+        chain_id=signed.escrow.chain_id,
+        contract=signed.escrow.address,
+        requester=signed.voucher.requester,
+        worker=signed.voucher.worker,
+        cumulative_wei=str(signed.cumulative_wei),
+        tasks_root="0x" + signed.voucher.tasks_root.hex(),
+        r="0x" + signed.signature[:32].hex(),
+        vs="0x" + signed.signature[32:].hex(),
+        call="0x" + redeem_data(signed.voucher, signed.signature).hex(),
     )
 
 
 def read_vouchers(source: Path) -> list[tuple[NotedAccount, NotedVoucher]]:
-    """The vouchers of a worker's data directory, or of a file of printed ones; ``-`` is standard input.
+    """Read vouchers from a worker's data directory, an exported file, or stdin (``-``).
 
     Raises:
-        ConfigurationError: it can't be read, or one makes no sense.
+        ConfigurationError: The source is unreadable or contains an invalid voucher.
     """
     if source.is_dir():
-        return [(account, noted) for account, noted in read_book(source / VOUCHERS_FILE) if noted is not None]
-    return [_noted(shown, source) for shown in _parse(source)]
+        return [(account, stored) for account, stored in read_book(source / VOUCHERS_FILE) if stored is not None]
+    return [_import(exported, source) for exported in _parse(source)]
 
 
-def _parse(source: Path) -> list[ShownVoucher]:
+def _parse(source: Path) -> list[ExportedVoucher]:
     try:
-        body = sys.stdin.buffer.read() if source == PIPE else source.read_bytes()
-        return msgspec.json.decode(body, type=list[ShownVoucher])
-    except OSError as fault:
-        raise ConfigurationError(f"{source} can't be read: {fault.strerror}") from fault
-    except (msgspec.DecodeError, UnicodeDecodeError) as fault:
+        body = sys.stdin.buffer.read() if source == STDIN else source.read_bytes()
+        return msgspec.json.decode(body, type=list[ExportedVoucher])
+    except OSError as exc:
+        raise ConfigurationError(f"cannot read {source}: {exc.strerror}") from exc
+    except (msgspec.DecodeError, UnicodeDecodeError) as exc:
         raise ConfigurationError(
-            f"{source} holds no vouchers: {fault}",
-            hint="name a worker's data directory, or a file of what swarm-worker redeem --show prints",
-        ) from fault
+            f"{source} is not a voucher file: {exc}",
+            hint="pass a worker's data directory, or the saved output of swarm-worker redeem --show",
+        ) from exc
 
 
-def _noted(shown: ShownVoucher, source: Path) -> tuple[NotedAccount, NotedVoucher]:
-    escrow = Escrow(chain_id=shown.chain_id, address=shown.contract)
+def _import(exported: ExportedVoucher, source: Path) -> tuple[NotedAccount, NotedVoucher]:
+    escrow = Escrow(chain_id=exported.chain_id, address=exported.contract)
     voucher = Voucher(
-        requester=shown.requester,
-        worker=shown.worker,
-        cumulative_wei=int(shown.cumulative_wei),
-        tasks_root=bytes.fromhex(shown.tasks_root[2:]),
+        requester=exported.requester,
+        worker=exported.worker,
+        cumulative_wei=int(exported.cumulative_wei),
+        tasks_root=bytes.fromhex(exported.tasks_root[2:]),
     )
-    signature = bytes.fromhex(shown.r[2:] + shown.vs[2:])
+    signature = bytes.fromhex(exported.r[2:] + exported.vs[2:])
     try:
         signer = voucher_signer(escrow, voucher, signature)
-    except MalformedInput as fault:
-        raise ConfigurationError(f"{source} holds a voucher that makes no sense: {fault}") from fault
+    except MalformedInput as exc:
+        raise ConfigurationError(f"{source} contains an invalid voucher: {exc}") from exc
     if signer != voucher.requester:
         raise ConfigurationError(
-            f"the voucher of {voucher.worker} in {source} isn't signed by its payer", hint="have it printed again"
+            f"the voucher of {voucher.worker} in {source} is not signed by its payer", hint="export it again"
         )
-    kept = KeptVoucher(escrow=escrow, voucher=voucher, signature=signature, tasks=0)  # how many tasks isn't printed
+    signed = KeptVoucher(escrow=escrow, voucher=voucher, signature=signature, tasks=0)  # exports omit the task count
     account = NotedAccount(escrow=escrow, payer=voucher.requester, payee=voucher.worker, rpc=None)
-    return account, NotedVoucher(kept=kept)
+    return account, NotedVoucher(kept=signed)
 
 
 def last_vouchers(vouchers: Iterable[NotedVoucher]) -> dict[Escrow, list[KeptVoucher]]:
-    """By contract the last voucher of each channel, which is worth all before it."""
-    last = {each.channel: each.kept for each in sorted(vouchers, key=lambda each: each.kept.cumulative_wei)}
-    found: dict[Escrow, list[KeptVoucher]] = {}
-    for kept in last.values():
-        found.setdefault(kept.escrow, []).append(kept)
-    return found
+    """Return each channel's latest voucher, grouped by contract. Amounts are cumulative, so it covers the others."""
+    last = {entry.channel: entry.kept for entry in sorted(vouchers, key=lambda entry: entry.kept.cumulative_wei)}
+    by_contract: dict[Escrow, list[KeptVoucher]] = {}
+    for signed in last.values():
+        by_contract.setdefault(signed.escrow, []).append(signed)
+    return by_contract

@@ -1,4 +1,4 @@
-"""``swarm watch``: how a job goes, in a few lines that stay in place; on a pipe, a line for each change."""
+"""The ``swarm watch`` command, and the progress displays that other commands share."""
 
 from __future__ import annotations
 
@@ -41,15 +41,15 @@ if TYPE_CHECKING:
     from swarm.client import Client
     from swarm.wire import JobView
 
-#: After how long without progress the reason is asked for, seconds; then after twice as long each time.
+#: The time without progress after which the cause is queried. It doubles after each query.
 STALLED_AFTER_S: Final = 5.0
-#: How often the sites that hold a job are asked about on a terminal, seconds.
+#: The interval at which the terminal display checks which hosts the job is waiting for.
 HELD_EVERY_S: Final = 3.0
-#: How many waiting tasks are looked at for their sites, and how many sites are told of.
+#: Limits on the number of tasks to inspect and of hosts to report.
 LOOKED_AT: Final = 200
 HELD_SITES: Final = 3
 LOOK_S: Final = 1.0
-#: What isn't read on a terminal gets the first few lines at once, then one in so many seconds.
+#: Piped output gets the first few updates immediately, then one per interval.
 FIRST_LINES: Final = 5
 LINE_EVERY_S: Final = 10.0
 
@@ -57,22 +57,24 @@ LINE_EVERY_S: Final = 10.0
 @click.command(
     cls=Command,
     option_sections=OPTION_SECTIONS,
-    short_help="Watch a job until it is done.",
+    short_help="Show a job's progress until it finishes.",
     examples=[
-        ("the latest job", "swarm watch"),
-        ("for a script", "swarm watch 01920000-0000-7000-8000-000000000000 --json | tail -1"),
+        ("watch the latest job", "swarm watch"),
+        (
+            "wait for a job and print its final status",
+            "swarm watch 01920000-0000-7000-8000-000000000000 --json | tail -1",
+        ),
     ],
 )
 @job_argument
 @local_options
 @as_json
-def watch(job: str | None, own: Mapping[str, Any], as_json: bool) -> int:
-    """Watch JOB (the latest one unless named) until all its tasks have ended.
+def watch(job: str | None, local_settings: Mapping[str, Any], as_json: bool) -> int:
+    """Show a job's progress until it finishes. JOB defaults to the latest job.
 
-    Where you aren't logged in to a swarm, the one that runs here goes on with it. --rate, --allow-private, --contact
-    and --share are for that one.
+    If you are not logged in to a swarm, this resumes the job locally, using the options under "Local crawls".
     """
-    with open_swarm(own) as client:
+    with open_swarm(local_settings) as client:
         job = latest_job(client, job)
         with named_job(client, job):
             if as_json:
@@ -80,45 +82,40 @@ def watch(job: str | None, own: Mapping[str, Any], as_json: bool) -> int:
 
                 print_json_lines(client.watch(job))
                 return 0
-            return watch_job(client, job, own)
+            return watch_job(client, job, local_settings)
 
 
 def watch_job(
     client: Client, job: str, own: Mapping[str, Any] = MappingProxyType({}), *, all_matter: bool = False
 ) -> int:
-    """Show the progress of a job on stderr, then a summary. Ctrl-C leaves the job alone.
+    """Show a job's progress and summary on stderr, and return the exit code. Ctrl-C does not cancel the job.
 
-    Args:
-        client: of the door.
-        job: which.
-        own: the options of the swarm that runs here.
-        all_matter: a task that failed or was cancelled is to be seen by the exit code.
-
-    Returns:
-        The exit code: 0 once the job has ended.
+    ``local_settings`` are repeated in the hint on how to resume. If ``all_matter`` is set, failed or cancelled tasks
+    and field warnings make the exit code non-zero.
     """
     started = time.monotonic()
     try:
         view = show_progress(client, job)
     except KeyboardInterrupt:
-        state, again = ("the job goes on", "looks at it again") if is_logged_in() else ("paused", "goes on")
-        click.echo(f"\n{state}; swarm watch {job}{as_typed(own)} {again}, swarm cancel {job} calls it off", err=True)
+        state, action = ("the job is still running", "reattach") if is_logged_in() else ("paused", "resume")
+        click.echo(f"\n{state}\nto {action}: swarm watch {job}{as_typed(own)}", err=True)
+        click.echo(f"to cancel: swarm cancel {job}", err=True)
         return EXIT_INTERRUPTED
-    except JobPaused as paused:
-        complain(str(paused), paused.hint)
+    except JobPaused as exc:
+        complain(str(exc), exc.hint)
         return EXIT_FIELD_DROPPED
     click.echo(f"done in {time.monotonic() - started:.1f} s: {counts_text(view)}", err=True)
-    _say_failures(client, view)
+    _report_failures(client, view)
     if view.counts.get(Status.COMPLETED, 0):
-        click.echo(f"swarm results {job} prints them", err=True)
+        click.echo(f"to print the results: swarm results {job}", err=True)
     has_dropped = say_warnings(client, job)
     if all_matter and view.counts.get(Status.COMPLETED, 0) < view.total:
         return EXIT_TASKS_FAILED
     return EXIT_FIELD_DROPPED if all_matter and has_dropped else 0
 
 
-def _say_failures(client: Client, view: JobView) -> None:
-    """Why tasks failed, by the first of them, each reason with a URL; and where the rest is."""
+def _report_failures(client: Client, view: JobView) -> None:
+    """Print one example per failure reason, based on the first failed tasks."""
     if not (failed := view.counts.get(Status.FAILED, 0)):
         return
     examples: dict[str, str] = {}  # by reason
@@ -128,64 +125,61 @@ def _say_failures(client: Client, view: JobView) -> None:
     for example in examples.values():
         click.echo(example, err=True)
     if failed > 1:
-        click.echo(f"swarm ls {view.id} --status failed lists the {number_of(failed, 'failure')}", err=True)
+        click.echo(f"to list all {number_of(failed, 'failure')}: swarm ls {view.id} --status failed", err=True)
 
 
 def show_progress(client: Client, job: str) -> JobView:
-    """Show the progress of a job on stderr until it has ended; the last view of it.
+    """Show a job's progress on stderr until it finishes, and return its final status.
 
     Raises:
-        JobPaused: a field has dropped, and the job waits for somebody to look at it.
+        JobPaused: A field warning paused the job.
     """
     from swarm.api.job_polling import check_paused
 
-    with _screen(client, job) as screen:
+    with _open_display(client, job) as display:
         for view in client.watch(job):
-            screen.see(view)
+            display.update(view)
             check_paused(view)
     return view
 
 
 @contextlib.contextmanager
 def progress_shown(client: Client, job: str) -> Iterator[None]:
-    """Show the progress of a job on stderr while the block does something else with it."""
-    leave = threading.Event()
-    with _screen(client, job) as screen:
+    """Show a job's progress on stderr from a background thread."""
+    stop = threading.Event()
+    with _open_display(client, job) as display:
 
-        def look() -> None:
-            with contextlib.suppress(SwarmError):  # the block meets the same fault
-                while not leave.is_set():
-                    screen.see(client.job(job))
-                    leave.wait(LOOK_S)
+        def poll() -> None:
+            with contextlib.suppress(SwarmError):  # the main thread gets the same error
+                while not stop.is_set():
+                    display.update(client.job(job))
+                    stop.wait(LOOK_S)
 
-        looking = threading.Thread(target=look, name="progress", daemon=True)
-        looking.start()
+        thread = threading.Thread(target=poll, name="progress", daemon=True)
+        thread.start()
         try:
             yield
         finally:
-            leave.set()
-            looking.join(LOOK_S)  # a door that doesn't answer holds up nobody who leaves
+            stop.set()
+            thread.join(LOOK_S)  # do not wait for an unresponsive root
 
 
-# ── what is shown ─────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-def _screen(client: Client, job: str) -> _Terminal | _Lines:
-    moves = sys.stderr.isatty() and os.environ.get("TERM") != "dumb"  # such as Emacs' shell
-    return (_Terminal if moves else _Lines)(client, job)
+def _open_display(client: Client, job: str) -> _LiveDisplay | _LogDisplay:
+    is_interactive = sys.stderr.isatty() and os.environ.get("TERM") != "dumb"  # Emacs' shell is a dumb terminal
+    return (_LiveDisplay if is_interactive else _LogDisplay)(client, job)
 
 
 def _forecast(client: Client, job: str) -> Forecast:
-    """A forecast that knows how the job went till now."""
+    """Create a forecast from the job's history."""
     now = time.monotonic()
     with contextlib.suppress(DoorRefused):  # an older root
-        samples = client.progress(job).samples[:-1]  # the last one is of now, and comes again
-        return Forecast(Sample(now - one.ago_s, one.ended, one.total) for one in samples)
+        samples = client.progress(job).samples[:-1]  # the last sample is current, and the display adds its own
+        return Forecast(Sample(now - sample.ago_s, sample.ended, sample.total) for sample in samples)
     return Forecast()
 
 
-class _Lines:
-    """For files and pipes: a line for each change, after the first few one in ``LINE_EVERY_S``."""
+class _LogDisplay:
+    """A progress display for files and pipes that prints rate-limited lines."""
 
     def __init__(self, client: Client, job: str) -> None:
         self._client, self._job = client, job
@@ -194,26 +188,26 @@ class _Lines:
         self._stalled_at, self._pause_s = 0.0, STALLED_AFTER_S
         self._written, self._next_at = 0, 0.0
         self._last = ""
-        self._told: set[str] = set()
+        self._reported: set[str] = set()
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """What was written stays."""
+        pass
 
-    def see(self, view: JobView) -> None:
-        """Write how far the job is; where nothing has moved for a while, why, each reason once."""
+    def update(self, view: JobView) -> None:
+        """Print the job's progress. If it has stalled, print each cause once."""
         now = time.monotonic()
-        self._forecast.see(now, ended=_ended(view), total=view.total)
+        self._forecast.see(now, ended=_count_finished(view), total=view.total)
         text = counts_text(view)
         if text != self._last and (view.done or now >= self._next_at):
             self._last, self._written = text, self._written + 1
             self._next_at = now + (LINE_EVERY_S if self._written >= FIRST_LINES else 0.0)
             click.echo("; ".join(filter(None, (text, "" if view.done else str(self._forecast)))), err=True)
         for warning in view.warnings:
-            if warning.message not in self._told:
-                self._told.add(warning.message)
+            if warning.message not in self._reported:
+                self._reported.add(warning.message)
                 click.echo(f"warning: {warning.message}", err=True)
         if view.counts != self._counts:
             self._counts, self._pause_s = dict(view.counts), STALLED_AFTER_S
@@ -223,13 +217,13 @@ class _Lines:
             self._stalled_at = now + self._pause_s
             for site in held_sites(self._client, self._job, self._forecast):
                 kind = re.sub(r"\S*[0-9./]\S*", "", site.why)  # without times, ids, hosts and URLs
-                if kind not in self._told:
-                    self._told.add(kind)
-                    click.echo(f"waiting: {site.why}; swarm why {site.task} says more", err=True)
+                if kind not in self._reported:
+                    self._reported.add(kind)
+                    click.echo(f"waiting: {site.why}; for details: swarm why {site.task}", err=True)
 
 
-class _Terminal:
-    """A few lines that stay in place, fit the width, and go in the end."""
+class _LiveDisplay:
+    """A progress display for terminals that updates in place and disappears on exit."""
 
     def __init__(self, client: Client, job: str) -> None:
         from rich.console import Console
@@ -239,9 +233,9 @@ class _Terminal:
         self._forecast = _forecast(client, job)
         self._view: JobView | None = None
         self._counts: dict[str, int] = {}
-        self._held: list[str] = []
-        self._found: list[str] = []
-        self._ask_at = time.monotonic() + HELD_EVERY_S
+        self._shown_reasons: list[str] = []
+        self._latest_reasons: list[str] = []
+        self._next_check_at = time.monotonic() + HELD_EVERY_S
         console = Console(stderr=True, highlight=False)
         self._live = Live(console=console, get_renderable=self._render, transient=True, redirect_stdout=False)
 
@@ -252,18 +246,20 @@ class _Terminal:
     def __exit__(self, *_: object) -> None:
         self._live.stop()
 
-    def see(self, view: JobView) -> None:
-        """Show how far the job is, and now and then which sites hold it."""
+    def update(self, view: JobView) -> None:
+        """Update the progress, and periodically check which hosts the job is waiting for."""
         now = time.monotonic()
-        self._forecast.see(now, ended=_ended(view), total=view.total)
+        self._forecast.see(now, ended=_count_finished(view), total=view.total)
         self._view = view
-        if now >= self._ask_at and not view.done:
-            self._ask_at = now + HELD_EVERY_S
+        if now >= self._next_check_at and not view.done:
+            self._next_check_at = now + HELD_EVERY_S
             sites = held_sites(self._client, self._job, self._forecast)
             is_stalled = view.counts == self._counts and not view.counts.get(Status.ACTIVE)
             self._counts = dict(view.counts)
-            before, self._found = self._found, [one.why for one in sites if one.is_held or is_stalled]
-            self._held = self._found or before  # a site that is paced has its turn now and then
+            before, self._latest_reasons = self._latest_reasons, [one.why for one in sites if one.is_held or is_stalled]
+            self._shown_reasons = (
+                self._latest_reasons or before
+            )  # avoid flicker when a rate-limited host is briefly free
 
     def _render(self) -> RenderableType:
         from rich.console import Group
@@ -277,31 +273,29 @@ class _Terminal:
         bar = Table.grid(padding=(0, 1), expand=True)
         bar.add_column(ratio=1)
         bar.add_column(no_wrap=True)
-        done = f"{_ended(view):,} of {view.total:,} {'pages' if view.crawl else 'tasks'}"
-        # Colours that can be told apart on light and on dark ground.
+        done = f"{_count_finished(view):,} of {view.total:,} {'pages' if view.crawl else 'tasks'}"
+        # These colours are distinct on both light and dark backgrounds.
         colours: Mapping[str, Any] = {"style": "bright_black", "complete_style": "green", "finished_style": "green"}
-        bar.add_row(ProgressBar(total=max(view.total, 1), completed=_ended(view), **colours), done)
+        bar.add_row(ProgressBar(total=max(view.total, 1), completed=_count_finished(view), **colours), done)
         failed = view.counts.get(Status.FAILED, 0)
-        told = (str(self._forecast), f"{failed:,} failed" if failed else "")
+        parts = (str(self._forecast), f"{failed:,} failed" if failed else "")
         lines = [
-            Text(", ".join(filter(None, told))),
+            Text(", ".join(filter(None, parts))),
             *(Text(warning.message, style="yellow") for warning in view.warnings),
         ]
         for line in lines:
             line.no_wrap, line.overflow = True, "ellipsis"
-        reasons = (Text(reason, style="dim") for reason in self._held)  # wrapped: they end with the URL and the wait
+        # Reasons are wrapped rather than truncated, because they end with the URL and the delay.
+        reasons = (Text(reason, style="dim") for reason in self._shown_reasons)
         return Group(bar, *(line for line in lines if line), *reasons)
 
 
-def _ended(view: JobView) -> int:
+def _count_finished(view: JobView) -> int:
     return sum(view.counts.get(status, 0) for status in TERMINAL)
 
 
-# ── why nothing moves ─────────────────────────────────────────────────────────────────────────────────────────────
-
-
 class Site(NamedTuple):
-    """A site of which tasks wait: one of them, why it does, and whether no worker may have it now."""
+    """A host with waiting tasks: an example task, the reason, and whether it is blocked for every worker."""
 
     task: TaskId
     why: str
@@ -309,31 +303,31 @@ class Site(NamedTuple):
 
 
 def held_sites(client: Client, job: str, forecast: Forecast) -> list[Site]:
-    """The first few sites of which tasks of a job wait; the forecast is told how long they take."""
-    first: dict[str, TaskId] = {}
+    """Return the first few hosts that a job is waiting for, and update the forecast with the longest wait."""
+    first_tasks: dict[str, TaskId] = {}
     try:
         waits = client.progress(job).sites
     except DoorRefused:  # an older root
         for status in (Status.PENDING, Status.WAITING):
             for task in islice(client.tasks(job=job, status=status), LOOKED_AT):
-                first.setdefault(task.host, task.id)
+                first_tasks.setdefault(task.host, task.id)
     else:
-        first = {site.host: site.task for site in waits}
+        first_tasks = {site.host: site.task for site in waits}
         forecast.slowest_s = max((site.lasts_s for site in waits), default=0.0)
     sites = []
-    for host, id_ in islice(first.items(), HELD_SITES):
-        with contextlib.suppress(DoorRefused):  # it is gone by now
-            answer = client.why(id_)
-            why = _why(answer)
-            refusals = [worker.get("refusal") for worker in answer.get("workers") or ()]
-            is_held = answer.get("status") in (Status.PENDING, Status.WAITING) and None not in refusals
-            sites.append(Site(id_, why if len(first) == 1 or host in why else f"{host}: {why}", is_held))
+    for host, id_ in islice(first_tasks.items(), HELD_SITES):
+        with contextlib.suppress(DoorRefused):  # the task no longer exists
+            response = client.why(id_)
+            reason = _wait_reason(response)
+            refusals = [worker.get("refusal") for worker in response.get("workers") or ()]
+            is_held = response.get("status") in (Status.PENDING, Status.WAITING) and None not in refusals
+            sites.append(Site(id_, reason if len(first_tasks) == 1 or host in reason else f"{host}: {reason}", is_held))
     return sites
 
 
-def _why(answer: Mapping[str, Any]) -> str:
-    """The pace of a site in its own words; what else there is as the door sums it up."""
-    refusals = [worker.get("refusal") for worker in answer.get("workers") or ()]
+def _wait_reason(response: Mapping[str, Any]) -> str:
+    """Return the rate limit's message if that is the only obstacle, and otherwise the root's summary."""
+    refusals = [worker.get("refusal") for worker in response.get("workers") or ()]
     if refusals and all(refusal and refusal["code"] == RefusalCode.HOST_PACED for refusal in refusals):
         return str(refusals[0]["message"]).partition(";")[0]
-    return str(answer.get("message"))
+    return str(response.get("message"))

@@ -1,6 +1,6 @@
-"""``swarm-worker [LINK]``: join a swarm and work, until told to stop.
+"""The entry point of the ``swarm-worker`` program.
 
-``--help`` imports neither trio nor any crypto; what a worker needs is imported when it starts.
+trio and the cryptography libraries are imported only when the worker starts, to keep ``--help`` fast.
 """
 
 from __future__ import annotations
@@ -53,8 +53,8 @@ OPTION_SECTIONS: Final[HelpSections] = {
 
 
 def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
-    for one in reversed(declared(WorkerSettings)):
-        command = setting_option(one)(command)
+    for setting in reversed(declared(WorkerSettings)):
+        command = setting_option(setting)(command)
     return command
 
 
@@ -81,19 +81,19 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
 @click.option(
     "--discover",
     is_flag=True,
-    help="list the swarms whose roots are heard on the local network, and ask which to join; in a pipe only list",
+    help="List the swarms on the local network and, on a terminal, ask which to join.",
 )
 @_with_settings
 @click.version_option(__version__, prog_name="swarm-worker")
-def worker(link: str | None, discover: bool, **given: Any) -> None:
-    """Join the swarm behind LINK and run its tasks.
+def worker(link: str | None, discover: bool, **options: Any) -> None:
+    """Join a swarm and run its tasks.
 
-    LINK is the join link that the swarm's operator gave you: one URL, nothing else to configure. With - it is read from
-    standard input, and no list of processes shows it. Without a LINK it rejoins the swarm that it joined last.
+    LINK is the join link from the swarm's operator. No other configuration is needed. Pass - to read the link from
+    stdin, which hides it from process listings. Without LINK, the worker rejoins its last swarm.
     """
     if discover and link is not None:
-        raise click.UsageError("--discover looks for a swarm, and LINK names one: give one of them")
-    settings = load(WorkerSettings, given, os.environ, other_prefixes=(ROOT_PREFIX,))
+        raise click.UsageError("--discover and LINK cannot be used together")
+    settings = load(WorkerSettings, options, os.environ, other_prefixes=(ROOT_PREFIX,))
     from swarm.process.fast_import import import_lean
 
     import_lean("httpx", "structlog", "swarm.worker.start")
@@ -102,7 +102,7 @@ def worker(link: str | None, discover: bool, **given: Any) -> None:
 
     configure(level=settings.log_level)
     if link == "-":
-        import_lean("httpcore", "ipfshttpclient", "swarm.executors.crawl")  # its first page needs them, and it waits
+        import_lean("httpcore", "ipfshttpclient", "swarm.executors.crawl")  # preload while waiting for the link
         link = sys.stdin.readline()
     elif discover:
         from swarm.cli.worker_link import choose_swarm
@@ -118,7 +118,6 @@ def worker(link: str | None, discover: bool, **given: Any) -> None:
 
 
 def exit_code(fault: SwarmError) -> int:
-    """The exit code that says what went wrong."""
     if isinstance(fault, DirectoryLocked):
         return EXIT_LOCKED
     if isinstance(fault, UnreachableError):
@@ -130,15 +129,15 @@ def exit_code(fault: SwarmError) -> int:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command line (that of the process, unless told); returns the exit code."""
-    given = list(sys.argv[1:] if arguments is None else arguments)
+    """Run the program and return its exit code. ``arguments`` defaults to the process's arguments."""
+    args = list(sys.argv[1:] if arguments is None else arguments)
     command, name = worker, "swarm-worker"
-    if given and given[0] in MONEY_COMMANDS:  # a link is a URL: no command is called like one
+    if args and args[0] in MONEY_COMMANDS:  # a link is a URL, so it cannot be mistaken for a command
         from swarm.cli import worker_money
 
-        command, name = getattr(worker_money, given[0]), f"swarm-worker {given[0]}"
-        given = given[1:]
-    return run(command, given, program=name, explain=lambda fault: (fault.hint, exit_code(fault)))
+        command, name = getattr(worker_money, args[0]), f"swarm-worker {args[0]}"
+        args = args[1:]
+    return run(command, args, program=name, explain=lambda error: (error.hint, exit_code(error)))
 
 
 if __name__ == "__main__":

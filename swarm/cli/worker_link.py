@@ -1,4 +1,4 @@
-"""Which swarm a worker joins that was given no link: the one that it joined last, or one of the local network."""
+"""Swarm selection for a worker that is started without a join link."""
 
 from __future__ import annotations
 
@@ -16,58 +16,54 @@ from swarm.worker.settings import WorkerSettings
 
 __all__ = ["choose_swarm", "last_swarm"]
 
-#: Roots answer within a second, a busy one a little later.
+#: Roots normally respond within a second, but busy ones take longer.
 LISTEN_S: Final = 3.0
 
 
 def last_swarm(settings: WorkerSettings, *, say: Callable[[str], None]) -> tuple[WorkerSettings, str]:
-    """The link of the swarm that this data directory joined last, and the settings with who was paid there.
-
-    Args:
-        settings: the owner's.
-        say: called with which swarm it is, and how to choose another one.
+    """Return the settings with the saved payout address, and the link of the swarm that the worker last joined.
 
     Raises:
-        ConfigurationError: it has joined none.
+        ConfigurationError: The worker has never joined a swarm.
     """
     directory = settings.data.expanduser()
     member = read_membership(directory)
     if member is None or member.api_key is None or member.url is None:
         raise ConfigurationError(
-            f"no LINK is given, and {directory} has joined no swarm yet",
-            hint="its operator prints one by swarm-root invite; --discover lists the swarms of this network",
+            f"no LINK given, and the worker in {directory} has not joined a swarm yet",
+            hint="ask the operator for a link (swarm-root invite), or search the local network with --discover",
         )
-    kept = read_settings(directory, key_id=member.key_id)
-    name = f"{kept[0].swarm.name} at {member.url}" if kept is not None else member.url
-    say(f"Rejoining {name}, the last swarm of {directory}; a LINK or --discover chooses another.")
-    # The payout address was bound when it enrolled: with another one it would be a newcomer, who needs an invite.
+    saved = read_settings(directory, key_id=member.key_id)
+    name = f"{saved[0].swarm.name} at {member.url}" if saved is not None else member.url
+    say(f"Rejoining {name}, saved in {directory}. Pass a LINK or --discover to join another swarm.")
+    # The payout address is bound at enrolment. With a different one, the worker would need a new invite.
     return attrs.evolve(settings, payout=settings.payout or member.payout), format_join_link(
         JoinLink(url=member.url, key_id=member.key_id)
     )
 
 
 def choose_swarm(*, say: Callable[[str], None]) -> str | None:
-    """List the swarms of the local network, and ask which to join; None where there is no terminal to ask at.
+    """List the swarms on the local network and prompt for one. Return its link, or None without a terminal.
 
     Raises:
-        UnreachableError: none was heard.
+        UnreachableError: No swarm was found.
     """
     from swarm.peer.advertised import hear_swarms
 
     click.echo(f"listening on the local network for {LISTEN_S:g} s …", err=True)
     try:
-        heard = hear_swarms(wait_s=LISTEN_S)
-    except OSError as fault:
-        raise UnreachableError("the local network", f"there is no multicast here: {fault.strerror}") from fault
-    if not heard:
+        swarms = hear_swarms(wait_s=LISTEN_S)
+    except OSError as exc:
+        raise UnreachableError("the local network", f"multicast is unavailable: {exc.strerror}") from exc
+    if not swarms:
         raise UnreachableError(
-            "the local network", "no root was heard", hint="ask the swarm's operator for a link: swarm-root invite"
+            "the local network", "no root found", hint="ask the swarm's operator for a link: swarm-root invite"
         )
-    asks = sys.stdin.isatty() and sys.stdout.isatty()
-    for number, swarm in enumerate(heard, 1):
-        needs = "  (newcomers need an invite: ask its operator for a link)" if swarm.by_invite else ""
-        say(f"{f'{number:>3}  ' if asks else ''}{format_join_link(swarm.link)}  {swarm.name}{needs}")
-    if not asks:
+    is_interactive = sys.stdin.isatty() and sys.stdout.isatty()
+    for number, swarm in enumerate(swarms, 1):
+        note = "  (invite required: ask the operator for a link)" if swarm.by_invite else ""
+        say(f"{f'{number:>3}  ' if is_interactive else ''}{format_join_link(swarm.link)}  {swarm.name}{note}")
+    if not is_interactive:
         return None
-    chosen: int = click.prompt("Which one to join?", type=click.IntRange(1, len(heard)), default=1)
-    return format_join_link(heard[chosen - 1].link)
+    choice: int = click.prompt("Swarm to join", type=click.IntRange(1, len(swarms)), default=1)
+    return format_join_link(swarms[choice - 1].link)

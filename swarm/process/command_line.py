@@ -1,6 +1,6 @@
-"""How all our programs take their command line: examples in the help; a line of what went wrong, one of what to do.
+"""Help formatting and error reporting, shared by all command-line programs.
 
-This module knows no command, and imports nothing slow.
+Keep this module's imports fast.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 HelpSections = Mapping[str, Sequence[str]]
 
 EXIT_USAGE: Final = 2
-#: The output couldn't be written.
+#: The output could not be written.
 EXIT_OUTPUT: Final = 1
-#: 128 + SIGINT, as shells have it.
+#: 128 + SIGINT, by shell convention.
 EXIT_INTERRUPTED: Final = 130
 
-#: What a write ends with where there is no room, or the device is broken.
-FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO})
+#: Errors caused by a full or broken device.
+DISK_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO})
 
 
 class Command(click.Command):
@@ -100,7 +100,7 @@ def _write_sections(
 
 
 def setting_option(one: Declared) -> Callable[[Decorated], Decorated]:
-    """The option of a setting; its help says the default and the variable."""
+    """Create the click option for a setting, with its default and environment variable in the help."""
     default = f"default: {one.shown_default}; " if one.shown_default else ""
     return click.option(
         f"--{one.option}",
@@ -119,16 +119,13 @@ def run(
     program: str,
     explain: Callable[[SwarmError], tuple[str | None, int]],
 ) -> int:
-    """Run a command line; print what went wrong as one line of what and one of what to do.
+    """Run a command and return its exit code. Errors are printed as a message and a hint, without a traceback.
 
     Args:
-        command: what is run.
-        arguments: those of the process, unless given.
-        program: what it is called.
-        explain: what to do about a fault, and the exit code that tells of it.
-
-    Returns:
-        The exit code.
+        command: The command to run.
+        arguments: Defaults to the process's arguments.
+        program: The program name for help and error messages.
+        explain: Returns the hint and the exit code for an error.
     """
     try:
         code = command.main(
@@ -137,69 +134,73 @@ def run(
         sys.stdout.flush()
     except click.Abort:
         return EXIT_INTERRUPTED
-    except click.exceptions.NoArgsIsHelpError as fault:
-        click.echo(fault.format_message(), err=True)
+    except click.exceptions.NoArgsIsHelpError as exc:
+        click.echo(exc.format_message(), err=True)
         return EXIT_USAGE
-    except click.ClickException as fault:
-        context = getattr(fault, "ctx", None)
-        complain(_told(fault, context), f"{context.command_path if context else program} --help shows examples")
+    except click.ClickException as exc:
+        context = getattr(exc, "ctx", None)
+        complain(
+            _format_usage_error(exc, context),
+            f"see {context.command_path if context else program} --help for examples",
+        )
         return EXIT_USAGE
     except BrokenPipeError:
-        # Whoever read us has gone (``| head``); nothing more can be said there, at exit neither.
+        # The reader closed the pipe, as ``| head`` does.
         _drop_stdout()
         return EXIT_OUTPUT
-    except OSError as fault:
-        if fault.filename is not None:
-            complain(f"{fault.filename}: {fault.strerror}")
+    except OSError as exc:
+        if exc.filename is not None:
+            complain(f"{exc.filename}: {exc.strerror}")
             return EXIT_USAGE
-        if fault.errno not in FULL:
+        if exc.errno not in DISK_ERRNOS:
             raise
-        complain(f"the output can't be written: {fault.strerror}")
+        complain(f"cannot write the output: {exc.strerror}")
         _drop_stdout()
         return EXIT_OUTPUT
-    except SwarmError as fault:
-        hint, code = explain(fault)
-        complain(str(fault), hint)
+    except SwarmError as exc:
+        hint, code = explain(exc)
+        complain(str(exc), hint)
         return code
     return code if isinstance(code, int) else 0
 
 
 def complain(what: str, hint: str | None = None) -> None:
-    """Say on stderr what went wrong, and below it what to do."""
+    """Print an error and an optional hint to stderr."""
     click.echo(f"error: {what}", err=True)
     for line in (hint or "").splitlines():
         click.echo(f"       {line}", err=True)
 
 
 def _drop_stdout() -> None:
-    """Let what is still to be written go nowhere: Python writes it at exit, and would complain then."""
+    """Redirect stdout to the null device, so that Python's final flush does not fail again."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
-def _told(fault: click.ClickException, context: click.Context | None) -> str:
-    """What is wrong with a command line, as a clause."""
-    if isinstance(fault, click.NoSuchOption) and context is not None:
-        return _no_option(context, fault.option_name)
-    sentence = fault.format_message().rstrip(".")
+def _format_usage_error(error: click.ClickException, context: click.Context | None) -> str:
+    if isinstance(error, click.NoSuchOption) and context is not None:
+        return _format_unknown_option(context, error.option_name)
+    sentence = error.format_message().rstrip(".")
     return sentence[:1].lower() + sentence[1:]
 
 
-def _no_option(context: click.Context, wanted: str) -> str:
-    """Name the nearest option that the failing command has, or the command before it that has the very one."""
+def _format_unknown_option(context: click.Context, flag: str) -> str:
+    """Suggest a similar option, or the right position if the option belongs to a parent command."""
     from swarm.settings import nearest
 
-    said = f"{context.command_path} has no option {wanted}"
-    before = context.parent
-    while before is not None:
-        if wanted in _options_of(before):
-            words = context.command_path.removeprefix(f"{before.command_path} ")
-            return f"{said}: it goes before {words}, as in {before.command_path} {wanted} … {words}"
-        before = before.parent
-    close = nearest(wanted, _options_of(context))
-    return said + (f"; did you mean {close}?" if close else "")
+    message = f"{context.command_path} has no option {flag}"
+    ancestor = context.parent
+    while ancestor is not None:
+        if flag in _visible_options(ancestor):
+            subcommand = context.command_path.removeprefix(f"{ancestor.command_path} ")
+            return f"{message}: it goes before {subcommand}, as in {ancestor.command_path} {flag} … {subcommand}"
+        ancestor = ancestor.parent
+    suggestion = nearest(flag, _visible_options(context))
+    return message + (f"; did you mean {suggestion}?" if suggestion else "")
 
 
-def _options_of(context: click.Context) -> list[str]:
-    """The long options of a command that its help shows."""
-    shown = [one for one in context.command.get_params(context) if isinstance(one, click.Option) and not one.hidden]
-    return [text for one in shown for text in one.opts if text.startswith("--")]
+def _visible_options(context: click.Context) -> list[str]:
+    """Return the long options that a command's help lists."""
+    options = [
+        param for param in context.command.get_params(context) if isinstance(param, click.Option) and not param.hidden
+    ]
+    return [text for param in options for text in param.opts if text.startswith("--")]

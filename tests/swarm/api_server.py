@@ -1,4 +1,4 @@
-"""A door on the loopback for tests of its client: real sockets, HTTP and WebSocket on one port, played by the test."""
+"""A scriptable root on loopback for testing the worker's API client, with HTTP and WebSocket on one port."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from swarm.protocol.signing import JoinLink, enrolment_fault, peer_id_from_seed,
 from swarm.wire import Enrolled, Enrolment, Settings, SwarmSettings, decode, encode
 from tests.patience import PATIENCE_S
 
-Answer = Callable[[Turn], TurnAnswer | TurnRefused | bytes | None]
+PollHandler = Callable[[Turn], TurnAnswer | TurnRefused | bytes | None]
 
 
-class Replayed(trio.abc.HalfCloseableStream):
-    """A stream whose first bytes were read already."""
+class PrefixedStream(trio.abc.HalfCloseableStream):
+    """A stream that first returns bytes that were already read from it."""
 
     def __init__(self, stream: Any, read: bytes) -> None:
         self._stream = stream
@@ -53,22 +53,22 @@ class Replayed(trio.abc.HalfCloseableStream):
 
 
 class DoorServer:
-    """What the door does is in its attributes; change them while it runs.
+    """A stub root. Tests control it by changing its attributes while it runs.
 
     Attributes:
-        seed: of the key that signs the settings.
-        signature_agent: the domain that requests to sites are signed for.
-        term: of the ledger, as the settings say.
-        names_itself: False where the settings don't name this door among the swarm's.
-        refuse: path → (status, code) that it is refused with.
-        says: path → (status, body) that it is answered with, whatever it is; a redirect goes to the same path.
-        answer: what a turn is answered with; None: nothing.
-        upgrades: False where something in between doesn't pass WebSockets.
-        takes_blocks: whether sessions take blocks beside turns; doors before 0.2 don't.
-        blocks: those that came so.
-        revoked: the keys that the operator revoked.
-        asked: the path of each call and session so far.
-        heard_keys: every key that was sent here, whether it is known or not.
+        seed: The seed of the key that signs the settings.
+        signature_agent: The domain for which requests to sites are signed.
+        term: The ledger's term in the settings.
+        lists_itself: If false, the settings omit this server's URL.
+        refuse: Path → the status and error code to return.
+        canned_responses: Path → the status and raw body to return. A redirect points to the same path.
+        on_poll: Returns the response to a poll, or None to send nothing.
+        upgrades: If false, WebSockets are blocked, as by a proxy.
+        accepts_blocks: If false, sessions do not accept blocks, as with older roots.
+        blocks: The blocks received over sessions.
+        revoked: The revoked API keys.
+        requested_paths: The path of every request and session.
+        received_keys: Every API key received, valid or not.
     """
 
     def __init__(self) -> None:
@@ -80,7 +80,7 @@ class DoorServer:
         self.term = 0
         self.refuse: dict[str, tuple[int, str]] = {}
         self.says: dict[str, tuple[int, bytes]] = {}
-        self.answer: Answer = lambda turn: TurnAnswer(n=turn.n)
+        self.answer: PollHandler = lambda poll: TurnAnswer(n=poll.n)
         self.upgrades = True
         self.takes_blocks = False
         self.blocks: list[tuple[Cid, bytes]] = []
@@ -114,7 +114,7 @@ class DoorServer:
             while not condition():
                 await self.changed.wait()
 
-    # ── what it serves ────────────────────────────────────────────────────────────────────────────────────────────
+    # Request handling
 
     async def handle(self, stream: Any) -> None:
         head = b""
@@ -124,11 +124,11 @@ class DoorServer:
                 return
             head += received
         if b"upgrade: websocket" in head.lower() and self.upgrades:
-            await self._serve_session(Replayed(stream, head), head)
+            await self._serve_session(PrefixedStream(stream, head), head)
         else:
-            await self._serve_calls(stream, head)
+            await self._serve_http(stream, head)
 
-    async def _serve_calls(self, stream: Any, read: bytes) -> None:
+    async def _serve_http(self, stream: Any, read: bytes) -> None:
         connection = h11.Connection(h11.SERVER)
         connection.receive_data(read)
         request: Any = None
@@ -142,14 +142,14 @@ class DoorServer:
             elif isinstance(event, h11.Data):
                 body += bytes(event.data)
             elif isinstance(event, h11.EndOfMessage):
-                status, answer = self._call(request, body)
-                headers = [("Content-Length", str(len(answer))), ("Content-Type", "application/json")]
+                status, payload = self._route(request, body)
+                headers = [("Content-Length", str(len(payload))), ("Content-Type", "application/json")]
                 if 300 <= status < 400:
                     headers.append(("Location", request.target.decode()))
                 response = h11.Response(status_code=status, headers=headers)
                 await stream.send_all(
                     (connection.send(response) or b"")
-                    + (connection.send(h11.Data(data=answer)) or b"")
+                    + (connection.send(h11.Data(data=payload)) or b"")
                     + (connection.send(h11.EndOfMessage()) or b"")
                 )
                 self.tell()
@@ -157,7 +157,7 @@ class DoorServer:
             else:
                 return
 
-    def _call(self, request: h11.Request, body: bytes) -> tuple[int, bytes]:
+    def _route(self, request: h11.Request, body: bytes) -> tuple[int, bytes]:
         path = request.target.decode().partition("?")[0]
         key = dict(request.headers).get(b"authorization", b"").decode().removeprefix("Bearer ")
         self.heard_keys |= {key} - {""}
@@ -172,21 +172,21 @@ class DoorServer:
         if path == "/v1/enrolments":
             return 201, self._enrol(decode(body, Enrolment))
         if key not in self.keys:
-            return 401, refusal(self._unfit(key))
+            return 401, refusal(self._rejection_code(key))
         if path == "/v1/turns":
-            turn = decode(body, Turn)
-            self.posted.append(turn)
-            return 200, encode({"data": TurnAnswer(n=turn.n)})
+            poll = decode(body, Turn)
+            self.posted.append(poll)
+            return 200, encode({"data": TurnAnswer(n=poll.n)})
         if path == "/v1/robots":
             return 200, encode({"data": {"origin": "http://site", "rules": "", "fresh_s": 60.0, "news": True}})
         return 404, b"<html>a proxy's page</html>"
 
     def revoke(self) -> None:
-        """Revoke every key that was given so far."""
+        """Revoke every key issued so far."""
         self.revoked |= self.keys
         self.keys.clear()
 
-    def _unfit(self, key: str) -> str:
+    def _rejection_code(self, key: str) -> str:
         return "key_revoked" if key in self.revoked else "unauthorized"
 
     def settings(self) -> bytes:
@@ -218,7 +218,7 @@ class DoorServer:
         )
         return encode({"data": enrolled})
 
-    async def _serve_session(self, stream: Replayed, head: bytes) -> None:
+    async def _serve_session(self, stream: PrefixedStream, head: bytes) -> None:
         key = head.partition(b"Bearer ")[2].partition(b"\r\n")[0].decode()
         self.heard_keys.add(key)
         self.asked.append("/v1/session")
@@ -226,7 +226,7 @@ class DoorServer:
         async with trio.open_nursery() as nursery:
             request = await trio_websocket.wrap_server_stream(nursery, stream)  # type: ignore[arg-type]
             if {"/v1/session"} & (self.refuse.keys() | self.says.keys()) or key not in self.keys:
-                status, code = self.refuse.get("/v1/session", (401, self._unfit(key)))
+                status, code = self.refuse.get("/v1/session", (401, self._rejection_code(key)))
                 status, body = self.says.get("/v1/session", (status, refusal(code)))
                 await request.reject(status, body=body)
                 nursery.cancel_scope.cancel()
@@ -240,16 +240,16 @@ class DoorServer:
                     if self.takes_blocks and is_car(message):  # type: ignore[arg-type]
                         self.blocks += read_car(message)  # type: ignore[arg-type]
                         continue
-                    turn = decode(message, Turn)
-                    self.turns.append(turn)
-                    answer = self.answer(turn)
+                    poll = decode(message, Turn)
+                    self.turns.append(poll)
+                    payload = self.answer(poll)
                     self.tell()
-                    if answer is not None:
-                        await socket.send_message(answer if isinstance(answer, bytes) else encode(answer))
-            except (ConnectionClosed, MalformedInput) as fault:
-                reason = getattr(fault, "reason", None)
+                    if payload is not None:
+                        await socket.send_message(payload if isinstance(payload, bytes) else encode(payload))
+            except (ConnectionClosed, MalformedInput) as exc:
+                reason = getattr(exc, "reason", None)
                 self.closed.append(reason.code if reason is not None else -1)
-                self.tell()  # the nursery ends with the reader, after the close was shaken hands on
+                self.tell()  # the nursery exits with the reader, after the close handshake
 
 
 def refusal(code: str) -> bytes:
@@ -268,9 +268,9 @@ async def open_door_server(*, tls: ssl.SSLContext | None = None, host: str = "12
     server.url = f"{'http' if tls is None else 'https'}://{host}:{port}"
 
     async def handle(stream: Any) -> None:
-        shown = stream if tls is None else trio.SSLStream(stream, tls, server_side=True, https_compatible=True)
+        transport = stream if tls is None else trio.SSLStream(stream, tls, server_side=True, https_compatible=True)
         try:
-            await server.handle(shown)
+            await server.handle(transport)
         except (trio.BrokenResourceError, trio.ClosedResourceError, h11.RemoteProtocolError):
             pass
         finally:

@@ -1,4 +1,4 @@
-"""The command line beside a door that answers."""
+"""Fixtures that run the ``swarm`` command against a fake API."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def door() -> FakeDoor:
 
 @pytest.fixture
 def url(door: FakeDoor, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[str]:
-    """The address of a door that answers, in the environment with alice's key; files go to the test's directory."""
+    """Serve the fake API, log in as alice through the environment, and keep all files in ``tmp_path``."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
@@ -35,7 +35,7 @@ def url(door: FakeDoor, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iter
 def swarm(url: str, capsys: pytest.CaptureFixture[str]) -> Swarm:
     def call(*arguments: str) -> Said:
         code = run(cli, arguments, program="swarm")
-        said = capsys.readouterr()
-        return Said(code=code, out=said.out, err=said.err)
+        captured = capsys.readouterr()
+        return Said(code=code, out=captured.out, err=captured.err)
 
     return call

@@ -1,4 +1,4 @@
-"""What is to be taken from pages, by the options that ``try`` and ``submit`` share."""
+"""The extraction options of ``try``, ``crawl``, ``submit`` and ``parse``."""
 
 from __future__ import annotations
 
@@ -16,27 +16,27 @@ __all__ = ["extraction_options", "fitting", "say_broken", "split_pairs", "task_s
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
-#: Where the fields of a command that need no selector are kept while its options are read.
-WHOLE: Final = "swarm.cli.options.extraction.whole"
-#: What a CSS selector takes of the elements that it finds.
-TAKEN: Final = re.compile(r"::(?:text|attr\([^()]*\))(?=\s*(?:,|$))")
+#: The ``Context.meta`` key that collects whole-page fields, such as ``--markdown``, during option parsing.
+_PAGE_FIELDS_KEY: Final = "swarm.cli.options.extraction.whole"
+#: The pseudo-element at the end of a CSS selector.
+_PSEUDO_ELEMENT: Final = re.compile(r"::(?:text|attr\([^()]*\))(?=\s*(?:,|$))")
 
 
 def extraction_options(command: Decorated) -> Decorated:
-    """``--extract``, ``--each``, ``--require``, and a flag for each field that needs no selector."""
+    """Add the extraction options to a command."""
     for option in reversed(OPTIONS):
         command = option(command)
     return command
 
 
-def _add_field(context: click.Context, option: click.Parameter, is_wanted: bool) -> None:
-    """``--links`` is ``--extract links=links:``."""
-    if is_wanted:
-        context.meta.setdefault(WHOLE, []).append(f"{option.name}={option.name}:")
+def _add_field(context: click.Context, option: click.Parameter, is_set: bool) -> None:
+    """Translate a flag such as ``--links`` to ``--extract links=links:``."""
+    if is_set:
+        context.meta.setdefault(_PAGE_FIELDS_KEY, []).append(f"{option.name}={option.name}:")
 
 
-def _with_whole(context: click.Context, _: click.Parameter, given: tuple[str, ...]) -> tuple[str, ...]:
-    return (*given, *context.meta.get(WHOLE, ()))
+def _append_page_fields(context: click.Context, _: click.Parameter, fields: tuple[str, ...]) -> tuple[str, ...]:
+    return (*fields, *context.meta.get(_PAGE_FIELDS_KEY, ()))
 
 
 def _read_schema(_: click.Context, option: click.Parameter, file: IO[bytes] | None) -> dict[str, Any] | None:
@@ -49,17 +49,17 @@ def _read_schema(_: click.Context, option: click.Parameter, file: IO[bytes] | No
     try:
         schema = orjson.loads(text)
         if not isinstance(schema, dict):
-            raise MalformedInput("it is no object")
+            raise MalformedInput("the schema must be a JSON object")
         read_schema(schema)
-    except (orjson.JSONDecodeError, MalformedInput) as fault:
+    except (orjson.JSONDecodeError, MalformedInput) as exc:
         raise ConfigurationError(
-            f"--{option.name} {file.name}: {fault}",
-            hint='such as {"properties": {"price": {"type": "number"}}, "required": ["price"]}',
-        ) from fault
+            f"--{option.name} {file.name}: {exc}",
+            hint='example: {"properties": {"price": {"type": "number"}}, "required": ["price"]}',
+        ) from exc
     return schema
 
 
-def _whole(name: str, text: str) -> Callable[[Decorated], Decorated]:
+def _page_field_option(name: str, text: str) -> Callable[[Decorated], Decorated]:
     return click.option(f"--{name}", is_flag=True, is_eager=True, expose_value=False, callback=_add_field, help=text)
 
 
@@ -68,24 +68,30 @@ OPTIONS: Final = (
         "--extract",
         "-e",
         multiple=True,
-        callback=_with_whole,
+        callback=_append_page_fields,
         metavar="NAME=SELECTOR",
-        help="A field of the records, CSS or XPath: h1::text is the text right in the heading, 'h1 text:' all of it,"
-        " '.price number:' a number, a::attr(href) an attribute; json:items[0].name is of a JSON answer.",
+        help="Extract a field with a CSS or XPath selector. For example: h1::text (direct text), 'h1 text:' "
+        "(all nested text), '.price number:' (a number), a::attr(href) (an attribute), "
+        "json:items[0].name (a value in a JSON response).",
     ),
-    _whole("markdown", "A field with the main text, as Markdown."),
-    _whole("jsonld", "A field with what the page says of itself by JSON-LD."),
-    _whole("links", "A field with the page's links: url, text, rel."),
+    _page_field_option("markdown", "Extract the main text as Markdown."),
+    _page_field_option("jsonld", "Extract the page's JSON-LD data."),
+    _page_field_option("links", "Extract the page's links (url, text and rel)."),
     click.option(
-        "--each", metavar="SELECTOR", help="One record for each element that matches; fields are looked for in it."
+        "--each", metavar="SELECTOR", help="Produce one row per matching element. Field selectors are relative to it."
     ),
-    click.option("--require", multiple=True, metavar="NAME", help="No page without this field; one of a list fails."),
+    click.option(
+        "--require",
+        multiple=True,
+        metavar="NAME",
+        help="Require this field. `crawl` skips pages without it; `submit` marks them as failed.",
+    ),
     click.option(
         "--schema",
         type=click.File("rb"),
         callback=_read_schema,
         metavar="FILE",
-        help="A JSON Schema that rows must fit; what doesn't is kept apart with the reason.",
+        help="Validate rows against this JSON Schema. Invalid rows are reported separately, with the reason.",
     ),
 )
 
@@ -99,30 +105,31 @@ def task_spec(
     *,
     here: bool = False,
 ) -> dict[str, Any]:
-    """What the task's kind is told, from the options; ``here``: pages are parsed by this command."""
-    told: dict[str, Any] = {}
+    """Build a task spec from the options. Set ``here`` if this process will parse the pages itself."""
+    result: dict[str, Any] = {}
     if spec is not None:
         try:
-            told = orjson.loads(spec)
-        except orjson.JSONDecodeError as fault:
-            raise ConfigurationError(f"--spec isn't JSON: {fault}") from fault
-        if not isinstance(told, dict):
-            raise ConfigurationError("--spec is JSON, but no object", hint="such as --spec '{\"sleep_s\": 1}'")
+            result = orjson.loads(spec)
+        except orjson.JSONDecodeError as exc:
+            raise ConfigurationError(f"--spec is not valid JSON: {exc}") from exc
+        if not isinstance(result, dict):
+            raise ConfigurationError("--spec must be a JSON object", hint="example: --spec '{\"sleep_s\": 1}'")
     fields = dict(split_pairs("--extract", extract, example="title=h1::text"))
-    if ours := [name for name in fields if name.startswith("_")]:
+    if reserved := [name for name in fields if name.startswith("_")]:
         raise ConfigurationError(
-            f"--extract {ours[0]}: names that begin with _ are the results' own, such as _url and _reason",
-            hint=f"such as --extract {ours[0].lstrip('_') or 'title'}={fields[ours[0]]}",
+            f"--extract {reserved[0]}: names that start with _ are reserved for columns such as _url and _reason",
+            hint=f"example: --extract {reserved[0].lstrip('_') or 'title'}={fields[reserved[0]]}",
         )
     if fields:
-        told["extract"] = fields
+        result["extract"] = fields
     if (each or require or schema) and not fields:
         option = "--each" if each else "--require" if require else "--schema"
-        raise ConfigurationError(f"{option} needs --extract", hint="such as --extract title=h1::text")
-    if each and (taken := TAKEN.search(each)):
+        raise ConfigurationError(f"{option} requires --extract", hint="example: --extract title=h1::text")
+    if each and (pseudo := _PSEUDO_ELEMENT.search(each)):
         raise ConfigurationError(
-            f"--each {each}: a record is made of an element, not of its {taken.group()}",
-            hint=f"--each {TAKEN.sub('', each).strip() or '*'!r} -e text='normalize-space(.)' takes all its text",
+            f"--each {each}: the selector must match elements, not {pseudo.group()}",
+            hint=f"to get each element's text, use: --each {_PSEUDO_ELEMENT.sub('', each).strip() or '*'!r} -e "
+            "text='normalize-space(.)'",
         )
     if fields:
         _check_selectors(fields, each)
@@ -131,20 +138,20 @@ def task_spec(
 
             check_here(fields.values())
     if each:
-        told["each"] = each
+        result["each"] = each
     if unknown := [name for name in require if name not in fields]:
         raise ConfigurationError(
-            f"--require {unknown[0]} isn't one of the fields", hint=f"they are {', '.join(fields)}"
+            f"--require {unknown[0]} is not an extracted field", hint=f"available fields: {', '.join(fields)}"
         )
     if require:
-        told["require"] = list(require)
+        result["require"] = list(require)
     if schema:
-        told["schema"] = schema
-    return told
+        result["schema"] = schema
+    return result
 
 
 def fitting(rows: Iterable[dict[str, Any]], broken: list[str]) -> Iterator[dict[str, Any]]:
-    """The rows that are none of a failure; ``broken`` gets a sentence for each that breaks the schema."""
+    """Yield the rows that are not failures, and append a message to ``broken`` for each schema violation."""
     from swarm.extract.row_schema import BROKEN
 
     for row in rows:
@@ -155,34 +162,34 @@ def fitting(rows: Iterable[dict[str, Any]], broken: list[str]) -> Iterator[dict[
 
 
 def say_broken(broken: Sequence[str], hint: str = "") -> None:
-    """Say how many rows break the schema, and what is wrong with the first."""
+    """Print the number of rows that failed schema validation, and the first error."""
     if broken:
         from swarm.cli.output import number_of
 
-        click.echo(f"{number_of(len(broken), 'row')} left out by the schema, such as {broken[0]}{hint}", err=True)
+        click.echo(f"{number_of(len(broken), 'row')} failed schema validation, such as {broken[0]}{hint}", err=True)
 
 
 def split_pairs(option: str, given: Iterable[str], *, example: str) -> Iterator[tuple[str, str]]:
-    """``NAME=VALUE`` options, each name once."""
+    """Parse ``NAME=VALUE`` options, rejecting duplicate names."""
     seen = set()
     for pair in given:
         name, equals, value = pair.partition("=")
         if not (name and equals and value):
-            raise ConfigurationError(f"{option} {pair} isn't NAME=VALUE", hint=f"such as {option} {example}")
+            raise ConfigurationError(f"{option} {pair}: expected NAME=VALUE", hint=f"example: {option} {example}")
         if name in seen:
-            raise ConfigurationError(f"{option} names {name} twice")
+            raise ConfigurationError(f"{option}: {name} is given twice")
         seen.add(name)
         yield name, value
 
 
 def _check_selectors(fields: Mapping[str, str], each: str | None) -> None:
-    """A selector that can't be read would fail every task of the job."""
+    """Reject invalid selectors early, because they would fail every task of the job."""
     from swarm.extract.parse import check_selectors
 
     try:
         check_selectors(fields, each=each)
-    except MalformedInput as fault:
+    except MalformedInput as exc:
         raise ConfigurationError(
-            f"--extract: {fault}",
-            hint="a CSS selector such as title=h1::text, or 'title=h1 text:' for all text in it; or an XPath",
-        ) from fault
+            f"--extract: {exc}",
+            hint="use XPath, or CSS such as title=h1::text ('title=h1 text:' includes nested text)",
+        ) from exc

@@ -1,6 +1,6 @@
-"""What requests carry of one's own, by the options that ``try``, ``submit`` and ``crawl`` share.
+"""The HTTP request options of ``try``, ``submit`` and ``crawl``.
 
-Each value may be ``@FILE``: what stands in a command line can be read by others on the machine.
+Values can be read from a file with ``@FILE``, because other users of the machine can see the command line.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ __all__ = ["check_one_site", "request_options"]
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
-#: Headers by which a site knows one.
+#: Header names that suggest credentials.
 _SECRET: Final = re.compile("auth|key|token|secret|session", re.IGNORECASE)
 
-_HEADER: Final = re.compile(r"\s*cookie:", re.IGNORECASE)
+_COOKIE_PREFIX: Final = re.compile(r"\s*cookie:", re.IGNORECASE)
 
 HEADER: Final = click.option(
     "--header",
@@ -35,26 +35,34 @@ HEADER: Final = click.option(
     "headers",
     multiple=True,
     metavar="'NAME: VALUE'",
-    help="Sent with each request to the sites of the URLs, and to no other; @FILE has one a line.",
+    help="Add a request header. It is sent only to the sites of the given URLs. @FILE reads one header per line.",
 )
 COOKIE: Final = click.option(
-    "--cookie", "cookies", multiple=True, metavar="NAME=VALUE", help="Likewise; several with ; between them, or @FILE."
+    "--cookie",
+    "cookies",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Send a cookie to the site of the given URLs. Separate several with semicolons, or use @FILE.",
 )
 _NO_COOKIE_JAR: Final = click.option(
     "--no-cookie-jar", is_flag=True, help="Do not send cookies that one page sets with requests for other pages."
 )
 PROXY: Final = click.option(
-    "--proxy", metavar="URL", help="Ask through this one: http://USER:PASSWORD@HOST:PORT, or socks5://…"
+    "--proxy", metavar="URL", help="Send requests through a proxy: http://USER:PASSWORD@HOST:PORT or socks5://…"
 )
-METHOD: Final = click.option("--method", type=click.Choice(["GET", "POST"]), help="[default: POST with --body]")
-BODY: Final = click.option("--body", metavar="TEXT|@FILE", help="What to send: JSON, or a form such as 'q=tea&page=1'.")
+METHOD: Final = click.option(
+    "--method", type=click.Choice(["GET", "POST"]), help="HTTP method.  [default: POST with --body, otherwise GET]"
+)
+BODY: Final = click.option(
+    "--body", metavar="TEXT|@FILE", help="Request body: JSON, or form data such as 'q=tea&page=1'."
+)
 
 
 def request_options(*, has_body: bool) -> Callable[[Decorated], Callable[..., Any]]:
-    """The options; the command gets ``request``, None where none is given.
+    """Add the request options, and pass them to the command as ``request``, or None if none is set.
 
     Args:
-        has_body: whether a POST makes sense.
+        has_body: Also add ``--method`` and ``--body``.
     """
 
     def decorate(command: Decorated) -> Callable[..., Any]:
@@ -67,12 +75,13 @@ def request_options(*, has_body: bool) -> Callable[[Decorated], Callable[..., An
             no_cookie_jar: bool,
             method: str | None = None,
             body: str | None = None,
-            **given: Any,
+            **options: Any,
         ) -> Any:
             if not proxy:
                 _report_unused_proxy()
             return command(
-                request=_options(headers, cookies, proxy, method, body, cookie_jar=not no_cookie_jar), **given
+                request=_build_request_options(headers, cookies, proxy, method, body, cookie_jar=not no_cookie_jar),
+                **options,
             )
 
         decorated: Callable[..., Any] = with_request
@@ -84,22 +93,18 @@ def request_options(*, has_body: bool) -> Callable[[Decorated], Callable[..., An
 
 
 def check_one_site(request: RequestOptions | None, urls: Iterable[str]) -> None:
-    """Refuse to tell several sites by what one of them knows the user.
-
-    Raises:
-        ConfigurationError: they are several.
-    """
+    """Raise ``ConfigurationError`` if credentials would be sent to more than one site."""
     if request is None or not (request.cookies or any(map(_SECRET.search, request.headers))):
         return
     from swarm.urls.canonical import host_of
 
     sites = {host_of(url).removeprefix("www.") for url in urls}
     if len(sites) > 1:
-        one, other, *_ = sorted(sites)
+        first, second, *_ = sorted(sites)
         raise ConfigurationError(
-            f"cookies and keys are for one site, and the URLs are of {len(sites)}: {one}, {other}"
+            f"credentials can be sent to only one site, but the URLs span {len(sites)}: {first}, {second}"
             + (", …" if len(sites) > 2 else ""),
-            hint="nothing was sent; give those of each site in a command of its own",
+            hint="nothing was sent; run a separate command for each site",
         )
 
 
@@ -110,7 +115,7 @@ def _report_unused_proxy() -> None:
         click.echo(f'{names[0]} is not used for requests to sites; to use it, add --proxy "${names[0]}"', err=True)
 
 
-def _options(
+def _build_request_options(
     headers: tuple[str, ...],
     cookies: tuple[str, ...],
     proxy: str | None,
@@ -124,61 +129,67 @@ def _options(
     from swarm.web.own_request import read_options
     from swarm.wire import RequestOptions
 
-    named = dict(_pairs("--header", _lines("--header", headers), ":", "'Accept-Language: de'"))
-    pasted = [named.pop(name) for name in [*named] if name.lower() == "cookie"]
-    asked = {
+    header_map = dict(_split_pairs("--header", _expand_files("--header", headers), ":", "'Accept-Language: de'"))
+    cookie_headers = [header_map.pop(name) for name in [*header_map] if name.lower() == "cookie"]
+    values = {
         "method": method or ("GET" if body is None else "POST"),
-        "headers": named,
-        "cookies": dict(_pairs("--cookie", _cookies([*_lines("--cookie", cookies), *pasted]), "=", "session=4f2a")),
-        "body": _read("--body", body) if body else b"",
-        "proxy": _read("--proxy", proxy).decode().strip() if proxy else None,
+        "headers": header_map,
+        "cookies": dict(
+            _split_pairs(
+                "--cookie", _split_cookies([*_expand_files("--cookie", cookies), *cookie_headers]), "=", "session=4f2a"
+            )
+        ),
+        "body": _read_value("--body", body) if body else b"",
+        "proxy": _read_value("--proxy", proxy).decode().strip() if proxy else None,
         "cookie_jar": cookie_jar,
     }
     for option, field in (("--header", "headers"), ("--cookie", "cookies"), ("--body", "body"), ("--proxy", "proxy")):
-        check_limit(option, asked[field], RequestOptions, field, hint="nothing was sent")
+        check_limit(option, values[field], RequestOptions, field, hint="nothing was sent")
     try:
-        return read_options(asked)
-    except MalformedInput as fault:
-        hint = "--contact says who you are" if "User-Agent" in str(fault) else "nothing was sent"
-        raise ConfigurationError(str(fault), hint=hint) from fault
+        return read_options(values)
+    except MalformedInput as exc:
+        hint = "use --contact to identify yourself" if "User-Agent" in str(exc) else "nothing was sent"
+        raise ConfigurationError(str(exc), hint=hint) from exc
 
 
-def _pairs(option: str, given: Iterable[str], sign: str, example: str) -> Iterator[tuple[str, str]]:
-    for pair in given:
-        name, found, value = pair.partition(sign)
-        if not (found and name.strip()):  # it may be a secret that lacks its name
-            raise ConfigurationError(f"{option}: one has no {sign!r} in it", hint=f"such as {option} {example}")
+def _split_pairs(option: str, pairs: Iterable[str], separator: str, example: str) -> Iterator[tuple[str, str]]:
+    for pair in pairs:
+        name, found, value = pair.partition(separator)
+        if not (found and name.strip()):  # do not print the value, which may be a secret
+            raise ConfigurationError(
+                f"{option}: expected a name and a value separated by {separator!r}", hint=f"example: {option} {example}"
+            )
         yield name.strip(), value.strip()
 
 
-def _cookies(lines: Iterable[str]) -> Iterator[str]:
-    """Single cookies, also of a header that was copied from a browser.
+def _split_cookies(lines: Iterable[str]) -> Iterator[str]:
+    """Yield individual cookies. A ``Cookie`` header copied from a browser is accepted too.
 
     Raises:
-        ConfigurationError: it is the file in which browsers and curl keep those of all sites.
+        ConfigurationError: The input is a cookie jar file, as written by curl.
     """
     for line in lines:
         if "\t" in line:
             raise ConfigurationError(
-                "--cookie: a file with the cookies of all sites isn't read",
-                hint="copy the header Cookie of one request from the browser's developer tools",
+                "--cookie: cookie jar files are not supported",
+                hint="copy a request's Cookie header from the browser's developer tools",
             )
-        yield from filter(str.strip, _HEADER.sub("", line).split(";"))
+        yield from filter(str.strip, _COOKIE_PREFIX.sub("", line).split(";"))
 
 
-def _lines(option: str, given: Iterable[str]) -> Iterator[str]:
-    for text in given:
+def _expand_files(option: str, values: Iterable[str]) -> Iterator[str]:
+    for text in values:
         if text.startswith("@"):
-            yield from filter(str.strip, _read(option, text).decode("utf-8", "replace").splitlines())
+            yield from filter(str.strip, _read_value(option, text).decode("utf-8", "replace").splitlines())
         else:
             yield text
 
 
-def _read(option: str, text: str) -> bytes:
-    """A value as it was given, or of the file that it names."""
+def _read_value(option: str, text: str) -> bytes:
+    """Return an option's value, or the file's contents for ``@FILE``."""
     if not text.startswith("@"):
         return text.encode()
     try:
         return Path(text[1:]).read_bytes()
-    except OSError as fault:
-        raise ConfigurationError(f"{option} {text}: {fault.strerror}") from fault
+    except OSError as exc:
+        raise ConfigurationError(f"{option} {text}: {exc.strerror}") from exc

@@ -1,8 +1,8 @@
-"""The URLs that a command is given: as arguments, in files, on stdin. Read whole before anything is asked of the door.
+"""Input URLs from arguments, files and stdin. All input is read before the root is contacted.
 
-Each URL is there once, in the order of the lists, with the cells of all rows that have it. They are kept in a database
-of SQLite's own making, in memory while they are few and on disk when they are many; it is gone with the program. What
-was assumed of a list is told on stderr, what can't be read is one error for all lines.
+URLs are deduplicated in input order, and each keeps the extra columns of all its rows. They are stored in a temporary
+SQLite database that spills to disk. Assumptions about the input are printed to stderr, and invalid lines are reported
+together in one error.
 """
 
 from __future__ import annotations
@@ -26,39 +26,41 @@ if TYPE_CHECKING:
 
 __all__ = ["Urls", "columns_option", "encoding_option", "is_file", "open_urls", "url_column_option"]
 
-#: A scheme, a colon and something behind it: an argument of this shape is a URL, never a file.
+#: An argument that contains this is a URL, never a file name.
 SCHEME: Final = "://"
 STDIN: Final = "-"
 SPOOL_BYTES: Final = 8 * 1024 * 1024
-#: How much of the database is kept in memory.
+#: The size of SQLite's page cache.
 CACHE_KIB: Final = 64 * 1024
-#: Of many lines that can't be read the first few are shown, each up to a length that fits a line.
-SHOWN_FAULTS: Final = 5
-SHOWN_CHARACTERS: Final = 80
+#: Limits on the number and length of the invalid lines that are shown.
+MAX_SHOWN_ERRORS: Final = 5
+MAX_SHOWN_CHARS: Final = 80
 
 url_column_option = click.option(
-    "--url-column", metavar="NAME", help="The column or JSON key of the URLs, or its number.  [default: found]"
+    "--url-column",
+    metavar="NAME",
+    help="Name or number of the column, or JSON key, that holds the URLs.  [default: auto-detect]",
 )
 columns_option = click.option(
-    "--columns", metavar="NAME,...", help="Which other columns come back with the results, or none.  [default: all]"
+    "--columns", metavar="NAME,...", help="Input columns to copy to the results, or 'none'.  [default: all]"
 )
 sheet_option = click.option("--sheet", metavar="NAME", help="The sheet of an .xlsx file to read.  [default: the first]")
 encoding_option = click.option(
-    "--encoding", metavar="NAME", help="What the lists are in, such as windows-1252.  [default: found]"
+    "--encoding", metavar="NAME", help="Encoding of the input files, such as windows-1252.  [default: auto-detect]"
 )
 
 
 @attrs.frozen(kw_only=True)
 class Reading:
-    """How lists are read.
+    """Options for reading URL lists.
 
     Args:
-        url_column: the column of a table's URLs; None finds it.
-        columns: which of the others are kept; None keeps all.
-        encoding: what the files are in; None finds it.
-        taken: names that a column can't have beside the results.
-        room_bytes: how long the other cells of one URL may be, as JSON.
-        sheet: the sheet of a workbook; None selects the first visible one that is not empty.
+        url_column: The column that holds the URLs, or None to detect it.
+        columns: The extra columns to keep, or None for all.
+        encoding: The file encoding, or None to detect it.
+        taken: Names that result fields already use. Columns with these names are renamed.
+        room_bytes: The size limit for one URL's extra columns, as JSON.
+        sheet: The workbook sheet, or None for the first visible one that is not empty.
     """
 
     url_column: str | None = None
@@ -70,137 +72,136 @@ class Reading:
 
 
 class Urls:
-    """URLs in their canonical form, each once.
+    """An ordered set of canonical URLs with their extra columns.
 
-    Args:
-        database: where they are kept.
-        room_bytes: how long the cells of one URL may be, as JSON; once they are longer no row is added to them.
+    Once a URL's columns exceed ``room_bytes`` as JSON, its further rows are ignored.
 
     Attributes:
-        listed: how many there are in the lists, those that are there twice included.
+        listed: The number of input URLs, including duplicates.
     """
 
     def __init__(self, database: sqlite3.Connection, *, room_bytes: int | None) -> None:
         self._database = database
-        self._room_bytes = room_bytes
+        self._max_bytes = room_bytes
         self.listed = 0
 
     def __len__(self) -> int:
         return int(self._database.execute("SELECT count(*) FROM url").fetchone()[0])
 
     def __iter__(self) -> Iterator[tuple[str, list[dict[str, str]]]]:
-        """Each URL, with the other cells of its rows."""
+        """Yield each URL with the extra columns of its rows."""
         for url, rows in self.texts():
             yield url, orjson.loads(f"[{rows}]") if rows else []
 
     def texts(self) -> Iterator[tuple[str, str]]:
-        """Each URL, with the other cells of its rows as JSON: objects with commas between them."""
+        """Yield each URL with its extra columns as comma-separated JSON objects."""
         yield from self._database.execute("SELECT url, rows FROM url ORDER BY number")
 
     def add(self, found: Iterable[tuple[str, str]]) -> None:
-        """Add URLs with their cells as JSON; a row that is there already isn't added again."""
+        """Add URLs with their JSON-encoded columns, skipping duplicate rows."""
         self._database.executemany(
             "INSERT INTO url (url, rows) VALUES (?, ?) ON CONFLICT (url) DO UPDATE SET rows = CASE"
             " WHEN length(CAST(rows AS BLOB)) > ? OR instr(rows, excluded.rows) THEN rows"
             " WHEN rows = '' THEN excluded.rows ELSE rows || ',' || excluded.rows END",
-            ((url, rows, self._room_bytes) for url, rows in found),
+            ((url, rows, self._max_bytes) for url, rows in found),
         )
 
     def longest(self) -> tuple[str, int]:
-        """The URL with the longest cells, and their length as JSON, bytes."""
-        found = self._database.execute(
+        """Return the URL with the largest extra columns, and their size in bytes."""
+        row = self._database.execute(
             "SELECT url, length(CAST(rows AS BLOB)) AS size FROM url ORDER BY size DESC LIMIT 1"
         ).fetchone()
-        return found or ("", 0)
+        return row or ("", 0)
 
 
 @contextlib.contextmanager
 def open_urls(sources: Sequence[str], reading: Reading) -> Iterator[Urls]:
-    """Read all sources.
+    """Read the URLs from all sources.
 
     Raises:
-        ConfigurationError: a line isn't a URL, or a file isn't a list; the message says where and what it is.
+        ConfigurationError: A line is not a valid URL, or a file is not a URL list.
     """
-    with _told_when_full(), contextlib.closing(sqlite3.connect("", isolation_level=None)) as database:
+    with _translate_storage_errors(), contextlib.closing(sqlite3.connect("", isolation_level=None)) as database:
         for setting in ("journal_mode = OFF", "synchronous = OFF", f"cache_size = -{CACHE_KIB}"):
             database.execute(f"PRAGMA {setting}")
         database.execute("BEGIN")
         database.execute("CREATE TABLE url (number INTEGER PRIMARY KEY, url TEXT UNIQUE, rows TEXT)")
         urls = Urls(database, room_bytes=reading.room_bytes)
-        faults = _Faults()
+        errors = _LineErrors()
         for source in sources:
             if is_file(source) or source == STDIN:
-                urls.add(_of_list(source, reading, faults, urls))
+                urls.add(_read_source(source, reading, errors, urls))
             else:
-                urls.add(_of_argument(source, urls))
-        faults.end()
+                urls.add(_read_argument(source, urls))
+        errors.raise_if_any()
         url, size_bytes = urls.longest()
         if reading.room_bytes is not None and size_bytes > reading.room_bytes:
             raise ConfigurationError(
-                f"the other columns of {url} have {size_bytes} bytes or more; {reading.room_bytes} can go with a task",
-                hint="--columns NAME,NAME keeps some of them, --columns none keeps none",
+                f"the extra columns of {url} take at least {size_bytes} bytes; the limit per task is "
+                f"{reading.room_bytes}",
+                hint="select fewer with --columns NAME,NAME, or drop them with --columns none",
             )
         yield urls
 
 
 @contextlib.contextmanager
-def _told_when_full() -> Iterator[None]:
+def _translate_storage_errors() -> Iterator[None]:
     try:
         yield
-    except sqlite3.OperationalError as fault:
-        raise SwarmError(f"the URLs can't be kept: {fault}", hint="TMPDIR names another directory for them") from fault
+    except sqlite3.OperationalError as exc:
+        raise SwarmError(f"cannot store the URL list: {exc}", hint="set TMPDIR to another directory") from exc
 
 
 def is_file(source: str) -> bool:
-    """Whether an argument names a file, not stdin and not a URL."""
+    """Return whether an argument is a file name, as opposed to a URL or ``-``."""
     return source != STDIN and SCHEME not in source
 
 
-def _of_argument(source: str, urls: Urls) -> Iterator[tuple[str, str]]:
+def _read_argument(source: str, urls: Urls) -> Iterator[tuple[str, str]]:
     from swarm.urls.canonical import canonical
 
     try:
         yield canonical(source), ""
-    except MalformedInput as fault:
-        raise ConfigurationError(f"argument: {source!r} can't be fetched: {fault}") from fault
+    except MalformedInput as exc:
+        raise ConfigurationError(f"invalid URL {source!r}: {exc}") from exc
     urls.listed += 1
 
 
-def _of_list(source: str, reading: Reading, faults: _Faults, urls: Urls) -> Iterator[tuple[str, str]]:
+def _read_source(source: str, options: Reading, errors: _LineErrors, urls: Urls) -> Iterator[tuple[str, str]]:
     from swarm.urls.lists import Assumed, Fault, Unlisted
 
-    place = "stdin" if source == STDIN else source
-    notes = _Notes(place)
-    before = urls.listed, faults.count
+    source_name = "stdin" if source == STDIN else source
+    notes = _Notes(source_name)
+    before = urls.listed, errors.count
     with _open(source) as file, contextlib.ExitStack() as stack:
         try:
-            found = stack.enter_context(_open_list(file, reading, notes))
+            url_list = stack.enter_context(_open_list(file, options, notes))
         except MalformedInput as exc:
-            raise ConfigurationError(f"{place} is {exc}, not a list of URLs", hint=exc.hint) from exc
+            raise ConfigurationError(f"{source_name} is {exc}, not a list of URLs", hint=exc.hint) from exc
         except ConfigurationError as exc:
-            raise ConfigurationError(f"{place}: {exc}", hint=exc.hint) from exc
-        names = _kept_columns(place, found.table, reading) if found.table else {}
-        for entry in found.entries:
+            raise ConfigurationError(f"{source_name}: {exc}", hint=exc.hint) from exc
+        names = _select_columns(source_name, url_list.table, options) if url_list.table else {}
+        for entry in url_list.entries:
             if isinstance(entry, Fault):
-                faults.add(place, entry)
+                errors.add(source_name, entry)
             elif isinstance(entry, Unlisted):
-                what = "that begin with #" if entry.is_comment else "without a URL"
-                notes.count(f"rows {what}, left out", entry.line)
+                kind = "that begin with #" if entry.is_comment else "without a URL"
+                notes.count(f"skipped rows {kind}", entry.line)
             else:
                 if isinstance(entry.assumed, Assumed):
                     notes.count(f"URLs {entry.assumed.what}", entry.line, entry.url)
                 urls.listed += 1
                 cells = {names[name]: cell for name, cell in entry.columns.items() if name in names}
                 yield entry.url, orjson.dumps(cells).decode() if cells else ""
-    if (urls.listed, faults.count) == before:
-        raise ConfigurationError(f"{place} holds no URL")
-    if found.has_commas:
-        notes.say("commas and semicolons are taken as parts of the URLs; --url-column 1 reads a table")
-    notes.end()
+    if (urls.listed, errors.count) == before:
+        raise ConfigurationError(f"{source_name} contains no URLs")
+    if url_list.has_commas:
+        notes.report("commas and semicolons were read as part of the URLs; use --url-column 1 to read a table")
+    notes.report_counts()
 
 
 @contextlib.contextmanager
-def _open_list(file: BinaryIO, reading: Reading, notes: _Notes) -> Iterator[UrlList]:
+def _open_list(file: BinaryIO, options: Reading, notes: _Notes) -> Iterator[UrlList]:
     """Choose a reader by the file's content, because stdin has no name and extensions are often wrong."""
     from swarm.urls.json_lists import read_json
     from swarm.urls.lists import read_list
@@ -209,117 +210,116 @@ def _open_list(file: BinaryIO, reading: Reading, notes: _Notes) -> Iterator[UrlL
     if is_workbook(file):
         from swarm.urls.workbook import read_sheet
 
-        sheet = read_sheet(file, reading.sheet)
+        sheet = read_sheet(file, options.sheet)
         for note in sheet.notes:
-            notes.say(note)
-        yield read_list(sheet.lines, url_column=reading.url_column, delimiter="\t" if sheet.is_table else None)
+            notes.report(note)
+        yield read_list(sheet.lines, url_column=options.url_column, delimiter="\t" if sheet.is_table else None)
         return
-    text = open_text(file, encoding=reading.encoding)
+    text = open_text(file, encoding=options.encoding)
     with text.lines:
         if text.is_json:
             if text.guessed:
-                notes.say(f"not valid UTF-8, read as {text.encoding}; --encoding names another")
-            yield read_json(text.lines, url_column=reading.url_column)
+                notes.report(f"not valid UTF-8, read as {text.encoding}; override with --encoding")
+            yield read_json(text.lines, url_column=options.url_column)
         else:
-            lines = notes.of_guess(text.lines, text.encoding) if text.guessed else text.lines
-            yield read_list(lines, url_column=reading.url_column)
+            lines = notes.report_guessed_encoding(text.lines, text.encoding) if text.guessed else text.lines
+            yield read_list(lines, url_column=options.url_column)
 
 
 def _open(source: str) -> BinaryIO:
-    """A source as a file that can be read twice."""
+    """Open a source as a seekable file."""
     try:
         file: Any = sys.stdin.buffer if source == STDIN else open(source, "rb")  # noqa: SIM115 -- the caller closes it
-    except FileNotFoundError as fault:
+    except FileNotFoundError as exc:
         from swarm.urls.lists import meant_url
 
-        meant = meant_url(source)
-        hint = f"a URL needs its scheme: {meant}" if meant else "give a file, a URL or - for stdin"
-        raise ConfigurationError(f"there is no file {source}", hint=hint) from fault
+        suggestion = meant_url(source)
+        hint = f"if this is a URL, add the scheme: {suggestion}" if suggestion else "pass a file, a URL, or - for stdin"
+        raise ConfigurationError(f"file not found: {source}", hint=hint) from exc
     if source != STDIN and file.seekable():
         return file  # type: ignore[no-any-return]
-    kept: Any = tempfile.SpooledTemporaryFile(SPOOL_BYTES)  # noqa: SIM115
-    shutil.copyfileobj(file, kept)
-    kept.seek(0)
-    return kept  # type: ignore[no-any-return]
+    spool: Any = tempfile.SpooledTemporaryFile(SPOOL_BYTES)  # noqa: SIM115
+    shutil.copyfileobj(file, spool)
+    spool.seek(0)
+    return spool  # type: ignore[no-any-return]
 
 
-def _kept_columns(place: str, table: Any, reading: Reading) -> dict[str, str]:
-    """The columns that come back, with the names that they have then; told on stderr."""
+def _select_columns(source_name: str, table: Any, options: Reading) -> dict[str, str]:
+    """Map the input columns to keep to their output names, and print the selection."""
     from swarm.outputs.columns import free_names
 
     others = [name for number, name in enumerate(table.names) if number != table.url]
-    if reading.columns is not None:
-        wanted = [name.strip().casefold() for name in reading.columns.split(",")]
-        unknown = [name for name in wanted if name not in map(str.casefold, others)]
-        if unknown and wanted != ["none"]:
-            raise ConfigurationError(f"{place}: there is no column {unknown[0]}", hint=f"there are {', '.join(others)}")
-        others = [name for name in others if name.casefold() in wanted]
-    names = free_names(others, reading.taken)
+    if options.columns is not None:
+        requested = [name.strip().casefold() for name in options.columns.split(",")]
+        unknown = [name for name in requested if name not in map(str.casefold, others)]
+        if unknown and requested != ["none"]:
+            raise ConfigurationError(
+                f"{source_name}: no column named {unknown[0]}", hint=f"available columns: {', '.join(others)}"
+            )
+        others = [name for name in others if name.casefold() in requested]
+    names = free_names(others, options.taken)
     shown = ", ".join(new if new == name else f"{name} (as {new})" for name, new in names.items())
-    back = f"; {shown} {'comes' if len(names) == 1 else 'come'} back with the results" if shown else ""
-    click.echo(f"{place} is a table: the URLs are those of {table.names[table.url]}{back}", err=True)
+    suffix = f"; copying {shown} to the results" if shown else ""
+    click.echo(f"{source_name} is a table: reading URLs from {table.names[table.url]}{suffix}", err=True)
     return names
 
 
 class _Notes:
-    """What was assumed of a list: said once, with how often and where first."""
+    """Assumptions made about a URL list. Each is reported once, with its count and first line."""
 
-    def __init__(self, place: str) -> None:
-        self.place = place
+    def __init__(self, source_name: str) -> None:
+        self.source_name = source_name
         self.counts: dict[str, int] = {}
         self.first: dict[str, str] = {}
 
-    def say(self, what: str) -> None:
-        click.echo(f"{self.place}: {what}", err=True)
+    def report(self, message: str) -> None:
+        click.echo(f"{self.source_name}: {message}", err=True)
 
-    def count(self, what: str, line: int, url: str | None = None) -> None:
-        self.counts[what] = self.counts.get(what, 0) + 1
-        self.first.setdefault(what, f"line {line}" + (f", taken as {url}" if url else ""))
+    def count(self, message: str, line: int, url: str | None = None) -> None:
+        self.counts[message] = self.counts.get(message, 0) + 1
+        self.first.setdefault(message, f"line {line}" + (f", read as {url}" if url else ""))
 
-    def end(self) -> None:
+    def report_counts(self) -> None:
         for what, count in self.counts.items():
-            self.say(f"{what}: {count}, the first on {self.first[what]}")
+            self.report(f"{what}: {count}, first on {self.first[what]}")
 
-    def of_guess(self, lines: Iterable[str], encoding: str) -> Iterator[str]:
-        """Show how the first characters were read of which the encoding is a guess."""
+    def report_guessed_encoding(self, lines: Iterable[str], encoding: str) -> Iterator[str]:
+        """Yield the lines, and show the first one that the guessed encoding affects."""
         from swarm.urls.plain_text import UNREADABLE
 
-        told = False
+        reported = False
         for line in lines:
-            if not told and not line.isascii() and (encoding != "utf-8" or UNREADABLE in line):
-                told = True
-                how = f"not UTF-8, read as {encoding}" if encoding != "utf-8" else "not UTF-8 everywhere"
-                self.say(f"{how}: {_short(line.strip())}; --encoding names another")
+            if not reported and not line.isascii() and (encoding != "utf-8" or UNREADABLE in line):
+                reported = True
+                problem = f"not UTF-8, read as {encoding}" if encoding != "utf-8" else "contains invalid UTF-8"
+                self.report(f"{problem}: {_abbreviate(line.strip())}; override with --encoding")
             yield line
 
 
-class _Faults:
-    """Lines that aren't URLs."""
+class _LineErrors:
+    """A collector of invalid input lines."""
 
     def __init__(self) -> None:
         self.count = 0
         self.shown: list[str] = []
         self.hint: str | None = None
 
-    def add(self, place: str, fault: Any) -> None:
+    def add(self, source_name: str, error: Any) -> None:
         self.count += 1
         if self.count == 1:
-            self.hint = fault.hint
-        if self.count <= SHOWN_FAULTS:
-            what = f"{_short(fault.text)} can't be fetched: " if fault.text else ""
-            self.shown.append(f"{place}:{fault.line}: {what}{fault.why}")
+            self.hint = error.hint
+        if self.count <= MAX_SHOWN_ERRORS:
+            prefix = f"invalid URL {_abbreviate(error.text)}: " if error.text else ""
+            self.shown.append(f"{source_name}:{error.line}: {prefix}{error.why}")
 
-    def end(self) -> None:
-        """Raise them as one error, if there are any."""
+    def raise_if_any(self) -> None:
         if self.count == 1:
             raise ConfigurationError(self.shown[0], hint=self.hint)
         if self.count:
             more = [f"and {self.count - len(self.shown)} more"] if self.count > len(self.shown) else []
             hint = [self.hint] if self.hint else []
-            raise ConfigurationError(
-                f"{self.count} lines can't be fetched", hint="\n".join([*self.shown, *more, *hint])
-            )
+            raise ConfigurationError(f"{self.count} lines are invalid", hint="\n".join([*self.shown, *more, *hint]))
 
 
-def _short(text: str) -> str:
-    return repr(text if len(text) <= SHOWN_CHARACTERS else f"{text[: SHOWN_CHARACTERS - 1]}…")
+def _abbreviate(text: str) -> str:
+    return repr(text if len(text) <= MAX_SHOWN_CHARS else f"{text[: MAX_SHOWN_CHARS - 1]}…")
