@@ -1,4 +1,4 @@
-"""Who has earned more by vouchers than final money on the chain covers: such a worker soon asks for no more tasks."""
+"""Detection of payees whose earnings exceed their final collateral. Their workers soon stop requesting tasks."""
 
 from __future__ import annotations
 
@@ -11,23 +11,21 @@ if TYPE_CHECKING:
 
 
 def uncovered_tasks(reader: LedgerReader, payer: Address | None) -> dict[Address, int]:
-    """How many accepted tasks of each payee wait for money that is final; who waits for none isn't in it.
+    """Count each payee's accepted tasks that final collateral does not cover, omitting payees with none.
 
-    Args:
-        reader: of the ledger.
-        payer: whose money; None in a swarm that pays nothing.
+    ``payer`` is None in a swarm without payments.
     """
     if payer is None:
         return {}
     from rendezvous.money.reader import MoneyReader
 
     channels = MoneyReader(reader).all_channels(payer)
-    return {each.payee: each.accepted - each.covered for each in channels if each.covered < each.accepted}
+    return {row.payee: row.accepted - row.covered for row in channels if row.covered < row.accepted}
 
 
 def await_funding(tasks: int) -> Refusal:
-    """Why a worker takes nothing that has so many tasks to be paid for."""
+    """Explain that a worker is idle until ``tasks`` completed tasks are covered by collateral."""
     return Refusal(
         RefusalCode.FUNDING_WAITS,
-        f"it takes no more now: the money for {tasks} tasks that it did isn't final on the chain yet",
+        f"the worker is not taking tasks: the collateral for {tasks} completed tasks is not final on the chain yet",
     )

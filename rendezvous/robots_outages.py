@@ -1,8 +1,7 @@
-"""Since when the robots.txt of an origin can't be read, across restarts of the root.
+"""A persistent record of origins whose robots.txt is unreachable.
 
-A site is told to wait for longer each time, and after 30 days the file counts as lost (RFC 9309 §2.3.1.4): no root runs
-for so long. This is the root's own memory, not the ledger's: another root that asks the same site counts for itself.
-It knows nothing of what to do then.
+Retries back off, and after 30 days the file is treated as unavailable (RFC 9309 §2.3.1.4), so the record must survive
+restarts. It is local to each root rather than shared through the ledger. The caller decides how to act on an outage.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ import structlog
 
 from swarm.storage import sqlite_file
 
-#: Who didn't ask for so long knows nothing of the time between, seconds.
+#: After this long without a fetch, a failure starts a new outage: the site may have recovered in between.
 UNASKED_S: Final = 7 * 86_400.0
 
 SCHEMA_VERSION: Final = 1
@@ -31,13 +30,13 @@ log = structlog.get_logger()
 
 @attrs.frozen
 class Outage:
-    """A robots.txt that can't be read.
+    """A run of consecutive failures to fetch one robots.txt.
 
     Args:
-        since: of the first failure in a row, Unix seconds.
-        last: of the last one.
-        failures: how many there were.
-        rules: what it said before, for our agent; None where that isn't known.
+        since: The Unix time of the first failure.
+        last: The Unix time of the latest failure.
+        failures: The number of failures.
+        rules: The last known rules for our user agent, if any.
     """
 
     since: float
@@ -47,40 +46,34 @@ class Outage:
 
 
 class Outages:
-    """The outages that last.
+    """The ongoing outages, by origin.
 
-    *Resource handling*: none; the file is opened for each change. A disk that fails costs the memory of a restart.
+    The file is opened for each change, so there is nothing to close. A disk error only loses persistence.
 
     Args:
-        path: a SQLite file; None: what is known ends with the process.
+        path: A SQLite file, or None to keep the outages in memory.
     """
 
     def __init__(self, path: Path | None = None) -> None:
         self._path = path
-        self._known: dict[str, Outage] = {}
+        self._by_origin: dict[str, Outage] = {}
         for origin, *columns in self._run("SELECT origin, since, last, failures, rules FROM outages"):
-            self._known[origin] = Outage(*columns)
+            self._by_origin[origin] = Outage(*columns)
 
     def failed(self, origin: str, *, now: float, rules: str | None) -> Outage:
-        """The file couldn't be read once more.
-
-        Args:
-            origin: whose.
-            now: Unix seconds.
-            rules: what it said when it was read last, where that is known.
-        """
-        before = self._known.get(origin)
-        if before is None or now - before.last > UNASKED_S:
+        """Record a failed fetch at Unix time ``now``. ``rules`` holds the last known rules, if any."""
+        previous = self._by_origin.get(origin)
+        if previous is None or now - previous.last > UNASKED_S:
             outage = Outage(now, now, 1, rules)
         else:
-            outage = attrs.evolve(before, last=now, failures=before.failures + 1)
-        self._known[origin] = outage
+            outage = attrs.evolve(previous, last=now, failures=previous.failures + 1)
+        self._by_origin[origin] = outage
         self._run("INSERT OR REPLACE INTO outages VALUES (?, ?, ?, ?, ?)", origin, *attrs.astuple(outage))
         return outage
 
     def over(self, origin: str) -> None:
-        """The file was read."""
-        if self._known.pop(origin, None) is not None:
+        """Clear the origin's outage after a successful fetch."""
+        if self._by_origin.pop(origin, None) is not None:
             self._run("DELETE FROM outages WHERE origin = ?", origin)
 
     def _run(self, statement: str, *values: object) -> list[Any]:
@@ -90,6 +83,6 @@ class Outages:
             connection = sqlite_file.connect(self._path, schema=_SCHEMA, version=SCHEMA_VERSION)
             with contextlib.closing(connection), connection:
                 return connection.execute(statement, values).fetchall()
-        except sqlite3.Error as fault:
-            log.warning("outages_not_kept", path=str(self._path), error=str(fault))
+        except sqlite3.Error as exc:
+            log.warning("outages_not_kept", path=str(self._path), error=str(exc))
             return []

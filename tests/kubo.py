@@ -1,6 +1,6 @@
-"""A real Kubo daemon for tests: private to one directory, loopback only, nothing dialled (facts/ipfs.md, 1).
+"""A real Kubo daemon for tests. It uses its own directory, listens on loopback and dials no peers.
 
-A missing binary is an error, never a skipped test.
+A missing binary fails the test instead of skipping it.
 """
 
 from __future__ import annotations
@@ -31,21 +31,21 @@ CONFIGURATION: Final = (
 
 
 def find_kubo() -> Path:
-    """The ``ipfs`` binary: $SWARM_KUBO, or what ``scripts/kubo`` installed."""
+    """Return the ``ipfs`` binary named by $SWARM_KUBO or installed by ``scripts/kubo``."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
     binary = Path(os.environ.get("SWARM_KUBO") or cache / "task-swarm" / "kubo" / "bin" / "ipfs")
     if not os.access(binary, os.X_OK):
-        raise FileNotFoundError(f"{binary} isn't there: run scripts/kubo, or name the ipfs binary in SWARM_KUBO")
+        raise FileNotFoundError(f"{binary} not found: run scripts/kubo, or set SWARM_KUBO to the ipfs binary")
     return binary
 
 
 @attrs.define
 class Kubo:
-    """One daemon; ``start`` and ``stop`` may be called again and again. Its blocks stay in ``repository``.
+    """A daemon that keeps its blocks across restarts.
 
     Args:
-        repository: its directory, made by ``make_kubo``.
-        secret: a bearer token that its RPC asks for.
+        repository: The directory created by ``make_kubo``.
+        secret: The bearer token that the RPC requires, if any.
     """
 
     repository: Path
@@ -55,28 +55,28 @@ class Kubo:
 
     @property
     def multiaddr(self) -> str:
-        """Where its RPC listens."""
+        """The RPC multiaddr."""
         return f"/ip4/127.0.0.1/tcp/{self.port}"
 
     @property
     def url(self) -> str:
-        """The same as a URL."""
+        """The RPC URL."""
         return f"http://127.0.0.1:{self.port}"
 
     def addresses(self) -> list[str]:
-        """Where other peers reach it, each with its peer id."""
+        """Return the daemon's libp2p addresses, including its peer ID."""
         return [str(address) for address in json.loads(self.command("id"))["Addresses"]]
 
     def command(self, *arguments: str) -> str:
-        """Run ``ipfs`` on the repository, while the daemon is down or through it."""
-        done = subprocess.run(
+        """Run ``ipfs`` on the repository. The daemon does not have to be running."""
+        result = subprocess.run(
             [find_kubo(), *arguments], env=self._environment(), capture_output=True, text=True, check=False
         )
-        assert done.returncode == 0, f"ipfs {' '.join(arguments)}: {done.stderr}"
-        return done.stdout
+        assert result.returncode == 0, f"ipfs {' '.join(arguments)}: {result.stderr}"
+        return result.stdout
 
     def start(self) -> None:
-        """Start the daemon and wait until its RPC answers."""
+        """Start the daemon and wait until its RPC responds."""
         address = self.repository / "api"
         address.unlink(missing_ok=True)  # a killed daemon leaves a stale one
         with (self.repository / "log").open("ab") as log:
@@ -89,14 +89,14 @@ class Kubo:
                 start_new_session=True,
             )
         deadline = time.monotonic() + PATIENCE_S
-        while not self._answers(address):
+        while not self._is_ready(address):
             log_text = (self.repository / "log").read_text()
-            assert self.process.poll() is None, f"the daemon ended: {log_text}"
-            assert time.monotonic() < deadline, f"the daemon doesn't answer: {log_text}"
+            assert self.process.poll() is None, f"the daemon exited: {log_text}"
+            assert time.monotonic() < deadline, f"the daemon did not respond: {log_text}"
             time.sleep(0.01)
 
     def stop(self) -> None:
-        """Stop the daemon, if it runs."""
+        """Stop the daemon if it is running."""
         if self.process is None:
             return
         process, self.process = self.process, None
@@ -107,7 +107,7 @@ class Kubo:
             process.kill()
             process.wait()
 
-    def _answers(self, address: Path) -> bool:
+    def _is_ready(self, address: Path) -> bool:
         try:
             self.port = int(address.read_text().rsplit("/", 1)[1])
             headers = {} if self.secret is None else {"Authorization": f"Bearer {self.secret}"}
@@ -125,12 +125,12 @@ class Kubo:
 
 
 def make_kubo(repository: Path, *, routing: str = "none", configuration: Mapping[str, str] | None = None) -> Kubo:
-    """Make a repository; the daemon isn't started.
+    """Initialise a repository without starting the daemon.
 
     Args:
-        repository: a directory that isn't there yet, or is empty.
-        routing: Kubo's ``Routing.Type``: "none", or "dhtserver" to take part in a DHT of private addresses.
-        configuration: more settings, as JSON.
+        repository: An empty or nonexistent directory.
+        routing: Kubo's ``Routing.Type``: "none", or "dhtserver" to join a DHT on private addresses.
+        configuration: Additional settings, with JSON values.
     """
     kubo = Kubo(repository)
     kubo.command("init", "--profile=test,unixfs-v1-2025")
@@ -140,14 +140,14 @@ def make_kubo(repository: Path, *, routing: str = "none", configuration: Mapping
         **(configuration or {}),
     }
     file = repository / "config"
-    written = json.loads(file.read_text())
-    for name, value in settings.items():  # as `ipfs config --json` does, one process each
+    config = json.loads(file.read_text())
+    for name, value in settings.items():  # like `ipfs config --json`, without one process per setting
         *sections, key = name.split(".")
-        section = written
+        section = config
         for part in sections:
             section = section.setdefault(part, {})
         section[key] = json.loads(value)
-    file.write_text(json.dumps(written))
+    file.write_text(json.dumps(config))
     return kubo
 
 
@@ -159,7 +159,7 @@ def running_kubo(
     configuration: Mapping[str, str] | None = None,
     secret: str | None = None,
 ) -> Iterator[Kubo]:
-    """A daemon for the time of the block; see ``make_kubo`` and ``Kubo``."""
+    """Run a daemon until the context exits. See ``make_kubo`` and ``Kubo``."""
     kubo = make_kubo(repository, routing=routing, configuration=configuration)
     kubo.secret = secret
     try:

@@ -1,7 +1,7 @@
-"""An older Kubo: today's one behind a server on loopback that answers as the older did.
+"""A loopback proxy that makes Kubo behave like an older version.
 
-- Before 0.38 ``pin/ls`` of one block says nothing of the pin's name (ipfs/kubo#10970).
-- Before 0.26 pins have no names at all (ipfs/kubo#10261).
+- Before 0.38, ``pin/ls`` for a single block omits the pin's name (ipfs/kubo#10970).
+- Before 0.26, pins have no names (ipfs/kubo#10261).
 """
 
 from __future__ import annotations
@@ -21,28 +21,28 @@ __all__ = ["old_kubo"]
 
 @asynccontextmanager
 async def old_kubo(kubo: Kubo, version: tuple[int, int]) -> AsyncIterator[str]:
-    """Where it listens, as a multiaddr."""
+    """Run the proxy and yield its multiaddr."""
 
-    def grown_old(command: str, is_of_one: bool, body: bytes) -> bytes:
+    def downgrade(command: str, is_single_pin: bool, body: bytes) -> bytes:
         if command == "version":
             return json.dumps({"Version": "{}.{}.0".format(*version)}).encode()
-        if command != "pin/ls" or version >= (0, 38) or (version >= (0, 26) and not is_of_one):
+        if command != "pin/ls" or version >= (0, 38) or (version >= (0, 26) and not is_single_pin):
             return body
         pins = [json.loads(line) for line in body.splitlines()]
         return b"".join(
             json.dumps({name: value for name, value in pin.items() if name != "Name"}).encode() + b"\n" for pin in pins
         )
 
-    async def answer(request: web.Request) -> web.Response:
+    async def forward(request: web.Request) -> web.Response:
         data = await request.read()
         headers = {"Content-Type": request.headers.get("Content-Type", "application/octet-stream")}
-        async with session.post(kubo.url + request.path_qs, data=io.BytesIO(data), headers=headers) as said:
+        async with session.post(kubo.url + request.path_qs, data=io.BytesIO(data), headers=headers) as response:
             command = request.path.removeprefix("/api/v0/")
-            body = grown_old(command, "arg" in request.query, await said.read())
-            return web.Response(status=said.status, body=body)
+            body = downgrade(command, "arg" in request.query, await response.read())
+            return web.Response(status=response.status, body=body)
 
     application = web.Application(client_max_size=2**24)
-    application.router.add_post("/{path:.*}", answer)
+    application.router.add_post("/{path:.*}", forward)
     runner = web.AppRunner(application)
     async with aiohttp.ClientSession() as session:
         await runner.setup()

@@ -1,4 +1,5 @@
-"""The root's money: what the ledger wants to be true on the chain, made true once. Only ``root`` imports it.
+"""On-chain payments: executes each of the ledger's intents exactly once.
 
-Whatever asks the node may raise ``RpcUnreachable``, where no answer comes in time, and ``RpcSaid``, the node's error.
+Any function that queries the node may raise ``RpcUnreachable`` (no response in time) or ``RpcSaid`` (an error
+response).
 """

@@ -1,7 +1,7 @@
-"""Channels followed on the chain: what is locked, redeemed, given back becomes the ledger's, from final blocks alone.
+"""Synchronisation of payment channel state from final blocks into the ledger.
 
-At its start, and every so many blocks, it looks at every channel of the ledger; in between only at those that an event
-of the contract names, and at new ones. Workers redeem without the root, so it hears of that nowhere else.
+Workers redeem vouchers without the root, so this is how the root learns of redemptions. All channels are refreshed at
+startup and periodically. In between, only new channels and those named in contract events are refreshed.
 """
 
 from __future__ import annotations
@@ -18,69 +18,67 @@ from swarm.model import Address
 
 log = structlog.get_logger()
 
-#: What changes a channel; each has payer and payee as its indexed arguments.
+#: Events that change a channel. Each has the payer and the payee as indexed arguments.
 EVENTS: Final = ("ChannelFunded", "ChannelSettled", "ExitStarted", "ChannelClosed")
-#: After so many blocks, an hour on mainnet, all are looked at: a reorganisation may have hidden an event.
+#: Interval between full refreshes (an hour on mainnet), in case a reorg hid an event.
 LOOK_AT_ALL_BLOCKS: Final = 300
-#: Channels of one write to the ledger: other writes get their turn between.
+#: Channels per ledger write, so that other writes can run in between.
 WRITE_MOST: Final = 200
 
 
 class ChannelFollower:
-    """Keeps a payer's channels in the ledger as they are on the newest final block."""
+    """A follower that keeps a payer's channels in step with the latest final block."""
 
     def __init__(self, ledger: Ledger, chain: PayerOnChain) -> None:
         self._ledger: Final = ledger
         self._chain: Final = chain
-        #: The last final block whose events were read; None before the first look.
+        #: The last final block whose events were read, or None before the first refresh.
         self._read_up_to: int | None = None
-        self._all_seen_at = 0
-        #: Payees of whom the ledger has seen a later block than could be shown: that block was reorganised away.
-        self._again: set[Address] = set()
+        self._last_full_refresh = 0
+        #: Payees whose update was ignored because the ledger holds state from a later block, since lost to a reorg.
+        self._retry_payees: set[Address] = set()
 
     async def follow(self) -> int:
-        """Bring the ledger to the newest final block; how many channels were looked at."""
+        """Update the ledger to the latest final block. Return the number of channels refreshed."""
         final = await self._chain.final()
         if self._read_up_to is not None and final <= self._read_up_to:
             return 0
-        if self._read_up_to is None or final - self._all_seen_at >= LOOK_AT_ALL_BLOCKS:
+        if self._read_up_to is None or final - self._last_full_refresh >= LOOK_AT_ALL_BLOCKS:
             payees = {
                 channel.payee for channel in await read_money(self._ledger, MoneyReader.all_channels, self._chain.payer)
             }
-            self._all_seen_at = final
+            self._last_full_refresh = final
         else:
-            new = await read_money(self._ledger, MoneyReader.channels, self._chain.payer, unseen=True)
-            payees = {channel.payee for channel in new}
-            known = bool(payees) or await read_money(self._ledger, MoneyReader.has_channels, self._chain.payer)
-            if known:
+            new_channels = await read_money(self._ledger, MoneyReader.channels, self._chain.payer, unseen=True)
+            payees = {channel.payee for channel in new_channels}
+            has_channels = bool(payees) or await read_money(self._ledger, MoneyReader.has_channels, self._chain.payer)
+            if has_channels:
                 events = await self._chain.events(self._read_up_to + 1, final, EVENTS)
                 payees |= {event.args["worker"] for event in events}
-            payees |= self._again
-        self._again = set(await self._look(sorted(payees), final))
+            payees |= self._retry_payees
+        self._retry_payees = set(await self._refresh(sorted(payees), final))
         self._read_up_to = final
         return len(payees)
 
-    async def _look(self, payees: list[Address], block: int) -> list[Address]:
-        """Show the ledger these channels.
-
-        Returns:
-            Those among which are such as it doesn't take yet.
-        """
-        again: list[Address] = []
+    async def _refresh(self, payees: list[Address], block: int) -> list[Address]:
+        """Write these channels to the ledger. Return the payees of every batch that was not fully applied."""
+        retry: list[Address] = []
         for start in range(0, len(payees), WRITE_MOST):
-            found = await self._chain.channels(payees[start : start + WRITE_MOST], block)
-            seen = tuple(
+            channels = await self._chain.channels(payees[start : start + WRITE_MOST], block)
+            states = tuple(
                 ChannelSeen(
                     payee=payee,
                     locked_wei=channel.locked_wei,
                     settled_wei=channel.settled_wei,
                     exit_at=channel.exit_at or None,
                 )
-                for payee, channel in found.items()
+                for payee, channel in channels.items()
             )
-            news = await self._ledger.call(SeeChannels(payer=self._chain.payer, number=block, seen=seen))
-            if news:
-                log.info("channels_seen", block=block, channels=len(seen), payees=[each.payee for each in seen[:5]])
-            if news < len(seen):
-                again += [each.payee for each in seen]
-        return again
+            applied = await self._ledger.call(SeeChannels(payer=self._chain.payer, number=block, seen=states))
+            if applied:
+                log.info(
+                    "channels_seen", block=block, channels=len(states), payees=[state.payee for state in states[:5]]
+                )
+            if applied < len(states):
+                retry += [state.payee for state in states]
+        return retry

@@ -1,7 +1,7 @@
-"""The contract as a node has it: what it says of one payer on a block, and its events, whatever the node's limits.
+"""Queries for one payer's contract state and events.
 
-Providers cap how many blocks and results they look through at once, from ten blocks to ten thousand, each with words
-and a code of its own: whatever is refused is asked for in halves, down to single blocks.
+Providers limit log queries to between ten and ten thousand blocks, each with its own error code and message. A rejected
+query is therefore retried with half the range, down to a single block.
 """
 
 from __future__ import annotations
@@ -21,25 +21,25 @@ from swarm.model import Address, Wei
 
 T = TypeVar("T")
 
-#: Blocks of one ``eth_getLogs`` at most.
+#: Maximum block range per ``eth_getLogs`` call.
 LOG_BLOCKS: Final = 5_000
-#: EIP-7825: no transaction may have more gas.
+#: The per-transaction gas cap (EIP-7825).
 GAS_MOST: Final = 16_777_216
-#: Gas limit = estimate x 1.2 + 80,000 (`escrow.md` §7).
+#: The gas limit is the estimate times this margin, plus the reserve.
 GAS_MARGIN_PERCENT: Final = 120
 GAS_RESERVE: Final = 80_000
 NO_TASK: Final = ChainTask(reward_wei=0, deadline=0, state=TaskState.NONE)
 
 
 class PayerOnChain:
-    """What a chain has of one payer. On a block that is older than the contract that is nothing.
+    """One payer's state in the escrow contract. Blocks before the deployment yield empty values.
 
     Args:
-        rpc: the node.
-        contract: the escrow's address.
-        payer: whose tasks and channels.
-        finality: which blocks are final.
-        most_blocks: how many blocks' events are asked for at once at first, and at most.
+        rpc: The node client.
+        contract: The escrow contract's address.
+        payer: The owner of the tasks and channels.
+        finality: The finality tracker.
+        most_blocks: The initial and maximum block range per log query.
     """
 
     def __init__(
@@ -49,68 +49,76 @@ class PayerOnChain:
         self.contract: Final = contract
         self.payer: Final = payer
         self.finality: Final = finality
-        self._portion: Final = Portion(most_blocks)
+        self._window: Final = Portion(most_blocks)
 
     @property
     def window_blocks(self) -> int:
-        """How many blocks the node looks through at once, as far as is known."""
-        return self._portion.size
+        """The current block range per log query."""
+        return self._window.size
 
     async def final(self) -> int:
-        """The newest final block's number, at least 0."""
+        """Return the number of the latest final block, or 0 if there is none."""
         return await self.finality.look(self.rpc)
 
     async def gas_of(self, data: bytes, *, value_wei: Wei) -> int:
-        """The gas limit for a call of the payer's."""
+        """Estimate the gas limit for a call by the payer."""
         request = {"from": self.payer, "to": self.contract, "data": "0x" + data.hex(), "value": hex(value_wei)}
         estimate = int(await self.rpc.call("eth_estimateGas", request), 16)
         return min(GAS_MOST, estimate * GAS_MARGIN_PERCENT // 100 + GAS_RESERVE)
 
     async def balance_wei(self, block: int) -> Wei:
-        """The payer's free balance."""
-        (balance_wei,) = await self._ask([calldata.balance_call(self.payer)], block, escrow.decode_balance, 0)
+        """Return the payer's free escrow balance."""
+        (balance_wei,) = await self._call_views([calldata.balance_call(self.payer)], block, escrow.decode_balance, 0)
         return balance_wei
 
     async def tasks(self, tasks: Iterable[bytes], block: int) -> list[ChainTask]:
-        """These tasks, in their order."""
-        asked = [calldata.task_call(self.payer, task) for task in tasks]
-        return await self._ask(asked, block, escrow.decode_task, NO_TASK)
+        """Fetch tasks, preserving their order."""
+        calls = [calldata.task_call(self.payer, task) for task in tasks]
+        return await self._call_views(calls, block, escrow.decode_task, NO_TASK)
 
     async def channels(self, payees: Iterable[Address], block: int) -> dict[Address, Channel]:
-        """The channels of these payees."""
-        wanted = list(dict.fromkeys(payees))
-        asked = [calldata.channel_call(self.payer, payee) for payee in wanted]
-        return dict(zip(wanted, await self._ask(asked, block, escrow.decode_channel, NO_CHANNEL), strict=True))
+        unique_payees = list(dict.fromkeys(payees))
+        calls = [calldata.channel_call(self.payer, payee) for payee in unique_payees]
+        return dict(
+            zip(unique_payees, await self._call_views(calls, block, escrow.decode_channel, NO_CHANNEL), strict=True)
+        )
 
     async def events(self, first: int, last: int, names: Iterable[str] = ()) -> list[ContractEvent]:
-        """The events of these blocks that have the payer as their first indexed argument; all, or those named."""
+        """Fetch the events whose first indexed argument is the payer, optionally filtered by name."""
         topics = [escrow.topic_of(name) for name in names] or None
         logs = await self.logs(first, last, [topics, "0x" + self.payer[2:].lower().rjust(64, "0")])
-        # Ten thousand take seconds, and the door's turns don't wait for them.
+        # Decoding 10,000 events takes seconds, which would block worker polls.
         events = await asyncio.to_thread(lambda: list(map(escrow.decode_event, logs)))
         return [event for event in events if event is not None]
 
     async def logs(self, first: int, last: int, topics: Sequence[Any] = ()) -> list[Mapping[str, Any]]:
-        """The contract's logs of these blocks, both included, whoever caused them."""
-        found: list[Mapping[str, Any]] = []
+        """Fetch the contract's logs for all accounts in an inclusive block range."""
+        matches: list[Mapping[str, Any]] = []
         while first <= last:
-            end = min(last, first + self._portion.size - 1)
-            asked = {"address": self.contract, "fromBlock": hex(first), "toBlock": hex(end), "topics": list(topics)}
+            end = min(last, first + self._window.size - 1)
+            log_filter = {
+                "address": self.contract,
+                "fromBlock": hex(first),
+                "toBlock": hex(end),
+                "topics": list(topics),
+            }
             try:
-                logs: list[Mapping[str, Any]] = await self.rpc.call("eth_getLogs", asked)
-            except RpcSaid as refusal:
-                if not self._portion.shrinks(end - first + 1, refusal):
+                logs: list[Mapping[str, Any]] = await self.rpc.call("eth_getLogs", log_filter)
+            except RpcSaid as exc:
+                if not self._window.shrinks(end - first + 1, exc):
                     raise
                 continue
-            self._portion.note_taken()
-            # A node may answer with more than was asked for (facts/chain.md, trap 4).
-            found += (log for log in logs if first <= int(log["blockNumber"], 16) <= end)
+            self._window.note_taken()
+            # Some nodes return logs outside the requested range.
+            matches += (log for log in logs if first <= int(log["blockNumber"], 16) <= end)
             first = end + 1
-        return found
+        return matches
 
-    async def _ask(self, asked: Sequence[bytes], block: int, decode: Callable[[str], T], nothing: T) -> list[T]:
+    async def _call_views(
+        self, payloads: Sequence[bytes], block: int, decode: Callable[[str], T], default: T
+    ) -> list[T]:
         calls: list[Call] = [
-            ("eth_call", [{"to": self.contract, "data": "0x" + data.hex()}, hex(block)]) for data in asked
+            ("eth_call", [{"to": self.contract, "data": "0x" + data.hex()}, hex(block)]) for data in payloads
         ]
-        answers = check_answers(await self.rpc.batch(calls))
-        return [nothing if answer == "0x" else decode(answer) for answer in answers]
+        results = check_answers(await self.rpc.batch(calls))
+        return [default if result == "0x" else decode(result) for result in results]

@@ -1,7 +1,7 @@
-"""Deploying the contract, and looking at a deployed one: is it ours, whole, and who has what in it?
+"""Deployment and inspection of the escrow contract.
 
-The one importer of web3, whose contract object this is done by; it takes most of a second to import, so the commands
-that need it do so alone. The outbox stays with our own JSON-RPC: web3's provider repeats what it sends.
+This is the only module that uses web3. The import takes almost a second, so it is deferred. The outbox uses our own
+JSON-RPC client because web3's provider retries requests.
 """
 
 from __future__ import annotations
@@ -28,20 +28,19 @@ from swarm.net.error_text import reason_of
 if TYPE_CHECKING:
     from web3 import Web3
 
-#: A node that takes longer doesn't answer, seconds.
 TIMEOUT_S: Final = 10.0
-#: The contract's own bounds of the delay, seconds.
+#: The range of exit delays that the contract accepts.
 EXIT_DELAY_S: Final = range(60, 30 * 86_400 + 1)
 
 
 @attrs.frozen(kw_only=True)
 class DeployPlan:
-    """What deploying would do.
+    """The parameters and cost of a deployment.
 
     Args:
-        exit_delay_s: how long a worker has to redeem once the payer wants its collateral back.
-        gas: the limit of it.
-        max_fee_wei: the most that a unit of gas costs.
+        exit_delay_s: The time a worker has to redeem after the payer starts reclaiming collateral.
+        gas: The gas limit.
+        max_fee_wei: The maximum fee per gas.
     """
 
     chain_id: int
@@ -54,12 +53,12 @@ class DeployPlan:
 
     @property
     def cost_wei(self) -> Wei:
-        """The most that it costs."""
+        """The maximum total cost."""
         return self.gas * self.max_fee_wei
 
 
 class Deployment(ContractFile, frozen=True, kw_only=True):
-    """A contract that was deployed just now."""
+    """A newly deployed contract."""
 
     gas_used: int
     cost_wei: Wei
@@ -67,15 +66,15 @@ class Deployment(ContractFile, frozen=True, kw_only=True):
 
 @attrs.frozen(kw_only=True)
 class Look:
-    """What stands at an address.
+    """The result of inspecting a deployed contract.
 
     Args:
-        code_sha256: of the code, with zeros where the constructor's choices stand.
-        is_ours: whether that is the code that this program was built with.
-        version: of the contract's own signatures (EIP-712).
-        contract_wei: all the ether that the contract holds.
-        balance_wei: the payer's free balance in it.
-        ether_wei: the payer's own ether.
+        code_sha256: The hash of the runtime code, with immutables zeroed.
+        is_ours: True if the code matches the bundled contract.
+        version: The EIP-712 domain version.
+        contract_wei: The total ether held by the contract.
+        balance_wei: The payer's free escrow balance.
+        ether_wei: The payer's wallet balance.
     """
 
     chain_id: int
@@ -92,76 +91,72 @@ class Look:
 
 
 def open_chain(url: str, *, chain_id: int | None) -> Web3:
-    """A node by web3, checked to be of the chain that is meant.
+    """Connect to a node with web3 and verify its chain ID.
 
     Raises:
-        RpcUnreachable: it doesn't answer.
-        ConfigurationError: it is of another chain.
+        RpcUnreachable: The node did not respond.
+        ConfigurationError: The node is on a different chain.
     """
     from web3 import HTTPProvider, Web3
 
-    # No repeats: what was sent may have been taken, though the answer was lost.
+    # No retries: the node may have accepted a request even though its response was lost.
     provider = HTTPProvider(url, request_kwargs={"timeout": TIMEOUT_S}, exception_retry_configuration=None)
     chain = Web3(provider)
-    with _asking(chain):
-        found = chain.eth.chain_id
-    if chain_id is not None and found != chain_id:
+    with _translate_errors(chain):
+        actual_id = chain.eth.chain_id
+    if chain_id is not None and actual_id != chain_id:
         raise ConfigurationError(
-            f"the node at {redact_url(url)} is of chain {found}, not {chain_id}",
-            hint="give the --rpc of the chain that you mean; nothing was sent",
+            f"the node at {redact_url(url)} is on chain {actual_id}, not {chain_id}",
+            hint="set --rpc to a node on the intended chain; nothing was sent",
         )
     return chain
 
 
-def _where(chain: Web3) -> str:
+def _node_url(chain: Web3) -> str:
     return redact_url(str(getattr(chain.provider, "endpoint_uri", "")))
 
 
 @contextlib.contextmanager
-def _asking(chain: Web3) -> Iterator[None]:
-    """Ask a node, with its faults as ours.
-
-    Raises:
-        RpcUnreachable: no answer, or none that makes sense.
-        RpcSaid: the node's error.
-    """
+def _translate_errors(chain: Web3) -> Iterator[None]:
+    """Convert web3 errors to ``RpcSaid`` (error response) or ``RpcUnreachable`` (no valid response)."""
     from requests import RequestException
     from web3.exceptions import Web3Exception, Web3RPCError
 
     try:
         yield
-    except Web3RPCError as fault:
-        error = (fault.rpc_response or {}).get("error", {})
-        raise RpcSaid(int(error.get("code") or 0), str(error.get("message") or fault)) from fault
-    except (RequestException, OSError, ValueError) as fault:
-        raise RpcUnreachable(_where(chain), reason_of(fault)) from fault
-    except Web3Exception as fault:
-        raise RpcSaid(0, str(fault)) from fault
+    except Web3RPCError as exc:
+        error = (exc.rpc_response or {}).get("error", {})
+        raise RpcSaid(int(error.get("code") or 0), str(error.get("message") or exc)) from exc
+    except (RequestException, OSError, ValueError) as exc:
+        raise RpcUnreachable(_node_url(chain), reason_of(exc)) from exc
+    except Web3Exception as exc:
+        raise RpcSaid(0, str(exc)) from exc
 
 
 def plan_deployment(chain: Web3, payer: Address, *, exit_delay_s: int, max_fee_wei: Wei) -> DeployPlan:
-    """What deploying would do and cost; it sends nothing.
+    """Estimate a deployment without sending anything.
 
     Args:
-        chain: from ``open_chain``.
-        payer: whose key deploys.
-        exit_delay_s: the constructor's argument.
-        max_fee_wei: the operator's cap for a unit of gas.
+        chain: A connection from ``open_chain``.
+        payer: The deploying account.
+        exit_delay_s: The constructor argument.
+        max_fee_wei: The operator's maximum fee per gas.
 
     Raises:
-        ConfigurationError: the delay is out of bounds, the chain too dear, the payer too poor or busy.
-        RpcUnreachable: the node doesn't answer.
+        ConfigurationError: The delay is out of range, gas is too expensive, or the payer has insufficient funds or a
+            pending transaction.
+        RpcUnreachable: The node did not respond.
     """
     if exit_delay_s not in EXIT_DELAY_S:
-        raise ConfigurationError("--exit-delay is at least a minute and at most 30 days")
-    with _asking(chain):
+        raise ConfigurationError("--exit-delay must be between 1 minute and 30 days")
+    with _translate_errors(chain):
         account = chain.to_checksum_address(payer)
         base_fee_wei, tip_wei = int(chain.eth.get_block("latest")["baseFeePerGas"]), int(chain.eth.max_priority_fee)
         fees = first_fees(base_fee_wei=base_fee_wei, tip_wei=tip_wei, cap_wei=max_fee_wei)
         if fees is None:
             raise ConfigurationError(
-                f"a unit of gas costs {base_fee_wei + tip_wei} wei, more than --max-fee",
-                hint="wait for a cheaper hour, or raise --max-fee; nothing was sent",
+                f"the gas price is {base_fee_wei + tip_wei} wei, more than --max-fee",
+                hint="wait for lower gas prices, or raise --max-fee; nothing was sent",
             )
         estimate = _constructor(chain, exit_delay_s).estimate_gas({"from": account})
         balance_wei = chain.eth.get_balance(account)
@@ -177,11 +172,11 @@ def plan_deployment(chain: Web3, payer: Address, *, exit_delay_s: int, max_fee_w
         )
     if pending != plan.nonce:
         raise ConfigurationError(
-            f"{payer} has a transaction that isn't mined yet", hint="try again once it is; nothing was sent"
+            f"{payer} has a pending transaction", hint="try again after it is mined; nothing was sent"
         )
     if plan.cost_wei > balance_wei:
         raise ConfigurationError(
-            f"{payer} has {show_wei(balance_wei)}, and deploying may cost {show_wei(plan.cost_wei)}",
+            f"{payer} has {show_wei(balance_wei)}, but deploying may cost {show_wei(plan.cost_wei)}",
             hint=f"send ether to {payer}; nothing was sent",
         )
     return plan
@@ -191,9 +186,9 @@ def deploy(chain: Web3, signer: LocalSigner, plan: DeployPlan) -> Deployment:
     """Deploy the contract and wait until it is mined.
 
     Raises:
-        ConfigurationError: it failed on the chain.
-        RpcUnreachable: the node didn't answer; the hint says how to find out whether the contract is there.
-        RpcSaid: the node refused the transaction.
+        ConfigurationError: The transaction reverted or was not confirmed in time.
+        RpcUnreachable: The node did not respond. The contract may still have been deployed.
+        RpcSaid: The node rejected the transaction.
     """
     from web3.exceptions import TransactionNotFound
 
@@ -203,17 +198,17 @@ def deploy(chain: Web3, signer: LocalSigner, plan: DeployPlan) -> Deployment:
     )
     signed = signer.sign_transaction({"type": 2, **{k: v for k, v in transaction.items() if k != "from"}})
 
-    def look() -> Any:
-        with _asking(chain), contextlib.suppress(TransactionNotFound):
+    def fetch_receipt() -> Any:
+        with _translate_errors(chain), contextlib.suppress(TransactionNotFound):
             return chain.eth.get_transaction_receipt(signed.hash)  # type: ignore[arg-type]
 
-    with _asking(chain):
+    with _translate_errors(chain):
         chain.eth.send_raw_transaction(signed.raw)
     receipt = await_receipt(
-        look, f"the deployment {signed.hash}", hint="it may still be: look at it before you deploy again"
+        fetch_receipt, f"the deployment {signed.hash}", hint="it may still be mined, so check it before deploying again"
     )
     if receipt["status"] != 1 or receipt["contractAddress"] is None:
-        raise ConfigurationError(f"the deployment {signed.hash} failed on the chain", hint="no contract was made")
+        raise ConfigurationError(f"the deployment {signed.hash} failed on the chain", hint="no contract was created")
     return Deployment(
         chain_id=plan.chain_id,
         contract=receipt["contractAddress"],
@@ -232,19 +227,19 @@ def _constructor(chain: Web3, exit_delay_s: int) -> Any:
 
 
 def look_at(chain: Web3, contract: Address, payer: Address) -> Look:
-    """What stands at an address, and what a payer has in it; all of one block.
+    """Inspect a contract and a payer's balances, all at the same block.
 
     Raises:
-        ConfigurationError: there is no code.
-        RpcUnreachable: the node doesn't answer.
+        ConfigurationError: There is no code at the address.
+        RpcUnreachable: The node did not respond.
     """
-    with _asking(chain):
+    with _translate_errors(chain):
         block, address = chain.eth.block_number, chain.to_checksum_address(contract)
         code = bytes(chain.eth.get_code(address, block))
         if not code:
             raise ConfigurationError(
-                f"there is no contract at {contract} on chain {chain.eth.chain_id} ({_where(chain)})",
-                hint="give the right --contract and --rpc",
+                f"there is no contract at {contract} on chain {chain.eth.chain_id} ({_node_url(chain)})",
+                hint="check --contract and --rpc",
             )
         digest = hashlib.sha256(escrow.without_choices(code)).hexdigest()
         is_ours = digest == escrow.runtime_sha256()

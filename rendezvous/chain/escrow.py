@@ -1,7 +1,7 @@
-"""The contract as Python sees it: calls to bytes, bytes to tasks, errors and events. Pure.
+"""ABI encoding and decoding for the escrow contract.
 
-Everything is driven by the exported ABI (``task_escrow.json``), which a check holds to ``contracts/``. ``eth_abi`` does
-the encoding: web3's layer over it costs forty times as much for the same bytes (facts/chain.md §3).
+The ABI comes from ``task_escrow.json``, which ``scripts/contract/export --check`` compares with ``contracts/``. This
+module calls ``eth_abi`` directly because web3's wrapper is forty times slower.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class TaskState(enum.IntEnum):
 
 @attrs.frozen(kw_only=True)
 class ChainTask:
-    """A task as the contract has it."""
+    """A task's on-chain state."""
 
     reward_wei: Wei
     deadline: int
@@ -53,20 +53,20 @@ class ContractError:
 
     @property
     def payee(self) -> Address | None:
-        """The worker whose channel it names."""
+        """The worker whose channel caused the error, if any."""
         from eth_utils.address import to_checksum_address
 
         return to_checksum_address(self.args[0]) if self.name == "ExitNotReady" else None
 
     @property
     def task(self) -> bytes | None:
-        """The task that it names."""
+        """The task that caused the error, if any."""
         first = self.args[0] if self.args else None
         return first if isinstance(first, bytes) and len(first) == WORD_BYTES else None
 
     def __str__(self) -> str:
-        shown = ", ".join(f"0x{arg.hex()}" if isinstance(arg, bytes) else str(arg) for arg in self.args)
-        return f"{self.name}({shown})"
+        arguments = ", ".join(f"0x{arg.hex()}" if isinstance(arg, bytes) else str(arg) for arg in self.args)
+        return f"{self.name}({arguments})"
 
 
 @attrs.frozen(kw_only=True)
@@ -108,38 +108,37 @@ def _hash_of(kind: str, name: str) -> bytes:
 
 
 def call(name: str, *values: Any) -> bytes:
-    """A call of one of the contract's functions, by its name there."""
+    """Encode a call to the contract function ``name``."""
     from eth_abi.abi import encode
 
     return _hash_of("function", name)[:_SELECTOR_BYTES] + encode(_types(_entries("function")[name]), values)
 
 
 def abi() -> list[dict[str, Any]]:
-    """The contract's interface, as programs exchange it."""
-    found: list[dict[str, Any]] = _exported()["abi"]
-    return found
+    entries: list[dict[str, Any]] = _exported()["abi"]
+    return entries
 
 
 def without_choices(code: bytes) -> bytes:
-    """A deployed contract's code with zeros where its constructor's choices stand: the same for all of one build."""
-    same = bytearray(code)
+    """Zero the immutables in runtime code, so that all deployments of one build compare equal."""
+    masked = bytearray(code)
     for start, length in _exported()["runtime"]["immutables"]:
-        same[start : start + length] = bytes(length)
-    return bytes(same)
+        masked[start : start + length] = bytes(length)
+    return bytes(masked)
 
 
 def runtime_sha256() -> str:
-    """The SHA-256 of that, for the contract that this program was built with."""
+    """Return the SHA-256 of the bundled contract's runtime code, with immutables zeroed."""
     return str(_exported()["runtime"]["sha256"])
 
 
 def bytecode() -> bytes:
-    """What deploying runs, without the constructor's argument."""
+    """Return the creation bytecode, without the constructor argument."""
     return bytes.fromhex(_exported()["bytecode"].removeprefix("0x"))
 
 
 def deploy_data(*, exit_delay_s: int) -> bytes:
-    """The data of the transaction that deploys the contract."""
+    """Return the data for a deployment transaction."""
     return bytecode() + exit_delay_s.to_bytes(WORD_BYTES)
 
 
@@ -147,21 +146,21 @@ def deploy_data(*, exit_delay_s: int) -> bytes:
 
 
 def output_digest(result: Cid) -> bytes:
-    """The sha2-256 digest in a result's CID (v1, base32, raw): what the contract is told of a result."""
+    """Extract the sha2-256 digest, which the contract records, from a result's CID (v1, base32, raw)."""
     try:
         raw = base64.b32decode(result[1:].upper() + "=" * (-len(result[1:]) % 8))
-    except ValueError as fault:
-        raise MalformedInput(f"{result!r} isn't a CID") from fault
+    except ValueError as exc:
+        raise MalformedInput(f"{result!r} is not a valid CID") from exc
     if len(raw) != 4 + WORD_BYTES or raw[2:4] != b"\x12\x20":
-        raise MalformedInput(f"{result!r} isn't a CID by sha2-256")
+        raise MalformedInput(f"{result!r} is not a sha2-256 CID")
     return raw[4:]
 
 
-# ── answers ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── decoding ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def decode_task(answer: str) -> ChainTask:
-    """The answer to ``task_call``."""
+    """Decode the result of ``calldata.task_call``."""
     from eth_abi.abi import decode
 
     ((reward, deadline, state),) = decode(["(uint96,uint40,uint8)"], bytes.fromhex(answer[2:]))
@@ -169,7 +168,7 @@ def decode_task(answer: str) -> ChainTask:
 
 
 def decode_channel(answer: str) -> Channel:
-    """The answer to ``channel_call``."""
+    """Decode the result of ``calldata.channel_call``."""
     from eth_abi.abi import decode
 
     ((locked, settled, exit_at),) = decode(["(uint96,uint96,uint40)"], bytes.fromhex(answer[2:]))
@@ -177,12 +176,12 @@ def decode_channel(answer: str) -> Channel:
 
 
 def decode_balance(answer: str) -> Wei:
-    """The answer to ``balance_call``; nothing where there is no contract."""
+    """Decode the result of ``calldata.balance_call``. Return 0 if the contract does not exist."""
     return int(answer, 16) if answer != "0x" else 0
 
 
 def decode_error(data: bytes) -> ContractError | None:
-    """The custom error in what a reverting call returned; None where it is none of the contract's."""
+    """Decode revert data. Return None if it is not one of the contract's custom errors."""
     from eth_abi.abi import decode
     from eth_abi.exceptions import DecodingError
 
@@ -196,12 +195,12 @@ def decode_error(data: bytes) -> ContractError | None:
 
 
 def topic_of(event: str) -> str:
-    """The first topic of an event's logs."""
+    """Return an event's signature topic."""
     return "0x" + _hash_of("event", event).hex()
 
 
 def decode_event(log: Mapping[str, Any]) -> ContractEvent | None:
-    """A log of ``eth_getLogs``; None where it is no event of the contract's."""
+    """Decode an ``eth_getLogs`` entry. Return None if it is not one of the contract's events."""
     from eth_abi.abi import decode
     from eth_utils.address import to_checksum_address
 
@@ -209,13 +208,13 @@ def decode_event(log: Mapping[str, Any]) -> ContractEvent | None:
     for name, entry in _entries("event").items():
         if not topics or topic_of(name) != topics[0]:
             continue
-        # Indexed arguments are in the topics, the others in the data: a word for each.
-        inputs = sorted(entry["inputs"], key=lambda each: not each["indexed"])
+        # Indexed arguments are in the topics and the rest are in the data, one word each.
+        inputs = sorted(entry["inputs"], key=lambda param: not param["indexed"])
         words = "".join(part[2:] for part in (*topics[1:], log["data"]))
-        values = decode([each["type"] for each in inputs], bytes.fromhex(words))
+        values = decode([param["type"] for param in inputs], bytes.fromhex(words))
         args = {
-            each["name"]: to_checksum_address(value) if each["type"] == "address" else value
-            for each, value in zip(inputs, values, strict=True)
+            param["name"]: to_checksum_address(value) if param["type"] == "address" else value
+            for param, value in zip(inputs, values, strict=True)
         }
         return ContractEvent(
             name=name, args=args, transaction=log["transactionHash"], block=int(log["blockNumber"], 16)

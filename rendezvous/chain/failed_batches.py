@@ -1,7 +1,7 @@
-"""What becomes of the intents of a batch that failed: true already, to blame, or to be tried again. It only reads.
+"""Read-only diagnosis of failed batches. Each intent is already satisfied, invalid, or due for a retry.
 
-A dry run of the batch (``eth_call``) names the bad item by the contract's custom error; without it the rest is run
-again. An item that is alone in its batch needs no name. What is the wallet's fault is nobody's.
+A dry run (``eth_call``) identifies an invalid item from the contract's custom error, and is then repeated without that
+item. The only item in a batch is blamed even if the error does not name it. No item is blamed for insufficient funds.
 """
 
 from __future__ import annotations
@@ -20,79 +20,81 @@ from swarm.eth.json_rpc import is_execution_error
 from swarm.eth.vouchers import Channel
 from swarm.model import Address
 
-#: An intent that was named waits before it is tried again, seconds; four times as long at each further try.
+#: Initial retry delay for an invalid intent, and its multiplier per attempt.
 RETRY_S: Final = 15.0
 RETRY_FACTOR: Final = 4
-#: Node's words for an empty wallet.
-_EMPTY: Final = ("insufficient funds", "doesn't have enough funds")
+#: Error messages that nodes use for insufficient funds.
+_INSUFFICIENT_FUNDS: Final = ("insufficient funds", "doesn't have enough funds")
 
 
 class Judge:
-    """Judges batches of one payer's."""
+    """Diagnosis of one payer's failed batches."""
 
     def __init__(self, chain: PayerOnChain) -> None:
         self._chain: Final = chain
 
     async def took_effect(self, transaction: Transaction, view: ChainView) -> bool:
-        """Whether an event of the contract comes from an attempt of this transaction."""
+        """Return True if any attempt of this transaction emitted a contract event."""
         logs = await self._chain.logs(max(0, transaction.signed_block), view.head)
-        ours = {attempt.hash for attempt in transaction.attempts}
-        return any(each["transactionHash"] in ours for each in logs)
+        hashes = {attempt.hash for attempt in transaction.attempts}
+        return any(log["transactionHash"] in hashes for log in logs)
 
     async def channels(self, intents: Sequence[Intent], view: ChainView) -> dict[Address, Channel]:
-        """The channels that these intents are about, on a final block.
+        """Fetch the intents' channels at the latest final block.
 
-        Of a channel there is one open funding at most, so nothing of ours that isn't final adds to it.
+        A channel has at most one open funding, so none of our unconfirmed transactions can add to it.
         """
         return await self._chain.channels(channels_of(intents), max(0, view.final))
 
     async def cure(self, intents: Sequence[Intent], view: ChainView) -> list[ItemOutcome]:
-        """What becomes of each intent of a batch that failed; where the node can't say, none is to blame for that."""
+        """Return an outcome for each intent in a failed batch.
+
+        Node errors propagate, so no intent is blamed for them.
+        """
         purse = Purse(wallet_wei=view.wallet_wei, escrow_wei=view.escrow_wei)
         channels = await self.channels(intents, view)
-        about = [intent for intent in intents if intent.task is not None]
-        found = await self._chain.tasks(map(chain_task, about), max(0, view.final))
-        done = {intent.n for intent, task in zip(about, found, strict=True) if _is_settled(intent, task)}
+        task_intents = [intent for intent in intents if intent.task is not None]
+        tasks = await self._chain.tasks(map(chain_task, task_intents), max(0, view.final))
+        done = {intent.n for intent, task in zip(task_intents, tasks, strict=True) if _is_satisfied(intent, task)}
         done |= {intent.n for intent in intents if is_met(intent, purse, channels)}
         outcomes = [true_already(intent) for intent in intents if intent.n in done]
-        left = [intent for intent in intents if intent.n not in done]
-        while left:
-            error = await self._dry_run(left, purse, view, channels)
+        remaining = [intent for intent in intents if intent.n not in done]
+        while remaining:
+            error = await self._dry_run(remaining, purse, view, channels)
             if error is None:
-                return outcomes + [ItemOutcome(n=intent.n, verdict=Verdict.AGAIN) for intent in left]
-            bad = left if len(left) == 1 and not _is_about_money(error) else _named_by(error, left)
-            if not bad:
-                return outcomes + [_later(intent, error) for intent in left]
-            outcomes += [_named(intent, error) for intent in bad]
-            left = [intent for intent in left if intent not in bad]
+                return outcomes + [ItemOutcome(n=intent.n, verdict=Verdict.AGAIN) for intent in remaining]
+            invalid = remaining if len(remaining) == 1 and not _is_funds_error(error) else _named_by(error, remaining)
+            if not invalid:
+                return outcomes + [_postpone(intent, error) for intent in remaining]
+            outcomes += [_blame(intent, error) for intent in invalid]
+            remaining = [intent for intent in remaining if intent not in invalid]
         return outcomes
 
     async def _dry_run(
         self, intents: Sequence[Intent], purse: Purse, view: ChainView, channels: Mapping[Address, Channel]
     ) -> ContractError | str | None:
-        """What the chain would say to this batch now; None where it would take it."""
+        """Simulate the batch. Return its error, or None if it would succeed."""
         call = compose(intents, purse, sender=self._chain.payer, timestamp=view.timestamp, channels=channels)
         if len(call.intents) < len(intents):
             return "insufficient funds"
         request = {"from": self._chain.payer, "to": self._chain.contract, "data": "0x" + call.data.hex()}
         try:
             await self._chain.rpc.call("eth_call", {**request, "value": hex(call.value_wei)}, "latest")
-        except RpcSaid as fault:
-            if not is_execution_error(fault):
+        except RpcSaid as exc:
+            if not is_execution_error(exc):
                 raise
-            return escrow.decode_error(fault.data) or fault.message
+            return escrow.decode_error(exc.data) or exc.message
         return None
 
 
 def is_empty_wallet(words: str) -> bool:
-    """Whether a node says that the wallet can't pay."""
-    return any(each in words.lower() for each in _EMPTY)
+    """Return True if a node's error message reports insufficient funds."""
+    return any(phrase in words.lower() for phrase in _INSUFFICIENT_FUNDS)
 
 
-def _is_settled(intent: Intent, task: ChainTask) -> bool:
-    """Whether the contract has a task as an intent about it wants it already."""
+def _is_satisfied(intent: Intent, task: ChainTask) -> bool:
     if intent.kind is IntentKind.CREATE:
-        # or settled since: this ledger was restored from a backup of before it was funded
+        # The task may even be settled, if the ledger was restored from a backup that predates its funding.
         return (
             task.reward_wei == intent.amount_wei if task.state is TaskState.OPEN else task.state is not TaskState.NONE
         )
@@ -102,7 +104,7 @@ def _is_settled(intent: Intent, task: ChainTask) -> bool:
 
 
 def _named_by(error: ContractError | str, intents: Sequence[Intent]) -> list[Intent]:
-    """Those intents whose task or channel an error names."""
+    """Return the intents whose task or channel appears in the error."""
     if isinstance(error, str):
         return []
     return [
@@ -113,21 +115,20 @@ def _named_by(error: ContractError | str, intents: Sequence[Intent]) -> list[Int
     ]
 
 
-def _is_about_money(error: ContractError | str) -> bool:
-    """Whether it is the wallet's fault, not the item's."""
+def _is_funds_error(error: ContractError | str) -> bool:
     return is_empty_wallet(error) if isinstance(error, str) else error.name == "InsufficientBalance"
 
 
 def true_already(intent: Intent) -> ItemOutcome:
-    """The verdict on what is true already."""
+    """Return the outcome for an intent that is already satisfied."""
     return ItemOutcome(n=intent.n, verdict=Verdict.DONE)
 
 
-def _named(intent: Intent, error: ContractError | str) -> ItemOutcome:
+def _blame(intent: Intent, error: ContractError | str) -> ItemOutcome:
     retry_after_s = RETRY_S * RETRY_FACTOR**intent.tries
     return ItemOutcome(n=intent.n, verdict=Verdict.NAMED, note=str(error), retry_after_s=retry_after_s)
 
 
-def _later(intent: Intent, error: ContractError | str) -> ItemOutcome:
-    verdict = Verdict.AGAIN if _is_about_money(error) else Verdict.DELAYED
+def _postpone(intent: Intent, error: ContractError | str) -> ItemOutcome:
+    verdict = Verdict.AGAIN if _is_funds_error(error) else Verdict.DELAYED
     return ItemOutcome(n=intent.n, verdict=verdict, note=str(error), retry_after_s=RETRY_S)

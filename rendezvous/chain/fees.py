@@ -1,8 +1,7 @@
-"""What a transaction offers for its inclusion (EIP-1559), within the operator's cap. Pure.
+"""EIP-1559 fee calculation, within the operator's cap.
 
-The first offer bears one doubling of the base fee. A stuck one is raised by 12.5 % at a time: nodes take a replacement
-from 10 % on (measured: 1.0999 times is refused, 1.1 times taken). Where the node suggests no tip, none is offered until
-its pool asks for one.
+The initial fee allows for one doubling of the base fee. A stuck transaction is bumped by 12.5% at a time, because nodes
+require at least 10% for a replacement. If the node suggests no tip, none is offered until its mempool requires one.
 """
 
 from __future__ import annotations
@@ -13,33 +12,30 @@ import attrs
 
 from swarm.model import Wei
 
-#: The base fee may double (six full blocks) before the offer is too low.
+#: Lets the base fee double (six full blocks) before the transaction is underpriced.
 HEADROOM: Final = 2
 #: +12.5 %, rounded up.
 RAISE_EIGHTHS: Final = 9
 _EIGHTHS: Final = 8
-#: What nodes ask of a replacement at least, in percent of the old.
+#: The minimum replacement fee that nodes accept, as a percentage of the previous fee.
 LEAST_RAISE_PERCENT: Final = 110
 
 
 @attrs.frozen(kw_only=True)
 class Fees:
-    """The most that is paid for a unit of gas, and the most of it for the block's maker; wei."""
+    """The maximum fee and the maximum priority fee per gas."""
 
     max_fee_wei: Wei
     tip_wei: Wei
 
 
 def first_fees(*, base_fee_wei: Wei, tip_wei: Wei, cap_wei: Wei) -> Fees | None:
-    """The first offer.
+    """Return the fees for a first attempt, or None if the gas price exceeds the cap.
 
     Args:
-        base_fee_wei: of the newest block.
-        tip_wei: what the node suggests.
-        cap_wei: the operator's: no offer is above it.
-
-    Returns:
-        None where the chain is too dear for the cap now.
+        base_fee_wei: The latest block's base fee.
+        tip_wei: The priority fee that the node suggests.
+        cap_wei: The operator's maximum fee per gas.
     """
     if base_fee_wei + tip_wei > cap_wei:
         return None
@@ -47,31 +43,28 @@ def first_fees(*, base_fee_wei: Wei, tip_wei: Wei, cap_wei: Wei) -> Fees | None:
 
 
 def raised(last: Fees, *, base_fee_wei: Wei, tip_wei: Wei, cap_wei: Wei) -> Fees | None:
-    """The next offer for the same nonce.
+    """Return the fees for a replacement, or None if the cap allows none that a node would accept.
 
     Args:
-        last: the offer before; both parts must rise.
-        base_fee_wei: of the newest block.
-        tip_wei: what the node suggests, or asks for.
-        cap_wei: the operator's.
-
-    Returns:
-        None where the cap leaves no offer that a node would take.
+        last: The previous fees. Both components must increase.
+        base_fee_wei: The latest block's base fee.
+        tip_wei: The priority fee that the node suggests or requires.
+        cap_wei: The operator's maximum fee per gas.
     """
-    wanted = Fees(
-        max_fee_wei=max(_up(last.max_fee_wei), HEADROOM * base_fee_wei + tip_wei),
-        tip_wei=max(_up(last.tip_wei), tip_wei),
+    target = Fees(
+        max_fee_wei=max(_bump(last.max_fee_wei), HEADROOM * base_fee_wei + tip_wei),
+        tip_wei=max(_bump(last.tip_wei), tip_wei),
     )
-    offer = Fees(max_fee_wei=min(cap_wei, wanted.max_fee_wei), tip_wei=min(cap_wei, wanted.tip_wei))
-    least = (_least(last.max_fee_wei), _least(last.tip_wei))
-    if offer == last or offer.max_fee_wei < least[0] or offer.tip_wei < least[1] or offer.tip_wei > offer.max_fee_wei:
+    fees = Fees(max_fee_wei=min(cap_wei, target.max_fee_wei), tip_wei=min(cap_wei, target.tip_wei))
+    minimum = (_min_replacement(last.max_fee_wei), _min_replacement(last.tip_wei))
+    if fees == last or fees.max_fee_wei < minimum[0] or fees.tip_wei < minimum[1] or fees.tip_wei > fees.max_fee_wei:
         return None
-    return offer
+    return fees
 
 
-def _up(wei: Wei) -> Wei:
+def _bump(wei: Wei) -> Wei:
     return -(-wei * RAISE_EIGHTHS // _EIGHTHS)
 
 
-def _least(wei: Wei) -> Wei:
+def _min_replacement(wei: Wei) -> Wei:
     return -(-wei * LEAST_RAISE_PERCENT // 100)

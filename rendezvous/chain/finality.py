@@ -1,11 +1,11 @@
-"""Which block is final: one of enough depth, or the one that the node says is (`finalized`, where the chain has it).
+"""Block finality, by confirmation depth or by the node's ``finalized`` tag.
 
-Depth is a bet; a chain with finality makes a promise. A node that never told a finalized block has none to tell, and
-depth is counted instead, which is said once. One that told one and then doesn't answer is taken at its last word:
-a fault of the node makes nothing final.
+Depth is probabilistic, whereas the tag is a guarantee. If the node has never reported a finalized block, depth is used
+instead and a warning is logged once. If it stops reporting one, its last value is kept, so a node failure never makes a
+block final.
 
-A developer's chain makes a block only when a transaction comes. Nothing would ever get deep there, and nothing is taken
-back: its newest block is final.
+A development chain mines only when it receives a transaction. Its blocks would never gain confirmations and are never
+reorganised, so its latest block counts as final.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from swarm.errors import RpcSaid
 
 log = structlog.get_logger()
 
-#: What tells a developer's chain: whether it mines each transaction at once (Hardhat, Anvil), and who is asked.
-_KIND: Final[tuple[Call, ...]] = (
+#: Calls that identify a development chain: automining (Hardhat, Anvil), client name and chain ID.
+_DEV_CHAIN_PROBES: Final[tuple[Call, ...]] = (
     ("hardhat_getAutomine", []),
     ("anvil_getAutomine", []),
     ("web3_clientVersion", []),
@@ -44,66 +44,62 @@ class FinalityRules(Protocol):
 
 
 class Finality:
-    """What is final on one node's chain.
-
-    Args:
-        rules: the operator's.
-    """
+    """A tracker of the latest final block on one node."""
 
     def __init__(self, rules: FinalityRules) -> None:
-        self._blocks: Final = rules.finality_blocks
-        self._asks: Final = rules.finalized_tag
-        self._told: int | None = None
-        self._lacks = False
-        self._waits_for_transactions = False
+        self._confirmations: Final = rules.finality_blocks
+        self._use_tag: Final = rules.finalized_tag
+        self._last_finalized: int | None = None
+        self._tag_unavailable = False
+        self._is_dev_chain = False
 
     async def learn(self, rpc: Rpc) -> None:
-        """Find out whether the chain makes blocks by itself; said where it doesn't."""
-        *mines_at_once, client, chain_id = await rpc.batch(_KIND)
+        """Detect whether this is a development chain, and log a warning if so."""
+        *automine, client, chain_id = await rpc.batch(_DEV_CHAIN_PROBES)
         name = client if isinstance(client, str) else ""
         is_geth_dev = name.startswith("Geth/") and chain_id == hex(GETH_DEV)
-        found = True in mines_at_once or "testrpc" in name.lower() or "ganache" in name.lower() or is_geth_dev
-        if found and not self._waits_for_transactions:
+        is_dev_chain = True in automine or "testrpc" in name.lower() or "ganache" in name.lower() or is_geth_dev
+        if is_dev_chain and not self._is_dev_chain:
             log.warning(
                 "newest_block_is_final",
                 client=name,
-                reason="this chain makes a block only when a transaction comes, so none would get blocks on top of it",
+                reason="this chain only mines when it receives a transaction, so blocks would never be confirmed",
             )
-        self._waits_for_transactions = found
+        self._is_dev_chain = is_dev_chain
 
     @property
     def calls(self) -> list[Call]:
-        """What is to be asked of the node beside its newest block."""
-        return [("eth_getBlockByNumber", ["finalized", False])] if self._asks else []
+        """The calls whose results ``number`` needs."""
+        return [("eth_getBlockByNumber", ["finalized", False])] if self._use_tag else []
 
     def number(self, head: int, answers: list[Any]) -> int:
-        """The newest final block's number; below zero where the chain is too young.
+        """Return the number of the latest final block, which is negative if the chain is too short.
 
         Args:
-            head: the newest block's number.
-            answers: to ``calls``, each the node's result or an ``RpcSaid``.
+            head: The latest block number.
+            answers: The result or ``RpcSaid`` for each of ``calls``.
         """
-        if self._waits_for_transactions:
+        if self._is_dev_chain:
             return head
-        if not self._asks:
-            return head - self._blocks
-        (answer,) = answers
-        if isinstance(answer, Mapping) and "number" in answer:
-            if self._lacks:
-                self._lacks = False
-                log.info("finalized_told", block=int(answer["number"], 16))
-            self._told = max(int(answer["number"], 16), self._told or 0)
-        if self._told is not None:
-            return min(head, self._told)
-        if not self._lacks:
-            self._lacks = True
-            reason = str(answer) if isinstance(answer, RpcSaid) else "it has no such block"
-            log.warning("finalized_unknown", counted_instead_blocks=self._blocks, reason=reason)
-        return head - self._blocks
+        if not self._use_tag:
+            return head - self._confirmations
+        (result,) = answers
+        if isinstance(result, Mapping) and "number" in result:
+            if self._tag_unavailable:
+                self._tag_unavailable = False
+                log.info("finalized_told", block=int(result["number"], 16))
+            self._last_finalized = max(int(result["number"], 16), self._last_finalized or 0)
+        if self._last_finalized is not None:
+            return min(head, self._last_finalized)
+        if not self._tag_unavailable:
+            self._tag_unavailable = True
+            reason = str(result) if isinstance(result, RpcSaid) else "the node has no finalized block"
+            log.warning("finalized_unknown", counted_instead_blocks=self._confirmations, reason=reason)
+        return head - self._confirmations
 
     async def look(self, rpc: Rpc) -> int:
-        """The newest final block's number, at least 0."""
-        head, *answers = await rpc.batch([("eth_blockNumber", []), *self.calls])
+        """Fetch the number of the latest final block, or 0 if there is none."""
+        head, *results = await rpc.batch([("eth_blockNumber", []), *self.calls])
         if isinstance(head, RpcSaid):
             raise head
-        return max(0, self.number(int(head, 16), answers))
+        return max(0, self.number(int(head, 16), results))

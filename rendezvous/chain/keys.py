@@ -1,6 +1,6 @@
-"""The key that pays: unlocked from its encrypted keystore at the start, and in memory only.
+"""The payer's signing key, decrypted at startup and held only in memory.
 
-It stands in no log, ``repr``, ledger or command line.
+The key never appears in logs, a ``repr``, the ledger or a command line.
 """
 
 from __future__ import annotations
@@ -17,18 +17,14 @@ from swarm.model import Address
 
 @attrs.frozen(kw_only=True)
 class SignedTransaction:
-    """What is sent, and the hash it will be known by."""
+    """A raw signed transaction and its hash."""
 
     raw: bytes
     hash: str
 
 
 class LocalSigner:
-    """Signs with a key in this process.
-
-    Args:
-        key: 32 bytes, secret.
-    """
+    """A signer that holds a 32-byte private key in this process."""
 
     def __init__(self, key: bytes) -> None:
         from eth_account import Account
@@ -40,7 +36,7 @@ class LocalSigner:
         return f"<LocalSigner {self.address}>"
 
     def sign_digest(self, digest: bytes) -> str:
-        """The Ethereum signature of 32 bytes (r, s, v)."""
+        """Sign a 32-byte digest and return r, s and v as one hex string."""
         return "0x" + bytes(self._account.unsafe_sign_hash(digest).signature).hex()
 
     def sign_transaction(self, transaction: Mapping[str, Any]) -> SignedTransaction:
@@ -50,10 +46,10 @@ class LocalSigner:
 
 
 def open_signer(keystore: Path, passphrase_file: Path | None) -> LocalSigner:
-    """Unlock a keystore; without a passphrase file the terminal is asked.
+    """Unlock a keystore, prompting for the passphrase if no file is given.
 
     Raises:
-        ConfigurationError: a file can't be read, or the passphrase isn't the keystore's.
+        ConfigurationError: A file cannot be read, or the passphrase is wrong.
     """
-    keystore_address(keystore)  # before anybody is asked for a passphrase
+    keystore_address(keystore)  # validate the file before prompting
     return LocalSigner(unlock(keystore, read_passphrase(passphrase_file)))

@@ -1,7 +1,7 @@
-"""The encrypted file of a key (Web3 Secret Storage v3, as geth writes it): made, read, unlocked; and its passphrase.
+"""Encrypted keystore files (Web3 Secret Storage v3, as written by geth) and their passphrases.
 
-Key and passphrase come from files or a prompt, never from a command line, which every user of the machine can read.
-Neither stands in an error of ours. The address is in the file unencrypted: showing it needs no passphrase.
+Keys and passphrases come from a file or a prompt, never from the command line, which other users can read. They never
+appear in error messages. The address is stored unencrypted and can be read without the passphrase.
 """
 
 from __future__ import annotations
@@ -20,137 +20,136 @@ from swarm.model import Address
 from swarm.protocol.identity import write_private
 
 _KEY_BYTES: Final = 32
-#: The order of secp256k1: a key is below it, and above zero.
+#: The order of secp256k1. A valid key is strictly between zero and this.
 _ORDER: Final = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
 PASSPHRASE_CHARS: Final = 1_024
 
 
 def make_keystore(path: Path, passphrase: str, *, key: bytes | None = None) -> Address:
-    """Encrypt a key, a new one unless it is given, and write it, 0600; an existing file is never touched.
+    """Encrypt ``key``, or a newly generated key, and write it with mode 0600.
 
     Raises:
-        ConfigurationError: there is a file already, or it can't be written.
+        ConfigurationError: The file cannot be written, or already exists. It is never overwritten.
     """
     from eth_account import Account
 
     if path.exists():
         raise ConfigurationError(
-            f"{path} exists already", hint="it may hold money: move it away, or name another file with --chain-key"
+            f"{path} already exists", hint="it may hold funds; move it, or choose another file with --chain-key"
         )
     account = Account.from_key(key if key is not None else secrets.token_bytes(_KEY_BYTES))
     encrypted = Account.encrypt(account.key, passphrase)
     try:
         write_private(path, msgspec.json.format(msgspec.json.encode(encrypted)) + b"\n")
-    except OSError as fault:
-        raise ConfigurationError(f"{path} can't be written: {fault.strerror}") from fault
+    except OSError as exc:
+        raise ConfigurationError(f"cannot write {path}: {exc.strerror}") from exc
     address: Address = account.address
     return address
 
 
 def keystore_address(path: Path) -> Address:
-    """Whose key is in a keystore.
+    """Return the address of a keystore's key.
 
     Raises:
-        ConfigurationError: there is none, or it doesn't say.
+        ConfigurationError: The file is unreadable or has no address.
     """
     from eth_utils.address import is_address, to_checksum_address
 
     address = "0x" + str(_read(path).get("address", "")).removeprefix("0x")
     if not is_address(address):
-        raise ConfigurationError(f"{path} doesn't say whose key it holds", hint="is it the JSON file of a keystore v3?")
+        raise ConfigurationError(f"{path} contains no valid address", hint="expected a v3 keystore JSON file")
     return to_checksum_address(address)
 
 
 def unlock(path: Path, passphrase: str) -> bytes:
-    """The key in a keystore, 32 bytes, secret.
+    """Decrypt a keystore and return its 32-byte private key.
 
     Raises:
-        ConfigurationError: it can't be read, or the passphrase isn't its own.
+        ConfigurationError: The file cannot be read, or the passphrase is wrong.
     """
     from eth_account import Account
 
     encrypted = _read(path)
     try:
         return bytes(Account.decrypt(encrypted, passphrase))
-    except (ValueError, TypeError, KeyError, NotImplementedError) as fault:
-        # The library's words may hold what was read: only its kind is told.
-        raise ConfigurationError(
-            f"{path} can't be unlocked ({type(fault).__name__})", hint="is it the passphrase of this keystore?"
-        ) from None
+    except (ValueError, TypeError, KeyError, NotImplementedError) as exc:
+        # The library's message may contain file contents, so report only the exception type.
+        raise ConfigurationError(f"cannot unlock {path} ({type(exc).__name__})", hint="check the passphrase") from None
 
 
 def _read(path: Path) -> dict[str, Any]:
     try:
-        found = msgspec.json.decode(path.read_bytes())
-    except FileNotFoundError as fault:
+        keystore = msgspec.json.decode(path.read_bytes())
+    except FileNotFoundError as exc:
         raise ConfigurationError(
-            f"there is no wallet at {path}", hint="swarm-root wallet new makes one; --chain-key names another file"
-        ) from fault
-    except OSError as fault:
-        raise ConfigurationError(f"{path} can't be read: {fault.strerror}") from fault
+            f"there is no wallet at {path}",
+            hint="create one with swarm-root wallet new, or choose another file with --chain-key",
+        ) from exc
+    except OSError as exc:
+        raise ConfigurationError(f"cannot read {path}: {exc.strerror}") from exc
     except msgspec.MsgspecError:
-        found = None
-    if not isinstance(found, dict):
-        raise ConfigurationError(f"{path} isn't a keystore", hint="it is the JSON file of an encrypted key")
-    return found
+        keystore = None
+    if not isinstance(keystore, dict):
+        raise ConfigurationError(f"{path} is not a keystore", hint="expected a v3 keystore JSON file")
+    return keystore
 
 
 # ── secrets ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def parse_key(text: str) -> bytes:
-    """A private key as text: 64 hex digits, with or without ``0x``.
+    """Parse a private key of 64 hex digits, with or without ``0x``.
 
     Raises:
-        ConfigurationError: it isn't one; the text isn't repeated.
+        ConfigurationError: The key is invalid. The message does not include the input.
     """
     try:
         key = bytes.fromhex(text.strip().removeprefix("0x"))
     except ValueError:
         key = b""
     if len(key) != _KEY_BYTES or not 0 < int.from_bytes(key) < _ORDER:
-        raise ConfigurationError("that isn't a private key", hint="it has 64 hex digits, with or without 0x")
+        raise ConfigurationError("invalid private key", hint="expected 64 hex digits, with or without 0x")
     return key
 
 
 def read_passphrase(file: Path | None, *, confirm: bool = False) -> str:
-    """The passphrase of a keystore: from a file that is its owner's alone, or else typed in at the terminal.
+    """Read a keystore passphrase from a private file or from the terminal.
 
     Args:
-        file: its first line is the passphrase; None asks.
-        confirm: ask twice, for a new one.
+        file: A file whose first line is the passphrase, or None to prompt.
+        confirm: Prompt twice, as for a new passphrase.
 
     Raises:
-        ConfigurationError: the file can't be read, is readable by others or empty; or there is nobody to ask.
+        ConfigurationError: The file is unreadable, empty or readable by others, or there is no terminal.
     """
     import click
 
     if file is not None:
         passphrase = read_secret(file)
     elif sys.stdin.isatty():
-        passphrase = click.prompt("passphrase of the wallet", hide_input=True, confirmation_prompt=confirm, err=True)
+        passphrase = click.prompt("Wallet passphrase", hide_input=True, confirmation_prompt=confirm, err=True)
     else:
         raise ConfigurationError(
-            "the wallet's passphrase isn't known, and there is no terminal to ask at",
-            hint="give --passphrase-file, or SWARM_ROOT_PASSPHRASE_FILE",
+            "cannot prompt for the wallet passphrase without a terminal",
+            hint="pass --passphrase-file, or set SWARM_ROOT_PASSPHRASE_FILE",
         )
     if not 0 < len(passphrase) <= PASSPHRASE_CHARS:
-        raise ConfigurationError(f"a passphrase has 1 to {PASSPHRASE_CHARS} characters")
+        raise ConfigurationError(f"the passphrase must have 1 to {PASSPHRASE_CHARS} characters")
     return passphrase
 
 
 def read_secret(file: Path) -> str:
-    """The first line of a file that its owner alone can read.
+    """Return the first line of a private file.
 
     Raises:
-        ConfigurationError: it can't be read, or others can read it too.
+        ConfigurationError: The file cannot be read, or other users have access to it.
     """
     try:
-        with file.open("rb") as opened:
-            if stat.S_IMODE(os.fstat(opened.fileno()).st_mode) & 0o077:
+        with file.open("rb") as stream:
+            if stat.S_IMODE(os.fstat(stream.fileno()).st_mode) & 0o077:
                 raise ConfigurationError(f"{file} is readable by others", hint=f"chmod 600 {file}")
-            return opened.read().decode().partition("\n")[0].removesuffix("\r")
-    except OSError as fault:
-        raise ConfigurationError(f"{file} can't be read: {fault.strerror}") from fault
+            return stream.read().decode().partition("\n")[0].removesuffix("\r")
+    except OSError as exc:
+        raise ConfigurationError(f"cannot read {file}: {exc.strerror}") from exc
     except UnicodeDecodeError:
-        raise ConfigurationError(f"{file} isn't text") from None
+        raise ConfigurationError(f"{file} is not a UTF-8 text file") from None

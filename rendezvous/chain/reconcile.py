@@ -1,8 +1,8 @@
-"""The pay desk: from what the ledger wants to what the chain has, again and again, for as long as the root runs.
+"""The reconciler: a background loop that executes the ledger's payment intents on the chain.
 
-It is woken by what the ledger commits, looks every second while something is under way and every ten otherwise, and
-gives up nothing: whatever fails is tried again, and is an alert when it lasts. Flags of tasks are set by ``Finalized``
-and taken back by ``Reorged`` alone.
+It wakes on ledger commits, and polls the chain every second while work is pending and every ten seconds otherwise.
+Failures are retried indefinitely and raise an alert if they persist. ``rendezvous.money.mark_paid`` updates the tasks
+when their transactions become final.
 """
 
 from __future__ import annotations
@@ -39,35 +39,35 @@ from swarm.wire import EthereumSettings
 
 log = structlog.get_logger()
 
-#: How often the chain is looked at, whatever happens, seconds …
+#: Polling interval when idle.
 SWEEP_S: Final = 10.0
-#: … and while something is under way.
+#: Polling interval while work is pending.
 POLL_S: Final = 1.0
-#: … and, each time twice as long as before, while the node doesn't tell what is asked; never longer than a sweep.
+#: While the node fails, the interval doubles up to this many times, capped at the idle interval.
 DOUBLINGS_MOST: Final = 10
-#: What keeps money from moving for so long is an alert, seconds (DESIGN §13).
+#: A condition that blocks payments for this long raises an alert.
 ALERT_AFTER_S: Final = 120.0
-#: Ledger and chain are compared a while after the start, and then daily, seconds.
+#: Delay before the first audit, and the interval between later ones.
 FIRST_AUDIT_S: Final = 3_600.0
 AUDIT_EVERY_S: Final = 86_400.0
-#: How often it is looked who waits for funding, seconds: that reads every channel.
+#: Interval between checks for payees awaiting collateral. Each check reads every channel.
 FUNDING_LOOK_S: Final = 30.0
-#: The names that wallets know.
+#: Conventional network names, by chain ID.
 _NETWORKS: Final = {1: "mainnet", 11155111: "sepolia", 17000: "holesky", 31337: "hardhat"}
 
 
 @attrs.frozen(kw_only=True)
 class ChainSettings:
-    """The chain's section.
+    """Settings for on-chain payments.
 
     Args:
-        url: of the node's JSON-RPC; may hold a secret.
-        contract: the escrow's address.
-        holder: who claims the sender: one data directory, one holder.
-        rules: of the outbox.
-        poll_s: how often the chain is looked at while something is under way.
-        sweep_s: how often otherwise.
-        alert_after_s: how long a worry lasts before it is an alert.
+        url: The node's JSON-RPC URL, which may contain credentials.
+        contract: The escrow contract's address.
+        holder: The identity that claims the sender, unique per data directory.
+        rules: The outbox settings.
+        poll_s: The polling interval while work is pending.
+        sweep_s: The polling interval when idle.
+        alert_after_s: The time a condition must persist before it raises an alert.
     """
 
     url: str = attrs.field(repr=redact_url)
@@ -80,17 +80,10 @@ class ChainSettings:
 
 
 class PayDesk:
-    """Pays what the ledger owes.
-
-    Args:
-        ledger: the books.
-        rpc: the node.
-        signer: the key that pays.
-        settings: the chain's section.
-        chain_id: what signatures are for.
+    """The service that pays what the ledger owes.
 
     Attributes:
-        alerts: the root's; what keeps money from moving is among them.
+        alerts: The root's alerts, including those for blocked payments.
     """
 
     def __init__(
@@ -101,23 +94,23 @@ class PayDesk:
         self._signer: Final = signer
         self._settings: Final = settings
         self._chain_id: Final = chain_id
-        self._woken: Final = asyncio.Event()
-        #: How often in a row the node didn't tell what was asked.
+        self._wakeup: Final = asyncio.Event()
+        #: Consecutive sweeps in which a node query failed.
         self._failures = 0
-        self._sender: Outbox | None = None
-        self._stands_by_for: str | None = None
+        self._outbox: Outbox | None = None
+        self._active_holder: str | None = None
         self._auditor: Final = Auditor(ledger, self._chain)
         self._channels: Final = ChannelFollower(ledger, self._chain)
-        #: Since when each worry has lasted, ledger seconds.
-        self._worried_since: dict[WorryCode, float] = {}
-        #: Since when each payee has waited for final money, ledger seconds, and when that was looked at last.
+        #: When each condition began, in ledger time.
+        self._condition_since: dict[WorryCode, float] = {}
+        #: When each payee began waiting for final collateral, in ledger time.
         self._waiting_since: dict[Address, float] = {}
-        self._waiting_looked_at: float | None = None
+        self._funding_checked_at: float | None = None
         self.alerts: Final = Alerts(wall=ledger.now)
 
     @property
     def ethereum(self) -> EthereumSettings:
-        """What ``/settings`` says of it."""
+        """The chain details served at ``/settings``."""
         network = _NETWORKS.get(self._chain_id, f"chain-{self._chain_id}")
         return EthereumSettings(
             network=network,
@@ -127,11 +120,11 @@ class PayDesk:
         )
 
     def seen(self) -> ChainView | None:
-        """What the last round saw of the chain; None where another root pays, or none was."""
-        return None if self._sender is None else self._sender.seen
+        """Return the last round's chain state, or None if this root is not the payer or has run no round."""
+        return None if self._outbox is None else self._outbox.seen
 
     async def base_fee_wei(self) -> Wei | None:
-        """What a unit of gas costs in the newest block; None where the node doesn't answer."""
+        """Return the latest block's base fee, or None if it is unavailable."""
         try:
             block = await self._chain.rpc.call("eth_getBlockByNumber", "latest", False)
         except (RpcUnreachable, RpcSaid):
@@ -139,11 +132,11 @@ class PayDesk:
         return int(block["baseFeePerGas"], 16) if block and "baseFeePerGas" in block else None
 
     def wake(self) -> None:
-        """Look now: something is to be signed."""
-        self._woken.set()
+        """Trigger a sweep without waiting for the polling interval."""
+        self._wakeup.set()
 
     def on_events(self, events: Sequence[LedgerEvent]) -> None:
-        """Wake for what moves money; a listener of the ledger."""
+        """Wake up if any of these ledger events funds or settles a task."""
         if any(
             event.reward_wei and (event.move in (Move.SUBMIT, Move.REPLAY) or event.to in TERMINAL) for event in events
         ):
@@ -154,73 +147,72 @@ class PayDesk:
         unsubscribe = self._ledger.subscribe(self.on_events)
         try:
             while True:
-                self._woken.clear()
-                pause_s = await self.sweep()
-                if self._failures:  # news from the ledger are no reason to ask a node more often that doesn't answer
-                    await asyncio.sleep(pause_s)
+                self._wakeup.clear()
+                delay_s = await self.sweep()
+                if self._failures:  # ledger events must not shorten the backoff
+                    await asyncio.sleep(delay_s)
                     continue
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(pause_s):
-                        await self._woken.wait()
+                    async with asyncio.timeout(delay_s):
+                        await self._wakeup.wait()
         finally:
             unsubscribe()
 
     async def sweep(self) -> float:
-        """Do rounds until nothing moves any more.
-
-        Returns:
-            How long to wait for news, seconds.
-        """
+        """Run outbox rounds until there is no progress. Return the delay until the next sweep, in seconds."""
         if not self._ledger.neighbours.holds(Office.PAYER):
-            self._sender = None
-            self._report(())  # another root pays now, and says what is in the way
+            self._outbox = None
+            self._update_alerts(())  # the root that now pays also raises the alerts
             return self._settings.poll_s
-        worries: tuple[Worry, ...] = ()
-        pause_s = self._settings.sweep_s
+        conditions: tuple[Worry, ...] = ()
+        delay_s = self._settings.sweep_s
         failures, self._failures = self._failures + 1, 0
         try:
-            sender = self._sender or await self._claim()
+            outbox = self._outbox or await self._claim()
             while True:
-                done = await sender.round()
-                worries = done.worries
-                if not done.moved:
+                result = await outbox.round()
+                conditions = result.worries
+                if not result.moved:
                     break
-            pause_s = min(pause_s, self._settings.poll_s) if done.pending else pause_s
-            self._failures = failures if done.refused else 0
-            if not any(worry.code is WorryCode.CHAIN_LOST for worry in worries) and await self._channels.follow():
-                self.wake()  # a channel that was seen to hold too little may have asked for more
-                self._waiting_looked_at = None
-            worries = (*worries, *await self._look_at_funding())
-        except (RpcUnreachable, RpcSaid) as fault:
-            worries, self._failures = (_worry_of(fault),), failures
-        except SenderLost as fault:
-            self._stand_by(fault.held)
-        except LedgerUnavailable as fault:
-            log.warning("pay_desk_waits", reason=str(fault))
-            return pause_s  # what was in the way of money before still is
-        except Exception as fault:
-            # The supervision boundary of the pay desk: a defect of ours or of a node must not end paying for good.
+            delay_s = min(delay_s, self._settings.poll_s) if result.pending else delay_s
+            self._failures = failures if result.refused else 0
+            if (
+                not any(condition.code is WorryCode.CHAIN_LOST for condition in conditions)
+                and await self._channels.follow()
+            ):
+                self.wake()  # an underfunded channel may have queued a top-up
+                self._funding_checked_at = None
+            conditions = (*conditions, *await self._check_funding())
+        except (RpcUnreachable, RpcSaid) as exc:
+            conditions, self._failures = (_condition_for(exc),), failures
+        except SenderLost as exc:
+            self._stand_by(exc.held)
+        except LedgerUnavailable as exc:
+            log.warning("pay_desk_waits", reason=str(exc))
+            return delay_s  # leave the current alerts unchanged
+        except Exception as exc:
+            # Supervision boundary: a bug here or in the node must not stop payments permanently.
             log.exception("pay_desk_failed")
-            worries = (_worry_of(fault),)
-        self._report(worries)
+            conditions = (_condition_for(exc),)
+        self._update_alerts(conditions)
         if self._failures:
             retries = min(self._failures, DOUBLINGS_MOST)
-            pause_s = backoff_delay(self._settings.poll_s, self._settings.sweep_s, retries=retries)
-        return pause_s
+            delay_s = backoff_delay(self._settings.poll_s, self._settings.sweep_s, retries=retries)
+        return delay_s
 
     def _stand_by(self, held: SenderHeld) -> None:
-        """Another root on this ledger signs: take over once it is silent. Said once."""
-        self._sender = None
-        if self._stands_by_for != held.holder:
-            self._stands_by_for = held.holder
+        """Wait for the claim of another root to expire. Log once per holder."""
+        self._outbox = None
+        if self._active_holder != held.holder:
+            self._active_holder = held.holder
             log.info("pay_desk_stands_by", for_holder=held.holder, silent_in_s=round(held.for_s, 1))
 
     async def _claim(self) -> Outbox:
-        """Take the key over, or say who has it."""
+        """Claim the signing key, or raise ``SenderLost`` if another process holds it."""
         await self._chain.finality.learn(self._chain.rpc)
         row = await claim(self._ledger, self._chain, holder=self._settings.holder, chain_id=self._chain_id)
-        self._stands_by_for = None
-        self._sender = Outbox(
+        self._active_holder = None
+        self._outbox = Outbox(
             self._ledger,
             self._chain,
             self._signer,
@@ -228,63 +220,65 @@ class PayDesk:
             epoch=row.epoch,
             rules=self._settings.rules,
         )
-        return self._sender
+        return self._outbox
 
-    async def _look_at_funding(self) -> tuple[Worry, ...]:
-        """Who has waited for its money to be final for longer than that takes; its worker asks for no more tasks."""
+    async def _check_funding(self) -> tuple[Worry, ...]:
+        """Report payees whose collateral is overdue. Their workers stop requesting tasks."""
         now = self._ledger.now()
-        if self._waiting_looked_at is None or now - self._waiting_looked_at >= FUNDING_LOOK_S:
-            self._waiting_looked_at = now
+        if self._funding_checked_at is None or now - self._funding_checked_at >= FUNDING_LOOK_S:
+            self._funding_checked_at = now
             waiting = await self._ledger.read(lambda reader: uncovered_tasks(reader, self._signer.address))
             self._waiting_since = {payee: self._waiting_since.get(payee, now) for payee in waiting}
         late = [since for since in self._waiting_since.values() if now - since >= self._settings.rules.final_after_s]
         if not late:
             return ()
         message = (
-            f"{len(late)} accounts have waited for {(now - min(late)) / 60:.0f} min until the money that they earned "
-            "is final on the chain; their workers ask for no more tasks"
+            f"{len(late)} accounts have waited for up to {(now - min(late)) / 60:.0f} min for their "
+            "collateral to become final; their workers have stopped requesting tasks"
         )
-        hint = "the other alerts say what is in the way; if there are none, see whether the chain has new blocks"
+        hint = "see the other alerts for the cause; if there are none, check that the chain is producing blocks"
         return (Worry(WorryCode.FUNDING_WAITS, message, hint),)
 
-    def _report(self, worries: tuple[Worry, ...]) -> None:
-        """Make alerts of what lasts, and of what must not wait; what isn't in the way any more is over."""
+    def _update_alerts(self, conditions: tuple[Worry, ...]) -> None:
+        """Raise alerts for urgent or persistent conditions, and clear the resolved ones."""
         now = self._ledger.now()
-        self._worried_since = {worry.code: self._worried_since.get(worry.code, now) for worry in worries}
-        for worry in worries:
-            since = self._worried_since[worry.code]
-            if worry.at_once or now - since >= self._settings.alert_after_s:
-                if not self.alerts.lasts(worry.code):
-                    log.error("chain_alert", code=worry.code.value, message=worry.message, hint=worry.hint)
-                self.alerts.begin(worry.code, worry.message, hint=worry.hint, since=since)
-        for code in set(WorryCode) - {WorryCode.AUDIT_DIFFERS} - self._worried_since.keys():
+        self._condition_since = {
+            condition.code: self._condition_since.get(condition.code, now) for condition in conditions
+        }
+        for condition in conditions:
+            since = self._condition_since[condition.code]
+            if condition.at_once or now - since >= self._settings.alert_after_s:
+                if not self.alerts.lasts(condition.code):
+                    log.error("chain_alert", code=condition.code.value, message=condition.message, hint=condition.hint)
+                self.alerts.begin(condition.code, condition.message, hint=condition.hint, since=since)
+        for code in set(WorryCode) - {WorryCode.AUDIT_DIFFERS} - self._condition_since.keys():
             self.alerts.end(code)
 
     # ── audit ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
     async def audit_daily(self) -> None:
-        """Compare ledger and chain until cancelled, beside paying."""
-        pause_s = FIRST_AUDIT_S
+        """Audit periodically until cancelled. This runs concurrently with ``run``."""
+        delay_s = FIRST_AUDIT_S
         while True:
-            await asyncio.sleep(pause_s)
-            if self._sender is not None:  # else another root pays, and audits
-                pause_s = FIRST_AUDIT_S
+            await asyncio.sleep(delay_s)
+            if self._outbox is not None:  # only the paying root audits
+                delay_s = FIRST_AUDIT_S
                 try:
                     await self.audit()
-                    pause_s = AUDIT_EVERY_S
-                except (RpcUnreachable, RpcSaid, LedgerUnavailable) as fault:
-                    log.warning("chain_not_audited", reason=str(fault))
-                except Exception:  # a defect of ours or of a node must not end the root
+                    delay_s = AUDIT_EVERY_S
+                except (RpcUnreachable, RpcSaid, LedgerUnavailable) as exc:
+                    log.warning("chain_not_audited", reason=str(exc))
+                except Exception:  # a bug here or in the node must not stop the root
                     log.exception("chain_not_audited")
 
     async def audit(self) -> AuditReport:
-        """Compare ledger and chain now; what differs is an alert until an audit finds it gone."""
+        """Compare the ledger with the chain. A discrepancy raises an alert until a later audit passes."""
         report = await self._auditor.audit()
         if report.differences:
             self.alerts.begin(
                 WorryCode.AUDIT_DIFFERS,
                 f"ledger and chain differ: {'; '.join(report.differences[:5])}",
-                hint="see the log for all of it; nothing is paid twice by it, but find out who else uses this key",
+                hint="see the log for details; nothing will be paid twice, but find out who else uses this key",
             )
         else:
             self.alerts.end(WorryCode.AUDIT_DIFFERS)
@@ -293,16 +287,16 @@ class PayDesk:
 
 
 async def claim(ledger: Ledger, chain: PayerOnChain, *, holder: str, chain_id: int) -> Sender:
-    """Become the one that signs with a key.
+    """Claim the exclusive right to sign with the payer's key.
 
     Raises:
-        SenderLost: another does.
-        ConfigurationError: the ledger's money is on another chain, or in another contract.
-        RpcUnreachable: the node doesn't answer.
+        SenderLost: Another process holds the claim.
+        ConfigurationError: The ledger's funds are on another chain or in another contract.
+        RpcUnreachable: The node did not respond.
     """
-    first = await read_money(ledger, MoneyReader.sender, chain.payer)
+    existing = await read_money(ledger, MoneyReader.sender, chain.payer)
     number, block_hash, balance_wei, nonce = 0, "", 0, 0
-    if first is None:
+    if existing is None:
         number = await chain.final()
         balance_wei = await chain.balance_wei(number)
         block, latest, pending = await chain.rpc.batch(
@@ -316,7 +310,7 @@ async def claim(ledger: Ledger, chain: PayerOnChain, *, holder: str, chain_id: i
         block_hash = block["hash"]
         nonce = max(int(latest, 16), 0 if isinstance(pending, RpcSaid) else int(pending, 16))
     else:
-        check_same(first, chain.contract, chain_id)
+        check_same(existing, chain.contract, chain_id)
     op = ClaimSender(
         address=chain.payer,
         holder=holder,
@@ -328,45 +322,39 @@ async def claim(ledger: Ledger, chain: PayerOnChain, *, holder: str, chain_id: i
         balance_wei=balance_wei,
         takes_over=ledger.neighbours.exclusive,
     )
-    claimed = await ledger.call(op)
-    if isinstance(claimed, SenderHeld):
-        raise SenderLost(claimed)
-    check_same(claimed, chain.contract, chain_id)
-    log.info("sender_claimed", address=chain.payer, epoch=claimed.epoch, next_nonce=claimed.next_nonce)
-    return claimed
+    result = await ledger.call(op)
+    if isinstance(result, SenderHeld):
+        raise SenderLost(result)
+    check_same(result, chain.contract, chain_id)
+    log.info("sender_claimed", address=chain.payer, epoch=result.epoch, next_nonce=result.next_nonce)
+    return result
 
 
 def check_same(sender: Sender, contract: Address, chain_id: int) -> None:
-    """Refuse to go on with money that is somewhere else.
-
-    Raises:
-        ConfigurationError: with what to do.
-    """
+    """Raise ``ConfigurationError`` unless the sender's funds are in this contract on this chain."""
     if (sender.contract, sender.chain_id) != (contract, chain_id):
         raise ConfigurationError(
-            f"this ledger's money is in {sender.contract} on chain {sender.chain_id}, not in {contract} on {chain_id}",
-            hint="use the --rpc and --contract that it was begun with, another --chain-key, or a new data directory",
+            f"this ledger's funds are in {sender.contract} on chain {sender.chain_id}, not in {contract} on {chain_id}",
+            hint="use the original --rpc and --contract, another --chain-key, or a new data directory",
         )
 
 
-def _worry_of(fault: Exception) -> Worry:
-    if isinstance(fault, RpcUnreachable):
-        hint = "tasks go on, funding and paying wait: start the node, or use another --rpc"
-        return Worry(WorryCode.CHAIN_UNREACHABLE, f"the chain's node doesn't answer: {fault}", hint)
-    hint = "it is tried again; if this lasts, use another --rpc"
-    return Worry(WorryCode.CHAIN_REFUSES, f"looking at the chain failed: {fault}", hint)
+def _condition_for(exc: Exception) -> Worry:
+    if isinstance(exc, RpcUnreachable):
+        hint = "tasks keep running, but funding and payments are paused; start the node, or use another --rpc"
+        return Worry(WorryCode.CHAIN_UNREACHABLE, f"the Ethereum node is unreachable: {exc}", hint)
+    hint = "the query is retried automatically; if this persists, use another --rpc"
+    return Worry(WorryCode.CHAIN_REFUSES, f"a chain query failed: {exc}", hint)
 
 
 @asynccontextmanager
 async def open_pay_desk(ledger: Ledger, signer: LocalSigner, settings: ChainSettings) -> AsyncIterator[PayDesk]:
-    """The pay desk of a root; it pays while its ``run`` runs.
-
-    *Resource handling*: the node's connections are closed with the context.
+    """Open a reconciler, and close its connections on exit. Call its ``run`` method to start paying.
 
     Raises:
-        ConfigurationError: there is no contract at the address, or the ledger's money is somewhere else.
-        RpcUnreachable: the node doesn't answer, and this ledger never used the key: which chain it is isn't known.
-        RpcSaid: the same of one that refuses to be asked.
+        ConfigurationError: There is no contract at the address, or the ledger's funds are elsewhere.
+        RpcUnreachable: The node did not respond, and the chain ID is unknown because the key is new to this ledger.
+        RpcSaid: The node returned an error in the same situation.
     """
     async with open_rpc(settings.url) as rpc:
         sender = await read_money(ledger, MoneyReader.sender, signer.address)
@@ -376,12 +364,12 @@ async def open_pay_desk(ledger: Ledger, signer: LocalSigner, settings: ChainSett
         except (RpcUnreachable, RpcSaid):
             if sender is None:
                 raise
-            chain_id, code = sender.chain_id, "unknown"  # it was there before: tasks go on, paying waits
+            chain_id, code = sender.chain_id, "unknown"  # known chain: run tasks now and pay later
         if sender is not None:
             check_same(sender, settings.contract, chain_id)
         elif code == "0x":
             raise ConfigurationError(
                 f"there is no contract at {settings.contract} on chain {chain_id} ({redact_url(settings.url)})",
-                hint="deploy one, or give the right --contract and --rpc",
+                hint="deploy one, or check --contract and --rpc",
             )
         yield PayDesk(ledger, rpc, signer, settings, chain_id=chain_id)

@@ -1,8 +1,7 @@
-"""JSON-RPC to the chain's node: one call or a batch of calls, a deadline, typed faults, and no retries.
+"""The root's async JSON-RPC client, with batching, timeouts and no retries.
 
-Our own, over aiohttp, since web3's provider repeats ``eth_sendRawTransaction`` by itself and costs five to ten times as
-much (facts/chain.md §3): what is repeated is decided by the outbox alone. A batch is one exchange, so that what it
-reads belongs together as far as the node can say so.
+web3's provider is five to ten times slower and retries ``eth_sendRawTransaction`` by itself, whereas only the outbox
+may decide to resend. A batch is one HTTP request, so its results are as consistent as the node can make them.
 """
 
 from __future__ import annotations
@@ -18,121 +17,113 @@ from swarm.errors import RpcSaid, RpcUnreachable
 from swarm.eth.json_rpc import NoAnswer, build_request, decode_body, is_crowded, redact_url, response_errors, result_of
 from swarm.net.error_text import reason_of
 
-#: A node that takes longer is asked again at the next sweep, seconds.
+#: A request that times out is retried in the next sweep.
 TIMEOUT_S: Final = 10.0
-#: A connection that was idle for longer isn't used again, seconds: Node.js closes its own after five.
+#: Keep-alive timeout. Node.js closes idle connections after five seconds.
 IDLE_S: Final = 2.0
-#: An answer: a thousand logs of a large block range.
+#: Enough for the logs of a large block range.
 MAX_ANSWER_BYTES: Final = 64 * 1024 * 1024
-#: Calls of one exchange; nodes take a hundred or a thousand, some providers less.
+#: Calls per batch. Nodes accept 100 to 1,000, and some providers fewer.
 BATCH_CALLS: Final = 100
-#: After so many portions that were taken the next ones are larger: finding out costs one refusal.
+#: Successes before the size doubles. Each probe of the node's limit costs one rejected request.
 GROWS_AFTER: Final = 8
 
 Call = tuple[str, Sequence[Any]]
 
 
 def check_answers(answers: list[Any]) -> list[Any]:
-    """The results of a batch, of which each must be there.
-
-    Raises:
-        RpcSaid: the first that isn't.
-    """
-    for answer in answers:
-        if isinstance(answer, RpcSaid):
-            raise answer
+    """Return a batch's results, or raise the first ``RpcSaid`` among them."""
+    for result in answers:
+        if isinstance(result, RpcSaid):
+            raise result
     return answers
 
 
 class Portion:
-    """How much a node is asked for at once: half as much where it refuses, more again while it doesn't.
+    """A request size that halves when the node rejects it and grows back after repeated successes.
 
-    Every node and provider has limits of its own, in words of its own, and may change them.
-
-    Args:
-        most: never more than this.
+    Limits and their error messages differ between providers, and can change.
     """
 
     def __init__(self, most: int) -> None:
         self.size = most
-        self._most: Final = most
-        self._taken = 0
+        self._max_size: Final = most
+        self._successes = 0
 
     def note_taken(self) -> None:
-        """The node answered."""
-        self._taken += 1
-        if self._taken >= GROWS_AFTER:
-            self.size, self._taken = min(self._most, 2 * self.size), 0
+        self._successes += 1
+        if self._successes >= GROWS_AFTER:
+            self.size, self._successes = min(self._max_size, 2 * self.size), 0
 
     def shrinks(self, asked: int, refusal: RpcSaid) -> bool:
-        """Ask for half of what was refused; False where less is no help."""
+        """Halve the size after a rejection. Return False if a smaller request would not help."""
         if asked <= 1 or is_crowded(refusal):
             return False
-        self.size, self._taken = asked // 2, 0
+        self.size, self._successes = asked // 2, 0
         return True
 
 
 class Rpc:
-    """One node over HTTP."""
+    """An HTTP client for one Ethereum node."""
 
     def __init__(self, url: str, session: aiohttp.ClientSession) -> None:
         self._url: Final = url
-        self._shown: Final = redact_url(url)
+        self._display_url: Final = redact_url(url)
         self._session: Final = session
         self._id = 0
-        self._portion: Final = Portion(BATCH_CALLS)
+        self._batch_size: Final = Portion(BATCH_CALLS)
 
     def __repr__(self) -> str:
-        return f"<Rpc {self._shown}>"
+        return f"<Rpc {self._display_url}>"
 
     async def call(self, method: str, *params: Any) -> Any:
-        """One call's result.
+        """Make one call and return its result.
 
         Raises:
-            RpcUnreachable: no answer in time; it may have been done nevertheless.
-            RpcSaid: the node's error.
+            RpcUnreachable: No valid response arrived in time. The call may still have taken effect.
+            RpcSaid: The node returned an error.
         """
-        with response_errors(self._shown):
+        with response_errors(self._display_url):
             result = result_of(await self._post(self._request(method, params)))
         if isinstance(result, RpcSaid):
             raise result
         return result
 
     async def batch(self, calls: Sequence[Call]) -> list[Any]:
-        """The results in the order of the calls, an ``RpcSaid`` where one failed; long batches are several exchanges.
+        """Return a result or an ``RpcSaid`` for each call, in order. Large batches are split.
 
         Raises:
-            RpcUnreachable: no answer in time.
-            RpcSaid: the node refuses a batch as a whole, however short.
+            RpcUnreachable: No valid response arrived in time.
+            RpcSaid: The node rejected the whole batch, and splitting it does not help.
         """
         results: list[Any] = []
         while len(results) < len(calls):
-            some = calls[len(results) : len(results) + self._portion.size]
-            with response_errors(self._shown):
-                answers = await self._exchange([self._request(method, params) for method, params in some])
-            if not isinstance(answers, RpcSaid):
-                self._portion.note_taken()
-                results += answers
-            elif not self._portion.shrinks(len(some), answers):
-                raise answers
+            chunk = calls[len(results) : len(results) + self._batch_size.size]
+            with response_errors(self._display_url):
+                response = await self._send_batch([self._request(method, params) for method, params in chunk])
+            if not isinstance(response, RpcSaid):
+                self._batch_size.note_taken()
+                results += response
+            elif not self._batch_size.shrinks(len(chunk), response):
+                raise response
         return results
 
-    async def _exchange(self, requests: list[dict[str, Any]]) -> list[Any] | RpcSaid:
-        """The results of some calls; an error where they were refused as a whole."""
-        if len(requests) == 1:  # some gateways know no batches
+    async def _send_batch(self, requests: list[dict[str, Any]]) -> list[Any] | RpcSaid:
+        """Return the results, or a single error if the node rejected the whole batch."""
+        if len(requests) == 1:  # some gateways do not support batches
             return [result_of(await self._post(requests[0]))]
-        answers = await self._post(requests)
-        if not isinstance(answers, list):
-            refusal = result_of(answers)
-            if not isinstance(refusal, RpcSaid):
+        response = await self._post(requests)
+        if not isinstance(response, list):
+            error = result_of(response)
+            if not isinstance(error, RpcSaid):
                 raise NoAnswer("the batch response is not a list")
-            return refusal
-        by_id = {answer.get("id"): result_of(answer) for answer in answers if isinstance(answer, dict)}
+            return error
+        by_id = {result.get("id"): result_of(result) for result in response if isinstance(result, dict)}
         missing = [request for request in requests if request["id"] not in by_id]
-        if missing and len(by_id) == 1:  # geth and Besu tell it in the place of the first answer, or of none
-            (refusal,) = by_id.values()
-            if isinstance(refusal, RpcSaid):
-                return refusal
+        if missing and len(by_id) == 1:  # geth and Besu return one error, with the first ID or none
+            (error,) = by_id.values()
+            if isinstance(error, RpcSaid):
+                return error
         if missing:
             raise NoAnswer("the batch response is incomplete")
         return [by_id[request["id"]] for request in requests]
@@ -150,10 +141,10 @@ class Rpc:
                 while len(raw) <= MAX_ANSWER_BYTES and (more := await response.content.read(MAX_ANSWER_BYTES)):
                     raw += more
                 status = response.status
-        except TimeoutError as fault:
-            raise RpcUnreachable(self._shown, f"no answer within {TIMEOUT_S:.0f} s") from fault
-        except (aiohttp.ClientError, OSError) as fault:
-            raise RpcUnreachable(self._shown, reason_of(fault)) from fault
+        except TimeoutError as exc:
+            raise RpcUnreachable(self._display_url, f"no response within {TIMEOUT_S:.0f} s") from exc
+        except (aiohttp.ClientError, OSError) as exc:
+            raise RpcUnreachable(self._display_url, reason_of(exc)) from exc
         if len(raw) > MAX_ANSWER_BYTES:
             raise NoAnswer(f"more than {MAX_ANSWER_BYTES} bytes")
         return decode_body(raw, status=status)
@@ -161,10 +152,7 @@ class Rpc:
 
 @asynccontextmanager
 async def open_rpc(url: str, *, timeout_s: float = TIMEOUT_S) -> AsyncIterator[Rpc]:
-    """A client of the node at ``url``.
-
-    *Resource handling*: its connections are closed with the context.
-    """
+    """Open a client for the node at ``url``, and close its connections on exit."""
     timeout = aiohttp.ClientTimeout(total=timeout_s)
     connector = aiohttp.TCPConnector(keepalive_timeout=IDLE_S)
     async with aiohttp.ClientSession(timeout=timeout, trust_env=False, connector=connector) as session:

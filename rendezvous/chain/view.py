@@ -1,4 +1,4 @@
-"""What the chain shows of a payer's transactions, what may be in the way of money, and what an operator may set."""
+"""The outbox's settings, its snapshot of the chain, and the conditions that it reports."""
 
 from __future__ import annotations
 
@@ -17,28 +17,26 @@ from swarm.eth import calldata
 from swarm.eth.json_rpc import is_unknown_method
 from swarm.model import Wei
 
-#: How long a block takes at most on the chains that we know, seconds.
+#: An upper bound on the block time of supported chains.
 BLOCK_S: Final = 15.0
-#: How far the finalized block is behind: two to three epochs of 32 slots.
+#: The lag of the finalized block: up to three epochs of 32 slots.
 FINALIZED_BLOCKS: Final = 96
 
 
 @attrs.frozen(kw_only=True)
 class Rules:
-    """What an operator may set of the outbox.
+    """Operator settings for the outbox.
 
     Args:
-        finality_blocks: a transaction is final with so many blocks on top of its own; also where the chain is asked for
-            its finalized block and has none.
-        finalized_tag: a transaction is final when the chain says so of its block.
-        watch_blocks: a final one's block is looked at until so many final ones are on top.
-        stuck_blocks: one that wasn't included in so many gets higher fees.
-        max_fee_wei: the most that is offered for a unit of gas.
-        in_flight_most: transactions that may be under way at once.
-        linger_s: an intent waits this long for others to share its batch while a transaction is under way.
-        doubt_s: how long the chain must show that a nonce was used by another before that counts: nodes behind one
-            address may lag.
-        alert_after_s: what keeps money from moving for so long raises an alert.
+        finality_blocks: Confirmations required for finality. Also the fallback if the node has no finalized block.
+        finalized_tag: Use the node's ``finalized`` block to determine finality.
+        watch_blocks: Further final blocks during which a final transaction is watched for reorgs.
+        stuck_blocks: Blocks to wait before bumping a pending transaction's fees.
+        max_fee_wei: The maximum fee per gas.
+        in_flight_most: The maximum number of transactions that are not yet final.
+        linger_s: The time an intent waits for its batch to fill while another transaction is in flight.
+        doubt_s: The time a nonce must appear foreign before that is trusted. Load-balanced nodes may lag.
+        alert_after_s: The time payments may be blocked before an alert is raised.
     """
 
     finality_blocks: int = 12
@@ -53,12 +51,12 @@ class Rules:
 
     @property
     def final_after_s(self) -> float:
-        """How long a transaction takes at most to be final on a chain that grows, seconds."""
+        """The maximum time to finality on a healthy chain."""
         return BLOCK_S * max(self.finality_blocks, FINALIZED_BLOCKS if self.finalized_tag else 0)
 
 
 class WorryCode(StrEnum):
-    """What keeps money from moving."""
+    """Alert codes for payment problems."""
 
     CHAIN_LOST = "chain_lost"
     CHAIN_UNREACHABLE = "chain_unreachable"
@@ -76,7 +74,7 @@ class WorryCode(StrEnum):
 
 @attrs.frozen
 class Worry:
-    """What keeps money from moving, and what to do about it; an alert if it lasts, or at once."""
+    """A payment problem and its remedy. It raises an alert if it persists, or immediately if it is urgent."""
 
     code: WorryCode
     message: str
@@ -86,7 +84,7 @@ class Worry:
 
 @attrs.frozen(kw_only=True)
 class Receipt:
-    """Where a transaction was included, and whether it succeeded."""
+    """The block and status of a mined transaction."""
 
     number: int
     block_hash: str
@@ -95,23 +93,23 @@ class Receipt:
 
 @attrs.frozen(kw_only=True)
 class ChainView:
-    """What the chain shows, read in one exchange.
+    """A snapshot of the chain state that one outbox round needs.
 
     Args:
-        head: the newest block's number.
-        timestamp: its time, Unix seconds.
-        final: the newest final block's number; below zero where there is none.
-        nonce: the sender's next one on the newest block.
-        final_nonce: its next one on the newest final block.
-        wallet_wei: the sender's ether.
-        escrow_wei: the sender's balance in the contract.
-        receipts: of attempts, by hash, where there are any.
-        known: hashes of attempts that the node knows, pooled or mined.
-        hashes: the canonical block hash at heights that were asked for; None where there is no such block.
-        anchor_hash: the hash at the sender's anchor.
-        has_contract: whether there is one at the contract's address.
-        unanswered: hashes of attempts of which the node doesn't say what became of them, and what it says instead.
-        least_tip_wei: the least that its pool takes, as far as it said so.
+        head: The latest block number.
+        timestamp: The latest block's Unix time.
+        final: The latest final block number, negative if there is none.
+        nonce: The sender's next nonce at the latest block.
+        final_nonce: The sender's next nonce at the latest final block.
+        wallet_wei: The sender's wallet balance.
+        escrow_wei: The sender's free escrow balance.
+        receipts: The receipts of mined attempts, by hash.
+        known: The hashes of attempts that are in the mempool or mined.
+        hashes: The canonical block hash at each queried height, or None if there is no such block.
+        anchor_hash: The block hash at the sender's anchor height.
+        has_contract: True if there is code at the contract's address.
+        unanswered: The error message for each attempt whose lookup failed, by hash.
+        least_tip_wei: The minimum tip that the mempool has reported.
     """
 
     head: int
@@ -132,36 +130,35 @@ class ChainView:
     least_tip_wei: Wei = 0
 
     def lost(self, sender: Sender) -> Worry | None:
-        """Whether this is another chain than the one that the ledger speaks of."""
+        """Return an alert condition if this is not the chain that the ledger recorded."""
         if self.anchor_hash != sender.anchor_hash:
-            found = "no such block" if self.anchor_hash is None else f"another block there ({self.anchor_hash})"
+            actual = "no such block" if self.anchor_hash is None else f"a different block ({self.anchor_hash})"
             message = (
-                f"this isn't the chain that the ledger speaks of: block {sender.anchor_number} was "
-                f"{sender.anchor_hash}, the node has {found}; nothing is signed or sent"
+                f"the chain does not match the ledger: block {sender.anchor_number} was "
+                f"{sender.anchor_hash}, but the node has {actual}; nothing is signed or sent"
             )
             hint = (
-                "the node lost its state, or --rpc names another chain: bring the chain back from its data, or point "
-                "--rpc at a node of the right one; paying goes on by itself then"
+                "the node lost its state, or --rpc points to another chain; restore the node's data or "
+                "correct --rpc, and payments resume automatically"
             )
         elif not self.has_contract:
             message = f"there is no contract at {sender.contract} on this chain; nothing is signed or sent"
-            hint = "the node lost its state or lags far behind, or --contract is wrong; paying goes on by itself then"
+            hint = (
+                "the node lost its state or is far behind, or --contract is wrong; payments resume once this is fixed"
+            )
         else:
             return None
         return Worry(WorryCode.CHAIN_LOST, message, hint, at_once=True)
 
 
 async def look(chain: PayerOnChain, book: Book, *, least_tip_wei: Wei) -> ChainView:
-    """See what became of all that a book has under way.
+    """Fetch the sender's balances and nonces, and the status of its tracked transactions.
 
-    Args:
-        chain: the payer's.
-        book: what was sent.
-        least_tip_wei: the least that the node's pool takes, as far as it said so.
+    ``least_tip_wei`` is the minimum tip that the node's mempool has reported.
     """
     balance_of = {"from": chain.payer, "to": chain.contract, "data": "0x" + calldata.balance_call(chain.payer).hex()}
-    sent = [attempt.hash for each in book.transactions for attempt in each.attempts]
-    pooled = [each.hash for one in book.transactions if one.state is not TxState.FINAL for each in one.attempts]
+    sent = [attempt.hash for tx in book.transactions for attempt in tx.attempts]
+    pooled = [attempt.hash for tx in book.transactions if tx.state is not TxState.FINAL for attempt in tx.attempts]
     calls: list[Call] = [
         ("eth_getBlockByNumber", ["latest", False]),
         ("eth_maxPriorityFeePerGas", []),
@@ -171,21 +168,21 @@ async def look(chain: PayerOnChain, book: Book, *, least_tip_wei: Wei) -> ChainV
         ("eth_getBlockByNumber", [hex(book.sender.anchor_number), False]),
         *chain.finality.calls,
     ]
-    first = len(calls)
-    calls += [("eth_getTransactionReceipt", [each]) for each in sent]
-    calls += [("eth_getTransactionByHash", [each]) for each in pooled]
-    answers = await chain.rpc.batch(calls)
-    latest, tip, nonce, wallet, balance, anchor, *finalized = answers[:first]
+    first_lookup = len(calls)
+    calls += [("eth_getTransactionReceipt", [tx_hash]) for tx_hash in sent]
+    calls += [("eth_getTransactionByHash", [tx_hash]) for tx_hash in pooled]
+    results = await chain.rpc.batch(calls)
+    latest, tip, nonce, wallet, balance, anchor, *finalized = results[:first_lookup]
     check_answers([latest, nonce, wallet, balance, anchor])
     if isinstance(tip, RpcSaid) and not is_unknown_method(tip):
         raise tip
-    found = list(zip([*sent, *pooled], answers[first:], strict=True))
-    receipts = {each: _receipt(answer) for each, answer in found[: len(sent)] if isinstance(answer, dict)}
+    lookups = list(zip([*sent, *pooled], results[first_lookup:], strict=True))
+    receipts = {tx_hash: _receipt(result) for tx_hash, result in lookups[: len(sent)] if isinstance(result, dict)}
     head = int(latest["number"], 16)
     final = chain.finality.number(head, finalized)
     heights = sorted(
-        {each.mined_number for each in book.transactions if each.mined_number is not None}
-        | {each.number for each in receipts.values()}
+        {tx.mined_number for tx in book.transactions if tx.mined_number is not None}
+        | {receipt.number for receipt in receipts.values()}
     )
     *blocks, final_nonce = await chain.rpc.batch(
         [
@@ -204,7 +201,7 @@ async def look(chain: PayerOnChain, book: Book, *, least_tip_wei: Wei) -> ChainV
         wallet_wei=int(wallet, 16),
         escrow_wei=escrow.decode_balance(balance),
         receipts=receipts,
-        known=frozenset(each for each, answer in found[len(sent) :] if isinstance(answer, dict)),
+        known=frozenset(tx_hash for tx_hash, result in lookups[len(sent) :] if isinstance(result, dict)),
         hashes={
             height: block["hash"] if isinstance(block, dict) else None
             for height, block in zip(heights, blocks, strict=True)
@@ -213,13 +210,15 @@ async def look(chain: PayerOnChain, book: Book, *, least_tip_wei: Wei) -> ChainV
         anchor_hash=anchor["hash"] if isinstance(anchor, dict) else None,
         has_contract=balance != "0x",
         unanswered={
-            each: answer.message for each, answer in found if isinstance(answer, RpcSaid) and each not in receipts
+            tx_hash: result.message
+            for tx_hash, result in lookups
+            if isinstance(result, RpcSaid) and tx_hash not in receipts
         },
         least_tip_wei=least_tip_wei,
     )
 
 
-def _receipt(answer: Mapping[str, Any]) -> Receipt:
+def _receipt(result: Mapping[str, Any]) -> Receipt:
     return Receipt(
-        number=int(answer["blockNumber"], 16), block_hash=answer["blockHash"], ok=int(answer["status"], 16) == 1
+        number=int(result["blockNumber"], 16), block_hash=result["blockHash"], ok=int(result["status"], 16) == 1
     )

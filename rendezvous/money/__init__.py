@@ -1,14 +1,17 @@
-"""Money on top of the ledger, which knows three hooks of it (``ledger.state.hooks``) and loads it once needed.
+"""Payment accounting. The ledger loads this package on demand and calls it through ``ledger.state.hooks``.
 
-A failed task is never paid, and nothing is paid twice. This is why:
+Four invariants ensure that a failed task is never paid and that nothing is paid twice.
 
-- *One end for each funding.* The move that ends a task writes in its own transaction what becomes of the reward: a
-  payment where it was completed, else a refund. Of a task's generation there is one such intent (``hooks``), or one
-  voucher where its job is paid by those (``channels``), and never both. The contract settles each task once, too.
-- *One payload for each nonce.* An intent is in one transaction at a time. Its nonce is taken together with the signed
-  bytes that are stored (``journal``), and only stored bytes are sent. Higher fees make another attempt of the same
-  nonce, so that the chain takes one of them.
-- *No verdict without finality.* An intent gets another nonce only once the one that it had was used without effect on
-  a final block (``rendezvous.chain.outbox``).
-- *One signer.* Whoever signs holds the sender's epoch. One that was paused, and wakes behind another, writes nothing.
+*One settlement per funding.* The database transaction that finishes a task also records its payment or refund. Each
+funding generation has one settlement intent (``hooks``) or one voucher (``channels``), never both. The contract also
+settles each task only once.
+
+*One payload per nonce.* An intent belongs to one transaction at a time. The nonce is allocated atomically with storing
+the signed bytes (``journal``), and only stored bytes are sent. A fee bump reuses the nonce, so at most one attempt is
+mined.
+
+*No retry before finality.* An intent gets a new nonce only after a final block shows that its previous nonce was used
+without effect (``rendezvous.chain.outbox``).
+
+*One signer.* Every write requires the sender's current epoch, so a paused process that has been replaced cannot write.
 """

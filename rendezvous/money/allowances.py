@@ -1,11 +1,10 @@
-"""Who may spend how much: requesters' allowances, jobs' budgets, and what is charged for each funding of a task.
+"""Spending limits: requester allowances, job budgets, and the charge for each task funding.
 
-The debit is in the transaction that submits or replays, so that nothing is promised above a limit; a refusal says so
-before anything is written. What was charged comes back once: when the task's refund is final on the chain, or when its
-funding never got there; a reorganisation that takes the refund back takes this back too. An operator's job is charged
-to nobody, but keeps to its budget.
+A reward is checked before anything is written, and charged in the transaction that submits or replays the task, so
+commitments never exceed a limit. A charge is returned once, when the refund is final or the funding is abandoned. A
+reorg that undoes the refund reinstates the charge. An operator's jobs have no allowance, but their budgets still apply.
 
-Amounts are summed in Python: no SQL integer holds wei. There is one writer, so what is read is what is true.
+Amounts are summed in Python because wei overflow SQL integers. This is safe because the ledger has a single writer.
 """
 
 from __future__ import annotations
@@ -53,12 +52,12 @@ TAKE_CHARGE: Final = Sql("""
 
 @attrs.frozen(kw_only=True)
 class Payer:
-    """What a job may spend.
+    """A job's spending limits.
 
     Args:
-        owner: whose allowance it is charged to; None is nobody's.
-        budget_wei: the job's cap; None is none.
-        spent_wei: spent or promised of it.
+        owner: The requester whose allowance is charged, if any.
+        budget_wei: The job's budget, or None for no limit.
+        spent_wei: The amount spent or committed.
     """
 
     owner: str | None
@@ -67,24 +66,20 @@ class Payer:
 
 
 def set_allowance(tx: Transaction, op: SetAllowance) -> AllowanceView | Refusal:
-    """Set or change what a requester may spend; it can't be lowered below what is spent already."""
+    """Set or adjust a requester's allowance. It cannot become negative."""
     view = _allowance(tx, op.owner)
     granted_wei = op.amount_wei + (view.granted_wei if op.relative else 0)
     if granted_wei < 0:
         return Refusal(
-            RefusalCode.BAD_REQUEST, f"{op.owner} has an allowance of {show_wei(view.granted_wei)}: no more can go"
+            RefusalCode.BAD_REQUEST, f"cannot reduce {op.owner}'s allowance of {show_wei(view.granted_wei)} below zero"
         )
-    return _keep_allowance(tx, AllowanceView(owner=op.owner, granted_wei=granted_wei, spent_wei=view.spent_wei))
+    return _save_allowance(tx, AllowanceView(owner=op.owner, granted_wei=granted_wei, spent_wei=view.spent_wei))
 
 
 def check(tx: Transaction, job: JobId, total_wei: Wei, opened_by: Submit | None) -> Refusal | None:
-    """Refuse rewards that the job's budget or the requester's allowance has no room for.
+    """Reject rewards totalling ``total_wei`` if they exceed the job's budget or the requester's allowance.
 
-    Args:
-        tx: the transaction.
-        job: whose tasks are to have them.
-        total_wei: what they come to.
-        opened_by: the submission that says what the job may spend, where it never paid.
+    ``opened_by`` is the submission that supplies the limits if the job has no budget row yet.
     """
     payer = next((_payer_of(tx, n) for (n,) in tx.db.rows(JOB, id=job)), None)
     if payer is None and opened_by is not None:
@@ -95,8 +90,8 @@ def check(tx: Transaction, job: JobId, total_wei: Wei, opened_by: Submit | None)
         left_wei = max(0, payer.budget_wei - payer.spent_wei)
         return Refusal(
             RefusalCode.BUDGET_EXCEEDED,
-            f"these rewards come to {show_wei(total_wei)}, and the job's budget has {show_wei(left_wei)} left: "
-            "submit fewer tasks, lower the reward, or make another job",
+            f"the rewards total {show_wei(total_wei)}, but the job's budget has {show_wei(left_wei)} left: "
+            "submit fewer tasks, lower the reward, or create another job",
             details={"job": job, "left_wei": str(left_wei), "asked_wei": str(total_wei)},
         )
     if payer.owner is None:
@@ -106,7 +101,7 @@ def check(tx: Transaction, job: JobId, total_wei: Wei, opened_by: Submit | None)
         left_wei = max(0, view.granted_wei - view.spent_wei)
         return Refusal(
             RefusalCode.ALLOWANCE_EXCEEDED,
-            f"these rewards come to {show_wei(total_wei)}, and {payer.owner}'s allowance has {show_wei(left_wei)} "
+            f"the rewards total {show_wei(total_wei)}, but {payer.owner}'s allowance has {show_wei(left_wei)} "
             "left: submit fewer tasks, lower the reward, or ask the operator for more",
             details={"left_wei": str(left_wei), "asked_wei": str(total_wei)},
         )
@@ -114,19 +109,19 @@ def check(tx: Transaction, job: JobId, total_wei: Wei, opened_by: Submit | None)
 
 
 def open_budget(tx: Transaction, op: Submit) -> None:
-    """Note what a job may spend, when it first pays or is made with a budget."""
+    """Record a job's limits when it is first charged or is created with a budget."""
     if op.charged or op.budget_wei is not None:
         budget_wei = None if op.budget_wei is None else str(op.budget_wei)
         tx.db.run(INSERT_BUDGET, id=op.job, owner=op.owner if op.charged else None, budget_wei=budget_wei)
 
 
 def charge(tx: Transaction, rows: Sequence[TaskRow]) -> None:
-    """Charge the rewards of tasks that are to be funded; that there is room was checked."""
+    """Charge the rewards of tasks that are about to be funded. The caller has checked the limits."""
     by_job: defaultdict[int, list[TaskRow]] = defaultdict(list)
     for row in rows:
         by_job[row.job].append(row)
-    for job, charged in by_job.items():
-        if _spend(tx, job, sum(int(row.reward_wei) for row in charged)):
+    for job, job_rows in by_job.items():
+        if _spend(tx, job, sum(int(row.reward_wei) for row in job_rows)):
             charges = [
                 {
                     "task": row.id,
@@ -135,19 +130,15 @@ def charge(tx: Transaction, rows: Sequence[TaskRow]) -> None:
                     "amount_wei": row.reward_wei,
                     "now": tx.now,
                 }
-                for row in charged
+                for row in job_rows
             ]
             tx.db.write(INSERT_CHARGE, charges)
 
 
 def give_back(tx: Transaction, task: TaskId, generation: int, *, at: float | None) -> None:
-    """Give back what was charged for one generation of a task, once.
+    """Return the charge for one funding generation of a task. This is idempotent.
 
-    Args:
-        tx: the transaction.
-        task: what was charged for.
-        generation: which of its fundings.
-        at: ledger seconds; None takes the charge again, since the refund was reorganised away.
+    ``at`` is the ledger time of the refund. Pass None to reinstate the charge, for example after a reorg.
     """
     if not tx.db.run(TAKE_CHARGE if at is None else RETURN_CHARGE, task=task, generation=generation, at=at):
         return
@@ -162,24 +153,24 @@ def _payer_of(tx: Transaction, job: int) -> Payer | None:
 
 
 def _spend(tx: Transaction, job: int, amount_wei: Wei) -> bool:
-    """Count a job's money as spent, or as back where it is below zero; False where the job is charged to nobody."""
+    """Add a positive or negative amount to a job's spending. Return False if the job has no limits."""
     payer = _payer_of(tx, job)
     if payer is None:
         return False
     tx.db.run(UPDATE_BUDGET, job=job, spent_wei=str(payer.spent_wei + amount_wei))
     if payer.owner is not None:
         view = _allowance(tx, payer.owner)
-        _keep_allowance(tx, msgspec.structs.replace(view, spent_wei=view.spent_wei + amount_wei))
+        _save_allowance(tx, msgspec.structs.replace(view, spent_wei=view.spent_wei + amount_wei))
     return True
 
 
 def _allowance(tx: Transaction, owner: str) -> AllowanceView:
-    """What a requester may spend; nothing where the operator never said."""
-    found = tx.db.rows(ALLOWANCE, owner=owner)
-    granted, spent = found[0] if found else ("0", "0")
+    """Return a requester's allowance, which is zero by default."""
+    rows = tx.db.rows(ALLOWANCE, owner=owner)
+    granted, spent = rows[0] if rows else ("0", "0")
     return AllowanceView(owner=owner, granted_wei=int(granted), spent_wei=int(spent))
 
 
-def _keep_allowance(tx: Transaction, view: AllowanceView) -> AllowanceView:
+def _save_allowance(tx: Transaction, view: AllowanceView) -> AllowanceView:
     tx.db.run(PUT_ALLOWANCE, owner=view.owner, granted_wei=str(view.granted_wei), spent_wei=str(view.spent_wei))
     return view

@@ -1,11 +1,11 @@
-"""Path B in the ledger: accepted tasks become vouchers, channels are asked to be funded, and follow the chain.
+"""Payment channel accounting: vouchers for accepted tasks, collateral top-ups and on-chain channel state.
 
-A voucher is a payment: its row is written in the *same transaction* as the task's acceptance, one for each (task,
-generation), and never for a task that was to be funded by itself. What is signed is what these rows say, so that a
-signature after a crash is the same bytes; and only as far as the chain's money covers them (``covered``), so that
-nothing is promised above what is locked. What was earned beyond is a debt: to be locked at once, and signed then.
+A voucher is a payment. Its row is written in the *same transaction* that accepts the task, once per (task, generation),
+and never for a task that uses per-task escrow. Signatures are derived from these rows, so they are identical after a
+crash. A voucher is signed only when collateral covers it (``covered``). Earnings above that are a debt, which triggers
+an immediate top-up.
 
-Of one channel there is one open funding at most, and it holds a target, so that none is ever doubled.
+A channel has at most one open funding. It specifies a target rather than an increment, so it is never applied twice.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ if TYPE_CHECKING:
     from rendezvous.ledger.models.rows import TaskRow
     from rendezvous.ledger.state.transaction import Transaction
 
-#: The digits that a ``uint96`` has at most.
+#: The maximum number of decimal digits in a ``uint96``.
 AMOUNT_DIGITS: Final = 29
-#: The generation of a voucher that is no task's: it was adopted from its payee.
+#: The generation of a voucher that was adopted from its payee and has no task.
 ADOPTED: Final = 0
-#: The chain's clock may be behind ours: an exit is finished so much after its time, seconds.
+#: Extra wait before finishing an exit, because the chain's clock may be behind ours.
 CLOSE_AFTER_S: Final = 60.0
 
 CHANNEL: Final = Sql("""
@@ -52,7 +52,7 @@ PUT_CHANNEL: Final = Sql("""
         locked_wei = excluded.locked_wei, settled_wei = excluded.settled_wei, exit_at = excluded.exit_at,
         covered = excluded.covered, paid = excluded.paid, seen_number = excluded.seen_number
 """)
-#: A task is settled by one path: none that was ever to be funded by itself gets a voucher.
+#: A task is settled in only one way: if it has a per-task funding intent, it gets no voucher.
 INSERT_VOUCHER: Final = Sql(
     """
     INSERT INTO vouchers (task, generation, payer, payee, n, result, reward_wei, cumulative_wei, tasks_root, at)
@@ -60,7 +60,7 @@ INSERT_VOUCHER: Final = Sql(
     WHERE NOT EXISTS (SELECT 1 FROM intents WHERE slot = 'create' AND key = :key) ON CONFLICT DO NOTHING
     """
 )
-#: The last voucher that an amount pays for.
+#: The last voucher that an amount covers.
 LAST_WITHIN: Final = Sql("""
     SELECT max(n) FROM vouchers WHERE payer = :payer AND payee = :payee AND cumulative_wei <= :amount
 """)
@@ -70,7 +70,7 @@ RAISE_AMOUNT: Final = Sql("UPDATE intents SET amount_wei = :amount WHERE n = :n 
 LIVE_TASKS: Final = Sql("""
     SELECT coalesce(sum(tasks), 0) FROM job_counts WHERE job = :job AND status IN ('waiting', 'pending', 'active')
 """)
-#: The job of a voucher's task, and what it paid; none where that task is archived, or wasn't known.
+#: The job and reward of a voucher's task. There is no row if the task is archived or unknown.
 TASK_OF_VOUCHER: Final = Sql("""
     SELECT tasks.job, vouchers.reward_wei FROM vouchers JOIN tasks ON tasks.id = vouchers.task
     WHERE payer = :payer AND payee = :payee AND n = :n
@@ -78,12 +78,12 @@ TASK_OF_VOUCHER: Final = Sql("""
 
 
 def padded(amount_wei: Wei) -> str:
-    """An amount as text that compares as the number does."""
+    """Zero-pad an amount so that text order matches numeric order."""
     return str(amount_wei).rjust(AMOUNT_DIGITS, "0")
 
 
 def fund_key(payer: Address, payee: Address, number: int) -> str:
-    """The key of a channel's n-th funding."""
+    """Return the intent key for a channel's nth funding."""
     return f"{payer}:{payee}:{number}"
 
 
@@ -107,7 +107,7 @@ class ChannelRow:
 
     @classmethod
     def of(cls, row: Sequence[Any]) -> ChannelRow:
-        """The row as it was read."""
+        """Build an instance from a database row."""
         names = [field.name for field in attrs.fields(cls)]
         values = dict(zip(names, row, strict=True))
         for name in names:
@@ -116,18 +116,18 @@ class ChannelRow:
         return cls(**{**values, "tasks_root": bytes(values["tasks_root"])})
 
     def columns(self) -> dict[str, Any]:
-        """As it is written."""
+        """Return the values to write to the database."""
         values = attrs.asdict(self)
         return {name: str(value) if name.endswith("_wei") else value for name, value in values.items()}
 
     @property
     def held_wei(self) -> Wei:
-        """What the chain's money covers in all."""
+        """The total covered on the chain: paid plus locked."""
         return self.settled_wei + self.locked_wei
 
     @property
     def due_wei(self) -> Wei:
-        """What was earned and can be paid now."""
+        """The unpaid earnings that can be redeemed now."""
         return min(max(0, self.owed_wei - self.settled_wei), self.locked_wei)
 
 
@@ -139,13 +139,13 @@ class Channels:
         self._payer: Final = payer
 
     def accept(self, row: TaskRow, *, worker: int, result: Cid) -> None:
-        """Write the voucher of a completed task, and ask for collateral where there is too little.
+        """Write a completed task's voucher, and request more collateral if needed.
 
         Raises:
-            StatementFailed: the task was paid for already, or is to be paid another way.
+            StatementFailed: The task already has a voucher, or uses per-task escrow.
         """
         tx, generation, reward_wei = self._tx, row.funding_generation, int(row.reward_wei)
-        # A late result of a task that was called off: what came back then is spent after all.
+        # If this is a late result for a cancelled task, reinstate the charge that was returned.
         give_back(tx, row.id, generation, at=None)
         ((payee,),) = tx.db.rows(PAYEE, worker=worker)
         channel = self._channel(payee)
@@ -155,17 +155,17 @@ class Channels:
             output=parse_cid(result).digest,
             reward_wei=reward_wei,
         )
-        self._owe(channel, reward_wei, tasks_root, task=row.id, generation=generation, result=result)
-        open_fund = self._open_fund(channel)
+        self._add_voucher(channel, reward_wei, tasks_root, task=row.id, generation=generation, result=result)
+        pending_funding = self._pending_funding(channel)
         budget = tx.worker_by_number(worker).budget or tx.settings.newcomer_budget or AHEAD_WITHOUT_BUDGET
-        held_wei = max(channel.held_wei, channel.target_wei if open_fund else 0)
+        held_wei = max(channel.held_wei, channel.target_wei if pending_funding else 0)
         target_wei = self._target_wei(channel, row.job, reward_wei, budget=budget, held_wei=held_wei)
         if target_wei is not None:
-            self._ask(channel, target_wei, open_fund)
-        self._keep(channel)
+            self._request_funding(channel, target_wei, pending_funding)
+        self._save(channel)
 
     def see(self, seen: ChannelSeen, number: int) -> bool:
-        """Take in what the chain has of a channel in a block; False where a later one was seen already."""
+        """Record a channel's state at block ``number``. Return False if a later block is already recorded."""
         channel = self._channel(seen.payee)
         if channel.seen_number is not None and channel.seen_number > number:
             return False
@@ -173,29 +173,28 @@ class Channels:
         channel.locked_wei, channel.settled_wei = seen.locked_wei, seen.settled_wei
         self._cover_debt(channel)
         if seen.exit_at is not None and channel.locked_wei:
-            # Taken back once the delay is over: whoever started the exit meant that.
+            # Finish the exit automatically after the delay.
             key = f"{self._payer}:{channel.payee}:{seen.exit_at}"
             if not self._tx.db.rows(ASKED, slot=IntentKind.CLOSE.slot, key=key):
-                self._intend(IntentKind.CLOSE, key, channel, 0, not_before=seen.exit_at + CLOSE_AFTER_S)
-        self._keep(channel)
+                self._add_intent(IntentKind.CLOSE, key, channel, 0, not_before=seen.exit_at + CLOSE_AFTER_S)
+        self._save(channel)
         return True
 
     def adopt(self, voucher: AdoptVoucher) -> bool:
-        """Owe what was signed once, though the tasks that it was for aren't known any more."""
+        """Honour a voucher that we signed for tasks the ledger no longer knows."""
         channel = self._channel(voucher.payee)
         reward_wei = voucher.cumulative_wei - channel.owed_wei
         if reward_wei <= 0:
             return False
         name = f"adopted:{voucher.payee}:{voucher.cumulative_wei}"
-        self._owe(channel, reward_wei, voucher.tasks_root, task=name, generation=ADOPTED, result="")
+        self._add_voucher(channel, reward_wei, voucher.tasks_root, task=name, generation=ADOPTED, result="")
         self._cover_debt(channel)
-        self._keep(channel)
+        self._save(channel)
         return True
 
-    def _owe(
+    def _add_voucher(
         self, channel: ChannelRow, reward_wei: Wei, tasks_root: bytes, *, task: str, generation: int, result: str
     ) -> None:
-        """Write the next voucher of a channel."""
         channel.accepted += 1
         channel.owed_wei += reward_wei
         channel.tasks_root = tasks_root
@@ -214,12 +213,12 @@ class Channels:
             key=f"{task}:{generation}",
         )
         if written != 1:
-            raise StatementFailed(f"task {task} was to be paid for twice in one generation")
+            raise StatementFailed(f"task {task} would be paid twice in one generation")
 
     # ── collateral ────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _open_fund(self, channel: ChannelRow) -> int | None:
-        """The number of the channel's funding that isn't on the chain yet."""
+    def _pending_funding(self, channel: ChannelRow) -> int | None:
+        """Return the intent number of the channel's pending funding, if any."""
         if not channel.fundings:
             return None
         key = fund_key(channel.payer, channel.payee, channel.fundings)
@@ -227,7 +226,7 @@ class Channels:
         return None if state in (IntentState.DONE, IntentState.VOID) else n
 
     def _target_wei(self, channel: ChannelRow, job: int, reward_wei: Wei, *, budget: int, held_wei: Wei) -> Wei | None:
-        """What a channel should hold in all while its worker does tasks of a job; None where it holds enough."""
+        """Return the total a channel should cover while its worker runs this job, or None if it has enough."""
         ((live,),) = self._tx.db.rows(LIVE_TASKS, job=job)
         live = int(live) + self._tx.counted(job)
         return collateral_target_wei(
@@ -235,12 +234,12 @@ class Channels:
         )
 
     def _cover_debt(self, channel: ChannelRow) -> None:
-        """Ask for what was earned above the collateral: while a funding was under way, or after it was taken back.
+        """Request collateral for uncovered earnings, which accrue during a pending funding or after an exit.
 
-        Where nothing was taken back the worker has outrun the funding, and the next one is for tasks to come, too: else
-        it would wait for another one at once.
+        If no collateral was withdrawn, the worker has outpaced its funding. The top-up then also covers upcoming tasks,
+        so that the worker does not immediately have to wait again.
         """
-        if channel.owed_wei <= channel.held_wei or self._open_fund(channel) is not None:
+        if channel.owed_wei <= channel.held_wei or self._pending_funding(channel) is not None:
             return
         target_wei: Wei | None = None
         if channel.held_wei >= channel.target_wei:
@@ -249,42 +248,42 @@ class Channels:
                 target_wei = self._target_wei(
                     channel, job, int(reward_wei), budget=AHEAD_WITHOUT_BUDGET, held_wei=channel.held_wei
                 )
-        self._ask(channel, target_wei or channel.owed_wei, None)
+        self._request_funding(channel, target_wei or channel.owed_wei, None)
 
-    def _ask(self, channel: ChannelRow, target_wei: Wei, open_fund: int | None) -> None:
-        """Ask for so much in all: by the funding that waits, or by a new one; behind a signed one once it is done."""
-        if open_fund is None:
+    def _request_funding(self, channel: ChannelRow, target_wei: Wei, pending_funding: int | None) -> None:
+        """Raise the queued funding's target, or queue a new funding. A signed funding must complete first."""
+        if pending_funding is None:
             channel.fundings += 1
             key = fund_key(channel.payer, channel.payee, channel.fundings)
-            self._intend(IntentKind.FUND, key, channel, target_wei)
-        elif not self._tx.db.run(RAISE_AMOUNT, amount=str(target_wei), n=open_fund):
+            self._add_intent(IntentKind.FUND, key, channel, target_wei)
+        elif not self._tx.db.run(RAISE_AMOUNT, amount=str(target_wei), n=pending_funding):
             return
         channel.target_wei = target_wei
 
-    def _intend(
+    def _add_intent(
         self, kind: IntentKind, key: str, channel: ChannelRow, amount_wei: Wei, *, not_before: float | None = None
     ) -> None:
         op = AddIntent(kind=kind, key=key, sender=self._payer, amount_wei=amount_wei, payee=channel.payee)
         if not add_intent(self._tx, op, not_before=not_before):
-            raise StatementFailed(f"{kind} {key} was asked for already")
+            raise StatementFailed(f"{kind} intent {key} already exists")
 
     # ── rows ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _channel(self, payee: Address) -> ChannelRow:
-        found = self._tx.db.rows(CHANNEL, payer=self._payer, payee=payee)
-        return ChannelRow.of(found[0]) if found else ChannelRow(payer=self._payer, payee=payee)
+        rows = self._tx.db.rows(CHANNEL, payer=self._payer, payee=payee)
+        return ChannelRow.of(rows[0]) if rows else ChannelRow(payer=self._payer, payee=payee)
 
-    def _keep(self, channel: ChannelRow) -> None:
-        """Write a channel, and say of each task whether the chain's money covers it, and whether it was paid."""
-        covered = self._within(channel, channel.held_wei)
-        paid = self._within(channel, channel.settled_wei)
+    def _save(self, channel: ChannelRow) -> None:
+        """Write a channel, and update ``on_chain`` and ``paid`` on its tasks."""
+        covered = self._count_covered(channel, channel.held_wei)
+        paid = self._count_covered(channel, channel.settled_wei)
         mark_vouchers_on_chain(self._tx, channel.payer, channel.payee, old_count=channel.covered, new_count=covered)
         mark_vouchers_paid(self._tx, channel.payer, channel.payee, old_count=channel.paid, new_count=paid)
         channel.covered, channel.paid = covered, paid
         self._tx.db.write(PUT_CHANNEL, [channel.columns()])
 
-    def _within(self, channel: ChannelRow, amount_wei: Wei) -> int:
-        """How many of a channel's vouchers an amount pays for."""
+    def _count_covered(self, channel: ChannelRow, amount_wei: Wei) -> int:
+        """Return the number of the channel's vouchers that an amount covers."""
         if amount_wei >= channel.owed_wei:
             return channel.accepted
         ((last,),) = self._tx.db.rows(LAST_WITHIN, payer=channel.payer, payee=channel.payee, amount=padded(amount_wei))

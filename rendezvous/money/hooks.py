@@ -1,8 +1,8 @@
-"""The ledger's three hooks for money, and the intents that a task's moves write.
+"""The ledger's payment hooks, which turn task transitions into intents and vouchers.
 
-Two rules make the ledger one of the two locks against paying twice. An intent is written in the *same transaction* as
-the move that causes it, and there is one settling intent for each generation of a task, be it a payment or a refund.
-The other lock is the sender's nonce (``journal.py``); the chain itself isn't known here.
+This is one of two safeguards against double payment. An intent is written in the *same transaction* as the transition
+that causes it, and each funding generation has exactly one settlement intent, either a payment or a refund. The other
+safeguard is the sender's nonce (``journal.py``). This module does not access the chain.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from swarm.model import TERMINAL, Address, JobId, Refusal, Status, TaskId, Wei
 
 __all__ = ["OPERATIONS", "Hooks", "MoneyReader", "task_key"]
 
-#: What is done for each operation on money.
+#: The handler for each payment operation.
 OPERATIONS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     SetAllowance: set_allowance,
     ClaimSender: journal.claim_sender,
@@ -48,7 +48,7 @@ OPERATIONS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     SeeChannels: lambda tx, op: sum(Channels(tx, op.payer).see(each, op.number) for each in op.seen),
 }
 
-#: The settling intent of a generation: what it settles is the funding's, whom it pays is the task's.
+#: Create a generation's settlement intent. The amount comes from the funding, and the payee from the task.
 SETTLE: Final = Sql("""
     INSERT INTO intents (n, slot, key, kind, sender, task, generation, amount_wei, payee, output, state, tries, delays,
                          not_before, created_at)
@@ -61,7 +61,7 @@ SETTLE: Final = Sql("""
 OPEN_REFUND: Final = Sql("""
     SELECT n FROM intents WHERE slot = 'settle' AND key = :key AND kind = 'fail' AND state = 'queued'
 """)
-#: A refund that nobody has signed becomes a payment: the result came after all.
+#: Convert an unsigned refund to a payment when a late result arrives.
 PAY_INSTEAD: Final = Sql("""
     UPDATE intents SET kind = 'complete', not_before = NULL,
         payee = (SELECT coalesce(workers.payout, workers.address) FROM tasks JOIN workers ON workers.n = tasks.worker
@@ -69,69 +69,69 @@ PAY_INSTEAD: Final = Sql("""
         output = (SELECT result FROM tasks WHERE tasks.id = intents.task)
     WHERE slot = 'settle' AND key = :key AND kind = 'fail' AND state = 'queued'
 """)
-#: A funding that was never signed is called off with its task: the chain needn't hear of either.
+#: Cancel an unsigned funding along with its task, so that neither reaches the chain.
 VOID_FUNDING: Final = Sql("""
     UPDATE intents SET state = 'void', done_at = :now WHERE slot = 'create' AND key = :key AND state = 'queued'
 """)
-#: A task that was funded in this generation already has such an intent, which ends the transaction.
+#: Funding a generation twice violates a unique constraint and aborts the transaction.
 FUND: Final = Sql("""
     INSERT INTO intents (n, slot, key, kind, sender, task, generation, amount_wei, state, tries, delays, created_at)
     VALUES (:n, 'create', :key, 'create', :sender, :task, :generation, :amount_wei, 'queued', 0, 0, :now)
 """)
-#: Who was the last to sign with a key of its own.
+#: The most recently active sender.
 LAST_PAYER: Final = Sql("SELECT address FROM senders ORDER BY held_until DESC LIMIT 1")
 
 
 def task_key(task: TaskId, generation: int) -> str:
-    """The key of a task's intents."""
+    """Return the key shared by the intents of one funding generation."""
     return f"{task}:{generation}"
 
 
 class Hooks:
-    """What one transaction means in money; see ``rendezvous.ledger.state.hooks.Money``."""
+    """The payment hooks for one transaction. See ``rendezvous.ledger.state.hooks.Money``."""
 
     def __init__(self, tx: Transaction) -> None:
         self._tx: Final = tx
-        #: Submissions that were checked: they say what their jobs may spend.
+        #: Accepted submissions, which define their jobs' spending limits.
         self._checked: list[Submit] = []
 
     def check(self, job: JobId, total_wei: Wei, opened_by: Submit | None = None) -> Refusal | None:
-        """Refuse rewards that the job or its owner has no room for."""
-        self._tx.write()  # what was promised just before counts
+        """Reject rewards that exceed the job's budget or its owner's allowance."""
+        self._tx.write()  # flush, so that earlier charges in this transaction count
         refusal = check(self._tx, job, total_wei, opened_by)
         if refusal is None and opened_by is not None:
             self._checked.append(opened_by)
         return refusal
 
     def after_moves(self, moves: Sequence[Moved]) -> None:
-        """Charge for what is to be funded, and write the intents and vouchers of moves.
+        """Charge for new fundings, and write the intents and vouchers for these transitions.
 
         Raises:
-            StatementFailed: a funding or a voucher was there already.
+            StatementFailed: A funding or voucher already exists.
         """
         for op in self._checked:
             open_budget(self._tx, op)
         self._checked.clear()
-        new = [moved.row for moved in moves if moved.to not in TERMINAL]
-        charge(self._tx, new)
-        self._fund([row for row in new if not row.on_channels])
-        for moved in moves:
-            if moved.to in TERMINAL:
-                is_paid = moved.to is Status.COMPLETED and not moved.row.is_unpaid
-                if moved.row.on_channels:
-                    self._end_on_channel(moved.row, is_paid=is_paid)
+        to_fund = [transition.row for transition in moves if transition.to not in TERMINAL]
+        charge(self._tx, to_fund)
+        self._fund([row for row in to_fund if not row.on_channels])
+        for transition in moves:
+            if transition.to in TERMINAL:
+                is_paid = transition.to is Status.COMPLETED and not transition.row.is_unpaid
+                if transition.row.on_channels:
+                    self._settle_on_channel(transition.row, is_paid=is_paid)
                 else:
-                    self._settle(moved, is_paid=is_paid)
+                    self._settle(transition, is_paid=is_paid)
 
     def may_still_complete(self, row: TaskRow) -> bool:
-        """Whether a cancelled task's result is paid for: not once somebody has signed its refund."""
+        """Return True if a cancelled task can still be paid, which is the case until its refund is signed."""
         if row.on_channels:
-            return True  # nothing was taken back from anybody, and the worker was promised its reward
+            return True  # there is no refund to conflict with, and the worker was promised the reward
         return bool(self._tx.db.rows(OPEN_REFUND, key=task_key(row.id, row.funding_generation)))
 
     @functools.cached_property
     def _payer(self) -> Address | None:
-        """Whose key pays. A root that runs without one for a while still owes what was promised: by the last key."""
+        """The paying account. A root running without a key still accrues debts against the last key it used."""
         if self._tx.settings.payer is not None:
             return self._tx.settings.payer
         return next((address for (address,) in self._tx.db.rows(LAST_PAYER)), None)
@@ -155,24 +155,24 @@ class Hooks:
         ]
         tx.db.write(FUND, intents)
 
-    def _end_on_channel(self, row: TaskRow, *, is_paid: bool) -> None:
-        """Accepted work is owed at once; for other tasks nothing was ever locked."""
+    def _settle_on_channel(self, row: TaskRow, *, is_paid: bool) -> None:
+        """Write a voucher for accepted work. Otherwise return the charge, since nothing was locked for the task."""
         if not is_paid:
             give_back(self._tx, row.id, row.funding_generation, at=self._tx.now)
         elif self._payer is not None and row.worker is not None and row.result is not None:
             Channels(self._tx, self._payer).accept(row, worker=row.worker, result=row.result)
 
-    def _settle(self, moved: Moved, *, is_paid: bool) -> None:
-        """Pay a completed task's worker, or take the reward back: one of the two, once for each funding."""
-        tx, row = self._tx, moved.row
+    def _settle(self, transition: Moved, *, is_paid: bool) -> None:
+        """Queue either a payment or a refund, once per funding."""
+        tx, row = self._tx, transition.row
         key = task_key(row.id, row.funding_generation)
         if is_paid and tx.db.run(PAY_INSTEAD, key=key):
             return
-        called_off = not is_paid and tx.db.run(VOID_FUNDING, key=key, now=tx.now)
-        if not called_off:
+        voided = not is_paid and tx.db.run(VOID_FUNDING, key=key, now=tx.now)
+        if not voided:
             kind = IntentKind.COMPLETE if is_paid else IntentKind.FAIL
-            values = {"n": tx.next("intent"), "kind": kind.value, "not_before": moved.lease_until}
+            values = {"n": tx.next("intent"), "kind": kind.value, "not_before": transition.lease_until}
             if tx.db.run(SETTLE, **values, now=tx.now, key=key):
                 return
-        if not is_paid:  # its funding was called off or given up, or never asked for
+        if not is_paid:  # the funding was cancelled, parked or never requested
             give_back(tx, row.id, row.funding_generation, at=tx.now)

@@ -1,11 +1,10 @@
-"""What the pay desk asks of the ledger, and what it reads there: values only.
+"""The operations and value types exchanged between the reconciler and the ledger.
 
-An *intent* is one thing that is to become true on the chain (a task is funded, its reward is paid). A *transaction*
-carries a frozen batch of intents under one nonce; an *attempt* is one signed form of it: all attempts of a transaction
-have its nonce, so at most one of them is ever mined. The states are those of the outbox, `escrow.md` §8; those that are
-only seen and at once acted upon (dropped, stuck, replaced) are no rows.
+An *intent* is a desired on-chain effect, such as funding a task or paying its reward. A *transaction* carries a fixed
+batch of intents under one nonce. An *attempt* is one signed version of a transaction. All its attempts share the nonce,
+so at most one is mined. Transient conditions (dropped, stuck, replaced) are handled immediately and are not stored.
 
-Wei are Python integers here; the database keeps them as decimal text, since no SQL integer holds them.
+Wei are integers here and decimal text in the database, because they overflow SQL integers.
 """
 
 from __future__ import annotations
@@ -17,70 +16,73 @@ from swarm.model import Address, TaskId, Wei
 
 
 class IntentKind(StrEnum):
-    """What is to become true."""
+    """The on-chain effect of an intent."""
 
-    #: The task is funded.
+    #: Fund a task.
     CREATE = "create"
-    #: Its reward is paid to the assignee.
+    #: Pay a task's reward to its assignee.
     COMPLETE = "complete"
-    #: Its reward is back in the requester's balance.
+    #: Refund a task's reward to the requester's escrow balance.
     FAIL = "fail"
-    #: The requester's balance in the contract is at least ``amount_wei``.
+    #: Top up the requester's escrow balance to at least ``amount_wei``.
     DEPOSIT = "deposit"
-    #: ``amount_wei`` of the requester's balance went to ``payee``.
+    #: Send ``amount_wei`` from the requester's escrow balance to ``payee``.
     WITHDRAW = "withdraw"
-    #: What is locked on the channel of ``payee``, and was ever paid from it, is at least ``amount_wei``.
+    #: Top up the channel of ``payee`` until its locked and paid amounts total at least ``amount_wei``.
     FUND = "fund"
-    #: What is locked on the channel of ``payee`` may be taken back after the contract's delay.
+    #: Start the exit delay on the channel of ``payee``.
     EXIT = "exit"
-    #: It was taken back into the requester's balance.
+    #: Finish the exit, which returns the collateral to the requester's escrow balance.
     CLOSE = "close"
-    #: ``payee`` was paid ``amount_wei`` in all from its channel, as far as what is locked there goes.
+    #: Pay ``payee`` up to a cumulative ``amount_wei``, limited by the channel's collateral.
     PAYOUT = "payout"
 
     @property
     def slot(self) -> str:
-        """Of one slot and key there is one intent: a task's generation is settled once, by paying or by refunding."""
+        """The scope in which an intent's key is unique.
+
+        Payments and refunds share one, so a funding is settled once.
+        """
         return "settle" if self in (IntentKind.COMPLETE, IntentKind.FAIL) else self.value
 
 
 class IntentState(StrEnum):
-    """Where an intent is."""
+    """The lifecycle state of an intent."""
 
-    #: It waits to be signed (a settling one also for its funding to be final).
+    #: Waiting to be signed. A settlement also waits for its funding to be final.
     QUEUED = "queued"
-    #: It is in the transaction of its nonce.
+    #: Included in a signed transaction.
     SIGNED = "signed"
-    #: It is true on a final block.
+    #: Satisfied in a final block.
     DONE = "done"
-    #: It was named as impossible too often; the operator was alerted.
+    #: Set aside after repeated failures. This raises an alert.
     PARKED = "parked"
-    #: It was called off before it was ever signed.
+    #: Cancelled before it took effect.
     VOID = "void"
 
 
 class TxState(StrEnum):
-    """Where a transaction is."""
+    """The lifecycle state of a transaction."""
 
-    #: Its nonce is taken and its bytes are stored; it may not have been sent yet.
+    #: Stored with its nonce, but possibly not sent yet.
     SIGNED = "signed"
-    #: A node took it, or may have.
+    #: Sent to a node, which may have accepted it.
     SENT = "sent"
-    #: It is in a block that isn't final yet.
+    #: Included in a block that is not final yet.
     MINED = "mined"
-    #: It succeeded, deep enough; its block is still watched.
+    #: Succeeded in a final block, which is still watched for reorgs.
     FINAL = "final"
-    #: As final, and so deep that nobody looks again.
+    #: Final, and too deep to need watching.
     BURIED = "buried"
-    #: It failed, deep enough; its intents went elsewhere.
+    #: Reverted in a final block. Its intents were released.
     REVERTED = "reverted"
-    #: Its nonce was used by a transaction that isn't ours.
+    #: Another program's transaction used the nonce.
     FOREIGN = "foreign"
-    #: As foreign, and finally so; its intents went elsewhere.
+    #: The foreign transaction is final. Our intents were released.
     ABANDONED = "abandoned"
 
 
-# ── what is read ──────────────────────────────────────────────────────────────────────────────────────────────────
+# ── rows ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 class Intent(Value, frozen=True, kw_only=True):
@@ -95,22 +97,22 @@ class Intent(Value, frozen=True, kw_only=True):
     created_at: float
     task: TaskId | None = None
     generation: int | None = None
-    #: Who is paid: the assignee's payout address, or where a withdrawal goes.
+    #: The assignee's payout address, or the recipient of a withdrawal.
     payee: Address | None = None
-    #: The CID of the result; of a payout the root over the tasks that it pays for, as hexadecimal.
+    #: The result's CID or, for a payout, the tasks root in hex.
     output: str | None = None
     nonce: int | None = None
-    #: How often it was named as what makes its batch fail.
+    #: The number of batch failures attributed to this intent.
     tries: int = 0
-    #: How often its batch failed without anyone being named; each halves the next batch that it is in.
+    #: The number of unattributed batch failures. Each halves the size of the intent's next batch.
     delays: int = 0
-    #: Not to be signed before (ledger seconds).
+    #: The earliest ledger time at which to sign.
     not_before: float | None = None
     note: str | None = None
 
 
 class Attempt(Value, frozen=True, kw_only=True):
-    """One signed form of a transaction."""
+    """One signed version of a transaction."""
 
     number: int
     hash: str
@@ -126,11 +128,11 @@ class Transaction(Value, frozen=True, kw_only=True):
     state: TxState
     data: bytes
     value_wei: Wei
-    #: What it takes from the requester's balance in the contract.
+    #: The amount taken from the requester's escrow balance.
     draw_wei: Wei
     gas: int
     signed_at: float
-    #: The chain's height when its last attempt was signed, and when one was sent last.
+    #: The block height when the latest attempt was signed.
     signed_block: int
     sent_at: float | None = None
     mined_number: int | None = None
@@ -142,10 +144,11 @@ class Transaction(Value, frozen=True, kw_only=True):
 
 
 class Sender(Value, frozen=True, kw_only=True):
-    """One row of ``senders``: a key, who may sign with it now, and the chain that it was first seen on.
+    """One row of ``senders``: a signing key, its current epoch, and the chain it is bound to.
 
-    The anchor is a block that is final for good: at first where the chain was when this ledger first used the key, then
-    that of each buried transaction. If it is another one now, or gone, this isn't the chain that the ledger speaks of.
+    The anchor is a block that is assumed to be permanent: initially the final block when the ledger first used the key,
+    later the block of the latest buried transaction. If the anchor changes or disappears, the node is on a different
+    chain.
     """
 
     address: Address
@@ -155,15 +158,15 @@ class Sender(Value, frozen=True, kw_only=True):
     next_nonce: int
     anchor_number: int
     anchor_hash: str
-    #: The first anchor, and the requester's balance in the contract there: where the audit begins to count.
+    #: The audit's starting point: the first anchor, and the requester's escrow balance at that block.
     since_number: int
     since_balance_wei: Wei
-    #: Why it signs nothing until the operator says so.
+    #: The reason signing is stopped. Only the operator can resume it.
     stopped: str | None = None
 
 
 class Book(Value, frozen=True, kw_only=True):
-    """All that a sender has to do: transactions that are watched, by nonce, and intents that may be signed, by age."""
+    """A sender's outstanding work: tracked transactions in nonce order, and signable intents from oldest to newest."""
 
     sender: Sender
     transactions: tuple[Transaction, ...]
@@ -171,21 +174,21 @@ class Book(Value, frozen=True, kw_only=True):
     parked: int = 0
 
 
-# ── what is asked ─────────────────────────────────────────────────────────────────────────────────────────────────
+# ── operations ────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 class SenderHeld(Value, frozen=True, kw_only=True):
-    """Another process signs with this key (or took it over since)."""
+    """The result returned when another process holds the signing key."""
 
     holder: str | None
     for_s: float
 
 
 class ClaimSender(Operation[Sender | SenderHeld], frozen=True, kw_only=True):
-    """Become the one that signs with a key. Answer: ``Sender`` with a new epoch, or ``SenderHeld``.
+    """Claim a signing key. Returns the ``Sender`` with a new epoch, or ``SenderHeld``.
 
-    The nonce, anchor and balance are taken at the first claim only. Another holder's claim is respected until its time
-    has run out.
+    The nonce, anchor and balance are used only on the first claim. Another holder's claim is respected until it
+    expires.
     """
 
     address: Address
@@ -196,19 +199,19 @@ class ClaimSender(Operation[Sender | SenderHeld], frozen=True, kw_only=True):
     anchor_number: int
     anchor_hash: str
     balance_wei: Wei
-    #: The caller knows that the other root is gone, or has lost its office: its time isn't waited for.
+    #: Ignore an unexpired claim, because its holder is known to be down or to have lost the leader role.
     takes_over: bool = False
 
 
 class Item(Value, frozen=True, kw_only=True):
-    """An intent as it is put into a batch: refused if it has become another kind meanwhile."""
+    """A reference to an intent in a batch. The batch is rejected if the intent's kind has changed."""
 
     n: int
     kind: IntentKind
 
 
 class Signed(Value, frozen=True, kw_only=True):
-    """Take the next nonce for a batch; to be durable before anything is sent."""
+    """A batch was signed with the next nonce. This must be committed before the transaction is sent."""
 
     nonce: int
     data: bytes
@@ -221,7 +224,7 @@ class Signed(Value, frozen=True, kw_only=True):
 
 
 class Replaced(Value, frozen=True, kw_only=True):
-    """Another attempt of the same nonce, with higher fees."""
+    """A replacement with higher fees was signed for the same nonce."""
 
     nonce: int
     block: int
@@ -229,7 +232,7 @@ class Replaced(Value, frozen=True, kw_only=True):
 
 
 class Filled(Value, frozen=True, kw_only=True):
-    """Take a nonce that a reorganisation freed, with a transaction that does nothing: those behind it wait for it."""
+    """A no-op was signed to fill a nonce gap left by a reorg, which would block later transactions."""
 
     nonce: int
     gas: int
@@ -238,7 +241,7 @@ class Filled(Value, frozen=True, kw_only=True):
 
 
 class Sent(Value, frozen=True, kw_only=True):
-    """A node took an attempt, or may have."""
+    """An attempt was sent, and the node may have accepted it."""
 
     nonce: int
 
@@ -253,26 +256,26 @@ class Mined(Value, frozen=True, kw_only=True):
 
 
 class Reorged(Value, frozen=True, kw_only=True):
-    """The block that it was in is none any more; flags that rested on it are taken back."""
+    """The transaction's block is no longer canonical. The task marks that depend on it are cleared."""
 
     nonce: int
 
 
 class Verdict(StrEnum):
-    """What becomes of an intent whose transaction brought nothing, or that can't be signed."""
+    """The next step for an intent whose transaction had no effect or could not be signed."""
 
-    #: It is true already.
+    #: Already satisfied.
     DONE = "done"
-    #: It goes into another batch.
+    #: Retry in another batch.
     AGAIN = "again"
-    #: It was named as impossible: it goes into another batch later, at the third time none.
+    #: Identified as the cause of the failure: retry later, and park on the third occurrence.
     NAMED = "named"
-    #: Its batch failed and nobody was named: later, in a smaller one.
+    #: The cause of the failure is unknown: retry later in a smaller batch.
     DELAYED = "delayed"
 
 
 class ItemOutcome(Value, frozen=True, kw_only=True):
-    """The verdict on one intent."""
+    """The outcome for one intent."""
 
     n: int
     verdict: Verdict
@@ -281,7 +284,7 @@ class ItemOutcome(Value, frozen=True, kw_only=True):
 
 
 class Finalized(Value, frozen=True, kw_only=True):
-    """It is deep enough: ``ok`` makes all its intents true, else ``outcomes`` has each."""
+    """The transaction is final. If ``ok``, all its intents are done. Otherwise ``outcomes`` covers each of them."""
 
     nonce: int
     ok: bool
@@ -289,13 +292,13 @@ class Finalized(Value, frozen=True, kw_only=True):
 
 
 class Deferred(Value, frozen=True, kw_only=True):
-    """Intents that can't be signed now: a dry run said so."""
+    """Intents were left unsigned because they are already satisfied or failed a dry run."""
 
     outcomes: tuple[ItemOutcome, ...]
 
 
 class Foreign(Value, frozen=True, kw_only=True):
-    """Its nonce was used by another's transaction. The sender stops; finally so once ``outcomes`` are given."""
+    """Another program used the nonce, which stops the sender. ``outcomes`` is set once this is final."""
 
     nonce: int
     reason: str
@@ -303,13 +306,13 @@ class Foreign(Value, frozen=True, kw_only=True):
 
 
 class Stopped(Value, frozen=True, kw_only=True):
-    """Sign nothing any more until the operator says so."""
+    """Signing is stopped until the operator resumes it."""
 
     reason: str
 
 
 class Buried(Value, frozen=True, kw_only=True):
-    """A final transaction is so deep that it needn't be watched any more; its block is the next anchor."""
+    """A final transaction is deep enough to stop watching. Its block becomes the new anchor."""
 
     nonce: int
     number: int
@@ -320,10 +323,9 @@ Entry = Signed | Replaced | Filled | Sent | Mined | Reorged | Finalized | Deferr
 
 
 class Record(Operation[tuple[bool, ...] | SenderHeld], frozen=True, kw_only=True):
-    """Write what the sender of this epoch does and sees. Answer: a bool for each entry, or ``SenderHeld``.
+    """Write journal entries and renew the sender's claim. Returns one bool per entry, or ``SenderHeld``.
 
-    False says that the entry found another state than it was made for, and wrote nothing. It also says that the sender
-    is alive: its claim is prolonged.
+    False means that the entry was skipped because the current state was not the expected one.
     """
 
     address: Address
@@ -332,43 +334,43 @@ class Record(Operation[tuple[bool, ...] | SenderHeld], frozen=True, kw_only=True
 
 
 class ResumeSender(Operation[bool], frozen=True, kw_only=True):
-    """The operator says that a stopped sender may sign again, from this nonce on. Answer: bool, whether it was."""
+    """Resume a stopped sender from ``next_nonce``. Returns True if it was stopped."""
 
     address: Address
     next_nonce: int
 
 
 class RetryParked(Operation[int], frozen=True, kw_only=True):
-    """The operator says that parked intents may be tried again. Answer: int, how many."""
+    """Requeue parked intents. Returns their count."""
 
     address: Address
 
 
 class AddIntent(Operation[bool], frozen=True, kw_only=True):
-    """Something that is about no task. Answer: bool, False where this key was asked for already."""
+    """Queue an intent that has no task. Returns False if the key already exists."""
 
     kind: IntentKind
-    #: Chosen by who asks, so that asking twice does it once.
+    #: An idempotency key chosen by the caller.
     key: str
     sender: Address
-    #: A deposit's target: what the balance is to be at least; a withdrawal's amount.
+    #: The target balance of a deposit, or the amount of a withdrawal.
     amount_wei: Wei
     payee: Address | None = None
     output: str | None = None
 
 
 class ChannelSeen(Value, frozen=True, kw_only=True):
-    """A channel as the chain has it."""
+    """A channel's on-chain state."""
 
     payee: Address
     locked_wei: Wei
     settled_wei: Wei
-    #: When its collateral may be taken back (Unix seconds); None while nobody asked for that.
+    #: The Unix time from which the collateral can be reclaimed, or None if no exit has started.
     exit_at: int | None = None
 
 
 class SeeChannels(Operation[int], frozen=True, kw_only=True):
-    """What a final block says of channels. Answer: int, how many were news."""
+    """Record channel states from a final block. Returns the number applied."""
 
     payer: Address
     number: int
@@ -376,9 +378,9 @@ class SeeChannels(Operation[int], frozen=True, kw_only=True):
 
 
 class AdoptVoucher(Operation[bool], frozen=True, kw_only=True):
-    """A payee has a voucher above all that this ledger knows: it was restored from an older copy. Answer: bool.
+    """Honour a voucher that exceeds the ledger's records, as happens after restoring an older backup.
 
-    The door has checked our signature. What is owed is that much from now on; False where it was that much already.
+    The API server has already verified our signature. Returns False if the ledger already owes at least this amount.
     """
 
     payer: Address

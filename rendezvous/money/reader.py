@@ -1,4 +1,4 @@
-"""What can be read of the ledger's money: what a sender has to do, what an audit compares, and what is owed to whom."""
+"""Read-only queries for senders, intents, audits, channels and allowances."""
 
 from __future__ import annotations
 
@@ -23,24 +23,24 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 P = ParamSpec("P")
 
-#: How many intents are read at once: more than fit into the transactions that may be under way.
+#: Intents per query. This is more than all in-flight transactions can hold.
 INTENTS_MOST: Final = 5_000
-#: Transactions whose intents are read at once: each has 500 at most.
+#: Transactions per intent query. Each holds at most 500 intents.
 NONCES_MOST: Final = 10
-#: Channels of one page.
+#: Channels per page.
 CHANNELS_MOST: Final = 1_000
 
 _CHANNELS: Final = """
     SELECT payer, payee, accepted, owed_wei, tasks_root, target_wei, fundings, locked_wei, settled_wei, exit_at,
         covered, paid, seen_number
     FROM channels WHERE payer = :payer AND payee > :after AND (:unseen = 0 OR seen_number IS NULL)
-    ORDER BY payee LIMIT :most
+    ORDER BY payee LIMIT :limit
 """
 
 
 @attrs.frozen
 class Walked:
-    """A transaction as an audit sees it: where it is, and whether all that it carries is held to be true."""
+    """A transaction's block and finality, as needed by the audit."""
 
     nonce: int
     final: bool
@@ -49,11 +49,11 @@ class Walked:
 
 @attrs.frozen(kw_only=True)
 class Sent:
-    """A transaction as an operator looks it up.
+    """A transaction summary for operators.
 
     Args:
-        hash: of the attempt that was mined, else of the last.
-        carries: how many intents of each kind.
+        hash: The hash of the mined attempt, or else of the latest one.
+        carries: The number of intents of each kind.
     """
 
     nonce: int
@@ -77,12 +77,12 @@ class VoucherTask:
 
 @attrs.frozen(kw_only=True)
 class VoucherPage:
-    """What is to be signed for a payee, and every task since the voucher that it has.
+    """The next voucher to sign for a payee, with the tasks added since its current voucher.
 
     Args:
-        since_wei: what that voucher was of; 0 where it has none, or one that this ledger doesn't know.
-        cumulative_wei: what this one is of.
-        tasks_root: the hash chain over all tasks up to it.
+        since_wei: The current voucher's amount, or 0 if the payee has none that this ledger knows.
+        cumulative_wei: The new voucher's amount.
+        tasks_root: The hash chain over all tasks that the new voucher pays for.
     """
 
     since_wei: Wei
@@ -92,30 +92,26 @@ class VoucherPage:
 
 
 class MoneyReader:
-    """Reads of a ledger's money.
-
-    Args:
-        reader: what reads the rest of it.
-    """
+    """Payment queries that run on a ``LedgerReader``'s database."""
 
     def __init__(self, reader: LedgerReader) -> None:
         self._database: Final = reader._database
 
-    # ── the pay desk ──────────────────────────────────────────────────────────────────────────────────────────────
+    # ── outbox ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def sender(self, address: Address) -> Sender | None:
-        """Who may sign with a key, and from which nonce on; None where it was never used."""
+        """Return a key's sender row, or None if the key has never been used."""
         row = self._database.row(SENDER_BY_ADDRESS, address=address)
         return None if row is None else sender_of(row)
 
     def book(self, sender: Address, *, now: float) -> Book | None:
-        """All that a sender has to do now (ledger seconds); None where there is no such sender.
+        """Return a sender's outstanding work at ledger time ``now``, or None if the sender is unknown.
 
-        A settling intent is shown once its funding is final. What is read in several steps may be of several moments:
-        the writes that follow are guarded.
+        A settlement is included only once its funding is final. The queries do not share a snapshot, which is safe
+        because subsequent writes are guarded.
         """
-        who = self.sender(sender)
-        if who is None:
+        sender_row = self.sender(sender)
+        if sender_row is None:
             return None
         sql = """
             SELECT n, kind, key, sender, amount_wei, state, created_at, task, generation, payee, output, nonce, tries,
@@ -125,23 +121,23 @@ class MoneyReader:
                 AND (slot <> 'settle' OR EXISTS (
                     SELECT 1 FROM intents funding
                     WHERE funding.slot = 'create' AND funding.key = intents.key AND funding.state = 'done'))
-            ORDER BY n LIMIT :most
+            ORDER BY n LIMIT :limit
         """
-        queued = self._database.rows(sql, sender=sender, now=now, most=INTENTS_MOST)
+        queued = self._database.rows(sql, sender=sender, now=now, limit=INTENTS_MOST)
         parked = self._database.row(
             "SELECT count(*) AS intents FROM intents WHERE state = 'parked' AND sender = :sender", sender=sender
         )
         return Book(
-            sender=who,
+            sender=sender_row,
             transactions=self._watched_transactions(sender),
             queued=tuple(map(_intent, queued)),
             parked=parked.intents,
         )
 
     def _watched_transactions(self, sender: Address) -> tuple[Transaction, ...]:
-        """The transactions that aren't over, by nonce, each with what was signed for it and what it carries.
+        """Return the tracked transactions in nonce order, with their attempts and intents.
 
-        What is final is only looked at: its bytes, some ten kilobytes each, and its intents stay in the database.
+        Final transactions are only watched, so their payloads (tens of kilobytes each) and intents are not loaded.
         """
         sql = """
             SELECT nonce, state, CASE WHEN state <> 'final' THEN data END AS data, value_wei, draw_wei, gas, signed_at,
@@ -193,72 +189,72 @@ class MoneyReader:
         )
 
     def sent(self, sender: Address, *, before: int, limit: int) -> list[Sent]:
-        """A page of a sender's transactions, newest first, before one of them (its nonce)."""
+        """Return a page of transactions with nonces below ``before``, newest first."""
         sql = """
             SELECT nonce, state, signed_at, final_at, mined_number, coalesce(mined_tx, (
                 SELECT hash FROM attempts WHERE attempts.sender = transactions.sender
                     AND attempts.nonce = transactions.nonce ORDER BY number DESC LIMIT 1)) AS hash
-            FROM transactions WHERE sender = :sender AND nonce < :before ORDER BY nonce DESC LIMIT :most
+            FROM transactions WHERE sender = :sender AND nonce < :before ORDER BY nonce DESC LIMIT :limit
         """
-        found = self._database.rows(sql, sender=sender, before=before, most=limit)
-        carried: defaultdict[int, dict[IntentKind, int]] = defaultdict(dict)
+        rows = self._database.rows(sql, sender=sender, before=before, limit=limit)
+        counts: defaultdict[int, dict[IntentKind, int]] = defaultdict(dict)
         sql = """
             SELECT nonce, kind, count(*) AS intents FROM intents
             WHERE sender = :sender AND nonce IN (SELECT value FROM json_each(:nonces))
             GROUP BY nonce, kind
         """
-        for row in self._database.rows(sql, sender=sender, nonces=[row.nonce for row in found]):
-            carried[row.nonce][IntentKind(row.kind)] = row.intents
-        return [Sent(**{**row._asdict(), "state": TxState(row.state)}, carries=carried[row.nonce]) for row in found]
+        for row in self._database.rows(sql, sender=sender, nonces=[row.nonce for row in rows]):
+            counts[row.nonce][IntentKind(row.kind)] = row.intents
+        return [Sent(**{**row._asdict(), "state": TxState(row.state)}, carries=counts[row.nonce]) for row in rows]
 
-    # ── the audit ─────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── audit ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def intents(self, sender: Address, *, after: int = 0) -> list[Intent]:
-        """A page of a sender's intents, oldest first, after one of them (its ``n``)."""
+        """Return a page of intents with numbers above ``after``, oldest first."""
         sql = """
             SELECT n, kind, key, sender, amount_wei, state, created_at, task, generation, payee, output, nonce, tries,
                 delays, not_before, note
-            FROM intents WHERE sender = :sender AND n > :after ORDER BY n LIMIT :most
+            FROM intents WHERE sender = :sender AND n > :after ORDER BY n LIMIT :limit
         """
-        found = self._database.rows(sql, sender=sender, after=after, most=INTENTS_MOST)
-        return list(map(_intent, found))
+        rows = self._database.rows(sql, sender=sender, after=after, limit=INTENTS_MOST)
+        return list(map(_intent, rows))
 
     def sent_transactions(self, sender: Address) -> dict[str, Walked]:
-        """All that was ever signed with a key, by the hash that it was stored with."""
+        """Return the transaction of every attempt signed with a key, by attempt hash."""
         sql = """
             SELECT hash, attempts.nonce, state IN ('final', 'buried') AS final, mined_number
             FROM attempts
             JOIN transactions ON transactions.sender = attempts.sender AND transactions.nonce = attempts.nonce
             WHERE attempts.sender = :sender
         """
-        found = self._database.rows(sql, sender=sender)
-        return {row.hash: Walked(row.nonce, bool(row.final), row.mined_number) for row in found}
+        rows = self._database.rows(sql, sender=sender)
+        return {row.hash: Walked(row.nonce, bool(row.final), row.mined_number) for row in rows}
 
     def carried_intents(self, sender: Address, nonces: Sequence[int]) -> list[Intent]:
-        """What a few transactions carry: ``NONCES_MOST`` of them at most."""
+        """Return the intents of up to ``NONCES_MOST`` transactions."""
         sql = """
             SELECT n, kind, key, sender, amount_wei, state, created_at, task, generation, payee, output, nonce, tries,
                 delays, not_before, note
             FROM intents WHERE sender = :sender AND nonce IN (SELECT value FROM json_each(:nonces))
         """
-        found = self._database.rows(sql, sender=sender, nonces=list(nonces[:NONCES_MOST]))
-        return list(map(_intent, found))
+        rows = self._database.rows(sql, sender=sender, nonces=list(nonces[:NONCES_MOST]))
+        return list(map(_intent, rows))
 
     def silent_intents(self, sender: Address, *, after: int) -> list[Intent]:
-        """A page of the intents about tasks, after one of them, that no mined transaction of this ledger's carries."""
+        """Return a page of task intents that have no transaction, or whose transaction is not final."""
         sql = """
             SELECT n, kind, key, sender, amount_wei, state, created_at, task, generation, payee, output, nonce, tries,
                 delays, not_before, note
             FROM intents
             WHERE n > :after AND sender = :sender AND (nonce IS NULL OR state = 'signed') AND task IS NOT NULL
-            ORDER BY n LIMIT :most
+            ORDER BY n LIMIT :limit
         """
-        return list(map(_intent, self._database.rows(sql, sender=sender, after=after, most=INTENTS_MOST)))
+        return list(map(_intent, self._database.rows(sql, sender=sender, after=after, limit=INTENTS_MOST)))
 
     # ── channels and their vouchers ───────────────────────────────────────────────────────────────────────────────
 
     def channel(self, payer: Address, payee: Address) -> ChannelRow | None:
-        """How a channel stands; None where nothing was ever earned on it."""
+        """Return a channel, or None if nothing has been earned on it."""
         sql = """
             SELECT payer, payee, accepted, owed_wei, tasks_root, target_wei, fundings, locked_wei, settled_wei, exit_at,
                 covered, paid, seen_number
@@ -268,23 +264,25 @@ class MoneyReader:
         return None if row is None else ChannelRow.of(row)
 
     def channels(self, payer: Address, *, after: Address = "", unseen: bool = False) -> list[ChannelRow]:
-        """A page of a payer's channels, by payee, after one of them; all, or those never looked up on the chain."""
-        found = self._database.rows(_CHANNELS, payer=payer, after=after, unseen=int(unseen), most=CHANNELS_MOST)
-        return list(map(ChannelRow.of, found))
+        """Return a page of channels, ordered by payee.
+
+        With ``unseen``, only those awaiting a refresh from the chain.
+        """
+        rows = self._database.rows(_CHANNELS, payer=payer, after=after, unseen=int(unseen), limit=CHANNELS_MOST)
+        return list(map(ChannelRow.of, rows))
 
     def all_channels(self, payer: Address) -> list[ChannelRow]:
-        """Every channel of a payer, by payee."""
-        found: list[ChannelRow] = []
-        while page := self.channels(payer, after=found[-1].payee if found else ""):
-            found += page
-        return found
+        """Return all of a payer's channels, ordered by payee."""
+        rows: list[ChannelRow] = []
+        while page := self.channels(payer, after=rows[-1].payee if rows else ""):
+            rows += page
+        return rows
 
     def has_channels(self, payer: Address) -> bool:
-        """Whether anything was ever earned on a payer's channels."""
         return bool(self._database.rows("SELECT payee FROM channels WHERE payer = :payer LIMIT 1", payer=payer))
 
     def is_owed(self, payer: Address, payee: Address) -> bool:
-        """Whether a payee ever earned anything, or will once a second worker has seen a page that it fetched."""
+        """Return True if a payee has earnings, or has a result awaiting confirmation by a second worker."""
         sql = """
             SELECT n FROM workers JOIN first_results ON first_results.worker = workers.n
             WHERE coalesce(payout, address) = :payee AND result IS NOT NULL LIMIT 1
@@ -292,9 +290,9 @@ class MoneyReader:
         return self.channel(payer, payee) is not None or bool(self._database.rows(sql, payee=payee))
 
     def vouchers_since(self, payer: Address, payee: Address, *, since_wei: Wei) -> VoucherPage | None:
-        """What is to be signed for a payee that has a voucher of ``since_wei``; None where it has all that is covered.
+        """Return the next voucher for a payee that holds one for ``since_wei``, or None if it is up to date.
 
-        It is never above what the chain's money covers.
+        The amount never exceeds what on-chain funds cover.
         """
         channel = self.channel(payer, payee)
         if channel is None or not channel.covered or since_wei >= channel.owed_wei:
@@ -312,25 +310,25 @@ class MoneyReader:
             SELECT task, generation, result, reward_wei, cumulative_wei, tasks_root FROM vouchers
             WHERE payer = :payer AND payee = :payee AND n > :after AND n <= :up_to ORDER BY n
         """
-        found = self._database.rows(
+        rows = self._database.rows(
             sql, payer=payer, payee=payee, after=after, up_to=min(channel.covered, after + MAX_VOUCHER_TASKS)
         )
-        if any(row.generation == ADOPTED for row in found):
-            return None  # the tasks between are lost with the ledger that knew them: only who has that voucher goes on
+        if any(row.generation == ADOPTED for row in rows):
+            return None  # the tasks behind an adopted voucher are unknown, so only its holder can continue
         return VoucherPage(
             since_wei=0 if since is None else since_wei,
-            cumulative_wei=int(found[-1].cumulative_wei),
-            tasks_root=found[-1].tasks_root,
+            cumulative_wei=int(rows[-1].cumulative_wei),
+            tasks_root=rows[-1].tasks_root,
             tasks=tuple(
                 VoucherTask(task=row.task, generation=row.generation, result=row.result, reward_wei=int(row.reward_wei))
-                for row in found
+                for row in rows
             ),
         )
 
     # ── allowances ────────────────────────────────────────────────────────────────────────────────────────────────
 
     def allowance(self, owner: str) -> AllowanceView:
-        """What a requester may spend; nothing where the operator never said."""
+        """Return a requester's allowance, which is zero by default."""
         row = self._database.row("SELECT granted_wei, spent_wei FROM allowances WHERE owner = :owner", owner=owner)
         if row is None:
             return AllowanceView(owner=owner, granted_wei=0, spent_wei=0)
@@ -340,12 +338,12 @@ class MoneyReader:
 async def read_money(
     ledger: Ledger, query: Callable[Concatenate[MoneyReader, P], T], *args: P.args, **kwargs: P.kwargs
 ) -> T:
-    """Run a query of ``MoneyReader``, with its arguments, in a reader thread of the ledger's."""
+    """Run a ``MoneyReader`` method in one of the ledger's reader threads."""
     return await ledger.read(lambda reader: query(MoneyReader(reader), *args, **kwargs))
 
 
 def _columns(row: Any) -> dict[str, Any]:
-    """What a row says by name, its wei as numbers: no SQL integer holds them."""
+    """Convert a row to a dict, parsing the wei columns, which are stored as text."""
     return {name: int(value) if name.endswith("_wei") else value for name, value in row._asdict().items()}
 
 
@@ -353,7 +351,7 @@ def _intent(row: Any) -> Intent:
     return Intent(**{**_columns(row), "kind": IntentKind(row.kind), "state": IntentState(row.state)})
 
 
-# ── by a connection that the caller has; ``select`` runs a statement on it ────────────────────────────────────────
+# ── queries on the caller's own connection, run through ``select`` ────────────────────────────────────────────────
 
 _Select = Callable[[sa.Executable], Sequence[Any]]
 
@@ -365,5 +363,5 @@ def read_sender(select: _Select, address: Address) -> Sender | None:
 
 def read_channels(select: _Select, payer: Address, *, after: Address = "", unseen: bool = False) -> list[ChannelRow]:
     """See ``MoneyReader.channels``."""
-    values = {"payer": payer, "after": after, "unseen": int(unseen), "most": CHANNELS_MOST}
+    values = {"payer": payer, "after": after, "unseen": int(unseen), "limit": CHANNELS_MOST}
     return list(map(ChannelRow.of, select(sa.text(_CHANNELS).bindparams(**values))))

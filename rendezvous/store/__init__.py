@@ -1,4 +1,4 @@
-"""What the root keeps: results as blocks, in its own directory or in a Kubo, and the manifests in the ledger."""
+"""The root's result storage: blocks in a local directory or in Kubo, and small manifests in the ledger."""
 
 from __future__ import annotations
 
@@ -19,27 +19,25 @@ __all__ = ["Content", "DirectoryStore", "Inline", "KuboStore", "RootStore", "ope
 async def open_store(
     directory: Path, *, ipfs: str | None = None, max_bytes: int | None = None, inline: Inline = nothing_inline
 ) -> AsyncIterator[RootStore]:
-    """The store that the operator chose.
-
-    *Resource handling*: with Kubo it holds connections until the context is left.
+    """Open the configured store, and close any connections on exit.
 
     Args:
-        directory: where blocks lie, without Kubo.
-        ipfs: the multiaddr of a Kubo RPC; None: the directory.
-        max_bytes: the cap of the directory.
-        inline: finds a manifest in the ledger.
+        directory: The block directory, used if ``ipfs`` is None.
+        ipfs: The multiaddr of a Kubo RPC endpoint.
+        max_bytes: The size limit of the directory.
+        inline: A callback that looks up manifests in the ledger.
 
     Raises:
-        ConfigurationError: the settings don't go together, or the directory can't be used.
-        IpfsUnreachable: no Kubo answers there.
+        ConfigurationError: The settings conflict, or the directory is unusable.
+        IpfsUnreachable: Kubo did not respond.
     """
     if ipfs is None:
         yield DirectoryStore(BlockStore(directory, max_bytes=max_bytes), inline=inline)
         return
     if max_bytes is not None:
         raise ConfigurationError(
-            "a cap of the disk is for the data directory, but Kubo keeps the blocks",
-            hint="leave --max-disk out: what limits a Kubo is the disk of its repository (IPFS_PATH)",
+            "the disk limit applies to the data directory, but blocks are stored in Kubo",
+            hint="remove --max-disk; Kubo is limited by the disk that holds its repository (IPFS_PATH)",
         )
     async with open_kubo_store(ipfs, inline=inline) as store:
         yield store

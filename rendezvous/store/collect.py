@@ -1,7 +1,8 @@
-"""Which contents must stay: the results that the ledger names, and all that their manifests name.
+"""Garbage collection of the root's store.
 
-A content that no ledger row names any more (its task was archived, its upload was never completed) may go. What was
-stored lately is spared: its completion may still be on its way.
+Results referenced by the ledger are kept, along with everything their manifests reference. Other content, such as that
+of archived tasks or incomplete uploads, is deleted. Recent blocks are kept because their results may not have been
+reported yet.
 """
 
 from __future__ import annotations
@@ -29,16 +30,12 @@ __all__ = ["collect", "collect_from", "kept_contents", "unneeded"]
 
 log = structlog.get_logger()
 
-#: Results whose names are read from the ledger at once.
+#: Result CIDs to read from the ledger per batch.
 RESULTS_AT_ONCE: Final = 1_000
 
 
 async def collect(settings: RootSettings, directory: RootDirectory, *, min_age_s: float) -> tuple[int, int]:
-    """Remove the blocks that no result needs. The root may be running.
-
-    Returns:
-        How many blocks were removed, and their bytes.
-    """
+    """Delete unreferenced blocks, and return their count and total bytes. This is safe while the root runs."""
     engine = open_reading_engine(settings.ledger or directory.ledger_url)
     try:
         reader = LedgerReader(engine)
@@ -49,14 +46,14 @@ async def collect(settings: RootSettings, directory: RootDirectory, *, min_age_s
 
 
 async def unneeded(cids: Collection[Cid], blocks: BlockStore, reader: LedgerReader) -> set[Cid]:
-    """Those of these blocks that no result of a ledger needs.
+    """Return the blocks in ``cids`` that no result references.
 
     Raises:
-        ConfigurationError: see ``kept_contents``.
-        LedgerUnavailable: the ledger can't be read, or is an older version's.
+        ConfigurationError: See ``kept_contents``.
+        LedgerUnavailable: The ledger is unreadable or has an older schema.
     """
-    kept = await kept_contents(reader, DirectoryStore(blocks, inline=_inline(reader)))
-    return set(cids) - blocks.reach(kept)
+    roots = await kept_contents(reader, DirectoryStore(blocks, inline=_inline(reader)))
+    return set(cids) - blocks.reach(roots)
 
 
 def _inline(reader: LedgerReader) -> Inline:
@@ -69,49 +66,40 @@ def _inline(reader: LedgerReader) -> Inline:
 async def collect_from(
     store: RootStore, reader: LedgerReader, *, min_age_s: float = ABANDONED_AFTER_S
 ) -> tuple[int, int]:
-    """Remove from a store what no result of a ledger needs.
+    """Delete a store's unreferenced blocks, and return their count and total bytes.
 
     Args:
-        store: any of the root's.
-        reader: asked in threads, a page of results at a time.
-        min_age_s: spare what was put so lately.
-
-    Returns:
-        How many blocks were removed, and their bytes.
+        store: The store to collect.
+        reader: The ledger reader. It is queried in a thread, one page at a time.
+        min_age_s: Keep blocks that are younger than this.
 
     Raises:
-        ConfigurationError: see ``kept_contents``.
-        LedgerUnavailable: the ledger can't be read.
+        ConfigurationError: See ``kept_contents``.
+        LedgerUnavailable: The ledger is unreadable.
     """
     started = time.monotonic()
-    kept = await kept_contents(reader, store)
-    # What was put since the ledger was read may have a result that isn't among these.
-    return await store.collect(kept, min_age_s=min_age_s + time.monotonic() - started)
+    roots = await kept_contents(reader, store)
+    # Blocks stored during the ledger scan may belong to results that the scan missed.
+    return await store.collect(roots, min_age_s=min_age_s + time.monotonic() - started)
 
 
 async def kept_contents(reader: LedgerReader, store: RootStore) -> set[Cid]:
-    """The roots of all contents that the ledger's results need.
+    """Return the root CIDs of all content that the ledger's results reference.
 
     Raises:
-        ConfigurationError: a manifest that the ledger names can't be read, so what it names isn't known: better keep
-            everything than lose a result.
+        ConfigurationError: A manifest is unreadable. Its references are unknown, so nothing can safely be deleted.
     """
-    kept: set[Cid] = set()
+    roots: set[Cid] = set()
     results = reader.result_cids()
     while page := await asyncio.to_thread(lambda: list(itertools.islice(results, RESULTS_AT_ONCE))):
         for cid in page:
-            if cid not in kept:
-                kept.add(cid)
-                kept.update(await _named(cid, store))
-    return kept
+            if cid not in roots:
+                roots.add(cid)
+                roots.update(await _manifest_references(cid, store))
+    return roots
 
 
-async def _named(cid: Cid, store: RootStore) -> list[Cid]:
-    """What a result's manifest names.
-
-    Raises:
-        ConfigurationError: it can't be read.
-    """
+async def _manifest_references(cid: Cid, store: RootStore) -> list[Cid]:
     body = await store.read(cid, MAX_MANIFEST_BYTES, was_here=True)
     try:
         manifest = decode_manifest(body) if body is not None else None
@@ -119,6 +107,6 @@ async def _named(cid: Cid, store: RootStore) -> list[Cid]:
         manifest = None
     if manifest is None:
         raise ConfigurationError(
-            f"the result {cid} can't be read, so nothing was deleted", hint="bring the block back from a copy"
+            f"cannot read the result {cid}, so nothing was deleted", hint="restore the block from a backup"
         )
     return [ref.cid for ref in manifest.named()]

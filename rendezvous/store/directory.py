@@ -1,4 +1,4 @@
-"""The root's own directory as its store."""
+"""A root store backed by a local directory."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from swarm.storage.blocks import ABANDONED_AFTER_S, BlockStore, Room
 
 __all__ = ["DirectoryStore"]
 
-#: A block that was put within this time isn't looked for on disk when a result names it: that costs half as much as its
-#: put did. Whoever collects spares it by its date.
+#: Skip the existence check for blocks stored this recently, because it costs half as much as the write. Garbage
+#: collection keeps such blocks because of their age.
 JUST_PUT_S: Final = 30.0
 
 
@@ -26,42 +26,39 @@ class DirectoryStore(RootStore):
     def __init__(self, blocks: BlockStore, *, inline: Inline = nothing_inline) -> None:
         super().__init__(inline=inline)
         self._blocks = blocks
-        #: Contents of one block that were put just now, the oldest first: their size, and until when that is.
-        self._just_put: dict[Cid, tuple[int, float]] = {}
+        #: The size and cache expiry of recently stored raw blocks, oldest first.
+        self._recent: dict[Cid, tuple[int, float]] = {}
 
     async def room(self) -> Room:
-        """See ``RootStore``."""
         return await asyncio.to_thread(self._blocks.room)
 
     async def delete(self, cid: Cid) -> bool:
-        """See ``RootStore``."""
-        self._just_put.pop(cid, None)
+        self._recent.pop(cid, None)
         return await asyncio.to_thread(self._blocks.delete, cid)
 
     async def collect(self, keep: Iterable[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
-        """See ``RootStore``."""
-        self._just_put.clear()
+        self._recent.clear()
         return await asyncio.to_thread(lambda: self._blocks.collect(keep, min_age_s=min_age_s))
 
     async def _put(self, blocks: Collection[tuple[Cid, bytes]]) -> None:
         now = self._blocks.clock()
         await asyncio.to_thread(self._blocks.put_many, blocks)
-        just_put = self._just_put
-        while just_put and next(iter(just_put.values()))[1] <= now:
-            del just_put[next(iter(just_put))]
+        recent = self._recent
+        while recent and next(iter(recent.values()))[1] <= now:
+            del recent[next(iter(recent))]
         for cid, data in blocks:
             if is_raw(cid):
-                just_put.pop(cid, None)
-                just_put[cid] = len(data), now + JUST_PUT_S
+                recent.pop(cid, None)
+                recent[cid] = len(data), now + JUST_PUT_S
 
     async def _get(self, cids: Collection[Cid]) -> dict[Cid, bytes]:
         return await asyncio.to_thread(self._blocks.get_many, cids)
 
     async def _missing(self, contents: Collection[Content]) -> list[Cid]:
         now = self._blocks.clock()
-        others = []
-        for cid, said_bytes in contents:
-            size_bytes, until = self._just_put.get(cid, (None, now))
-            if said_bytes not in (None, size_bytes) or not 0 < until - now <= JUST_PUT_S:
-                others.append((cid, said_bytes))
-        return await asyncio.to_thread(self._blocks.missing_of, others) if others else []
+        uncached = []
+        for cid, declared_bytes in contents:
+            size_bytes, expires_at = self._recent.get(cid, (None, now))
+            if declared_bytes not in (None, size_bytes) or not 0 < expires_at - now <= JUST_PUT_S:
+                uncached.append((cid, declared_bytes))
+        return await asyncio.to_thread(self._blocks.missing_of, uncached) if uncached else []

@@ -1,4 +1,4 @@
-"""A Kubo as the root's store, which may be shared with other roots and other uses."""
+"""A root store backed by a Kubo node, which may be shared with other roots and applications."""
 
 from __future__ import annotations
 
@@ -36,35 +36,38 @@ __all__ = ["KuboStore", "open_kubo_store"]
 
 log = structlog.get_logger()
 
-#: The longest that one call to Kubo may take; it answers in milliseconds (facts/ipfs.md, 2).
+#: Timeout per call. Kubo normally responds in milliseconds.
 KUBO_TIMEOUT_S: Final = 30.0
-#: One that doesn't tell its version within this is as good as away.
+#: Timeout for the health check.
 ABSENT_S: Final = 5.0
-#: Pins of this name, and the Unix time of the put, are ours; so others' in the same Kubo are never touched.
+#: Our pins are named with this prefix and the Unix time of the write. Other pins are never touched.
 PIN_NAME: Final = "task-swarm/"
 OUR_PIN: Final = re.compile(re.escape(PIN_NAME) + r"([0-9]{1,15}(?:\.[0-9]{1,6})?)")
-#: The first two numbers of a version of Kubo.
+#: Kubo's major and minor version.
 VERSION: Final = re.compile(r"(\d{1,6})\.(\d{1,6})\b")
-#: Before this version of Kubo pins have no names, so that ours can't be told from others'.
+#: The first version with named pins, which are needed to tell our pins from others.
 NAMES_PINS: Final = (0, 26)
 LEAST_KUBO: Final = "{}.{}".format(*NAMES_PINS)
-#: Before this one it tells the name of a pin only where it lists all pins, which takes longer.
+#: The first version that returns the name of a single pin. Older ones need a slower full listing.
 NAMES_ONE_PIN: Final = (0, 38)
-#: Blocks of one ``dag/import``, and of the ``pin/add`` after it, whose URL names them all.
+#: Blocks per ``dag/import``. The URL of the following ``pin/add`` lists them all.
 TOGETHER: Final = 100
-#: A line of ``pin/ls`` has some 150 bytes; an error some hundred.
+#: A ``pin/ls`` line is about 150 bytes, and an error a few hundred.
 MAX_ANSWER_BYTES: Final = 64 * 1024
 
 
 class _Disk(msgspec.Struct):
-    """``diskinfo`` of ``diag/sys``, bytes. On Linux ``total_space`` is what is left for all but root."""
+    """The ``diskinfo`` of ``diag/sys``, in bytes.
+
+    On Linux, ``total_space`` is the space available to non-root users.
+    """
 
     total_space: int
     free_space: int
 
 
 class _Repository(msgspec.Struct):
-    """``repo/stat``, bytes."""
+    """The ``repo/stat`` response, in bytes."""
 
     RepoSize: int
 
@@ -77,19 +80,17 @@ async def open_kubo_store(
     timeout_s: float = KUBO_TIMEOUT_S,
     clock: Callable[[], float] = time.time,
 ) -> AsyncIterator[KuboStore]:
-    """Keep blocks in a Kubo, which may be shared with other roots and other uses.
-
-    *Resource handling*: holds connections until the context is left.
+    """Open a Kubo store, and close its connections on exit.
 
     Args:
-        multiaddr: its RPC.
-        inline: finds a manifest in the ledger.
-        timeout_s: the longest that one call may take.
-        clock: Unix time, seconds.
+        multiaddr: The RPC endpoint.
+        inline: A callback that looks up manifests in the ledger.
+        timeout_s: The timeout per call.
+        clock: A source of Unix time.
 
     Raises:
-        ConfigurationError: the multiaddr isn't one of an RPC.
-        IpfsUnreachable: no Kubo answers there.
+        ConfigurationError: The multiaddr is invalid.
+        IpfsUnreachable: Kubo did not respond.
     """
     url = rpc_url(multiaddr)
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=timeout_s)) as session:
@@ -103,14 +104,14 @@ def _pin_name(put_at: float) -> str:
 
 
 class _KuboError(Exception):
-    """An error that Kubo answered with."""
+    """An error response from Kubo."""
 
 
 class KuboStore(RootStore):
-    """Blocks in a Kubo; made by ``open_kubo_store``.
+    """Blocks stored in Kubo. Create instances with ``open_kubo_store``.
 
-    Each block has a direct pin of its own: it needs no children, is safe from Kubo's collector from the put on, and
-    says by its name that it is ours and since when. Nothing is looked for in the network.
+    Each block has its own direct pin, which protects it from Kubo's garbage collector without requiring its children.
+    The pin's name records that the block is ours and when it was stored. Blocks are never fetched from the network.
     """
 
     def __init__(
@@ -130,26 +131,21 @@ class KuboStore(RootStore):
         self._version: tuple[int, int] = NAMES_ONE_PIN
 
     async def check(self) -> None:
-        """Find out whether a Kubo answers, and what it can do.
-
-        Raises:
-            IpfsUnreachable: none answers.
-        """
-        said = str(self._decode(await self._call("version")).get("Version"))
-        if (found := VERSION.match(said)) is not None:
-            self._version = int(found.group(1)), int(found.group(2))
+        """Detect Kubo's version, or raise ``IpfsUnreachable``."""
+        version = str(self._decode(await self._call("version")).get("Version"))
+        if (match := VERSION.match(version)) is not None:
+            self._version = int(match.group(1)), int(match.group(2))
         if self._version < NAMES_PINS:
-            log.warning("kubo_too_old", version=said, least=LEAST_KUBO, effect="nothing is ever deleted from it")
+            log.warning("kubo_too_old", version=version, least=LEAST_KUBO, effect="garbage collection is disabled")
 
     async def absence(self) -> str | None:
-        """See ``RootStore``."""
         try:
             async with asyncio.timeout(ABSENT_S):
                 await self._call("version")
-        except IpfsUnreachable as fault:
-            return str(fault)
+        except IpfsUnreachable as exc:
+            return str(exc)
         except TimeoutError:
-            return f"{self._address}: no answer within {ABSENT_S:g} s"
+            return f"{self._address}: no response within {ABSENT_S:g} s"
         return None
 
     async def _put(self, blocks: Collection[tuple[Cid, bytes]]) -> None:
@@ -163,9 +159,9 @@ class KuboStore(RootStore):
         form.add_field("file", io.BytesIO(b"".join(encode_car(blocks))), filename="blocks.car", content_type=CAR_TYPE)
         stored = imported_count(self._decode(await self._call("dag/import", IMPORT_OPTIONS, form)))
         if stored != len(blocks):
-            raise IpfsUnreachable(self._address, f"it stored {stored} blocks where {len(blocks)} were put")
+            raise IpfsUnreachable(self._address, f"Kubo stored {stored} of {len(blocks)} blocks")
         if not await self._pin([cid for cid, _ in blocks]):
-            raise IpfsUnreachable(self._address, "it lost a block right after the put")
+            raise IpfsUnreachable(self._address, "a block disappeared before it could be pinned")
 
     async def _get(self, cids: Collection[Cid]) -> dict[Cid, bytes]:
         return {cid: block for cid in cids if (block := await self._get_one(cid)) is not None}
@@ -188,120 +184,122 @@ class KuboStore(RootStore):
         roots = [cid for cid, _ in contents]
         pinned = {*roots} if await self._pin(roots) else set[Cid]()
         missing: dict[Cid, None] = {}
-        for cid, said_bytes in contents:
-            walk = MissingWalk(cid, size_bytes=said_bytes)
-            await self._run(walk, pinned=pinned)
+        for cid, declared_bytes in contents:
+            walk = MissingWalk(cid, size_bytes=declared_bytes)
+            await self._walk(walk, pinned=pinned)
             missing |= dict.fromkeys(walk.missing)
         return [*missing]
 
     async def room(self) -> Room | None:
-        """See ``RootStore``: of the disk that has Kubo's repository."""
+        """Return the capacity of the disk that holds Kubo's repository, if known."""
         try:
             disk = msgspec.convert(self._decode(await self._call("diag/sys")).get("diskinfo"), _Disk)
-            taken = msgspec.convert(self._decode(await self._call("repo/stat", {"size-only": "true"})), _Repository)
+            repository = msgspec.convert(
+                self._decode(await self._call("repo/stat", {"size-only": "true"})), _Repository
+            )
             free_bytes = min(disk.free_space, disk.total_space)
-            return Room(size_bytes=taken.RepoSize + free_bytes, free_bytes=free_bytes)
-        except (IpfsUnreachable, StoreFull, msgspec.ValidationError):  # it is away, or lets nobody ask
+            return Room(size_bytes=repository.RepoSize + free_bytes, free_bytes=free_bytes)
+        except (IpfsUnreachable, StoreFull, msgspec.ValidationError):  # Kubo is down, or forbids these calls
             return None
 
     async def delete(self, cid: Cid) -> bool:
-        """See ``RootStore``. One that the operator has pinned too is left to the operator."""
+        """Delete a block, unless the operator has also pinned it."""
         parse_cid(cid)
-        was_kept = True
+        existed = True
         try:
-            await self._ask("pin/rm", {"arg": cid, "recursive": "false"})
-        except _KuboError as fault:
-            if "pinned" not in str(fault):
-                raise self._fault(fault) from fault
-            was_kept = await self._size(cid) is not None
+            await self._request("pin/rm", {"arg": cid, "recursive": "false"})
+        except _KuboError as exc:
+            if "pinned" not in str(exc):
+                raise self._translate_error(exc) from exc
+            existed = await self._size(cid) is not None
         await self._call("block/rm", {"arg": cid, "force": "true"})
-        return was_kept
+        return existed
 
     async def peer_ids(self) -> tuple[str, ...]:
-        """See ``RootStore``. A Kubo whose RPC doesn't allow ``id`` keeps blocks all the same."""
+        """Return Kubo's peer ID. The store also works if the ``id`` call is forbidden."""
         try:
-            peer_id = self._decode(await self._ask("id", {})).get("ID")
-        except (_KuboError, IpfsUnreachable) as fault:
-            log.warning("kubo_id_unknown", reason=str(fault))
+            peer_id = self._decode(await self._request("id", {})).get("ID")
+        except (_KuboError, IpfsUnreachable) as exc:
+            log.warning("kubo_id_unknown", reason=str(exc))
             return ()
         return (peer_id,) if isinstance(peer_id, str) and peer_id else ()
 
     async def collect(self, keep: Iterable[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
-        """See ``RootStore``.
+        """Delete unreferenced blocks as described in ``RootStore.collect``.
 
         Raises:
-            ConfigurationError: this Kubo can't say which blocks are the root's.
+            ConfigurationError: This Kubo version has no named pins.
         """
         if self._version < NAMES_PINS:
             raise ConfigurationError(
-                f"the Kubo at {self._address} keeps no names of pins, so which blocks are the root's isn't known",
+                f"Kubo at {self._address} does not support named pins, so the root's blocks cannot be identified",
                 hint=f"update it to {LEAST_KUBO} or later; nothing was deleted",
             )
         put_before = self._clock() - min_age_s
         pins = await self._pins()
-        kept: set[Cid] = set()
+        reachable: set[Cid] = set()
         for root in keep:
-            if root not in kept:
+            if root not in reachable:
                 walk = MissingWalk(root)
                 try:
-                    await self._run(walk)
-                except PeerError:  # no result names such a content; what was reached is kept all the same
+                    await self._walk(walk)
+                except PeerError:  # malformed content; still keep the blocks reached so far
                     log.warning("content_unreadable", cid=root)
-                kept |= walk.seen
+                reachable |= walk.seen
         removed = removed_bytes = 0
-        for cid in pins.keys() - kept:
-            # Asked again: it may have been put meanwhile.
-            if pins[cid] <= put_before and await self._is_still_put(cid, pins[cid]):
+        for cid in pins.keys() - reachable:
+            # Recheck the pin, because the block may have been stored again since the listing.
+            if pins[cid] <= put_before and await self._is_pin_unchanged(cid, pins[cid]):
                 size_bytes = await self._size(cid)
                 if await self.delete(cid):
                     removed += 1
                     removed_bytes += size_bytes or 0
         return removed, removed_bytes
 
-    async def _run(self, walk: MissingWalk, *, pinned: set[Cid] | None = None) -> None:
-        """Walk a content; with ``pinned`` what is here is made ours, but for those blocks, which are."""
-        while (wanted := walk.wanted) is not None:
-            if pinned is not None and wanted not in pinned:
-                await self._pin([wanted])
+    async def _walk(self, walk: MissingWalk, *, pinned: set[Cid] | None = None) -> None:
+        """Walk a DAG. If ``pinned`` is given, pin every local block that is not in it."""
+        while (cid := walk.wanted) is not None:
+            if pinned is not None and cid not in pinned:
+                await self._pin([cid])
             if walk.needs_bytes:
-                walk.feed(await self.get(wanted))
+                walk.feed(await self.get(cid))
             else:
-                walk.found(await self._size(wanted))
+                walk.found(await self._size(cid))
 
     async def _pin(self, cids: Sequence[Cid]) -> bool:
-        """Make blocks ours, as of now; False where one isn't here, and then none of them may be."""
+        """Pin blocks with the current time. Return False if one is missing; the others may then be unpinned too."""
         options = {"arg": cids, "recursive": "false", "name": _pin_name(self._clock()), "offline": "true"}
         try:
-            await self._ask("pin/add", options)
-        except _KuboError as fault:
-            if is_not_found(fault):
+            await self._request("pin/add", options)
+        except _KuboError as exc:
+            if is_not_found(exc):
                 return False
-            if "already pinned recursively" not in str(fault):
-                raise self._fault(fault) from fault
-            if len(cids) > 1:  # it stopped at one that the operator has pinned, which keeps that as well
+            if "already pinned recursively" not in str(exc):
+                raise self._translate_error(exc) from exc
+            if len(cids) > 1:  # Kubo stopped at a block that the operator pinned, which is already safe
                 return all([await self._pin([cid]) for cid in cids])
         return True
 
     async def _size(self, cid: Cid) -> int | None:
-        answer = await self._query_block("block/stat", cid)
-        if answer is None:
+        payload = await self._query_block("block/stat", cid)
+        if payload is None:
             return None
-        size_bytes = self._decode(answer).get("Size")
+        size_bytes = self._decode(payload).get("Size")
         if not isinstance(size_bytes, int):
-            raise IpfsUnreachable(self._address, "it gave a block no size")
+            raise IpfsUnreachable(self._address, "the block/stat response has no size")
         return size_bytes
 
-    async def _is_still_put(self, cid: Cid, put_at: float) -> bool:
-        """Whether a block is ours, and was put then for the last time."""
+    async def _is_pin_unchanged(self, cid: Cid, put_at: float) -> bool:
+        """Return True if our pin on the block still has the timestamp ``put_at``."""
         if self._version < NAMES_ONE_PIN:
             pins = await self._pins(name=_pin_name(put_at))
         else:
             pins = await self._pins(arg=cid)
         return pins.get(cid) == put_at
 
-    async def _pins(self, **narrower: str) -> dict[Cid, float]:
-        """Our pins, or those that Kubo's options say, and the Unix time of each put."""
-        options = {"type": "direct", "names": "true", "name": PIN_NAME, "stream": "true", **narrower}
+    async def _pins(self, **filters: str) -> dict[Cid, float]:
+        """Return the Unix timestamp of each of our pins, optionally filtered by ``pin/ls`` options."""
+        options = {"type": "direct", "names": "true", "name": PIN_NAME, "stream": "true", **filters}
         pins: dict[Cid, float] = {}
         try:
             async with self._session.post(f"{self._url}/api/v0/pin/ls", params=options) as response:
@@ -310,23 +308,23 @@ class KuboStore(RootStore):
                     if "not pinned" in str(pin.get("Message", "")):
                         continue
                     if response.status != 200 or "Cid" not in pin:
-                        raise IpfsUnreachable(self._address, str(pin.get("Message", "it lists pins in another way")))
+                        raise IpfsUnreachable(self._address, str(pin.get("Message", "unexpected pin/ls response")))
                     put_at = OUR_PIN.fullmatch(str(pin.get("Name")))
                     if put_at is not None:
                         pins[str(pin["Cid"])] = float(put_at.group(1))
-        except (aiohttp.ClientError, TimeoutError) as fault:
-            raise IpfsUnreachable(self._address, reason_of(fault)) from fault
+        except (aiohttp.ClientError, TimeoutError) as exc:
+            raise IpfsUnreachable(self._address, reason_of(exc)) from exc
         return pins
 
     async def _query_block(self, command: str, cid: Cid, *, max_bytes: int = MAX_ANSWER_BYTES) -> bytes | None:
         """Run a command on a local block. Return None if Kubo does not have the block."""
         parse_cid(cid)
         try:
-            return await self._ask(command, {"arg": cid, "offline": "true"}, max_bytes=max_bytes)
-        except _KuboError as fault:
-            if is_not_found(fault):
+            return await self._request(command, {"arg": cid, "offline": "true"}, max_bytes=max_bytes)
+        except _KuboError as exc:
+            if is_not_found(exc):
                 return None
-            raise self._fault(fault) from fault
+            raise self._translate_error(exc) from exc
 
     async def _call(
         self,
@@ -335,11 +333,11 @@ class KuboStore(RootStore):
         form: aiohttp.FormData | None = None,
     ) -> bytes:
         try:
-            return await self._ask(command, options or {}, form=form)
-        except _KuboError as fault:
-            raise self._fault(fault) from fault
+            return await self._request(command, options or {}, form=form)
+        except _KuboError as exc:
+            raise self._translate_error(exc) from exc
 
-    async def _ask(
+    async def _request(
         self,
         command: str,
         options: Mapping[str, str | Sequence[str]],
@@ -347,17 +345,17 @@ class KuboStore(RootStore):
         form: aiohttp.FormData | None = None,
         max_bytes: int = MAX_ANSWER_BYTES,
     ) -> bytes:
-        """One call; raises ``_KuboError`` where Kubo answers with an error."""
+        """Make one RPC call. Raise ``_KuboError`` on an error response."""
         try:
             async with self._session.post(f"{self._url}/api/v0/{command}", params=options, data=form) as response:
                 body = bytearray()
                 async for chunk in response.content.iter_any():
                     body += chunk
                     if len(body) > max_bytes:
-                        raise IpfsUnreachable(self._address, f"it answered {command} with more than {max_bytes} bytes")
+                        raise IpfsUnreachable(self._address, f"the {command} response has more than {max_bytes} bytes")
                 status = response.status
-        except (aiohttp.ClientError, TimeoutError) as fault:
-            raise IpfsUnreachable(self._address, reason_of(fault)) from fault
+        except (aiohttp.ClientError, TimeoutError) as exc:
+            raise IpfsUnreachable(self._address, reason_of(exc)) from exc
         if status == 200:
             return bytes(body)
         try:
@@ -366,16 +364,16 @@ class KuboStore(RootStore):
             message = f"HTTP {status}: {body[:200].decode(errors='replace')}"
         raise _KuboError(message)
 
-    def _fault(self, fault: _KuboError) -> StoreFull | IpfsUnreachable:
-        if is_disk_full(fault):
-            return StoreFull(self._address, hint="free some space on the disk of Kubo's repository (IPFS_PATH)")
-        return IpfsUnreachable(self._address, str(fault))
+    def _translate_error(self, exc: _KuboError) -> StoreFull | IpfsUnreachable:
+        if is_disk_full(exc):
+            return StoreFull(self._address, hint="free up space on the disk that holds Kubo's repository (IPFS_PATH)")
+        return IpfsUnreachable(self._address, str(exc))
 
     def _decode(self, body: bytes) -> dict[str, object]:
         try:
-            answer = orjson.loads(body)
-        except orjson.JSONDecodeError as fault:
-            raise IpfsUnreachable(self._address, "it answered something that isn't JSON") from fault
-        if not isinstance(answer, dict):
-            raise IpfsUnreachable(self._address, "it answered JSON of another shape")
-        return answer
+            payload = orjson.loads(body)
+        except orjson.JSONDecodeError as exc:
+            raise IpfsUnreachable(self._address, "the response is not JSON") from exc
+        if not isinstance(payload, dict):
+            raise IpfsUnreachable(self._address, "the response is not a JSON object")
+        return payload

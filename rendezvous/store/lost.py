@@ -1,8 +1,7 @@
-"""Blocks that the store has lost come back from the peers that still have them: a worker keeps what it made.
+"""Recovery of lost blocks from peers. Workers keep copies of the blocks that they produce.
 
-What a reader asks for and a result names was here once, so its absence is a loss: a deleted file, a damaged disk. What
-comes is checked against its CID and kept again. A search costs every connected peer a question, so few run at once, and
-what nobody had isn't looked for again for a while.
+If a result references a missing block, that block was deleted or corrupted. Recovered blocks are verified against their
+CIDs and stored again. A search queries every connected peer, so concurrency is limited and misses are cached.
 """
 
 from __future__ import annotations
@@ -23,20 +22,20 @@ __all__ = ["LostBlocks"]
 
 log = structlog.get_logger()
 
-#: Searches that run at once; the door waits for them, and has other things to do.
+#: Maximum concurrent searches. Each one holds up an API request.
 AT_ONCE: Final = 4
-#: What nobody had isn't looked for again so soon, seconds; of so many blocks that is remembered.
+#: Lifetime and size of the cache of blocks that no peer had.
 NOWHERE_FOR_S: Final = 10.0
 MAX_NOWHERE: Final = 10_000
 
 
 class LostBlocks:
-    """Brings back what one store has lost.
+    """Block recovery for one store.
 
     Args:
-        store: who has lost something; what is found is put there.
-        find: gets those of some blocks that a peer has, each checked.
-        clock: monotonic seconds.
+        store: The store to repair.
+        find: A callback that fetches and verifies blocks from peers.
+        clock: A monotonic clock.
     """
 
     def __init__(
@@ -49,34 +48,32 @@ class LostBlocks:
         self._store = store
         self._find = find
         self._clock = clock
-        self._room = asyncio.Semaphore(AT_ONCE)
-        self._nowhere: FIFOCache[Cid, float] = FIFOCache(MAX_NOWHERE)
+        self._search_slots = asyncio.Semaphore(AT_ONCE)
+        self._misses: FIFOCache[Cid, float] = FIFOCache(MAX_NOWHERE)
 
     async def recover(self, cids: Collection[Cid]) -> Mapping[Cid, bytes]:
-        """Those of these lost blocks that a peer still has; they are in the store again, where it has room."""
-        async with self._room:
-            here = await self._store.get_many(cids)  # somebody may have asked for the same
-            wanted = [cid for cid in cids if cid not in here and self._nowhere.get(cid, 0.0) <= self._clock()]
-            if not wanted:
-                return here
-            found = await self._find(wanted)
-            self._note_nowhere([cid for cid in wanted if cid not in found])
-            if found:
-                await self._keep(found)
-            return {**here, **found}
+        """Return the blocks that could be recovered, and store them again if there is space."""
+        async with self._search_slots:
+            local = await self._store.get_many(cids)  # a concurrent call may have recovered them
+            missing = [cid for cid in cids if cid not in local and self._misses.get(cid, 0.0) <= self._clock()]
+            if not missing:
+                return local
+            recovered = await self._find(missing)
+            self._record_misses([cid for cid in missing if cid not in recovered])
+            if recovered:
+                await self._save(recovered)
+            return {**local, **recovered}
 
-    def _note_nowhere(self, cids: Collection[Cid]) -> None:
+    def _record_misses(self, cids: Collection[Cid]) -> None:
         for cid in cids:
-            self._nowhere[cid] = self._clock() + NOWHERE_FOR_S
+            self._misses[cid] = self._clock() + NOWHERE_FOR_S
         if cids:
-            log.warning(
-                "blocks_lost", blocks=len(cids), such_as=next(iter(cids)), reason="nobody who is there has them"
-            )
+            log.warning("blocks_lost", blocks=len(cids), such_as=next(iter(cids)), reason="no connected peer has them")
 
-    async def _keep(self, found: Mapping[Cid, bytes]) -> None:
+    async def _save(self, recovered: Mapping[Cid, bytes]) -> None:
         try:
-            await self._store.put_many(found.items())
-        except SwarmError as fault:  # it is full, or away: whoever asks has them all the same
-            log.warning("blocks_not_kept", blocks=len(found), reason=str(fault))
+            await self._store.put_many(recovered.items())
+        except SwarmError as exc:  # the store is full or down; the caller still gets the blocks
+            log.warning("blocks_not_kept", blocks=len(recovered), reason=str(exc))
         else:
-            log.info("blocks_recovered", blocks=len(found), such_as=next(iter(found)))
+            log.info("blocks_recovered", blocks=len(recovered), such_as=next(iter(recovered)))

@@ -1,8 +1,8 @@
-"""What every store of the root promises.
+"""The interface of the root's stores.
 
-What ``put_many`` returned from stays, until ``delete`` or ``collect``; what is read is checked against its CID; a
-content is either read whole or said to be missing. Small manifests are in the ledger, and found as if they were here.
-Which contents are worth keeping is the ledger's question.
+Stored blocks are durable until ``delete`` or ``collect`` removes them. Reads are verified against the CID, and content
+is either returned in full or reported as missing. Small manifests live in the ledger and are looked up transparently.
+The ledger decides which content to keep.
 """
 
 from __future__ import annotations
@@ -18,38 +18,38 @@ from swarm.storage.blocks import ABANDONED_AFTER_S, Room
 
 __all__ = ["Content", "Inline", "RootStore", "nothing_inline"]
 
-#: Looks small manifests up in the ledger.
+#: A callback that looks up small manifests in the ledger.
 Inline = Callable[[Collection[Cid]], Awaitable[Mapping[Cid, bytes]]]
-#: The root of a content, and how many bytes somebody says that it holds; None: nothing is said.
+#: A root CID and the content's declared size in bytes, if any.
 Content = tuple[Cid, int | None]
 
 
 class RootStore(ABC):
-    """The contents that the root keeps.
+    """Base class for the root's block storage.
 
     Args:
-        inline: finds manifests in the ledger.
+        inline: A callback that looks up manifests in the ledger.
     """
 
-    #: Whether blocks lie on a disk of this machine: then a put fails only where that is full.
+    #: True if blocks are on a local disk, so that a write fails only when the disk is full.
     is_local: ClassVar[bool] = False
 
     def __init__(self, *, inline: Inline) -> None:
         self._inline = inline
-        #: Asked where a put doesn't fit: whether it is worth another try.
+        #: Called when the store is full. Returns True if the write should be retried.
         self.free_space: Callable[[], Awaitable[bool]] = _nothing_freed
-        #: Asked for blocks that were here and are lost: those that peers still have.
+        #: Called to fetch lost blocks from peers.
         self.recover: Callable[[Collection[Cid]], Awaitable[Mapping[Cid, bytes]]] = _nothing_recovered
         self._is_full = False
 
     async def put_many(self, blocks: Collection[tuple[Cid, bytes]]) -> None:
-        """Keep blocks; all are durable when it returns.
+        """Store blocks durably.
 
         Raises:
-            ContentMismatch: the bytes of one aren't those of its CID; nothing was kept.
-            MalformedInput: one is longer than a block may be; nothing was kept.
-            StoreFull: they don't fit; some may have been kept, and may be put again.
-            IpfsUnreachable: Kubo doesn't answer; some may have been kept.
+            ContentMismatch: A block does not match its CID. Nothing was stored.
+            MalformedInput: A block is too large. Nothing was stored.
+            StoreFull: There is not enough space. Some blocks may have been stored, and retrying is safe.
+            IpfsUnreachable: Kubo did not respond. Some blocks may have been stored.
         """
         try:
             await self._put(blocks)
@@ -61,88 +61,85 @@ class RootStore(ABC):
         self._is_full = False
 
     async def outage(self) -> str | None:
-        """Why nothing can be put; None where the last put had room."""
+        """Return the reason that writes are failing, or None if the last write had enough space."""
         return "the store is full" if self._is_full else None
 
     async def absence(self) -> str | None:
-        """Why nothing of it can be had now; None where it answers."""
+        """Return the reason that the store is unreachable, or None if it responds."""
         return None
 
     async def put(self, cid: Cid, data: bytes) -> None:
-        """Keep one block, as ``put_many`` does."""
+        """Store one block. See ``put_many``."""
         await self.put_many([(cid, data)])
 
     async def get_many(self, cids: Collection[Cid], *, were_here: bool = False) -> dict[Cid, bytes]:
-        """Those of these blocks that are here.
+        """Return the requested blocks that are available.
 
         Args:
-            cids: which.
-            were_here: a result names them, so one that isn't here is lost: peers are asked for it, which takes a while.
+            cids: The blocks to read.
+            were_here: Try to recover missing blocks from peers, which is slow. Set this if a result references them.
         """
-        found = await self._inline(cids)
-        others = [cid for cid in cids if cid not in found]
-        if others:
-            found = {**found, **await self._get(others)}
-        if were_here and (lost := [cid for cid in others if cid not in found]):
-            found = {**found, **await self.recover(lost)}
-        return dict(found)
+        blocks = await self._inline(cids)
+        remaining = [cid for cid in cids if cid not in blocks]
+        if remaining:
+            blocks = {**blocks, **await self._get(remaining)}
+        if were_here and (lost := [cid for cid in remaining if cid not in blocks]):
+            blocks = {**blocks, **await self.recover(lost)}
+        return dict(blocks)
 
     async def get(self, cid: Cid, *, was_here: bool = False) -> bytes | None:
-        """One block; None where it isn't here. ``was_here`` as in ``get_many``."""
+        """Return one block, or None if it is missing. See ``get_many``."""
         return (await self.get_many([cid], were_here=was_here)).get(cid)
 
     async def read(self, cid: Cid, max_bytes: int, *, was_here: bool = False) -> bytes | None:
-        """A content by its root; None where a block of it isn't here. ``was_here`` as in ``get_many``.
+        """Read a file by its root CID. Return None if any block is missing. See ``get_many`` for recovery.
 
         Raises:
-            MalformedInput: it is longer than ``max_bytes``, or isn't a file.
-            ContentMismatch: its blocks contradict each other.
+            MalformedInput: The content exceeds ``max_bytes`` or is not a file.
+            ContentMismatch: The blocks are inconsistent.
         """
         walk = FileWalk(cid, max_bytes=max_bytes)
         parts = []
-        while (wanted := walk.wanted) is not None:
-            block = await self.get(wanted, was_here=was_here)
+        while (next_cid := walk.wanted) is not None:
+            block = await self.get(next_cid, was_here=was_here)
             if block is None:
                 return None
             parts.append(walk.feed(block))
         return b"".join(parts)
 
     async def missing(self, contents: Collection[Content]) -> list[Cid]:
-        """The blocks of contents that aren't here, as far as they can be known.
+        """Return the missing blocks of these files, as far as their DAGs can be traversed.
 
-        Those that are here count as put just now: a result is about to name them, so ``collect`` spares them.
+        Blocks that are present get a fresh timestamp, so that ``collect`` keeps them until their result is recorded.
 
         Raises:
-            MalformedInput: one isn't a file.
-            ContentMismatch: the blocks of one contradict each other, or what is said of it.
+            MalformedInput: A CID does not refer to a file.
+            ContentMismatch: A file's blocks are inconsistent with each other or with its declared size.
         """
         missing = await self._missing(contents)
-        found = await self._inline(missing) if missing else {}
-        return [cid for cid in missing if cid not in found]
+        inline = await self._inline(missing) if missing else {}
+        return [cid for cid in missing if cid not in inline]
 
     async def peer_ids(self) -> tuple[str, ...]:
-        """As which libp2p peers it asks others for blocks, beside the root; none where it isn't known."""
+        """Return the libp2p peer IDs, other than the root's, under which this store fetches blocks."""
         return ()
 
     async def room(self) -> Room | None:
-        """What blocks may take, and what is left of it; None where it isn't ours to know."""
+        """Return the store's capacity, or None if it is unknown."""
         return None
 
     @abstractmethod
     async def delete(self, cid: Cid) -> bool:
-        """Remove a block; whether it was kept here. One in the ledger isn't removed."""
+        """Delete a block and return True if it existed. Manifests in the ledger are not affected."""
 
     @abstractmethod
     async def collect(self, keep: Iterable[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
-        """Remove what no kept content needs.
+        """Delete unreferenced blocks, and return their count and total bytes.
 
         Args:
-            keep: the roots of the contents to keep, with all blocks under them.
-            min_age_s: spare what was put within so many seconds before the call, and all that is put during it: its
-                result may not be recorded yet.
-
-        Returns:
-            How many blocks were removed, and their bytes.
+            keep: The root CIDs to keep, along with their descendants.
+            min_age_s: Keep blocks stored within this time before the call, or during it. Their results may not be
+                recorded yet.
         """
 
     @abstractmethod
@@ -156,7 +153,7 @@ class RootStore(ABC):
 
 
 async def nothing_inline(_cids: Collection[Cid]) -> Mapping[Cid, bytes]:
-    """The ``Inline`` of a store without a ledger."""
+    """Find no manifests. This is the ``Inline`` for a store without a ledger."""
     return {}
 
 

@@ -1,8 +1,8 @@
-"""Free space in a full store: what the ledger doesn't name is collected before a put is refused.
+"""Automatic garbage collection when the store is full.
 
-A put that doesn't fit starts a collection, seldom, and waits for it a little; whoever comes meanwhile waits with it.
-What was put lately is spared, since its result may not be recorded yet. Where a collection can't be had, or doesn't
-help, the put is refused as it would have been.
+A write that does not fit starts a rate-limited collection and waits briefly for it. Concurrent writes share that
+collection. Recent blocks are kept because their results may not be recorded yet. If the collection cannot run or frees
+too little, the write fails as usual.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ __all__ = ["free_when_full"]
 
 log = structlog.get_logger()
 
-#: It reads every result of the ledger; what it couldn't free now it can't free a moment later.
+#: Minimum interval. A collection scans every result, and an immediate repeat would free nothing more.
 COLLECT_EVERY_S: Final = 600.0
-#: How long a put waits for it; workers give up on an upload after 30 s, and come again.
+#: Maximum time a write waits for a collection. Workers time out and retry an upload after 30 s.
 WAIT_S: Final = 10.0
 
-#: Removes what isn't needed; how many blocks, and their bytes.
+#: Deletes unreferenced blocks, and returns their count and total bytes.
 _Collect = Callable[[], Awaitable[tuple[int, int]]]
 
 
@@ -35,15 +35,7 @@ _Collect = Callable[[], Awaitable[tuple[int, int]]]
 async def free_when_full(
     store: RootStore, collect: _Collect, *, clock: Callable[[], float] = time.monotonic
 ) -> AsyncIterator[RootStore]:
-    """The same store, that collects when it is full.
-
-    Args:
-        store: the one that may be full.
-        collect: removes what the ledger doesn't name.
-        clock: monotonic seconds.
-
-    *Resource handling*: a collection that is under way ends with the context.
-    """
+    """Make ``store`` call ``collect`` when it is full. A running collection is cancelled on exit."""
     collector = _Collector(collect, clock=clock)
     store.free_space = collector.free
     try:
@@ -62,8 +54,8 @@ class _Collector:
         self._collected_at: float | None = None
 
     async def free(self) -> bool:
-        """Whether a collection ended just now, so that it is worth another try."""
-        if self._collecting is asyncio.current_task() is not None:  # it keeps a lost block that came back
+        """Start or join a collection. Return True if it finished in time to retry the write."""
+        if self._collecting is asyncio.current_task() is not None:  # the collection itself is storing a recovered block
             return False
         if self._collecting is None:
             if self._collected_at is not None and self._clock() - self._collected_at < COLLECT_EVERY_S:
@@ -73,18 +65,18 @@ class _Collector:
         return bool(done)
 
     async def _run(self) -> None:
-        began = self._clock()
+        start = self._clock()
         try:
             removed, freed_bytes = await self._collect()
-            log.info("store_collected", blocks=removed, freed_bytes=freed_bytes, took_s=round(self._clock() - began, 3))
-        except SwarmError as fault:  # the put that asked for it is refused; the next one tries again, later
-            log.warning("store_not_collected", reason=str(fault))
+            log.info("store_collected", blocks=removed, freed_bytes=freed_bytes, took_s=round(self._clock() - start, 3))
+        except SwarmError as exc:  # the triggering write fails, and a later one tries again
+            log.warning("store_not_collected", reason=str(exc))
         finally:
             self._collected_at = self._clock()
             self._collecting = None
 
     async def stop(self) -> None:
-        """End what is under way."""
+        """Cancel the running collection, if any."""
         if (collecting := self._collecting) is not None:
             collecting.cancel()
-            await asyncio.wait({collecting})  # awaited by itself its cancellation couldn't be told from our own
+            await asyncio.wait({collecting})  # a plain await would confuse its cancellation with ours

@@ -1,7 +1,7 @@
-"""Values as Solidity's ``abi.encode`` lays them out: words of 32 bytes, so that encoding is concatenation.
+"""Minimal Solidity ABI encoding. Each value is a 32-byte word, so ``abi.encode`` is concatenation.
 
-For hashing what a contract, a wallet or another program hashes too. The Ethereum libraries are imported only where
-they are used; ``eth_utils`` not at all, which takes 11 MB and 0.3 s.
+Use it to compute the same hashes as contracts and wallets. Ethereum libraries are imported lazily, and ``eth_utils`` is
+avoided because importing it costs 11 MB and 0.3 s.
 """
 
 from __future__ import annotations
@@ -20,59 +20,47 @@ _ADDRESS: Final = re.compile(r"0x[0-9A-Fa-f]{40}")
 
 
 def keccak(data: bytes) -> bytes:
-    """The Keccak-256 digest, 32 bytes."""
+    """Return the 32-byte Keccak-256 digest."""
     from eth_hash.auto import keccak as digest
 
     return digest(data)
 
 
 def word(value: bytes) -> bytes:
-    """A ``bytes32``.
-
-    Raises:
-        MalformedInput: it has another length.
-    """
+    """Encode a ``bytes32``. Raise ``MalformedInput`` if the length is wrong."""
     if len(value) != WORD_BYTES:
         raise MalformedInput(f"expected {WORD_BYTES} bytes, not {len(value)}")
     return value
 
 
 def uint_word(value: int, *, bits: int) -> bytes:
-    """An unsigned integer.
-
-    Raises:
-        MalformedInput: it is negative, or has more bits.
-    """
+    """Encode an unsigned integer. Raise ``MalformedInput`` if it is out of range."""
     if not 0 <= value < 1 << bits:
-        raise MalformedInput(f"{value} isn't a number of {bits} bits")
+        raise MalformedInput(f"{value} is not an unsigned {bits}-bit integer")
     return value.to_bytes(WORD_BYTES)
 
 
 @functools.lru_cache(maxsize=4096)
 def checksummed(address: bytes) -> str:
-    """The 20 bytes of an address as text, with the checksum of EIP-55.
+    """Format a 20-byte address with its EIP-55 checksum.
 
-    A letter is a capital where the digest of the lower-case text has an 8 or more at its place.
+    A letter is upper case if the corresponding nibble in the hash of the lower-case address is 8 or more.
     """
     digits = address.hex()
     return "0x" + "".join(
-        digit.upper() if int(mark, 16) >= 8 else digit
-        for digit, mark in zip(digits, keccak(digits.encode()).hex(), strict=False)
+        digit.upper() if int(nibble, 16) >= 8 else digit
+        for digit, nibble in zip(digits, keccak(digits.encode()).hex(), strict=False)
     )
 
 
 def is_address(text: str) -> bool:
-    """Whether it is an Ethereum address with the checksum of EIP-55."""
+    """Return True if ``text`` is an Ethereum address with a valid EIP-55 checksum."""
     return _ADDRESS.fullmatch(text) is not None and text == checksummed(bytes.fromhex(text[2:]))
 
 
 @functools.lru_cache(maxsize=4096)  # a swarm has few addresses, and the checksum costs more than a signature
 def address_word(address: Address) -> bytes:
-    """An ``address``.
-
-    Raises:
-        MalformedInput: it isn't one with its EIP-55 checksum.
-    """
+    """Encode an ``address``. Raise ``MalformedInput`` unless it has a valid EIP-55 checksum."""
     if not is_address(address):
-        raise MalformedInput(f"{address!r} isn't an Ethereum address with its EIP-55 checksum")
+        raise MalformedInput(f"{address!r} is not an Ethereum address with a valid EIP-55 checksum")
     return bytes.fromhex(address[2:]).rjust(WORD_BYTES, b"\0")

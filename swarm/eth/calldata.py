@@ -19,22 +19,17 @@ _RELEASE: Final = "release(address)"
 
 
 def selector(signature: str) -> bytes:
-    """The four bytes that a function or an error of the contract is known by."""
+    """Return the four-byte selector of a function or error."""
     return keccak(signature.encode())[:4]
 
 
 def redeem_data(voucher: Voucher, signature: bytes) -> bytes:
-    """The call that has a voucher paid out; anyone may send it, the payee alone is paid.
-
-    Args:
-        voucher: the promise.
-        signature: r and vs, 64 bytes.
-    """
+    """Encode a redemption with its 64-byte signature (r, vs). Anyone may send it, but only the payee is paid."""
     return selector(_REDEEM) + _voucher_words(voucher, signature)
 
 
 def redeem_batch_data(vouchers: Sequence[tuple[Voucher, bytes]]) -> bytes:
-    """The call that has some vouchers paid out, each with its signature; one alone is cheaper by ``redeem_data``."""
+    """Encode a batch redemption. A single voucher uses the cheaper ``redeem`` call."""
     if len(vouchers) == 1:
         return redeem_data(*vouchers[0])
     head = uint_word(WORD_BYTES, bits=256) + uint_word(len(vouchers), bits=256)
@@ -45,12 +40,12 @@ def _voucher_words(voucher: Voucher, signature: bytes) -> bytes:
     words = address_word(voucher.requester) + address_word(voucher.worker)
     words += uint_word(voucher.cumulative_wei, bits=96) + voucher.tasks_root
     if len(signature) != SIGNATURE_BYTES or len(words) != 4 * WORD_BYTES:
-        raise ValueError("a voucher has a root of 32 bytes and a signature of 64")
+        raise ValueError("a voucher needs a 32-byte tasks root and a 64-byte signature")
     return words + signature
 
 
 def release_data(payer: Address) -> bytes:
-    """The call by which a payee gives a payer's collateral back."""
+    """Encode the call with which a payee returns a payer's collateral."""
     return selector(_RELEASE) + address_word(payer)
 
 

@@ -1,7 +1,7 @@
-"""What a worker sees and does on the chain by itself, through any node: its channel, its money, redeeming a voucher.
+"""The worker's blocking Ethereum client, for checking channels and redeeming vouchers without the root.
 
-JSON-RPC over httpx and a few words of the contract's ABI; no web3, and no root. A node can lie about what it shows, so
-which one was asked is always said; it can't forge a voucher, nor keep one from being paid out through another node.
+It uses JSON-RPC over httpx rather than web3. A node can report false state, so messages always name the node. A node
+cannot forge a voucher or prevent its redemption through another node.
 """
 
 from __future__ import annotations
@@ -41,23 +41,23 @@ __all__ = [
     "shown_node",
 ]
 
-#: A node that takes longer doesn't answer, seconds.
+#: Timeout per network operation.
 TIMEOUT_S: Final = 10.0
-#: An answer that trickles in is given up after so long, seconds.
+#: Deadline for a complete response, in case the node sends it slowly.
 WHOLE_ANSWER_S: Final = 20.0
 MAX_ANSWER_BYTES: Final = 1024 * 1024
-#: Gas limit: the estimate and a fifth; what isn't used isn't paid.
+#: The gas limit as a percentage of the estimate. Unused gas costs nothing.
 GAS_MARGIN_PERCENT: Final = 120
-#: The base fee may double before the transaction is too cheap.
+#: Lets the base fee double before the transaction is underpriced.
 HEADROOM: Final = 2
-#: A time on the chain beyond this (Unix seconds, or a delay) is nonsense.
+#: The contract stores timestamps and delays as ``uint40``.
 MAX_TIME_S: Final = 2**40
 
 _QUANTITY: Final = re.compile(r"0x[0-9a-fA-F]{1,64}")
-#: What the contract may answer to a redemption, and what that means.
-_FAULTS: Final = {
-    "NothingDue(address,address)": "nothing is due: what the voucher is of was paid already, or nothing is locked",
-    "WrongSigner(address,address)": "the voucher isn't signed by its payer",
+#: Explanations of the contract errors that a worker can encounter.
+_REVERT_MESSAGES: Final = {
+    "NothingDue(address,address)": "nothing is due: the voucher was already redeemed, or no collateral is locked",
+    "WrongSigner(address,address)": "the voucher is not signed by its payer",
     "NothingLocked(address,address)": "nothing is locked on this channel",
     "PushGasTooLow()": "the gas limit is too low",
 }
@@ -65,13 +65,13 @@ _FAULTS: Final = {
 
 @attrs.frozen(kw_only=True)
 class Redemption:
-    """A transaction that is ready to be sent, and what it brings.
+    """A prepared transaction, with its cost and payout.
 
     Args:
-        due_wei: what the payee gets.
-        gas: the limit.
-        cost_wei: the most that it costs its sender.
-        balance_wei: what the sender has.
+        due_wei: The amount that the payee receives.
+        gas: The gas limit.
+        cost_wei: The maximum cost to the sender.
+        balance_wei: The sender's wallet balance.
     """
 
     due_wei: Wei
@@ -84,26 +84,22 @@ class Redemption:
 
 
 def shown_node(url: str) -> str:
-    """A node's URL without what may be a secret in it: user, path, query.
-
-    Raises:
-        ConfigurationError: it is no URL.
-    """
+    """Return a node's redacted URL for display. Raise ``ConfigurationError`` if the URL is invalid."""
     try:
         return redact_url(url)
-    except ValueError as fault:
+    except ValueError as exc:
         raise ConfigurationError(
-            f"the node's URL makes no sense: {fault}", hint="give --rpc, such as http://127.0.0.1:8545"
-        ) from fault
+            f"invalid node URL: {exc}", hint="set --rpc to a URL such as http://127.0.0.1:8545"
+        ) from exc
 
 
 class ChainReader:
-    """One node.
+    """A client for one Ethereum node. Create instances with ``open_chain_reader``.
 
     Args:
-        url: of its JSON-RPC; may hold a secret.
-        http: from ``open_chain_reader``.
-        sleep: how to wait.
+        url: The JSON-RPC URL, which may contain credentials.
+        http: The HTTP client.
+        sleep: The function used to wait between receipt checks.
     """
 
     def __init__(self, url: str, http: httpx.Client, *, sleep: Callable[[float], None] = time.sleep) -> None:
@@ -116,26 +112,26 @@ class ChainReader:
         return f"<ChainReader {self.shown}>"
 
     def call(self, method: str, *params: Any) -> Any:
-        """One call's result; nothing is repeated.
+        """Make one call, without retries, and return its result.
 
         Raises:
-            RpcUnreachable: no answer in time, or none that makes sense.
-            RpcSaid: the node's error.
+            RpcUnreachable: No valid response arrived in time.
+            RpcSaid: The node returned an error.
         """
         body = orjson.dumps(build_request(1, method, params))
         headers = {"Content-Type": "application/json", "Accept-Encoding": "identity"}
-        until = time.monotonic() + WHOLE_ANSWER_S
+        deadline = time.monotonic() + WHOLE_ANSWER_S
         try:
             with self._http.stream("POST", self._url, content=body, headers=headers) as response:
                 raw = b""
                 for part in response.iter_raw():
                     raw += part
-                    if time.monotonic() > until:
-                        raise RpcUnreachable(self.shown, f"its answer took more than {WHOLE_ANSWER_S:.0f} s")
+                    if time.monotonic() > deadline:
+                        raise RpcUnreachable(self.shown, f"the response took more than {WHOLE_ANSWER_S:.0f} s")
                     if len(raw) > MAX_ANSWER_BYTES:
-                        raise RpcUnreachable(self.shown, f"it answered with more than {MAX_ANSWER_BYTES} bytes")
-        except (httpx.HTTPError, httpx.InvalidURL) as fault:
-            raise RpcUnreachable(self.shown, reason_of(fault)) from fault
+                        raise RpcUnreachable(self.shown, f"invalid response: more than {MAX_ANSWER_BYTES} bytes")
+        except (httpx.HTTPError, httpx.InvalidURL) as exc:
+            raise RpcUnreachable(self.shown, reason_of(exc)) from exc
         with response_errors(self.shown):
             result = result_of(decode_body(raw, status=response.status_code))
         if isinstance(result, RpcSaid):
@@ -143,88 +139,81 @@ class ChainReader:
         return result
 
     def number(self, method: str, *params: Any) -> int:
-        """One call's result, which is a number."""
-        return self._number(self.call(method, *params))
+        """Make one call and parse its result as an integer."""
+        return self._parse_quantity(self.call(method, *params))
 
-    # ── looking ───────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── queries ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def check_chain(self, chain_id: int) -> None:
-        """Refuse a node of another chain.
-
-        Raises:
-            ConfigurationError: it is of one.
-        """
-        found = self.number("eth_chainId")
-        if found != chain_id:
+        """Raise ``ConfigurationError`` if the node is on a different chain."""
+        actual_id = self.number("eth_chainId")
+        if actual_id != chain_id:
             raise ConfigurationError(
-                f"the node at {self.shown} is of chain {found}, not {chain_id}",
-                hint="give --rpc with a node of that chain; nothing was sent",
+                f"the node at {self.shown} is on chain {actual_id}, not {chain_id}",
+                hint="set --rpc to a node on the intended chain; nothing was sent",
             )
 
     def ether(self, address: Address) -> Wei:
-        """An account's own ether."""
+        """Return an account's wallet balance."""
         return self.number("eth_getBalance", address, "latest")
 
     def channel(self, contract: Address, payer: Address, payee: Address) -> Channel:
-        """A channel, on the newest block.
-
-        Raises:
-            ConfigurationError: there is no contract.
-        """
-        words = self._words(contract, channel_call(payer, payee), count=3)
+        """Return a channel's latest state. Raise ``ConfigurationError`` if the contract does not exist."""
+        words = self._call_view(contract, channel_call(payer, payee), count=3)
         if max(words[:2]) > MAX_WEI or words[2] > MAX_TIME_S:
-            raise RpcUnreachable(self.shown, "it tells of a channel that the contract can't have")
+            raise RpcUnreachable(self.shown, "invalid response: channel values are out of range")
         return Channel(locked_wei=words[0], settled_wei=words[1], exit_at=words[2])
 
     def credit(self, contract: Address, account: Address) -> Wei:
-        """What the contract holds free for an account: payments that it couldn't take."""
-        return self._words(contract, balance_call(account), count=1)[0]
+        """Return an account's free escrow balance, which holds payments that could not be delivered."""
+        return self._call_view(contract, balance_call(account), count=1)[0]
 
     def exit_delay_s(self, contract: Address) -> int:
-        """How long vouchers stay good once a payer wants its collateral back, seconds."""
-        (delay_s,) = self._words(contract, exit_delay_call(), count=1)
+        """Return the time for which vouchers stay redeemable after the payer starts an exit."""
+        (delay_s,) = self._call_view(contract, exit_delay_call(), count=1)
         if delay_s > MAX_TIME_S:
-            raise RpcUnreachable(self.shown, "it tells of an exit delay that no contract has")
+            raise RpcUnreachable(self.shown, "invalid response: the exit delay is out of range")
         return delay_s
 
-    def _words(self, contract: Address, data: bytes, *, count: int) -> list[int]:
-        answer = self.call("eth_call", {"to": contract, "data": "0x" + data.hex()}, "latest")
-        if answer == "0x":
+    def _call_view(self, contract: Address, data: bytes, *, count: int) -> list[int]:
+        result = self.call("eth_call", {"to": contract, "data": "0x" + data.hex()}, "latest")
+        if result == "0x":
             raise ConfigurationError(
-                f"there is no contract at {contract} (asked {self.shown})", hint="give --rpc with a node of its chain"
+                f"there is no contract at {contract} according to {self.shown}",
+                hint="set --rpc to a node on the contract's chain",
             )
         try:
-            raw = bytes.fromhex(answer[2:]) if isinstance(answer, str) else b""
-        except ValueError as fault:
-            raise RpcUnreachable(self.shown, "it answered with no hexadecimal") from fault
+            raw = bytes.fromhex(result[2:]) if isinstance(result, str) else b""
+        except ValueError as exc:
+            raise RpcUnreachable(self.shown, "invalid response: the return data is not hexadecimal") from exc
         if len(raw) != count * WORD_BYTES:
-            raise RpcUnreachable(self.shown, "it answered with something else than was asked for")
-        return [int.from_bytes(raw[place : place + WORD_BYTES]) for place in range(0, len(raw), WORD_BYTES)]
+            raise RpcUnreachable(self.shown, "invalid response: the return data has the wrong length")
+        return [int.from_bytes(raw[offset : offset + WORD_BYTES]) for offset in range(0, len(raw), WORD_BYTES)]
 
-    def _number(self, answer: Any) -> int:
-        if not isinstance(answer, str) or _QUANTITY.fullmatch(answer) is None:
-            raise RpcUnreachable(self.shown, "it answered with no number of 256 bits")
-        return int(answer, 16)
+    def _parse_quantity(self, result: Any) -> int:
+        if not isinstance(result, str) or _QUANTITY.fullmatch(result) is None:
+            raise RpcUnreachable(self.shown, "invalid response: expected a 256-bit number")
+        return int(result, 16)
 
-    # ── paying out ────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── transactions ──────────────────────────────────────────────────────────────────────────────────────────────
 
     def prepare(self, contract: Address, data: bytes, *, sender: Address, due_wei: Wei) -> Redemption:
-        """What a call costs, after a dry run of it.
+        """Simulate a call and estimate its cost.
 
         Raises:
-            ConfigurationError: the contract would refuse it; says why.
-            RpcSaid: the node doesn't say whether it would.
+            ConfigurationError: The call would revert. The message gives the reason.
+            RpcSaid: The node could not simulate the call.
         """
         request = {"from": sender, "to": contract, "data": "0x" + data.hex()}
         try:
             self.call("eth_call", request, "latest")
             estimate = self.number("eth_estimateGas", request)
-        except RpcSaid as fault:
-            if not is_execution_error(fault):
+        except RpcSaid as exc:
+            if not is_execution_error(exc):
                 raise
             raise ConfigurationError(
-                f"the contract refuses it: {_meaning(fault)}", hint="nothing was sent and nothing was spent"
-            ) from fault
+                f"the contract rejected the call: {_explain_revert(exc)}", hint="nothing was sent and nothing was spent"
+            ) from exc
         base_fee_wei, tip_wei = self._fees_wei()
         gas = estimate * GAS_MARGIN_PERCENT // 100
         max_fee_wei = HEADROOM * base_fee_wei + tip_wei
@@ -239,32 +228,30 @@ class ChainReader:
         )
 
     def _fees_wei(self) -> tuple[Wei, Wei]:
-        """What a unit of gas costs in the newest block, and the tip that the node suggests: none where it can't say."""
+        """Return the latest base fee and the suggested tip. The tip is 0 if the node does not support suggestions."""
         block = self.call("eth_getBlockByNumber", "latest", False)
-        base_fee_wei = self._number(block.get("baseFeePerGas")) if isinstance(block, dict) else 0
+        base_fee_wei = self._parse_quantity(block.get("baseFeePerGas")) if isinstance(block, dict) else 0
         try:
             return base_fee_wei, self.number("eth_maxPriorityFeePerGas")
-        except RpcSaid as fault:
-            if not is_unknown_method(fault):
+        except RpcSaid as exc:
+            if not is_unknown_method(exc):
                 raise
             return base_fee_wei, 0
 
     def send(self, plan: Redemption, *, chain_id: int, contract: Address, data: bytes, key: bytes) -> str:
-        """Sign a prepared call and wait until it is mined.
+        """Sign and send a prepared call, wait until it is mined, and return its hash.
 
         Args:
-            plan: from ``prepare``.
-            chain_id: what the signature is for.
-            contract: whom it calls.
-            data: what it calls.
-            key: the sender's, 32 bytes, secret.
-
-        Returns:
-            The transaction's hash.
+            plan: The result of ``prepare``.
+            chain_id: The chain ID to sign for.
+            contract: The contract to call.
+            data: The calldata.
+            key: The sender's 32-byte private key.
 
         Raises:
-            ConfigurationError: it failed on the chain, or isn't mined yet.
-            RpcUnreachable: no answer; it may have been taken nevertheless, and a voucher is never paid twice.
+            ConfigurationError: The transaction reverted or was not confirmed in time.
+            RpcUnreachable: The node did not respond, but may have accepted the transaction. Retrying is safe because a
+                voucher is never paid twice.
         """
         from eth_account import Account
 
@@ -281,37 +268,35 @@ class ChainReader:
                 "maxPriorityFeePerGas": plan.tip_wei,
             }
         )
-        name = "0x" + bytes(signed.hash).hex()
+        tx_hash = "0x" + bytes(signed.hash).hex()
         self.call("eth_sendRawTransaction", "0x" + bytes(signed.raw_transaction).hex())
         receipt = await_receipt(
-            lambda: self.call("eth_getTransactionReceipt", name),
-            f"the transaction {name}",
-            hint="it may still be; asking again later is harmless: a voucher is never paid twice",
+            lambda: self.call("eth_getTransactionReceipt", tx_hash),
+            f"the transaction {tx_hash}",
+            hint="it may still be mined; retrying later is safe because a voucher is never paid twice",
             sleep=self._sleep,
         )
         if not isinstance(receipt, dict):
-            raise RpcUnreachable(self.shown, f"it answered with no receipt of {name}")
-        if self._number(receipt.get("status")) != 1:
+            raise RpcUnreachable(self.shown, f"invalid response: malformed receipt for {tx_hash}")
+        if self._parse_quantity(receipt.get("status")) != 1:
             raise ConfigurationError(
-                f"the transaction {name} failed on the chain", hint="somebody may have been faster"
+                f"the transaction {tx_hash} failed on the chain",
+                hint="another transaction may have changed the channel first",
             )
-        return name
+        return tx_hash
 
 
-def _meaning(fault: RpcSaid) -> str:
-    """What a refusal of the contract means."""
-    named = (text for signature, text in _FAULTS.items() if fault.data[:4] == selector(signature))
-    return next(named, fault.message)
+def _explain_revert(exc: RpcSaid) -> str:
+    messages = (text for signature, text in _REVERT_MESSAGES.items() if exc.data[:4] == selector(signature))
+    return next(messages, exc.message)
 
 
 @contextmanager
 def open_chain_reader(url: str, *, sleep: Callable[[float], None] = time.sleep) -> Iterator[ChainReader]:
-    """A node to look at the chain by.
+    """Open a client for the node at ``url``, and close its connections on exit.
 
     Raises:
-        ConfigurationError: the URL makes no sense.
-
-    *Resource handling*: its connections are the block's.
+        ConfigurationError: The URL is invalid.
     """
     with httpx.Client(timeout=TIMEOUT_S, trust_env=False, follow_redirects=False) as http:
         yield ChainReader(url, http, sleep=sleep)

@@ -1,4 +1,4 @@
-"""Waiting until a transaction that was sent is mined. An error of the node's is no verdict on it."""
+"""Polling for transaction receipts. A node error does not mean that the transaction failed."""
 
 from __future__ import annotations
 
@@ -11,35 +11,34 @@ from swarm.errors import ConfigurationError, RpcSaid, RpcUnreachable
 
 __all__ = ["await_receipt"]
 
-#: How long a transaction may take to be mined, seconds.
 MINED_S: Final = 300.0
-#: How often it is looked at, and how seldom at last while the node doesn't tell, seconds.
+#: The polling interval, and its upper limit when backing off after errors.
 LOOK_EVERY_S: Final = 1.0
 LOOK_SELDOM_S: Final = 30.0
 
 
 def await_receipt(look: Callable[[], Any], what: str, *, hint: str, sleep: Callable[[float], None] = time.sleep) -> Any:
-    """The receipt of a transaction.
+    """Wait until a transaction is mined and return its receipt.
 
     Args:
-        look: asks a node for it; None where there is none yet.
-        what: the transaction, for people.
-        hint: what to do if it isn't seen to be mined.
-        sleep: how to wait.
+        look: A callback that returns the receipt, or None if there is none yet.
+        what: A description of the transaction, for the timeout error.
+        hint: The hint for the timeout error.
+        sleep: The function used to wait.
 
     Raises:
-        ConfigurationError: it isn't mined in time, or the node never said so.
+        ConfigurationError: No receipt was available in time.
     """
     deadline = time.monotonic() + MINED_S
     failures, last_error = 0, ""
     while time.monotonic() < deadline:
         try:
             receipt = look()
-        except (RpcSaid, RpcUnreachable) as fault:
-            failures, last_error = failures + 1, f" ({fault})"
+        except (RpcSaid, RpcUnreachable) as exc:
+            failures, last_error = failures + 1, f" ({exc})"
         else:
             if receipt is not None:
                 return receipt
             failures, last_error = 0, ""
         sleep(backoff_delay(LOOK_EVERY_S, LOOK_SELDOM_S, retries=failures))
-    raise ConfigurationError(f"{what} wasn't seen to be mined within {MINED_S:.0f} s{last_error}", hint=hint)
+    raise ConfigurationError(f"{what} was not confirmed within {MINED_S:.0f} s{last_error}", hint=hint)

@@ -1,8 +1,8 @@
-"""What a chain's node answered: a result, an error of its own, or nothing that JSON-RPC knows. Opens no connection.
+"""JSON-RPC encoding, response parsing and error classification, shared by the root and the worker. No I/O.
 
-Nodes, providers and the gateways before them each have words and codes of their own. What is told apart here is what
-decides about money: an execution that failed is a verdict on the call, and all else that goes wrong only says that the
-node doesn't tell. ``tests/conformance/rpc`` has answers of each kind, and what is made of them.
+Error codes and messages differ between nodes, providers and gateways. For payments, one distinction matters: an
+execution error means that the call itself fails, whereas any other error says nothing about the call.
+``tests/conformance/rpc`` has sample responses and their classifications.
 """
 
 from __future__ import annotations
@@ -28,26 +28,26 @@ __all__ = [
     "result_of",
 ]
 
-#: What is shown of a node's own words, characters.
+#: Error messages from a node are truncated to this length.
 MAX_WORDS: Final = 300
-#: An error code beyond this is nonsense.
+#: Larger error codes are treated as invalid.
 MAX_CODE: Final = 2**31
 #: JSON-RPC's "method not found".
 METHOD_NOT_FOUND: Final = -32601
-#: HTTP's "too many requests", which providers use as a code of their errors too.
+#: HTTP's "too many requests", which providers also use as a JSON-RPC error code.
 TOO_MANY_REQUESTS: Final = 429
-#: What a reverting call returned, also behind a word (Nethermind, OpenEthereum: "Reverted 0x…").
-_RETURNED: Final = re.compile(r"(?:Reverted )?0x((?:[0-9a-fA-F]{2})*)")
-#: Where nodes put it: Hardhat in ``data.data``, Ganache 7 in ``data.result``, older ones below the transaction's hash.
-_WRAPPED: Final = ("data", "result", "return")
-#: Words of an execution that failed: by the contract, or for want of gas or ether.
+#: Revert data. Nethermind and OpenEthereum prefix it with "Reverted".
+_REVERT_DATA: Final = re.compile(r"(?:Reverted )?0x((?:[0-9a-fA-F]{2})*)")
+#: Keys that wrap revert data. Hardhat uses ``data.data``, Ganache 7 ``data.result``, and older versions nest it under
+#: the transaction hash.
+_REVERT_DATA_KEYS: Final = ("data", "result", "return")
+#: Messages for a revert, or for insufficient gas or ether.
 _EXECUTION: Final = re.compile(
     r"revert|vm exception|vm execution|invalid opcode|out of gas|gas required exceeds|gas limit|intrinsic gas"
     r"|insufficient funds|enough funds",
     re.IGNORECASE,
 )
-#: Words of a node or provider that is asked too much by us, whatever we ask.
-_CROWDED: Final = re.compile(
+_RATE_LIMITED: Final = re.compile(
     r"too many requests|rate.?limit|request rate|requests? per|request count exceeded|capacity|throttl", re.IGNORECASE
 )
 _UNKNOWN_METHOD: Final = re.compile(
@@ -55,16 +55,16 @@ _UNKNOWN_METHOD: Final = re.compile(
 )
 
 
-#: What a pool wants that refuses a tip, in the words of geth and of BNB Smart Chain.
-_LEAST_TIP: Final = re.compile(r"(?:minimum needed|tip needed|pool gas tip cap) \(?(\d{1,30})")
+#: The minimum tip in a mempool rejection from geth or BNB Smart Chain.
+_MIN_TIP: Final = re.compile(r"(?:minimum needed|tip needed|pool gas tip cap) \(?(\d{1,30})")
 
 
 class NoAnswer(ValueError):
-    """It isn't an answer of JSON-RPC; says what it is instead."""
+    """The response is not valid JSON-RPC."""
 
 
 def redact_url(url: str) -> str:
-    """An RPC's URL without what may be a secret in it: user, path, query."""
+    """Strip the parts of a URL that may hold secrets: user info, path and query."""
     parts = urlsplit(url)
     port = f":{parts.port}" if parts.port else ""
     return f"{parts.scheme}://{parts.hostname or ''}{port}"
@@ -84,73 +84,72 @@ def response_errors(node: str) -> Iterator[None]:
 
 
 def decode_body(raw: bytes, *, status: int) -> Any:
-    """The JSON in an HTTP answer; one whose status says that it failed may hold an error all the same.
+    """Parse a JSON body whatever the HTTP status, since an HTTP error may carry a JSON-RPC error.
 
     Raises:
-        NoAnswer: it has none.
+        NoAnswer: The body is not JSON.
     """
     try:
         return orjson.loads(raw)
-    except orjson.JSONDecodeError as fault:
-        raise NoAnswer(f"HTTP {status} and no JSON") from fault
+    except orjson.JSONDecodeError as exc:
+        raise NoAnswer(f"HTTP {status} with a non-JSON body") from exc
 
 
 def result_of(answer: Any) -> Any:
-    """A call's result, or the node's error as a value.
+    """Return a response's result, or its error as an ``RpcSaid`` value.
 
     Raises:
-        NoAnswer: it has neither.
+        NoAnswer: The response has neither.
     """
     if not isinstance(answer, dict):
-        raise NoAnswer("no answer object")
+        raise NoAnswer("not a JSON object")
     error = answer.get("error")
     if error is not None:
-        return _said(error)  # also where a result stands beside it (Nethermind)
+        return _parse_error(error)  # takes precedence if there is also a result (Nethermind)
     if "result" not in answer:
         raise NoAnswer("neither a result nor an error")
     return answer["result"]
 
 
 def is_execution_error(fault: RpcSaid) -> bool:
-    """Whether the chain would refuse the call that was asked about; else the node just doesn't tell."""
+    """Return True if the call itself failed, as opposed to the node failing to evaluate it."""
     return bool(fault.data) or (not is_crowded(fault) and _EXECUTION.search(fault.message) is not None)
 
 
 def is_crowded(fault: RpcSaid) -> bool:
-    """Whether the node wants to be asked less often, so that another way of asking is no help."""
-    return fault.code == TOO_MANY_REQUESTS or _CROWDED.search(fault.message) is not None
+    """Return True if the node is rate limiting us, in which case a smaller request would not help."""
+    return fault.code == TOO_MANY_REQUESTS or _RATE_LIMITED.search(fault.message) is not None
 
 
 def is_unknown_method(fault: RpcSaid) -> bool:
-    """Whether the node doesn't have what was called at all."""
     return fault.code == METHOD_NOT_FOUND or _UNKNOWN_METHOD.search(fault.message) is not None
 
 
 def least_tip_wei(fault: RpcSaid) -> Wei | None:
-    """The least tip that a pool takes, where that is why it refused a transaction; wei."""
-    found = _LEAST_TIP.search(fault.message)
-    return int(found.group(1)) if found is not None else None
+    """Return the mempool's minimum tip, if the error states one."""
+    match = _MIN_TIP.search(fault.message)
+    return int(match.group(1)) if match is not None else None
 
 
-def _said(error: Any) -> RpcSaid:
+def _parse_error(error: Any) -> RpcSaid:
     if not isinstance(error, dict):
-        return RpcSaid(0, _words(error))
+        return RpcSaid(0, _sanitize(error))
     code = error.get("code")
     code = code if isinstance(code, int) and abs(code) <= MAX_CODE else 0
-    return RpcSaid(code, _words(error.get("message")), _returned(error))
+    return RpcSaid(code, _sanitize(error.get("message")), _revert_data(error))
 
 
-def _words(message: Any) -> str:
-    """A node's own words, fit for a terminal."""
-    text = str(message or "an error")[:MAX_WORDS]
-    return "".join(each if each.isprintable() else " " for each in text)
+def _sanitize(message: Any) -> str:
+    """Truncate a node's message and make it safe to print."""
+    text = str(message or "unknown error")[:MAX_WORDS]
+    return "".join(char if char.isprintable() else " " for char in text)
 
 
-def _returned(error: dict[str, Any]) -> bytes:
-    """What a reverting call returned; empty where the node doesn't say."""
+def _revert_data(error: dict[str, Any]) -> bytes:
+    """Extract the revert data, or return empty bytes if there is none."""
     data: Any = error.get("data")
     while isinstance(data, dict):
-        inner = (value for name, value in data.items() if name in _WRAPPED or name.startswith("0x"))
+        inner = (value for name, value in data.items() if name in _REVERT_DATA_KEYS or name.startswith("0x"))
         data = next(inner, None)
-    found = _RETURNED.fullmatch(data) if isinstance(data, str) else None
-    return bytes.fromhex(found.group(1)) if found is not None else b""
+    match = _REVERT_DATA.fullmatch(data) if isinstance(data, str) else None
+    return bytes.fromhex(match.group(1)) if match is not None else b""

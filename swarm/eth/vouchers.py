@@ -1,12 +1,11 @@
-"""What a root owes a worker, signed: vouchers, and the ids and the hash chain that they rest on. Pure functions.
+"""Signed payment vouchers, on-chain task IDs and the task hash chain.
 
-Invariant: Python, ethers and the contract compute the same bytes; ``tests/vectors/escrow.json`` holds all three to it.
-A voucher is a promise of *all* wei ever owed by one requester to one worker, so that the last one is worth them all
-and none can be paid twice (``contracts/ITaskEscrow.sol``).
+A voucher states the *total* that one requester has ever owed one worker, so the latest supersedes all others and none
+can be paid twice (see ``contracts/ITaskEscrow.sol``). Python, ethers and the contract must compute identical bytes, and
+all three are tested against ``tests/vectors/escrow.json``.
 
-Every value that is hashed here is one 32-byte word, so Solidity's ``abi.encode`` is concatenation. This module reads
-no ledger and no chain: whether a voucher is *covered* is for its caller to ask. The Ethereum libraries are imported
-only where they are used (half a second).
+Every hashed value is one 32-byte word, so ``abi.encode`` is concatenation. These functions are pure: the caller must
+check that collateral covers a voucher. Ethereum libraries take half a second to load and are imported lazily.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ __all__ = [
 
 #: Rewards, collateral and cumulative amounts are ``uint96`` on the chain: 7.9e10 ether.
 MAX_WEI: Final = 2**96 - 1
-#: h_0: the root over no tasks.
+#: The initial value of the hash chain.
 EMPTY_TASKS_ROOT: Final = bytes(WORD_BYTES)
 #: r and vs (EIP-2098).
 SIGNATURE_BYTES: Final = 64
@@ -49,18 +48,18 @@ _DOMAIN_VERSION: Final = b"1"
 _VOUCHER_TYPE: Final = b"Voucher(address requester,address worker,uint96 cumulative,bytes32 tasksRoot)"
 #: EIP-2098: the top bit of vs is the parity of y.
 _PARITY_SHIFT: Final = 255
-#: Half the order of secp256k1. The contract refuses a greater s, the twin of a lesser one (EIP-2).
+#: Half the order of secp256k1. The contract rejects a larger s to prevent signature malleability (EIP-2).
 _MAX_S: Final = 0x7FFFFFFFFFFFFFFFFFFFFFFFFFFFFFFF5D576E7357A4501DDFE92F46681B20A0
 
 
 @attrs.frozen(kw_only=True)
 class Channel:
-    """A channel of one payer and one payee, as the contract has it.
+    """The on-chain state of a channel between one payer and one payee.
 
     Args:
-        locked_wei: what is held now.
-        settled_wei: what was ever paid from it.
-        exit_at: when the payer may take the rest back (Unix seconds); 0 while it didn't ask.
+        locked_wei: The current collateral.
+        settled_wei: The total paid so far.
+        exit_at: The Unix time from which the payer can reclaim the collateral, or 0 if no exit has started.
     """
 
     locked_wei: Wei
@@ -69,26 +68,21 @@ class Channel:
 
     @property
     def held_wei(self) -> Wei:
-        """What vouchers are covered up to."""
+        """The largest cumulative amount that the channel covers."""
         return self.locked_wei + self.settled_wei
 
     def due_wei(self, cumulative_wei: Wei) -> Wei:
-        """What a voucher of so much is paid now."""
+        """Return the payout for redeeming a voucher of this amount now."""
         return min(max(0, cumulative_wei - self.settled_wei), self.locked_wei)
 
 
-#: A channel that nobody ever funded.
+#: The state of a channel that was never funded.
 NO_CHANNEL: Final = Channel(locked_wei=0, settled_wei=0, exit_at=0)
 
 
 @attrs.frozen(kw_only=True)
 class Escrow:
-    """One deployed ``TaskEscrow``: a voucher for it is good for no other.
-
-    Args:
-        chain_id: of the chain that it is on.
-        address: the contract's.
-    """
+    """A deployed ``TaskEscrow`` contract. A voucher is valid for only one deployment."""
 
     chain_id: int
     address: Address
@@ -96,13 +90,13 @@ class Escrow:
 
 @attrs.frozen(kw_only=True)
 class Voucher:
-    """A requester's promise to a worker.
+    """A requester's promise to pay a worker.
 
     Args:
-        requester: who signs and pays.
-        worker: who is paid.
-        cumulative_wei: all wei ever owed; its own nonce.
-        tasks_root: 32 bytes, the hash chain over the tasks paid for.
+        requester: The signer and payer.
+        worker: The payee.
+        cumulative_wei: The total ever owed, which also serves as the nonce.
+        tasks_root: The 32-byte hash chain over the tasks paid for.
     """
 
     requester: Address
@@ -112,19 +106,19 @@ class Voucher:
 
 
 def chain_task_id(task: TaskId, generation: int) -> bytes:
-    """What the contract knows a task by: 32 bytes, ``keccak256(abi.encode(bytes16 task, uint256 generation))``.
+    """Return a task's on-chain ID: ``keccak256(abi.encode(bytes16 task, uint256 generation))``.
 
     Args:
-        task: the task's UUID.
-        generation: counts its fundings; a replayed task has the next one, since ids on the chain are never reusable.
+        task: The task's UUID.
+        generation: The funding generation. A replay increments it, because on-chain IDs cannot be reused.
 
     Raises:
-        MalformedInput: no UUID, or a generation that no ``uint256`` holds.
+        MalformedInput: ``task`` is not a UUID, or ``generation`` is out of range.
     """
     try:
         raw = UUID(task).bytes
-    except ValueError as fault:
-        raise MalformedInput(f"{task!r} isn't a task id") from fault
+    except ValueError as exc:
+        raise MalformedInput(f"{task!r} is not a valid task ID") from exc
     return keccak(raw.ljust(WORD_BYTES, b"\0") + uint_word(generation, bits=256))
 
 
@@ -132,23 +126,23 @@ def next_tasks_root(root: bytes, *, chain_task: bytes, output: bytes, reward_wei
     """Add one task to the hash chain: ``keccak256(abi.encode(root, chain_task, output, uint256(reward_wei)))``.
 
     Args:
-        root: the chain so far, ``EMPTY_TASKS_ROOT`` at first.
-        chain_task: the task's `chain_task_id`.
-        output: the sha2-256 digest of the result, as in its CID.
-        reward_wei: what the task pays.
+        root: The current root, initially ``EMPTY_TASKS_ROOT``.
+        chain_task: The task's ``chain_task_id``.
+        output: The sha2-256 digest from the result's CID.
+        reward_wei: The task's reward.
 
     Raises:
-        MalformedInput: a part has another length than 32 bytes, or the reward is out of range.
+        MalformedInput: A hash is not 32 bytes long, or the reward is out of range.
     """
     words = [word(root), word(chain_task), word(output), uint_word(reward_wei, bits=96)]
     return keccak(b"".join(words))
 
 
 def voucher_digest(escrow: Escrow, voucher: Voucher) -> bytes:
-    """The EIP-712 digest (32 bytes) that a requester signs: the contract's ``voucherDigest``.
+    """Return the EIP-712 digest that a requester signs, equal to the contract's ``voucherDigest``.
 
     Raises:
-        MalformedInput: an address, the amount or the root is none.
+        MalformedInput: An address, the amount or the tasks root is invalid.
     """
     domain = keccak(
         keccak(_DOMAIN_TYPE)
@@ -168,13 +162,7 @@ def voucher_digest(escrow: Escrow, voucher: Voucher) -> bytes:
 
 
 def sign_voucher(escrow: Escrow, voucher: Voucher, requester_key: bytes) -> bytes:
-    """Sign a voucher: the same 64 bytes each time (RFC 6979), r and vs as the contract takes them.
-
-    Args:
-        escrow: where it is good.
-        voucher: the promise.
-        requester_key: the requester's private key, 32 bytes.
-    """
+    """Sign a voucher with a 32-byte private key. The 64-byte signature (r, vs) is deterministic (RFC 6979)."""
     from eth_account import Account
 
     signed = Account.unsafe_sign_hash(voucher_digest(escrow, voucher), private_key=requester_key)
@@ -183,25 +171,21 @@ def sign_voucher(escrow: Escrow, voucher: Voucher, requester_key: bytes) -> byte
 
 
 def compact_signature(signature: str) -> bytes:
-    """The r and vs, 64 bytes, of an Ethereum signature (0x, then r, s, v).
-
-    Raises:
-        MalformedInput: it is none.
-    """
+    """Convert a hex signature (r, s, v) to the 64-byte form (r, vs). Raise ``MalformedInput`` if it is invalid."""
     try:
         raw = bytes.fromhex(signature.removeprefix("0x"))
-    except ValueError as fault:
-        raise MalformedInput("a signature is hexadecimal") from fault
+    except ValueError as exc:
+        raise MalformedInput("the signature must be hexadecimal") from exc
     if len(raw) != SIGNATURE_BYTES + 1 or raw[-1] not in (27, 28):
-        raise MalformedInput("a signature has r, s, and a v of 27 or 28")
+        raise MalformedInput("the signature must consist of r, s, and a v of 27 or 28")
     s = int.from_bytes(raw[WORD_BYTES:SIGNATURE_BYTES])
     return raw[:WORD_BYTES] + uint_word(s | (raw[-1] - 27) << _PARITY_SHIFT, bits=256)
 
 
 def voucher_signer(escrow: Escrow, voucher: Voucher, signature: bytes) -> Address | None:
-    """Who signed a voucher; None where the signature is none that the contract would take.
+    """Recover a voucher's signer, or return None if the contract would reject the signature as malformed.
 
-    It is the requester's only if this equals ``voucher.requester``.
+    The caller must compare the result with ``voucher.requester``.
     """
     from eth_keys.datatypes import Signature
     from eth_keys.exceptions import BadSignature

@@ -1,9 +1,10 @@
-"""A directory of blocks by CID; used by the worker and by the root.
+"""A content-addressed block directory, used by the worker and the root.
 
-A block is there whole or not at all. Small ones go into one SQLite file, those that come together with one sync. A
-longer one becomes a file: written beside, synced, renamed, and its directory synced, before ``put`` returns. What is
-read is checked against its CID; a block that rotted on disk counts as absent and may be put again.
-All methods are synchronous and may be called from many threads. Which blocks are worth keeping is not known here.
+Writes are atomic. Small blocks share one SQLite file, with one sync per batch. A large block is written to a temporary
+file, synced and renamed, and its directory is synced before ``put`` returns. Reads are verified against the CID. A
+corrupt block counts as missing and can be stored again.
+
+All methods are blocking and thread-safe. The caller decides which blocks to keep.
 """
 
 from __future__ import annotations
@@ -31,40 +32,40 @@ from swarm.storage.small_blocks import SmallBlocks
 
 log = structlog.get_logger()
 
-#: Blocks lie in sub-directories named by two characters of the CID: its last is not evenly spread (it has stray bits).
+#: The two CID characters that name a block's subdirectory. The last one is skewed by padding bits.
 SHARD: Final = slice(-3, -1)
-#: A file half-written by a process that died. No write takes so long, so a living process's isn't taken away.
+#: A temporary file this old was left by a crashed process. No live write takes this long.
 ABANDONED_AFTER_S: Final = 3600.0
-#: When the cap seems reached the disk is measured again, since another process may have removed blocks; so seldom.
+#: Minimum interval between recounts at the size limit. Another process may have deleted blocks.
 REMEASURE_AFTER_S: Final = 60.0
-#: What a disk says when it has no room: its own, the user's quota, or a file-size limit.
+#: Errors for a full disk, an exceeded quota and a file size limit.
 FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
-#: What is kept together in one file; a longer block costs about as much as a file of its own.
+#: Blocks up to this size go into SQLite. For larger ones, a separate file is about as fast.
 SMALL_BYTES: Final = 256 * 1024
 SMALL_FILE: Final = "small.sqlite"
-#: ``read`` without a cap of its own takes what fits memory.
+#: The default limit for ``read``, which loads the whole file into memory.
 MAX_READ_BYTES: Final = 1024 * 1024 * 1024
 
 
 @attrs.frozen(kw_only=True)
 class Room:
-    """What blocks may take, and what is left of it."""
+    """The total and free space available for blocks."""
 
     size_bytes: int
     free_bytes: int
 
 
 class BlockStore:
-    """Blocks in one directory.
+    """Blocks stored in one directory.
 
     Args:
-        directory: made where it isn't there.
-        max_bytes: the cap of all blocks together; None: the disk's.
-        sync: whether what was put survives a power cut; else it survives a kill.
-        clock: Unix time, seconds; of the kind that file times are in.
+        directory: The directory, created if missing.
+        max_bytes: The limit on the total size of all blocks, or None to use the whole disk.
+        sync: Make writes survive power loss, and not only a process crash.
+        clock: A source of Unix time, comparable with file timestamps.
 
     Raises:
-        ConfigurationError: the directory can't be made or written.
+        ConfigurationError: The directory cannot be created or written.
     """
 
     def __init__(
@@ -77,82 +78,82 @@ class BlockStore:
         self._max_bytes = max_bytes
         self.clock = clock
         self._changed = threading.Condition()
-        self._landing: set[Cid] = set()
-        self._putting = threading.Lock()
+        self._locked_cids: set[Cid] = set()
+        self._small_write_lock = threading.Lock()
         self._total_bytes: int | None = None
         self._measured_at = 0.0
         try:
             self._incoming.mkdir(parents=True, exist_ok=True)
             _sync_directory(directory.parent)
             self._remove_abandoned()
-        except OSError as fault:
+        except OSError as exc:
             raise ConfigurationError(
-                f"the block directory {directory} can't be used: {fault.strerror}",
-                hint="name a directory that this user may write",
-            ) from fault
+                f"cannot use the block directory {directory}: {exc.strerror}",
+                hint="choose a directory that this user can write to",
+            ) from exc
 
     # ── one block ─────────────────────────────────────────────────────────────────────────────────────────────────
 
     def put(self, cid: Cid, data: bytes) -> None:
-        """Keep a block; durable when it returns. One that is there already is only marked as used just now.
+        """Store a block durably. If it already exists, only refresh its timestamp.
 
         Raises:
-            ContentMismatch: the bytes aren't those of the CID.
-            MalformedInput: it is longer than a block may be.
-            StoreFull: it doesn't fit the cap or the disk; nothing of it was stored.
+            ContentMismatch: The data does not match the CID.
+            MalformedInput: The block is too large.
+            StoreFull: The size limit was reached or the disk is full. Nothing was stored.
         """
         self.put_many([(cid, data)])
 
     def _put_file(self, cid: Cid, data: bytes) -> None:
         path = self._path(cid)
-        with self._alone(cid):
+        with self._lock_block(cid):
             if self.sizes([cid], stamp=True):
                 return
-            with self._reserved(len(data)):
+            with self._reserve_space(len(data)):
                 try:
-                    self._land(path, data)
-                except OSError as fault:
-                    if fault.errno in FULL:
-                        raise StoreFull(str(self._directory)) from fault
+                    self._write_atomically(path, data)
+                except OSError as exc:
+                    if exc.errno in FULL:
+                        raise StoreFull(str(self._directory)) from exc
                     raise
 
     def get(self, cid: Cid) -> bytes | None:
-        """Read a block, checked against its CID; None where it isn't there, or has rotted (it is then removed)."""
+        """Read and verify a block. Return None if it is missing or corrupt. A corrupt block is deleted."""
         return self.get_many([cid]).get(cid)
 
-    def _checked(self, cid: Cid, data: bytes) -> bytes | None:
+    def _verify_or_discard(self, cid: Cid, data: bytes) -> bytes | None:
         try:
             verify_block(cid, data)
         except ContentMismatch:
             log.warning("block_rotted", cid=cid, size_bytes=len(data))
             try:
                 self.delete(cid)
-            except ConfigurationError:  # the file around it is damaged as well
+            except ConfigurationError:  # the SQLite file is corrupt too
                 if self._small is not None:
                     self._small.damaged.add(cid)
             return None
         return data
 
     def has(self, cid: Cid) -> bool:
-        """Whether the block is there. Only ``get`` finds out whether it has rotted."""
+        """Return True if the block exists. Unlike ``get``, this does not detect corruption."""
         return self.size(cid) is not None
 
     def size(self, cid: Cid) -> int | None:
-        """The length of a block, bytes; None where it isn't there."""
+        """Return a block's size in bytes, or None if it is missing."""
         return self.sizes([cid]).get(cid)
 
     def delete(self, cid: Cid) -> bool:
-        """Remove a block. Returns whether it was there."""
+        """Delete a block and return True if it existed."""
         return self._remove(cid) is not None
 
     # ── several blocks ────────────────────────────────────────────────────────────────────────────────────────────
 
     def put_many(self, blocks: Collection[tuple[Cid, bytes]]) -> None:
-        """Keep blocks as ``put`` does, the small ones with one write and one sync.
+        """Store blocks like ``put``, with one write and one sync for all the small ones.
 
         Raises:
-            ContentMismatch, MalformedInput: as in ``put``; nothing was stored.
-            StoreFull: they don't fit the cap or the disk; some may have been stored, and may be put again.
+            ContentMismatch, MalformedInput: See ``put``. Nothing was stored.
+            StoreFull: There is not enough space. Some blocks may have been stored, and retrying is safe.
         """
         for cid, data in blocks:
             check_block(cid, data)
@@ -163,54 +164,54 @@ class BlockStore:
                 self._put_file(cid, data)
         if not small:
             return
-        together = self._make_small_blocks()
-        with self._putting:  # so that a block that two threads put takes its room once
-            if known := together.sizes(small):
-                together.stamp(known, at=self.clock())
-            new = [(cid, data) for cid, data in small.items() if cid not in known]
+        database = self._make_small_blocks()
+        with self._small_write_lock:  # a block that two threads store must be counted once
+            if existing := database.sizes(small):
+                database.stamp(existing, at=self.clock())
+            new = [(cid, data) for cid, data in small.items() if cid not in existing]
             if new:
-                with self._reserved(sum(len(data) for _, data in new)):
-                    together.put(new, at=self.clock())
+                with self._reserve_space(sum(len(data) for _, data in new)):
+                    database.put(new, at=self.clock())
 
     def get_many(self, cids: Collection[Cid]) -> dict[Cid, bytes]:
-        """Read those of these blocks that are there, each checked as ``get`` does."""
+        """Read and verify blocks like ``get``, omitting the missing ones."""
         paths = {cid: self._path(cid) for cid in cids}
         small = self._small_blocks()
-        found = small.get(paths) if small is not None else {}
-        for cid in paths.keys() - found.keys():
+        blocks = small.get(paths) if small is not None else {}
+        for cid in paths.keys() - blocks.keys():
             with suppress(FileNotFoundError):
-                found[cid] = paths[cid].read_bytes()
-        return {cid: data for cid, read in found.items() if (data := self._checked(cid, read)) is not None}
+                blocks[cid] = paths[cid].read_bytes()
+        return {cid: data for cid, raw in blocks.items() if (data := self._verify_or_discard(cid, raw)) is not None}
 
     def sizes(self, cids: Collection[Cid], *, stamp: bool = False) -> dict[Cid, int]:
-        """The lengths of those of these blocks that are there; with ``stamp`` they count as put just now."""
+        """Return the sizes of the blocks that exist. With ``stamp``, also refresh their timestamps."""
         names = {cid: self._name(cid) for cid in cids}
         small = self._small_blocks()
-        found = small.sizes(names) if small is not None else {}
-        if small is not None and found and stamp:
-            small.stamp(found, at=self.clock())
-        for cid in names.keys() - found.keys():
+        sizes = small.sizes(names) if small is not None else {}
+        if small is not None and sizes and stamp:
+            small.stamp(sizes, at=self.clock())
+        for cid in names.keys() - sizes.keys():
             with suppress(FileNotFoundError):
-                found[cid] = os.stat(names[cid]).st_size
+                sizes[cid] = os.stat(names[cid]).st_size
                 if stamp:
-                    self._stamp(names[cid])
-        return found
+                    self._touch(names[cid])
+        return sizes
 
     # ── all blocks ────────────────────────────────────────────────────────────────────────────────────────────────
 
     def cids(self) -> Iterator[Cid]:
-        """The CIDs of all blocks, in no order. Blocks that come or go meanwhile may be left out."""
+        """Yield all CIDs in arbitrary order. Blocks added or deleted concurrently may be omitted."""
         yield from (entry.name for entry in self._entries())
         if (small := self._small_blocks()) is not None:
             yield from small.cids()
 
     def total_bytes(self) -> int:
-        """The length of all blocks together; measured once, then counted."""
+        """Return the total size of all blocks. It is measured once, then tracked incrementally."""
         with self._changed:
             return self._count()
 
     def room(self) -> Room:
-        """What blocks may take: the cap, where there is one and the disk has that much left, else the disk."""
+        """Return the capacity, taking both the size limit and the free disk space into account."""
         disk = shutil.disk_usage(self._directory)
         if self._max_bytes is None:
             return Room(size_bytes=disk.total, free_bytes=disk.free)
@@ -218,97 +219,95 @@ class BlockStore:
         return Room(size_bytes=self._max_bytes, free_bytes=min(left_bytes, disk.free))
 
     def collect(self, keep: Iterable[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
-        """Remove what no kept content needs.
+        """Delete unreferenced blocks, and return their count and total bytes.
 
         Args:
-            keep: the roots of the contents to keep, with all blocks under them; read once the call has begun.
-            min_age_s: spare what was put within so many seconds before the call, and all that is put during it: its
-                result may not be recorded yet.
-
-        Returns:
-            How many blocks were removed, and their bytes.
+            keep: The root CIDs to keep, along with their descendants. It is iterated after the cutoff time is fixed.
+            min_age_s: Keep blocks stored within this time before the call, or during it. Their results may not be
+                recorded yet.
         """
         put_before = self.clock() - min_age_s
-        kept = self.reach(keep)
+        reachable = self.reach(keep)
         removed = [
             size_bytes
             for entry in self._entries()
-            if entry.name not in kept
+            if entry.name not in reachable
             if (size_bytes := self._remove(entry.name, put_before=put_before)) is not None
         ]
         if (small := self._small_blocks()) is not None:
-            freed = small.delete([cid for cid in small.cids() if cid not in kept], put_before=put_before)
+            freed = small.delete([cid for cid in small.cids() if cid not in reachable], put_before=put_before)
             if freed:
                 small.shrink()
-            self._add(-sum(freed))
+            self._adjust_total(-sum(freed))
             removed += freed
         return len(removed), sum(removed)
 
-    # ── contents ──────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── files ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def read(self, cid: Cid, *, max_bytes: int = MAX_READ_BYTES) -> bytes | None:
-        """Read a content by its root; None where a block of it isn't there.
+        """Read a file by its root CID. Return None if any block is missing.
 
         Raises:
-            MalformedInput: it is longer than ``max_bytes``, or isn't a file.
-            ContentMismatch: its blocks contradict each other.
+            MalformedInput: The content exceeds ``max_bytes`` or is not a file.
+            ContentMismatch: The blocks are inconsistent.
         """
         walk = FileWalk(cid, max_bytes=max_bytes)
         parts = []
-        while (wanted := walk.wanted) is not None:
-            block = self.get(wanted)
+        while (next_cid := walk.wanted) is not None:
+            block = self.get(next_cid)
             if block is None:
                 return None
             parts.append(walk.feed(block))
         return b"".join(parts)
 
     def missing(self, cid: Cid, *, size_bytes: int | None = None) -> list[Cid]:
-        """The blocks of a content that aren't there, as far as they can be known.
+        """Return a file's missing blocks, as far as its DAG can be traversed.
 
-        Those that are there count as put just now: who asks is about to rely on them, so ``collect`` spares them.
+        The caller is about to rely on the blocks that are present, so they get a fresh timestamp to protect them from
+        ``collect``.
 
         Args:
-            cid: the root of the content.
-            size_bytes: what somebody says that it holds; None: nothing is said.
+            cid: The file's root CID.
+            size_bytes: The file's declared size, if any.
 
         Raises:
-            MalformedInput: it isn't a file.
-            ContentMismatch: its blocks contradict each other, or what is said.
+            MalformedInput: The content is not a file.
+            ContentMismatch: The blocks are inconsistent with each other or with the declared size.
         """
         walk = MissingWalk(cid, size_bytes=size_bytes)
-        self._run(walk, stamp=True)
+        self._walk(walk, stamp=True)
         return walk.missing
 
     def missing_of(self, contents: Collection[tuple[Cid, int | None]]) -> list[Cid]:
-        """What ``missing`` says of several contents, each with its said size; single blocks are looked for together."""
+        """Apply ``missing`` to (CID, declared size) pairs. Single-block files are checked in one query."""
         single = {cid for cid, _ in contents if parse_cid(cid).codec is Codec.RAW}
         sizes = self.sizes(single, stamp=True)
         missing: dict[Cid, None] = {}
-        for cid, said_bytes in contents:
+        for cid, declared_bytes in contents:
             if cid not in single:
-                missing |= dict.fromkeys(self.missing(cid, size_bytes=said_bytes))
+                missing |= dict.fromkeys(self.missing(cid, size_bytes=declared_bytes))
             elif cid not in sizes:
                 missing[cid] = None
-            elif said_bytes is not None and said_bytes != sizes[cid]:
-                raise ContentMismatch(cid, f"{cid} has {sizes[cid]} bytes where {said_bytes} are said")
+            elif declared_bytes is not None and declared_bytes != sizes[cid]:
+                raise ContentMismatch(cid, f"{cid} has {sizes[cid]} bytes, but {declared_bytes} were declared")
         return [*missing]
 
     def reach(self, roots: Iterable[Cid]) -> set[Cid]:
-        """The blocks of contents, as far as they can be known."""
+        """Return the CIDs that are reachable from these roots."""
         reached: set[Cid] = set()
         for root in roots:
             if root not in reached:
                 walk = MissingWalk(root)
-                with suppress(PeerError):  # no result names such a content; what was reached counts all the same
-                    self._run(walk, stamp=False)
+                with suppress(PeerError):  # malformed content; still count the blocks reached so far
+                    self._walk(walk, stamp=False)
                 reached |= walk.seen
         return reached
 
-    def _run(self, walk: MissingWalk, *, stamp: bool) -> None:
-        while (wanted := walk.wanted) is not None:
-            size_bytes = self.sizes([wanted], stamp=stamp).get(wanted)
+    def _walk(self, walk: MissingWalk, *, stamp: bool) -> None:
+        while (next_cid := walk.wanted) is not None:
+            size_bytes = self.sizes([next_cid], stamp=stamp).get(next_cid)
             if walk.needs_bytes:
-                walk.feed(self.get(wanted))
+                walk.feed(self.get(next_cid))
             else:
                 walk.found(size_bytes)
 
@@ -318,11 +317,11 @@ class BlockStore:
         return Path(self._name(cid))
 
     def _name(self, cid: Cid) -> str:
-        parse_cid(cid)  # a name from outside never becomes a path of another shape
+        parse_cid(cid)  # validation prevents path traversal
         return f"{self._directory}/{cid[SHARD]}/{cid}"
 
     def _small_blocks(self) -> SmallBlocks | None:
-        """The file of small blocks; None where there is none. Another process may make it at any time."""
+        """Return the small-block database if it exists. Another process may create it at any time."""
         if self._small is None and (self._directory / SMALL_FILE).exists():
             return self._make_small_blocks()
         return self._small
@@ -334,36 +333,36 @@ class BlockStore:
             return self._small
 
     @contextmanager
-    def _alone(self, cid: Cid) -> Iterator[None]:
-        """One thread a CID: the second one finds the block landed, and durable, not on its way."""
+    def _lock_block(self, cid: Cid) -> Iterator[None]:
+        """Lock one CID, so that a second thread sees the block only once it is durable."""
         with self._changed:
-            self._changed.wait_for(lambda: cid not in self._landing)
-            self._landing.add(cid)
+            self._changed.wait_for(lambda: cid not in self._locked_cids)
+            self._locked_cids.add(cid)
         try:
             yield
         finally:
             with self._changed:
-                self._landing.discard(cid)
+                self._locked_cids.discard(cid)
                 self._changed.notify_all()
 
     @contextmanager
-    def _reserved(self, size_bytes: int) -> Iterator[None]:
-        """Count bytes in before they are written, so that threads together keep the cap."""
+    def _reserve_space(self, size_bytes: int) -> Iterator[None]:
+        """Count bytes before they are written, so that concurrent writers stay within the limit."""
         with self._changed:
             if self._max_bytes is not None:
-                room_bytes = self._max_bytes - size_bytes
-                if self._count() > room_bytes and self.clock() - self._measured_at >= REMEASURE_AFTER_S:
+                max_used_bytes = self._max_bytes - size_bytes
+                if self._count() > max_used_bytes and self.clock() - self._measured_at >= REMEASURE_AFTER_S:
                     self._total_bytes = None
-                if self._count() > room_bytes:
+                if self._count() > max_used_bytes:
                     raise StoreFull(str(self._directory), limit_bytes=self._max_bytes)
-            self._add(size_bytes)
+            self._adjust_total(size_bytes)
         try:
             yield
         except BaseException:
-            self._add(-size_bytes)
+            self._adjust_total(-size_bytes)
             raise
 
-    def _add(self, size_bytes: int) -> None:
+    def _adjust_total(self, size_bytes: int) -> None:
         with self._changed:
             if self._total_bytes is not None:
                 self._total_bytes += size_bytes
@@ -377,10 +376,10 @@ class BlockStore:
         return self._total_bytes
 
     def _remove(self, cid: Cid, *, put_before: float = math.inf) -> int | None:
-        """Remove a block, unless it was put later than that; returns its length if it was removed."""
+        """Delete a block unless it is newer than ``put_before``. Return its size if it was deleted."""
         path = self._path(cid)
-        with self._alone(cid):
-            # Small blocks that an earlier version kept are files, so it may be there in both ways.
+        with self._lock_block(cid):
+            # Older versions stored small blocks as files, so a block may be in both places.
             small = self._small_blocks()
             freed = small.delete([cid], put_before=put_before) if small is not None else []
             with suppress(FileNotFoundError):
@@ -388,16 +387,16 @@ class BlockStore:
                 if status.st_mtime <= put_before:
                     path.unlink()
                     freed.append(status.st_size)
-            self._add(-sum(freed))
+            self._adjust_total(-sum(freed))
             return sum(freed) if freed else None
 
-    def _land(self, path: Path, data: bytes) -> None:
+    def _write_atomically(self, path: Path, data: bytes) -> None:
         temporary = self._incoming / f"{path.name}.{secrets.token_hex(4)}"
         try:
             with temporary.open("xb") as file:
                 file.write(data)
                 file.flush()
-                self._stamp(file.fileno())
+                self._touch(file.fileno())
                 if self._sync:
                     os.fsync(file.fileno())
             try:
@@ -412,13 +411,13 @@ class BlockStore:
         if self._sync:
             _sync_directory(path.parent)
 
-    def _stamp(self, file: Path | str | int) -> None:
-        """Note when a block was last put, by the clock that its age is later told by."""
+    def _touch(self, file: Path | str | int) -> None:
+        """Set a file's timestamp from the same clock that ``collect`` uses."""
         now = self.clock()
         os.utime(file, (now, now))
 
     def _entries(self) -> Iterator[os.DirEntry[str]]:
-        """All block files, a shard at a time."""
+        """Yield all block files, one shard at a time."""
         with os.scandir(self._directory) as shards:
             names = [shard.name for shard in shards if shard.name != self._incoming.name and shard.is_dir()]
         for name in names:
@@ -428,20 +427,20 @@ class BlockStore:
 
     def _remove_abandoned(self) -> None:
         for path in list(self._incoming.iterdir()):
-            with suppress(FileNotFoundError):  # another process was faster
+            with suppress(FileNotFoundError):  # another process removed it first
                 if self.clock() - path.stat().st_mtime >= ABANDONED_AFTER_S:
                     path.unlink()
 
 
 def check_block(cid: Cid, data: bytes) -> None:
-    """Check a block before it is kept.
+    """Validate a block before storing it.
 
     Raises:
-        ContentMismatch: the bytes aren't those of the CID.
-        MalformedInput: it is longer than a block may be.
+        ContentMismatch: The data does not match the CID.
+        MalformedInput: The block is too large.
     """
     if len(data) > MAX_BLOCK_BYTES:
-        raise MalformedInput(f"a block of {len(data)} bytes where at most {MAX_BLOCK_BYTES} are taken")
+        raise MalformedInput(f"the block has {len(data)} bytes, but at most {MAX_BLOCK_BYTES} are allowed")
     verify_block(cid, data)
 
 

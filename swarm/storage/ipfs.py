@@ -1,8 +1,8 @@
-"""Put and get blocks at an IPFS address, over the Kubo RPC; every byte is checked against its CID.
+"""A blocking Kubo RPC client that uploads blocks and downloads them with CID verification.
 
-The address is the door's own guarded subset or a Kubo; both are spoken to through ``ipfshttpclient``. Synchronous, for
-a thread. ``ipfshttpclient.connect()`` isn't used, since it refuses every Kubo of the last years; nor are ``add`` and
-``cat``: Kubo's ``cat`` cuts a content short without saying so when a block is missing (facts/ipfs.md, 2).
+The endpoint is either Kubo or the root's restricted subset of its API. ``ipfshttpclient.connect()`` is avoided because
+it rejects all recent Kubo versions. So are ``add`` and ``cat``: Kubo's ``cat`` silently truncates a file if a block is
+missing.
 """
 
 from __future__ import annotations
@@ -33,29 +33,29 @@ from swarm.web.environment import find_proxy
 
 __all__ = ["CODEC_NAMES", "NOT_FOUND", "IpfsUploader", "rpc_url"]
 
-#: What the RPC calls a block's codec.
+#: The RPC's name for each codec.
 CODEC_NAMES: Final = {Codec.RAW: "raw", Codec.DAG_PB: "dag-pb"}
-#: A block is sent in pieces of this size; the default of 4 KiB costs a third of the speed (facts/ipfs.md).
+#: Upload chunk size. The default of 4 KiB reduces throughput by a third.
 CHUNK_BYTES: Final = 256 * 1024
-#: The statuses of a call that isn't there, or isn't allowed.
+#: Statuses for an unknown or forbidden command.
 NO_SUCH_CALL: Final = frozenset({403, 404, 405})
-#: What a door answers that asks for a form.
+#: The status returned by a root that requires a multipart body.
 NO_FORM: Final = 400
 
 
 class IpfsUploader:
-    """One IPFS address. Used by one thread at a time.
+    """A client for one IPFS RPC endpoint. It is not thread-safe.
 
-    *Resource handling*: holds a connection; ``close`` it, or use it as a context manager.
+    Call ``close`` or use it as a context manager to release the connection.
 
     Args:
-        multiaddr: where the RPC is, such as ``/dns4/root.example/tcp/443/https``.
-        api_key: sent as a bearer token; None where none is asked for.
-        timeout_s: the longest silence of the other side.
-        is_door: it is a root's door, which takes many blocks without a form around them.
+        multiaddr: The endpoint, such as ``/dns4/root.example/tcp/443/https``.
+        api_key: A bearer token, or None if the endpoint needs none.
+        timeout_s: The timeout per network operation.
+        is_door: True if the endpoint is a root, which accepts CAR bodies without multipart encoding.
 
     Raises:
-        ConfigurationError: the multiaddr isn't one of an RPC.
+        ConfigurationError: The multiaddr is invalid.
     """
 
     def __init__(self, multiaddr: str, *, api_key: str | None, timeout_s: float = 30.0, is_door: bool = False) -> None:
@@ -63,12 +63,12 @@ class IpfsUploader:
 
         self.address = multiaddr
         self._timeout_s = timeout_s
-        #: Doors before 0.2 don't take many blocks at once, nor does a Kubo whose owner allows only other calls.
-        self._imports = True
-        #: Earlier doors ask for a form, as Kubo does.
-        self._in_form = not is_door
-        # ``dag.imprt`` chooses another boundary for each request, and names the file: aiohttp takes two milliseconds to
-        # parse that.
+        #: Roots before 0.2 have no ``dag/import``, and a Kubo operator may forbid it.
+        self._supports_import = True
+        #: Kubo and older roots require a multipart body.
+        self._use_multipart = not is_door
+        # Build the multipart body by hand. ``dag.imprt`` uses a new boundary per request and adds a file name, which
+        # takes aiohttp 2 ms to parse.
         self._boundary = secrets.token_hex(16)
         self._part_head = (
             f"--{self._boundary}\r\nContent-Disposition: form-data\r\nContent-Type: {CAR_TYPE}\r\n\r\n".encode()
@@ -84,14 +84,14 @@ class IpfsUploader:
         elif url.startswith("http:"):
             session.trust_env = False  # requests would use a proxy even for localhost
         for adapter in session.adapters.values():
-            # ipfshttpclient 0.7.0 passes on what urllib3 2 warns of and urllib3 3 refuses.
+            # ipfshttpclient 0.7.0 passes ``strict``, which is deprecated in urllib3 2 and rejected in urllib3 3.
             adapter.poolmanager.connection_pool_kw.pop("strict", None)
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(
-        self, kind: type[BaseException] | None, fault: BaseException | None, trace: TracebackType | None
+        self, exc_type: type[BaseException] | None, exc: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self.close()
 
@@ -100,100 +100,104 @@ class IpfsUploader:
         self._client.close()
 
     def put_blocks(self, blocks: Iterable[tuple[Cid, bytes]]) -> None:
-        """Put blocks, as many in one request as ``TOGETHER_BYTES`` hold.
+        """Upload blocks in batches.
 
         Raises:
-            IpfsUnreachable: the address doesn't answer or refuses; those before are put, and may be put again.
-            ContentMismatch: it says that it stored something else.
+            IpfsUnreachable: The request failed. Earlier batches were stored, and retrying is safe.
+            ContentMismatch: The endpoint reported storing different blocks.
         """
         for batch in import_batches(blocks):
-            if self._imports and not self._import(batch):
-                self._imports = False
-            if not self._imports:
-                self._put_singly(batch)
+            if self._supports_import and not self._import(batch):
+                self._supports_import = False
+            if not self._supports_import:
+                self._put_individually(batch)
 
     def _import(self, blocks: Sequence[tuple[Cid, bytes]]) -> bool:
-        """Put blocks in one request; False where the address has no such call."""
+        """Upload blocks in one request. Return False if the endpoint does not support that."""
         import ipfshttpclient.exceptions
 
-        body, kind = b"".join(encode_car(blocks)), CAR_TYPE
-        if self._in_form:
+        body, content_type = b"".join(encode_car(blocks)), CAR_TYPE
+        if self._use_multipart:
             body = b"%b%b\r\n--%b--\r\n" % (self._part_head, body, self._boundary.encode())
-            kind = f"multipart/form-data; boundary={self._boundary}"
-        with self._faults(blocks[0][0]):
+            content_type = f"multipart/form-data; boundary={self._boundary}"
+        with self._translate_errors(blocks[0][0]):
             try:
-                (said,) = self._client._client.request(
-                    "/dag/import", opts=IMPORT_OPTIONS, data=body, headers={"Content-Type": kind}, decoder="json"
+                (response,) = self._client._client.request(
+                    "/dag/import",
+                    opts=IMPORT_OPTIONS,
+                    data=body,
+                    headers={"Content-Type": content_type},
+                    decoder="json",
                 )
-            except ipfshttpclient.exceptions.StatusError as fault:
-                status = getattr(getattr(fault.original, "response", None), "status_code", None)
+            except ipfshttpclient.exceptions.StatusError as exc:
+                status = getattr(getattr(exc.original, "response", None), "status_code", None)
                 if status in NO_SUCH_CALL:
                     return False
-                if status != NO_FORM or self._in_form:
+                if status != NO_FORM or self._use_multipart:
                     raise
-                self._in_form = True
+                self._use_multipart = True
                 return self._import(blocks)
             except (KeyError, TypeError, ValueError):  # not a single JSON object
                 return False
-        stored = imported_count(said)
+        stored = imported_count(response)
         if stored is None:  # without a count, the import is unconfirmed
             return False
         if stored != len(blocks):
-            raise ContentMismatch(blocks[0][0], f"{self.address} stored {stored} blocks where {len(blocks)} were put")
+            raise ContentMismatch(blocks[0][0], f"{self.address} stored {stored} of {len(blocks)} blocks")
         return True
 
-    def _put_singly(self, blocks: Iterable[tuple[Cid, bytes]]) -> None:
+    def _put_individually(self, blocks: Iterable[tuple[Cid, bytes]]) -> None:
         for cid, data in blocks:
             options = {"cid-codec": CODEC_NAMES[parse_cid(cid).codec], "mhtype": "sha2-256", "pin": "false"}
-            with self._faults(cid):
+            with self._translate_errors(cid):
                 stored = self._client.block.put(io.BytesIO(data), opts=options)["Key"]
             if stored != cid:
-                raise ContentMismatch(cid, f"{self.address} stored {str(stored)[:100]} where {cid} was put")
+                raise ContentMismatch(cid, f"{self.address} stored {str(stored)[:100]} instead of {cid}")
 
     def get_block(self, cid: Cid) -> bytes:
-        """Get one block.
+        """Download one block.
 
         Raises:
-            BlockNotFound: the address doesn't have it, and didn't find it in time.
-            IpfsUnreachable: the address doesn't answer or refuses.
-            ContentMismatch: it gave other bytes.
+            BlockNotFound: The endpoint could not find the block in time.
+            IpfsUnreachable: The request failed.
+            ContentMismatch: The data does not match the CID.
         """
         parse_cid(cid)
-        with self._faults(cid):
+        with self._translate_errors(cid):
             block: bytes = self._client.block.get(cid, opts={"timeout": f"{self._timeout_s:g}s"})
         verify_block(cid, block)
         return block
 
     def get(self, cid: Cid, max_bytes: int) -> bytes:
-        """Get a content by its root.
+        """Download a file by its root CID.
 
         Raises:
-            BlockNotFound: a block of it isn't there.
-            IpfsUnreachable: the address doesn't answer or refuses.
-            ContentMismatch: it gave other bytes.
-            MalformedInput: it is longer than ``max_bytes``, or isn't a file.
+            BlockNotFound: A block is missing.
+            IpfsUnreachable: A request failed.
+            ContentMismatch: The data does not match its CID.
+            MalformedInput: The content exceeds ``max_bytes`` or is not a file.
         """
         walk = FileWalk(cid, max_bytes=max_bytes)
         parts = []
-        while (wanted := walk.wanted) is not None:
-            parts.append(walk.feed(self.get_block(wanted)))
+        while (next_cid := walk.wanted) is not None:
+            parts.append(walk.feed(self.get_block(next_cid)))
         return b"".join(parts)
 
     @contextmanager
-    def _faults(self, cid: Cid) -> Iterator[None]:
-        """Turn whatever goes wrong on the way into one of our faults."""
+    def _translate_errors(self, cid: Cid) -> Iterator[None]:
+        """Convert the client library's exceptions to ``IpfsUnreachable`` or ``BlockNotFound``."""
         import ipfshttpclient.exceptions
         import requests
 
         try:
             yield
-        except ipfshttpclient.exceptions.TimeoutError as fault:
-            raise IpfsUnreachable(self.address, f"no answer within {self._timeout_s:g} s") from fault
-        except ipfshttpclient.exceptions.ErrorResponse as fault:
-            if is_not_found(fault):
-                raise BlockNotFound(self.address, cid) from fault
-            raise IpfsUnreachable(self.address, str(fault)) from fault
-        except (ipfshttpclient.exceptions.Error, requests.RequestException) as fault:
-            raise IpfsUnreachable(self.address, reason_of(fault)) from fault
-        except (KeyError, TypeError, AssertionError) as fault:  # its ways to find an answer of another shape
-            raise IpfsUnreachable(self.address, "it answers, but not as an IPFS RPC does") from fault
+        except ipfshttpclient.exceptions.TimeoutError as exc:
+            raise IpfsUnreachable(self.address, f"no response within {self._timeout_s:g} s") from exc
+        except ipfshttpclient.exceptions.ErrorResponse as exc:
+            if is_not_found(exc):
+                raise BlockNotFound(self.address, cid) from exc
+            raise IpfsUnreachable(self.address, str(exc)) from exc
+        except (ipfshttpclient.exceptions.Error, requests.RequestException) as exc:
+            raise IpfsUnreachable(self.address, reason_of(exc)) from exc
+        except (KeyError, TypeError, AssertionError) as exc:  # raised by the library for malformed responses
+            raise IpfsUnreachable(self.address, "not a valid IPFS RPC response") from exc

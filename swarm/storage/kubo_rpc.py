@@ -50,10 +50,10 @@ def is_disk_full(error: Exception) -> bool:
 
 
 def rpc_url(multiaddr: str) -> str:
-    """The URL of a Kubo RPC that a multiaddr names.
+    """Convert a Kubo RPC multiaddr to a URL.
 
     Raises:
-        ConfigurationError: it isn't of the form ``/ip4|ip6|dns|dns4|dns6/HOST/tcp/PORT[/http|/https]``.
+        ConfigurationError: The multiaddr does not match ``/ip4|ip6|dns|dns4|dns6/HOST/tcp/PORT[/http|/https]``.
     """
     parts = multiaddr.split("/")
     try:
@@ -66,9 +66,9 @@ def rpc_url(multiaddr: str) -> str:
             host = f"[{ipaddress.IPv6Address(host)}]"
         elif kind not in ("dns", "dns4", "dns6") or not host.replace("-", "").replace(".", "").isalnum():
             raise ValueError
-    except ValueError as fault:
+    except ValueError as exc:
         raise ConfigurationError(
-            f"{multiaddr!r} isn't the multiaddr of an IPFS RPC",
-            hint="write /ip4/127.0.0.1/tcp/5001, or /dns4/HOST/tcp/443/https",
-        ) from fault
+            f"{multiaddr!r} is not a valid IPFS RPC multiaddr",
+            hint="examples: /ip4/127.0.0.1/tcp/5001, /dns4/HOST/tcp/443/https",
+        ) from exc
     return f"{scheme[0] if scheme else 'http'}://{host}:{int(port)}"

@@ -1,7 +1,7 @@
-"""Many small blocks in one SQLite file, inside a directory of blocks: a batch is one write and one sync.
+"""SQLite storage for small blocks, with one write and one sync per batch.
 
-As a file of its own a block of some kilobytes costs ten times as much. All methods are synchronous, and may be called
-from many threads and processes. Whether bytes are those of their CID is the caller's business, and so are caps.
+For blocks of a few kilobytes, this is ten times cheaper than one file each. All methods are blocking, and safe across
+threads and processes. The caller verifies CIDs and enforces size limits.
 """
 
 from __future__ import annotations
@@ -25,17 +25,18 @@ __all__ = ["SmallBlocks"]
 
 log = structlog.get_logger()
 
-#: The schema; a newer file is refused rather than misread.
 SCHEMA_VERSION: Final = 1
-#: A page of 30 kB fills two of these; with SQLite's own 4 KiB it costs a quarter more.
+#: A typical 30 kB web page fills two database pages. SQLite's default of 4 KiB costs 25% more.
 PAGE_BYTES: Final = 16 * 1024
-#: Another process may be collecting, seconds.
+#: Long enough for another process to finish garbage collection.
 BUSY_TIMEOUT_S: Final = 30.0
-#: Rows that are read at a time where all are.
+#: Rows per query in a full scan.
 ROWS_AT_ONCE: Final = 1_000
 
-#: What to do about a damaged file.
-MEND: Final = "bring the file back from a copy; or stop, and move it away: a root gets back what workers still have"
+MEND: Final = (
+    "restore the file from a backup, or stop the process and move the file away; a root then recovers the "
+    "blocks that workers still have"
+)
 
 _SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS blocks (
@@ -46,8 +47,8 @@ CREATE TABLE IF NOT EXISTS blocks (
     data BLOB NOT NULL
 )
 """
-#: When blocks were last asked for, where that is later than their put: a change of a row would write its data anew.
-#: Earlier versions don't know it; for them a block only counts as older.
+#: Refreshed timestamps have their own table, because updating a block's row would rewrite its data. Older versions
+#: ignore this table and just see the blocks as older.
 _STAMPS: Final = (
     "CREATE TABLE IF NOT EXISTS stamps (n INTEGER PRIMARY KEY, put_at REAL NOT NULL)",
     "CREATE TRIGGER IF NOT EXISTS unstamp AFTER DELETE ON blocks BEGIN DELETE FROM stamps WHERE n = old.n; END",
@@ -68,128 +69,128 @@ _TOTAL: Final = "SELECT coalesce(sum(size_bytes), 0) FROM blocks"
 
 
 class SmallBlocks:
-    """The blocks of one file.
+    """A SQLite database of blocks.
 
     Args:
-        path: made where there is none.
-        sync: whether what was put survives a power cut; else it survives a kill.
+        path: The database file, created if missing.
+        sync: Make writes survive power loss, and not only a process crash.
 
     Raises:
-        ConfigurationError: it can't be opened, is damaged, or of a newer version.
+        ConfigurationError: The file cannot be opened, is corrupt, or has a newer version.
     """
 
     def __init__(self, path: Path, *, sync: bool) -> None:
         self._path = path
-        #: Blocks that the file lists, and can't give any more; as files of their own they can be had again.
+        #: Blocks that are listed but unreadable. They can be stored again as separate files.
         self.damaged: set[Cid] = set()
         try:
             self._writer = _connect(path, synchronous="FULL" if sync else "NORMAL")
-            #: What is noted here may be lost in a power cut: when a block was last asked for.
-            self._marker = _connect(path, synchronous="NORMAL") if sync else self._writer
+            #: Timestamps need not survive power loss.
+            self._stamp_writer = _connect(path, synchronous="NORMAL") if sync else self._writer
             self._reader = _connect(path, synchronous="NORMAL")
-        except sqlite3.Error as fault:
-            raise ConfigurationError(f"the blocks in {path} can't be used: {fault}", hint=MEND) from fault
-        self._writing = threading.Lock()
-        self._reading = threading.Lock()
+        except sqlite3.Error as exc:
+            raise ConfigurationError(f"cannot use the block database {path}: {exc}", hint=MEND) from exc
+        self._write_lock = threading.Lock()
+        self._read_lock = threading.Lock()
 
     def put(self, blocks: Iterable[tuple[Cid, bytes]], *, at: float) -> None:
-        """Keep blocks as put at that time, Unix seconds; all or none. One that is there stays as it is.
+        """Store blocks atomically with the Unix timestamp ``at``. Existing blocks are unchanged.
 
         Raises:
-            StoreFull: the disk is full.
+            StoreFull: The disk is full.
         """
         rows = [(cid, at, len(data), data) for cid, data in blocks]
         with self._write(self._writer) as connection:
             connection.executemany(_PUT, rows)
 
     def get(self, cids: Iterable[Cid]) -> dict[Cid, bytes]:
-        """The bytes of those blocks that are there; one in a damaged part of the file isn't."""
-        return dict(self._read_some(_GET, [cid for cid in cids if cid not in self.damaged]))
+        """Return the data of these blocks, omitting missing and unreadable ones."""
+        return dict(self._read_rows(_GET, [cid for cid in cids if cid not in self.damaged]))
 
     def sizes(self, cids: Iterable[Cid]) -> dict[Cid, int]:
-        """How long those blocks are that are there, bytes; one in a damaged part of the file isn't."""
-        return dict(self._read_some(_SIZES, [cid for cid in cids if cid not in self.damaged]))
+        """Return the sizes of these blocks in bytes, omitting missing and unreadable ones."""
+        return dict(self._read_rows(_SIZES, [cid for cid in cids if cid not in self.damaged]))
 
     def stamp(self, cids: Iterable[Cid], *, at: float) -> None:
-        """Note that blocks were as good as put at that time, Unix seconds.
+        """Refresh the blocks' timestamps to the Unix time ``at``.
 
         Raises:
-            StoreFull: the disk is full.
+            StoreFull: The disk is full.
         """
-        with self._write(self._marker) as connection:
+        with self._write(self._stamp_writer) as connection:
             connection.execute(_STAMP, (at, json.dumps([*cids])))
 
     def delete(self, cids: Iterable[Cid], *, put_before: float) -> list[int]:
-        """Remove blocks, but none that was put later than that; returns the lengths of those removed."""
+        """Delete the blocks that are not newer than ``put_before``, and return their sizes."""
         with self._write(self._writer) as connection:
             return [row[0] for cid in cids for row in connection.execute(_DELETE, (cid, put_before)).fetchall()]
 
     def shrink(self) -> None:
-        """Give the disk back what deleted blocks took."""
-        with self._writing, suppress(sqlite3.OperationalError):  # the next one does it
-            # ``execute`` would stop after the first page that it gives back
+        """Return the space of deleted blocks to the file system."""
+        with self._write_lock, suppress(sqlite3.OperationalError):  # the next call will catch up
+            # ``execute`` would stop after freeing one page.
             self._writer.executescript("PRAGMA incremental_vacuum; PRAGMA wal_checkpoint(TRUNCATE)")
 
     def cids(self) -> Iterator[Cid]:
-        """The CIDs of all blocks, the oldest first. Those that come or go meanwhile may be left out."""
+        """Yield all CIDs, oldest first. Blocks added or deleted concurrently may be omitted."""
         after = 0
         try:
             while rows := self._read(_NEXT, after, ROWS_AT_ONCE):
                 after = rows[-1][0]
                 yield from (cid for _, cid in rows)
-        except sqlite3.DatabaseError as fault:
-            if not _is_damage(fault):
+        except sqlite3.DatabaseError as exc:
+            if not _is_corruption(exc):
                 raise
-            raise self._damaged(fault) from fault
+            raise self._corruption_error(exc) from exc
 
     def total_bytes(self) -> int:
-        """The length of all blocks together; where the file is damaged, the file's."""
+        """Return the total size of all blocks, or the file size if the database is corrupt."""
         try:
             return int(self._read(_TOTAL)[0][0])
-        except sqlite3.DatabaseError as fault:
-            if not _is_damage(fault):
+        except sqlite3.DatabaseError as exc:
+            if not _is_corruption(exc):
                 raise
             return self._path.stat().st_size
 
-    def _read_some(self, statement: str, cids: list[Cid]) -> list[Any]:
-        """The rows of some blocks. Where the file is damaged, one by one: what is whole can still be read."""
+    def _read_rows(self, statement: str, cids: list[Cid]) -> list[Any]:
+        """Query rows by CID. If the file is corrupt, retry one by one to read the intact rows."""
         try:
             return self._read(statement, json.dumps(cids))
-        except sqlite3.DatabaseError as fault:
-            if not _is_damage(fault):
+        except sqlite3.DatabaseError as exc:
+            if not _is_corruption(exc):
                 raise
             if len(cids) > 1:
-                return [row for cid in cids for row in self._read_some(statement, [cid])]
+                return [row for cid in cids for row in self._read_rows(statement, [cid])]
             self.damaged.add(cids[0])
-            log.warning("block_damaged", cid=cids[0], file=str(self._path), reason=str(fault), todo=MEND)
+            log.warning("block_damaged", cid=cids[0], file=str(self._path), reason=str(exc), todo=MEND)
             return []
 
     def _read(self, statement: str, *values: object) -> list[Any]:
-        with self._reading:
+        with self._read_lock:
             return self._reader.execute(statement, values).fetchall()
 
     @contextmanager
     def _write(self, connection: sqlite3.Connection) -> Iterator[sqlite3.Connection]:
         try:
-            with self._writing, connection:
+            with self._write_lock, connection:
                 yield connection
-        except sqlite3.OperationalError as fault:  # the disk is full, or lets no file grow
-            raise StoreFull(str(self._path.parent)) from fault
-        except sqlite3.DatabaseError as fault:
-            raise self._damaged(fault) from fault
+        except sqlite3.OperationalError as exc:  # full disk or file size limit
+            raise StoreFull(str(self._path.parent)) from exc
+        except sqlite3.DatabaseError as exc:
+            raise self._corruption_error(exc) from exc
 
-    def _damaged(self, fault: sqlite3.DatabaseError) -> ConfigurationError:
-        return ConfigurationError(f"the blocks in {self._path} are damaged: {fault}", hint=MEND)
+    def _corruption_error(self, exc: sqlite3.DatabaseError) -> ConfigurationError:
+        return ConfigurationError(f"the block database {self._path} is damaged: {exc}", hint=MEND)
 
 
-def _is_damage(fault: sqlite3.DatabaseError) -> bool:
-    """Whether the file is damaged; else it is a lock, or a disk that doesn't answer."""
-    return type(fault) is sqlite3.DatabaseError
+def _is_corruption(exc: sqlite3.DatabaseError) -> bool:
+    """Distinguish corruption from lock and I/O errors, which raise subclasses."""
+    return type(exc) is sqlite3.DatabaseError
 
 
 def _connect(path: Path, *, synchronous: str) -> sqlite3.Connection:
     if path.exists() and not os.access(path.parent, os.W_OK) and not path.with_name(f"{path.name}-wal").exists():
-        # A backup on a disk that can only be read: nobody changes it, and SQLite has to be told so.
+        # SQLite can open a backup on a read-only disk only if it is declared immutable.
         return sqlite3.connect(f"{path.absolute().as_uri()}?immutable=1", uri=True, check_same_thread=False)
     # The first two only take effect on a new file, before WAL mode is enabled.
     pragmas = (f"page_size={PAGE_BYTES}", "auto_vacuum=INCREMENTAL", "journal_mode=WAL", f"synchronous={synchronous}")

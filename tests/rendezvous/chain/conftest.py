@@ -1,4 +1,4 @@
-"""One Hardhat node for the room; each test has a key and a contract of its own on it."""
+"""Fixtures that share one Hardhat node. Each test gets its own key and contract."""
 
 from __future__ import annotations
 
@@ -16,32 +16,29 @@ from tests.rendezvous.chain.pay_world import PayWorld
 
 @pytest.fixture(scope="session")
 def hardhat() -> Iterator[Hardhat]:
-    """The node."""
     with running_hardhat() as node:
         yield node
 
 
 @pytest_asyncio.fixture
 async def chain(hardhat: Hardhat) -> AsyncIterator[Chain]:
-    """A contract and a key; mining is as it was afterwards."""
+    """Deploy a contract with a new key, and restore automining afterwards."""
     async with open_rpc(hardhat.url) as rpc:
-        made = await fresh_chain(rpc)
-        yield made
+        yield await fresh_chain(rpc)
         await rpc.call("evm_setAutomine", True)
 
 
 @pytest_asyncio.fixture
 async def world(chain: Chain, tmp_path: Path) -> AsyncIterator[PayWorld]:
-    """A root's ledger and sender on that contract."""
     chain_id = int(await chain.rpc.call("eth_chainId"), 16)
-    made = PayWorld(tmp_path / "ledger.sqlite", chain.rpc, chain.signer, chain.contract, chain_id=chain_id)
-    yield made
-    made.close()
+    pay_world = PayWorld(tmp_path / "ledger.sqlite", chain.rpc, chain.signer, chain.contract, chain_id=chain_id)
+    yield pay_world
+    pay_world.close()
 
 
 @pytest.fixture
 def between(world: PayWorld) -> Between:
-    """The node of this world, with faults."""
-    made = Between(world.rpc)
-    world.rpc = made
-    return made
+    """Route the world's RPC calls through a failure injector."""
+    proxy = Between(world.rpc)
+    world.rpc = proxy
+    return proxy

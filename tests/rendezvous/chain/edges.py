@@ -1,4 +1,4 @@
-"""Words that the tests of the outbox's edges share: what happens beside the root, and what its ledger has then."""
+"""Helpers for the outbox's edge-case tests."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.rendezvous.chain.pay_world import PayWorld
 
 
 async def reopened(world: PayWorld) -> None:
-    """The root died and starts again, on the same ledger."""
+    """Restart the root on the same ledger."""
     world.close()
     world.open()
     await world.claim_key()
@@ -21,7 +21,7 @@ async def nonce(chain: Chain) -> int:
 
 
 async def send_foreign(chain: Chain, data: bytes = b"", to: str | None = None, at: int | None = None) -> str:
-    """Another program sends a transaction with our key."""
+    """Send a transaction with the root's key, bypassing the ledger."""
     signed = chain.signer.sign_transaction(
         {
             "type": 2,
@@ -40,6 +40,6 @@ async def send_foreign(chain: Chain, data: bytes = b"", to: str | None = None, a
 
 
 def state_of(world: PayWorld) -> list[str]:
-    """The states of the transactions, by nonce."""
+    """Return the transaction states in nonce order."""
     with world.reading.connect() as connection:
         return list(connection.execute(text("SELECT state FROM transactions ORDER BY nonce")).scalars())

@@ -1,4 +1,4 @@
-"""A node that fails as nodes do: it takes a transaction and never answers, lags, or is gone; and a root that dies."""
+"""Failure injection for RPC calls: lost responses, altered results, outages and root crashes."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ SEND = "eth_sendRawTransaction"
 
 
 class Killed(BaseException):
-    """The process ended here; nothing catches it."""
+    """A simulated process crash. It is a ``BaseException`` so that the code under test cannot catch it."""
 
 
 class Between:
-    """Stands between a sender and a node. Each fault is a switch.
+    """A proxy between the outbox and the node, with one switch per failure.
 
     Attributes:
-        die_before_send: the process ends when it is about to send.
-        die_after_send: … when the node has taken it, before the answer comes.
-        silent_after_send: the node takes it, and the answer never comes.
-        down: nothing answers.
-        tamper: changes the answer to a call; an ``RpcSaid`` is one that the node refuses.
-        watch: is shown what is about to be sent.
+        die_before_send: Crash before sending a transaction.
+        die_after_send: Crash after the node accepts a transaction.
+        silent_after_send: Time out after the node accepts a transaction.
+        down: Fail every call.
+        tamper: A callback that replaces a result. It can return an ``RpcSaid`` to simulate an error.
+        watch: A callback that receives each raw transaction before it is sent.
     """
 
     def __init__(self, rpc: Rpc) -> None:
@@ -38,31 +38,33 @@ class Between:
         if self.down:
             raise RpcUnreachable("node", "gone")
         if method != SEND:
-            answer = self._changed(method, params, await self._rpc.call(method, *params))
-            if isinstance(answer, RpcSaid):
-                raise answer
-            return answer
+            result = self._apply_tamper(method, params, await self._rpc.call(method, *params))
+            if isinstance(result, RpcSaid):
+                raise result
+            return result
         if self.die_before_send:
             raise Killed
         self.sent.append(params[0])
         if self.watch is not None:
             self.watch(params[0])
         try:
-            answer = await self._rpc.call(method, *params)
+            result = await self._rpc.call(method, *params)
         finally:
             if self.die_after_send:
                 raise Killed
         if self.silent_after_send:
-            raise RpcUnreachable("node", "no answer within 10 s")
-        return answer
+            raise RpcUnreachable("node", "no response within 10 s")
+        return result
 
     async def batch(self, calls: Sequence[Call]) -> list[Any]:
         if self.down:
             raise RpcUnreachable("node", "gone")
-        answers = await self._rpc.batch(calls)
-        return [self._changed(method, params, answer) for (method, params), answer in zip(calls, answers, strict=True)]
+        results = await self._rpc.batch(calls)
+        return [
+            self._apply_tamper(method, params, result) for (method, params), result in zip(calls, results, strict=True)
+        ]
 
-    def _changed(self, method: str, params: Sequence[Any], answer: Any) -> Any:
-        if self.tamper is None or isinstance(answer, RpcSaid):
-            return answer
-        return self.tamper(method, params, answer)
+    def _apply_tamper(self, method: str, params: Sequence[Any], result: Any) -> Any:
+        if self.tamper is None or isinstance(result, RpcSaid):
+            return result
+        return self.tamper(method, params, result)

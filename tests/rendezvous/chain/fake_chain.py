@@ -1,8 +1,7 @@
-"""A chain in memory with a pool of its own: blocks, reorgs, drops, fees, lag; what runs in its blocks, py-evm runs.
+"""An in-memory chain on py-evm, with a mempool, reorgs, dropped transactions, fees and lag.
 
-It answers the JSON-RPC calls that the pay desk makes, as Hardhat's node was measured to answer (facts/chain.md), and is
-moved by the test alone: nothing is mined, dropped or reorganised by itself. The contract is the compiled one, deployed
-in the first block; the bytes which the sender signs are the bytes that are run here.
+It serves the reconciler's JSON-RPC calls the way Hardhat does. Nothing is mined, dropped or reorganised unless the test
+asks for it. The compiled contract is deployed in the first block, and signed transactions are really executed.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ __all__ = ["BLOCK_S", "CHAIN_ID", "CONTRACT", "Block", "FakeChain", "address_of"
 
 BLOCK_S = 12
 EXIT_DELAY_S = 3600
-#: What depends on the state alone: a balance, a task, a channel. How many answers are remembered.
+#: Selectors of the view functions, whose results depend only on the state and can be cached.
 VIEWS = frozenset(
     data[:4]
     for data in (
@@ -49,19 +48,17 @@ VIEWS = frozenset(
     )
 )
 VIEWS_MOST = 10_000
-#: States of which what was read is remembered.
 STATES_MOST = 16
 TIP = 10**8
 
 
 @functools.cache
 def signer_of(name: str) -> LocalSigner:
-    """The key of a name."""
+    """Derive a deterministic key from a name."""
     return LocalSigner(keccak(text=name))
 
 
 def address_of(name: str) -> str:
-    """The address of a name's key."""
     return signer_of(name).address
 
 
@@ -70,11 +67,11 @@ CONTRACT = contract_address(address_of("deployer"))
 
 @attrs.define
 class Block:
-    """One block.
+    """A block.
 
     Attributes:
-        root: of the state after it.
-        held_wei: what the contract holds after it, as its events say.
+        root: The state root after the block.
+        held_wei: The contract's balance after the block, computed from events.
     """
 
     number: int
@@ -89,37 +86,37 @@ class Block:
 
 
 class FakeChain:
-    """The chain and its node.
+    """A chain and its node.
 
     Args:
-        rng: for block hashes.
-        start: the first block's time, Unix seconds.
-        base_fee: of the next blocks, until the test sets another; wei.
+        rng: The source of block hashes.
+        start: The first block's Unix time.
+        base_fee: The initial base fee, in wei.
     """
 
     def __init__(self, rng: random.Random, *, start: int = 1_000_000, base_fee: int = 10**9) -> None:
         self.rng = rng
         self.base_fee = base_fee
         self.evm = Evm()
-        self.blocks = [Block(0, self._hash(), start, base_fee, self._deployed(start), 0)]
-        #: So far behind the newest block is the one that the chain calls finalized; None where it knows none.
+        self.blocks = [Block(0, self._hash(), start, base_fee, self._deploy(start), 0)]
+        #: The lag of the finalized block, or None if the chain has no ``finalized`` tag.
         self.finality_blocks: int | None = None
         self.finalized = 0
-        self._read: dict[bytes, State] = {}
+        self._states: dict[bytes, State] = {}
         self._views: dict[tuple[bytes, bytes], bytes] = {}
         self.pool: dict[str, Transaction] = {}
         self.known: dict[str, Transaction] = {}
-        #: Answers come from so many blocks ago: a node that lags.
+        #: The number of blocks by which the node lags.
         self.lag = 0
         self.down = False
-        #: What the pool wants for the block's maker, and how it says so.
+        #: The mempool's minimum tip, and its rejection message.
         self.least_tip = 0
         self.least_tip_words = ""
 
     def _hash(self) -> str:
         return f"0x{self.rng.getrandbits(256):064x}"
 
-    def _deployed(self, start: int) -> bytes:
+    def _deploy(self, start: int) -> bytes:
         deployer = signer_of("deployer")
         signed = deployer.sign_transaction(
             {
@@ -142,27 +139,27 @@ class FakeChain:
     def head(self) -> Block:
         return self.blocks[-1]
 
-    # ── what the test does ────────────────────────────────────────────────────────────────────────────────────────
+    # ── test controls ─────────────────────────────────────────────────────────────────────────────────────────────
 
     def give(self, address: str, wei: int) -> None:
-        """Put ether into a wallet, in the newest block."""
-        state = self._after(self.head)
+        """Mint ether into a wallet at the latest block."""
+        state = self._state_after(self.head)
         state.give(address, wei)
         self.head.root = state.root()
 
     def put_code(self, address: str, code: bytes) -> None:
-        """Make an account a contract, in the newest block."""
-        state = self._after(self.head)
+        """Set an account's code at the latest block."""
+        state = self._state_after(self.head)
         state.put_code(address, code)
         self.head.root = state.root()
 
     def mine(self, *, skip: frozenset[str] = frozenset(), seconds: int = BLOCK_S) -> Block:
-        """Add a block of what the pool has and can pay for it."""
-        before = self.head
+        """Mine a block with all valid pending transactions, except those in ``skip``."""
+        parent = self.head
         block = Block(
-            before.number + 1, self._hash(), before.timestamp + seconds, self.base_fee, before.root, before.held_wei
+            parent.number + 1, self._hash(), parent.timestamp + seconds, self.base_fee, parent.root, parent.held_wei
         )
-        state = self._after(block)
+        state = self._state_after(block)
         ready = True
         while ready:
             ready = False
@@ -176,14 +173,14 @@ class FakeChain:
                     break
         if block.transactions:
             block.root = state.root()
-            assert state.ether(CONTRACT) == block.held_wei, "the contract's ether isn't what its events say"
+            assert state.ether(CONTRACT) == block.held_wei, "the contract's balance does not match its events"
         self.blocks.append(block)
         if self.finality_blocks is not None:
             self.finalized = max(self.finalized, block.number - self.finality_blocks)
         return block
 
     def reorg(self, depth: int, *, forget: float = 0.0) -> None:
-        """Throw the newest blocks away, never finalized ones; their transactions go back to the pool, or are lost."""
+        """Discard recent unfinalized blocks. Their transactions return to the mempool or are randomly lost."""
         depth = min(depth, self.head.number - self.finalized)
         for block in self.blocks[len(self.blocks) - depth :]:
             for hash_ in block.transactions:
@@ -192,46 +189,37 @@ class FakeChain:
         del self.blocks[len(self.blocks) - depth :]
 
     def send(self, raw: str) -> str:
-        """Send by another node: whatever this one suffers from.
-
-        Raises:
-            RpcSaid: the pool doesn't take it.
-        """
+        """Submit a transaction as if through another node, ignoring outages. Raise ``RpcSaid`` if it is rejected."""
         return self._on_eth_sendRawTransaction(raw)
 
     def drop(self, hash_: str) -> None:
-        """Forget a pooled transaction."""
+        """Evict a transaction from the mempool."""
         self.pool.pop(hash_, None)
 
-    # ── what the test sees, in the newest block ───────────────────────────────────────────────────────────────────
+    # ── state at the latest block ─────────────────────────────────────────────────────────────────────────────────
 
     def nonce(self, address: str) -> int:
-        """How many transactions an account has sent."""
-        return self._reading(self.head).nonce(address)
+        return self._cached_state(self.head).nonce(address)
 
     def ether(self, address: str) -> int:
-        """An account's wei."""
-        return self._reading(self.head).ether(address)
+        return self._cached_state(self.head).ether(address)
 
     def balance(self, account: str) -> int:
-        """An account's free credit in the contract, wei."""
+        """Return an account's free escrow balance, in wei."""
         return escrow.decode_balance("0x" + self._view(calldata.balance_call(account)).hex())
 
     def task(self, requester: str, task: bytes) -> ChainTask:
-        """A task as the contract has it."""
         return escrow.decode_task("0x" + self._view(calldata.task_call(requester, task)).hex())
 
     def channel(self, requester: str, worker: str) -> Channel:
-        """A channel as the contract has it."""
         return escrow.decode_channel("0x" + self._view(calldata.channel_call(requester, worker)).hex())
 
     def events(self) -> list[ContractEvent]:
-        """All that the contract ever said."""
         decoded = (escrow.decode_event(log) for block in self.blocks for log in block.logs)
         return [event for event in decoded if event is not None]
 
     def check_solvent(self) -> None:
-        """The contract's ether is exactly what it owes, by its own views (`escrow.md` §5, I1)."""
+        """Assert that the contract's ether equals its free balances, open rewards and locked collateral."""
         accounts, tasks, locked_wei = set(), set(), 0
         for event in self.events():
             args = event.args
@@ -241,91 +229,91 @@ class FakeChain:
             locked_wei += args["amount"] if event.name == "ChannelFunded" else 0
             locked_wei -= args["paid"] if event.name == "ChannelSettled" else 0
             locked_wei -= args["returned"] if event.name == "ChannelClosed" else 0
-        held = [self.task(*each) for each in sorted(tasks)]
-        open_wei = sum(each.reward_wei for each in held if each.state is TaskState.OPEN)
+        states = [self.task(*key) for key in sorted(tasks)]
+        open_wei = sum(task.reward_wei for task in states if task.state is TaskState.OPEN)
         assert self.ether(CONTRACT) == sum(map(self.balance, accounts)) + open_wei + locked_wei
 
     def _view(self, data: bytes) -> bytes:
-        return self._viewed(self.head, data)
+        return self._view_at(self.head, data)
 
-    def _viewed(self, block: Block, data: bytes) -> bytes:
-        """The answer of one of the contract's views: the state's alone, so it is asked for once."""
+    def _view_at(self, block: Block, data: bytes) -> bytes:
+        """Call a view function, caching the result by state root."""
         key = block.root, data
         if key not in self._views:
             if len(self._views) >= VIEWS_MOST:
                 self._views.clear()
-            done = self._after(block).call(sender=CONTRACT, to=CONTRACT, data=data)
-            assert done.ok
-            self._views[key] = done.output
+            result = self._state_after(block).call(sender=CONTRACT, to=CONTRACT, data=data)
+            assert result.ok
+            self._views[key] = result.output
         return self._views[key]
 
     # ── blocks ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _after(self, block: Block, *, seconds: int = 0) -> State:
-        """The state that a block leaves, as something sees it that runs so long after it."""
+    def _state_after(self, block: Block, *, seconds: int = 0) -> State:
+        """Open the state after a block, with the clock advanced by ``seconds``."""
         return self.evm.at(block.root, Moment(block.number, block.timestamp + seconds, block.base_fee))
 
-    def _reading(self, block: Block) -> State:
-        """The state that a block leaves, to look at: its accounts are read once."""
-        if block.root not in self._read:
-            if len(self._read) >= STATES_MOST:
-                self._read.clear()
-            self._read[block.root] = self._after(block)
-        return self._read[block.root]
+    def _cached_state(self, block: Block) -> State:
+        """Return a shared state for read-only use."""
+        if block.root not in self._states:
+            if len(self._states) >= STATES_MOST:
+                self._states.clear()
+            self._states[block.root] = self._state_after(block)
+        return self._states[block.root]
 
-    def _include(self, block: Block, tx: Transaction, done: Done) -> None:
+    def _include(self, block: Block, tx: Transaction, result: Done) -> None:
         block.transactions.append(tx.hash)
         block.receipts[tx.hash] = {
             "blockNumber": hex(block.number),
             "blockHash": block.hash,
-            "status": hex(done.ok),
+            "status": hex(result.ok),
         }
-        for said in done.logs:
-            if said.address == CONTRACT:
-                log = _log(said, tx, block)
+        for evm_log in result.logs:
+            if evm_log.address == CONTRACT:
+                log = _log(evm_log, tx, block)
                 block.logs.append(log)
                 block.held_wei += _flow_wei(escrow.decode_event(log))
 
-    # ── the node ──────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── JSON-RPC ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     async def call(self, method: str, *params: Any) -> Any:
         """See ``Rpc``."""
         if self.down:
             raise RpcUnreachable("fake", "gone")
-        answer = getattr(self, f"_on_{method}", None)
-        if answer is None:
+        handler = getattr(self, f"_on_{method}", None)
+        if handler is None:
             raise RpcSaid(-32601, f"the method {method} does not exist/is not available")
-        return answer(*params)
+        return handler(*params)
 
     async def batch(self, calls: Sequence[Call]) -> list[Any]:
         """See ``Rpc``."""
-        answers = []
+        results = []
         for method, params in calls:
             try:
-                answers.append(await self.call(method, *params))
-            except RpcSaid as fault:
-                answers.append(fault)
-        return answers
+                results.append(await self.call(method, *params))
+            except RpcSaid as exc:
+                results.append(exc)
+        return results
 
     @property
-    def _seen(self) -> list[Block]:
-        """The blocks that the node has heard of."""
+    def _visible_blocks(self) -> list[Block]:
+        """The blocks that the node has seen, given its lag."""
         return self.blocks[: max(1, len(self.blocks) - self.lag)]
 
     def _at(self, block: str) -> Block | None:
-        seen = self._seen
+        visible = self._visible_blocks
         if block in ("latest", "pending"):
-            return seen[-1]
+            return visible[-1]
         if block == "finalized":
-            return None if self.finality_blocks is None else seen[min(self.finalized, len(seen) - 1)]
+            return None if self.finality_blocks is None else visible[min(self.finalized, len(visible) - 1)]
         number = int(block, 16)
-        return seen[number] if number < len(seen) else None
+        return visible[number] if number < len(visible) else None
 
     def _on_eth_chainId(self) -> str:
         return hex(CHAIN_ID)
 
     def _on_eth_blockNumber(self) -> str:
-        return hex(self._seen[-1].number)
+        return hex(self._visible_blocks[-1].number)
 
     def _on_eth_maxPriorityFeePerGas(self) -> str:
         return hex(TIP)
@@ -342,13 +330,13 @@ class FakeChain:
         }
 
     def _on_eth_getTransactionCount(self, address: str, at: str) -> str:
-        return hex(self._reading(self._block(at)).nonce(address))
+        return hex(self._cached_state(self._block(at)).nonce(address))
 
     def _on_eth_getBalance(self, address: str, at: str) -> str:
-        return hex(self._reading(self._block(at)).ether(address))
+        return hex(self._cached_state(self._block(at)).ether(address))
 
     def _on_eth_getCode(self, address: str, at: str) -> str:
-        return "0x" + self._reading(self._block(at)).code(address).hex()
+        return "0x" + self._cached_state(self._block(at)).code(address).hex()
 
     def _block(self, at: str) -> Block:
         block = self._at(at)
@@ -357,7 +345,7 @@ class FakeChain:
         return block
 
     def _on_eth_getTransactionReceipt(self, hash_: str) -> dict[str, Any] | None:
-        return next((block.receipts[hash_] for block in self._seen if hash_ in block.receipts), None)
+        return next((block.receipts[hash_] for block in self._visible_blocks if hash_ in block.receipts), None)
 
     def _on_eth_getTransactionByHash(self, hash_: str) -> dict[str, Any] | None:
         known = hash_ in self.pool or self._on_eth_getTransactionReceipt(hash_) is not None
@@ -366,25 +354,25 @@ class FakeChain:
     def _on_eth_call(self, request: Mapping[str, Any], at: str) -> str:
         data = bytes.fromhex(request["data"][2:])
         if request["to"] == CONTRACT and data[:4] in VIEWS:
-            return "0x" + self._viewed(self._block(at), data).hex()
-        return "0x" + self._try(request, at).output.hex()
+            return "0x" + self._view_at(self._block(at), data).hex()
+        return "0x" + self._simulate(request, at).output.hex()
 
     def _on_eth_estimateGas(self, request: Mapping[str, Any]) -> str:
-        return hex(self._try(request, "latest").gas_used)
+        return hex(self._simulate(request, "latest").gas_used)
 
-    def _try(self, request: Mapping[str, Any], at: str) -> Done:
-        state, value = self._after(self._block(at), seconds=BLOCK_S), int(request.get("value", "0x0"), 16)
+    def _simulate(self, request: Mapping[str, Any], at: str) -> Done:
+        state, value = self._state_after(self._block(at), seconds=BLOCK_S), int(request.get("value", "0x0"), 16)
         data = bytes.fromhex(request["data"][2:])
         try:
-            done = state.call(sender=request.get("from", NO_ADDRESS), to=request["to"], data=data, value=value)
+            result = state.call(sender=request.get("from", NO_ADDRESS), to=request["to"], data=data, value=value)
         except InsufficientFunds:
             raise RpcSaid(-32000, "Sender doesn't have enough funds to send tx") from None
-        if not done.ok:
-            raise RpcSaid(3, "execution reverted", done.output)
-        return done
+        if not result.ok:
+            raise RpcSaid(3, "execution reverted", result.output)
+        return result
 
     def _on_eth_sendRawTransaction(self, raw: str) -> str:
-        tx, state = Transaction.read(bytes.fromhex(raw[2:])), self._reading(self.head)
+        tx, state = Transaction.read(bytes.fromhex(raw[2:])), self._cached_state(self.head)
         if tx.hash in self.pool:
             raise RpcSaid(-32000, f"Known transaction: {tx.hash}")
         if tx.gas > GAS_MOST:
@@ -402,12 +390,12 @@ class FakeChain:
         self.pool[tx.hash] = self.known[tx.hash] = tx
         return tx.hash
 
-    def _on_eth_getLogs(self, asked: Mapping[str, Any]) -> list[dict[str, Any]]:
-        first, last = int(asked["fromBlock"], 16), int(asked["toBlock"], 16)
-        topics = asked.get("topics", [])
+    def _on_eth_getLogs(self, log_filter: Mapping[str, Any]) -> list[dict[str, Any]]:
+        first, last = int(log_filter["fromBlock"], 16), int(log_filter["toBlock"], 16)
+        topics = log_filter.get("topics", [])
         return [
             log
-            for block in self._seen[first : last + 1]
+            for block in self._visible_blocks[first : last + 1]
             for log in block.logs
             if len(log["topics"]) >= len(topics)
             and all(
@@ -417,11 +405,11 @@ class FakeChain:
         ]
 
 
-def _log(said: Log, tx: Transaction, block: Block) -> dict[str, Any]:
+def _log(evm_log: Log, tx: Transaction, block: Block) -> dict[str, Any]:
     return {
-        "address": said.address,
-        "topics": list(said.topics),
-        "data": said.data,
+        "address": evm_log.address,
+        "topics": list(evm_log.topics),
+        "data": evm_log.data,
         "transactionHash": tx.hash,
         "blockNumber": hex(block.number),
         "blockHash": block.hash,
@@ -429,7 +417,7 @@ def _log(said: Log, tx: Transaction, block: Block) -> dict[str, Any]:
 
 
 def _flow_wei(event: ContractEvent | None) -> int:
-    """What an event says of the contract's own ether: what came, less what went."""
+    """Return the change in the contract's ether that an event implies."""
     assert event is not None
     match event.name:
         case "Deposited" | "PushFailed":

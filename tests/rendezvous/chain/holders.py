@@ -1,4 +1,4 @@
-"""Workers with vouchers in a simulated life: they, or somebody for them, redeem these without the root."""
+"""Simulated workers that redeem vouchers through a relayer, without the root."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, add
 from tests.rendezvous.ledger_harness import World
 
 RELAYER = address_of("relayer")
-#: A worker tries one of its last vouchers: an older one brings less, and never anything twice.
+#: Workers pick from this many recent vouchers. An older one pays less, and nothing is paid twice.
 RECENT = 4
 
 
 class Holders:
-    """All workers of one root.
+    """The voucher holders of one root.
 
     Args:
-        chain: where they redeem; their node is another than the root's, and sees everything.
-        world: the root's ledger.
-        root: who signs.
+        chain: The chain. Workers are not affected by the lag or outages of the root's node.
+        world: The root's ledger.
+        root: The voucher signer.
     """
 
     def __init__(self, chain: FakeChain, world: World, root: LocalSigner) -> None:
@@ -34,38 +34,38 @@ class Holders:
         chain.give(RELAYER, 10**18)
 
     def redeem_any(self, worker: str, rng: random.Random) -> None:
-        """One of the vouchers that a worker has, the root's newest included."""
-        self._ask(worker)
+        """Redeem a random recent voucher, possibly the latest."""
+        self._fetch_voucher(worker)
         if worker in self._vouchers:
             self._redeem(rng.choice(self._vouchers[worker][-RECENT:]))
 
     def check(self, worker: str) -> None:
-        """What a worker earned is covered, and it gets all of it, once."""
+        """Assert that a worker's earnings are covered, and are paid in full exactly once."""
         row, channel = self._world.reader.channel(self._root.address, worker), self._channel_of(worker)
         if row is None:
             assert channel == (0, 0)
             return
         locked_wei, settled_wei = channel
         assert locked_wei + settled_wei >= row.owed_wei
-        self._ask(worker)
+        self._fetch_voucher(worker)
         last = self._vouchers[worker][-1]
         assert last[0].cumulative_wei == row.owed_wei
-        before = self._has(worker)
+        before = self._total_wei(worker)
         for _ in range(2):
             self._redeem(last)
             self._chain.mine()
-        assert self._has(worker) - before == row.owed_wei - settled_wei
+        assert self._total_wei(worker) - before == row.owed_wei - settled_wei
         assert self._channel_of(worker)[1] == row.owed_wei
 
-    def _has(self, worker: str) -> int:
+    def _total_wei(self, worker: str) -> int:
         return self._chain.ether(worker) + self._chain.balance(worker)
 
     def _channel_of(self, worker: str) -> tuple[int, int]:
         found = self._chain.channel(self._root.address, worker)
         return found.locked_wei, found.settled_wei
 
-    def _ask(self, worker: str) -> None:
-        """What the root says in its answer to the worker's turn."""
+    def _fetch_voucher(self, worker: str) -> None:
+        """Obtain the voucher that the root would send in a poll response."""
         page = self._world.reader.vouchers_since(self._root.address, worker, since_wei=0)
         signed = self._vouchers.get(worker, [])
         if page is None or (signed and signed[-1][0].cumulative_wei >= page.cumulative_wei):
@@ -93,5 +93,5 @@ class Holders:
                 "maxPriorityFeePerGas": 1,
             }
         )
-        with contextlib.suppress(RpcSaid):  # another is on its way
+        with contextlib.suppress(RpcSaid):  # another redemption is pending
             self._chain.send("0x" + transaction.raw.hex())

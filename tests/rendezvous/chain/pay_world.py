@@ -1,4 +1,4 @@
-"""A ledger, a chain and the one that signs, with time owned by the test: short words for what happens to money."""
+"""A test harness that combines a ledger, a chain and an outbox under a manual clock."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ from swarm.model import Status, TaskId
 from swarm.wire import TaskView
 from tests.rendezvous.ledger_harness import World
 
-#: Final with two blocks on top; nothing waits for others, and a doubt is believed at once.
+#: Two confirmations, no batching delay, and no grace period for foreign nonces.
 FAST_RULES = Rules(finality_blocks=2, watch_blocks=8, stuck_blocks=3, linger_s=0.0, doubt_s=0.0)
 REWARD = 10**15
 
 
 def worker(name: str) -> WorkerRef:
-    """A worker with an address of its own."""
+    """Return a worker whose address is derived from its name."""
     key = hashlib.sha256(name.encode()).digest()
     return WorkerRef(Account.from_key(key).address, f"{name}-instance")
 
@@ -46,7 +46,7 @@ ALICE, BOB = worker("alice"), worker("bob")
 
 
 class WorldLedger:
-    """The ledger of a ``World`` as the pay desk uses it."""
+    """An adapter that gives a ``World`` the async interface of ``Ledger``."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -62,7 +62,7 @@ class WorldLedger:
 
 
 class PayWorld(World):
-    """One root's ledger, and its sender."""
+    """One root's ledger and outbox."""
 
     def __init__(
         self, path: Path, rpc: Rpc, signer: LocalSigner, contract: str, *, chain_id: int, rules: Rules = FAST_RULES
@@ -78,11 +78,10 @@ class PayWorld(World):
         self.follower: ChannelFollower | None = None
 
     def on_chain(self, finality: Finality) -> PayerOnChain:
-        """What the chain has of this root."""
         return PayerOnChain(self.rpc, self.contract, self.signer.address, finality)
 
     async def claim_key(self, holder: str = "root") -> Sender:
-        """Become the signer, as a starting root does."""
+        """Claim the signing key, as a root does at startup."""
         head = int(await self.rpc.call("eth_blockNumber"), 16)
         block = await self.rpc.call("eth_getBlockByNumber", hex(head), False)
         nonce = int(await self.rpc.call("eth_getTransactionCount", self.signer.address, "latest"), 16)
@@ -110,115 +109,104 @@ class PayWorld(World):
         return row
 
     async def rounds(self, most: int = 20) -> None:
-        """Let the sender work until nothing moves."""
+        """Run outbox rounds until there is no progress."""
         if self.sender is None:
             await self.claim_key()
         assert self.sender is not None
         for _ in range(most):
-            done = await self.sender.round()
-            self.worries = done.worries
-            if not done.moved:
+            result = await self.sender.round()
+            self.worries = result.worries
+            if not result.moved:
                 return
 
     async def one_round(self) -> Round:
-        """A single round."""
         if self.sender is None:
             await self.claim_key()
         assert self.sender is not None
-        done = await self.sender.round()
-        self.worries = done.worries
-        return done
+        result = await self.sender.round()
+        self.worries = result.worries
+        return result
 
     async def settle_down(self, blocks: int = 3, times: int = 3) -> None:
-        """Rounds and blocks by turns, until everything that can be final is."""
+        """Alternate outbox rounds and mining, so that pending transactions become final."""
         for _ in range(times):
             await self.rounds()
             for _ in range(blocks):
                 await self.rpc.call("evm_mine")
         await self.rounds()
 
-    # ── what is to be seen ────────────────────────────────────────────────────────────────────────────────────────
+    # ── queries ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     @property
     def worry_codes(self) -> set[WorryCode]:
-        """What is in the way."""
+        """The codes of the last round's alert conditions."""
         return {worry.code for worry in self.worries}
 
     def view(self, task: TaskId) -> TaskView:
-        """A task as its owner sees it."""
-        found = self.reader.task(task)
-        assert found is not None
-        return found
+        view = self.reader.task(task)
+        assert view is not None
+        return view
 
     def intents(self) -> list[Intent]:
-        """All of them."""
         return self.reader.intents(self.signer.address)
 
     async def chain_task(self, task: TaskId, generation: int = 1) -> ChainTask:
-        """A task as the contract has it."""
         data = calldata.task_call(self.signer.address, chain_task_id(task, generation))
         return escrow.decode_task(
             await self.rpc.call("eth_call", {"to": self.contract, "data": "0x" + data.hex()}, "latest")
         )
 
     async def balance(self) -> int:
-        """The requester's free balance in the contract."""
+        """Return the requester's free escrow balance."""
         data = "0x" + calldata.balance_call(self.signer.address).hex()
-        answer = await self.rpc.call("eth_call", {"to": self.contract, "data": data}, "latest")
-        return escrow.decode_balance(answer)
+        result = await self.rpc.call("eth_call", {"to": self.contract, "data": data}, "latest")
+        return escrow.decode_balance(result)
 
     async def channel(self, payee: str) -> Channel:
-        """A worker's channel on the newest block."""
         data = "0x" + calldata.channel_call(self.signer.address, payee).hex()
         return escrow.decode_channel(await self.rpc.call("eth_call", {"to": self.contract, "data": data}, "latest"))
 
     async def follow(self) -> int:
-        """Take in what the chain has of channels, as the pay desk does at each sweep."""
+        """Refresh the channels from the chain, as the reconciler does in each sweep."""
         if self.follower is None:
             self.follower = ChannelFollower(WorldLedger(self), self.on_chain(Finality(self.rules)))
         return await self.follower.follow()
 
     async def ether(self, address: str) -> int:
-        """An account's wei."""
         return int(await self.rpc.call("eth_getBalance", address, "latest"), 16)
 
-    # ── what happens ──────────────────────────────────────────────────────────────────────────────────────────────
+    # ── worker actions ────────────────────────────────────────────────────────────────────────────────────────────
 
     def claim_one(self, who: WorkerRef = ALICE) -> LeaseRef:
-        """A worker takes the next task."""
         (lease,) = self.claim(who)
         return lease
 
     def complete_one(self, lease: LeaseRef, who: WorkerRef = ALICE) -> None:
-        """A worker completes what it took."""
         assert self.complete(who, lease, cid=raw_cid(b"result")) is Status.COMPLETED
 
     def run_task(self, who: WorkerRef = ALICE, content: bytes = b"result") -> TaskId:
-        """A worker takes the next task and completes it."""
+        """Claim the next task and complete it."""
         lease = self.claim_one(who)
         assert self.complete(who, lease, cid=raw_cid(content)) is Status.COMPLETED
         return lease.task
 
     def fail_task(self, who: WorkerRef = ALICE) -> TaskId:
-        """A worker takes the next task and fails it for good."""
+        """Claim the next task and fail it permanently."""
         (lease,) = self.claim(who)
         assert self.fail(who, lease, reason="http_4xx") is Status.FAILED
         return lease.task
 
 
 async def check_books(world: PayWorld, *, all_settled: bool = True) -> None:
-    """Ledger and chain agree to the wei, and every (task, generation) was settled exactly once, or never funded.
-
-    Every event of the contract for this key is compared with every intent; the contract's ether is what it owes.
-    """
+    """Assert that the audit passes, that the contract is solvent, and that each funding was settled exactly once."""
     auditor = Auditor(WorldLedger(world), world.on_chain(Finality(Rules(finality_blocks=0))))
     report = await auditor.audit()
     assert report.differences == []
     intents = world.intents()
     channels = world.reader.channels(world.signer.address)
-    locked = [await world.channel(each.payee) for each in channels]
-    held = await world.ether(world.contract)
-    assert held == report.open_wei + report.balance_wei + sum(each.locked_wei for each in locked)
+    locked = [await world.channel(row.payee) for row in channels]
+    contract_wei = await world.ether(world.contract)
+    assert contract_wei == report.open_wei + report.balance_wei + sum(row.locked_wei for row in locked)
     by_key: dict[str, list[Intent]] = {}
     for intent in intents:
         if intent.task is not None:
@@ -231,13 +219,13 @@ async def check_books(world: PayWorld, *, all_settled: bool = True) -> None:
         if not all_settled:
             continue
         if funding[0].state is IntentState.DONE:
-            assert [each.state for each in settling] == [IntentState.DONE], (key, settling)
+            assert [row.state for row in settling] == [IntentState.DONE], (key, settling)
         else:
             assert funding[0].state in (IntentState.VOID, IntentState.PARKED), (key, funding)
-        for each in pair:
-            if each.task is None or each.generation is None:
+        for row in pair:
+            if row.task is None or row.generation is None:
                 continue
-            state = (await world.chain_task(each.task, each.generation)).state
-            wanted: dict[Any, TaskState] = {"complete": TaskState.PAID, "fail": TaskState.FAILED}
+            state = (await world.chain_task(row.task, row.generation)).state
+            expected: dict[Any, TaskState] = {"complete": TaskState.PAID, "fail": TaskState.FAILED}
             if settling and settling[0].state is IntentState.DONE:
-                assert state is wanted[settling[0].kind.value], key
+                assert state is expected[settling[0].kind.value], key

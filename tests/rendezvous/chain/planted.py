@@ -1,4 +1,4 @@
-"""Bugs of the outbox that are planted into a simulated life, to show that the simulation finds them."""
+"""Deliberate outbox bugs, used to prove that the simulation detects them."""
 
 from __future__ import annotations
 
@@ -13,22 +13,22 @@ from rendezvous.money.ops import Signed, Transaction, TxState
 
 
 class Bug(StrEnum):
-    """What is wrong."""
+    """The available bugs."""
 
-    #: The sender's epoch doesn't stand in the WHERE of what signs: a paused holder that wakes signs.
+    #: The epoch check is missing, so a stale sender can still sign.
     STALE_SIGN = "stale_sign"
-    #: What is sent again takes a new nonce, instead of being the bytes that were sent before.
+    #: A resend uses a new nonce instead of the stored bytes.
     RESEND_NEW_NONCE = "resend_new_nonce"
 
 
-_SOUND = (journal.HOLD_SENDER, journal.TAKE_NONCE)
+_ORIGINAL_SQL = (journal.HOLD_SENDER, journal.TAKE_NONCE)
 
 
 def plant(bug: Bug | None) -> type[Outbox]:
-    """Plant a bug into this process, or take out the one before; the sender that goes with it."""
-    held, nonce = map(_without_epoch, _SOUND) if bug is Bug.STALE_SIGN else _SOUND
+    """Replace this process's injected bug with ``bug``, and return the outbox class to use."""
+    held, nonce = map(_without_epoch, _ORIGINAL_SQL) if bug is Bug.STALE_SIGN else _ORIGINAL_SQL
     journal.HOLD_SENDER, journal.TAKE_NONCE = held, nonce  # type: ignore[misc]
-    return _ResendsAnew if bug is Bug.RESEND_NEW_NONCE else Outbox
+    return _NewNonceOutbox if bug is Bug.RESEND_NEW_NONCE else Outbox
 
 
 def _without_epoch(statement: Sql) -> Sql:
@@ -39,11 +39,11 @@ def _without_epoch(statement: Sql) -> Sql:
     return changed
 
 
-class _ResendsAnew(Outbox):
+class _NewNonceOutbox(Outbox):
     async def _resend(self, transaction: Transaction) -> bool:
-        if transaction.state is TxState.SIGNED:  # it is sent for the first time
+        if transaction.state is TxState.SIGNED:  # first send
             return await super()._resend(transaction)
-        nonce, last = self._book.sender.next_nonce, transaction.attempts[-1]
+        nonce, last = self._backlog.sender.next_nonce, transaction.attempts[-1]
         fees = Fees(max_fee_wei=last.max_fee_wei, tip_wei=last.tip_wei)
         entry = Signed(
             nonce=nonce,

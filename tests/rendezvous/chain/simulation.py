@@ -1,8 +1,8 @@
-"""One seed, one life of a paid swarm: workers, requesters, a moody chain, a dying root; and what must hold of it.
+"""A deterministic simulation of a paid swarm with an unreliable chain and a crashing root.
 
-Everything runs on virtual time and one random generator, so that a seed replays its run step by step. Ledger, sender
-and contract are the real ones; the chain's pool and node are ``FakeChain``'s. Chaos first, then everything heals, and
-the books are compared.
+It uses virtual time and one random generator, so a seed reproduces a run exactly. The ledger, outbox and contract are
+real, and ``FakeChain`` provides the node and mempool. A run injects failures, lets the system recover, and then
+compares the ledger with the chain.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ from swarm.content.cid import raw_cid
 from swarm.errors import RpcSaid, RpcUnreachable
 from swarm.eth.vouchers import chain_task_id
 from swarm.model import TERMINAL, Settle, Status, TaskId
-from tests.rendezvous.chain.dying_books import DyingBooks
+from tests.rendezvous.chain.crashing_ledger import DyingBooks
 from tests.rendezvous.chain.failures import Between, Killed
 from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, signer_of
 from tests.rendezvous.chain.holders import Holders
@@ -56,20 +56,20 @@ from tests.rendezvous.ledger_harness import World, new_task
 ROOT = address_of("root")
 ETHER = 10**18
 REWARDS = (10**15, 2 * 10**15, 7)
-#: The code of an account that takes no ether: what it is paid is credited to it in the contract.
+#: Bytecode that rejects ether, so that payments are credited to the account's escrow balance.
 REJECTS = bytes.fromhex("60006000fd")
-#: Rounds and blocks that healing may take: a parked item waits for minutes, which are many blocks.
+#: Recovery steps allowed. A failed intent waits for minutes, which is many blocks.
 HEALING_MOST = 80
-#: The transaction of these bytes, and the nonces of others that do the same and may still do it.
+#: Find a raw transaction, and the nonces of any live duplicates of its payload.
 SENT = text(
     "SELECT t.nonce, t.state, (SELECT group_concat(other.nonce) FROM transactions other "
     "WHERE other.data = t.data AND length(t.data) > 4 AND other.nonce <> t.nonce "
     "AND other.state NOT IN ('reverted', 'abandoned') "
-    # a channel may be given the same again, once the first is there
+    # A channel may get an identical top-up once the previous one is final.
     "AND (substr(t.data, 1, 4) <> :fund OR other.state NOT IN ('final', 'buried'))) AS others "
     "FROM attempts a JOIN transactions t ON t.sender = a.sender AND t.nonce = a.nonce WHERE a.raw = :raw"
 )
-#: How many tasks show a flag without what it rests on, or don't show it although that is there.
+#: Count the tasks whose on_chain, paid or refunded mark disagrees with their intents.
 WRONG_FLAGS = text(
     """
     WITH done AS (SELECT kind, key FROM intents WHERE task IS NOT NULL AND state = 'done'),
@@ -84,18 +84,18 @@ WRONG_FLAGS = text(
     FROM shown
     """
 )
-#: Rounds in which a sender may find something to do, while the chain stands still.
+#: Rounds in which the outbox may keep making progress without a new block.
 ROUNDS_MOST = 50
 
 
 class Simulation:
-    """One run.
+    """One simulation run.
 
     Args:
-        seed: all of its chance.
-        directory: where its ledger is.
-        tell: gets a line for each step, when a seed is replayed.
-        bug: what is wrong with the outbox in this life.
+        seed: The random seed.
+        directory: The directory for the ledger.
+        tell: A callback that receives one line per step, for debugging a seed.
+        bug: A bug to inject into the outbox.
     """
 
     def __init__(
@@ -106,11 +106,11 @@ class Simulation:
         self.counts: Counter[str] = Counter()
         rng = self.rng
         self.world = World(directory / "ledger.sqlite", LedgerSettings(host_rate_per_s=0, payer=ROOT))
-        self.sender_kind = plant(bug)
+        self.outbox_class = plant(bug)
         self.chain = FakeChain(random.Random(rng.random()))
         self.chain.give(ROOT, (1000 if rng.random() < 0.9 else 1) * ETHER)
-        self.between = Between(self.chain)
-        self.between.watch = self.check_sent
+        self.flaky_rpc = Between(self.chain)
+        self.flaky_rpc.watch = self.check_sent
         self.rules = Rules(
             finality_blocks=rng.randint(1, 4),
             watch_blocks=rng.randint(4, 12),
@@ -121,22 +121,22 @@ class Simulation:
             doubt_s=rng.choice((0.0, 30.0)),
             finalized_tag=rng.random() < 0.3,
         )
-        if self.rules.finalized_tag and rng.random() < 0.7:  # else a node that knows no finalized block
+        if self.rules.finalized_tag and rng.random() < 0.7:  # otherwise the node has no finalized tag
             self.chain.finality_blocks = rng.randint(2, 12)
-        #: Whether some jobs are settled by vouchers; workers, or others for them, redeem these without the root.
-        self.by_voucher = rng.random() < 0.4
+        #: If set, some jobs pay with vouchers, which are redeemed without the root.
+        self.uses_channels = rng.random() < 0.4
         self.holders = Holders(self.chain, self.world, signer_of("root"))
         self.workers = [WorkerRef(address_of(f"worker-{n}"), f"instance-{n}") for n in range(rng.randint(1, 20))]
         for worker in self.workers:
             if rng.random() < 0.15:
                 self.chain.put_code(worker.address, REJECTS)
         self.tasks: list[TaskId] = []
-        self.tasks_most = rng.randint(5, 300) if rng.random() < 0.2 else rng.randint(5, 60)
+        self.max_tasks = rng.randint(5, 300) if rng.random() < 0.2 else rng.randint(5, 60)
         self.leases: list[tuple[WorkerRef, LeaseRef]] = []
         self.sender: Outbox | None = None
         self.follower: ChannelFollower | None = None
         self.paused: list[Outbox] = []
-        self.books = DyingBooks(self)
+        self.ledger = DyingBooks(self)
         self.foreign = rng.random() < 0.3
         window = rng.randint(3, 40)
         self.auditor = Auditor(
@@ -146,7 +146,7 @@ class Simulation:
         self.deposits = 0
 
     def run(self) -> None:
-        """Chaos, healing, comparison."""
+        """Inject failures, recover, and check the invariants."""
         with structlog.testing.capture_logs():
             try:
                 asyncio.run(self._run())
@@ -175,8 +175,8 @@ class Simulation:
             (1, "money"),
             (1, "audit"),
             (3 if self.foreign else 0, "foreign"),
-            (12 if self.by_voucher else 0, "follow"),
-            (8 if self.by_voucher else 0, "redeem"),
+            (12 if self.uses_channels else 0, "follow"),
+            (8 if self.uses_channels else 0, "redeem"),
         ]
         weights, names = zip(*actions, strict=True)
         for _ in range(self.rng.randint(100, 350)):
@@ -188,10 +188,10 @@ class Simulation:
         await self.heal()
         await self.check()
 
-    # ── what happens ──────────────────────────────────────────────────────────────────────────────────────────────
+    # ── actions ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     async def do_submit(self) -> None:
-        amount = min(self.rng.randint(1, 12), self.tasks_most - len(self.tasks))
+        amount = min(self.rng.randint(1, 12), self.max_tasks - len(self.tasks))
         if amount > 0:
             ids = [str(UUID(int=self.rng.getrandbits(128))) for _ in range(amount + 1)]
             self.tasks += self.world.submit(
@@ -206,7 +206,7 @@ class Simulation:
                     for task in ids[1:]
                 ),
                 job=ids[0],
-                settle=Settle.CHANNEL if self.by_voucher and self.rng.random() < 0.6 else Settle.TASK,
+                settle=Settle.CHANNEL if self.uses_channels and self.rng.random() < 0.6 else Settle.TASK,
             )
 
     async def do_claim(self) -> None:
@@ -220,10 +220,10 @@ class Simulation:
 
     def finish_one(self) -> None:
         worker, lease = self.leases.pop(self.rng.randrange(len(self.leases)))
-        luck = self.rng.random()
-        if luck < 0.75:
+        roll = self.rng.random()
+        if roll < 0.75:
             self.world.complete(worker, lease, cid=raw_cid(lease.task.encode()))
-        elif luck < 0.9:
+        elif roll < 0.9:
             self.world.fail(worker, lease, reason=self.rng.choice(("http_4xx", "timeout")))
 
     async def do_cancel(self) -> None:
@@ -239,19 +239,19 @@ class Simulation:
 
     async def do_mine(self) -> None:
         for _ in range(self.rng.randint(1, 3)):
-            skip = frozenset(each for each in self.chain.pool if self.rng.random() < 0.2)
+            skip = frozenset(tx_hash for tx_hash in self.chain.pool if self.rng.random() < 0.2)
             self.chain.mine(skip=skip)
 
     async def do_reorg(self) -> None:
         depth = self.rng.randint(1, self.rules.finality_blocks)
-        if self.rng.random() < 0.3:  # deeper than what was thought to be final
+        if self.rng.random() < 0.3:  # deeper than the confirmation depth
             depth += self.rng.randint(1, self.rules.watch_blocks)
         row = self.world.reader.sender(ROOT)
-        if row is not None:  # what is buried stands: else it is another chain, and paying stops for good
+        if row is not None:  # a reorg past the anchor would count as another chain and stop payments
             depth = min(depth, self.chain.head.number - row.anchor_number)
         self.chain.reorg(depth, forget=self.rng.choice((0.0, 0.5)))
         for _ in range(self.rng.randint(0, depth + 1)):
-            self.chain.mine(skip=frozenset(each for each in self.chain.pool if self.rng.random() < 0.5))
+            self.chain.mine(skip=frozenset(tx_hash for tx_hash in self.chain.pool if self.rng.random() < 0.5))
 
     async def do_drop(self) -> None:
         if self.chain.pool:
@@ -270,21 +270,21 @@ class Simulation:
         self.restart()
 
     def restart(self) -> None:
-        """The root starts anew; the old sender may be a process that only paused."""
+        """Restart the root. The old outbox is kept, to simulate a process that was only paused."""
         if self.sender is not None and len(self.paused) < 3:
             self.paused.append(self.sender)
         self.sender = self.follower = None
-        self.world.core._abandon()  # as a new process: no transaction, nothing believed; compiling anew takes 0.3 s
+        self.world.core._abandon()  # reset the transaction and caches; reopening would take 0.3 s
 
     async def do_wake_paused(self) -> None:
-        """A paused holder wakes: it must not get anything signed or written."""
+        """Resume a stale sender, which must not sign or write anything."""
         if not self.paused or self.sender is None:
             return
-        sent = len(self.between.sent)
+        sent = len(self.flaky_rpc.sent)
         with contextlib.suppress(SenderLost, RpcUnreachable):
             await self.paused.pop().round()
-            raise AssertionError("a sender of an earlier epoch did a round")
-        assert len(self.between.sent) == sent, "a sender of an earlier epoch sent something"
+            raise AssertionError("a sender with a stale epoch completed a round")
+        assert len(self.flaky_rpc.sent) == sent, "a sender with a stale epoch sent a transaction"
 
     async def do_money(self) -> None:
         self.deposits += 1
@@ -294,7 +294,7 @@ class Simulation:
                 kind=kind,
                 key=f"money-{self.deposits}",
                 sender=ROOT,
-                amount_wei=self.rng.choice(REWARDS) + self.deposits,  # no two are the same transaction
+                amount_wei=self.rng.choice(REWARDS) + self.deposits,  # keeps the payloads distinct
                 payee=address_of("bank"),
             )
         )
@@ -304,22 +304,22 @@ class Simulation:
             await self.follow()
 
     async def follow(self) -> None:
-        """Take in what the chain has of channels, as the pay desk does at each sweep."""
-        if self.follower is None or self.rng.random() < 0.1:  # what was missed by a reorganisation is seen hourly
+        """Refresh the channels from the chain, as the reconciler does in each sweep."""
+        if self.follower is None or self.rng.random() < 0.1:  # simulates the hourly full refresh
             self.follower = ChannelFollower(WorldLedger(self.world), self.on_chain())
         await self.follower.follow()
 
     async def do_redeem(self) -> None:
-        """Somebody redeems what a worker has, be it old."""
+        """Redeem a random worker's voucher, which may be outdated."""
         self.holders.redeem_any(self.rng.choice(self.workers).address, self.rng)
 
     async def do_audit(self) -> None:
-        """Between reorganisations it may find what isn't so; in the end it must not."""
+        """Run an audit. Reorgs can cause temporary discrepancies, so only the last audit must pass."""
         with contextlib.suppress(RpcSaid, RpcUnreachable):
             await self.auditor.audit()
 
     async def do_foreign(self) -> None:
-        """Another program uses our key."""
+        """Send a transaction with the root's key, bypassing the ledger."""
         signed = signer_of("root").sign_transaction(
             {
                 "type": 2,
@@ -333,16 +333,16 @@ class Simulation:
                 "maxPriorityFeePerGas": 10**12,
             }
         )
-        with contextlib.suppress(RpcSaid, RpcUnreachable):  # the pool has a better one, or an outage
+        with contextlib.suppress(RpcSaid, RpcUnreachable):  # underpriced replacement, or an outage
             await self.chain.call("eth_sendRawTransaction", "0x" + signed.raw.hex())
 
     async def do_round(self) -> None:
-        """A round of the sender, which may be cut anywhere."""
-        self.books.die = self.rng.choice((None,) * 12 + ("before", "after", "paused"))
-        luck = self.rng.random()
-        self.between.die_before_send = luck < 0.04
-        self.between.die_after_send = 0.04 <= luck < 0.08
-        self.between.silent_after_send = 0.08 <= luck < 0.12
+        """Run an outbox round that may be interrupted at any point."""
+        self.ledger.die = self.rng.choice((None,) * 12 + ("before", "after", "paused"))
+        roll = self.rng.random()
+        self.flaky_rpc.die_before_send = roll < 0.04
+        self.flaky_rpc.die_after_send = 0.04 <= roll < 0.08
+        self.flaky_rpc.silent_after_send = 0.08 <= roll < 0.12
         try:
             await self.one_round()
         except Killed:
@@ -350,11 +350,11 @@ class Simulation:
         except (RpcUnreachable, SenderLost):
             pass
         finally:
-            self.books.die = None
-            self.between.die_before_send = self.between.die_after_send = self.between.silent_after_send = False
+            self.ledger.die = None
+            self.flaky_rpc.die_before_send = self.flaky_rpc.die_after_send = self.flaky_rpc.silent_after_send = False
 
     async def one_round(self) -> bool:
-        """A round; the key is claimed first where it must be."""
+        """Run an outbox round, claiming the key first if needed."""
         if self.sender is None:
             if self.chain.down:
                 raise RpcUnreachable("fake", "gone")
@@ -362,9 +362,9 @@ class Simulation:
         return (await self.sender.round()).moved
 
     def new_sender(self) -> Outbox:
-        """Another process with the key."""
-        return self.sender_kind(
-            self.books,
+        """Create the outbox of a new process."""
+        return self.outbox_class(
+            self.ledger,
             self.on_chain(),
             signer_of("root"),
             chain_id=CHAIN_ID,
@@ -373,11 +373,11 @@ class Simulation:
         )
 
     def on_chain(self) -> PayerOnChain:
-        """What the chain has of this root, through a node that errs."""
-        return PayerOnChain(self.between, CONTRACT, ROOT, Finality(self.rules))
+        """Return contract queries that go through the failure injector."""
+        return PayerOnChain(self.flaky_rpc, CONTRACT, ROOT, Finality(self.rules))
 
     def claim(self) -> Sender:
-        """As a starting root does."""
+        """Claim the signing key, as a root does at startup."""
         anchor = self.chain.blocks[0]
         row = self.world.do(
             ClaimSender(
@@ -394,24 +394,24 @@ class Simulation:
         assert isinstance(row, Sender)
         return row
 
-    # ── healing ───────────────────────────────────────────────────────────────────────────────────────────────────
+    # ── recovery ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     async def heal(self) -> None:
-        """Everything works again, and nobody wants anything new: what was begun must come to its end."""
+        """Stop injecting failures and submitting work, and require all pending work to finish."""
         self.tell("healing")
         self.chain.down, self.chain.lag, self.chain.base_fee = False, 0, 10**9
         self.chain.give(ROOT, 1000 * ETHER)
         self.leases.clear()
-        left = [task for task in self.tasks if self.world.task(task).status not in TERMINAL]
-        if left:
-            self.world.cancel(*left)
+        unfinished = [task for task in self.tasks if self.world.task(task).status not in TERMINAL]
+        if unfinished:
+            self.world.cancel(*unfinished)
         for _ in range(HEALING_MOST):
             self.world.later(60.0)
             await self.rounds()
             self.follower = None
             await self.follow()
             final = await Finality(self.rules).look(self.chain)
-            seen = all((each.seen_number or 0) <= final for each in self.world.reader.channels(ROOT))
+            caught_up = all((each.seen_number or 0) <= final for each in self.world.reader.channels(ROOT))
             row = self.world.reader.sender(ROOT)
             if row is not None and row.stopped is not None:
                 assert self.foreign or self.rules.doubt_s == 0, row.stopped
@@ -419,77 +419,74 @@ class Simulation:
                 self.world.do(ResumeSender(address=ROOT, next_nonce=nonce))
             self.world.do(RetryParked(address=ROOT))
             self.chain.mine()
-            if seen and self.is_quiet():  # the chain is as long again as what was seen of it
+            if caught_up and self.is_idle():  # the chain has regrown past every block that the ledger recorded
                 return
-        raise AssertionError(f"it didn't come to an end: {[each for each in self.intents() if not ended(each)][:3]}")
+        raise AssertionError(f"unfinished intents: {[each for each in self.intents() if not is_finished(each)][:3]}")
 
     async def rounds(self) -> None:
-        """Let the sender work until nothing moves."""
+        """Run outbox rounds until there is no progress."""
         for _ in range(ROUNDS_MOST):
             if not await self.one_round():
                 return
-        raise AssertionError("the sender never rests")
+        raise AssertionError("the outbox never becomes idle")
 
-    def is_quiet(self) -> bool:
-        """Whether nothing is left to do, also for those who only watch."""
-        return all(ended(intent) for intent in self.intents()) and not self.world.value(
+    def is_idle(self) -> bool:
+        """Return True if all intents are finished and all transactions are final."""
+        return all(is_finished(intent) for intent in self.intents()) and not self.world.value(
             "SELECT count(*) FROM transactions WHERE state IN ('signed', 'sent', 'mined', 'foreign')"
         )
 
     def intents(self) -> list[Intent]:
-        """All of them."""
         return self.world.reader.intents(ROOT)
 
-    # ── what must hold ────────────────────────────────────────────────────────────────────────────────────────────
+    # ── invariants ────────────────────────────────────────────────────────────────────────────────────────────────
 
     def check_sent(self, raw: str) -> None:
-        """Whatever is sent was stored before, and one intent has one nonce, until that brought nothing for good."""
+        """Assert that a transaction was stored before being sent, and that no other live nonce has its payload."""
         with self.world.reading.connect() as connection:
-            found = connection.execute(SENT, {"raw": bytes.fromhex(raw[2:]), "fund": escrow.call("fund", ())[:4]}).all()
-        assert len(found) == 1, "bytes were sent that aren't in the ledger"
-        nonce, state, others = found[0]
-        assert others is None, f"what nonce {nonce} ({state}) does is under way with nonce {others} too"
+            rows = connection.execute(SENT, {"raw": bytes.fromhex(raw[2:]), "fund": escrow.call("fund", ())[:4]}).all()
+        assert len(rows) == 1, "a transaction was sent without being stored"
+        nonce, state, others = rows[0]
+        assert others is None, f"the payload of nonce {nonce} ({state}) is also in flight with nonce {others}"
 
     def check_signed(self, entry: Signed) -> None:
-        """A payment is signed only when its funding is final."""
-        state = {(each.kind.slot, each.key): each.state for each in self.intents()}
-        by_number = {each.n: each for each in self.intents()}
+        """Assert that a settlement is signed only after its funding is final."""
+        state = {(intent.kind.slot, intent.key): intent.state for intent in self.intents()}
+        by_number = {intent.n: intent for intent in self.intents()}
         for item in entry.items:
             if item.kind in (IntentKind.COMPLETE, IntentKind.FAIL):
                 assert state["create", by_number[item.n].key] is IntentState.DONE
 
     def is_final(self, nonce: int) -> bool:
-        """Whether the ledger says so of a transaction."""
         return self.world.value(f"SELECT state FROM transactions WHERE nonce = {int(nonce)}") == "final"  # noqa: S608
 
     def check_flags_now(self) -> None:
-        """At every moment a flag stands exactly as long as what it rests on."""
+        """Assert that each task's marks match its intents. This holds after every step."""
         with self.world.reading.connect() as connection:
             wrong = connection.execute(WRONG_FLAGS).one()
-        assert not any(wrong), f"tasks show on_chain, paid or refunded wrongly: {wrong}"
+        assert not any(wrong), f"tasks with an incorrect on_chain, paid or refunded mark: {wrong}"
 
     def check_finalized(self, entry: Finalized) -> None:
-        """A verdict rests on a block that is deep enough."""
-        deep = self.chain.blocks[: max(0, len(self.chain.blocks) - self.rules.finality_blocks)]
+        """Assert that a recorded outcome comes from a final block."""
+        final_blocks = self.chain.blocks[: max(0, len(self.chain.blocks) - self.rules.finality_blocks)]
         if self.rules.finalized_tag and self.chain.finality_blocks is not None:
-            deep = self.chain.blocks[: self.chain.finalized + 1]
-        found = [
+            final_blocks = self.chain.blocks[: self.chain.finalized + 1]
+        statuses = [
             block.receipts[hash_]["status"] == "0x1"
-            for block in deep
+            for block in final_blocks
             for hash_ in block.transactions
             if (self.chain.known[hash_].sender, self.chain.known[hash_].nonce) == (ROOT, entry.nonce)
         ]
-        assert found == [entry.ok], "a verdict was given before it was final"
+        assert statuses == [entry.ok], "an outcome was recorded before it was final"
 
     async def check_audit(self) -> None:
-        """The audit finds that ledger and chain are equal to the wei."""
         report = await self.auditor.audit()
         assert report.differences == [], report.differences
         assert report.open_wei == 0
         assert report.balance_wei == self.chain.balance(ROOT)
 
     async def check(self) -> None:
-        """Ledger and chain are equal to the wei; each (task, generation) was settled exactly once."""
+        """Assert that the ledger and the chain agree exactly, and that each funding was settled once."""
         chain, intents = self.chain, self.intents()
         chain.check_solvent()
         events = [event for event in chain.events() if ROOT in (event.args.get("requester"), event.args.get("account"))]
@@ -506,8 +503,8 @@ class Simulation:
             each.amount_wei for each in intents if each.kind is IntentKind.WITHDRAW and each.state is IntentState.DONE
         )
         for worker in self.workers:
-            had = chain.ether(worker.address) + chain.balance(worker.address)
-            assert had == owed[worker.address] + chain.channel(ROOT, worker.address).settled_wei
+            received_wei = chain.ether(worker.address) + chain.balance(worker.address)
+            assert received_wei == owed[worker.address] + chain.channel(ROOT, worker.address).settled_wei
         fundings = [intent for intent in intents if intent.kind is IntentKind.CREATE]
         for funding in fundings:
             on_chain = chain.task(ROOT, chain_task_id(funding.task or "", funding.generation or 0)).state
@@ -517,34 +514,33 @@ class Simulation:
                 assert (funding.state, on_chain, settled[funding.key]) == (IntentState.VOID, TaskState.NONE, 0)
         assert sum(settled.values()) == sum(event.name == "TaskCreated" for event in events)
         self.check_flags({funding.key: funding for funding in fundings})
-        if self.by_voucher:
+        if self.uses_channels:
             await self.check_vouchers()
 
     async def check_vouchers(self) -> None:
-        """Whoever redeems what was earned on channels gets all of it, and the ledger sees that."""
+        """Assert that channel earnings can be redeemed in full, and that the ledger records the redemptions."""
         for worker in self.workers:
             self.holders.check(worker.address)
         self.chain.check_solvent()
         for _ in range(self.rules.finality_blocks + (self.chain.finality_blocks or 0)):
             self.chain.mine()
         await self.follow()
-        for task in self.by_channel():
+        for task in self.channel_tasks():
             view = self.world.task(task)
             done = view.status == Status.COMPLETED
             assert (view.on_chain is not None, view.paid is not None, view.refunded) == (done, done, None), view
         await self.check_audit()
 
-    def by_channel(self) -> list[TaskId]:
-        """The tasks that are settled by vouchers."""
+    def channel_tasks(self) -> list[TaskId]:
         with self.world.reading.connect() as connection:
-            found = connection.execute(
+            rows = connection.execute(
                 text("SELECT t.id FROM tasks t JOIN jobs j ON j.n = t.job WHERE j.settle = 'channel'")
             )
-            return list(found.scalars())
+            return list(rows.scalars())
 
     def check_flags(self, fundings: dict[str, Intent]) -> None:
-        """What owners are shown is what the chain has."""
-        channel = set(self.by_channel())
+        """Assert that the marks shown to requesters match the chain."""
+        channel = set(self.channel_tasks())
         for task in [each for each in self.tasks if each not in channel]:
             view, generation = self.world.task(task), self.world.row(task).funding_generation
             funded = fundings[f"{task}:{generation}"].state is IntentState.DONE
@@ -558,6 +554,6 @@ class Simulation:
         self.counts["paid"] = paid_tasks
 
 
-def ended(intent: Intent) -> bool:
-    """Whether nothing more becomes of it. A withdrawal of more than there is waits for ever, by right."""
+def is_finished(intent: Intent) -> bool:
+    """Return True if an intent needs no more work. A withdrawal that exceeds the balance may wait forever."""
     return intent.state in (IntentState.DONE, IntentState.VOID) or intent.kind is IntentKind.WITHDRAW

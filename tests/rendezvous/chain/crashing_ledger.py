@@ -1,4 +1,4 @@
-"""The ledger as a simulated sender sees it: others write in between, and the process may die at each write."""
+"""Crash and concurrency injection for the simulated outbox's ledger writes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class DyingBooks:
-    """The ledger as the sender sees it, with others at work in between, and a process that dies."""
+    """A ledger wrapper that interleaves other writers and can crash the sender at any write."""
 
     def __init__(self, simulation: Simulation) -> None:
         self._sim = simulation
@@ -22,18 +22,18 @@ class DyingBooks:
 
     async def call(self, op: Record) -> tuple[bool, ...] | SenderHeld:
         sim = self._sim
-        answer: tuple[bool, ...] | SenderHeld
+        result: tuple[bool, ...] | SenderHeld
         signed: Signed | None = None
         if op.entries and self.die == "before":
             raise Killed
-        if op.entries and self.die == "paused":  # and another process took the key over meanwhile
+        if op.entries and self.die == "paused":  # another process takes over the key during the pause
             self.die = None
             sim.restart()
             sim.sender = sim.new_sender()
-            answer = sim.world.do(op)
-            assert isinstance(answer, SenderHeld), "a sender of an earlier epoch wrote"
-            return answer
-        if sim.rng.random() < 0.2:  # between reading the book and writing to it
+            result = sim.world.do(op)
+            assert isinstance(result, SenderHeld), "a sender with a stale epoch wrote to the ledger"
+            return result
+        if sim.rng.random() < 0.2:  # a concurrent change between the outbox's read and write
             await sim.rng.choice((sim.do_cancel, sim.do_finish, sim.do_claim))()
         for entry in op.entries:
             sim.counts[f"→ {type(entry).__name__.lower()}"] += 1
@@ -43,12 +43,12 @@ class DyingBooks:
                 signed = entry
             elif isinstance(entry, Finalized):
                 sim.check_finalized(entry)
-        answer = sim.world.do(op)
-        if signed is not None and answer == (True,):
+        result = sim.world.do(op)
+        if signed is not None and result == (True,):
             sim.check_signed(signed)
         if op.entries and self.die == "after":
             raise Killed
-        return answer
+        return result
 
     async def read(self, query: Callable[[LedgerReader], Any]) -> Any:
         return query(self._sim.world.reader)
