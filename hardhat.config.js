@@ -3,17 +3,17 @@ import { fileURLToPath } from "node:url";
 import ethers from "@nomicfoundation/hardhat-ethers";
 import nodeTestRunner from "@nomicfoundation/hardhat-node-test-runner";
 
-/** The only warnings that are let pass: [code, where]. */
-const LET_PASS = [
-  // OpenZeppelin's transient guard makes solc note that transient storage exists.
+/** The allowed compiler warnings, as [code, path pattern]. */
+const ALLOWED_WARNINGS = [
+  // OpenZeppelin's reentrancy guard triggers solc's generic warning about transient storage.
   ["2394", /^npm\/@openzeppelin\//],
-  // A contract of the tests is larger than a chain would take: it holds the escrow's code too.
+  // Test contracts embed the escrow's code and exceed the contract size limit.
   ["5574", /^project\/tests\//],
-  // Hardhat's own library that counts what is covered.
+  // Hardhat's coverage instrumentation library.
   ["2424", /^__NomicFoundationCoverage-/],
 ];
 
-/** Makes each other warning of the compiler an error. */
+/** Turns all other compiler warnings into errors. */
 const warningsAreErrors = {
   id: "warnings-are-errors",
   hookHandlers: {
@@ -21,10 +21,10 @@ const warningsAreErrors = {
       default: async () => ({
         async invokeSolc(context, compiler, input, config, next) {
           const output = await next(context, compiler, input, config);
-          const passes = (fault) =>
-            LET_PASS.some(([code, where]) => fault.errorCode === code && where.test(fault.sourceLocation?.file));
-          const errors = (output.errors ?? []).filter((fault) => !passes(fault));
-          return { ...output, errors: errors.map((fault) => ({ ...fault, type: "Error", severity: "error" })) };
+          const isAllowed = (error) =>
+            ALLOWED_WARNINGS.some(([code, path]) => error.errorCode === code && path.test(error.sourceLocation?.file));
+          const errors = (output.errors ?? []).filter((error) => !isAllowed(error));
+          return { ...output, errors: errors.map((error) => ({ ...error, type: "Error", severity: "error" })) };
         },
       }),
     }),
@@ -35,7 +35,7 @@ export default {
   plugins: [ethers, nodeTestRunner, warningsAreErrors],
   solidity: {
     version: "0.8.37",
-    // The compiler from npm: Hardhat would download one of its own.
+    // Use the compiler from npm, so that Hardhat does not download one.
     path: fileURLToPath(import.meta.resolve("solc/soljson.js")),
     settings: {
       // Runs on the Hardhat node (osaka) and on py-evm (prague) alike.
@@ -46,7 +46,7 @@ export default {
   paths: { tests: { solidity: "./tests/contracts", nodejs: "./tests/contracts" } },
   test: {
     solidity: {
-      // The seed is Hardhat's fixed one, so that a run can be repeated; another can be tried with FUZZ_SEED.
+      // Hardhat's fixed default seed makes runs reproducible. Set FUZZ_SEED to try another.
       fuzz: { runs: 256, ...(process.env.FUZZ_SEED && { seed: process.env.FUZZ_SEED }) },
       invariant: { runs: 64, depth: 100, failOnRevert: true },
     },

@@ -6,15 +6,15 @@ import {EIP712} from "@openzeppelin/contracts/utils/cryptography/EIP712.sol";
 import {ReentrancyGuardTransient} from "@openzeppelin/contracts/utils/ReentrancyGuardTransient.sol";
 import {ITaskEscrow} from "./ITaskEscrow.sol";
 
-/// @title Escrow for the tasks of a swarm
-/// @dev Solvency: the contract's ether equals the free balances, plus the rewards of open tasks, plus the collateral
-/// of all channels (more where ether was forced in). Effects come before interactions for each item of a batch.
-/// State that another party can change in a race is skipped in batches; what the caller controls reverts them.
+/// @title Escrow for swarm tasks
+/// @dev Solvency: the contract's ether equals all free balances, open rewards and channel collateral (or more, if ether
+/// was forced in). Effects precede interactions for each item of a batch. A batch skips items that another party could
+/// invalidate in a race, and reverts on errors that the caller controls.
 contract TaskEscrow is ITaskEscrow, EIP712, ReentrancyGuardTransient {
-    /// @dev What a payee gets to run on. A third party can't lower it: see `_push`.
+    /// @dev The gas stipend for a payee. A third party cannot lower it: see `_push`.
     uint256 private constant PUSH_GAS = 30_000;
 
-    /// @dev Left after a push: the credit of a payee that took nothing (a new slot, an event), and the loop's end.
+    /// @dev Gas reserved after a push, to credit a payee that rejected it (a new slot, an event) and end the loop.
     uint256 private constant PUSH_RESERVE = 45_000;
 
     bytes32 private constant VOUCHER_TYPEHASH =
@@ -27,7 +27,7 @@ contract TaskEscrow is ITaskEscrow, EIP712, ReentrancyGuardTransient {
     mapping(address requester => mapping(bytes32 taskId => Task)) private _tasks;
     mapping(address requester => mapping(address worker => Channel)) private _channels;
 
-    /// @param exitDelay How long a worker has to redeem after an exit began, in seconds; 1 minute to 30 days.
+    /// @param exitDelay The time a worker has to redeem after an exit starts, in seconds: 1 minute to 30 days.
     constructor(uint40 exitDelay) EIP712("TaskEscrow", "1") {
         if (exitDelay < 1 minutes || exitDelay > 30 days) revert BadExitDelay(exitDelay);
         EXIT_DELAY = exitDelay;
@@ -221,7 +221,7 @@ contract TaskEscrow is ITaskEscrow, EIP712, ReentrancyGuardTransient {
         if (task.state != TaskState.Open) revert TaskNotOpen(taskId);
     }
 
-    /// @dev Record the verdict; the caller moves the money.
+    /// @dev Record the outcome. The caller transfers the reward.
     function _close(bytes32 taskId, address assignee, bytes32 output, bool success) private returns (uint96 reward) {
         Task storage task = _open(taskId);
         reward = task.reward;
@@ -241,7 +241,7 @@ contract TaskEscrow is ITaskEscrow, EIP712, ReentrancyGuardTransient {
         if (recovered != voucher.requester) revert WrongSigner(recovered, voucher.requester);
     }
 
-    /// @dev Pay what is due up to `cumulative`, as far as the collateral goes. Returns 0 where nothing is due.
+    /// @dev Pay up to `cumulative`, limited by the collateral. Returns 0 if nothing is due.
     function _advance(address requester, address worker, uint96 cumulative, bytes32 tasksRoot)
         private
         returns (uint96 due)
@@ -258,7 +258,7 @@ contract TaskEscrow is ITaskEscrow, EIP712, ReentrancyGuardTransient {
         _push(worker, due);
     }
 
-    /// @dev Empty a channel; the caller credits the requester. `settled` stays: an old voucher never pays twice.
+    /// @dev Empty a channel. The caller credits the requester. `settled` is kept so that old vouchers cannot pay twice.
     function _return(address requester, address worker, Channel storage channel) private returns (uint96 returned) {
         returned = channel.locked;
         channel.locked = 0;
@@ -266,8 +266,8 @@ contract TaskEscrow is ITaskEscrow, EIP712, ReentrancyGuardTransient {
         emit ChannelClosed(requester, worker, returned);
     }
 
-    /// @dev Cover `total` by the value sent, and what is missing by the caller's free balance. The value counts as
-    /// deposited and spent at once, so that balances can be rebuilt from the events alone.
+    /// @dev Cover `total` from the value sent, then from the caller's free balance. The value is logged as a deposit so
+    /// that balances can be rebuilt from events alone.
     function _take(uint256 total) private {
         if (msg.value > total) revert ExcessValue(msg.value, total);
         if (msg.value != 0) emit Deposited(msg.sender, msg.value);
@@ -280,8 +280,8 @@ contract TaskEscrow is ITaskEscrow, EIP712, ReentrancyGuardTransient {
         _balances[msg.sender] = available - amount;
     }
 
-    /// @dev Pay, or credit where the payee doesn't take it. The gas check keeps a third party from starving the payee
-    /// by a low gas limit and so diverting the payment to credit: with it, the EVM's 63/64 rule leaves `PUSH_GAS`.
+    /// @dev Transfer ether, or credit the payee if that fails. The gas check guarantees `PUSH_GAS` under the EVM's
+    /// 63/64 rule, so a third party cannot turn a payment into a credit by choosing a low gas limit.
     function _push(address to, uint256 amount) private {
         if (gasleft() < PUSH_GAS + PUSH_GAS / 32 + PUSH_RESERVE) revert PushGasTooLow();
         if (!_call(to, amount, PUSH_GAS)) {
@@ -290,7 +290,7 @@ contract TaskEscrow is ITaskEscrow, EIP712, ReentrancyGuardTransient {
         }
     }
 
-    /// @dev Send ether and copy no return data, so that a payee can't make the copy dear.
+    /// @dev Send ether without copying return data, which a payee could inflate to waste gas.
     function _call(address to, uint256 amount, uint256 gasLimit) private returns (bool taken) {
         assembly ("memory-safe") {
             taken := call(gasLimit, to, amount, 0, 0, 0, 0)

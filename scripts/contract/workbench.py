@@ -1,4 +1,4 @@
-"""A copy of the contract and its tests that may be broken: artifacts of the project stay as they were built."""
+"""A temporary copy of the contract and its tests, which can be modified without affecting the project's build."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ COPIED = ["package.json", "hardhat.config.js", "contracts", "tests/contracts", "
 
 
 class Workbench:
-    """A copy in `directory`, with the project's own node_modules."""
+    """A copy in `directory` that shares the project's node_modules."""
 
     def __init__(self, directory: Path, node: str) -> None:
         self.directory = directory
@@ -22,7 +22,7 @@ class Workbench:
         self.node = node
 
     def hardhat(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        """Run Hardhat in the copy; what it says, errors too, is the result's stdout."""
+        """Run Hardhat in the copy, with stderr merged into stdout."""
         command = [self.node, "node_modules/hardhat/dist/src/cli.js", *arguments]
         return subprocess.run(
             command, cwd=self.directory, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity 0.8.37;
 
-/// @dev What the contract takes as it comes, encoded as Solidity encodes it: ids of tasks and the chain over them; and
-/// the hashes of receipts, which a contract of others may want to check.
+/// @dev Reference Solidity encodings of values that are opaque to the escrow: task IDs, the task hash chain, and the
+/// receipt hashes that third-party contracts may verify.
 contract Encoding {
     function chainTaskId(bytes16 task, uint256 generation) external pure returns (bytes32) {
         return keccak256(abi.encode(task, generation));

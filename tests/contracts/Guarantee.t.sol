@@ -5,8 +5,8 @@ import {ITaskEscrow} from "../../contracts/ITaskEscrow.sol";
 import {TaskEscrow} from "../../contracts/TaskEscrow.sol";
 import {vm} from "./Vm.sol";
 
-/// @dev I4: a voucher that a worker accepted by its rule is redeemable in full until EXIT_DELAY later, whatever the
-/// requester does meanwhile. And the edges of an exit.
+/// @dev I4: a voucher that a worker accepted stays fully redeemable for EXIT_DELAY, whatever the requester does. Also
+/// covers edge cases of exits.
 contract GuaranteeTest {
     uint40 private constant DELAY = 1 hours;
     uint256 private constant KEY = 0xA11CE;
@@ -34,7 +34,7 @@ contract GuaranteeTest {
         ITaskEscrow.Channel memory channel = _escrow.channelOf(_requester, _worker);
         uint96 cumulative = channel.settled + 1 + uint96(amount) % (channel.locked);
 
-        // the worker's rule: no exit under way, and covered
+        // A worker accepts a voucher only if it is covered and no exit is pending.
         require(channel.exitAt == 0 && cumulative <= uint256(channel.settled) + channel.locked, "rule");
         ITaskEscrow.Voucher memory voucher = _voucher(cumulative);
         uint256 acceptedAt = block.timestamp;
@@ -45,7 +45,7 @@ contract GuaranteeTest {
             _deed(deeds[i]);
             if (block.timestamp + waits[i] % 600 < acceptedAt + DELAY) vm.warp(block.timestamp + waits[i] % 600);
         }
-        // the last moment at which it must still be good
+        // The last moment at which the voucher must be redeemable.
         vm.warp(acceptedAt + DELAY - 1);
         _deed(3);
         uint96 settledNow = _escrow.channelOf(_requester, _worker).settled;
@@ -53,7 +53,7 @@ contract GuaranteeTest {
         require(_worker.balance - held >= owed, "I4: the worker got less than its voucher promised");
     }
 
-    function test_an_exit_before_its_time_is_refused_with_the_time() public {
+    function test_early_exit_reverts_with_exit_time() public {
         _fund(10);
         vm.prank(_requester);
         _escrow.startExit(_one());
@@ -65,7 +65,7 @@ contract GuaranteeTest {
         vm.warp(exitAt);
         vm.prank(_requester);
         _escrow.finishExit(_one());
-        require(_escrow.balanceOf(_requester) == 10, "the collateral came back");
+        require(_escrow.balanceOf(_requester) == 10, "the collateral is returned");
     }
 
     function test_an_old_voucher_pays_nothing_after_close_and_refund() public {
@@ -77,7 +77,7 @@ contract GuaranteeTest {
         _escrow.redeem(voucher);
     }
 
-    function test_a_debt_stays_a_debt_until_it_is_topped_up() public {
+    function test_uncovered_amount_is_paid_after_top_up() public {
         _fund(10);
         ITaskEscrow.Voucher memory voucher = _voucher(25);
         _escrow.redeem(voucher);
@@ -87,7 +87,7 @@ contract GuaranteeTest {
         require(_worker.balance == 25, "pays the rest after a top-up");
     }
 
-    /// @dev What a requester might try: redeem in advance, settle, exit, finish, add.
+    /// @dev The requester's possible actions: redeem early, settle, start or finish an exit, or top up.
     function _deed(uint8 deed) private {
         uint8 kind = deed % 6;
         if (kind == 0) {

@@ -6,8 +6,8 @@ import {TaskEscrow} from "../../contracts/TaskEscrow.sol";
 import {GasBurningWorker, ReenteringWorker, RejectingWorker} from "./Workers.sol";
 import {vm} from "./Vm.sol";
 
-/// @dev Calls the escrow as three requesters and five workers would, in any order, and keeps its own books.
-/// Each action is legal (the runner fails on a revert), or tries what must be refused and fails where it isn't.
+/// @dev Calls the escrow in any order as three requesters and five workers, and tracks the expected state. Each action
+/// is either valid (a revert fails the run) or asserts that an invalid call reverts.
 contract Handler {
     uint40 public constant DELAY = 1 hours;
 
@@ -19,7 +19,7 @@ contract Handler {
     mapping(bytes32 id => address) private _ownerOf;
     uint256 private _nextId = 1;
 
-    // The books.
+    // Ghost variables.
     uint256 public ethIn;
     uint256 public ethOut;
     mapping(address requester => mapping(address worker => uint256)) public signed;
@@ -34,7 +34,7 @@ contract Handler {
     address[] private _everybody;
     mapping(address account => uint256) private _had;
 
-    /// @param auditing Whether to check I6 around each action, which takes most of the time.
+    /// @param auditing Check I6 around each action. This dominates the run time.
     constructor(bool auditing) {
         _auditing = auditing;
         escrow = new TaskEscrow(DELAY);
@@ -55,8 +55,7 @@ contract Handler {
         }
     }
 
-    /// @dev I6: of all accounts only `_mayLose`, which the action names, has less afterwards, counting what it holds,
-    /// can withdraw, and what is locked for it.
+    /// @dev I6: only the action's `_mayLose` account may lose value, counting its ether, free balance and locked funds.
     modifier audited() {
         if (_auditing) _note();
         _;
@@ -83,7 +82,7 @@ contract Handler {
         vm.prank(account);
         escrow.withdraw(to, taken);
         ethOut += taken;
-        require(escrow.balanceOf(account) == available - taken, "withdraw took another amount");
+        require(escrow.balanceOf(account) == available - taken, "withdraw debited the wrong amount");
         vm.prank(account);
         _mustFail(abi.encodeCall(ITaskEscrow.withdraw, (to, available - taken + 1)), 0);
     }
@@ -203,7 +202,7 @@ contract Handler {
         address requester = _requester(who);
         address worker = workers[which % 5];
         ITaskEscrow.Channel memory channel = escrow.channelOf(requester, worker);
-        uint96 cumulative = channel.settled + uint96(more);  // often more than is locked: over-signed
+        uint96 cumulative = channel.settled + uint96(more);  // often exceeds the collateral
         ITaskEscrow.Voucher memory voucher = _voucher(who, worker, cumulative);
         if (cumulative > signed[requester][worker]) signed[requester][worker] = cumulative;
         uint256 credit = worker == requester ? 0 : escrow.balanceOf(worker);
@@ -222,7 +221,7 @@ contract Handler {
         ethOut += worker.balance - held;
         uint256 got = (worker.balance - held) + (worker == requester ? 0 : escrow.balanceOf(worker) - credit);
         _settled(requester, worker, got);
-        voucher.cumulative += 1;  // not what was signed
+        voucher.cumulative += 1;  // invalidates the signature
         _mustFail(abi.encodeCall(ITaskEscrow.redeem, (voucher)), 0);
     }
 
@@ -276,7 +275,7 @@ contract Handler {
         escrow.release(requester);
     }
 
-    // ── what the invariants read ────────────────────────────────────────────────────────────────────────────────
+    // ── views for the invariants ────────────────────────────────────────────────────────────────────────────────
 
     function owed() external view returns (uint256 total) {
         for (uint256 i = 0; i < 3; ++i) {
@@ -347,7 +346,7 @@ contract Handler {
 
     function _mustFail(bytes memory data, uint256 value) private {
         (bool done,) = address(escrow).call{value: value}(data);
-        require(!done, "what must be refused was done");
+        require(!done, "an invalid call succeeded");
     }
 
     function _remember(bytes32 id, address requester) private {

@@ -5,10 +5,9 @@ import {TaskEscrow} from "../../contracts/TaskEscrow.sol";
 import {Handler} from "./Handler.sol";
 import {ReenteringWorker} from "./Workers.sol";
 
-/// @dev What holds after any sequence of calls:
-/// I1 the ether held is what is owed; I2 none appears or vanishes; I3 a channel pays up to what was signed, once;
-/// I5 a task leaves `Open` once; I6 nobody loses by what another does, but collateral by an exit after its delay.
-/// I4, that an accepted voucher is paid, has tests of its own.
+/// @dev Invariants for any sequence of calls. I1: the contract is exactly solvent. I2: ether is conserved. I3: a
+/// channel pays at most the signed amount, once. I5: a task leaves `Open` once. I6: no account loses value through
+/// another's action, except collateral after an exit delay. I4 (accepted vouchers are paid) is in Guarantee.t.sol.
 contract InvariantsTest {
     Handler private _handler;
     TaskEscrow private _escrow;
@@ -23,15 +22,15 @@ contract InvariantsTest {
         targets[0] = address(_handler);
     }
 
-    function invariant_I1_holds_exactly_what_it_owes() public view {
+    function invariant_I1_balance_equals_liabilities() public view {
         require(address(_escrow).balance == _handler.owed(), "I1: ether held differs from what is owed");
     }
 
-    function invariant_I2_what_came_in_less_what_went_out_is_there() public view {
+    function invariant_I2_ether_is_conserved() public view {
         require(address(_escrow).balance == _handler.ethIn() - _handler.ethOut(), "I2: ether appeared or vanished");
     }
 
-    function invariant_I3_a_channel_pays_up_to_what_was_signed_and_once() public view {
+    function invariant_I3_channel_pays_at_most_the_signed_amount() public view {
         require(!_handler.settledFell(), "I3: settled fell");
         for (uint256 i = 0; i < 3; ++i) {
             address requester = _handler.requesters(i);
@@ -39,7 +38,7 @@ contract InvariantsTest {
                 address worker = _handler.workers(j);
                 uint256 settled = _escrow.channelOf(requester, worker).settled;
                 require(settled <= _handler.signed(requester, worker), "I3: settled more than was signed");
-                if (requester == worker) continue;  // its credit moves for other reasons too
+                if (requester == worker) continue;  // its balance also changes for other reasons
                 require(settled == _handler.paid(requester, worker), "I3: settled differs from what was paid");
             }
         }
@@ -53,10 +52,10 @@ contract InvariantsTest {
         }
     }
 
-    /// @dev Counting a call that got in takes more gas than a payee has: then it isn't paid, but credited.
-    function invariant_nobody_enters_twice() public view {
+    /// @dev Recording a re-entry exceeds the payee's gas stipend, so a re-entry would show up as a credit.
+    function invariant_no_reentrancy() public view {
         ReenteringWorker worker = ReenteringWorker(payable(_handler.workers(3)));
-        require(worker.reentries() == 0 && _escrow.balanceOf(address(worker)) == 0, "a payee called back in");
+        require(worker.reentries() == 0 && _escrow.balanceOf(address(worker)) == 0, "a payee re-entered");
     }
 }
 
@@ -72,7 +71,7 @@ contract RightsInvariantTest {
         targets[0] = address(_handler);
     }
 
-    function invariant_I6_nobody_loses_by_what_another_does() public view {
+    function invariant_I6_no_loss_through_other_accounts() public view {
         require(!_handler.lost(), "I6: a call by another made an account poorer");
     }
 }

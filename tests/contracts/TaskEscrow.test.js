@@ -7,7 +7,7 @@ const NOBODY = "0x0000000000000000000000000000000000000000";
 const OUTPUT = id(0xbeef);
 
 describe("free balances", () => {
-  it("credits a deposit and pays it out to whom the owner says", async () => {
+  it("credits a deposit and withdraws it to any recipient", async () => {
     const { ethers, escrow, requester, other } = await setUp();
     assert.deepEqual(await events(escrow, escrow.deposit({ value: 10n })), [`Deposited(${requester.address}, 10)`]);
     const before = await ethers.provider.getBalance(other.address);
@@ -18,7 +18,7 @@ describe("free balances", () => {
     assert.equal(await escrow.balanceOf(requester.address), 6n);
   });
 
-  it("refuses nothing, nobody, and more than there is", async () => {
+  it("rejects a zero amount, a zero address and an overdraft", async () => {
     const { escrow, other } = await setUp();
     assert.equal(await refusal(escrow, escrow.deposit({ value: 0n })), "ZeroAmount()");
     assert.equal(await refusal(escrow, escrow.withdraw(other.address, 0n)), "ZeroAmount()");
@@ -35,12 +35,12 @@ describe("free balances", () => {
     assert.equal(await escrow.balanceOf(requester.address), 5n);
   });
 
-  it("takes no plain transfer", async () => {
+  it("rejects plain transfers", async () => {
     const { address, requester } = await setUp();
     await assert.rejects(requester.sendTransaction({ to: address, value: 1n }));
   });
 
-  it("refuses an exit delay outside a minute and thirty days", async () => {
+  it("rejects an exit delay outside 1 minute to 30 days", async () => {
     const { ethers, escrow } = await setUp();
     const factory = await ethers.getContractFactory("TaskEscrow");
     assert.equal(await refusal(escrow, deploying(factory, 59n)), "BadExitDelay(59)");
@@ -50,7 +50,7 @@ describe("free balances", () => {
   });
 });
 
-describe("path A: a reward per task", () => {
+describe("per-task escrow", () => {
   it("funds a task from the value sent, or from the balance", async () => {
     const { escrow, requester, now } = await setUp();
     const deadline = (await now()) + HOUR;
@@ -65,7 +65,7 @@ describe("path A: a reward per task", () => {
     assert.deepEqual([reward, stored, state], [10n, deadline, 1n]);
   });
 
-  it("refuses a task it can't fund, or that is there already", async () => {
+  it("rejects an unfunded or duplicate task", async () => {
     const { escrow, now } = await setUp();
     const deadline = (await now()) + HOUR;
     assert.equal(await refusal(escrow, escrow.create(id(1), 10n, deadline, { value: 11n })), "ExcessValue(11, 10)");
@@ -77,7 +77,7 @@ describe("path A: a reward per task", () => {
     assert.equal(await refusal(escrow, escrow.create(id(1), 1n, deadline, { value: 1n })), `TaskExists(${id(1)})`);
   });
 
-  it("leaves one requester's ids to it alone", async () => {
+  it("scopes task IDs by requester", async () => {
     const { escrow, other, now } = await setUp();
     const deadline = (await now()) + HOUR;
     await escrow.create(id(1), 1n, deadline, { value: 1n });
@@ -85,7 +85,7 @@ describe("path A: a reward per task", () => {
     assert.equal((await escrow.taskOf(other.address, id(1)))[0], 2n);
   });
 
-  it("funds many at once", async () => {
+  it("funds tasks in a batch", async () => {
     const { escrow, requester, now } = await setUp();
     const deadline = (await now()) + HOUR;
     assert.deepEqual(await events(escrow, escrow.createBatch([id(1), id(2)], 5n, deadline, { value: 10n })), [
@@ -100,7 +100,7 @@ describe("path A: a reward per task", () => {
     );
   });
 
-  it("pays a completed task once, after its deadline too", async () => {
+  it("pays a completed task once, even after its deadline", async () => {
     const { ethers, escrow, requester, worker, now, warpTo } = await setUp();
     const deadline = (await now()) + HOUR;
     await escrow.create(id(1), 10n, deadline, { value: 10n });
@@ -123,7 +123,7 @@ describe("path A: a reward per task", () => {
     assert.equal(await escrow.balanceOf(requester.address), 10n);
   });
 
-  it("refuses to complete for nobody, or another requester's task", async () => {
+  it("rejects a zero assignee and another requester's task", async () => {
     const { escrow, other, worker, now } = await setUp();
     await escrow.create(id(1), 10n, (await now()) + HOUR, { value: 10n });
     assert.equal(await refusal(escrow, escrow.complete(id(1), NOBODY, OUTPUT, true)), "ZeroAddress()");
@@ -148,7 +148,7 @@ describe("path A: a reward per task", () => {
     assert.equal(await escrow.balanceOf(requester.address), 5n);
   });
 
-  it("reverts a whole batch for one wrong id and says which", async () => {
+  it("reverts a batch with an invalid ID and reports that ID", async () => {
     const { escrow, worker, now } = await setUp();
     await escrow.create(id(1), 5n, (await now()) + HOUR, { value: 5n });
     const batch = [
@@ -159,7 +159,7 @@ describe("path A: a reward per task", () => {
     assert.equal((await escrow.taskOf((await escrow.runner).address, id(1)))[2], 1n);
   });
 
-  it("gives nothing back before the deadline has passed", async () => {
+  it("rejects a refund before the deadline", async () => {
     const { escrow, requester, now, warpTo } = await setUp();
     const deadline = (await now()) + HOUR;
     await escrow.create(id(1), 10n, deadline, { value: 10n });
@@ -192,7 +192,7 @@ describe("path A: a reward per task", () => {
     assert.equal((await ethers.provider.getBalance(other.address)) - before, 10n);
   });
 
-  it("lets no payee back in while it is paid, by any function", async () => {
+  it("blocks re-entry into every function during a payment", async () => {
     const { ethers, escrow, now } = await setUp();
     const payee = await ethers.deployContract("ReenteringWorker", [await escrow.getAddress()]);
     const to = await payee.getAddress();
@@ -204,12 +204,12 @@ describe("path A: a reward per task", () => {
     assert.equal(await payee.reentries(), 0n);
   });
 
-  it("reverts at a gas limit too low to give the payee its stipend, however a relayer chooses it", async () => {
+  it("reverts if the gas limit cannot cover the payee's stipend", async () => {
     const { ethers, escrow, relayer, voucher } = await setUp();
     const payee = await ethers.deployContract("HungryWorker");
     const to = await payee.getAddress();
     await escrow.fund([[to, 1000n]], { value: 1000n });
-    // It has credit already, so that crediting what a starved push failed to pay would be cheap.
+    // An existing credit makes it cheap to credit a starved push.
     await payee.need(40_000n);
     await escrow.redeem(await voucher(1n, { to }));
     assert.equal(await escrow.balanceOf(to), 1n);
@@ -235,8 +235,8 @@ describe("path A: a reward per task", () => {
   });
 });
 
-describe("path B: vouchers on a locked channel", () => {
-  it("locks, redeems by anyone, and pays the worker alone", async () => {
+describe("payment channels", () => {
+  it("lets anyone redeem, but pays only the worker", async () => {
     const { ethers, escrow, requester, worker, relayer, voucher } = await setUp();
     assert.deepEqual(await events(escrow, escrow.fund([[worker.address, 100n]], { value: 100n })), [
       `ChannelFunded(${requester.address}, ${worker.address}, 100)`,
@@ -251,7 +251,7 @@ describe("path B: vouchers on a locked channel", () => {
     assert.deepEqual([locked, settled, exitAt], [70n, 30n, 0n]);
   });
 
-  it("refuses to fund nobody or nothing", async () => {
+  it("rejects funding with a zero address or amount", async () => {
     const { escrow, worker } = await setUp();
     assert.equal(await refusal(escrow, escrow.fund([[NOBODY, 1n]], { value: 1n })), "ZeroAddress()");
     assert.equal(await refusal(escrow, escrow.fund([[worker.address, 0n]])), "ZeroAmount()");
@@ -259,7 +259,7 @@ describe("path B: vouchers on a locked channel", () => {
     assert.equal(await refusal(escrow, escrow.fund([[worker.address, 1n]], { value: 2n })), "ExcessValue(2, 1)");
   });
 
-  it("refuses a replayed, stale, forged or foreign voucher", async () => {
+  it("rejects a replayed, stale, forged or foreign voucher", async () => {
     const { escrow, requester, worker, other, voucher } = await setUp();
     await escrow.fund([[worker.address, 100n]], { value: 100n });
     const good = await voucher(30n);
@@ -282,7 +282,7 @@ describe("path B: vouchers on a locked channel", () => {
     assert.match(await refusal(escrow, escrow.redeem(bent)), /^WrongSigner\(/);
   });
 
-  it("refuses a signature that is none, or has a twin", async () => {
+  it("rejects invalid and malleable signatures", async () => {
     const { escrow, worker, voucher } = await setUp();
     await escrow.fund([[worker.address, 100n]], { value: 100n });
     const good = await voucher(30n);
@@ -319,7 +319,7 @@ describe("path B: vouchers on a locked channel", () => {
     ]);
   });
 
-  it("skips what brings nothing in a batch, and reverts for a wrong signature", async () => {
+  it("skips vouchers with nothing due, and reverts a batch with a bad signature", async () => {
     const { escrow, requester, worker, other, voucher } = await setUp();
     await escrow.fund(
       [
@@ -352,7 +352,7 @@ describe("path B: vouchers on a locked channel", () => {
     assert.deepEqual(await events(escrow, escrow.settleBatch([[worker.address, 8n, id(7)]])), []);
   });
 
-  it("returns collateral only after the delay, and lets a top-up call an exit off", async () => {
+  it("returns collateral only after the delay, and cancels an exit on top-up", async () => {
     const { escrow, requester, worker, other, now, warpTo, provider } = await setUp();
     await escrow.fund([[worker.address, 10n]], { value: 10n });
     assert.equal(await refusal(escrow, escrow.finishExit([worker.address])), `ExitNotReady(${worker.address}, 0)`);
@@ -373,7 +373,7 @@ describe("path B: vouchers on a locked channel", () => {
     assert.equal(await escrow.balanceOf(requester.address), 11n);
   });
 
-  it("lets the worker give the collateral back at once", async () => {
+  it("lets the worker release the collateral immediately", async () => {
     const { escrow, requester, worker } = await setUp();
     const mine = escrow.connect(worker);
     assert.equal(
@@ -387,7 +387,7 @@ describe("path B: vouchers on a locked channel", () => {
     assert.equal(await escrow.balanceOf(requester.address), 10n);
   });
 
-  it("says its domain and digest as EIP-712 has them", async () => {
+  it("reports its EIP-712 domain and digest", async () => {
     const { ethers, escrow, address, requester, worker } = await setUp();
     const [, name, version, chainId, verifying] = await escrow.eip712Domain();
     assert.deepEqual([name, version, verifying], ["TaskEscrow", "1", address]);
@@ -407,7 +407,7 @@ describe("path B: vouchers on a locked channel", () => {
   });
 });
 
-describe("the record", () => {
+describe("events", () => {
   it("lets anyone rebuild balances, tasks and channels from the events alone", async () => {
     const { ethers, escrow, address, requester, worker, other, now, warpTo, voucher } = await setUp();
     const rejecting = await (await ethers.deployContract("RejectingWorker")).getAddress();
@@ -446,7 +446,7 @@ describe("the record", () => {
     assert.equal(await ethers.provider.getBalance(address), free + open + locked);
   });
 
-  it("has said each error and each event of the contract in these tests", async () => {
+  it("covers every error and event of the contract", async () => {
     const { escrow } = await setUp();
     const declared = escrow.interface.fragments.filter(({ type }) => type === "error" || type === "event");
     const unsaid = declared.map(({ name }) => name).filter((name) => !seen.has(name) && !UNREACHABLE.has(name));
@@ -454,17 +454,17 @@ describe("the record", () => {
   });
 });
 
-/** OpenZeppelin's, for what this contract doesn't do. */
+/** OpenZeppelin errors and events that these tests cannot observe. */
 const UNREACHABLE = new Set([
   "ECDSAInvalidSignatureLength", // compact signatures have a type of their own
   "EIP712DomainChanged", // the domain is fixed
   "InvalidShortString", // name and version are constants
   "StringTooLong",
-  "ReentrancyGuardReentrantCall", // said to payees, whose calls the tests count
+  "ReentrancyGuardReentrantCall", // returned to payees, whose calls the tests count
 ]);
 const [OPEN, PAID, FAILED, REFUNDED] = [1n, 2n, 3n, 4n];
 
-/** What the contract holds for one requester, by nothing but its events. */
+/** Rebuilds one requester's state from events alone. */
 async function rebuild(escrow) {
   const [balances, tasks, channels] = [new Map(), new Map(), new Map()];
   const credit = (account, amount) => balances.set(account, (balances.get(account) ?? 0n) + amount);

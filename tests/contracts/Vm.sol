@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity 0.8.37;
 
-/// @dev The cheat codes that these tests use, as Hardhat's Solidity runner answers them.
+/// @dev The cheat codes of Hardhat's Solidity runner that these tests use.
 interface Vm {
     function warp(uint256 timestamp) external;
     function prank(address sender) external;

@@ -4,7 +4,7 @@ pragma solidity 0.8.37;
 import {ReentrancyGuardTransient} from "@openzeppelin/contracts/utils/ReentrancyGuardTransient.sol";
 import {ITaskEscrow} from "../../contracts/ITaskEscrow.sol";
 
-/// @dev A payee that takes no ether.
+/// @dev A payee that rejects ether.
 contract RejectingWorker {
     function takeCredit(ITaskEscrow escrow, address to, uint256 amount) external {
         escrow.withdraw(to, amount);
@@ -18,9 +18,9 @@ contract GasBurningWorker {
     }
 }
 
-/// @dev A payee that is paid, and while it is calls back into each function that changes state. Takes the money.
+/// @dev A payee that accepts a payment and tries to re-enter every state-changing function.
 contract ReenteringWorker {
-    /// @dev Zeros, as many as the longest arguments: valid for each function, an array of them being empty.
+    /// @dev Zeros for the longest argument list. They decode for every function, with arrays being empty.
     uint256 private constant ARGUMENT_BYTES = 6 * 32;
 
     ITaskEscrow private immutable _escrow;
@@ -47,14 +47,14 @@ contract ReenteringWorker {
         _call(ITaskEscrow.release.selector);
     }
 
-    /// @dev Counts it where the call got past the guard, be it refused for another reason.
+    /// @dev Count any call that passes the guard, even if it then reverts for another reason.
     function _call(bytes4 selector) private {
         (bool done, bytes memory why) = address(_escrow).call(abi.encodePacked(selector, new bytes(ARGUMENT_BYTES)));
         if (done || bytes4(why) != ReentrancyGuardTransient.ReentrancyGuardReentrantCall.selector) reentries += 1;
     }
 }
 
-/// @dev A payee that needs as much gas as it is told, so that a relayer could try to starve it.
+/// @dev A payee with configurable gas use, which a relayer could try to starve.
 contract HungryWorker {
     uint256 private _gasNeeded;
 

@@ -1,4 +1,4 @@
-/** What the tests of the contract share: a chain of their own, an escrow, its people, and the decoding of what it says. */
+/** Shared test helpers: an isolated chain, an escrow, accounts, and decoders for errors and events. */
 import { network } from "hardhat";
 
 export const DELAY = 3600n;
@@ -32,7 +32,7 @@ export async function setUp() {
       { name: "tasksRoot", type: "bytes32" },
     ],
   };
-  /** A signed voucher; `over` changes the domain, `changes` what is signed. */
+  /** Signs a voucher. `over` overrides the domain, and `changes` the signed fields. */
   async function voucher(cumulative, { signer = requester, to = worker, changes = {}, over = {} } = {}) {
     const value = { requester: requester.address, worker: to.address ?? to, cumulative, tasksRoot: id(7), ...changes };
     const signature = ethers.Signature.from(await signer.signTypedData({ ...domain, ...over }, types, value));
@@ -43,7 +43,7 @@ export async function setUp() {
 
 export const id = (number) => "0x" + BigInt(number).toString(16).padStart(64, "0");
 
-/** The custom error that a call was refused with, as `Name(arguments)`; fails where it wasn't refused. */
+/** Returns a call's custom error as `Name(arguments)`. Fails if the call does not revert. */
 export async function refusal(contract, call) {
   try {
     await (await call).wait();
@@ -53,7 +53,7 @@ export async function refusal(contract, call) {
     if (!parsed) throw fault;
     return sentence(parsed);
   }
-  throw new Error("it was not refused");
+  throw new Error("the call did not revert");
 }
 
 /** The escrow's events of a transaction, each as `Name(arguments)`. */

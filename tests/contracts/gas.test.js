@@ -1,8 +1,8 @@
 /**
- * What each operation costs, at the batch sizes that the root uses: no dearer than what `gas.json` says, by 2 %.
+ * Gas per operation at the root's batch sizes, which must be within 2% of `gas.json`.
  *
- * Everything is set out anew for each figure, with ids and addresses that are always the same, so that the figures are
- * exact. They are written to `cache/gas.json`; where a change is meant, that file becomes the committed one.
+ * Each measurement uses a new escrow with fixed IDs and addresses, so the figures are exact. They are written to
+ * `cache/gas.json`. To accept a change, copy that file over the committed one.
  */
 import assert from "node:assert/strict";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
@@ -10,9 +10,9 @@ import { before, describe, it } from "node:test";
 
 import { HOUR, id, setUp } from "./escrow.js";
 
-/** Above this a transaction isn't mined at all (EIP-7825). */
+/** The per-transaction gas cap (EIP-7825). */
 const TRANSACTION_CAP = 16_777_216n;
-/** The root's gas limit is 1.2 times the estimate and this. */
+/** The root's gas limit is 1.2 times the estimate, plus this reserve. */
 const LIMIT_ADDED = 80_000n;
 /** The root's batch sizes (`rendezvous/chain` uses the same). */
 const BATCH = { create: 500, fund: 500, complete: 200, redeem: 150, settle: 150, exit: 1000 };
@@ -22,7 +22,7 @@ const EVERYTHING = { gasLimit: TRANSACTION_CAP };
 
 const committed = JSON.parse(readFileSync(new URL("gas.json", import.meta.url), "utf8"));
 
-/** Operation → [number of items, what to do with an escrow of its own; the last transaction counts]. */
+/** Operation → [item count, scenario on a new escrow]. The scenario's last transaction is measured. */
 const OPERATIONS = {
   deploy: [1, async (at) => at.escrow.deploymentTransaction()],
   deposit: [1, async (at) => at.escrow.deposit({ value: REWARD })],
@@ -94,24 +94,24 @@ describe("gas", () => {
     writeFileSync("cache/gas.json", `{\n  ${lines.join(",\n  ")}\n}\n`);
   });
 
-  it("costs no more than what is committed", () => {
+  it("stays within the committed gas figures", () => {
     const changed = Object.entries(measured)
       .filter(([name, { items, gas }]) => {
         const then = committed[name];
         return then?.items !== items || gas > then.gas * TOLERATED || gas < then.gas / TOLERATED;
       })
       .map(([name, { gas }]) => `${name}: ${gas} gas, committed ${committed[name]?.gas}`);
-    assert.deepEqual(changed, [], "if that is meant: cp cache/gas.json tests/contracts/gas.json");
+    assert.deepEqual(changed, [], "if this is intended: cp cache/gas.json tests/contracts/gas.json");
     assert.deepEqual(Object.keys(committed), Object.keys(measured));
   });
 
-  it("keeps each of the root's batches below the cap of a transaction", () => {
+  it("keeps the root's batches below the transaction gas cap", () => {
     for (const [name, { gas }] of Object.entries(measured)) {
       assert.ok(BigInt(gas) + LIMIT_ADDED < TRANSACTION_CAP, `${name}: ${gas} gas`);
     }
   });
 
-  it("pays ten thousand tasks of fifty workers for 300 gas a task by vouchers", () => {
+  it("pays 10,000 tasks to 50 workers for 300 gas per task with vouchers", () => {
     const perTask = (...names) => names.reduce((sum, name) => sum + measured[name].gas, 0) / 10_000;
     assert.ok(perTask("fund, 50 new channels", "redeemBatch, 50 workers") <= 300);
     assert.ok(perTask("fund, 50 new channels", "settleBatch, 50 workers") <= 300);
@@ -120,7 +120,7 @@ describe("gas", () => {
   });
 });
 
-/** A chain and an escrow with accounts and ids that are the same each time. */
+/** Creates a chain and an escrow with deterministic accounts and IDs. */
 async function setting() {
   const base = await setUp();
   const { ethers, provider, escrow, voucher, now, warpTo } = base;
@@ -140,7 +140,7 @@ async function setting() {
     async create(count) {
       return escrow.createBatch(ids(count), REWARD, deadline, { value: BigInt(count) * REWARD, ...EVERYTHING });
     },
-    /** Completes as many tasks, an equal share for each worker, sorted. */
+    /** Completes tasks, split evenly between workers and sorted by worker. */
     async complete(count, workers, success = true) {
       await prepare(workers);
       await at.create(count);
@@ -183,7 +183,7 @@ async function setting() {
     await at.fund(workers);
   }
 
-  /** Accounts become what their names say: known ones hold a wei, burners have code. */
+  /** Prepares accounts by name: known accounts get one wei, and burners get code. */
   async function prepare(workers) {
     const burners = new Set(at.burners(BATCH.complete));
     const known = new Set(at.known(BATCH.complete));

@@ -1,5 +1,5 @@
 /**
- * The shared vectors, by the contract, by Solidity's own encoding and by ethers.
+ * Checks the shared vectors against the contract, Solidity's encoding and ethers.
  * Python's side: `tests/swarm/eth/test_escrow_vectors.py`, `tests/swarm/protocol/test_receipts.py`.
  */
 import assert from "node:assert/strict";
@@ -12,7 +12,7 @@ const receipts = JSON.parse(readFileSync(new URL("../vectors/receipts.json", imp
 const vectors = JSON.parse(readFileSync(new URL("../vectors/escrow.json", import.meta.url), "utf8"));
 
 describe("shared vectors", () => {
-  it("encodes the ids of tasks as the vectors have them", async () => {
+  it("matches the task ID vectors", async () => {
     const { ethers } = await setUp();
     const encoding = await ethers.deployContract("Encoding");
     for (const vector of vectors.chain_task_ids) {
@@ -21,7 +21,7 @@ describe("shared vectors", () => {
     }
   });
 
-  it("chains tasks to the roots that the vectors have", async () => {
+  it("matches the tasks root vectors", async () => {
     const { ethers } = await setUp();
     const encoding = await ethers.deployContract("Encoding");
     let root = id(0);
@@ -31,7 +31,7 @@ describe("shared vectors", () => {
     }
   });
 
-  it("digests completions and acceptances as the vectors have them, and recovers who signed", async () => {
+  it("matches the completion and acceptance digests, and recovers their signers", async () => {
     const { ethers } = await setUp();
     const encoding = await ethers.deployContract("Encoding");
     for (const { receipt, result_digest, completion_digest, acceptance_digest } of receipts) {
@@ -49,7 +49,7 @@ describe("shared vectors", () => {
     }
   });
 
-  it("digests vouchers as the vectors have it, and pays them by the vectors' signatures", async () => {
+  it("matches the voucher digests, and redeems their signatures", async () => {
     for (const { requester, worker, cumulative_wei, tasks_root, digest, signature } of vectors.vouchers) {
       const { escrow, address, ...at } = await setUp();
       assert.deepEqual([address, at.requester.address], [vectors.escrow, requester]);
