@@ -1,1 +1,1 @@
-"""The pages that an operator opens in a browser. They read the ledger and do what the door's own calls do."""
+"""The operator's web dashboard. It reads the ledger and makes changes through the same code as the API."""

@@ -1,6 +1,7 @@
-"""Actions that ask first: a button leads to a page that says what will happen, and takes the reason.
+"""Confirmation pages, which describe an action and ask for a reason before running it.
 
-Each does what a call of the door does, so that who did what and why is kept alike; its page names the command, too.
+Actions use the same code as the API, so they appear in the audit log in the same way. Each page also shows the
+equivalent command.
 """
 
 from __future__ import annotations
@@ -16,13 +17,13 @@ from rendezvous.api.resources import Door
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, address
 from swarm.model import Refusal, RefusalCode
 
-#: What the address and the form of an action say, by name.
+#: An action's query parameters or form fields.
 Form = Mapping[str, str]
 
 
 @attrs.frozen(kw_only=True)
 class Choice:
-    """Something to choose or type beside the reason; with ``options`` (value → words) one of them."""
+    """An extra form input: a drop-down list if it has ``options`` (value → label), otherwise a text field."""
 
     name: str
     label: str
@@ -31,19 +32,19 @@ class Choice:
 
 @attrs.frozen(kw_only=True)
 class Action:
-    """What a button does.
+    """An operator action that requires confirmation.
 
     Args:
-        name: its page is ``do/NAME``; ``link("do", NAME, host=…, back=…)`` leads there.
-        fields: what the address names.
-        button: what it does, as a verb.
-        title: the question; ``{host}`` stands for what the field says.
-        explains: what happens then.
-        command: the command that does the same, without its reason; None where there is none.
-        run: does it, and gives a sentence that says so.
-        needs_why: whether there has to be a reason.
-        has_why: whether one is kept.
-        is_hard: it can't be taken back, or costs work.
+        name: The last segment of the URL ``do/NAME``. Templates use ``link("do", NAME, host=…, back=…)``.
+        fields: The names of the required parameters.
+        button: The label of the submit button.
+        title: The heading, with placeholders such as ``{host}`` for the fields.
+        description: An explanation of the action's effect.
+        command: The equivalent command without ``--why``, if there is one.
+        run: Performs the action and returns a success message.
+        requires_reason: Whether the reason is mandatory.
+        has_reason: Whether the form asks for a reason.
+        is_destructive: Whether the action is irreversible or discards work.
     """
 
     name: str
@@ -60,48 +61,49 @@ class Action:
 
 
 def confirmed(*actions: Action) -> tuple[PageRoute, ...]:
-    """The pages of actions, for the table."""
+    """Return the GET and POST routes for these actions."""
     return tuple(
-        PageRoute(path=f"/do/{action.name}", method=method, handler=partial(answer, action))
+        PageRoute(path=f"/do/{action.name}", method=method, handler=partial(handler, action))
         for action in actions
-        for method, answer in (("GET", _ask), ("POST", _do))
+        for method, handler in (("GET", _show_form), ("POST", _run_action))
     )
 
 
-async def _ask(action: Action, door: Door, request: PageRequest) -> Page:
-    """What will happen, and the form."""
+async def _show_form(action: Action, door: Door, request: PageRequest) -> Page:
     del door
-    return _page(action, request.http.query)
+    return _form_page(action, request.http.query)
 
 
-async def _do(action: Action, door: Door, request: PageRequest) -> Page | Redirect:
-    """Do it, and go back; what was refused is asked again."""
+async def _run_action(action: Action, door: Door, request: PageRequest) -> Page | Redirect:
+    """Run the action and redirect back, or show the form again with the error."""
     if missing := [field for field in action.fields if not request.form.get(field)]:
-        return _page(action, request.form, fault=Refusal(RefusalCode.BAD_REQUEST, f"this form lacks the {missing[0]}"))
-    done = await or_refusal(action.run(door, request))
-    if isinstance(done, Refusal):
-        return _page(action, request.form, fault=done)
-    return Redirect(address(*request.form.get("back", "").split("/")), done)
+        return _form_page(
+            action, request.form, error=Refusal(RefusalCode.BAD_REQUEST, f"missing form field: {missing[0]}")
+        )
+    result = await or_refusal(action.run(door, request))
+    if isinstance(result, Refusal):
+        return _form_page(action, request.form, error=result)
+    return Redirect(address(*request.form.get("back", "").split("/")), result)
 
 
-def _page(action: Action, form: Form, fault: Refusal | None = None) -> Page:
-    named = {field: form.get(field, "") for field in action.fields}
+def _form_page(action: Action, form: Form, error: Refusal | None = None) -> Page:
+    params = {field: form.get(field, "") for field in action.fields}
     values = {
         "action": action,
-        "title": action.title.format(**named),
-        "named": named,
+        "title": action.title.format(**params),
+        "params": params,
         "back": form.get("back", ""),
         "why": form.get("why", ""),
-        "chosen": {choice.name: form.get(choice.name, "") for choice in action.choices},
-        "command": _command(action, named),
-        "fault": fault,
+        "selected": {choice.name: form.get(choice.name, "") for choice in action.choices},
+        "command": _format_command(action, params),
+        "error": error,
     }
-    return Page("action.html", values, status=200 if fault is None else STATUS_OF[fault.code])
+    return Page("action.html", values, status=200 if error is None else STATUS_OF[error.code])
 
 
-def _command(action: Action, named: Form) -> str | None:
+def _format_command(action: Action, params: Form) -> str | None:
     if action.command is None:
         return None
-    return action.command.format(**{name: shlex.quote(value) for name, value in named.items()}) + (
+    return action.command.format(**{name: shlex.quote(value) for name, value in params.items()}) + (
         ' --why "…"' if action.has_why else ""
     )

@@ -1,4 +1,4 @@
-"""Tasks that failed for good: by reason and by site, and trying them again, a step at a time."""
+"""Pages that list dead letters by reason and site, and retry them in batches."""
 
 from __future__ import annotations
 
@@ -15,55 +15,55 @@ if TYPE_CHECKING:
 
 A_PAGE: Final = 50
 SITES_SHOWN: Final = 12
-#: Tasks of one operation; turns of workers come in between.
+#: Tasks retried per ledger operation. Worker polls are served between batches.
 A_BATCH: Final = 500
-#: A step ends after this, seconds, and its page goes on with the next.
+#: Time limit for one retry request. The page that it returns submits the next request.
 STEP_S: Final = 1.0
 
-#: What a reason means, and whether to try again.
+#: An explanation of each failure reason, with advice on retrying.
 MEANING: Final[Mapping[str, str]] = {
-    Reason.DNS: "The site's name wasn't found. Try again if the name is right.",
-    Reason.CONNECT: "The site couldn't be reached. Try again once it is back.",
-    Reason.TIMEOUT: "The site took too long. Try again when it is less busy.",
-    Reason.HTTP_5XX: "The site had a fault of its own each time. Try again later.",
-    Reason.HTTP_408: "The site gave up waiting each time. Try again later.",
-    Reason.HTTP_4XX: "The site says that there is no such page, or not for you. Trying again seldom helps.",
-    Reason.WORKER_LOST: "Workers died while they had these tasks. Look at one before you try them again.",
-    Reason.FORBIDDEN: "The site denies access to these pages. They may need a login.",
-    Reason.BLOCKED: "The site said stop. Ask it more slowly, or ask its owner, before you try again.",
-    Reason.TLS: "The site's certificate isn't valid.",
-    Reason.ROBOTS: "The site's robots.txt keeps programs out of these pages: they are left alone.",
-    Reason.TOO_LARGE: "The pages are larger than workers take.",
-    Reason.SELECTOR_MISSING: "A field that was required isn't on the page: the site may look different now.",
-    Reason.ADDRESS_REFUSED: "The addresses are private: root and workers take them with --allow-private on.",
-    Reason.TOO_MANY_REDIRECTS: "The site sends visitors in a circle.",
-    Reason.BAD_REDIRECT: "The site redirects to what is no web page.",
-    Reason.BAD_ENCODING: "The pages are damaged on their way.",
-    Reason.BAD_SPEC: "The tasks ask for what their kind can't do: submit them anew.",
-    Reason.EXECUTOR_ERROR: "The worker's program broke at these pages: its log has the reason.",
-    Reason.RUN_TOO_LONG: "The tasks ran longer than they may.",
-    Reason.EXPIRED: "No worker had time before they expired. Try again with more workers.",
-    Reason.FUNDING_FAILED: "The chain refused the money for them.",
-    Reason.REFUTED: "The rows aren't on the pages that workers stored with them. Try again with other workers.",
-    Reason.BY_HAND: "An operator failed them.",
+    Reason.DNS: "The host name could not be resolved. Check it, then retry.",
+    Reason.CONNECT: "The connection failed. Retry when the site is back up.",
+    Reason.TIMEOUT: "The request timed out. Retry when the site is less busy.",
+    Reason.HTTP_5XX: "The site kept returning server errors. Retry later.",
+    Reason.HTTP_408: "The site kept returning 408 Request Timeout. Retry later.",
+    Reason.HTTP_4XX: "The site returned a client error such as 404 Not Found. Retrying rarely helps.",
+    Reason.WORKER_LOST: "Workers died while running these tasks. Inspect one of the tasks before retrying.",
+    Reason.FORBIDDEN: "The site denied access to these pages. They may require a login.",
+    Reason.BLOCKED: "The site blocked the requests. Lower the rate limit or contact its owner before retrying.",
+    Reason.TLS: "The site's TLS certificate is not valid.",
+    Reason.ROBOTS: "The site's robots.txt disallows these pages.",
+    Reason.TOO_LARGE: "The responses exceed the workers' size limit.",
+    Reason.SELECTOR_MISSING: "A required field was not found. The site's layout may have changed.",
+    Reason.ADDRESS_REFUSED: "The IP addresses are private. The root and workers need --allow-private on.",
+    Reason.TOO_MANY_REDIRECTS: "The site redirected too many times, probably in a loop.",
+    Reason.BAD_REDIRECT: "The site redirected to an invalid or unsupported URL.",
+    Reason.BAD_ENCODING: "The responses could not be decoded.",
+    Reason.BAD_SPEC: "The task spec is not valid for this kind of task. Fix it and submit the tasks again.",
+    Reason.EXECUTOR_ERROR: "The executor raised an error. See the worker's log.",
+    Reason.RUN_TOO_LONG: "The tasks exceeded their time limit.",
+    Reason.EXPIRED: "The tasks expired before a worker was available. Add workers, then retry.",
+    Reason.FUNDING_FAILED: "The rewards could not be funded on the chain.",
+    Reason.REFUTED: "A spot check found that the rows do not match the stored pages. Retry with other workers.",
+    Reason.BY_HAND: "An operator marked these tasks as failed.",
 }
 
 
 async def failed(door: Door, request: PageRequest) -> Page:
-    """Why tasks failed, and how many."""
+    """Show the number of failed tasks per reason."""
     del request
 
-    def look(reader: LedgerReader) -> list[Any]:
-        return [(one, reader.dead_letters_by_site(one.reason, 3)) for one in reader.dead_letters()]
+    def load(reader: LedgerReader) -> list[Any]:
+        return [(group, reader.dead_letters_by_site(group.reason, 3)) for group in reader.dead_letters()]
 
-    return Page("failed.html", {"found": await door.ledger.read(look), "meaning": MEANING})
+    return Page("failed.html", {"groups": await door.ledger.read(load), "explanations": MEANING})
 
 
 async def failed_for(door: Door, request: PageRequest) -> Page:
-    """The tasks that failed for a reason, site by site."""
+    """List the tasks that failed for one reason, optionally filtered by site."""
     reason, host = request.path("reason"), request.query("host") or None
 
-    def look(reader: LedgerReader) -> dict[str, Any]:
+    def load(reader: LedgerReader) -> dict[str, Any]:
         tasks, after = reader.failed_tasks(reason, host=host, after=request.query("after") or None, limit=A_PAGE)
         views = [reader.task(task) for task in tasks]
         return {
@@ -72,31 +72,31 @@ async def failed_for(door: Door, request: PageRequest) -> Page:
             "sites": reader.dead_letters_by_site(reason, SITES_SHOWN),
         }
 
-    values = {"reason": reason, "host": host, "means": MEANING.get(reason, "")}
-    return Page("failed_for.html", {**await door.ledger.read(look), **values})
+    values = {"reason": reason, "host": host, "explanation": MEANING.get(reason, "")}
+    return Page("failed_for.html", {**await door.ledger.read(load), **values})
 
 
 async def retry(door: Door, request: PageRequest) -> Page | Redirect | Refusal:
-    """Queue all of a reason again, in steps: the page of each step asks for the next."""
+    """Requeue the tasks that failed for one reason. If time runs out, return a page that continues the retry."""
     reason, host = request.path("reason"), request.form.get("host") or None
     form = request.form
     counts = {name: int(text) if (text := form.get(name, "")).isdecimal() else 0 for name in ("done", "refused")}
     after: str | None = request.form.get("after") or None
 
-    def a_batch(reader: LedgerReader) -> tuple[list[TaskId], str | None]:
+    def load_batch(reader: LedgerReader) -> tuple[list[TaskId], str | None]:
         return reader.failed_tasks(reason, host=host, after=after, limit=A_BATCH)
 
-    began = door.clock()
-    while door.clock() - began < STEP_S:
-        tasks, after = await door.ledger.read(a_batch)
-        ended = await door.ledger.call(Replay(owner=None, who=request.caller.owner, tasks=tuple(tasks)))
-        refused = sum(isinstance(one.outcome, Refusal) for one in ended)
-        counts["refused"] += refused
-        counts["done"] += len(ended) - refused
+    started_at = door.clock()
+    while door.clock() - started_at < STEP_S:
+        tasks, after = await door.ledger.read(load_batch)
+        results = await door.ledger.call(Replay(owner=None, who=request.caller.owner, tasks=tuple(tasks)))
+        rejected = sum(isinstance(result.outcome, Refusal) for result in results)
+        counts["refused"] += rejected
+        counts["done"] += len(results) - rejected
         if after is None:
             notice = f"{counts['done']} tasks requeued"
             if counts["refused"]:
-                notice += f"; {counts['refused']} refused: another task has taken their place, or nobody pays for them"
+                notice += f"; {counts['refused']} rejected because a newer task replaced them or they cannot be funded"
             return Redirect(address("failed"), notice)
     return Page("retrying.html", {"reason": reason, "host": host, "after": after, **counts})
 

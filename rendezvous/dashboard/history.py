@@ -1,4 +1,4 @@
-"""The audit log: what operators did, when and why."""
+"""The audit log page."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ A_PAGE: Final = 100
 
 
 async def history(door: Door, request: PageRequest) -> Page:
-    """A page of it, the newest first."""
+    """List operator actions, newest first."""
     before = whole_number(request.query("before"), at_most=MAX_INT)
-    found = await door.ledger.read(lambda reader: reader.operations(before=before, limit=A_PAGE + 1))
-    more = found[A_PAGE - 1].n if len(found) > A_PAGE else None
-    return Page("history.html", {"operations": found[:A_PAGE], "next": more})
+    operations = await door.ledger.read(lambda reader: reader.operations(before=before, limit=A_PAGE + 1))
+    cursor = operations[A_PAGE - 1].n if len(operations) > A_PAGE else None
+    return Page("history.html", {"operations": operations[:A_PAGE], "next": cursor})
 
 
 HISTORY: Final[tuple[PageRoute, ...]] = (PageRoute(path="/history", handler=history, live=True, tab="Audit log"),)

@@ -1,4 +1,4 @@
-"""The pages of jobs and tasks, and what is done there by a button."""
+"""Routes and actions for jobs and tasks."""
 
 from __future__ import annotations
 
@@ -14,40 +14,41 @@ from rendezvous.ledger.models.ops import Cancel, Replay
 from swarm.model import Refusal
 
 
-async def _change(op: Callable[..., Cancel | Replay], done: str, door: Door, request: PageRequest) -> str | Refusal:
-    """Cancel or retry a job, or a task."""
+async def _cancel_or_retry(
+    op: Callable[..., Cancel | Replay], verb: str, door: Door, request: PageRequest
+) -> str | Refusal:
     form = request.form
-    named: dict[str, Any] = {"job": form["job"]} if "job" in form else {"tasks": (form["task"],)}
+    target: dict[str, Any] = {"job": form["job"]} if "job" in form else {"tasks": (form["task"],)}
     if "job" in form and not await door.ledger.read(lambda reader: reader.has_job(form["job"])):
         return jobs.no_job(form["job"])
-    ended = await door.ledger.call(op(owner=None, who=request.caller.owner, **named))
-    refusals = [one.outcome for one in ended if isinstance(one.outcome, Refusal)]
-    if refusals and len(refusals) == len(ended):
+    results = await door.ledger.call(op(owner=None, who=request.caller.owner, **target))
+    refusals = [result.outcome for result in results if isinstance(result.outcome, Refusal)]
+    if refusals and len(refusals) == len(results):
         return refusals[0]
-    return f"Tasks {done}: {len(ended) - len(refusals)}" if "job" in request.form else f"The task is {done}"
+    return f"Tasks {verb}: {len(results) - len(refusals)}" if "job" in request.form else f"Task {verb}"
 
 
-def _actions(what: str, cancelled: str, retried: str) -> tuple[Action, Action]:
-    """How a job, or a task, is cancelled and retried."""
+def _actions(noun: str, cancel_text: str, retry_text: str) -> tuple[Action, Action]:
+    """Build the cancel and retry actions for ``"job"`` or ``"task"``."""
     cancel = Action(
-        name=f"cancel-{what}",
-        fields=(what,),
+        name=f"cancel-{noun}",
+        fields=(noun,),
         button="Cancel",
-        title=f"Cancel the {what} {{{what}}}?",
-        explains=cancelled,
-        command=f"swarm cancel {{{what}}}",
-        run=partial(_change, Cancel, "cancelled"),
+        title=f"Cancel {noun} {{{noun}}}?",
+        explains=cancel_text,
+        command=f"swarm cancel {{{noun}}}",
+        run=partial(_cancel_or_retry, Cancel, "cancelled"),
         has_why=False,
         is_hard=True,
     )
     retry = Action(
-        name=f"retry-{what}",
-        fields=(what,),
+        name=f"retry-{noun}",
+        fields=(noun,),
         button="Retry",
-        title=f"Retry the {what} {{{what}}}?",
-        explains=f"{retried}, with all attempts.",
-        command=f"swarm retry {{{what}}}",
-        run=partial(_change, Replay, "requeued"),
+        title=f"Retry {noun} {{{noun}}}?",
+        explains=f"{retry_text} with the attempt count reset.",
+        command=f"swarm retry {{{noun}}}",
+        run=partial(_cancel_or_retry, Replay, "requeued"),
         has_why=False,
     )
     return cancel, retry
@@ -67,9 +68,9 @@ JOBS: Final[tuple[PageRoute, ...]] = (
     *confirmed(
         *_actions(
             "job",
-            "All its tasks that haven't ended are cancelled, for good. Results stay.",
-            "Its failed tasks are requeued",
+            "All unfinished tasks will be cancelled. This cannot be undone. Existing results are kept.",
+            "The job's failed tasks will be requeued",
         ),
-        *_actions("task", "It is cancelled, for good.", "It is requeued"),
+        *_actions("task", "This cannot be undone.", "The task will be requeued"),
     ),
 )

@@ -1,4 +1,4 @@
-"""Jobs: the list of them, and how one goes, what holds it, what it left out, and what failed."""
+"""The job list and job detail pages."""
 
 from __future__ import annotations
 
@@ -22,94 +22,95 @@ from swarm.urls.skips import explain
 from swarm.wire import REQUEST, AcceptedBy, CrawlRules, JobView, OnDrop
 
 A_PAGE: Final = 25
-#: Of a list that leaves jobs out, so many are looked at for one page.
+#: Maximum number of jobs scanned to fill one page of a filtered list.
 MOST_LOOKED_AT: Final = 1_000
-#: Sites whose next task is asked why it waits.
+#: Number of sites for which the page explains why the next task is waiting.
 SITES_ASKED: Final = 3
 SITES_SHOWN: Final = 20
-STATES: Final = {"": "All", "running": "Running", "ended": "Ended"}
+STATES: Final = {"": "All", "running": "Running", "ended": "Finished"}
 
 
 def no_job(job: str) -> Refusal:
-    """There is none."""
-    return Refusal(RefusalCode.NOT_FOUND, f"there is no job {job[:40]}")
+    return Refusal(RefusalCode.NOT_FOUND, f"job {job[:40]} not found")
 
 
 async def jobs(door: Door, request: PageRequest) -> Page:
-    """A page of jobs, the newest first."""
+    """List jobs, newest first."""
     state, owner = request.query("state"), request.query("owner")
     now = door.wall()
 
-    def look(reader: LedgerReader) -> dict[str, Any]:
-        found: list[JobView] = []
+    def load(reader: LedgerReader) -> dict[str, Any]:
+        matches: list[JobView] = []
         cursor: str | None = request.query("cursor") or None
         for _ in range(0, MOST_LOOKED_AT, A_PAGE):
-            page = reader.jobs(owner or None, cursor, A_PAGE - len(found))
-            found += [job for job in page.items if state not in STATES or not state or job.done == (state == "ended")]
+            page = reader.jobs(owner or None, cursor, A_PAGE - len(matches))
+            matches += [job for job in page.items if state not in STATES or not state or job.done == (state == "ended")]
             cursor = page.next
-            if cursor is None or len(found) == A_PAGE:
+            if cursor is None or len(matches) == A_PAGE:
                 break
-        paused = {one.name for one in reader.pauses() if one.scope is Scope.JOB}
-        return {"jobs": found, "next": cursor, "forecasts": forecasts(reader, found, now=now), "paused": paused}
+        paused = {pause.name for pause in reader.pauses() if pause.scope is Scope.JOB}
+        return {"jobs": matches, "next": cursor, "forecasts": forecasts(reader, matches, now=now), "paused": paused}
 
-    chosen = {"state": state, "owner": owner, "states": STATES}
-    return Page("jobs.html", {**await door.ledger.read(look), **chosen})
+    filters = {"state": state, "owner": owner, "states": STATES}
+    return Page("jobs.html", {**await door.ledger.read(load), **filters})
 
 
 async def job(door: Door, request: PageRequest) -> Page | Refusal:
-    """One job."""
-    id_, now = request.path("id"), door.wall()
+    """Show a job's progress, queued sites, fields, failures and skipped links."""
+    job_id, now = request.path("id"), door.wall()
 
-    def look(reader: LedgerReader) -> dict[str, Any] | None:
-        view = reader.job(id_)
+    def load(reader: LedgerReader) -> dict[str, Any] | None:
+        view = reader.job(job_id)
         if view is None:
             return None
         samples = reader.samples(view, now=now)
-        sites = [] if view.done else reader.sites_of(id_)
-        first = reader.tasks(None, id_, limit=1).items
+        sites = [] if view.done else reader.sites_of(job_id)
+        first = reader.tasks(None, job_id, limit=1).items
         return {
             "job": view,
             "forecast": Forecast(samples, slowest_s=slowest_s(sites)),
             "chart": chart_of(samples),
             "sites": sites[:SITES_SHOWN],
-            "failures": reader.failures(id_) if view.counts.get("failed") else [],
-            "pause": next((one for one in reader.pauses() if one.scope is Scope.JOB and one.name == id_), None),
+            "failures": reader.failures(job_id) if view.counts.get("failed") else [],
+            "pause": next((rule for rule in reader.pauses() if rule.scope is Scope.JOB and rule.name == job_id), None),
             "spec": first[0].spec if first else {},
-            "fields": reader.fields(id_) if first and first[0].spec.get("extract") else None,
+            "fields": reader.fields(job_id) if first and first[0].spec.get("extract") else None,
         }
 
-    found = await door.ledger.read(look)
-    if found is None:
-        return no_job(id_)
-    asked = [] if found["pause"] else [site.task for site in found["sites"][:SITES_ASKED]]
-    whys = await asyncio.gather(*map(partial(why_waits, door, owner=None), asked))
-    view: JobView = found["job"]
+    context = await door.ledger.read(load)
+    if context is None:
+        return no_job(job_id)
+    next_tasks = [] if context["pause"] else [site.task for site in context["sites"][:SITES_ASKED]]
+    diagnoses = await asyncio.gather(*map(partial(why_waits, door, owner=None), next_tasks))
+    view: JobView = context["job"]
     return Page(
         "job.html",
         {
-            **found,
-            "whys": {why.task: _in_words(why) for why in whys if isinstance(why, WhyView)},
-            "meaning": MEANING,
+            **context,
+            "wait_reasons": {
+                diagnosis.task: _describe_wait(diagnosis) for diagnosis in diagnoses if isinstance(diagnosis, WhyView)
+            },
+            "explanations": MEANING,
             "explain_skip": explain,
             "command": None
             if view.crawl is None
-            else crawl_command(view.crawl.rules, found["spec"], acceptance=view.acceptance),
+            else crawl_command(view.crawl.rules, context["spec"], acceptance=view.acceptance),
         },
     )
 
 
-def _in_words(why: WhyView) -> str:
-    """The pace of a site in its own words; what else there is as it is summed up."""
-    refusals = [worker.refusal for worker in why.workers]
+def _describe_wait(diagnosis: WhyView) -> str:
+    """Return the rate limit message if that is the only obstacle, and otherwise the general summary."""
+    refusals = [worker.refusal for worker in diagnosis.workers]
     if refusals and all(refusal and refusal.code == RefusalCode.HOST_PACED for refusal in refusals):
         return next(refusal.message for refusal in refusals if refusal).partition(";")[0]
-    return why.message
+    return diagnosis.message
 
 
 def crawl_command(
     rules: CrawlRules, spec: Mapping[str, Any], *, acceptance: AcceptedBy | None, on_drop: OnDrop | None = None
 ) -> str:
-    """The command that begins such a crawl; what its requests carry may be secret, and isn't in it."""
+    """Return the equivalent ``swarm crawl`` command. Request options are omitted because they may contain secrets."""
     options = [
         *(("-e", f"{name}={selector}") for name, selector in spec.get("extract", {}).items()),
         *((("--each", spec["each"]),) if spec.get("each") else ()),

@@ -1,8 +1,8 @@
-"""Who looks at the dashboard? A login is a cookie that every root of the swarm can check, and none has stored.
+"""Stateless dashboard logins and CSRF protection.
 
-It holds the hash of an API key and until when it is good, signed by a key that is derived from the swarm's. The key is
-looked up at each request, so that a revoked one ends all its logins. What changes something has to be posted by a page
-of ours: the form has a token, and the browser says where it comes from.
+The login cookie contains the hash of an API key and an expiry time. It is signed with a key derived from the swarm key,
+so every root can verify it. The API key is looked up on each request, so revoking it ends all of its logins. Requests
+that make changes need a CSRF token and must come from the same origin.
 """
 
 from __future__ import annotations
@@ -19,55 +19,54 @@ from aiohttp import web
 
 from rendezvous.api.bootstrap import Charter
 
-#: How long a login is good, seconds.
 LOGIN_S: Final = 7 * 86_400.0
-#: How long a link that logs in is good, seconds.
 LINK_S: Final = 600.0
 _DIGEST_BYTES: Final = 32
 _STAMP_BYTES: Final = 8
-#: Tells two links of the same second from each other; and so long a link ends without ``=``, which terminals cut off.
+#: Distinguishes links created in the same second. This length also avoids base64 padding, which terminals do not treat
+#: as part of a URL.
 _NONCE_BYTES: Final = 6
 
 
 class Logins:
-    """Makes and checks cookies, tokens of forms, and links that log in.
+    """A signer and verifier of login cookies, login links and CSRF tokens.
 
     Args:
-        charter: whose swarm it is.
-        clock: Unix seconds.
+        charter: The swarm's identity.
+        clock: Returns the Unix time.
     """
 
     def __init__(self, charter: Charter, *, clock: Callable[[], float]) -> None:
         self._mac_key: Final = hmac.digest(charter.seed, b"task-swarm dashboard", hashlib.sha256)
         self._clock: Final = clock
-        #: Browsers share cookies among all ports of a machine.
+        #: The cookie name is specific to the swarm, because browsers share cookies between all ports of a host.
         self.cookie: Final = f"swarm_{charter.network_id}"
 
     def new(self, key: bytes) -> str:
-        """A cookie for the API key of this hash."""
-        return self._signed(b"login", key, LOGIN_S)
+        """Create a login cookie for an API key hash."""
+        return self._sign(b"login", key, LOGIN_S)
 
     def key_of(self, cookie: str) -> bytes | None:
-        """The hash of the API key that a cookie stands for; None where it isn't ours, or is too old."""
-        return self._key_in(b"login", cookie)
+        """Return the API key hash in a cookie, or None if the cookie is invalid or expired."""
+        return self._verify(b"login", cookie)
 
     def token(self, key: bytes) -> str:
-        """What forms that are shown to the holder of a key send back."""
+        """Return the CSRF token for an API key hash."""
         return self._mac(b"form", key).hex()
 
     def new_link(self, key: bytes) -> str:
-        """A secret that logs in as the holder of a key; that it does so once the ledger sees to."""
-        return self._signed(b"link", key, LINK_S, nonce=secrets.token_bytes(_NONCE_BYTES))
+        """Create the secret of a login link. The ledger ensures that it is used only once."""
+        return self._sign(b"link", key, LINK_S, nonce=secrets.token_bytes(_NONCE_BYTES))
 
     def key_of_link(self, secret: str) -> bytes | None:
-        """The hash of the API key that a link stands for; None where it isn't ours, or is too old."""
-        return self._key_in(b"link", secret)
+        """Return the API key hash in a login link, or None if the link is invalid or expired."""
+        return self._verify(b"link", secret)
 
-    def _signed(self, purpose: bytes, key: bytes, for_s: float, *, nonce: bytes = b"") -> str:
-        body = key + int(self._clock() + for_s).to_bytes(_STAMP_BYTES, "big") + nonce
+    def _sign(self, purpose: bytes, key: bytes, ttl_s: float, *, nonce: bytes = b"") -> str:
+        body = key + int(self._clock() + ttl_s).to_bytes(_STAMP_BYTES, "big") + nonce
         return base64.urlsafe_b64encode(body + self._mac(purpose, body)).decode()
 
-    def _key_in(self, purpose: bytes, signed: str) -> bytes | None:
+    def _verify(self, purpose: bytes, signed: str) -> bytes | None:
         try:
             raw = base64.b64decode(signed, altchars=b"-_", validate=True)
         except ValueError:
@@ -75,27 +74,25 @@ class Logins:
         body, mac = raw[:-_DIGEST_BYTES], raw[-_DIGEST_BYTES:]
         if not hmac.compare_digest(mac, self._mac(purpose, body)):
             return None
-        until = int.from_bytes(body[_DIGEST_BYTES : _DIGEST_BYTES + _STAMP_BYTES], "big")
-        return body[:_DIGEST_BYTES] if self._clock() < until else None
+        expires_at = int.from_bytes(body[_DIGEST_BYTES : _DIGEST_BYTES + _STAMP_BYTES], "big")
+        return body[:_DIGEST_BYTES] if self._clock() < expires_at else None
 
     def _mac(self, purpose: bytes, body: bytes) -> bytes:
         return hmac.digest(self._mac_key, purpose + b"\0" + body, hashlib.sha256)
 
 
 def comes_from_us(request: web.Request, doors: tuple[str, ...]) -> bool:
-    """Whether a page of this very door posted the request, by what the browser says.
+    """Check the browser's headers to see whether a form was submitted from the dashboard itself.
 
-    Args:
-        request: of a form.
-        doors: the swarm's public URLs: a proxy may name another host than the browser did.
+    The swarm's public URLs are accepted as origins too, because a proxy may rewrite the ``Host`` header.
     """
-    fetched_from = request.headers.get("Sec-Fetch-Site")
-    if fetched_from is not None:
-        return fetched_from == "same-origin"
+    fetch_site = request.headers.get("Sec-Fetch-Site")
+    if fetch_site is not None:
+        return fetch_site == "same-origin"
     origin = request.headers.get("Origin")
-    return origin is None or origin.partition("://")[2] in {request.host, *(urlsplit(door).netloc for door in doors)}
+    return origin is None or origin.partition("://")[2] in {request.host, *(urlsplit(url).netloc for url in doors)}
 
 
 def comes_over_tls(request: web.Request) -> bool:
-    """Whether the browser speaks TLS, to us or to a proxy before us."""
+    """Return whether the browser uses HTTPS, either directly or through a proxy."""
     return request.headers.get("Origin", request.scheme).startswith("https")

@@ -1,4 +1,4 @@
-"""What this swarm's key sent to the chain: each transaction, what it carries, and where it is."""
+"""The page that lists the payer's on-chain transactions."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ if TYPE_CHECKING:
     from rendezvous.ledger.reader import LedgerReader
 
 A_PAGE: Final = 50
-#: A transaction's state in words, and how it looks.
+#: Transaction state → label and badge style.
 STATES: Final[Mapping[str, tuple[str, str]]] = {
     "signed": ("signed", "busy"),
     "sent": ("sent", "busy"),
-    "mined": ("in a block", "busy"),
+    "mined": ("mined", "busy"),
     "final": ("final", "good"),
     "buried": ("final", "good"),
-    "reverted": ("failed, sent anew", "bad"),
-    "foreign": ("replaced by another one", "bad"),
-    "abandoned": ("replaced by another one", "bad"),
+    "reverted": ("reverted, resent", "bad"),
+    "foreign": ("replaced", "bad"),
+    "abandoned": ("replaced", "bad"),
 }
-#: What an intent makes true, in words.
+#: Intent kind → label.
 KINDS: Final[Mapping[str, str]] = {
     "create": "tasks funded",
     "complete": "tasks paid",
@@ -37,36 +37,36 @@ KINDS: Final[Mapping[str, str]] = {
     "fund": "channels funded",
     "exit": "channels closing",
     "close": "channels closed",
-    "payout": "workers paid by channel",
+    "payout": "channel payouts",
 }
 
 
 async def money(door: Door, request: PageRequest) -> Page | Refusal:
-    """A page of transactions, the newest first."""
+    """List transactions, newest first."""
     ethereum = door.site.charter.ethereum
     if ethereum is None or ethereum.payer is None:
-        return Refusal(RefusalCode.UNPAID_SWARM, "this swarm pays nothing: docs/paying.md says how it could")
+        return Refusal(RefusalCode.UNPAID_SWARM, "payments are not enabled for this swarm; see docs/paying.md")
     payer, before = ethereum.payer, whole_number(request.query("before"), at_most=MAX_INT)
 
-    def look(reader: LedgerReader) -> dict[str, Any]:
+    def load(reader: LedgerReader) -> dict[str, Any]:
         from rendezvous.money.reader import MoneyReader
 
-        read = MoneyReader(reader)
+        money_reader = MoneyReader(reader)
         return {
-            "sender": read.sender(payer),
-            "transactions": read.sent(payer, before=MAX_INT if before is None else before, limit=A_PAGE + 1),
+            "sender": money_reader.sender(payer),
+            "transactions": money_reader.sent(payer, before=MAX_INT if before is None else before, limit=A_PAGE + 1),
             "waiting": uncovered_tasks(reader, payer),
         }
 
-    found = await door.ledger.read(look)
-    sent = found.pop("transactions")
+    context = await door.ledger.read(load)
+    transactions = context.pop("transactions")
     return Page(
         "money.html",
         {
-            **found,
+            **context,
             "ethereum": ethereum,
-            "transactions": sent[:A_PAGE],
-            "next": sent[A_PAGE - 1].nonce if len(sent) > A_PAGE else None,
+            "transactions": transactions[:A_PAGE],
+            "next": transactions[A_PAGE - 1].nonce if len(transactions) > A_PAGE else None,
             "states": STATES,
             "kinds": KINDS,
         },

@@ -1,4 +1,4 @@
-"""What an operator does by a button: pause, quarantine, limit workers per network, revoke, readmit."""
+"""Operator actions: pause, quarantine, limit workers per network, revoke and readmit."""
 
 from __future__ import annotations
 
@@ -14,64 +14,62 @@ from rendezvous.dashboard.confirmation import Action, Choice, confirmed
 from rendezvous.dashboard.page import PageRequest, PageRoute
 from swarm.model import Refusal
 
-_HELD: Final = "What workers hold already they may finish."
 
-
-async def _change(
-    change: rules.Change, kind: str, say: Callable[[RuleView], str], door: Door, request: PageRequest
+async def _change_rule(
+    change: rules.Change, kind: str, describe: Callable[[RuleView], str], door: Door, request: PageRequest
 ) -> str | Refusal:
-    """Set a rule or end one, as ``/v1/rules`` does."""
+    """Create or remove a rule, like ``/v1/rules``."""
     rule = await change(door, request.caller.owner, request.read(RuleCall, kind=kind))
-    return rule if isinstance(rule, Refusal) else say(rule)
+    return rule if isinstance(rule, Refusal) else describe(rule)
 
 
 async def _revoke(door: Door, request: PageRequest) -> str | Refusal:
-    done = await admin.revoke(door, request.call(request.read(RevokeCall)))
-    if isinstance(done, Refusal):
-        return done
-    return f"{done.owner} is revoked; tasks requeued: {done.requeued}"
+    result = await admin.revoke(door, request.call(request.read(RevokeCall)))
+    if isinstance(result, Refusal):
+        return result
+    return f"{result.owner} is revoked; tasks requeued: {result.requeued}"
 
 
 async def _admit(door: Door, request: PageRequest) -> str | Refusal:
-    done = await admin.admit(door, request.call(request.read(AdmitCall)))
-    return done if isinstance(done, Refusal) else f"{done.owner} may enrol again, by a join link"
+    result = await admin.admit(door, request.call(request.read(AdmitCall)))
+    return result if isinstance(result, Refusal) else f"{result.owner} may enrol again with a join link"
 
 
-def _pauses(name: str, field: str | None, what: str) -> tuple[Action, Action]:
-    """How something is paused, and how that ends."""
+def _pause_actions(name: str, field: str | None, target: str) -> tuple[Action, Action]:
+    """Build the pause and resume actions for one scope."""
     option = "" if field is None else f" --{field} {{{field}}}"
     fields = () if field is None else (field,)
 
-    def says(done: str) -> Callable[[RuleView], str]:
-        return lambda rule: f"{done}: {what.format(host=rule.host, job=rule.job)}"
+    def make_notice(verb: str) -> Callable[[RuleView], str]:
+        return lambda rule: f"{verb}: {target.format(host=rule.host, job=rule.job)}"
 
     return (
         Action(
             name=f"pause-{name}",
             fields=fields,
             button="Pause",
-            title=f"Pause {what}?",
-            explains=f"No more of its tasks are handed out. {_HELD}",
+            title=f"Pause {target}?",
+            explains="No new tasks will be granted. Workers can finish the tasks that they already hold.",
             command=f"swarm-root pause{option}",
-            run=partial(_change, rules.put, "pause", says("Paused")),
+            run=partial(_change_rule, rules.put, "pause", make_notice("Paused")),
         ),
         Action(
             name=f"resume-{name}",
             fields=fields,
             button="Resume",
-            title=f"Resume {what}?",
-            explains="Its tasks are handed out again.",
+            title=f"Resume {target}?",
+            explains="Tasks will be granted to workers again.",
             command=f"swarm-root resume{option}",
-            run=partial(_change, rules.end, "pause", says("Resumed")),
+            run=partial(_change_rule, rules.end, "pause", make_notice("Resumed")),
             needs_why=False,
         ),
     )
 
 
 OPERATOR_ACTIONS: Final[tuple[PageRoute, ...]] = confirmed(
-    *_pauses("site", "host", "{host}"),
-    *_pauses("job", "job", "the job {job}"),
-    *_pauses("swarm", None, "the whole swarm"),
+    *_pause_actions("site", "host", "{host}"),
+    *_pause_actions("job", "job", "job {job}"),
+    *_pause_actions("swarm", None, "the whole swarm"),
     Action(
         name="quarantine",
         fields=("worker",),
@@ -79,24 +77,28 @@ OPERATOR_ACTIONS: Final[tuple[PageRoute, ...]] = confirmed(
             Choice(name="host", label="Site"),
             Choice(
                 name="for_s",
-                label="For",
-                options={"1800": "half an hour", "21600": "six hours", "86400": "a day", "604800": "a week"},
+                label="Duration",
+                options={"1800": "30 minutes", "21600": "6 hours", "86400": "1 day", "604800": "1 week"},
             ),
         ),
         button="Quarantine",
         title="Quarantine {worker} from a site?",
-        explains="It gets no task of the site for a while. What it holds of it waits for another worker.",
+        explains="The worker will get no tasks for this site, and its active tasks for the site will be requeued.",
         command="swarm-root quarantine {worker} SITE",
-        run=partial(_change, rules.put, "quarantine", lambda rule: f"{rule.worker} is quarantined from {rule.host}"),
+        run=partial(
+            _change_rule, rules.put, "quarantine", lambda rule: f"{rule.worker} is quarantined from {rule.host}"
+        ),
     ),
     Action(
         name="unquarantine",
         fields=("worker", "host"),
         button="Lift",
         title="Lift the quarantine of {worker} on {host}?",
-        explains="The worker may have tasks of the site again, from now on.",
+        explains="The worker will be able to get tasks for this site again.",
         command="swarm-root unquarantine {worker} {host}",
-        run=partial(_change, rules.end, "quarantine", lambda rule: f"Quarantine lifted: {rule.worker} on {rule.host}"),
+        run=partial(
+            _change_rule, rules.end, "quarantine", lambda rule: f"Quarantine lifted: {rule.worker} on {rule.host}"
+        ),
         needs_why=False,
     ),
     Action(
@@ -104,25 +106,25 @@ OPERATOR_ACTIONS: Final[tuple[PageRoute, ...]] = confirmed(
         fields=("host",),
         button="Limit",
         title="Limit {host} to one worker per network?",
-        explains="No two workers of one network (/24, /48) hold tasks of the site at once.",
+        explains="No two workers in the same /24 or /48 network will hold tasks for this site at the same time.",
         command="swarm-root apart {host}",
-        run=partial(_change, rules.put, "apart", lambda rule: f"{rule.host}: one worker per network"),
+        run=partial(_change_rule, rules.put, "apart", lambda rule: f"{rule.host}: one worker per network"),
     ),
     Action(
         name="together",
         fields=("host",),
         button="Allow",
         title="Allow several workers per network for {host}?",
-        explains="Workers of one network may hold tasks of the site at once again.",
+        explains="Workers in the same network will be able to hold tasks for this site at the same time.",
         command="swarm-root apart {host} --end",
-        run=partial(_change, rules.end, "apart", lambda rule: f"{rule.host}: several workers per network"),
+        run=partial(_change_rule, rules.end, "apart", lambda rule: f"{rule.host}: several workers per network"),
     ),
     Action(
         name="revoke",
         fields=("owner",),
         button="Revoke",
         title="Revoke {owner}?",
-        explains="All its keys are revoked. A worker's session ends at once, and what it holds waits for another one.",
+        explains="All of its keys will be revoked. Workers are disconnected immediately and their tasks requeued.",
         command="swarm-root revoke {owner}",
         run=_revoke,
         is_hard=True,
@@ -132,7 +134,7 @@ OPERATOR_ACTIONS: Final[tuple[PageRoute, ...]] = confirmed(
         fields=("owner",),
         button="Readmit",
         title="Readmit {owner}?",
-        explains="The worker may enrol again; it needs a join link, as any newcomer.",
+        explains="The worker will be able to enrol again. Like any new worker, it needs a join link.",
         command="swarm-root admit {owner}",
         run=_admit,
     ),

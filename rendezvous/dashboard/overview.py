@@ -1,4 +1,4 @@
-"""The first page: which jobs run, what needs a person and what mends it, the sites, the workers."""
+"""The overview page: running jobs, problems, sites and workers."""
 
 from __future__ import annotations
 
@@ -17,21 +17,19 @@ if TYPE_CHECKING:
 
 JOBS_SHOWN: Final = 10
 SITES_SHOWN: Final = 8
-#: Alerts and pauses that the page names.
 PROBLEMS_SHOWN: Final = 12
 
 
-def _runs(reader: LedgerReader, job: str) -> bool:
+def _is_running(reader: LedgerReader, job: str) -> bool:
     view = reader.job(job)
     return view is not None and not view.done
 
 
 async def overview(door: Door, request: PageRequest) -> Page:
-    """How the swarm is."""
     del request
     now, alerts = door.wall(), door.alerts.active
 
-    def look(reader: LedgerReader) -> dict[str, Any]:
+    def load(reader: LedgerReader) -> dict[str, Any]:
         jobs = reader.running_jobs(JOBS_SHOWN)
         return {
             "jobs": jobs,
@@ -40,27 +38,27 @@ async def overview(door: Door, request: PageRequest) -> Page:
             "sites": at_work(reader, SITES_SHOWN, now=now),
             "pauses": reader.pauses(),
             "failed": reader.dead_letters(),
-            "alerts": list(problems.of_alerts(alerts, runs=partial(_runs, reader))),
+            "alerts": list(problems.of_alerts(alerts, runs=partial(_is_running, reader))),
         }
 
-    found = await door.ledger.read(look)
+    context = await door.ledger.read(load)
     live = list(door.fleet.live())
-    unfinished = sum(tasks for status, tasks in found["counts"].items() if status not in TERMINAL)
-    needs = [
+    unfinished = sum(tasks for status, tasks in context["counts"].items() if status not in TERMINAL)
+    all_problems = [
         *problems.without_workers(unfinished, len(live)),
-        *found.pop("alerts"),
-        *problems.of_pauses(found.pop("pauses")),
-        *problems.of_dead_letters(found.pop("failed"), found["counts"][Status.FAILED]),
+        *context.pop("alerts"),
+        *problems.of_pauses(context.pop("pauses")),
+        *problems.of_dead_letters(context.pop("failed"), context["counts"][Status.FAILED]),
     ]
     return Page(
         "overview.html",
         {
-            **found,
-            "urgent": [problem for problem in needs if problem.is_urgent],
-            "problems": sorted(needs, key=lambda problem: not problem.is_urgent)[:PROBLEMS_SHOWN],
-            "left_out": max(0, len(needs) - PROBLEMS_SHOWN),
+            **context,
+            "urgent": [problem for problem in all_problems if problem.is_urgent],
+            "problems": sorted(all_problems, key=lambda problem: not problem.is_urgent)[:PROBLEMS_SHOWN],
+            "omitted": max(0, len(all_problems) - PROBLEMS_SHOWN),
             "workers": len(live),
-            "gone": door.fleet.count() - len(live),
+            "offline": door.fleet.count() - len(live),
             "slots": sum(worker.slots for worker in live),
             "free": sum(worker.free_slots for worker in live),
         },

@@ -1,7 +1,7 @@
-"""What a page of the dashboard is, and one request for it: the words that the table of pages and its handlers share.
+"""Request, response and route types for dashboard handlers.
 
-A handler takes the door's resources and a ``PageRequest``, and gives back a ``Page``, a ``Redirect``, a ``Refusal``
-(shown as a page, with the status that a call of the door would have), or a response that it streams itself.
+A handler takes the API server and a ``PageRequest``. It returns a ``Page``, a ``Redirect``, a streamed response, or a
+``Refusal``, which is rendered as an error page with the same status as in the API.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ T = TypeVar("T", bound=msgspec.Struct)
 
 
 def address(*parts: str, **queries: object) -> str:
-    """The address of a page below the dashboard's root: ``address("workers", id, status="busy")``.
+    """Build a URL relative to the dashboard's root, as in ``page_url("workers", id, status="busy")``.
 
     Args:
-        parts: of its path; none is the overview.
-        queries: None or empty ones are left out.
+        parts: The path segments. Pass none for the overview.
+        queries: The query parameters. None and empty values are omitted.
     """
-    given = {name: value for name, value in queries.items() if value not in (None, "")}
-    return "/".join(quote(part, safe="") for part in parts) + (f"?{urlencode(given)}" if given else "")
+    params = {name: value for name, value in queries.items() if value not in (None, "")}
+    return "/".join(quote(part, safe="") for part in parts) + (f"?{urlencode(params)}" if params else "")
 
 
 @attrs.frozen
 class Page:
-    """A page to render: its template, and what that shows."""
+    """A template and its context."""
 
     template: str
     values: Mapping[str, Any] = attrs.field(factory=dict)
@@ -44,7 +44,7 @@ class Page:
 
 @attrs.frozen
 class Redirect:
-    """Where to go after a change, as ``address`` gives it, and the notice that is shown there."""
+    """A redirect to a URL relative to the dashboard's root, with an optional flash message."""
 
     to: str
     notice: str = ""
@@ -52,39 +52,39 @@ class Redirect:
 
 @attrs.frozen(kw_only=True)
 class PageRequest:
-    """One request of somebody who is logged in; ``form`` is what was posted."""
+    """An authenticated request, with any submitted form fields."""
 
     http: web.Request
     caller: Caller
     form: Mapping[str, str] = attrs.field(factory=dict)
 
     def path(self, name: str) -> str:
-        """A part of the path, such as the task's id."""
+        """Return a path parameter."""
         return self.http.match_info[name]
 
     def query(self, name: str, default: str = "") -> str:
-        """A part of the address behind the question mark."""
+        """Return a query parameter."""
         return self.http.query.get(name, default)
 
     def read(self, shape: type[T], **more: Any) -> T:
-        """What was posted, as the struct that a call of the door takes.
+        """Convert the form to an API request struct.
 
         Args:
-            shape: fields that the form lacks, or leaves empty, keep their defaults.
-            more: fields that aren't in the form.
+            shape: The struct type. Missing and empty fields keep their defaults.
+            more: Additional field values.
 
         Raises:
-            MalformedInput: it doesn't fit.
+            MalformedInput: Validation failed.
         """
-        known = {field.encode_name for field in msgspec.structs.fields(shape)}
-        given = {name: value for name, value in self.form.items() if name in known and value}
+        field_names = {field.encode_name for field in msgspec.structs.fields(shape)}
+        params = {name: value for name, value in self.form.items() if name in field_names and value}
         try:
-            return msgspec.convert(given | more, shape, strict=False)
-        except msgspec.ValidationError as fault:
-            raise MalformedInput(str(fault)) from fault
+            return msgspec.convert(params | more, shape, strict=False)
+        except msgspec.ValidationError as exc:
+            raise MalformedInput(str(exc)) from exc
 
     def call(self, body: T) -> Posted[T]:
-        """The same as a call of the door, for one of its handlers."""
+        """Wrap a body as an API request from the same caller, to pass to an API handler."""
         return Posted(request=self.http, caller=self.caller, raw=b"", queries={}, body=body)
 
 
@@ -94,12 +94,12 @@ Handler = Callable[[Door, PageRequest], Awaitable[Reply]]
 
 @attrs.frozen(kw_only=True)
 class PageRoute:
-    """One row of the table of pages.
+    """An entry in the dashboard's route table.
 
     Args:
-        live: it shows itself anew while it is open; its handler gives a ``Page`` or a ``Refusal``.
-        tab: what it is called in the navigation; None where it isn't there.
-        is_paid: its tab is there only where the swarm pays for tasks.
+        live: Whether the page refreshes itself. If so, the handler must return a ``Page`` or a ``Refusal``.
+        tab: The label in the navigation bar, if the page is listed there.
+        is_paid: Whether the tab appears only in paid swarms.
     """
 
     path: str

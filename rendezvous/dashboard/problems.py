@@ -1,4 +1,4 @@
-"""What needs attention, the urgent first, each with the button or the command that mends it."""
+"""The "Needs attention" section of the overview: problems, and the buttons or commands that fix them."""
 
 from __future__ import annotations
 
@@ -29,15 +29,15 @@ class Button:
 
 @attrs.frozen(kw_only=True)
 class Problem:
-    """Something that needs attention.
+    """A condition that needs the operator's attention.
 
     Args:
-        says: what is wrong.
-        since: Unix seconds.
-        hint: what it means, or what to do.
-        buttons: what mends it, or shows more.
-        command: what mends it where no button does.
-        is_urgent: False where it was ordered, or can wait.
+        message: A description of the problem.
+        since: The Unix time at which it started.
+        hint: An explanation or suggested fix.
+        buttons: Links to actions or details.
+        command: A command that fixes the problem, if no button does.
+        is_urgent: False if the condition is deliberate or can wait.
     """
 
     says: str
@@ -49,11 +49,11 @@ class Problem:
 
 
 def without_workers(unfinished: int, live: int) -> Iterator[Problem]:
-    """Tasks that nobody is there for."""
+    """Yield a problem if there are unfinished tasks but no workers."""
     if unfinished and not live:
         yield Problem(
-            says=f"{number(unfinished)} tasks wait, and no worker is online",
-            hint="Start one on any machine with the link that this command prints.",
+            says=f"{number(unfinished)} tasks are waiting, but no workers are online",
+            hint="Create a join link with this command, then use it to start a worker.",
             command="swarm-root invite",
         )
 
@@ -63,64 +63,66 @@ _WORKERS: Final = Button("Workers", address("workers"))
 
 
 def of_alerts(alerts: Sequence[Alert], *, runs: Callable[[str], bool]) -> Iterator[Problem]:
-    """The alerts that last; ``runs`` tells of a job whether there is anything left to pause."""
+    """Yield a problem for each active alert. Only running jobs get a pause button."""
     for alert in alerts:
         yield Problem(
             says=sentence(alert.message),
             since=alert.since,
             hint=sentence(alert.hint),
-            buttons=tuple(_mends(alert, runs)),
+            buttons=tuple(_alert_buttons(alert, runs)),
             command="swarm-root gc" if alert.code == watch.STORE_FULL else None,
         )
 
 
-def _mends(alert: Alert, runs: Callable[[str], bool]) -> Iterator[Button]:
+def _alert_buttons(alert: Alert, is_running: Callable[[str], bool]) -> Iterator[Button]:
     if alert.code == watch.BLOCKED:
         yield Button(f"Pause {alert.subject}", address("do", "pause-site", host=alert.subject))
-        yield Button("The site", address("sites", alert.subject))
+        yield Button("View site", address("sites", alert.subject))
     elif alert.code == watch.SUCCESS_LOW:
         yield Button("Revoke", address("do", "revoke", owner=alert.subject))
-        yield Button("The worker", address("workers", alert.subject))
+        yield Button("View worker", address("workers", alert.subject))
     elif alert.code == watch.LEASES_EXPIRED:
         yield _WORKERS
     elif alert.code == watch.SCHEDULE_FAILED:
-        for text, do in (("Run now", "run-schedule"), ("Pause", "pause-schedule")):
-            yield Button(text, address("do", do, schedule=alert.subject, name=alert.subject))
-        yield Button("The schedule", address("schedules", alert.subject))
+        for text, action in (("Run now", "run-schedule"), ("Pause", "pause-schedule")):
+            yield Button(text, address("do", action, schedule=alert.subject, name=alert.subject))
+        yield Button("View schedule", address("schedules", alert.subject))
     elif alert.code in {watch.QUEUE_OLD, watch.EXPIRED}:
         yield _SITES
         yield _WORKERS
     elif alert.code == DROPPED:
         job = alert.subject.rpartition(" of ")[2]
-        if runs(job):
-            yield Button("Pause the job", address("do", "pause-job", job=job))
-        yield Button("The job", address("jobs", job))
+        if is_running(job):
+            yield Button("Pause job", address("do", "pause-job", job=job))
+        yield Button("View job", address("jobs", job))
 
 
 def of_pauses(pauses: Sequence[Pause]) -> Iterator[Problem]:
-    """What is paused: a person did it, and a person ends it."""
+    """Yield a problem for each pause, because pauses last until an operator lifts them."""
     for pause in pauses:
         if pause.scope is Scope.SWARM:
-            what, to = "The whole swarm", address("do", "resume-swarm")
+            target, resume_url = "The whole swarm", address("do", "resume-swarm")
         elif pause.scope is Scope.HOST:
-            what, to = pause.name, address("do", "resume-site", host=pause.name)
+            target, resume_url = pause.name, address("do", "resume-site", host=pause.name)
         else:
-            what, to = f"The job {pause.name}", address("do", "resume-job", job=pause.name)
+            target, resume_url = f"Job {pause.name}", address("do", "resume-job", job=pause.name)
         yield Problem(
-            says=f"{what} is paused",
+            says=f"{target} is paused",
             since=pause.since,
             hint=f"{pause.who}: {pause.why}",
-            buttons=(Button("Resume", to),),
+            buttons=(Button("Resume", resume_url),),
             is_urgent=pause.scope is Scope.SWARM,
         )
 
 
 def of_dead_letters(found: Sequence[DeadLetters], tasks: int) -> Iterator[Problem]:
-    """Tasks that failed for good, so many in all."""
+    """Yield one problem that summarises all failed tasks, if there are any."""
     if found:
         yield Problem(
             says=f"{number(tasks)} {'task' if tasks == 1 else 'tasks'} failed",
-            hint="Review them by reason, and retry where that can help:",
-            buttons=tuple(Button(f"{one.reason} {counted(one.tasks)}", address("failed", one.reason)) for one in found),
+            hint="Review and retry them by reason:",
+            buttons=tuple(
+                Button(f"{group.reason} {counted(group.tasks)}", address("failed", group.reason)) for group in found
+            ),
             is_urgent=False,
         )

@@ -1,4 +1,4 @@
-"""How quickly a job goes, when it ends, and a chart of that."""
+"""Job forecasts and the completion rate chart."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from rendezvous.ledger.reader import LedgerReader
 from swarm.forecast import Forecast, Sample, rate_text
 from swarm.wire import JobView
 
-#: The chart's steps, and its size in units of its own.
+#: The number of intervals in the chart, and its size in SVG units.
 STEPS: Final = 60
 WIDTH: Final = 600
 HEIGHT: Final = 100
 
 
 def forecasts(reader: LedgerReader, jobs: Iterable[JobView], *, now: float) -> dict[str, Forecast]:
-    """The forecasts of those of these jobs that run, by their ids."""
+    """Return the forecasts of the running jobs, by job ID."""
     running = [job for job in jobs if not job.done]
     slowest = reader.slowest_sites(job.id for job in running) if running else {}
     return {job.id: Forecast(reader.samples(job, now=now), slowest_s=slowest.get(job.id, 0.0)) for job in running}
@@ -28,13 +28,13 @@ def forecasts(reader: LedgerReader, jobs: Iterable[JobView], *, now: float) -> d
 
 @attrs.frozen(kw_only=True)
 class Chart:
-    """How many tasks ended in each part of a job's time.
+    """A chart of a job's completion rate over time.
 
     Args:
-        points: of a line from its begin to now, as SVG wants them.
-        most: the highest rate, in words.
-        since: when the job began, Unix seconds.
-        until: up to when the chart goes.
+        points: The ``points`` attribute of an SVG polygon.
+        peak: The highest rate, formatted for display.
+        since: The Unix time at which the job started.
+        until: The Unix time of the last sample.
     """
 
     points: str
@@ -46,25 +46,25 @@ class Chart:
 
 
 def chart_of(samples: Sequence[Sample]) -> Chart | None:
-    """The chart of a job; None where nothing has ended yet, and where it was too short for more than one rate."""
+    """Build a job's chart. Return None if no task has finished or there are too few samples."""
     since, until = samples[0].at, samples[-1].at
     if len(samples) < 3 or until <= since or not samples[-1].ended:
         return None
     step_s = (until - since) / STEPS
-    ended = [_ended_at(samples, since + step * step_s) for step in range(STEPS + 1)]
-    rates = [(later - earlier) / step_s for earlier, later in pairwise(ended)]
-    most = max(rates)
+    finished = [_interpolate_finished(samples, since + step * step_s) for step in range(STEPS + 1)]
+    rates = [(later - earlier) / step_s for earlier, later in pairwise(finished)]
+    peak = max(rates)
     corners = [f"0,{HEIGHT}"]
     for step, rate in enumerate(rates):
-        height = HEIGHT - HEIGHT * rate / most
+        height = HEIGHT - HEIGHT * rate / peak
         corners += [f"{step * WIDTH / STEPS:g},{height:.1f}", f"{(step + 1) * WIDTH / STEPS:g},{height:.1f}"]
-    return Chart(points=" ".join([*corners, f"{WIDTH},{HEIGHT}"]), most=rate_text(most), since=since, until=until)
+    return Chart(points=" ".join([*corners, f"{WIDTH},{HEIGHT}"]), most=rate_text(peak), since=since, until=until)
 
 
-def _ended_at(samples: Sequence[Sample], at: float) -> float:
-    """How many tasks had ended at a time between two samples."""
-    place = bisect_right(samples, at, key=lambda sample: sample.at)
-    if place >= len(samples):
+def _interpolate_finished(samples: Sequence[Sample], at: float) -> float:
+    """Estimate the number of tasks finished at a time between two samples."""
+    index = bisect_right(samples, at, key=lambda sample: sample.at)
+    if index >= len(samples):
         return samples[-1].ended
-    before, after = samples[place - 1], samples[place]
+    before, after = samples[index - 1], samples[index]
     return before.ended + (after.ended - before.ended) * (at - before.at) / (after.at - before.at)

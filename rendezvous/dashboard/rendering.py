@@ -1,6 +1,6 @@
-"""Templates to HTML, and the files that the pages load. Whatever a user or a site wrote stays text.
+"""Template rendering, template filters and static files.
 
-Jinja is imported when the first page is rendered: a root that nobody looks at does without.
+All values are HTML-escaped. Jinja is imported on first use, so a root whose dashboard is never opened does not load it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,6 @@ _HERE: Final = Path(__file__).parent
 
 
 def render(template: str, values: Mapping[str, Any]) -> str:
-    """A page as HTML."""
     return _environment().get_template(template).render(values)
 
 
@@ -49,38 +48,37 @@ def _environment() -> Environment:
 
 
 def number(value: float) -> str:
-    """A number with its thousands apart: ``12 345``; a space that doesn't break means the same everywhere."""
+    """Format a number as ``12 345``. A no-break space is an unambiguous separator in every locale."""
     return f"{value:,}".replace(",", "\u202f")
 
 
 def counted(value: int) -> str:
-    """The same of a count that the ledger stopped at ``COUNTED``."""
+    """Format a count that the ledger caps, adding ``+`` if it reached the cap."""
     return number(value) + ("+" if value >= COUNTED else "")
 
 
 def sentence(clause: str) -> str:
-    """What commands say behind ``error:``, as pages have it."""
+    """Capitalise the first letter of an error message."""
     return clause[:1].upper() + clause[1:]
 
 
 def json_text(value: object) -> str:
-    """A value that a page had, as JSON."""
     return orjson.dumps(value).decode()
 
 
 def iso(at: float) -> str:
-    """A moment (Unix seconds) for machines, and for the script that shows it in the reader's zone."""
+    """Format a Unix time as ISO 8601, which dashboard.js converts to local time."""
     return datetime.fromtimestamp(at, UTC).isoformat(timespec="seconds")
 
 
 def clock(at: float) -> str:
-    """A moment for readers whose browser runs no script."""
+    """Format a Unix time in UTC, for browsers without JavaScript."""
     return datetime.fromtimestamp(at, UTC).strftime("%Y-%m-%d %H:%M UTC")
 
 
 @attrs.frozen
 class StaticFile:
-    """A file that pages load."""
+    """The content and media type of a static file."""
 
     body: bytes
     media: str
@@ -97,13 +95,12 @@ def _static() -> Mapping[str, StaticFile]:
 
 
 def static_file(name: str) -> StaticFile | None:
-    """One of them by its name."""
     return _static().get(name)
 
 
 @functools.cache
 def static_digest() -> str:
-    """What changes with any of them: it stands in their addresses, so that browsers may keep them for good."""
+    """Return a digest of all static files, for cache busting."""
     digest = hashlib.sha256()
     for name, file in _static().items():
         digest.update(name.encode() + file.body)

@@ -1,4 +1,4 @@
-"""The one table of pages. What others write goes into modules of their own, and their rows here."""
+"""The dashboard's route table."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from rendezvous.dashboard.schedules import SCHEDULES
 from rendezvous.dashboard.sites import SITES
 from rendezvous.dashboard.workers import WORKERS
 
-#: In the order of the navigation.
+#: In navigation order.
 PAGES: Final[tuple[PageRoute, ...]] = (
     PageRoute(path="/", handler=overview.overview, live=True, tab="Overview"),
     *JOBS,

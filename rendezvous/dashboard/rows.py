@@ -1,4 +1,4 @@
-"""What a job found: as a table, while it runs, and as a file."""
+"""The table view and downloads of a job's extracted rows."""
 
 from __future__ import annotations
 
@@ -20,73 +20,73 @@ from swarm.model import Refusal
 log = structlog.get_logger()
 
 A_PAGE: Final = 50
-#: By a name of ``swarm.outputs.formats``: what it is called, how the file's name ends, and its media type.
+#: Format name in ``swarm.outputs.formats`` → label, file extension and media type.
 FILES: Final = {
     "csv": ("CSV", "csv", "text/csv; charset=utf-8"),
-    "excel": ("for Excel", "csv", "text/csv; charset=utf-16le"),
-    "jsonl": ("JSON lines", "jsonl", "application/jsonl"),
+    "excel": ("CSV for Excel", "csv", "text/csv; charset=utf-16le"),
+    "jsonl": ("JSON Lines", "jsonl", "application/jsonl"),
     "json": ("JSON", "json", "application/json"),
     "parquet": ("Parquet", "parquet", "application/vnd.apache.parquet"),
 }
 
 
 def shapes() -> dict[str, str]:
-    """The formats that there are here, and what they are called."""
+    """Return the labels of the available download formats, by name."""
     has_parquet = importlib.util.find_spec("duckdb") is not None
-    return {shape: label for shape, (label, *_) in FILES.items() if shape != "parquet" or has_parquet}
+    return {format_name: label for format_name, (label, *_) in FILES.items() if format_name != "parquet" or has_parquet}
 
 
 async def rows(door: Door, request: PageRequest) -> Page | Refusal:
-    """A page of the rows."""
-    id_ = request.path("id")
-    job = await door.ledger.read(lambda reader: reader.job(id_))
+    """Show one page of a job's rows."""
+    job_id = request.path("id")
+    job = await door.ledger.read(lambda reader: reader.job(job_id))
     if job is None:
-        return no_job(id_)
-    found = await read_rows(door.ledger, door.store, id_, at=_place(request.query("from")), limit=A_PAGE)
-    onward = None if found.next is None else f"{found.next.task}.{found.next.row}"
+        return no_job(job_id)
+    page = await read_rows(door.ledger, door.store, job_id, at=_parse_cursor(request.query("from")), limit=A_PAGE)
+    cursor = None if page.next is None else f"{page.next.task}.{page.next.row}"
     return Page(
         "rows.html",
-        {"job": job, "columns": columns_of(found.rows), "found": found, "onward": onward, "shapes": shapes()},
+        {"job": job, "columns": columns_of(page.rows), "page": page, "cursor": cursor, "formats": shapes()},
     )
 
 
 def columns_of(rows: Iterable[Mapping[str, Any]]) -> list[str]:
-    """The columns of some rows, without those that are for programs."""
+    """Return the column names of the rows, excluding internal ones."""
     return list(dict.fromkeys(name for row in rows for name in row if name not in ("_task", "_cid", "_meta")))
 
 
-def _place(text: str) -> Place | None:
+def _parse_cursor(text: str) -> Place | None:
     if not text:
         return None
     match = re.fullmatch(r"([0-9a-f-]{36})\.([0-9]{1,9})", text)
     if match is None:
-        raise MalformedInput(f"{text[:60]!r} is no place in this list")
+        raise MalformedInput(f"invalid cursor {text[:60]!r}")
     return Place(match[1], int(match[2]))
 
 
 async def download(door: Door, request: PageRequest) -> web.StreamResponse | Refusal:
-    """All rows by now, as a file; it is sent while it is written."""
-    id_, shape = request.path("id"), request.path("shape")
-    job = await door.ledger.read(lambda reader: reader.job(id_))
-    if job is None or shape not in shapes():
-        return no_job(id_)
-    _, ending, media = FILES[shape]
-    name = re.sub(r"[^\w.-]+", "-", job.name or "", flags=re.ASCII).strip("-.") or id_
+    """Stream all rows extracted so far as a file."""
+    job_id, format_name = request.path("id"), request.path("shape")
+    job = await door.ledger.read(lambda reader: reader.job(job_id))
+    if job is None or format_name not in shapes():
+        return no_job(job_id)
+    _, extension, media_type = FILES[format_name]
+    name = re.sub(r"[^\w.-]+", "-", job.name or "", flags=re.ASCII).strip("-.") or job_id
     response = web.StreamResponse(
         headers={
-            "Content-Type": media,
-            "Content-Disposition": f'attachment; filename="{name}.{ending}"',
+            "Content-Type": media_type,
+            "Content-Disposition": f'attachment; filename="{name}.{extension}"',
             "Cache-Control": "no-store",
             "X-Content-Type-Options": "nosniff",
         }
     )
     await response.prepare(request.http)
     try:
-        await write_rows(door.ledger, door.store, id_, shape=shape, send=response.write)
-    except ConnectionError:  # who asked has left
+        await write_rows(door.ledger, door.store, job_id, shape=format_name, send=response.write)
+    except ConnectionError:  # the client disconnected
         return response
-    except Exception as fault:  # noqa: BLE001 -- half a file must not look like a whole one
-        log.warning("download_cut", job=id_, error=str(fault))
+    except Exception as exc:  # noqa: BLE001 -- abort so that a truncated file does not look complete
+        log.warning("download_cut", job=job_id, error=str(exc))
         if request.http.transport is not None:
             request.http.transport.abort()
         return response

@@ -1,4 +1,4 @@
-"""Schedules: when each runs next, how its last runs went, and the buttons that pause and start them."""
+"""Schedule pages, and actions to pause, resume and run schedules."""
 
 from __future__ import annotations
 
@@ -24,72 +24,73 @@ RUNS_SHOWN: Final = 50
 
 
 def there(at: float, view: ScheduleView) -> str:
-    """A moment as clocks of the schedule's time zone show it."""
+    """Format a Unix time in the schedule's time zone."""
     from zoneinfo import ZoneInfo
 
     return datetime.fromtimestamp(at, ZoneInfo(view.timezone)).strftime("%a %H:%M %Z")
 
 
 async def schedules(door: Door, request: PageRequest) -> Page:
-    """All schedules."""
+    """List schedules."""
     after = request.query("after") or None
-    found = await door.ledger.read(lambda reader: reader.schedules(None, after, A_PAGE))
-    return Page("schedules.html", {"found": found.items, "next": found.next, "there": there, "left_out": LEFT_OUT})
+    page = await door.ledger.read(lambda reader: reader.schedules(None, after, A_PAGE))
+    values = {"schedules": page.items, "next": page.next, "local_time": there, "skip_reasons": LEFT_OUT}
+    return Page("schedules.html", values)
 
 
 async def schedule(door: Door, request: PageRequest) -> Page | Refusal:
-    """One schedule and its last runs."""
-    found = await _find(door, request.path("id"))
-    if isinstance(found, Refusal):
-        return found
-    number, view = found
+    """Show a schedule and its recent runs."""
+    entry = await _find(door, request.path("id"))
+    if isinstance(entry, Refusal):
+        return entry
+    number, view = entry
     runs, submission = await door.ledger.read(
         lambda reader: (reader.runs(number, None, RUNS_SHOWN), reader.begins_with(number))
     )
-    values = {"view": view, "submission": submission, "runs": runs.items, "there": there, "left_out": LEFT_OUT}
+    values = {"view": view, "submission": submission, "runs": runs.items, "local_time": there, "skip_reasons": LEFT_OUT}
     return Page("schedule.html", values)
 
 
 async def schedule_crawl(
     door: Door, request: PageRequest, submission: Submission, *, cron: str, timezone: str
 ) -> Redirect | Refusal:
-    """Have a crawl run by itself; each run is compared with the one before.
+    """Schedule a crawl in which each run is compared with the previous one.
 
     Raises:
-        MalformedInput: the cron line or the time zone can't be read.
+        MalformedInput: The cron expression or time zone is invalid.
     """
     rules = submission.crawl
-    assert rules is not None  # noqa: S101 -- it is a crawl's
+    assert rules is not None  # noqa: S101 -- the form only submits crawls
     name = re.sub("[^A-Za-z0-9_.-]+", "-", submission.name or host_of(rules.start[0])).strip("-._")[:64]
-    compared = msgspec.structs.replace(submission, crawl=msgspec.structs.replace(rules, since=LAST))
-    new = NewSchedule(name=name or "crawl", cron=cron, timezone=timezone or "UTC", submission=compared)
+    incremental = msgspec.structs.replace(submission, crawl=msgspec.structs.replace(rules, since=LAST))
+    new = NewSchedule(name=name or "crawl", cron=cron, timezone=timezone or "UTC", submission=incremental)
     view = await add(door, request.call(new))
     return view if isinstance(view, Refusal) else Redirect(address("schedules", view.id), f"{view.name} is scheduled")
 
 
 async def _find(door: Door, key: str) -> tuple[int, ScheduleView] | Refusal:
-    found = await door.ledger.read(lambda reader: reader.schedule(key, caller="", owner=None))
-    return found or Refusal(RefusalCode.NOT_FOUND, "this schedule isn't there any more")
+    entry = await door.ledger.read(lambda reader: reader.schedule(key, caller="", owner=None))
+    return entry or Refusal(RefusalCode.NOT_FOUND, "schedule not found")
 
 
 async def _pause(paused: bool, door: Door, request: PageRequest) -> str | Refusal:
-    found = await _find(door, request.form.get("schedule", ""))
-    if isinstance(found, Refusal):
-        return found
-    who, why = request.caller.owner, request.form.get("why", "")
-    refusal = await door.ledger.call(ChangeSchedule(schedule=found[0], paused=paused, who=who, why=why))
+    entry = await _find(door, request.form.get("schedule", ""))
+    if isinstance(entry, Refusal):
+        return entry
+    operator, reason = request.caller.owner, request.form.get("why", "")
+    refusal = await door.ledger.call(ChangeSchedule(schedule=entry[0], paused=paused, who=operator, why=reason))
     door.schedules_changed.set()
-    return refusal or f"{'Paused' if paused else 'Resumed'}: {found[1].name}"
+    return refusal or f"{'Paused' if paused else 'Resumed'}: {entry[1].name}"
 
 
 async def _run(door: Door, request: PageRequest) -> str | Refusal:
-    found = await _find(door, request.form.get("schedule", ""))
-    if isinstance(found, Refusal):
-        return found
-    answer = await start_now(door, found[0], who=request.caller.owner, why=request.form.get("why", ""))
-    if answer is None:
-        return Refusal(RefusalCode.NOT_FOUND, "this schedule isn't there any more")
-    return answer if isinstance(answer, Refusal) else f"{found[1].name} has started"
+    entry = await _find(door, request.form.get("schedule", ""))
+    if isinstance(entry, Refusal):
+        return entry
+    result = await start_now(door, entry[0], who=request.caller.owner, why=request.form.get("why", ""))
+    if result is None:
+        return Refusal(RefusalCode.NOT_FOUND, "schedule not found")
+    return result if isinstance(result, Refusal) else f"{entry[1].name} has started"
 
 
 SCHEDULES: Final[tuple[PageRoute, ...]] = (
@@ -101,7 +102,7 @@ SCHEDULES: Final[tuple[PageRoute, ...]] = (
             fields=("schedule", "name"),
             button="Pause",
             title="Pause {name}?",
-            explains="It starts no more runs. What runs goes on.",
+            explains="No new runs will start. A run in progress will continue.",
             run=partial(_pause, True),
         ),
         Action(
@@ -109,7 +110,7 @@ SCHEDULES: Final[tuple[PageRoute, ...]] = (
             fields=("schedule", "name"),
             button="Resume",
             title="Resume {name}?",
-            explains="Its next run comes when it is due; those of the pause aren't made up for.",
+            explains="The next run will start when it is due. Runs missed during the pause are skipped.",
             run=partial(_pause, False),
             needs_why=False,
         ),
@@ -118,7 +119,7 @@ SCHEDULES: Final[tuple[PageRoute, ...]] = (
             fields=("schedule", "name"),
             button="Run now",
             title="Run {name} now?",
-            explains="A run starts at once, besides those that are due.",
+            explains="An extra run will start immediately. Scheduled runs are not affected.",
             run=_run,
             needs_why=False,
         ),

@@ -1,4 +1,4 @@
-"""Sites: how fast each may be asked, and what holds it."""
+"""Site pages, which show each host's rate limit and status."""
 
 from __future__ import annotations
 
@@ -20,94 +20,92 @@ if TYPE_CHECKING:
 
 AT_WORK_SHOWN: Final = 50
 A_PAGE: Final = 100
-#: A wait for the next turn that is shorter than this is the pace of the site, and no news, seconds.
+#: Shorter waits are normal rate limiting and are not reported.
 A_TURN_S: Final = 5.0
 
 
 @attrs.frozen
 class Held:
-    """Why nothing is asked of a site now: a word, and a sentence."""
+    """The reason why a site's tasks are waiting, as a badge label and a message."""
 
     word: str
     says: str
 
 
 def what_holds(site: Site, *, now: float) -> Held | None:
-    """What keeps the next task of a site waiting; None where nothing does but its pace."""
+    """Return the reason why a site's next task is waiting, or None if only normal rate limiting applies."""
     refusal = check_host(site.host, site.bucket, now=now)
     if refusal is None or (refusal.code is RefusalCode.HOST_PACED and (refusal.retry_after_s or 0.0) < A_TURN_S):
         return None
     if refusal.code is RefusalCode.HOST_BUSY:
-        return None  # it asks for a delay: said with its pace
+        return None  # a crawl delay, which is shown as the rate limit
     if refusal.code is RefusalCode.PAUSED:
         return Held("paused", "by an operator")
-    return Held("waits" if refusal.code is RefusalCode.HOST_HELD else "slow", refusal.message)
+    return Held("waiting" if refusal.code is RefusalCode.HOST_HELD else "slow", refusal.message)
 
 
 def at_work(reader: LedgerReader, limit: int, *, now: float) -> list[tuple[Site, Held | None]]:
-    """Sites that have tasks: those that something holds, then those that most is asked of."""
-    found = [(site, what_holds(site, now=now)) for site in reader.sites_at_work(limit)]
-    return sorted(found, key=lambda one: (one[1] is None, -one[0].active, -one[0].ready, one[0].host))[:limit]
+    """List sites that have tasks: delayed sites first, then the busiest."""
+    rows = [(site, what_holds(site, now=now)) for site in reader.sites_at_work(limit)]
+    return sorted(rows, key=lambda row: (row[1] is None, -row[0].active, -row[0].ready, row[0].host))[:limit]
 
 
 def pace_told(bucket: Bucket, *, now: float) -> str:
-    """How fast a site is asked, in words."""
     if bucket.unlimited:
         return "none"
     if bucket.unfinished is not None:
-        return f"one request at a time, {1 / bucket.rate_per_s:g} s apart, as its robots.txt asks"
+        return f"one request at a time, {1 / bucket.rate_per_s:g} s apart (from robots.txt)"
     rate = pace(bucket, now=now)
-    return f"{rate:.3g} a second" if rate >= 1 else f"one every {1 / rate:.3g} s"
+    return f"{rate:.3g} per second" if rate >= 1 else f"one every {1 / rate:.3g} s"
 
 
 async def sites(door: Door, request: PageRequest) -> Page:
-    """The sites that have work; or all, by name."""
+    """List the sites that have tasks, or all sites by name."""
     now, after = door.wall(), request.query("after")
-    shows_all = "all" in request.http.query
+    show_all = "all" in request.http.query
 
-    def look(reader: LedgerReader) -> list[tuple[Site, Held | None]]:
-        if not shows_all:
+    def load(reader: LedgerReader) -> list[tuple[Site, Held | None]]:
+        if not show_all:
             return at_work(reader, AT_WORK_SHOWN, now=now)
         return [(site, what_holds(site, now=now)) for site in reader.known_sites(after=after, limit=A_PAGE)]
 
-    found = await door.ledger.read(look)
+    rows = await door.ledger.read(load)
     return Page(
         "sites.html",
         {
-            "sites": [(site, held, pace_told(site.bucket, now=now)) for site, held in found],
-            "all": shows_all,
-            "next": found[-1][0].host if shows_all and len(found) == A_PAGE else None,
+            "sites": [(site, delay, pace_told(site.bucket, now=now)) for site, delay in rows],
+            "all": show_all,
+            "next": rows[-1][0].host if show_all and len(rows) == A_PAGE else None,
         },
     )
 
 
 async def site(door: Door, request: PageRequest) -> Page | Refusal:
-    """One site."""
+    """Show a site's rate limit, failures, quarantines and robots.txt rules."""
     host, now = host_named(request.path("host")), door.wall()
 
-    def look(reader: LedgerReader) -> dict[str, Any] | None:
-        found = reader.site(host)
-        if found is None:
+    def load(reader: LedgerReader) -> dict[str, Any] | None:
+        stats = reader.site(host)
+        if stats is None:
             return None
+        quarantines = reader.quarantines(now=now, of=(None, host), limit=A_PAGE)
         return {
-            "site": found,
-            "held": what_holds(found, now=now),
-            "pause": next((one for one in reader.pauses() if one.scope is Scope.HOST and one.name == host), None),
-            "quarantines": [
-                (one, id_of(one.worker)) for one in reader.quarantines(now=now, of=(None, host), limit=A_PAGE)
-            ],
+            "site": stats,
+            "delay": what_holds(stats, now=now),
+            "pause": next((rule for rule in reader.pauses() if rule.scope is Scope.HOST and rule.name == host), None),
+            "quarantines": [(quarantine, id_of(quarantine.worker)) for quarantine in quarantines],
             "failed": reader.dead_letters_of(host),
         }
 
-    found = await door.ledger.read(look)
-    if found is None:
-        return Refusal(RefusalCode.NOT_FOUND, f"nothing was ever asked of {host}")
+    context = await door.ledger.read(load)
+    if context is None:
+        return Refusal(RefusalCode.NOT_FOUND, f"no tasks have been submitted for {host}")
     robots = [
-        (origin, answer)
+        (origin, cached)
         for scheme in ("https", "http")
-        if (answer := door.robots.at_hand(origin := f"{scheme}://{host}"))
+        if (cached := door.robots.at_hand(origin := f"{scheme}://{host}"))
     ]
-    return Page("site.html", {**found, "pace": pace_told(found["site"].bucket, now=now), "robots": robots})
+    return Page("site.html", {**context, "rate_limit": pace_told(context["site"].bucket, now=now), "robots": robots})
 
 
 SITES: Final[tuple[PageRoute, ...]] = (

@@ -1,4 +1,4 @@
-"""The form that starts a crawl: where it begins, what to take, how far to go; with a preview of the rows."""
+"""Forms for previewing and starting a crawl, and for editing its rules."""
 
 from __future__ import annotations
 
@@ -27,21 +27,21 @@ from swarm.model import Refusal, RefusalCode
 from swarm.urls.canonical import host_of
 from swarm.wire import REQUEST, CrawlRules, JobView, Submission, encode
 
-#: Fields that the form has at first, and at most.
+#: The initial and maximum number of field rows in the form.
 FIELDS: Final = 3
 MOST_FIELDS: Final = 50
-#: How far links are followed, in the words of the form.
+#: Crawl scope → label.
 SCOPES: Final = {
     "host": "the whole site",
-    "prefix": "what is below its path",
-    "domain": "the site and those below its name",
-    "page": "this page alone",
+    "prefix": "pages under the start URL's path",
+    "domain": "the site and its subdomains",
+    "page": "no other pages",
 }
 
 
 @attrs.frozen(kw_only=True)
 class Filled:
-    """What stands in the form."""
+    """The values of the crawl form. Attribute names match the HTML input names."""
 
     url: str = ""
     fields: Sequence[tuple[str, str]] = ()
@@ -55,50 +55,50 @@ class Filled:
     sample: str = ""
     cron: str = ""
     timezone: str = ""
-    #: Whether the crawl is paused once a field gives nothing any more.
+    #: Checkbox: pause the crawl if a field's selector stops matching.
     pauses: str = ""
-    #: Whether some results are looked at before they count.
+    #: Checkbox: spot-check results before accepting them.
     checks: str = ""
-    #: Tells this form from others.
+    #: A nonce that identifies this instance of the form.
     once: str = attrs.field(factory=lambda: secrets.token_urlsafe(12))
 
     @property
     def rows(self) -> list[tuple[str, str]]:
-        """The fields with some empty ones behind them."""
-        room = max(FIELDS - len(self.fields), 1)
-        return [*self.fields, *[("", "")] * room]
+        """The fields, followed by at least one blank row."""
+        blanks = max(FIELDS - len(self.fields), 1)
+        return [*self.fields, *[("", "")] * blanks]
 
     def spec(self) -> dict[str, Any]:
-        """What is to be taken from pages.
+        """Build the extraction spec.
 
         Raises:
-            MalformedInput: it makes no sense.
+            MalformedInput: A field or selector is invalid.
         """
-        from swarm.extract.parse import check_selectors  # half a second, which most roots never need
+        from swarm.extract.parse import check_selectors  # a slow import that most roots never need
 
-        taken = [(name, selector) for name, selector in self.fields if name or selector]
-        for name, selector in taken:
+        entries = [(name, selector) for name, selector in self.fields if name or selector]
+        for name, selector in entries:
             if not (name and selector):
                 raise MalformedInput(f"the field {name or selector!r} needs a name and a selector")
             if name.startswith("_"):
-                raise MalformedInput(f"{name}: names that begin with _ are the results' own")
-        selectors = dict(taken)
-        if len(selectors) < len(taken):
+                raise MalformedInput(f"{name}: field names that start with _ are reserved")
+        selectors = dict(entries)
+        if len(selectors) < len(entries):
             raise MalformedInput("two fields have the same name")
         if self.each and not selectors:
-            raise MalformedInput("one row for each needs fields")
+            raise MalformedInput("a row selector requires at least one field")
         if selectors:
             check_selectors(selectors, each=self.each or None)
         return {**({"extract": selectors} if selectors else {}), **({"each": self.each} if self.each else {})}
 
     def submission(self) -> Submission:
-        """The crawl.
+        """Build the crawl submission.
 
         Raises:
-            MalformedInput: a word of it isn't right.
+            MalformedInput: A value is invalid.
         """
         if not self.url:
-            raise MalformedInput("say where the crawl begins, such as https://example.com/")
+            raise MalformedInput("enter a start URL, such as https://example.com/")
         submission = submission_of(self.rules(starts_of(self.url.split())), self.spec(), name=self.name or None)
         return msgspec.structs.replace(
             submission,
@@ -107,53 +107,52 @@ class Filled:
         )
 
     def rules(self, start: Sequence[str]) -> CrawlRules:
-        """How far it goes, from these pages.
+        """Build the crawl rules for these start URLs.
 
         Raises:
-            MalformedInput: a word of it isn't right.
+            MalformedInput: A value is invalid.
         """
-        given = {
+        values = {
             "include": tuple(self.include.split()),
             "exclude": tuple(self.exclude.split()),
             **({"depth": self.depth} if self.depth else {}),
             **({"max_pages": self.max_pages} if self.max_pages else {}),
         }
         try:
-            return msgspec.convert({"start": start, "scope": self.scope, **given}, CrawlRules, strict=False)
-        except msgspec.ValidationError as fault:
-            raise MalformedInput(str(fault)) from fault
+            return msgspec.convert({"start": start, "scope": self.scope, **values}, CrawlRules, strict=False)
+        except msgspec.ValidationError as exc:
+            raise MalformedInput(str(exc)) from exc
 
 
-def _filled(form: Mapping[str, str]) -> Filled:
-    """What was sent."""
-    given: dict[str, Any] = {name: form[name].strip() for name in attrs.fields_dict(Filled) if name in form}
+def _parse_form(form: Mapping[str, str]) -> Filled:
+    values: dict[str, Any] = {name: form[name].strip() for name in attrs.fields_dict(Filled) if name in form}
     pairs = [(form.get(f"name-{n}", "").strip(), form.get(f"selector-{n}", "").strip()) for n in range(MOST_FIELDS)]
-    return Filled(**{**given, "fields": [pair for pair in pairs if any(pair)]})
+    return Filled(**{**values, "fields": [pair for pair in pairs if any(pair)]})
 
 
 async def form(door: Door, request: PageRequest) -> Page | Refusal:
-    """The form: empty, or as another crawl was."""
+    """Show the crawl form, either blank or copied from the job in the ``like`` parameter."""
     if not request.query("like"):
-        return _page(Filled(url=request.query("url")))
-    id_ = request.query("like")
-    job, first = await door.ledger.read(lambda reader: (reader.job(id_), reader.tasks(None, id_, limit=1).items))
+        return _start_page(Filled(url=request.query("url")))
+    job_id = request.query("like")
+    job, first = await door.ledger.read(lambda reader: (reader.job(job_id), reader.tasks(None, job_id, limit=1).items))
     if job is None or job.crawl is None or not first:
-        return no_job(id_)
+        return no_job(job_id)
     rules, spec = job.crawl.rules, first[0].spec
-    return _page(
+    return _start_page(
         Filled(
             url=" ".join(rules.start),
             fields=list(spec.get("extract", {}).items()),
             each=spec.get("each", ""),
             name=job.name or "",
             checks="on" if job.acceptance == "spot-check" else "",
-            **_words_of(rules),
+            **_rules_to_form(rules),
         ),
-        fault="Its own headers and cookies aren't copied: swarm crawl takes them." if REQUEST in spec else "",
+        error="Headers and cookies were not copied. Use swarm crawl to set them." if REQUEST in spec else "",
     )
 
 
-def _words_of(rules: CrawlRules) -> dict[str, Any]:
+def _rules_to_form(rules: CrawlRules) -> dict[str, Any]:
     return {
         "scope": rules.scope,
         "include": "\n".join(rules.include),
@@ -164,96 +163,102 @@ def _words_of(rules: CrawlRules) -> dict[str, Any]:
 
 
 async def start(door: Door, request: PageRequest) -> Page | Redirect | Refusal:
-    """Take the form: show what the selectors find, or start the crawl."""
-    filled = _filled(request.form)
+    """Handle the crawl form: add a field, or preview, schedule or start the crawl."""
+    crawl_form = _parse_form(request.form)
     if request.form.get("do") == "add":
-        return _page(filled)
+        return _start_page(crawl_form)
     try:
-        submission = await asyncio.to_thread(filled.submission)
+        submission = await asyncio.to_thread(crawl_form.submission)
         if request.form.get("do") == "schedule":
-            kept = await schedule_crawl(door, request, submission, cron=filled.cron, timezone=filled.timezone)
-            return _page(filled, fault=kept.message, status=400) if isinstance(kept, Refusal) else kept
+            scheduled = await schedule_crawl(
+                door, request, submission, cron=crawl_form.cron, timezone=crawl_form.timezone
+            )
+            return (
+                _start_page(crawl_form, error=scheduled.message, status=400)
+                if isinstance(scheduled, Refusal)
+                else scheduled
+            )
         if request.form.get("do") != "start":
-            return await _previewed(door, filled, submission)
-    except MalformedInput as fault:
-        return _page(filled, fault=str(fault), status=400)
+            return await _preview_page(door, crawl_form, submission)
+    except MalformedInput as exc:
+        return _start_page(crawl_form, error=str(exc), status=400)
     body = encode(submission)
-    # A second click on the same form begins no second crawl; other words in it begin another one.
-    key = f"{filled.once}-{hashlib.sha256(body).hexdigest()[:32]}"
-    answer = await submit(door, attrs.evolve(request.call(submission), raw=body), key=key)
-    if isinstance(answer, Refusal):
-        return _page(filled, fault=answer.message, status=400)
-    return Redirect(address("jobs", answer.job), " ".join(["The crawl has begun.", *answer.warnings]))
+    # Submitting the same form twice starts one crawl, unless its values have changed.
+    key = f"{crawl_form.once}-{hashlib.sha256(body).hexdigest()[:32]}"
+    response = await submit(door, attrs.evolve(request.call(submission), raw=body), key=key)
+    if isinstance(response, Refusal):
+        return _start_page(crawl_form, error=response.message, status=400)
+    return Redirect(address("jobs", response.job), " ".join(["Crawl started.", *response.warnings]))
 
 
-async def _previewed(door: Door, filled: Filled, submission: Submission) -> Page:
+async def _preview_page(door: Door, crawl_form: Filled, submission: Submission) -> Page:
     rules, spec = submission.crawl, submission.tasks[0].spec
-    assert rules is not None  # noqa: S101 -- it is a crawl's
-    url = starts_of([filled.sample])[0] if filled.sample else rules.start[0]
-    found = await _left_alone(door, host_of(url)) or await door.previews.make(
+    assert rules is not None  # noqa: S101 -- the form only submits crawls
+    url = starts_of([crawl_form.sample])[0] if crawl_form.sample else rules.start[0]
+    preview = await _check_host_available(door, host_of(url)) or await door.previews.make(
         url, fields=spec.get("extract", {}), each=spec.get("each")
     )
-    if isinstance(found, Refusal):
-        return _page(filled, fault=found.message, status=400)
+    if isinstance(preview, Refusal):
+        return _start_page(crawl_form, error=preview.message, status=400)
     command = crawl_command(rules, spec, acceptance=submission.acceptance, on_drop=submission.on_drop)
-    return _page(filled, preview=found, of=url, command=command)
+    return _start_page(crawl_form, preview=preview, preview_url=url, command=command)
 
 
-async def _left_alone(door: Door, host: str) -> Refusal | None:
-    """Why a site is asked for nothing now, not for a preview either: it is paused, or said stop."""
+async def _check_host_available(door: Door, host: str) -> Refusal | None:
+    """Reject a preview if the host is paused or has blocked the swarm."""
 
-    def look(reader: LedgerReader) -> Refusal | None:
+    def check(reader: LedgerReader) -> Refusal | None:
         site = reader.site(host)
-        held = None if site is None else check_host(host, site.bucket, now=door.wall())
-        stops = held is not None and held.code in (RefusalCode.PAUSED, RefusalCode.HOST_HELD)
-        return check_paused(pauses_of(reader.pauses()), host=host) or (held if stops else None)
+        refusal = None if site is None else check_host(host, site.bucket, now=door.wall())
+        is_blocked = refusal is not None and refusal.code in (RefusalCode.PAUSED, RefusalCode.HOST_HELD)
+        return check_paused(pauses_of(reader.pauses()), host=host) or (refusal if is_blocked else None)
 
-    return await door.ledger.read(look)
+    return await door.ledger.read(check)
 
 
-def _page(
-    filled: Filled,
+def _start_page(
+    crawl_form: Filled,
     *,
-    fault: str = "",
+    error: str = "",
     preview: Preview | None = None,
-    of: str = "",
+    preview_url: str = "",
     command: str = "",
     status: int = 200,
 ) -> Page:
     columns = [] if preview is None else list(dict.fromkeys(name for row in preview.rows for name in row))
-    shown = {"form": filled, "scopes": SCOPES, "fault": fault, "of": of, "command": command}
-    return Page("start.html", {**shown, "preview": preview, "columns": columns}, status=status)
+    context = {"form": crawl_form, "scopes": SCOPES, "error": error, "preview_url": preview_url, "command": command}
+    return Page("start.html", {**context, "preview": preview, "columns": columns}, status=status)
 
 
-# ── the rules of a crawl that is there ────────────────────────────────────────────────────────────────────────────
+# ── editing an existing crawl's rules ────────────────────────────────────────────────────────────────────────────
 
 
 async def ask_rules(door: Door, request: PageRequest) -> Page | Refusal:
-    """The form with what a crawl follows."""
-    id_ = request.path("id")
-    job = await door.ledger.read(lambda reader: reader.job(id_))
+    """Show the form for editing a crawl's rules."""
+    job_id = request.path("id")
+    job = await door.ledger.read(lambda reader: reader.job(job_id))
     if job is None or job.crawl is None:
-        return no_job(id_)
-    return _rules_page(job, Filled(**_words_of(job.crawl.rules)))
+        return no_job(job_id)
+    return _rules_page(job, Filled(**_rules_to_form(job.crawl.rules)))
 
 
 async def change_rules(door: Door, request: PageRequest) -> Page | Redirect | Refusal:
-    """Change it."""
-    id_ = request.path("id")
-    job = await door.ledger.read(lambda reader: reader.job(id_))
+    """Save a crawl's edited rules."""
+    job_id = request.path("id")
+    job = await door.ledger.read(lambda reader: reader.job(job_id))
     if job is None or job.crawl is None:
-        return no_job(id_)
-    filled = _filled(request.form)
+        return no_job(job_id)
+    crawl_form = _parse_form(request.form)
     try:
-        rules = filled.rules(job.crawl.rules.start)
-    except MalformedInput as fault:
-        return _rules_page(job, filled, fault=str(fault))
-    answer = await change(door, request.call(rules))
-    if isinstance(answer, Refusal):
-        return _rules_page(job, filled, fault=answer.message)
-    return Redirect(address("jobs", id_), f"Changed; {answer.changed} more pages to fetch.")
+        rules = crawl_form.rules(job.crawl.rules.start)
+    except MalformedInput as exc:
+        return _rules_page(job, crawl_form, error=str(exc))
+    response = await change(door, request.call(rules))
+    if isinstance(response, Refusal):
+        return _rules_page(job, crawl_form, error=response.message)
+    return Redirect(address("jobs", job_id), f"Rules saved; {response.changed} more pages to fetch.")
 
 
-def _rules_page(job: JobView, filled: Filled, *, fault: str = "") -> Page:
-    shown = {"job": job, "form": filled, "scopes": SCOPES, "fault": fault}
-    return Page("rules.html", shown, status=400 if fault else 200)
+def _rules_page(job: JobView, crawl_form: Filled, *, error: str = "") -> Page:
+    context = {"job": job, "form": crawl_form, "scopes": SCOPES, "error": error}
+    return Page("rules.html", context, status=400 if error else 200)

@@ -1,10 +1,10 @@
-"""Workers: who is online, what each is doing, and its quarantines."""
+"""The worker list and worker detail pages."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from rendezvous.api.operator import workers as nodes
+from rendezvous.api.operator import workers as workers_api
 from rendezvous.api.resources import Door
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute
 from swarm.model import Refusal
@@ -17,38 +17,45 @@ STATES: Final = {"": "Online", "busy": "Busy", "offline": "Offline", "all": "All
 
 
 async def workers(door: Door, request: PageRequest) -> Page:
-    """The workers, those that are online unless others are asked for."""
+    """List workers. By default, only those that are online are shown."""
     state, after = request.query("state"), request.query("after")
-    active, checked = await nodes.held_and_checked(door)
-    wanted = {"": {"ready", "busy"}, "all": {"ready", "busy", "offline"}}.get(state, {state})
-    chosen = [one for one in door.fleet.all() if nodes.id_of(one.ref) > after and door.fleet.state(one) in wanted]
-    shown = [nodes.view(door, one, active.get(one.ref, 0), checked.get(one.ref)) for one in chosen[:A_PAGE]]
+    active, spot_checks = await workers_api.held_and_checked(door)
+    states = {"": {"ready", "busy"}, "all": {"ready", "busy", "offline"}}.get(state, {state})
+    matches = [
+        entry
+        for entry in door.fleet.all()
+        if workers_api.id_of(entry.ref) > after and door.fleet.state(entry) in states
+    ]
+    views = [
+        workers_api.view(door, entry, active.get(entry.ref, 0), spot_checks.get(entry.ref))
+        for entry in matches[:A_PAGE]
+    ]
     return Page(
         "workers.html",
         {
-            "workers": shown,
+            "workers": views,
             "state": state,
             "states": STATES,
-            "next": shown[-1].id if len(chosen) > A_PAGE else None,
+            "next": views[-1].id if len(matches) > A_PAGE else None,
         },
     )
 
 
 async def worker(door: Door, request: PageRequest) -> Page | Refusal:
-    """One worker."""
-    found = nodes.find_worker(door, request.path("id"))
-    if found is None:
-        return nodes.unknown_worker(request.path("id"))
-    ref, now = found.ref, door.wall()
+    """Show a worker's details, active tasks and quarantines."""
+    entry = workers_api.find_worker(door, request.path("id"))
+    if entry is None:
+        return workers_api.unknown_worker(request.path("id"))
+    ref, now = entry.ref, door.wall()
 
-    def look(reader: LedgerReader) -> dict[str, Any]:
+    def load(reader: LedgerReader) -> dict[str, Any]:
         tasks = [reader.task(lease.task, now=now) for lease in reader.leases_of(ref)]
-        kept_off = [one for one in reader.quarantines(now=now, of=(ref.address, None)) if one.worker == ref]
-        checked = reader.spot_checks(now=now).get(ref)
-        shown = nodes.view(door, found, len(tasks), checked)
-        return {"tasks": [task for task in tasks if task is not None], "quarantines": kept_off, "worker": shown}
+        quarantines = [rule for rule in reader.quarantines(now=now, of=(ref.address, None)) if rule.worker == ref]
+        spot_checks = reader.spot_checks(now=now).get(ref)
+        view = workers_api.view(door, entry, len(tasks), spot_checks)
+        return {"tasks": [task for task in tasks if task is not None], "quarantines": quarantines, "worker": view}
 
-    return Page("worker.html", await door.ledger.read(look))
+    return Page("worker.html", await door.ledger.read(load))
 
 
 WORKERS: Final[tuple[PageRoute, ...]] = (

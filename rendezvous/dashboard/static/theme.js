@@ -1,6 +1,6 @@
-// Runs before the page is painted: the theme that the reader chose, if any; else the system's.
+// Applies the saved theme before the first paint. Without one, the system theme is used.
 "use strict";
 try {
   const theme = localStorage.getItem("theme");
   if (theme) document.documentElement.dataset.theme = theme;
-} catch {} // storage may be forbidden
+} catch {} // storage may be disabled
