@@ -1,7 +1,7 @@
-"""Who signs that a completion counts: the key that pays, or in an unpaid swarm the swarm's own key.
+"""Signing of acceptances, the root's half of a receipt.
 
-In a paid swarm a receipt is about money, so the key signs that the money comes from: its address is on the chain. In an
-unpaid one that key doesn't exist; the swarm's key is what every join link names.
+A paid swarm signs with the payer key, because the receipt concerns money and that key's address is on the chain. An
+unpaid swarm has no payer key and signs with the swarm key, which every join link identifies.
 """
 
 from __future__ import annotations
@@ -15,28 +15,28 @@ from swarm.protocol.receipts import accept_by_chain_key, accept_by_swarm_key
 from swarm.protocol.signing import peer_id_from_seed
 from swarm.wire import Acceptance, Completion, EthereumSettings, PaidBy
 
-#: completion, reward, when it was accepted (Unix seconds) → the signed acceptance.
+#: Signs an acceptance, given the completion, its reward and the Unix time at which it was accepted.
 Accept = Callable[[Completion, Wei, float], Acceptance]
 
 
 class DigestSigner(Protocol):
-    """Has the key that pays; it never leaves it."""
+    """A signer that uses the payer key without exposing it."""
 
     @property
     def address(self) -> Address:
-        """Whose signature it is."""
+        """The signer's Ethereum address."""
 
     def sign_digest(self, digest: bytes) -> str:
-        """The Ethereum signature of 32 bytes."""
+        """Return the Ethereum signature of a 32-byte digest."""
 
 
 def acceptor(seed: bytes, signer: DigestSigner | None, ethereum: EthereumSettings | None) -> Accept:
-    """How this root accepts completions.
+    """Return the function that signs this root's acceptances.
 
     Args:
-        seed: of the swarm's key, 32 bytes.
-        signer: the key that pays, in a paid swarm.
-        ethereum: where it pays from.
+        seed: The 32-byte seed of the swarm key.
+        signer: The payer key, or None in an unpaid swarm.
+        ethereum: The chain and contract, or None in an unpaid swarm.
     """
     sign: Callable[[Completion, Acceptance], Acceptance]
     if signer is None or ethereum is None:
@@ -45,8 +45,8 @@ def acceptor(seed: bytes, signer: DigestSigner | None, ethereum: EthereumSetting
         sign, name = partial(accept_by_chain_key, signer.sign_digest), signer.address
         paid_by = PaidBy(chain_id=ethereum.chain_id, contract=ethereum.contract)
 
-    def accept(completion: Completion, reward_wei: Wei, at: float) -> Acceptance:
-        blank = Acceptance(reward_wei=str(reward_wei), accepted_at=int(at), signer=name, ethereum=paid_by)
-        return sign(completion, blank)
+    def accept(completion: Completion, reward_wei: Wei, accepted_at: float) -> Acceptance:
+        unsigned = Acceptance(reward_wei=str(reward_wei), accepted_at=int(accepted_at), signer=name, ethereum=paid_by)
+        return sign(completion, unsigned)
 
     return accept

@@ -1,10 +1,11 @@
-"""Ledger events → gossip batches (DESIGN §5).
+"""Gossip announcements built from ledger events.
 
-Only what can soon be taken is announced: at most ``OFFERS_PER_SLOT`` times the free slots of the workers that may have
-it (measured: four to five times the throughput of announcing all), and ``closed`` names only what was announced. A
-lost message costs latency, never a task. Idle workers are woken over their sessions first (``api.dispatch.waker``):
-what they take within ``RESERVED_S`` is never announced. ``Announcer`` is pure bookkeeping over values and a clock;
-``announce`` is the loop that sends.
+Only tasks that can be claimed soon are announced: at most ``OFFERS_PER_SLOT`` per free slot of the eligible workers.
+This gives four to five times the throughput of announcing every task. ``closed`` lists only tasks that were announced.
+A lost message adds latency but never loses a task.
+
+Idle workers are first woken through their sessions (``api.dispatch.waker``), and tasks that they claim within
+``RESERVED_S`` are never announced. ``Announcer`` does no I/O; ``announce`` sends its messages.
 """
 
 from __future__ import annotations
@@ -30,45 +31,46 @@ from swarm.wire import (
 )
 
 VERSION: Final = 1
-#: Messages leave at most this often, seconds: 20 a second is what a Python mesh carries (facts/libp2p.md).
+#: Minimum time between messages. A py-libp2p mesh sustains about 20 messages per second.
 GATHER_S: Final = 0.05
-#: Something is said this often, if only an empty message, seconds.
+#: Maximum time between messages. An empty message serves as a heartbeat.
 HEARTBEAT_S: Final = 10.0
-#: … and this often while a worker that has just come waits for its first word.
+#: Heartbeat interval while a new worker is waiting for its first message.
 WELCOME_S: Final = 1.0
 OFFERS_PER_SLOT: Final = 2
-#: An announced task that nobody asked for in this time (its host is paced, say) doesn't keep others unheard, seconds.
+#: An unclaimed offer stops counting against the limit after this time, so that tasks of a rate-limited host, for
+#: example, do not hold back other offers.
 OFFER_TTL_S: Final = 2.0
-#: Announced tasks that are remembered in order to close them.
+#: Maximum number of offers tracked so that they can be closed later.
 MAX_REMEMBERED: Final = 20_000
-#: Room for all of a message that isn't an offer or a closed id.
+#: Space reserved for everything except offers and closed IDs.
 _ENVELOPE_BYTES: Final = 400 + 2 * MAX_DOOR_CHARS
-#: A quoted id and its comma.
+#: Size of a quoted task ID and a comma.
 _CLOSED_BYTES: Final = 39
 
-#: What decides who may have a task, as far as the announcer cares.
-_Class = tuple[str, bytes]
+#: A task's kind and encoded requirements. Tasks in one group have the same eligible workers.
+_OfferGroup = tuple[str, bytes]
 
 
 @attrs.frozen(kw_only=True)
-class _Open:
+class _OpenOffer:
     """A task that was announced, or is about to be."""
 
-    group: _Class
-    until: float
+    group: _OfferGroup
+    expires_at: float
 
 
 class Announcer:
-    """Decides what is said, and when.
+    """A builder and scheduler of gossip messages.
 
     Args:
-        fleet: who may hear it.
-        root: our peer id.
-        epoch: rises from start to start (nanoseconds since 1970).
-        clock: monotonic seconds.
-        door: where our door is.
-        term: of our ledger.
-        head_start_s: how long a task is left to those who were woken for it before it is announced.
+        fleet: The workers that may receive offers.
+        root: This root's peer ID.
+        epoch: A number that increases with each restart (Unix time in nanoseconds).
+        clock: A monotonic clock, in seconds.
+        root_url: This root's URL.
+        term: The ledger's term.
+        head_start_s: The delay before a task is announced, during which woken workers can claim it.
     """
 
     def __init__(
@@ -86,49 +88,49 @@ class Announcer:
         self._root = root
         self._epoch = epoch
         self._clock = clock
-        self._door = door if door is not None and len(door) <= MAX_DOOR_CHARS else None
+        self._root_url = door if door is not None and len(door) <= MAX_DOOR_CHARS else None
         self._term = term
         self._head_start_s = head_start_s
         self._seq = 0
         self._sent_at = float("-inf")
-        #: To be announced, each as it is written too, and from when on.
+        #: Unsent offers, each with its encoding and earliest send time.
         self._offers: OrderedDict[TaskId, tuple[Offer, bytes, float]] = OrderedDict()
         self._closed: OrderedDict[TaskId, None] = OrderedDict()
-        #: Announced and not closed yet, the oldest first; those past their time to live don't count against the cap.
-        self._open: OrderedDict[TaskId, _Open] = OrderedDict()
-        self._counted: Counter[_Class] = Counter()
-        self._counting: OrderedDict[TaskId, _Open] = OrderedDict()
+        #: Offers that are not yet closed, oldest first. Only the unexpired (live) ones count against the limit.
+        self._open: OrderedDict[TaskId, _OpenOffer] = OrderedDict()
+        self._live_counts: Counter[_OfferGroup] = Counter()
+        self._live_offers: OrderedDict[TaskId, _OpenOffer] = OrderedDict()
 
     def take(self, events: Sequence[LedgerEvent]) -> None:
-        """Note what happened in the ledger."""
+        """Queue offers for newly pending tasks, and close offers for tasks that are no longer pending."""
         now = self._clock()
-        self._age(now)
-        free: dict[_Class, int] = {}
+        self._expire_offers(now)
+        capacity: dict[_OfferGroup, int] = {}
         for event in events:
             if event.to is Status.PENDING:
-                self._offer(event, now, free)
+                self._offer(event, now, capacity)
             elif event.source is Status.PENDING:
                 self._close(event.task)
 
     def due_in_s(self) -> float:
-        """How long until the next message should leave, seconds; 0 is now."""
-        since = self._clock() - self._sent_at
+        """Return the time until the next message is due, or 0 if it is due now."""
+        elapsed_s = self._clock() - self._sent_at
         if self._closed:
-            return max(0.0, GATHER_S - since)
+            return max(0.0, GATHER_S - elapsed_s)
         if self._offers:
-            _, _, may_leave_at = next(iter(self._offers.values()))
-            return max(0.0, GATHER_S - since, may_leave_at - self._clock())
-        return max(0.0, (WELCOME_S if self._fleet.has_newcomer() else HEARTBEAT_S) - since)
+            _, _, send_at = next(iter(self._offers.values()))
+            return max(0.0, GATHER_S - elapsed_s, send_at - self._clock())
+        return max(0.0, (WELCOME_S if self._fleet.has_newcomer() else HEARTBEAT_S) - elapsed_s)
 
     def message(self) -> bytes:
-        """The next message: up to 100 offers and 60 KB; what doesn't fit waits for the one after."""
+        """Build the next message, of up to 100 offers and 60 KB. Anything that does not fit stays queued."""
         self._sent_at = self._clock()
         self._seq += 1
         free_bytes = MAX_GOSSIP_BYTES - _ENVELOPE_BYTES
         offers: list[Offer] = []
         while self._offers and len(offers) < MAX_OFFERS_PER_MESSAGE:
-            task, (offer, encoded, may_leave_at) = next(iter(self._offers.items()))
-            if len(encoded) + 1 > free_bytes or may_leave_at > self._sent_at:
+            task, (offer, encoded, send_at) = next(iter(self._offers.items()))
+            if len(encoded) + 1 > free_bytes or send_at > self._sent_at:
                 break
             del self._offers[task]
             offers.append(offer)
@@ -147,22 +149,22 @@ class Announcer:
                 closed=tuple(closed),
                 live_workers=self._fleet.live_count(),
                 spread_s=self._fleet.spread_s(),
-                door=self._door,
+                door=self._root_url,
                 term=self._term,
             )
         )
 
-    def _offer(self, event: LedgerEvent, now: float, free: dict[_Class, int]) -> None:
+    def _offer(self, event: LedgerEvent, now: float, capacity: dict[_OfferGroup, int]) -> None:
         self._closed.pop(event.task, None)
         if event.task in self._open:
-            self._forget(event.task)
-        group: _Class = (event.kind, encode(event.requires))
-        if group not in free:
+            self._discard(event.task)
+        group: _OfferGroup = (event.kind, encode(event.requires))
+        if group not in capacity:
             slots = self._fleet.free_slots(event.kind, event.requires)
-            free[group] = OFFERS_PER_SLOT * slots - self._counted[group]
-        if free[group] <= 0:
+            capacity[group] = OFFERS_PER_SLOT * slots - self._live_counts[group]
+        if capacity[group] <= 0:
             return
-        free[group] -= 1
+        capacity[group] -= 1
         offer = Offer(
             id=event.task,
             kind=event.kind,
@@ -173,53 +175,53 @@ class Announcer:
             requires=event.requires,
         )
         self._offers[event.task] = (offer, encode(offer), now + self._head_start_s)
-        self._open[event.task] = self._counting[event.task] = _Open(group=group, until=now + OFFER_TTL_S)
-        self._counted[group] += 1
+        self._open[event.task] = self._live_offers[event.task] = _OpenOffer(group=group, expires_at=now + OFFER_TTL_S)
+        self._live_counts[group] += 1
         while len(self._open) > MAX_REMEMBERED:
-            self._forget(next(iter(self._open)))
+            self._discard(next(iter(self._open)))
 
     def _close(self, task: TaskId) -> None:
         if task not in self._open:
             return
         unsent = task in self._offers
-        self._forget(task)
+        self._discard(task)
         if not unsent:
             self._closed[task] = None
 
-    def _forget(self, task: TaskId) -> None:
+    def _discard(self, task: TaskId) -> None:
         self._open.pop(task, None)
         self._offers.pop(task, None)
         self._uncount(task)
 
     def _uncount(self, task: TaskId) -> None:
-        counting = self._counting.pop(task, None)
-        if counting is not None:
-            self._counted[counting.group] -= 1
-            if self._counted[counting.group] <= 0:
-                del self._counted[counting.group]
+        offer = self._live_offers.pop(task, None)
+        if offer is not None:
+            self._live_counts[offer.group] -= 1
+            if self._live_counts[offer.group] <= 0:
+                del self._live_counts[offer.group]
 
-    def _age(self, now: float) -> None:
-        while self._counting:
-            task, counting = next(iter(self._counting.items()))
-            if counting.until > now:
+    def _expire_offers(self, now: float) -> None:
+        while self._live_offers:
+            task, offer = next(iter(self._live_offers.items()))
+            if offer.expires_at > now:
                 return
             self._uncount(task)
 
 
 async def announce(announcer: Announcer, woken: asyncio.Event, publish: Callable[[bytes], None]) -> None:
-    """Send until cancelled: at once when idle, else gathered; a heartbeat where there is no news.
+    """Publish announcements and heartbeats until cancelled.
 
     Args:
-        announcer: the bookkeeping; somebody else feeds it ``take``.
-        woken: set by whoever feeds it.
-        publish: hands a message to the peer; never waits.
+        announcer: The source of messages. The caller passes ledger events to it.
+        woken: Set by the caller after passing new events.
+        publish: Sends a message through the peer without blocking.
     """
     while True:
         wait_s = announcer.due_in_s()
         if wait_s > 0:
             woken.clear()
             try:
-                async with asyncio.timeout(min(wait_s, WELCOME_S)):  # a newcomer may have come meanwhile
+                async with asyncio.timeout(min(wait_s, WELCOME_S)):  # recheck for new workers
                     await woken.wait()
             except TimeoutError:
                 pass

@@ -1,9 +1,10 @@
-"""All that a swarm needs in another directory, and a root's data directory out of such a copy.
+"""Backup and restore of a root's data directory and ledger.
 
-A backup is taken while the root runs, and again into the same directory, where only new blocks are written. It has the
-small files of the data directory, the ledger as of one moment, and all blocks that it names: the ledger is read first
-and takes its place last, so that a backup that is cut off leaves the earlier one whole. A restore fills a new
-directory, and no root starts there before it is done. What a root is started with is its operator's to keep.
+A backup contains the directory's small files, a snapshot of the ledger and every block that the snapshot references. It
+does not contain the root's command-line options. Backups are incremental and can run while the root is running. The
+snapshot is taken first and moved into place last, so an interrupted backup leaves the previous one intact.
+
+A restore writes to a new directory, in which no root can start until the restore is complete.
 """
 
 from __future__ import annotations
@@ -31,123 +32,125 @@ from swarm.storage.blocks import BlockStore
 
 __all__ = ["back_up_all", "restore_all"]
 
-#: Blocks that are read at once: 64 MiB at most.
+#: Blocks copied per batch, at most 64 MiB in total.
 BLOCKS_AT_ONCE: Final = 32
-#: What stands in the place of a ledger's copy while a directory is filled.
-_BEGUN: Final = b""
+#: Placeholder content of the ledger snapshot file while a backup or restore is incomplete.
+_INCOMPLETE: Final = b""
 
 Batches = Iterable[Sequence[Cid]]
-#: Shows how far the blocks are, of so many batches, as ``click.progressbar`` does.
+#: A progress reporter like ``click.progressbar``, called with the batches and their number.
 Progress = Callable[[Batches, int], AbstractContextManager[Batches]]
 
 
-def _silent(batches: Batches, length: int) -> AbstractContextManager[Batches]:
+def _no_progress(batches: Batches, length: int) -> AbstractContextManager[Batches]:
     del length
     return nullcontext(batches)
 
 
-def back_up_all(directory: RootDirectory, engine: Engine, target: Path, *, progress: Progress = _silent) -> int:
-    """Make a backup, or bring it up to date; the root may be running.
+def back_up_all(directory: RootDirectory, engine: Engine, target: Path, *, progress: Progress = _no_progress) -> int:
+    """Create or update a backup. The root may be running.
 
     Args:
-        directory: the root's.
-        engine: its ledger.
-        target: the backup's directory.
-        progress: see ``Progress``.
+        directory: The root's data directory.
+        engine: The root's ledger.
+        target: The backup directory.
+        progress: Reports progress while blocks are copied.
 
     Returns:
-        How many blocks were written.
+        The number of blocks written.
 
     Raises:
-        ConfigurationError: the target is something else, or can't be written.
-        DirectoryLocked: another backup is being written there.
-        LedgerUnavailable: the ledger can't be read.
+        ConfigurationError: The target contains other data or is not writable.
+        DirectoryLocked: Another backup is writing to the target.
+        LedgerUnavailable: The ledger cannot be read.
     """
     if target.exists() and any(target.iterdir()) and not (target / LOCK_FILE).exists():
-        raise ConfigurationError(f"{target} holds other files", hint="name a new directory for the backup")
+        raise ConfigurationError(f"{target} contains other files", hint="choose a new directory for the backup")
     with lock_directory(target):
         if (target / SWARM_KEY).exists():
             if not (target / LEDGER_COPY).exists():
-                raise ConfigurationError(f"{target} is a root's data directory", hint="name a new directory")
+                raise ConfigurationError(f"{target} is a root's data directory", hint="choose a new directory")
             if (target / SWARM_KEY).read_bytes() != (directory.path / SWARM_KEY).read_bytes():
-                raise ConfigurationError(f"{target} has the backup of another swarm", hint="name a new directory")
+                raise ConfigurationError(f"{target} contains another swarm's backup", hint="choose a new directory")
         else:
-            write_private(target / LEDGER_COPY, _BEGUN)
-        copy = target / f"{LEDGER_COPY}.new"
-        copy.unlink(missing_ok=True)
-        back_up(engine, copy)
-        written, gone = _copy(directory.path, target, engine, progress)
-        os.replace(copy, target / LEDGER_COPY)
-        if gone:
+            write_private(target / LEDGER_COPY, _INCOMPLETE)
+        snapshot = target / f"{LEDGER_COPY}.new"
+        snapshot.unlink(missing_ok=True)
+        back_up(engine, snapshot)
+        written, obsolete = _copy(directory.path, target, engine, progress)
+        os.replace(snapshot, target / LEDGER_COPY)
+        if obsolete:
             blocks = BlockStore(target / "blocks", max_bytes=None, sync=False)
-            # What a result needs the root has lost: this is its last copy. So is all where nobody knows what is needed.
+            # If the root has lost a block that a result still references, this is the last copy, so keep it. If the
+            # references cannot be determined, keep everything.
             with suppress(ConfigurationError, LedgerUnavailable):
-                for cid in asyncio.run(unneeded(gone, blocks, LedgerReader(engine))):
+                for cid in asyncio.run(unneeded(obsolete, blocks, LedgerReader(engine))):
                     blocks.delete(cid)
     return written
 
 
-def restore_all(backup: Path, data: Path, engine: Engine, *, progress: Progress = _silent) -> None:
-    """Make a data directory of a backup. One that was cut off goes on where it was.
+def restore_all(backup: Path, data: Path, engine: Engine, *, progress: Progress = _no_progress) -> None:
+    """Create a data directory from a backup, or resume an interrupted restore.
 
     Args:
-        backup: the backup's directory.
-        data: the new directory.
-        engine: the new ledger, which has no tables.
-        progress: see ``Progress``.
+        backup: The backup directory.
+        data: The new data directory.
+        engine: The new ledger, which must have no tables.
+        progress: Reports progress while blocks are copied.
 
     Raises:
-        ConfigurationError: there is no backup, or something where it should go; nothing is overwritten.
-        DirectoryLocked: a root, or another restore, uses the directory.
-        LedgerUnavailable: the ledger can't be written.
+        ConfigurationError: The backup is incomplete or the destination is not empty. Nothing is overwritten.
+        DirectoryLocked: A root or another restore is using the directory.
+        LedgerUnavailable: The ledger cannot be written.
     """
-    copy = backup / LEDGER_COPY
-    if not copy.exists() or copy.stat().st_size == len(_BEGUN):
+    snapshot = backup / LEDGER_COPY
+    if not snapshot.exists() or snapshot.stat().st_size == len(_INCOMPLETE):
         raise ConfigurationError(
-            f"{backup} is no whole backup of a root",
-            hint="swarm-root backup makes one; a copy of the ledger alone comes back by swarm-root migrate restore",
+            f"{backup} is not a complete backup of a root",
+            hint="create one with swarm-root backup; for a ledger-only backup, use swarm-root migrate restore",
         )
-    # What stands there after _BEGUN. It names the ledger, so that no other one is taken for that which was empty.
-    filling, filled = (f"{state} {name_of(engine.url)}".encode() for state in ("filling", "filled"))
+    # The markers include the ledger's name, so that a resumed restore cannot overwrite a different database from the
+    # one that it found empty.
+    filling, filled = (f"{marker} {name_of(engine.url)}".encode() for marker in ("filling", "filled"))
     with lock_directory(data):
-        state = data / LEDGER_COPY
-        so_far = state.read_bytes() if state.exists() else None
-        if so_far not in (_BEGUN, filling, filled):
+        marker = data / LEDGER_COPY
+        saved_state = marker.read_bytes() if marker.exists() else None
+        if saved_state not in (_INCOMPLETE, filling, filled):
             if any(entry.name != LOCK_FILE for entry in data.iterdir()):
-                raise ConfigurationError(f"{data} isn't empty", hint="name a new directory with --data")
-            write_private(state, _BEGUN)
-        if so_far != filled:
-            if so_far != filling and look(engine).present is not None:
-                state.unlink()
+                raise ConfigurationError(f"{data} is not empty", hint="choose a new directory with --data")
+            write_private(marker, _INCOMPLETE)
+        if saved_state != filled:
+            if saved_state != filling and look(engine).present is not None:
+                marker.unlink()
                 raise ConfigurationError(
-                    f"the ledger at {name_of(engine.url)} has tables already",
-                    hint="name an empty database; swarm-root migrate restore replaces the ledger alone",
+                    f"the ledger at {name_of(engine.url)} already has tables",
+                    hint="use an empty database, or replace only the ledger with swarm-root migrate restore",
                 )
-            write_private(state, filling)
-            restore(engine, copy)
-            write_private(state, filled)
+            write_private(marker, filling)
+            restore(engine, snapshot)
+            write_private(marker, filled)
         _copy(backup, data, engine, progress)
         find_directory(data).keep_former()
-        state.unlink()
+        marker.unlink()
 
 
 def _copy(source: Path, target: Path, ledger: Engine, progress: Progress) -> tuple[int, list[Cid]]:
-    """Copy files and blocks; how many blocks were new, and which ones only the target has."""
-    for file in _files(source, ledger):
+    """Copy files and blocks. Return the number of new blocks, and the CIDs that exist only in the target."""
+    for file in _list_small_files(source, ledger):
         write_private(target / file.name, file.read_bytes())
     if not (source / "blocks").exists():
         return 0, []
-    there, here = (BlockStore(path / "blocks", max_bytes=None, sync=False) for path in (source, target))
-    # Before the others are copied: a block that the root deletes meanwhile is named by the ledger's copy.
-    gone = [cid for batch in _batches(here.cids()) for cid in set(batch) - there.sizes(batch).keys()]
-    written, count = 0, sum(1 for _ in _batches(there.cids()))
-    with progress(_batches(there.cids()), count) as shown:
-        for batch in shown:
-            new = there.get_many(set(batch) - here.sizes(batch).keys())
-            here.put_many([*new.items()])
+    source_store, target_store = (BlockStore(path / "blocks", max_bytes=None, sync=False) for path in (source, target))
+    # List these first: the ledger snapshot may reference blocks that the root deletes during the copy.
+    obsolete = [cid for batch in _batches(target_store.cids()) for cid in set(batch) - source_store.sizes(batch).keys()]
+    written, count = 0, sum(1 for _ in _batches(source_store.cids()))
+    with progress(_batches(source_store.cids()), count) as batches:
+        for batch in batches:
+            new = source_store.get_many(set(batch) - target_store.sizes(batch).keys())
+            target_store.put_many([*new.items()])
             written += len(new)
-    os.sync()  # once, instead of for each
-    return written, gone
+    os.sync()  # one sync for all blocks
+    return written, obsolete
 
 
 def _batches(cids: Iterator[Cid]) -> Iterator[list[Cid]]:
@@ -155,10 +158,10 @@ def _batches(cids: Iterator[Cid]) -> Iterator[list[Cid]]:
         yield batch
 
 
-def _files(directory: Path, ledger: Engine) -> Iterator[Path]:
-    """The small files: not the lock, the ledger and its copies, what is half-written, and what is only remembered."""
-    name = Path(ledger.url.database or "").name  # with --ledger it may be another one than ledger.sqlite
-    left_out = (".", "ledger.", "robots.", f"{name}-", f"{name}.before-")
+def _list_small_files(directory: Path, ledger: Engine) -> Iterator[Path]:
+    """Yield the files to copy, excluding the lock, the ledger and its copies, temporary files and caches."""
+    name = Path(ledger.url.database or "").name  # --ledger can override the default, ledger.sqlite
+    excluded_prefixes = (".", "ledger.", "robots.", f"{name}-", f"{name}.before-")
     for path in directory.iterdir():
-        if path.is_file() and path.name not in (LOCK_FILE, name) and not path.name.startswith(left_out):
+        if path.is_file() and path.name not in (LOCK_FILE, name) and not path.name.startswith(excluded_prefixes):
             yield path

@@ -1,4 +1,4 @@
-"""What is made once for all who ask for it within a moment."""
+"""A short-lived cache for asynchronously computed values."""
 
 from __future__ import annotations
 
@@ -12,27 +12,26 @@ T = TypeVar("T")
 
 
 class Shared(Generic[T]):
-    """Values by key, each kept for a moment.
+    """A cache in which concurrent requests for a key share one computation.
 
     Args:
-        for_s: for how long after it was asked for a value is good, seconds.
-        clock: monotonic seconds.
+        ttl_s: The lifetime of a value, measured from the start of its computation.
+        clock: A monotonic clock, in seconds.
     """
 
     def __init__(self, *, for_s: float, clock: Callable[[], float]) -> None:
-        self._for_s: Final = for_s
+        self._ttl_s: Final = for_s
         self._clock: Final = clock
-        self._kept: Final[dict[Hashable, tuple[float, asyncio.Task[T]]]] = {}
+        self._entries: Final[dict[Hashable, tuple[float, asyncio.Task[T]]]] = {}
 
     async def get(self, key: Hashable, make: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """The value of a key: the one that is there or being made, else a new one."""
+        """Return the cached or pending value for a key, calling ``make`` if there is none."""
         now = self._clock()
-        for old in [one for one, (until, making) in self._kept.items() if until <= now and making.done()]:
-            del self._kept[old]
-        if key not in self._kept:
-            self._kept[key] = now + self._for_s, asyncio.create_task(make())
-        return await asyncio.shield(self._kept[key][1])
+        for expired in [cached for cached, (expiry, task) in self._entries.items() if expiry <= now and task.done()]:
+            del self._entries[expired]
+        if key not in self._entries:
+            self._entries[key] = now + self._ttl_s, asyncio.create_task(make())
+        return await asyncio.shield(self._entries[key][1])
 
     def clear(self) -> None:
-        """Make everything anew."""
-        self._kept.clear()
+        self._entries.clear()

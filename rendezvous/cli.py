@@ -1,7 +1,7 @@
-"""``swarm-root``: make a root, run it, invite workers, give and revoke keys, collect what nobody names.
+"""The ``swarm-root`` command.
 
-Slow modules are imported by the command that needs them, so that ``--help`` is quick. What goes wrong is one line of
-what and one of what to do; the traceback is in the debug log.
+Commands import slow modules lazily to keep ``--help`` fast. Errors are printed as a message and a hint, and tracebacks
+go to the debug log.
 """
 
 from __future__ import annotations
@@ -40,50 +40,51 @@ EXIT_FAULT: Final = 1
 
 
 def main() -> None:
-    """The console script."""
+    """Run ``swarm-root`` as a console script."""
     sys.exit(run(sys.argv[1:]))
 
 
 def run(arguments: list[str]) -> int:
-    """Run a command line and say what went wrong.
+    """Run a command line and print any error.
 
     Returns:
-        The exit code: 0 done, 2 usage or configuration, 3 the ledger can't be reached, 6 directory locked.
+        The exit code: 0 on success, 2 for a usage or configuration error, 3 if a service is unreachable, 6 if the data
+            directory is locked, and 1 for other errors.
     """
-    return run_program(cli, arguments, program="swarm-root", explain=lambda fault: (fault.hint, _exit_code(fault)))
+    return run_program(cli, arguments, program="swarm-root", explain=lambda exc: (exc.hint, _exit_code(exc)))
 
 
-def _exit_code(fault: SwarmError) -> int:
-    if isinstance(fault, DirectoryLocked):
+def _exit_code(exc: SwarmError) -> int:
+    if isinstance(exc, DirectoryLocked):
         return EXIT_LOCKED
-    if isinstance(fault, UnreachableError):
+    if isinstance(exc, UnreachableError):
         return EXIT_UNREACHABLE
-    return EXIT_USAGE if isinstance(fault, ConfigurationError) else EXIT_FAULT
+    return EXIT_USAGE if isinstance(exc, ConfigurationError) else EXIT_FAULT
 
 
-#: How long a thread may keep the others waiting, seconds. The ledger's writer gives the interpreter up at each of some
-#: sixteen statements a group, and by Python's own 5 ms it waits for the busy door at each of them (measured on a loaded
-#: machine, three pairs: 1.1 to 2.7 times the single tasks a second).
+#: The interpreter's thread switch interval. The ledger writer releases the GIL for each of about 16 statements per
+#: batch, and at the default of 5 ms it waits for the busy event loop every time. On a loaded machine, this value gives
+#: 1.1 to 2.7 times the throughput for single tasks.
 SWITCH_S: Final = 0.0005
-#: Told to stop again within this is told once: a terminal, and what started us in it, may both pass a Ctrl-C on.
+#: A second signal within this time is ignored, because both the terminal and a parent process may forward one Ctrl-C.
 AGAIN_S: Final = 1.0
 
 
 @click.group(
     cls=Sections,
     context_settings={"help_option_names": ["-h", "--help"]},
-    epilog="Begin with: swarm-root run. Each command's --help has examples.",
+    epilog="Get started with 'swarm-root run'. See each command's --help for examples.",
 )
 @click.version_option(package_name="task-swarm", message="%(version)s")
 def cli() -> None:
-    """Run the root of a task swarm: the door and the ledger."""
+    """Run and manage a swarm's root: its API server and ledger."""
 
 
 @cli.command(
     examples=[
-        ("a swarm in the directory that run uses, too", "swarm-root init --name pages"),
+        ("create a swarm in the default data directory", "swarm-root init --name pages"),
         (
-            "a second root of the swarm whose swarm.key and swarm.json are in ./first",
+            "add a second root, using swarm.key and swarm.json from ./first",
             "swarm-root init --data /srv/two --swarm-of ./first",
         ),
     ],
@@ -91,13 +92,14 @@ def cli() -> None:
 @click.option(
     "--swarm-of",
     type=click.Path(path_type=Path),
-    help="make a further root of the swarm whose data directory (or a copy of its swarm.key and swarm.json) this is",
+    help="Add a root to an existing swarm. PATH is a directory that contains its swarm.key and swarm.json.",
 )
 @options("data", "name")
 def init(settings: RootSettings, swarm_of: Path | None) -> None:
-    """Make a data directory with a new swarm's key. `run` does it too.
+    """Create a data directory and a swarm key.
 
-    With --swarm-of it gets another root's key: both roots share one ledger on PostgreSQL, and one Kubo.
+    This step is optional: `run` creates both if needed. With --swarm-of, the key is copied from another root. The roots
+    of a swarm must share one PostgreSQL ledger and one Kubo node.
     """
     from rendezvous.directory import adopt_swarm, open_directory
 
@@ -106,34 +108,37 @@ def init(settings: RootSettings, swarm_of: Path | None) -> None:
     with open_directory(settings.data, name=settings.name) as directory:
         from swarm.protocol.signing import peer_id_from_seed
 
-        click.echo(f"{directory.path} holds the swarm {directory.swarm.name}, key {peer_id_from_seed(directory.seed)}")
-        click.echo("keep a copy of swarm.key: who loses it loses the swarm")
+        click.echo(f"swarm {directory.swarm.name} is in {directory.path}, key ID {peer_id_from_seed(directory.seed)}")
+        click.echo("back up swarm.key: the swarm cannot be recovered without it")
 
 
 @cli.command(
     name="run",
     option_sections=OPTION_SECTIONS,
     examples=[
-        ("a swarm for all users of this machine", "swarm-root run"),
+        ("run a swarm on this machine only", "swarm-root run"),
         (
-            "for workers elsewhere, who need an invite: swarm-root invite",
+            "accept remote workers (see swarm-root invite)",
             "swarm-root run --bind 0.0.0.0:8765 --public-url https://root.example --contact mailto:me@example.org",
         ),
         (
-            "one that programs feed by LPUSH pages https://example.com/",
+            "read tasks from Redis, added with: LPUSH pages https://example.com/",
             "swarm-root run --intake 'redis://127.0.0.1:6379/0?queue=pages'",
         ),
         (
-            "… by scrapy-redis' start URLs, each push a new visit, for alice",
+            "read scrapy-redis start URLs as alice, without deduplication",
             "swarm-root run --intake 'redis://127.0.0.1:6379/0?queue=news:start_urls&owner=alice&dedupe=off'",
         ),
-        ("one whose pace of hosts other crawlers keep too", "swarm-root run --pacing redis://127.0.0.1:6379/0"),
-        ("one that pays, once swarm-root contract deploy is done", "swarm-root run --rpc http://127.0.0.1:8545"),
+        ("share rate limits with other crawlers", "swarm-root run --pacing redis://127.0.0.1:6379/0"),
+        ("pay workers (after swarm-root contract deploy)", "swarm-root run --rpc http://127.0.0.1:8545"),
     ],
 )
 @options()
 def run_root(settings: RootSettings) -> None:
-    """Run the root until it is told to stop. Told again (SIGINT or SIGTERM), it ends at once."""
+    """Start the root.
+
+    SIGINT or SIGTERM shuts it down gracefully. A second signal stops it immediately.
+    """
     from swarm.process.fast_import import import_lean
 
     import_lean("structlog", "rendezvous.root")
@@ -141,12 +146,12 @@ def run_root(settings: RootSettings) -> None:
 
     configure(level=settings.log_level)
     sys.setswitchinterval(SWITCH_S)
-    with asyncio.Runner(loop_factory=_fast_loop()) as runner:
+    with asyncio.Runner(loop_factory=_uvloop_factory()) as runner:
         runner.run(_run(settings))
 
 
-def _fast_loop() -> Callable[[], asyncio.AbstractEventLoop] | None:
-    """Libuv's event loop, where it is installed: a request costs less by it. None stands for Python's own."""
+def _uvloop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
+    """Return the factory of the faster uvloop event loop if it is installed, or None for the default loop."""
     try:
         import uvloop
     except ImportError:
@@ -164,125 +169,140 @@ async def _run(settings: RootSettings) -> None:
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
 
-    def leave() -> None:
+    def request_stop() -> None:
         stop.set()
         for number in (signal.SIGINT, signal.SIGTERM):
             loop.remove_signal_handler(number)
-            signal.signal(number, _leave_again(time.monotonic() + AGAIN_S))
-        click.echo("stopping; tell it again to end it at once", err=True)
+            signal.signal(number, _force_exit_handler(time.monotonic() + AGAIN_S))
+        click.echo("stopping; press Ctrl-C again to exit immediately", err=True)
 
     for number in (signal.SIGINT, signal.SIGTERM):
-        loop.add_signal_handler(number, leave)
+        loop.add_signal_handler(number, request_stop)
 
-    def ready(where: Ready) -> None:
-        login = _log_in(where, os.environ)
-        click.echo(f"the door is at {where.door}; the operator's key is in {where.operator_key_file}")
-        click.echo("its dashboard is the same address in a browser; swarm-root dashboard prints a link that logs in")
-        click.echo(f"workers join with: swarm-worker '{where.join_link}'")
+    def ready(info: Ready) -> None:
+        login = _create_profile(info, os.environ)
+        click.echo(f"the root is running at {info.door}; the operator key is in {info.operator_key_file}")
+        click.echo("open that URL in a browser for the dashboard; swarm-root dashboard prints a login link")
+        click.echo(f"workers join with: swarm-worker '{info.join_link}'")
         if settings.link_is_for_here_alone:
-            _warn_of_link("give --public-url, the door's address as workers elsewhere reach it")
+            _warn_local_link("set --public-url to the URL at which remote workers can reach the root")
         if login is not None:
             click.echo(login)
         sys.stdout.flush()
         if settings.ready_file is not None:
-            write_private(settings.ready_file, msgspec.json.encode(where) + b"\n")  # the join link admits
+            write_private(settings.ready_file, msgspec.json.encode(info) + b"\n")  # the join link is a secret
         tell_ready()
-        # What was imported stays: searched for garbage, it stops all threads for 135 ms, with turns waiting.
+        # Exclude long-lived start-up objects from garbage collection. Scanning them blocks all threads for 135 ms.
         gc.collect()
         gc.freeze()
 
     try:
         await serve(settings, ready=ready, stop=stop)
-    finally:  # uvloop would keep them, and a program that goes on would never see Ctrl-C again
+    finally:  # uvloop leaves the handlers installed, which would swallow Ctrl-C in the calling program
         for number in (signal.SIGINT, signal.SIGTERM):
             loop.remove_signal_handler(number)
 
 
-def _warn_of_link(todo: str) -> None:
-    click.echo(f"warning: this link works on this machine alone: {todo}", err=True)
+def _warn_local_link(hint: str) -> None:
+    click.echo(f"warning: this link works only on this machine: {hint}", err=True)
 
 
-def _leave_again(earliest: float) -> Callable[[int, Any], None]:
-    """End the process, whatever it waits for: the ledger has all that was answered."""
+def _force_exit_handler(earliest: float) -> Callable[[int, Any], None]:
+    """Return a signal handler that exits immediately. Everything acknowledged is already committed to the ledger."""
 
-    def end(number: int, _frame: Any) -> None:
+    def force_exit(number: int, _frame: Any) -> None:
         if time.monotonic() >= earliest:
             os._exit(128 + number)
 
-    return end
+    return force_exit
 
 
-def _log_in(where: Any, environment: Mapping[str, str]) -> str | None:
-    """Log the local user in where nobody has, and say so: a profile that is there is never changed."""
+def _create_profile(info: Any, environment: Mapping[str, str]) -> str | None:
+    """Log the local user in unless a profile already exists. Return a message to print, if any."""
     import msgspec
 
     from swarm.profile import profile_path
 
     path = profile_path(environment)
-    key = Path(where.operator_key_file).read_text().strip()
-    body = msgspec.json.encode({"url": where.door, "key": key})
+    key = Path(info.operator_key_file).read_text().strip()
+    body = msgspec.json.encode({"url": info.door, "key": key})
     try:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     except FileExistsError:
         with contextlib.suppress(OSError):
             if key not in path.read_text(errors="replace"):
-                login = shlex.join(["swarm", "login", where.door, "--key-file", str(where.operator_key_file)])
-                return f"swarm on this machine is logged in with another key; to use this root: {login}"
+                login = shlex.join(["swarm", "login", info.door, "--key-file", str(info.operator_key_file)])
+                return f"the swarm command is logged in with another key; to use this root, run: {login}"
         return None
-    except OSError:  # no home to write to: the root runs without
+    except OSError:  # the root does not need a writable home directory
         return None
     with open(descriptor, "wb") as file:
         file.write(msgspec.json.format(body) + b"\n")
-    return f"swarm submit on this machine uses it: {path} was written"
+    return f"the swarm command is now logged in to this root (saved in {path})"
 
 
 @cli.command(
     examples=[
-        ("one worker, within a week", "swarm-root invite"),
-        ("fifty workers, today", "swarm-root invite --uses 50 --expires-in 1d"),
+        ("invite one worker; valid for a week", "swarm-root invite"),
+        ("invite 50 workers; valid for a day", "swarm-root invite --uses 50 --expires-in 1d"),
     ],
 )
 @options("data", "ledger")
-@click.option("--uses", type=click.IntRange(1, 1_000_000), default=1, show_default=True, help="how many may join by it")
-@click.option("--expires-in", default="7d", show_default=True, help="how long it is good for")
-@click.option("--url", help="the door's URL; by default where the root ran last")
+@click.option(
+    "--uses",
+    type=click.IntRange(1, 1_000_000),
+    default=1,
+    show_default=True,
+    help="Number of workers that can use the link.",
+)
+@click.option("--expires-in", default="7d", show_default=True, help="Time until the link expires.")
+@click.option("--url", help="The root's URL.  [default: its last known URL]")
 def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None) -> None:
-    """Print a join link that admits workers. The root may be running."""
+    """Create a join link for workers.
+
+    This works whether or not the root is running.
+    """
     from rendezvous.wiring import new_invite
     from swarm.protocol.signing import JoinLink, format_join_link, peer_id_from_seed
 
     directory = find(settings)
-    door = url or directory.swarm.url
-    if door is None:
-        raise ConfigurationError("the root never ran, so where its door is isn't known", hint="give --url")
+    root_url = url or directory.swarm.url
+    if root_url is None:
+        raise ConfigurationError("the root's URL is unknown because it has never run", hint="pass --url")
     secret, op = new_invite(uses=uses, expires_in_s=duration_of(expires_in, "--expires-in"))
     apply(settings, op)
-    link = JoinLink(url=door.rstrip("/"), invite=secret, key_id=peer_id_from_seed(directory.seed))
+    link = JoinLink(url=root_url.rstrip("/"), invite=secret, key_id=peer_id_from_seed(directory.seed))
     click.echo(format_join_link(link))
-    if url is None and is_this_machine(urlsplit(door).hostname or ""):
-        _warn_of_link("give --url, or run the root with --public-url, and --bind if it listens to nobody else")
+    if url is None and is_this_machine(urlsplit(root_url).hostname or ""):
+        _warn_local_link("pass --url, or run the root with --public-url (and --bind, if it listens only on loopback)")
 
 
 @cli.group()
 def keys() -> None:
-    """Give, list and revoke keys of requesters and operators. The root may be running."""
+    """Manage API keys for requesters and operators.
+
+    These commands work whether or not the root is running.
+    """
 
 
 @keys.command(
     name="add",
     examples=[
-        ("a key for alice, shown once", "swarm-root keys add requester alice"),
-        ("… who may pay workers", "swarm-root keys add requester alice --allowance 0.5eth"),
-        ("a second operator", "swarm-root keys add operator bob"),
+        ("create a key for alice", "swarm-root keys add requester alice"),
+        ("also let her spend up to 0.5 ETH", "swarm-root keys add requester alice --allowance 0.5eth"),
+        ("add an operator", "swarm-root keys add operator bob"),
     ],
 )
 @click.argument("role", type=click.Choice(["requester", "operator"]))
 @click.argument("name")
-@click.option("--allowance", metavar="AMOUNT", help="what the requester may spend on rewards in all, such as 0.5eth")
+@click.option("--allowance", metavar="AMOUNT", help="Total that the requester may spend on rewards, such as 0.5eth.")
 @options("data", "ledger")
 def add_key(settings: RootSettings, role: str, name: str, allowance: str | None) -> None:
-    """Print a new key; one that NAME had in this role stops working. An allowance belongs to NAME and stays."""
+    """Create an API key and print it.
+
+    The key is shown only once. It replaces NAME's previous key for this role. NAME keeps any existing allowance.
+    """
     from rendezvous.api.http.auth import digest_of, new_key
     from rendezvous.ledger.models.admin_ops import PutKey, SetAllowance
     from rendezvous.ledger.models.ops import Op
@@ -290,37 +310,38 @@ def add_key(settings: RootSettings, role: str, name: str, allowance: str | None)
     from swarm.model import Role
 
     if not (name.isprintable() and 0 < len(name) <= 64):
-        raise ConfigurationError("a name has 1 to 64 printable characters")
+        raise ConfigurationError("NAME must be 1 to 64 printable characters")
     find(settings)
     key = new_key(Role(role))
     ops: list[Op] = []
     if allowance is not None:
         if role != Role.REQUESTER:
-            raise ConfigurationError("an operator needs no allowance", hint="leave --allowance out")
+            raise ConfigurationError("operators do not need an allowance", hint="remove --allowance")
         ops.append(SetAllowance(owner=name, amount_wei=parse_wei(allowance)))
     replaced = apply(settings, *ops, PutKey(digest=digest_of(key), role=Role(role), owner=name))
     click.echo(key)
-    click.echo(f"this is the key of {role} {name}; it isn't shown again", err=True)
+    click.echo(f"created a key for {role} {name}; it will not be shown again", err=True)
     if replaced:
-        click.echo(f"the earlier key of {role} {name} stops working", err=True)
+        click.echo(f"the previous key of {role} {name} is revoked", err=True)
 
 
-# -0.01eth is an amount, and no options -0 … -h
+# Parse -0.01eth as an amount, not as a run of short options that ends in -h.
 @keys.command(
     name="allowance",
     context_settings={"ignore_unknown_options": True, "help_option_names": ["--help"]},
     examples=[
-        ("what alice may spend, has spent and has left", "swarm-root keys allowance alice"),
-        ("so much more", "swarm-root keys allowance alice +0.5eth"),
+        ("show alice's allowance and spending", "swarm-root keys allowance alice"),
+        ("raise it by 0.5 ETH", "swarm-root keys allowance alice +0.5eth"),
     ],
 )
 @click.argument("name")
 @click.argument("amount", required=False)
 @options("data", "ledger")
 def change_allowance(settings: RootSettings, name: str, amount: str | None) -> None:
-    """Show, set (0.5eth), raise (+0.5eth) or lower (-0.5eth) what the requester NAME may spend on rewards.
+    """Show or change a requester's spending limit.
 
-    What is spent or promised already stays so; a lower allowance only refuses what would come on top.
+    AMOUNT sets (0.5eth), raises (+0.5eth) or lowers (-0.5eth) the total that NAME may spend on rewards. Lowering it
+    does not affect rewards that are already spent or reserved.
     """
     from rendezvous.ledger.models.admin_ops import SetAllowance
     from swarm.eth.amounts import parse_wei, show_wei
@@ -334,30 +355,34 @@ def change_allowance(settings: RootSettings, name: str, amount: str | None) -> N
             owner=name, amount_wei=-change_wei if sign == "-" else change_wei, relative=bool(sign) or amount is None
         ),
     )
-    shown = (show_wei(view.granted_wei), show_wei(view.spent_wei), show_wei(view.left_wei))
-    click.echo("{}\tallowance {}\tspent or promised {}\tleft {}".format(name, *shown))
+    amounts = (show_wei(view.granted_wei), show_wei(view.spent_wei), show_wei(view.left_wei))
+    click.echo("{}\tallowance {}\tspent or reserved {}\tleft {}".format(name, *amounts))
 
 
-@keys.command(name="list", examples=[("whose keys are good", "swarm-root keys list")])
+@keys.command(name="list", examples=[("list all keys", "swarm-root keys list")])
 @options("data", "ledger")
 def list_keys(settings: RootSettings) -> None:
-    """List whose keys there are; the keys themselves are stored as hashes only."""
+    """List the role, owner and status of each key.
+
+    The keys themselves cannot be shown, because only their hashes are stored.
+    """
     from rendezvous.ledger.reader import LedgerReader
 
     find(settings)
     with open_ledger_engine(settings) as engine:
         for key in LedgerReader(engine).api_keys():
-            click.echo(f"{key.role}\t{key.owner}\t{'revoked' if key.revoked else 'good'}")
+            click.echo(f"{key.role}\t{key.owner}\t{'revoked' if key.revoked else 'active'}")
 
 
-@keys.command(name="revoke", examples=[("alice has left", 'swarm-root keys revoke alice --why "left the team"')])
+@keys.command(name="revoke", examples=[("revoke alice's keys", 'swarm-root keys revoke alice --why "left the team"')])
 @click.argument("name")
-@click.option("--why", default="by hand", show_default=True, help="what its owner is told, and the history keeps")
+@click.option("--why", default="no reason given", show_default=True, help="Reason, for the owner and the audit log.")
 @options("data", "ledger")
 def revoke_keys(settings: RootSettings, name: str, why: str) -> None:
-    """Revoke all keys of NAME (a requester, an operator, a worker's address), also where no root runs.
+    """Revoke all of an owner's keys.
 
-    A running root notices within seconds; swarm-root revoke asks it and works at once.
+    NAME is a requester, an operator or a worker's address. This command writes to the ledger directly, so it also works
+    while the root is stopped. A running root notices within seconds; `swarm-root revoke` takes effect immediately.
     """
     from rendezvous.ledger.models.admin_ops import Revoke
     from rendezvous.wiring import OPERATOR
@@ -365,22 +390,22 @@ def revoke_keys(settings: RootSettings, name: str, why: str) -> None:
     find(settings)
     revoked = apply(settings, Revoke(owner=name, who=OPERATOR, why=why))
     if not revoked.keys and not revoked.workers:
-        raise ConfigurationError(f"nobody called {name} has a key", hint="swarm-root keys list shows who has")
-    requeued = f"; tasks of its workers that wait again: {revoked.requeued}" if revoked.workers else ""
-    click.echo(f"revoked {name}'s keys: {revoked.keys}{requeued}")
+        raise ConfigurationError(f"no keys found for {name}", hint="see swarm-root keys list")
+    requeued = f"; tasks requeued: {revoked.requeued}" if revoked.workers else ""
+    click.echo(f"keys revoked for {name}: {revoked.keys}{requeued}")
 
 
 @cli.command(
     "gc",
     examples=[
-        ("make room on a full disk", "swarm-root gc"),
-        ("also what was stored just now; no upload may be under way", "swarm-root gc --min-age 1m"),
+        ("free disk space", "swarm-root gc"),
+        ("include recent blocks (only safe if no uploads are in progress)", "swarm-root gc --min-age 1m"),
     ],
 )
 @options("data", "ledger", "ipfs")
-@click.option("--min-age", default="1h", show_default=True, help="leave alone what was stored within this time")
+@click.option("--min-age", default="1h", show_default=True, help="Delete only blocks older than this.")
 def collect_blocks(settings: RootSettings, min_age: str) -> None:
-    """Delete stored blocks that no result in the ledger names."""
+    """Delete stored blocks that no result references."""
     from rendezvous.store.collect import collect
 
     min_age_s = duration_of(min_age, "--min-age")

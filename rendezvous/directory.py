@@ -1,9 +1,10 @@
-"""The root's data directory: its lock, the swarm's key, the operator's key, and what the swarm is called.
+"""The root's data directory.
 
-``swarm.key`` is the Ed25519 seed that signs ``/settings`` and is the root's peer key: who loses it loses the swarm.
-Roots that share a ledger share it too, and have a ``peer.key`` of their own for their peers.
-Files are 0600 and written whole. Commands beside a running root (invite, keys) open the directory without its lock;
-they touch the ledger alone.
+``swarm.key`` is the Ed25519 seed that signs ``/settings`` and serves as the root's peer key. The swarm cannot be
+recovered without it. Roots that share a ledger also share this key, so each has its own ``peer.key``.
+
+Files have mode 0600 and are written atomically. Commands such as ``invite`` and ``keys`` change only the ledger, so
+they can read the directory without its lock while the root is running.
 """
 
 from __future__ import annotations
@@ -25,39 +26,39 @@ from swarm.wire import MAX_INT, AddressText, Count, decode
 
 SWARM_KEY: Final = "swarm.key"
 SWARM_FILE: Final = "swarm.json"
-#: The ledger in a backup of the whole directory; where it is, no root runs.
+#: The ledger snapshot in a full backup. A root refuses to start in a directory that contains this file.
 LEDGER_COPY: Final = "ledger.backup"
 _SEED_BYTES: Final = 32
 
 
 def ledger_url_in(path: Path) -> str:
-    """The SQLite ledger of a data directory."""
+    """Return the URL of the SQLite ledger in a data directory."""
     return f"sqlite:///{path / 'ledger.sqlite'}"
 
 
-class _Place:
-    """A file or folder of a data directory, by its name."""
+class _ChildPath:
+    """A descriptor for a path inside the data directory."""
 
     def __init__(self, name: str) -> None:
         self._name: Final = name
 
-    def __get__(self, directory: RootDirectory, _kind: type | None = None) -> Path:
+    def __get__(self, directory: RootDirectory, _owner: type | None = None) -> Path:
         return directory.path / self._name
 
 
 class SwarmFile(msgspec.Struct, frozen=True, omit_defaults=True):
-    """``swarm.json``: what is chosen once, and where the door was last. No secrets."""
+    """The contents of ``swarm.json``: the swarm's identity and the root's last URL and port. It has no secrets."""
 
     network_id: str
     name: str
     url: str | None = None
     p2p_port: int | None = None
-    #: Where the root was that this directory was restored from.
+    #: The URL of the original root, if this directory was restored from a backup.
     former: str | None = None
 
 
 class ContractFile(msgspec.Struct, frozen=True, kw_only=True):
-    """``contract.json``: the escrow contract that was deployed from here. No secrets."""
+    """The contents of ``contract.json``: the escrow contract deployed from this directory. It has no secrets."""
 
     chain_id: Annotated[int, Meta(ge=1, le=MAX_INT)]
     contract: AddressText
@@ -69,63 +70,60 @@ class ContractFile(msgspec.Struct, frozen=True, kw_only=True):
 
 @attrs.frozen(kw_only=True)
 class RootDirectory:
-    """A data directory that is in order.
+    """A validated data directory.
 
     Args:
-        seed: the swarm's Ed25519 seed, 32 bytes, secret.
+        seed: The swarm's secret 32-byte Ed25519 seed.
     """
 
     path: Path
     seed: bytes = attrs.field(repr=False)
     swarm: SwarmFile
 
-    blocks = _Place("blocks")
-    known_peers = _Place("peers.json")
-    #: How far small manifests were copied into Kubo.
-    copies = _Place("copies.json")
-    #: Which sites' robots.txt can't be read, and since when.
-    outages = _Place("robots.sqlite")
-    #: The encrypted keystore of the key that pays, where this root has one.
-    wallet = _Place("wallet.json")
-    #: Where the contract that was deployed from here is noted.
-    contract_file = _Place("contract.json")
-    #: The operator's API key.
-    operator_key_file = _Place("operator.key")
-    #: The seed of this root's peer, where several roots share the swarm's key.
-    peer_key = _Place("peer.key")
+    blocks = _ChildPath("blocks")
+    known_peers = _ChildPath("peers.json")
+    #: Progress of copying inline manifests to Kubo.
+    copies = _ChildPath("copies.json")
+    #: Origins whose robots.txt is unavailable, with the start of each outage.
+    outages = _ChildPath("robots.sqlite")
+    #: The encrypted keystore of the payer key, if there is one.
+    wallet = _ChildPath("wallet.json")
+    contract_file = _ChildPath("contract.json")
+    operator_key_file = _ChildPath("operator.key")
+    #: This root's own peer seed, used if several roots share the swarm key.
+    peer_key = _ChildPath("peer.key")
 
     @property
     def ledger_url(self) -> str:
-        """The SQLite ledger of this directory."""
+        """The URL of this directory's SQLite ledger."""
         return ledger_url_in(self.path)
 
     def contract(self) -> ContractFile | None:
-        """The contract that was deployed from here; None where none was.
+        """Return the contract deployed from this directory, if any.
 
         Raises:
-            ConfigurationError: the file is damaged.
+            ConfigurationError: The file is damaged.
         """
         body = read_private(self.contract_file)
         if body is None:
             return None
         try:
             return decode(body, ContractFile)
-        except MalformedInput as fault:
+        except MalformedInput as exc:
             raise ConfigurationError(
-                f"{self.contract_file} is damaged: {fault}", hint="bring it back from a copy, or give --contract"
-            ) from fault
+                f"{self.contract_file} is damaged: {exc}", hint="restore it from a backup, or pass --contract"
+            ) from exc
 
     def keep_contract(self, deployed: ContractFile) -> None:
-        """Note a contract that was deployed from here."""
         write_private(self.contract_file, msgspec.json.format(msgspec.json.encode(deployed)) + b"\n")
 
     def own_seed(self) -> bytes:
-        """The Ed25519 seed of this root alone, 32 bytes, secret; made at the first call.
+        """Return this root's secret 32-byte Ed25519 seed, creating it on first use.
 
-        Roots that share the swarm's key need one each: two peers can't have the same id.
+        Roots that share the swarm key each need their own seed, because peer IDs must be unique.
 
         Raises:
-            ConfigurationError: its file is damaged or readable by others.
+            ConfigurationError: The file is damaged or readable by other users.
         """
         body = read_private(self.peer_key)
         if body is None:
@@ -136,14 +134,14 @@ class RootDirectory:
         except ValueError:
             seed = b""
         if len(seed) != _SEED_BYTES:
-            raise ConfigurationError(f"{self.peer_key} is damaged", hint="delete it; a new one is made")
+            raise ConfigurationError(f"{self.peer_key} is damaged", hint="delete it to generate a new key")
         return seed
 
     def operator_key(self) -> str | None:
-        """The operator's API key; None where none was made yet.
+        """Return the operator's API key, or None if it has not been created yet.
 
         Raises:
-            ConfigurationError: its file is damaged.
+            ConfigurationError: The file is damaged.
         """
         body = read_private(self.operator_key_file)
         if body is None:
@@ -151,27 +149,26 @@ class RootDirectory:
         key = body.decode("ascii", errors="replace").strip()
         if not key or not key.isascii() or not key.isprintable():
             raise ConfigurationError(
-                f"{self.operator_key_file} is damaged", hint="delete it; the next start makes a new one"
+                f"{self.operator_key_file} is damaged", hint="delete it to generate a new key at the next start"
             )
         return key
 
     def keep_operator_key(self, key: str) -> None:
-        """Store the operator's API key."""
         write_private(self.operator_key_file, key.encode() + b"\n")
 
     def keep(self, *, url: str, name: str | None, p2p_port: int | None) -> RootDirectory:
-        """Note where the door is, what the swarm is called, and the peer's port for the next start."""
-        return self._keep(
+        """Save the root's URL, the swarm's name and the peer's port for the next start."""
+        return self._save(
             msgspec.structs.replace(
                 self.swarm, url=url, name=name or self.swarm.name, p2p_port=p2p_port or self.swarm.p2p_port
             )
         )
 
     def keep_former(self) -> None:
-        """Note that the root at the door of now is an earlier copy: this directory was restored from its backup."""
-        self._keep(msgspec.structs.replace(self.swarm, former=self.swarm.url))
+        """Record the saved URL as that of the original root, after a restore."""
+        self._save(msgspec.structs.replace(self.swarm, former=self.swarm.url))
 
-    def _keep(self, swarm: SwarmFile) -> RootDirectory:
+    def _save(self, swarm: SwarmFile) -> RootDirectory:
         if swarm != self.swarm:
             write_private(self.path / SWARM_FILE, msgspec.json.format(msgspec.json.encode(swarm)) + b"\n")
         return attrs.evolve(self, swarm=swarm)
@@ -179,73 +176,73 @@ class RootDirectory:
 
 @contextlib.contextmanager
 def open_directory(path: Path, *, name: str | None = None) -> Iterator[RootDirectory]:
-    """Lock the data directory; a first use makes it, its key and its network id.
-
-    *Resource handling*: the lock is held until the context is left.
+    """Lock the data directory for the duration of the context, creating it and its key on first use.
 
     Raises:
-        DirectoryLocked: another root uses it.
-        ConfigurationError: it can't be used, or a file in it is damaged or readable by others.
+        DirectoryLocked: Another root is using the directory.
+        ConfigurationError: The directory is unusable, or a file is damaged or readable by other users.
     """
     with lock_directory(path):
         if (path / LEDGER_COPY).exists():
             raise ConfigurationError(
-                f"{path} is a backup, or was only half restored from one",
-                hint="swarm-root restore BACKUP --data DIR makes a data directory; the same again goes on where it was",
+                f"{path} is a backup or an incomplete restore",
+                hint="start or resume a restore with: swarm-root restore BACKUP --data DIR",
             )
         if (path / SWARM_KEY).exists() != (path / SWARM_FILE).exists():
             missing = SWARM_KEY if (path / SWARM_FILE).exists() else SWARM_FILE
             raise ConfigurationError(
-                f"{path} has no {missing} any more", hint="bring it back from a copy; a new one is another swarm"
+                f"{missing} is missing from {path}",
+                hint="restore it from a backup; a new file would create a different swarm",
             )
         if not (path / SWARM_KEY).exists():
             write_private(path / SWARM_KEY, secrets.token_hex(_SEED_BYTES).encode() + b"\n")
-            fresh = SwarmFile(network_id=secrets.token_hex(8), name=name or socket.gethostname()[:64] or "swarm")
-            write_private(path / SWARM_FILE, msgspec.json.format(msgspec.json.encode(fresh)) + b"\n")
+            swarm = SwarmFile(network_id=secrets.token_hex(8), name=name or socket.gethostname()[:64] or "swarm")
+            write_private(path / SWARM_FILE, msgspec.json.format(msgspec.json.encode(swarm)) + b"\n")
         yield find_directory(path)
 
 
 def adopt_swarm(path: Path, source: Path) -> None:
-    """Make a data directory for a further root of a swarm.
+    """Create a data directory for an additional root of an existing swarm.
 
     Args:
-        path: the new directory.
-        source: another root's data directory, or one with copies of its swarm.key and swarm.json.
+        path: The new directory.
+        source: A directory that contains the swarm's swarm.key and swarm.json.
 
     Raises:
-        DirectoryLocked: a root uses the new directory.
-        ConfigurationError: the source is none, or the new directory is another swarm's already.
+        DirectoryLocked: A root is using the new directory.
+        ConfigurationError: The source is invalid, or the new directory already belongs to a swarm.
     """
     if not (source / SWARM_KEY).exists():
         raise ConfigurationError(
             f"there is no {SWARM_KEY} in {source}",
-            hint=f"name the first root's data directory, or one with copies of its {SWARM_KEY} and {SWARM_FILE}",
+            hint=f"pass the first root's data directory, or one with copies of its {SWARM_KEY} and {SWARM_FILE}",
         )
     first = find_directory(source)
     with lock_directory(path):
         if (path / SWARM_KEY).exists() or (path / SWARM_FILE).exists():
-            raise ConfigurationError(f"{path} belongs to a swarm already", hint="name a new directory with --data")
+            raise ConfigurationError(f"{path} already belongs to a swarm", hint="choose a new directory with --data")
         write_private(path / SWARM_KEY, first.seed.hex().encode() + b"\n")
         swarm = SwarmFile(network_id=first.swarm.network_id, name=first.swarm.name)
         write_private(path / SWARM_FILE, msgspec.json.format(msgspec.json.encode(swarm)) + b"\n")
 
 
 def find_directory(path: Path) -> RootDirectory:
-    """Read a data directory that was made before, without locking it.
+    """Read an existing data directory without locking it.
 
     Raises:
-        ConfigurationError: there is none there, or a file in it is damaged or readable by others.
+        ConfigurationError: The directory is not initialised, or a file is damaged or readable by other users.
     """
     seed_text, body = read_private(path / SWARM_KEY), read_private(path / SWARM_FILE)
     if seed_text is None or body is None:
         raise ConfigurationError(
-            f"{path} is no root's data directory", hint="swarm-root init --data DIR makes one; or name it with --data"
+            f"{path} is not a root's data directory",
+            hint="check --data, or create one with: swarm-root init --data DIR",
         )
     try:
         seed = bytes.fromhex(seed_text.decode().strip())
         swarm = msgspec.json.decode(body, type=SwarmFile)
-    except (ValueError, msgspec.MsgspecError) as fault:
-        raise ConfigurationError(f"a file in {path} is damaged: {fault}", hint="bring it back from a copy") from fault
+    except (ValueError, msgspec.MsgspecError) as exc:
+        raise ConfigurationError(f"a file in {path} is damaged: {exc}", hint="restore it from a backup") from exc
     if len(seed) != _SEED_BYTES:
-        raise ConfigurationError(f"{path / SWARM_KEY} is damaged", hint="bring it back from a copy")
+        raise ConfigurationError(f"{path / SWARM_KEY} is damaged", hint="restore it from a backup")
     return RootDirectory(path=path, seed=seed, swarm=swarm)

@@ -1,8 +1,8 @@
-"""Two roots with one key: the one whose ledger was restored last is the swarm's, the one before it ends.
+"""Failover from a root to a copy restored from its backup.
 
-A restore raises the ledger's *term*, and signed settings say it. Workers leave a root for one of a later term, and go
-back to none; the restored root shows its settings to the door that the backup is of, so that an old copy which wakes up
-learns of them. Who knows neither door finds the latest by the swarm's key in the DHT.
+A restore increases the ledger's *term*, which is part of the signed settings. Workers switch to a root with a higher
+term and never switch back. The restored root posts its settings to the original root's URL, so the original exits if it
+comes back. Peers that know neither URL find the current root in the DHT, under the swarm key.
 """
 
 from __future__ import annotations
@@ -27,34 +27,34 @@ __all__ = ["SUCCESSOR_PATH", "end_former", "tell_doors"]
 log = structlog.get_logger()
 
 SUCCESSOR_PATH: Final = "/v1/successor"
-#: How often the former door is told, seconds, in the first hour after the restore; later ever more rarely, since the
-#: address may be somebody else's by then.
+#: The interval for notifying the original root during the first hour after a restore. It then grows, because the URL
+#: may have a new owner.
 TELL_EVERY_S: Final = 15.0
 TELL_AT_LEAST_EVERY_S: Final = 600.0
 TELL_FOR_S: Final = 30 * 86_400.0
 TIMEOUT_S: Final = 10.0
-#: How soon the peer hears that another root has joined us, or left, seconds.
+#: The interval for updating the peer's list of root URLs.
 FOLLOW_EVERY_S: Final = 10.0
 
 
 async def tell_doors(former: str | None, peer: PeerThread, door: Door) -> None:
-    """Have the peer say in the DHT where the swarm's doors are; end where a later root has said it of its own."""
-    site = door.site
-    if former is not None and _is_trial(site.doors()[0], former):
-        return  # others look for the root itself
+    """Publish the roots' URLs in the DHT, and step down if a root with a higher term appears there."""
+    publisher = door.site
+    if former is not None and _is_test_restore(publisher.doors()[0], former):
+        return  # a test restore must not replace the real root's record
     while True:
-        peer.tell_doors(site.doors(), seed=site.charter.seed, term=site.charter.term)
+        peer.tell_doors(publisher.doors(), seed=publisher.charter.seed, term=publisher.charter.term)
         await asyncio.sleep(FOLLOW_EVERY_S)
         if peer.successor is not None:
             (url, *_), term = peer.successor
-            if not _is_trial(url, site.doors()[0]):
+            if not _is_test_restore(url, publisher.doors()[0]):
                 door.give_way(url, term=term)
 
 
 async def end_former(former: str | None, site: Site) -> None:
-    """Tell the root at the former address that this one took its place, now and whenever it wakes up."""
-    if former is None or former in site.doors() or _is_trial(site.doors()[0], former):
-        return  # nobody moved
+    """Repeatedly notify the original root that it has been replaced, in case it comes back."""
+    if former is None or former in site.doors() or _is_test_restore(site.doors()[0], former):
+        return
     timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
     async with aiohttp.ClientSession(timeout=timeout, trust_env=False) as http:
         while (age_s := time.time() - site.charter.term) < TELL_FOR_S:
@@ -62,16 +62,16 @@ async def end_former(former: str | None, site: Site) -> None:
                 body, headers = encode(site.signed()), {"Content-Type": "application/json"}
                 async with http.post(
                     former + SUCCESSOR_PATH, data=body, headers=headers, allow_redirects=False
-                ) as answer:
-                    if answer.status == 200:
+                ) as response:
+                    if response.status == 200:
                         log.warning("former_root_ended", url=former)
             await asyncio.sleep(min(max(TELL_EVERY_S, age_s / 240), TELL_AT_LEAST_EVERY_S))
 
 
-def _is_trial(restored: str, former: str) -> bool:
-    """Whether a backup is only tried out on some machine: nobody else reaches that door, as they did the former."""
-    return _is_here(restored) and not _is_here(former)
+def _is_test_restore(restored: str, former: str) -> bool:
+    """Return whether a remotely reachable root was restored at a local-only URL."""
+    return _is_local(restored) and not _is_local(former)
 
 
-def _is_here(url: str) -> bool:
+def _is_local(url: str) -> bool:
     return is_this_machine(urlsplit(url).hostname or "")

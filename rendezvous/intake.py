@@ -1,12 +1,11 @@
-"""Drains queues of other programs into the ledger: ``swarm-root run --intake redis://…?queue=pages``.
+"""Import of tasks from Redis queues: ``swarm-root run --intake redis://…?queue=pages``.
 
-A message is acknowledged after the ledger has committed its task. Where the root dies in between, the message comes
-again, with the same id; the ledger answers it as it answered before, by the ``Idempotency-Key`` that is made of that
-id. So each message becomes one task, whenever the root is killed. What can't become a task is a dead letter in its
-queue, with the reason.
+Each message becomes exactly one task, even if the root is killed. A message is acknowledged only after its task is
+committed, and a redelivery is recognised by an idempotency key derived from the message ID. Invalid messages become
+dead letters in their queue, with the reason.
 
-While the ledger holds ``backlog`` tasks that wait nothing is taken: what isn't needed yet stays where it is. A Redis
-that goes away is waited for; one that isn't there at the start is a refusal to start.
+Intake pauses while the ledger has ``backlog`` queued tasks. Redis must be reachable at start-up; later outages are
+retried.
 """
 
 from __future__ import annotations
@@ -38,38 +37,42 @@ from swarm.settings import count, switch, text
 
 log = structlog.get_logger()
 
-#: What an intake's URL may say beyond the queue's own options.
+#: Options accepted in an intake URL.
 INTAKE_OPTIONS: Final = (*QUEUE_OPTIONS, "owner", "as", "dedupe", "backlog")
-#: Messages of one round: they are one group of the ledger, and acknowledged together.
+#: Messages that are committed and acknowledged together.
 MESSAGES_A_ROUND: Final = 256
-#: With so many tasks waiting in the ledger nothing is taken.
+#: The default number of queued tasks at which intake pauses.
 BACKLOG: Final = 10_000
-#: A root that is killed while it has a message isn't the message's fault; one that kills it every time is.
+#: The delivery limit is high because a crash is rarely caused by the message, unless it happens every time.
 DELIVERIES: Final = 20
-#: Waits while there is nothing to take: they double, seconds.
+#: Backoff range for polling an empty queue.
 FIRST_LOOK_S: Final = 0.01
 LAST_LOOK_S: Final = 0.2
-#: How often a backlog is looked at again, seconds.
+#: Polling interval while the backlog is full.
 BACKLOG_LOOK_S: Final = 0.5
-#: Waits while Redis or the ledger is away: they double, seconds.
+#: Backoff range while Redis or the ledger is unavailable.
 FIRST_RETRY_S: Final = 0.5
 LAST_RETRY_S: Final = 5.0
 
 
 class Intake:
-    """One queue on its way into the ledger.
+    """A consumer that submits the messages of one queue to the ledger.
+
+    The URL accepts these options in addition to the queue's own:
+
+    - ``owner``: the owner of the tasks. The operator's tasks are not charged to an allowance.
+    - ``as``: the job name and namespace of message IDs. Keep it when moving a queue to another Redis.
+    - ``dedupe=off``: create a task for every message, even if it repeats an earlier one.
+    - ``backlog``: the number of queued tasks at which intake pauses.
 
     Args:
-        where: the queue's URL. Beyond the queue's own options it may say ``owner``, whose the tasks are (the operator's
-            are charged to nobody); ``as``, the name of the job and of what ids of messages are unique in, which a queue
-            that moves to another Redis keeps; ``dedupe=off``, each message is a task, though it was pushed before; and
-            ``backlog``, how many waiting tasks of the ledger are enough.
-        queue: where messages are.
-        ledger: where tasks go.
-        metrics: counts what became of messages.
-        network_id: of this swarm: with it the queue's job is the same at every start.
-        paid: whether there is a contract to pay rewards from.
-        watch: notified of dead letters and of outages.
+        url: The queue's URL.
+        queue: The source of messages.
+        ledger: The destination of tasks.
+        metrics: Counts messages by outcome.
+        network_id: The swarm's network ID, used to derive a job ID that is stable across restarts.
+        paid: Whether the swarm can pay rewards.
+        watch: Notified of dead letters and outages.
     """
 
     def __init__(
@@ -88,103 +91,103 @@ class Intake:
         self._metrics: Final = metrics
         self._paid: Final = paid
         self._watch: Final = watch
-        self._owner, self._name = _identity(where)
+        self._owner, self._name = _owner_and_name(where)
         self._dedupe: Final = option(where, "dedupe", switch, True)
         self._backlog: Final = option(where, "backlog", count(1, 10_000_000), BACKLOG)
-        #: Whom alerts are about: queues of two Redises may have the same name.
+        #: The subject of alerts. It includes the server, because queue names are not unique across servers.
         self._subject: Final = f"{queue.name} of {queue.where.shown}"
-        #: How many damaged messages the watch was told of.
+        #: The number of damaged messages already reported.
         self._damaged = 0
         self.job: Final = str(uuid.uuid5(uuid.NAMESPACE_URL, f"swarm:{network_id}/{self._owner}/{self._name}"))
-        #: What keeps it from working now; None while it does.
+        #: The current error, or None while intake is working.
         self.trouble: str | None = None
 
     async def run(self) -> None:
         """Drain the queue until cancelled."""
         log.info("intake_started", queue=self._queue.name, address=self._queue.where.shown, job=self.job)
-        pause_s = FIRST_LOOK_S
+        delay_s = FIRST_LOOK_S
         while True:
             try:
-                pause_s = await self._round(pause_s)
-                self._well()
-            except (QueueUnreachable, LedgerUnavailable, ConfigurationError) as fault:
-                pause_s = min(LAST_RETRY_S, max(FIRST_RETRY_S, pause_s * 2))
-                self._wait_for(str(fault))
-            await asyncio.sleep(pause_s)
+                delay_s = await self._import_batch(delay_s)
+                self._report_recovery()
+            except (QueueUnreachable, LedgerUnavailable, ConfigurationError) as exc:
+                delay_s = min(LAST_RETRY_S, max(FIRST_RETRY_S, delay_s * 2))
+                self._report_outage(str(exc))
+            await asyncio.sleep(delay_s)
 
-    def _wait_for(self, trouble: str) -> None:
+    def _report_outage(self, error: str) -> None:
         if self.trouble is None:
-            log.error("intake_waits", queue=self._queue.name, reason=trouble)
-        self._note(trouble)
+            log.error("intake_waits", queue=self._queue.name, reason=error)
+        self._set_error(error)
 
-    def _note(self, trouble: str | None) -> None:
-        self.trouble = trouble
+    def _set_error(self, error: str | None) -> None:
+        self.trouble = error
         if self._watch is not None:
-            self._watch.note_intake(self._subject, trouble)
+            self._watch.note_intake(self._subject, error)
 
-    def _well(self) -> None:
+    def _report_recovery(self) -> None:
         if self.trouble is not None:
             log.info("intake_recovered", queue=self._queue.name, after=self.trouble)
-            self._note(None)
+            self._set_error(None)
 
-    async def _round(self, pause_s: float) -> float:
-        """Take what there is, once; how long to wait before the next time, seconds."""
+    async def _import_batch(self, delay_s: float) -> float:
+        """Import one batch and return the delay before the next."""
         counts = await self._ledger.read(lambda reader: reader.counts())
-        free = self._backlog - counts[Status.PENDING] - counts[Status.WAITING]
-        if free <= 0:
+        capacity = self._backlog - counts[Status.PENDING] - counts[Status.WAITING]
+        if capacity <= 0:
             return BACKLOG_LOOK_S
-        async with self._taking(min(free, MESSAGES_A_ROUND)) as taken:
+        async with self._receive(min(capacity, MESSAGES_A_ROUND)) as deliveries:
             damaged, self._damaged = self._queue.damaged - self._damaged, self._queue.damaged
             self._count("dead", damaged)
-            if not taken:
-                return min(LAST_LOOK_S, max(FIRST_LOOK_S, pause_s * 2))
-            await self._submit(taken)
+            if not deliveries:
+                return min(LAST_LOOK_S, max(FIRST_LOOK_S, delay_s * 2))
+            await self._submit(deliveries)
         return 0.0
 
     @contextlib.asynccontextmanager
-    async def _taking(self, most: int) -> AsyncIterator[list[RawDelivery]]:
-        """Take messages; where they can't be submitted, or we are told to stop, they are given back uncounted."""
-        taking = asyncio.ensure_future(asyncio.to_thread(self._queue.take_raw, most))
-        taken: list[RawDelivery] = []
+    async def _receive(self, limit: int) -> AsyncIterator[list[RawDelivery]]:
+        """Receive messages. On error or cancellation, return them to the queue without counting the delivery."""
+        receiving = asyncio.ensure_future(asyncio.to_thread(self._queue.take_raw, limit))
+        deliveries: list[RawDelivery] = []
         done = False
         try:
-            taken = await asyncio.shield(taking)
-            yield taken
+            deliveries = await asyncio.shield(receiving)
+            yield deliveries
             done = True
         finally:
             if not done:
-                with contextlib.suppress(QueueUnreachable, ConfigurationError):  # else they come back by themselves
-                    taken = await taking
-                    await asyncio.to_thread(self._queue.nack_all, taken)
+                with contextlib.suppress(QueueUnreachable, ConfigurationError):  # they will be redelivered anyway
+                    deliveries = await receiving
+                    await asyncio.to_thread(self._queue.nack_all, deliveries)
 
-    async def _submit(self, taken: Sequence[RawDelivery]) -> None:
-        """Make tasks of messages, and acknowledge them once they are committed.
+    async def _submit(self, deliveries: Sequence[RawDelivery]) -> None:
+        """Submit messages as tasks and acknowledge them after the commit.
 
         Raises:
-            LedgerUnavailable: nothing was acknowledged.
-            QueueUnreachable: what was committed is found again when the messages come again.
+            LedgerUnavailable: Nothing was acknowledged.
+            QueueUnreachable: Tasks may have been committed. Their messages are deduplicated on redelivery.
         """
-        buried: list[tuple[RawDelivery, str]] = []
+        rejected: list[tuple[RawDelivery, str]] = []
         ops: list[tuple[RawDelivery, Submit]] = []
-        for number, delivery in enumerate(taken, 1):
-            op = self._read(delivery)
+        for number, delivery in enumerate(deliveries, 1):
+            op = self._parse(delivery)
             if isinstance(op, Submit):
                 ops.append((delivery, op))
             else:
-                buried.append((delivery, op))
+                rejected.append((delivery, op))
             if number % TASKS_A_SLICE == 0:
                 await asyncio.sleep(0)
-        answers: list[SubmitResult | Refusal] = await asyncio.gather(*(self._ledger.call(op) for _, op in ops))
+        results: list[SubmitResult | Refusal] = await asyncio.gather(*(self._ledger.call(op) for _, op in ops))
         done: list[RawDelivery] = []
         outcomes: Counter[str] = Counter()
-        for (delivery, _), answer in zip(ops, answers, strict=True):
-            if isinstance(answer, Refusal):
-                buried.append((delivery, f"{answer.code}: {answer.message}"))
+        for (delivery, _), result in zip(ops, results, strict=True):
+            if isinstance(result, Refusal):
+                rejected.append((delivery, f"{result.code}: {result.message}"))
                 continue
             done.append(delivery)
-            outcomes["created" if answer.tasks[0][1] else "duplicate"] += 1
+            outcomes["created" if result.tasks[0][1] else "duplicate"] += 1
         await asyncio.to_thread(self._queue.ack_all, done)
-        for delivery, reason in buried:
+        for delivery, reason in rejected:
             await asyncio.to_thread(self._queue.bury, delivery, reason)
             outcomes["dead"] += 1
         for outcome, messages in outcomes.items():
@@ -197,12 +200,12 @@ class Intake:
         if outcome == "dead" and self._watch is not None:
             self._watch.count_dead(self._subject, messages)
 
-    def _read(self, delivery: RawDelivery) -> Submit | str:
-        """The submission that a message is, or why it is none."""
+    def _parse(self, delivery: RawDelivery) -> Submit | str:
+        """Convert a message to a submission, or return the reason why it is invalid."""
         try:
             message = parse_message(delivery.message, kind=self._queue.kind)
-        except MalformedInput as fault:
-            return f"{MALFORMED}: {fault}"
+        except MalformedInput as exc:
+            return f"{MALFORMED}: {exc}"
         task: PreparedTask | Refusal = prepare(message.task, job=self.job)
         if not isinstance(task, Refusal):
             task = check_reward(task, paid=self._paid) or task
@@ -234,40 +237,38 @@ async def open_intakes(
     paid: bool,
     watch: Watch | None = None,
 ) -> AsyncIterator[list[Intake]]:
-    """Open the queues to drain, by their URLs (see ``Intake``); no two are the same owner's of one name.
+    """Open an ``Intake`` for each URL.
+
+    The caller starts ``Intake.run`` and must cancel it before leaving the context, which closes the connections.
 
     Raises:
-        QueueUnreachable: one doesn't answer; no other queue was used.
-        ConfigurationError: a URL makes no sense, or two are called the same.
-
-    *Resource handling*: the connections are closed with the context; the caller starts ``Intake.run`` and ends it
-    before.
+        QueueUnreachable: A Redis server is unreachable. There is no fallback queue.
+        ConfigurationError: A URL is invalid, or two queues have the same owner and name.
     """
     with contextlib.ExitStack() as stack:
         intakes: list[Intake] = []
-        for where in _told_apart([read_redis_url(location, known=INTAKE_OPTIONS) for location in locations]):
-            where.options.setdefault("deliveries", str(DELIVERIES))
-            queue = stack.enter_context(await asyncio.to_thread(open_redis_queue, where))
-            intakes.append(Intake(where, queue, ledger, metrics, network_id=network_id, paid=paid, watch=watch))
+        for url in _check_unique_names([read_redis_url(location, known=INTAKE_OPTIONS) for location in locations]):
+            url.options.setdefault("deliveries", str(DELIVERIES))
+            queue = stack.enter_context(await asyncio.to_thread(open_redis_queue, url))
+            intakes.append(Intake(url, queue, ledger, metrics, network_id=network_id, paid=paid, watch=watch))
         yield intakes
 
 
-def _identity(where: RedisUrl) -> tuple[str, str]:
-    """Whose an intake's tasks are, and what it is called."""
-    name = option(where, "as", text, None) or option(where, "queue", text, DEFAULT_NAME)
-    return option(where, "owner", text, OPERATOR), name
+def _owner_and_name(url: RedisUrl) -> tuple[str, str]:
+    name = option(url, "as", text, None) or option(url, "queue", text, DEFAULT_NAME)
+    return option(url, "owner", text, OPERATOR), name
 
 
-def _told_apart(places: Sequence[RedisUrl]) -> Sequence[RedisUrl]:
-    """Refuse two queues of one owner and name: what one of them calls a message would be the other's message, too."""
-    known: dict[tuple[str, str], tuple[str, str]] = {}
-    for where in places:
-        place = (where.shown, option(where, "queue", text, DEFAULT_NAME))
-        first = known.setdefault(_identity(where), place)
-        if first != place:
-            name = _identity(where)[1]
+def _check_unique_names(urls: Sequence[RedisUrl]) -> Sequence[RedisUrl]:
+    """Reject different queues with the same owner and name, because their message IDs could collide."""
+    seen: dict[tuple[str, str], tuple[str, str]] = {}
+    for url in urls:
+        location = (url.shown, option(url, "queue", text, DEFAULT_NAME))
+        first = seen.setdefault(_owner_and_name(url), location)
+        if first != location:
+            name = _owner_and_name(url)[1]
             raise ConfigurationError(
-                f"two intakes are called {name}: those of {first[0]} and of {where.shown}",
-                hint=f"give one of them a name of its own, such as &as={name}-2",
+                f"two intakes are named {name}: {first[0]} and {url.shown}",
+                hint=f"rename one of them, for example with &as={name}-2",
             )
-    return places
+    return urls

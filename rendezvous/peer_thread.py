@@ -1,7 +1,7 @@
-"""The trio peer in a thread of its own: the only place where the two event loops meet.
+"""The thread that runs the trio peer, and the only bridge between trio and asyncio.
 
-asyncio → trio: ``TrioToken.run_sync_soon``; trio → asyncio: ``loop.call_soon_threadsafe``. Nothing else crosses. A
-message that can't be sent is dropped: gossip is a hint. If the peer dies the door goes on, and the log says so.
+Calls cross only through ``TrioToken.run_sync_soon`` and ``loop.call_soon_threadsafe``. Gossip is best effort, so
+messages that cannot be sent are dropped. If the peer crashes, the error is logged and the API keeps running.
 """
 
 from __future__ import annotations
@@ -29,28 +29,28 @@ __all__ = ["Advertised", "PeerConfig", "PeerThread"]
 
 log = structlog.get_logger()
 
-#: Messages that wait for the peer; at 20 a second more than enough.
+#: Capacity of the outgoing message queue, which is ample at 20 messages per second.
 OUTBOX: Final = 256
-#: How often our addresses are looked at, seconds.
+#: Interval for checking the peer's addresses.
 LOOK_S: Final = 5.0
-#: The import of libp2p takes 0.7 s, on a busy machine several.
+#: Importing libp2p takes 0.7 s, or several seconds on a busy machine.
 START_TIMEOUT_S: Final = 60.0
 STOP_TIMEOUT_S: Final = 5.0
-#: A search for lost blocks; whoever waits for it at the door gives up after 30 s.
+#: Time limit for finding lost blocks. API clients that are waiting for them give up after 30 s.
 FIND_S: Final = 15.0
 
 
 class PeerThread:
-    """Runs the peer. ``await start()``, then ``publish``, then ``await stop()``.
+    """An asyncio handle for the peer. Call ``start()``, await ``ready()``, and finally await ``stop()``.
 
     Args:
-        config: what the peer is made from.
-        psk: the ``swarm.key`` file of a closed network.
+        config: The peer's configuration.
+        psk: The pre-shared key file of a private network.
 
     Attributes:
-        addrs: where the peer is now; nowhere while there is none.
-        is_closed: whether only peers with the pre-shared key can connect.
-        successor: where the root is that took our place, by doors and term; None while we are the swarm's.
+        addrs: The peer's current multiaddrs, or empty if it is not running.
+        is_closed: Whether only peers with the pre-shared key can connect.
+        successor: The URLs and term of the root that has replaced this one, if any.
     """
 
     def __init__(self, config: PeerConfig, *, psk: Path | None) -> None:
@@ -60,8 +60,8 @@ class PeerThread:
         self._psk = psk
         self.is_closed = psk is not None
         self._loop = asyncio.get_running_loop()
-        self._up: asyncio.Future[None] = self._loop.create_future()
-        self._down = asyncio.Event()
+        self._started: asyncio.Future[None] = self._loop.create_future()
+        self._stopped = asyncio.Event()
         self._thread = threading.Thread(target=self._run, name="peer", daemon=True)
         self._token: trio.lowlevel.TrioToken | None = None
         self._scope: trio.CancelScope | None = None
@@ -71,83 +71,83 @@ class PeerThread:
         self._stopping = False
 
     def start(self) -> None:
-        """Start the thread; libp2p is imported in it."""
+        """Start the thread, which imports libp2p."""
         self._thread.start()
 
     async def ready(self) -> None:
-        """Wait until the peer listens.
+        """Wait until the peer is listening.
 
         Raises:
-            ConfigurationError: it can't listen where it was told to.
+            ConfigurationError: The peer cannot listen on its address, or did not start in time.
         """
         try:
             async with asyncio.timeout(START_TIMEOUT_S):
-                await asyncio.shield(self._up)
+                await asyncio.shield(self._started)
         except TimeoutError:
             raise ConfigurationError(
-                f"the peer didn't start within {START_TIMEOUT_S:.0f} s", hint="run with --p2p off to do without it"
+                f"the peer did not start within {START_TIMEOUT_S:.0f} s", hint="pass --p2p off to run without it"
             ) from None
 
     def publish(self, message: bytes) -> None:
-        """Hand a message to the peer; dropped where it can't keep up or isn't there."""
+        """Queue a gossip message. It is dropped if the queue is full or the peer is not running."""
         self._in_trio(lambda: self._send(message))
 
     def trust(self, roots: frozenset[str]) -> None:
-        """Let the gossip of these roots pass from now on."""
+        """Set the roots whose gossip is accepted."""
         self._in_trio(lambda: self._peer.set_roots(roots) if self._peer is not None else None)
 
     def tell_doors(self, urls: tuple[str, ...], *, seed: bytes, term: int) -> None:
-        """Say in the DHT from now on where the swarm's doors are, signed by its key."""
+        """Keep the roots' URLs published in the DHT, signed with the swarm key."""
 
-        def tell() -> None:
+        def advertise() -> None:
             from swarm.peer.root_record import Doors
 
             if self._peer is not None:
                 self._peer.tell_doors(Doors(urls, seed, term))
 
-        self._in_trio(tell)
+        self._in_trio(advertise)
 
     async def find_blocks(self, cids: Collection[Cid]) -> Mapping[Cid, bytes]:
-        """Those of these blocks that a connected peer has, or one that the DHT names; none while there is no peer."""
+        """Fetch blocks from connected peers and DHT providers, and return those that were found."""
         if self._token is None:
             return {}
-        found: asyncio.Future[Mapping[Cid, bytes]] = self._loop.create_future()
+        future: asyncio.Future[Mapping[Cid, bytes]] = self._loop.create_future()
 
-        def tell(blocks: Mapping[Cid, bytes]) -> None:
-            if not found.done():
-                found.set_result(blocks)
+        def resolve(blocks: Mapping[Cid, bytes]) -> None:
+            if not future.done():
+                future.set_result(blocks)
 
         async def find(peer: Peer) -> None:
             blocks: Mapping[Cid, bytes] = {}
             try:
                 blocks = await peer.find_blocks(cids, timeout_s=FIND_S)
-            except Exception as fault:  # noqa: BLE001 -- supervision boundary: a search that fails never ends the peer
-                log.warning("search_failed", blocks=len(cids), error=repr(fault))
+            except Exception as exc:  # noqa: BLE001 -- supervision boundary: a failed search must not stop the peer
+                log.warning("search_failed", blocks=len(cids), error=repr(exc))
             finally:
-                self._on_loop(lambda: tell(blocks))
+                self._in_asyncio(lambda: resolve(blocks))
 
         def start() -> None:
             if self._nursery is None:
-                self._on_loop(lambda: tell({}))
+                self._in_asyncio(lambda: resolve({}))
             else:
                 self._nursery.start_soon(find, self._peer)
 
         self._in_trio(start)
-        with contextlib.suppress(TimeoutError):  # the thread has ended meanwhile
+        with contextlib.suppress(TimeoutError):  # the thread exited during the search
             async with asyncio.timeout(FIND_S + 1.0):
-                return await found
+                return await future
         return {}
 
     async def stop(self) -> None:
-        """Cancel the peer, wait until it has hung up, join the thread."""
+        """Cancel the peer, wait for it to disconnect and join the thread."""
         self._stopping = True
         self._in_trio(lambda: self._scope.cancel() if self._scope is not None else None)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(STOP_TIMEOUT_S):
-                await self._down.wait()
-        if self._up.done() and not self._up.cancelled():
-            self._up.exception()  # seen: start-up faults were told by ready()
-        if self._down.is_set():
+                await self._stopped.wait()
+        if self._started.done() and not self._started.cancelled():
+            self._started.exception()  # mark it as retrieved; ready() reports start-up errors
+        if self._stopped.is_set():
             self._thread.join()
 
     # ── in the thread ─────────────────────────────────────────────────────────────────────────────────────────────
@@ -168,28 +168,28 @@ class PeerThread:
         with contextlib.suppress(trio.RunFinishedError):
             token.run_sync_soon(call)
 
-    def _on_loop(self, call: Callable[[], None]) -> None:
-        with contextlib.suppress(RuntimeError):  # the loop is closed: nobody is left to be told
+    def _in_asyncio(self, call: Callable[[], None]) -> None:
+        with contextlib.suppress(RuntimeError):  # the loop is already closed
             self._loop.call_soon_threadsafe(call)
 
     def _run(self) -> None:
         import trio
 
-        fault: BaseException | None = None
+        error: BaseException | None = None
         try:
             trio.run(self._main)
-        except BaseException as caught:  # noqa: BLE001 -- supervision boundary: told by ready(), or logged on the loop
-            fault = caught
-        self._on_loop(lambda: self._ended(fault))
+        except BaseException as exc:  # noqa: BLE001 -- supervision boundary: raised by ready() or logged
+            error = exc
+        self._in_asyncio(lambda: self._on_exit(error))
 
-    def _ended(self, fault: BaseException | None) -> None:
+    def _on_exit(self, error: BaseException | None) -> None:
         self._token = None
-        if not self._up.done():  # whoever waits for it tells the fault
-            self._up.set_exception(fault or ClosedError("the peer was stopped before it was up"))
-        elif fault is not None:
-            log.error("peer_stopped", error=str(fault), exc_info=fault)
+        if not self._started.done():  # ready() raises it
+            self._started.set_exception(error or ClosedError("the peer was stopped during start-up"))
+        elif error is not None:
+            log.error("peer_stopped", error=str(error), exc_info=error)
         self.addrs = ()
-        self._down.set()
+        self._stopped.set()
 
     async def _main(self) -> None:
         import trio
@@ -203,7 +203,7 @@ class PeerThread:
         self._outbox, messages = trio.open_memory_channel[bytes](OUTBOX)
         self._scope = trio.CancelScope()
         self._token = trio.lowlevel.current_trio_token()
-        if self._stopping:  # told so during the import
+        if self._stopping:  # stop() was called during the import
             return
         with self._scope:
             async with open_peer(config) as peer:
@@ -212,26 +212,26 @@ class PeerThread:
                     async with trio.open_nursery() as self._nursery:
                         self._nursery.start_soon(self._watch, peer)
                         async for message in messages:
-                            with contextlib.suppress(ClosedError):  # its node is just being replaced
+                            with contextlib.suppress(ClosedError):  # the peer is restarting its node
                                 await peer.publish(message)
                 finally:
                     self._nursery = None
 
     async def _watch(self, peer: Peer) -> None:
-        """Tell the loop our addresses whenever they change, and who took our place."""
+        """Report address changes and any successor root to the asyncio side."""
         import trio
 
-        told: tuple[str, ...] | None = None
+        reported: tuple[str, ...] | None = None
         while True:
             addrs = peer.addrs
-            if addrs and addrs != told:
-                told = addrs
-                self._on_loop(lambda addrs=addrs: self._listens_at(addrs))  # type: ignore[misc]
-            if (found := peer.successor) is not None:
-                self.successor = found.urls, found.term
+            if addrs and addrs != reported:
+                reported = addrs
+                self._in_asyncio(lambda addrs=addrs: self._set_addrs(addrs))  # type: ignore[misc]
+            if (record := peer.successor) is not None:
+                self.successor = record.urls, record.term
             await trio.sleep(LOOK_S)
 
-    def _listens_at(self, addrs: tuple[str, ...]) -> None:
+    def _set_addrs(self, addrs: tuple[str, ...]) -> None:
         self.addrs = addrs
-        if not self._up.done():
-            self._up.set_result(None)
+        if not self._started.done():
+            self._started.set_result(None)

@@ -1,6 +1,7 @@
-"""What selectors find on a page, before a crawl begins: ``swarm try`` in a process of its own.
+"""Selector previews, which run ``swarm try`` in a subprocess.
 
-So the robots rules, the guard and the limits are a worker's, and a page that is hard to parse holds up no turn.
+The subprocess applies the same robots.txt rules, SSRF guard and limits as a worker, and a page that is slow to parse
+cannot block the event loop.
 """
 
 from __future__ import annotations
@@ -22,11 +23,9 @@ from swarm.urls.canonical import canonical
 
 __all__ = ["Preview", "Previews"]
 
-#: So many at once; who asks for one more waits.
 AT_ONCE: Final = 2
-#: A page that takes longer is given up, seconds.
 TIMEOUT_S: Final = 60.0
-#: What is read of rows and of remarks, bytes.
+#: Size limit for each of the subprocess's output streams.
 MOST_BYTES: Final = 4 * 1024 * 1024
 #: -P keeps the current directory off ``sys.path``.
 COMMAND: Final = (sys.executable, "-P", "-c", "from swarm.cli.swarm import main; main()", "try", "--format=jsonl")
@@ -34,11 +33,11 @@ COMMAND: Final = (sys.executable, "-P", "-c", "from swarm.cli.swarm import main;
 
 @attrs.frozen(kw_only=True)
 class Preview:
-    """What was found.
+    """The result of a preview.
 
     Args:
-        rows: as results would have them.
-        remarks: what is wrong with the page or the selectors, and what may help.
+        rows: The rows that a crawl would extract.
+        remarks: Warnings and hints about the page or the selectors.
     """
 
     rows: tuple[Mapping[str, Any], ...]
@@ -46,39 +45,39 @@ class Preview:
 
 
 class Previews:
-    """Makes previews, few at a time.
+    """A preview runner with limited concurrency.
 
     Args:
-        allow_private: whether pages on this machine and its networks may be had.
-        contact: where a site's owner can reach the operator.
-        site_ca_file: a PEM file of additional CA certificates to trust for sites.
+        allow_private: Whether to allow loopback and private addresses.
+        contact: The operator's contact details for site owners.
+        site_ca_file: A PEM file of additional CA certificates to trust for sites.
     """
 
     def __init__(
         self, *, allow_private: bool = False, contact: str | None = None, site_ca_file: Path | None = None
     ) -> None:
-        self._given: Final = (
+        self._options: Final = (
             f"--allow-private={'on' if allow_private else 'off'}",
             *([f"--contact={contact}"] if contact else []),
             *([f"--site-ca-file={site_ca_file}"] if site_ca_file else []),
         )
-        self._room: Final = asyncio.Semaphore(AT_ONCE)
+        self._semaphore: Final = asyncio.Semaphore(AT_ONCE)
 
     async def make(self, url: str, *, fields: Mapping[str, str], each: str | None = None) -> Preview | Refusal:
-        """Fetch a page and parse it.
+        """Fetch a page and extract its rows.
 
         Args:
-            url: of the page.
-            fields: selectors by name; none gives an overview of the page.
-            each: one row for each element that it finds.
+            url: The page's URL.
+            fields: Selectors by field name. If empty, the result is an overview of the page.
+            each: A selector that produces one row per match.
 
         Raises:
-            MalformedInput: it isn't a URL.
+            MalformedInput: The URL is invalid.
         """
-        asked = [f"--extract={name}={selector}" for name, selector in fields.items()]
-        asked += [f"--each={each}"] if each else []
-        command = (*COMMAND, *self._given, *asked, "--", canonical(url))
-        async with self._room:
+        selector_args = [f"--extract={name}={selector}" for name, selector in fields.items()]
+        selector_args += [f"--each={each}"] if each else []
+        command = (*COMMAND, *self._options, *selector_args, "--", canonical(url))
+        async with self._semaphore:
             process = await asyncio.create_subprocess_exec(
                 *command,
                 stdin=asyncio.subprocess.DEVNULL,
@@ -95,7 +94,7 @@ class Previews:
                 return Refusal(RefusalCode.BAD_REQUEST, f"{url} took longer than {TIMEOUT_S:.0f} s; try another page")
             finally:
                 with contextlib.suppress(ProcessLookupError):
-                    os.killpg(process.pid, signal.SIGKILL)  # and its parser; both are gone where all went well
+                    os.killpg(process.pid, signal.SIGKILL)  # includes the parser; normally both have exited
         return Preview(
             rows=tuple(orjson.loads(line) for line in rows.splitlines()),
             remarks=tuple(remarks.decode(errors="replace").splitlines()),
@@ -103,8 +102,8 @@ class Previews:
 
 
 async def _read(stream: asyncio.StreamReader | None) -> bytes:
-    """What a process writes: the whole lines of the first ``MOST_BYTES``; the rest is read away."""
-    found = bytearray()
-    while stream is not None and (part := await stream.read(64 * 1024)):
-        found += part[: MOST_BYTES - len(found)]
-    return bytes(found) if len(found) < MOST_BYTES else bytes(found[: found.rfind(b"\n") + 1])
+    """Drain a stream and return the complete lines within its first ``MOST_BYTES``."""
+    output = bytearray()
+    while stream is not None and (chunk := await stream.read(64 * 1024)):
+        output += chunk[: MOST_BYTES - len(output)]
+    return bytes(output) if len(output) < MOST_BYTES else bytes(output[: output.rfind(b"\n") + 1])

@@ -1,11 +1,14 @@
-"""The robots.txt of every origin that the swarm asks, fetched by the root alone and kept for a day.
+"""The root's robots.txt cache.
 
-A thousand workers would else fetch one file a thousand times. Workers get the group that speaks to our agent
-(``swarm.web.robots.cut``). What the site answers decides (RFC 9309 §2.3.1): a file gives its rules; a 4xx with whatever
-body, or redirects without end, mean that there are none; a 429, a 5xx, an answer that breaks off or can't be decoded,
-or none at all means "wait", longer each time. If that goes on, the site's tasks fail, so that their job can end. After
-30 days the file is lost: its previous rules apply, if any. The origin comes from anybody's task, so the worker's guard
-applies here too.
+The root fetches each origin's file once per day on behalf of all workers, and sends them only the group for our user
+agent. Responses are handled according to RFC 9309 §2.3.1:
+
+- A successful response provides the rules.
+- A 4xx response other than 429, or a redirect loop, means that there are no rules.
+- A 429 or 5xx response, or a missing, truncated or undecodable one, is retried with backoff.
+
+After repeated failures the site's tasks fail, so that their jobs can finish. After 30 days the file is considered gone,
+and the last known rules apply, if any. Origins come from untrusted tasks, so the SSRF guard applies.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ import attrs
 import structlog
 
 from rendezvous.robots_outages import Outages
+from swarm.backoff import backoff_delay
 from swarm.model import Reason, Refusal, RefusalCode
 from swarm.web.blocked import retry_after
 from swarm.web.capture import OutOfReach, TaskFailed
@@ -34,9 +38,9 @@ from swarm.web.signature import RequestSigner
 from swarm.web.transfer import canonical_or_refused, origin_of
 from swarm.wire import RobotsAnswer
 
-#: RFC 9309 §2.4: a copy shouldn't be used for longer.
+#: The maximum cache lifetime recommended by RFC 9309 §2.4.
 FRESH_S: Final = 86_400.0
-#: The worker that asks holds a lease meanwhile.
+#: Short, because the requesting worker holds a lease while it waits.
 TIMEOUT_S: Final = 10.0
 FIRST_RETRY_S: Final = 60.0
 LONGEST_RETRY_S: Final = 3_600.0
@@ -44,16 +48,16 @@ LONGEST_RETRY_S: Final = 3_600.0
 MAX_FAILURES: Final = 3
 #: … or an hour if its robots.txt was readable before: a crawl in progress should survive a maintenance window.
 MAX_FAILURES_IF_KNOWN: Final = 7
-#: A site that is out of reach fails its tasks one by one. Each of their attempts is to find out how it is by then: this
-#: is shorter than the wait between two of them.
+#: Cache lifetime of a connection failure. It is shorter than a task's retry delay, so that each attempt checks the site
+#: again.
 OUT_OF_REACH_S: Final = 1.0
-#: RFC 9309 §2.3.1.4: "a reasonably long period of time (for example, 30 days)", seconds.
+#: RFC 9309 §2.3.1.4: "a reasonably long period of time (for example, 30 days)".
 LOST_AFTER_S: Final = 30 * 86_400.0
-#: How long a worker waits with a task in hand; a site that is slower is asked on without it, seconds.
+#: Maximum time that a worker waits for the rules. A slower fetch continues in the background.
 ANSWER_WITHIN_S: Final = 3.0
-#: At some 1 KiB each, what a big crawl needs and a small machine has.
+#: At about 1 KiB each, this is enough for a large crawl and fits on a small machine.
 MAX_ORIGINS: Final = 10_000
-#: Fetches under way at once; each may hold half a megabyte.
+#: Maximum number of concurrent fetches. Each may buffer half a megabyte.
 MAX_FETCHES: Final = 64
 _PROXY_SALT: Final = secrets.token_bytes(16)
 
@@ -61,38 +65,36 @@ log = structlog.get_logger()
 
 
 @attrs.define(kw_only=True)
-class _Origin:
-    """What is known of one origin: an answer or a refusal, and until when (the cache's clock)."""
+class _CacheEntry:
+    """The cached rules or error for one origin. Times are on the cache's monotonic clock."""
 
     proxy: str | None = attrs.field(default=None, repr=False)
     fetch: asyncio.Task[None] | None = None
-    #: When that began (the cache's clock).
-    asked_at: float = 0.0
+    fetch_started_at: float = 0.0
     rules: str | None = None
     crawl_delay_s: float | None = None
     refusal: Refusal | None = None
-    until: float = 0.0
+    expires_at: float = 0.0
 
 
 class RobotsCache:
-    """Answers workers with the rules of an origin, fetching its robots.txt where need be.
+    """An LRU cache of robots.txt rules that fetches them on demand.
 
-    *Resource handling*: it keeps no connection. A fetch runs in a task of its own for all who want the origin's rules,
-    and outlives them by ``timeout_s`` at most.
+    Concurrent callers share one fetch task, which outlives them by at most ``timeout_s``. No connections are kept open.
 
     Args:
-        agent: our User-Agent (``swarm.web.fetcher.user_agent``).
-        tls: checks certificates (``swarm.web.fetcher.trusted_cas``).
-        allow_private: the operator lets the root reach its own machine and networks (a demo, an intranet).
-        allow_networks: … or these networks only.
-        resolve: how names become addresses.
-        timeout_s: for one robots.txt, redirects included.
-        answer_within_s: who asks is told then that the site is slow, and the site is asked on.
-        clock: rising seconds.
-        wall_clock: Unix seconds, for ``Retry-After`` dates.
-        max_origins: the least recently asked are forgotten beyond that.
-        outages: remembers which files can't be read, and since when.
-        signer: proves to sites who asks.
+        agent: The User-Agent header.
+        tls: The context that verifies certificates.
+        allow_private: Whether to allow loopback and private addresses.
+        allow_networks: Specific private networks to allow.
+        resolve: The DNS resolver.
+        timeout_s: The time limit for one fetch, including redirects.
+        answer_within_s: The time after which callers are told to retry, while the fetch continues.
+        clock: A monotonic clock, in seconds.
+        wall_clock: Returns the Unix time, for ``Retry-After`` dates.
+        max_origins: The cache size.
+        outages: The persistent record of unavailable files.
+        signer: Signs requests so that sites can identify the swarm.
     """
 
     def __init__(
@@ -121,66 +123,68 @@ class RobotsCache:
         self._max_origins = max_origins
         self._outages = outages or Outages()
         self._signer = signer
-        self._origins: OrderedDict[str, _Origin] = OrderedDict()
+        self._origins: OrderedDict[str, _CacheEntry] = OrderedDict()
         self._fetches = asyncio.Semaphore(MAX_FETCHES)
 
     async def rules(self, origin: str, *, proxy: str | None = None) -> RobotsAnswer | Refusal:
-        """The rules of an origin for our agent.
+        """Return an origin's rules for our user agent.
 
         Args:
             origin: ``scheme://host[:port]``.
-            proxy: the URL of a proxy to fetch through. The result is cached for that proxy only.
+            proxy: The URL of a proxy to fetch through. The result is cached for that proxy only.
 
         Returns:
-            The rules and how long they hold; or a refusal: ``bad_url`` where that is no origin, ``robots_unavailable``
-            where the file can't be read now. Its ``details["reason"]`` says why: ``dns``, ``connect``, ``tls`` or
-            ``address_refused`` where the site itself is out of reach, else what is wrong with its robots.txt alone.
-            ``details["final"]`` is set once tasks should fail instead of waiting.
+            The rules and their remaining lifetime, or a ``bad_url`` or ``robots_unavailable`` rejection. In the latter,
+            ``details["reason"]`` is ``dns``, ``connect``, ``tls`` or ``address_refused`` if the site itself is
+            unreachable; other reasons concern only robots.txt. ``details["final"]`` is set once tasks should fail
+            instead of waiting.
         """
         try:
             name = origin_of(canonical_or_refused(origin))
-        except TaskFailed as failure:
-            return Refusal(RefusalCode.BAD_URL, f"no origin of a site: {failure.detail}")
-        known = self._known(name, proxy)
-        if known.fetch is None and self._clock() >= known.until:
-            known.asked_at = self._clock()
-            known.fetch = asyncio.create_task(self._refresh(name, known))
-        if known.fetch is not None:
-            left_s = known.asked_at + self._answer_within_s - self._clock()
-            await asyncio.wait({known.fetch}, timeout=None if left_s == math.inf else left_s)
-        return self._answer(name, known)
+        except TaskFailed as exc:
+            return Refusal(RefusalCode.BAD_URL, f"invalid origin: {exc.detail}")
+        entry = self._get_entry(name, proxy)
+        if entry.fetch is None and self._clock() >= entry.expires_at:
+            entry.fetch_started_at = self._clock()
+            entry.fetch = asyncio.create_task(self._refresh(name, entry))
+        if entry.fetch is not None:
+            remaining_s = entry.fetch_started_at + self._answer_within_s - self._clock()
+            await asyncio.wait({entry.fetch}, timeout=None if remaining_s == math.inf else remaining_s)
+        return self._build_response(name, entry)
 
     def at_hand(self, origin: str) -> RobotsAnswer | None:
-        """The rules of an origin if they are known already; for sending them along with a grant."""
-        known = self._origins.get(origin)
-        if known is None or known.rules is None or self._clock() >= known.until:
+        """Return an origin's rules if they are cached and fresh, without fetching them."""
+        entry = self._origins.get(origin)
+        if entry is None or entry.rules is None or self._clock() >= entry.expires_at:
             return None
-        answer = self._answer(origin, known)
-        return answer if isinstance(answer, RobotsAnswer) else None
+        response = self._build_response(origin, entry)
+        return response if isinstance(response, RobotsAnswer) else None
 
-    def _answer(self, name: str, known: _Origin) -> RobotsAnswer | Refusal:
-        if known.fetch is not None:
+    def _build_response(self, name: str, entry: _CacheEntry) -> RobotsAnswer | Refusal:
+        if entry.fetch is not None:
             return Refusal(
                 RefusalCode.ROBOTS_UNAVAILABLE,
-                f"robots.txt of {name} is slow to come",
-                retry_after_s=max(known.asked_at + self._timeout_s - self._clock(), 1.0),
+                f"robots.txt of {name} is still being fetched",
+                retry_after_s=max(entry.fetch_started_at + self._timeout_s - self._clock(), 1.0),
                 details={"reason": Reason.TIMEOUT.value},
             )
-        left_s = max(known.until - self._clock(), 0.0)
-        if known.refusal is not None:
-            return attrs.evolve(known.refusal, retry_after_s=left_s)
-        return RobotsAnswer(origin=name, rules=known.rules or "", fresh_s=left_s, crawl_delay_s=known.crawl_delay_s)
+        remaining_s = max(entry.expires_at - self._clock(), 0.0)
+        if entry.refusal is not None:
+            return attrs.evolve(entry.refusal, retry_after_s=remaining_s)
+        return RobotsAnswer(
+            origin=name, rules=entry.rules or "", fresh_s=remaining_s, crawl_delay_s=entry.crawl_delay_s
+        )
 
-    async def _refresh(self, name: str, known: _Origin) -> None:
+    async def _refresh(self, name: str, entry: _CacheEntry) -> None:
         try:
             async with self._fetches:
-                await self._read(name, known)
+                await self._fetch(name, entry)
         finally:
-            known.fetch = None
-            self._forget_oldest()
+            entry.fetch = None
+            self._evict()
 
-    async def _read(self, name: str, known: _Origin) -> None:
-        asked_s: float | None = None
+    async def _fetch(self, name: str, entry: _CacheEntry) -> None:
+        retry_after_s: float | None = None
         try:
             hop = await fetch_robots(
                 name,
@@ -189,49 +193,53 @@ class RobotsCache:
                 tls=self._tls,
                 timeout_s=self._timeout_s,
                 signer=self._signer,
-                proxy=known.proxy,
+                proxy=entry.proxy,
             )
             if hop is not None and asks_to_wait(hop):
-                asked_s = retry_after(hop.headers, now=self._wall_clock())
+                retry_after_s = retry_after(hop.headers, now=self._wall_clock())
                 reason = Reason.HTTP_5XX if hop.status >= 500 else Reason.BLOCKED
-                raise TaskFailed(reason, f"{hop.url} answered {hop.status}")
+                raise TaskFailed(reason, f"{hop.url} returned HTTP {hop.status}")
         except OutOfReach as exc:
-            self._record_unreachable(name, known, exc)
+            self._record_unreachable(name, entry, exc)
             return
-        except TaskFailed as failure:
-            await self._wait(name, known, failure, asked_s)
+        except TaskFailed as exc:
+            await self._record_failure(name, entry, exc, retry_after_s)
             return
-        # a hostile file of half a megabyte takes a second to parse: not on the door's loop
-        rules, known.crawl_delay_s = await asyncio.to_thread(_read_rules, b"" if hop is None else hop.body)
-        await asyncio.to_thread(self._outages.over, _cache_key(name, known.proxy))
-        known.rules, known.refusal = rules, None
-        known.until = self._clock() + FRESH_S
+        # A hostile file of half a megabyte takes a second to parse, so keep it off the event loop.
+        rules, entry.crawl_delay_s = await asyncio.to_thread(_parse_rules, b"" if hop is None else hop.body)
+        await asyncio.to_thread(self._outages.over, _cache_key(name, entry.proxy))
+        entry.rules, entry.refusal = rules, None
+        entry.expires_at = self._clock() + FRESH_S
         log.info("robots_read", origin=name, status=hop.status if hop else None, rules_chars=len(rules))
 
-    def _record_unreachable(self, name: str, known: _Origin, failure: OutOfReach) -> None:
+    def _record_unreachable(self, name: str, entry: _CacheEntry, failure: OutOfReach) -> None:
         # After a slow failure the worker has released its task. The result must still be here when the task returns.
-        was_slow = self._clock() - known.asked_at >= self._answer_within_s
-        known.until = self._clock() + (FIRST_RETRY_S if was_slow else OUT_OF_REACH_S)
-        known.refusal = Refusal(RefusalCode.ROBOTS_UNAVAILABLE, failure.detail, details={"reason": str(failure.reason)})
+        was_slow = self._clock() - entry.fetch_started_at >= self._answer_within_s
+        entry.expires_at = self._clock() + (FIRST_RETRY_S if was_slow else OUT_OF_REACH_S)
+        entry.refusal = Refusal(RefusalCode.ROBOTS_UNAVAILABLE, failure.detail, details={"reason": str(failure.reason)})
         log.warning("robots_unavailable", origin=name, reason=failure.reason, why=failure.detail)
 
-    async def _wait(self, name: str, known: _Origin, failure: TaskFailed, asked_s: float | None) -> None:
+    async def _record_failure(
+        self, name: str, entry: _CacheEntry, failure: TaskFailed, retry_after_s: float | None
+    ) -> None:
         now = self._wall_clock()
         outage = await asyncio.to_thread(
-            self._outages.failed, _cache_key(name, known.proxy), now=now, rules=known.rules
+            self._outages.failed, _cache_key(name, entry.proxy), now=now, rules=entry.rules
         )
-        growing_s = min(FIRST_RETRY_S * 2.0 ** min(outage.failures - 1, 16), LONGEST_RETRY_S)
+        delay_s = backoff_delay(FIRST_RETRY_S, LONGEST_RETRY_S, retries=outage.failures - 1)
         is_lost = now - outage.since >= LOST_AFTER_S
         is_final = outage.failures >= (MAX_FAILURES if outage.rules is None else MAX_FAILURES_IF_KNOWN)
         # While tasks are failing, a recovery has to be noticed soon.
-        known.until = self._clock() + max(FIRST_RETRY_S if is_final and not is_lost else growing_s, asked_s or 0.0)
+        entry.expires_at = self._clock() + max(
+            FIRST_RETRY_S if is_final and not is_lost else delay_s, retry_after_s or 0.0
+        )
         if is_lost:
-            known.rules = outage.rules or ""
-            known.crawl_delay_s = (await asyncio.to_thread(Rules, known.rules)).crawl_delay_s
+            entry.rules = outage.rules or ""
+            entry.crawl_delay_s = (await asyncio.to_thread(Rules, entry.rules)).crawl_delay_s
         # Older workers ignore "final", but fail a task for "connect".
         details = {"reason": Reason.CONNECT.value, "final": True} if is_final else {"reason": str(failure.reason)}
-        message = f"robots.txt of {name} can't be read ({failure})"
-        known.refusal = None if is_lost else Refusal(RefusalCode.ROBOTS_UNAVAILABLE, message, details=details)
+        message = f"robots.txt of {name} cannot be read ({failure})"
+        entry.refusal = None if is_lost else Refusal(RefusalCode.ROBOTS_UNAVAILABLE, message, details=details)
         log.warning(
             "robots_lost" if is_lost else "robots_unavailable",
             origin=name,
@@ -240,18 +248,18 @@ class RobotsCache:
             failures=outage.failures,
         )
 
-    def _known(self, name: str, proxy: str | None) -> _Origin:
+    def _get_entry(self, name: str, proxy: str | None) -> _CacheEntry:
         key = _cache_key(name, proxy)
-        known = self._origins.setdefault(key, _Origin(proxy=proxy))
+        entry = self._origins.setdefault(key, _CacheEntry(proxy=proxy))
         self._origins.move_to_end(key)
-        self._forget_oldest()
-        return known
+        self._evict()
+        return entry
 
-    def _forget_oldest(self) -> None:
+    def _evict(self) -> None:
         while len(self._origins) > self._max_origins:
             oldest = next(iter(self._origins))
             if self._origins[oldest].fetch is not None:
-                return  # it is being asked; the end of that tries again
+                return  # eviction runs again when this fetch finishes
             del self._origins[oldest]
 
 
@@ -260,6 +268,6 @@ def _cache_key(origin: str, proxy: str | None) -> str:
     return origin if proxy is None else f"{origin} {hashlib.blake2b(proxy.encode(), key=_PROXY_SALT).hexdigest()}"
 
 
-def _read_rules(body: bytes) -> tuple[str, float | None]:
+def _parse_rules(body: bytes) -> tuple[str, float | None]:
     rules = extract_rules(body)
     return rules, Rules(rules).crawl_delay_s

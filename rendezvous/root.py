@@ -1,8 +1,10 @@
-"""The root: reading ``serve`` is reading what runs, in which order it starts, and in which it stops.
+"""Start-up and shutdown of the root. Begin reading at ``serve``.
 
-Start: lock the directory, start the peer in its thread (libp2p's import takes most of a second, so it goes first), open
-ledger and store, build the door, listen, say so. Stop (facts/skeleton.md §3): no new connections, say goodbye over the
-sessions, stop the peer, let requests end, close the ledger.
+Start-up locks the data directory and starts the peer thread first, because importing libp2p takes most of a second. It
+then opens the ledger and block store, builds the API server, listens and reports readiness.
+
+Shutdown stops accepting connections, closes worker sessions, stops the peer, waits for requests in progress and closes
+the ledger.
 """
 
 from __future__ import annotations
@@ -67,25 +69,25 @@ from rendezvous.wiring import (
 from swarm.errors import ConfigurationError
 from swarm.net.bind import is_here_alone
 
-if TYPE_CHECKING:  # a root that pays nothing loads nothing of the chain
+if TYPE_CHECKING:  # an unpaid root never imports the chain package
     from rendezvous.chain.keys import LocalSigner
     from rendezvous.chain.reconcile import ChainSettings, PayDesk
     from rendezvous.chain.view import Rules
 
 log = structlog.get_logger()
 
-#: How long the slowest request may take to end at a shutdown, seconds.
+#: Time allowed for requests in progress to finish at shutdown.
 SHUTDOWN_TIMEOUT_S: Final = 2.0
-#: An idle connection, or one that never sends its request, is cut after this, seconds.
+#: Timeout for idle connections, including those that never send a request.
 KEEPALIVE_S: Final = 75.0
-#: How long the rest of a refused body is read away, so that its sender sees the answer, seconds.
+#: Time spent draining a rejected request's body, so that the client receives the response.
 LINGER_S: Final = 2.0
-#: Wei of a gwei, the unit of fees.
+#: Wei per gwei.
 GWEI: Final = 10**9
 
 
 class Ready(msgspec.Struct, frozen=True):
-    """What is said once the door serves (``--ready-file``)."""
+    """Connection details of a started root, as written to ``--ready-file``. ``door`` is the root's URL."""
 
     door: str
     peer_id: str | None
@@ -95,7 +97,7 @@ class Ready(msgspec.Struct, frozen=True):
 
 @attrs.frozen(kw_only=True)
 class Opened:
-    """A door with all that it leans on, before it listens."""
+    """A root whose resources are open, but which is not listening yet."""
 
     settings: RootSettings
     directory: RootDirectory
@@ -103,7 +105,7 @@ class Opened:
     door: Door
     app: web.Application
     peer: PeerThread | None
-    #: Pays what the ledger owes; None in an unpaid swarm.
+    #: The payment reconciler, or None in an unpaid swarm.
     pay_desk: PayDesk | None = None
 
 
@@ -111,24 +113,24 @@ async def serve(settings: RootSettings, *, ready: Callable[[Ready], None], stop:
     """Run a root until ``stop`` is set.
 
     Args:
-        settings: what the operator set.
-        ready: called once the door serves.
-        stop: set by a signal.
+        settings: The root's settings.
+        ready: Called once the API is accepting requests.
+        stop: Set to request a shutdown.
 
     Raises:
-        ConfigurationError: it can't be started so; or it is an old copy of a root that was restored elsewhere.
-        LedgerUnavailable: the database can't be reached at the start.
+        ConfigurationError: The settings are invalid, or a root restored from a backup has replaced this one.
+        LedgerUnavailable: The database is unreachable at start-up.
     """
     quieten_client_faults()
-    settings, held = claim_bind(settings)
+    settings, reserved_socket = claim_bind(settings)
     async with contextlib.AsyncExitStack() as stack:
-        if held is not None:
-            stack.enter_context(held)
-        opened = await stack.enter_async_context(open_door(settings, stop=stop))
-        if opened.peer is not None:
-            await opened.peer.ready()
+        if reserved_socket is not None:
+            stack.enter_context(reserved_socket)
+        root = await stack.enter_async_context(open_door(settings, stop=stop))
+        if root.peer is not None:
+            await root.peer.ready()
         runner = DoorRunner(
-            opened.app,
+            root.app,
             access_log=None,
             shutdown_timeout=SHUTDOWN_TIMEOUT_S,
             keepalive_timeout=KEEPALIVE_S,
@@ -140,38 +142,39 @@ async def serve(settings: RootSettings, *, ready: Callable[[Ready], None], stop:
                 from rendezvous.api.metrics_server import serve_metrics
 
                 await stack.enter_async_context(
-                    serve_metrics(opened.door, settings.metrics_bind.host, settings.metrics_bind.port)
+                    serve_metrics(root.door, settings.metrics_bind.host, settings.metrics_bind.port)
                 )
-            site = await listen(settings, runner, held)
-            ready(await _ready(opened))
-            log.info("root_started", door=settings.url, admission=opened.charter.admission, p2p=settings.p2p)
+            site = await listen(settings, runner, reserved_socket)
+            ready(await _ready_info(root))
+            log.info("root_started", door=settings.url, admission=root.charter.admission, p2p=settings.p2p)
             await stop.wait()
             log.info("root_stopping")
             await site.stop()
-            opened.door.stream.wake()
-            await opened.door.sessions.close_all()
-            if opened.peer is not None:
-                await opened.peer.stop()
+            root.door.stream.wake()
+            await root.door.sessions.close_all()
+            if root.peer is not None:
+                await root.peer.stop()
         finally:
             await runner.cleanup()
     log.info("root_stopped")
-    if opened.door.site.successor is not None:
+    if root.door.site.successor is not None:
         raise ConfigurationError(
-            f"this is an old copy of the swarm's root: it was restored from a backup, at {opened.door.site.successor}",
-            hint="workers and requesters find it there; to go on here instead, restore a backup of this one",
+            f"this root has been replaced by one restored from a backup, at {root.door.site.successor}",
+            hint="workers and requesters now use that root; to switch back, back up this root and restore it",
         )
 
 
 @contextlib.asynccontextmanager
 async def open_door(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIterator[Opened]:
-    """Open all that a door leans on, and the door; it doesn't listen yet.
+    """Open the root's resources and build the API server, without listening.
 
-    *Resource handling*: directory lock, peer thread, ledger, store and background tasks end with the context.
+    Leaving the context stops the background tasks and the peer, closes the store and the ledger, and unlocks the
+    directory.
 
     Raises:
-        ConfigurationError: the settings contradict each other, or the directory can't be used.
-        LedgerUnavailable: the database can't be reached.
-        QueueUnreachable: the Redis of an intake or of the pacing can't be reached.
+        ConfigurationError: The settings conflict, or the directory is unusable.
+        LedgerUnavailable: The database is unreachable.
+        QueueUnreachable: The Redis server for ``--intake`` or ``--pacing`` is unreachable.
     """
     settings.check()
     async with contextlib.AsyncExitStack() as stack:
@@ -185,24 +188,26 @@ async def open_door(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
 
             settings = _with_contract(settings, directory)
             signer = open_signer(settings.chain_key or directory.wallet, settings.passphrase_file)
-        peer = _peer(settings, directory, charter) if settings.p2p else None
+        peer = _create_peer(settings, directory, charter) if settings.p2p else None
         peer_settings = describe_peer(charter, peer, ipfs=rpc_multiaddr(settings))
         if peer is not None:
             peer.start()
             stack.push_async_callback(peer.stop)
-        pace = await stack.enter_async_context(open_shared_pace(settings.pacing))
+        rate_limiter = await stack.enter_async_context(open_shared_pace(settings.pacing))
         ledger = await stack.enter_async_context(
-            open_ledger(location, _ledger_settings(settings, signer, directory), pace=pace)
+            open_ledger(location, _ledger_settings(settings, signer, directory), pace=rate_limiter)
         )
         charter = attrs.evolve(charter, term=await ledger.read(lambda reader: reader.term()))
-        pay_desk = None
+        reconciler = None
         if signer is not None:
             from rendezvous.chain.reconcile import open_pay_desk
 
-            pay_desk = await stack.enter_async_context(
+            reconciler = await stack.enter_async_context(
                 open_pay_desk(ledger, signer, _chain_settings(settings, directory))
             )
-            charter = attrs.evolve(charter, ethereum=msgspec.structs.replace(pay_desk.ethereum, rpc=settings.told_rpc))
+            charter = attrs.evolve(
+                charter, ethereum=msgspec.structs.replace(reconciler.ethereum, rpc=settings.told_rpc)
+            )
         store = await stack.enter_async_context(
             open_store(
                 directory.blocks, ipfs=settings.ipfs, max_bytes=settings.max_disk, inline=inline_manifests(ledger)
@@ -222,7 +227,7 @@ async def open_door(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             ledger=ledger,
             store=store,
             stop=stop,
-            pay_desk=pay_desk,
+            pay_desk=reconciler,
             signer=signer,
         )
         stack.push_async_callback(door.checks.aclose)
@@ -243,35 +248,35 @@ async def open_door(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             app,
             store,
             authenticate=is_worker(door.keys),
-            identity=lambda: None if (told := peer_settings()) is None else (told.id, told.addrs),
+            identity=lambda: None if (info := peer_settings()) is None else (info.id, info.addrs),
         )
-        jobs = [
+        services = [
             save_workers_often(door),
             door.sessions.recheck(door.keys),
             door.waker.run(),
             follow_neighbours(door, peer),
             sample_progress(ledger),
         ]
-        jobs += [door.watch.run(), door.fields.run()]
+        services += [door.watch.run(), door.fields.run()]
         scheduler = Scheduler(
             ledger, door.alerts, door.schedules_changed, paid=charter.ethereum is not None, review=door.fields.review
         )
-        jobs.append(scheduler.run())
+        services.append(scheduler.run())
         webhook = webhook_of(settings, door)
         if webhook is not None:
-            jobs.append(webhook.run())
-        if pay_desk is not None:
-            jobs += [pay_desk.run(), pay_desk.audit_daily()]
-        jobs += [intake.run() for intake in intakes]
+            services.append(webhook.run())
+        if reconciler is not None:
+            services += [reconciler.run(), reconciler.audit_daily()]
+        services += [intake.run() for intake in intakes]
         if settings.ipfs is not None:
             completed = asyncio.Event()
             stack.enter_context(waking(ledger, completed))
             kubo = (*charter.stores, settings.ipfs)[0]
-            jobs.append(copy_manifests(ledger, store, completed, file=directory.copies, kubo=kubo))
+            services.append(copy_manifests(ledger, store, completed, file=directory.copies, kubo=kubo))
         announcer, woken = None, asyncio.Event()
         if peer is not None:
             former = directory.swarm.former
-            jobs += [end_former(former, door.site), tell_doors(former, peer, door)]
+            services += [end_former(former, door.site), tell_doors(former, peer, door)]
             announcer = Announcer(
                 door.fleet,
                 root=charter.peer_id,
@@ -281,12 +286,12 @@ async def open_door(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
                 term=charter.term,
                 head_start_s=RESERVED_S,
             )
-            jobs.append(announce(announcer, woken, _publisher(peer, door)))
-        # What is assigned isn't announced: gossip then is only the root's heartbeat.
-        announced = None if door.waker.pushes else announcer
-        stack.enter_context(listening(door, announced, woken))
-        await stack.enter_async_context(_background(*jobs))
-        stack.callback(ledger.leave)  # before what is saved at the end
+            services.append(announce(announcer, woken, _publisher(peer, door)))
+        # In assign mode, tasks are not announced and gossip carries only heartbeats.
+        task_announcer = None if door.waker.pushes else announcer
+        stack.enter_context(listening(door, task_announcer, woken))
+        await stack.enter_async_context(_run_in_background(*services))
+        stack.callback(ledger.leave)  # runs before the final saves
         yield Opened(
             settings=settings,
             directory=directory,
@@ -294,18 +299,18 @@ async def open_door(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             door=door,
             app=app,
             peer=peer,
-            pay_desk=pay_desk,
+            pay_desk=reconciler,
         )
 
 
 def _with_contract(settings: RootSettings, directory: RootDirectory) -> RootSettings:
-    complete = settings.with_contract(None if settings.contract else directory.contract())
-    if complete.contract is None:
+    resolved = settings.with_contract(None if settings.contract else directory.contract())
+    if resolved.contract is None:
         raise ConfigurationError(
-            "--rpc is given, but no contract: none was deployed from here",
-            hint="swarm-root contract deploy --rpc … makes one; or give --contract",
+            "--rpc is set, but no contract has been deployed from this data directory",
+            hint="pass --contract, or run swarm-root contract deploy --rpc URL",
         )
-    return complete
+    return resolved
 
 
 def _chain_settings(settings: RootSettings, directory: RootDirectory) -> ChainSettings:
@@ -315,11 +320,11 @@ def _chain_settings(settings: RootSettings, directory: RootDirectory) -> ChainSe
         url=settings.rpc or "",
         contract=settings.contract or "",
         holder=f"{socket.gethostname()}:{directory.path}",
-        rules=_rules(settings),
+        rules=_chain_rules(settings),
     )
 
 
-def _rules(settings: RootSettings) -> Rules:
+def _chain_rules(settings: RootSettings) -> Rules:
     from rendezvous.chain.view import Rules
 
     max_fee_wei = int(settings.max_fee * GWEI)
@@ -332,7 +337,7 @@ def _ledger_settings(settings: RootSettings, signer: LocalSigner | None, directo
     return LedgerSettings(
         payer=signer.address if signer is not None else None,
         host_rate_per_s=settings.host_rate,
-        host_burst=max(HOST_BURST, settings.host_rate),  # at most a second's worth at once
+        host_burst=max(HOST_BURST, settings.host_rate),  # allow a burst of one second's requests
         swarm_rate_per_s=settings.swarm_rate,
         swarm_burst=max(HOST_BURST, settings.swarm_rate),
         region_hours=dict(settings.region_hours),
@@ -341,7 +346,7 @@ def _ledger_settings(settings: RootSettings, signer: LocalSigner | None, directo
         first_lease_s=settings.first_lease,
         signs_all=settings.receipts == "all",
         archive_after_s=settings.archive_after,
-        # all roots of the ledger have this seed, and none of its copies
+        # Every root has the seed, but a copy of the ledger does not contain it.
         request_key=hmac.digest(directory.seed, b"task-swarm requests", hashlib.sha256),
     )
 
@@ -352,7 +357,7 @@ def _peer_port(settings: RootSettings, directory: RootDirectory) -> int | None:
     return peer_port(settings.bind, directory.swarm.p2p_port)
 
 
-def _peer(settings: RootSettings, directory: RootDirectory, charter: Charter) -> PeerThread:
+def _create_peer(settings: RootSettings, directory: RootDirectory, charter: Charter) -> PeerThread:
     listen = settings.p2p_listen or (peer_address(settings.bind, directory.swarm.p2p_port or 0),)
     config = PeerConfig(
         seed=charter.peer_seed or charter.seed,
@@ -362,22 +367,22 @@ def _peer(settings: RootSettings, directory: RootDirectory, charter: Charter) ->
         roots=frozenset({charter.peer_id}),
         dht=settings.dht,
         mdns=settings.mdns and not is_here_alone(listen),
-        door=_advertised(settings, charter),
+        door=_mdns_advertisement(settings, charter),
         known_peers=directory.known_peers,
     )
     return PeerThread(config, psk=settings.psk)
 
 
-def _advertised(settings: RootSettings, charter: Charter) -> Advertised | None:
-    """What newcomers on the local network hear of the door; nothing where no certificate fits the address."""
-    has_no_name = settings.link_is_for_here_alone
-    if has_no_name and settings.tls_cert is not None:
+def _mdns_advertisement(settings: RootSettings, charter: Charter) -> Advertised | None:
+    """Describe the root for mDNS. Return None if it uses TLS but has no public URL to match the certificate."""
+    lacks_public_url = settings.link_is_for_here_alone
+    if lacks_public_url and settings.tls_cert is not None:
         return None
     return Advertised(
         name=charter.name,
         key_id=charter.key_id,
         port=settings.bind.port,
-        url=None if has_no_name else settings.url,
+        url=None if lacks_public_url else settings.url,
         by_invite=charter.admission != "open",
     )
 
@@ -390,27 +395,27 @@ def _publisher(peer: PeerThread, door: Door) -> Callable[[bytes], None]:
     return publish
 
 
-async def _ready(opened: Opened) -> Ready:
+async def _ready_info(root: Opened) -> Ready:
     return Ready(
-        door=opened.settings.url,
-        peer_id=opened.charter.peer_id if opened.peer is not None else None,
-        operator_key_file=str(opened.directory.operator_key_file),
-        join_link=await join_link(opened.settings, opened.charter, opened.door.ledger),
+        door=root.settings.url,
+        peer_id=root.charter.peer_id if root.peer is not None else None,
+        operator_key_file=str(root.directory.operator_key_file),
+        join_link=await join_link(root.settings, root.charter, root.door.ledger),
     )
 
 
 @contextlib.asynccontextmanager
-async def _background(*jobs: Coroutine[Any, Any, None]) -> AsyncIterator[None]:
-    """Run jobs until the context is left; one that fails ends it with its fault."""
+async def _run_in_background(*services: Coroutine[Any, Any, None]) -> AsyncIterator[None]:
+    """Run services for the duration of the context. If one fails, its exception propagates."""
     try:
         async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(job) for job in jobs]
+            tasks = [group.create_task(service) for service in services]
             try:
                 yield
             finally:
                 for task in tasks:
                     task.cancel()
-    except BaseExceptionGroup as faults:
-        if len(faults.exceptions) == 1:  # as it was raised: the group is ours, not the caller's
-            raise faults.exceptions[0] from None
+    except BaseExceptionGroup as exc:
+        if len(exc.exceptions) == 1:  # the task group is an implementation detail
+            raise exc.exceptions[0] from None
         raise

@@ -1,7 +1,8 @@
-"""Starts the runs of schedules when they are due, beside the door.
+"""The background service that starts scheduled runs.
 
-Every root of a ledger does it: the one that reaps at once, the others a moment later, so that a root that dies delays
-nothing. The ledger sees to it that each run starts once. While nothing is due, the next moment is all that is read.
+Every root runs it. The root with the reaper role acts immediately and the others shortly afterwards, so a dead root
+does not delay runs. The ledger ensures that each run starts only once. Between runs, the scheduler sleeps until the
+next due time.
 """
 
 from __future__ import annotations
@@ -26,25 +27,25 @@ from swarm.model import Refusal, RefusalCode
 
 log = structlog.get_logger()
 
-#: How much later the other roots look, seconds.
+#: Extra delay on roots that do not have the reaper role.
 STANDBY_S: Final = 0.3
-#: How often it is looked all the same, seconds: a machine may have slept, or its clock been set …
+#: Maximum sleep, in case the machine was suspended or its clock changed.
 POLL_S: Final = 60.0
-#: … and another root may have been given a new schedule.
+#: Maximum sleep in a cluster, where another root may have added a schedule.
 POLL_AMONG_ROOTS_S: Final = 5.0
-#: A ledger that is away is asked again after this, seconds.
+#: Retry delay while the ledger is unavailable.
 AGAIN_S: Final = 1.0
 
 
 class Scheduler:
-    """Starts what is due.
+    """A service that starts runs when they are due.
 
     Args:
-        ledger: where schedules are.
-        alerts: is told of runs that can't be started.
-        changed: set when a schedule may be due at another time than it was.
-        paid: whether there is a contract to pay rewards from.
-        review: checks that the baseline of a crawl was a good run.
+        ledger: Stores the schedules.
+        alerts: Notified of runs that cannot start.
+        changed: Set when a schedule's due time may have changed.
+        paid: Whether the swarm can pay rewards.
+        review: Checks that the baseline of a crawl was a good run.
     """
 
     def __init__(
@@ -60,57 +61,60 @@ class Scheduler:
         """Start runs until cancelled."""
         while True:
             self._changed.clear()
-            pause_s = AGAIN_S
+            delay_s = AGAIN_S
             try:
-                pause_s = await self.start_due()
-            except LedgerUnavailable as fault:  # the ledger says so itself
-                log.debug("schedules_postponed", reason=str(fault))
+                delay_s = await self.start_due()
+            except LedgerUnavailable as exc:  # the ledger logs the outage itself
+                log.debug("schedules_postponed", reason=str(exc))
             except Exception:
-                # The supervision boundary of the scheduler: without it nothing would run any more.
+                # Supervision boundary: one error must not stop all future runs.
                 log.exception("schedules_failed")
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pause_s):
+                async with asyncio.timeout(delay_s):
                     await self._changed.wait()
 
     async def start_due(self) -> float:
-        """Start all that is due.
-
-        Returns:
-            When to look again, seconds from now.
+        """Start all due runs and return the number of seconds until the next check.
 
         Raises:
-            LedgerUnavailable: the ledger can't be asked now.
+            LedgerUnavailable: The ledger is unavailable.
         """
-        neighbours = self._ledger.neighbours
-        late_s = 0.0 if neighbours.holds(Office.REAPER) else STANDBY_S
-        while runs := await self._ledger.read(partial(LedgerReader.due_runs, now=self._ledger.now() - late_s)):
+        cluster = self._ledger.neighbours
+        standby_s = 0.0 if cluster.holds(Office.REAPER) else STANDBY_S
+        while runs := await self._ledger.read(partial(LedgerReader.due_runs, now=self._ledger.now() - standby_s)):
             await asyncio.gather(*map(self._start, runs))
         failing = await self._ledger.read(LedgerReader.failing_schedules)
         self._alerts.keep(SCHEDULE_FAILED, [f"{owner}/{name}" for owner, name, _ in failing])
-        for owner, name, fault in failing:
-            named = f"{owner}/{name}"
-            hint = f"once that is mended: swarm schedule run {named}; or leave it: swarm schedule pause {named}"
-            self._alerts.begin(SCHEDULE_FAILED, f"{name} didn't run: {fault}", hint=hint, subject=f"{owner}/{name}")
-        most_s = POLL_AMONG_ROOTS_S if neighbours.exclusive else POLL_S
+        for owner, name, error in failing:
+            subject = f"{owner}/{name}"
+            hint = f"fix the cause, then: swarm schedule run {subject}; or pause it: swarm schedule pause {subject}"
+            self._alerts.begin(SCHEDULE_FAILED, f"{name} did not run: {error}", hint=hint, subject=subject)
+        max_sleep_s = POLL_AMONG_ROOTS_S if cluster.exclusive else POLL_S
         next_wake = await self._ledger.read(LedgerReader.next_wake, brief=True)
-        return most_s if next_wake is None else max(0.0, min(most_s, next_wake + late_s - self._ledger.now()))
+        return (
+            max_sleep_s if next_wake is None else max(0.0, min(max_sleep_s, next_wake + standby_s - self._ledger.now()))
+        )
 
     async def _start(self, run: DueRun) -> None:
         try:
-            answer = await start_run(self._ledger, run, paid=self._paid, review=self._review)
+            result = await start_run(self._ledger, run, paid=self._paid, review=self._review)
         except (LedgerUnavailable, ClosedError):
             raise
         except Exception:
-            # What is wrong with one schedule is no matter of the others; it is told as any start that failed.
+            # One broken schedule must not affect the others. Record it like any other failed start.
             log.exception("schedule_run_failed", schedule=run.name, owner=run.owner)
-            refusal = Refusal(RefusalCode.INTERNAL, "the root couldn't make a job of it; its log says why")
-            answer = await self._ledger.call(
+            refusal = Refusal(RefusalCode.INTERNAL, "the root could not create the job; see its log")
+            result = await self._ledger.call(
                 StartRun(schedule=run.schedule, due_at=run.due_at, part=run.part, submit=refusal)
             )
-        if isinstance(answer, NotStarted):
+        if isinstance(result, NotStarted):
             return
-        about = {"schedule": run.name, "owner": run.owner, "late_s": round(self._ledger.now() - (run.due_at or 0.0), 3)}
-        if isinstance(answer, Refusal):
-            log.warning("schedule_run_refused", **about, reason=answer.message)
+        log_fields = {
+            "schedule": run.name,
+            "owner": run.owner,
+            "late_s": round(self._ledger.now() - (run.due_at or 0.0), 3),
+        }
+        if isinstance(result, Refusal):
+            log.warning("schedule_run_refused", **log_fields, reason=result.message)
         elif run.part == 0:
-            log.info("schedule_run_started", **about, job=answer)
+            log.info("schedule_run_started", **log_fields, job=result)

@@ -1,4 +1,4 @@
-"""What an operator may set of a root; each setting is declared here and nowhere else."""
+"""The root's settings."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from swarm.wire import SignatureAgentForm
 
 DEFAULT_DATA: Final = Path("~/.local/share/task-swarm/root").expanduser()
-#: As ``swarm.wire.TierText``.
+#: Must match ``swarm.wire.TierText``.
 _TIER: Final = re.compile(r"[a-z][a-z0-9_-]{0,19}")
 _ALARMS: Final = AlarmRules()
 
@@ -36,68 +36,68 @@ Mode = Literal["ask", "assign"]
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
-def _tier(given: str) -> tuple[str, float]:
-    name, _, share = given.strip().partition("=")
-    parts = number(0.001, 1_000_000.0)(share)
+def _tier(value: str) -> tuple[str, float]:
+    name, _, share = value.strip().partition("=")
+    weight = number(0.001, 1_000_000.0)(share)
     if not _TIER.fullmatch(name):
         raise ValueError("a tier and its share, such as interactive=70")
-    return name, parts
+    return name, weight
 
 
-def _url(given: str) -> str:
-    with contextlib.suppress(ValueError):  # half an IPv6 address, a port beyond 65535
-        parts = urlsplit(given.strip())
+def _url(value: str) -> str:
+    with contextlib.suppress(ValueError):  # a malformed IPv6 address or an out-of-range port
+        parts = urlsplit(value.strip())
         if parts.scheme in {"http", "https"} and parts.hostname and parts.port != 0:
-            return given.strip()
+            return value.strip()
     raise ValueError("a URL such as https://root.example or http://127.0.0.1:8545")
 
 
-def _door_url(given: str) -> str:
-    url = _url(given).rstrip("/")
+def _root_url(value: str) -> str:
+    url = _url(value).rstrip("/")
     if "?" in url or "#" in url:
         raise ValueError("a URL without a query, such as https://root.example")
     return url
 
 
-def _domain(given: str) -> str:
-    url = _door_url(given)
+def _domain(value: str) -> str:
+    url = _root_url(value)
     if not url.startswith("https://") or canonical(url) != f"{url}/":
-        raise ValueError("a domain as sites reach it by https, such as https://bots.example")
+        raise ValueError("an HTTPS origin such as https://bots.example")
     return url
 
 
-def _finality(given: str) -> Finality:
-    if given.strip() == "finalized":
+def _finality(value: str) -> Finality:
+    if value.strip() == "finalized":
         return "finalized"
-    if not (given.isascii() and given.isdigit() and int(given) <= 100_000):
+    if not (value.isascii() and value.isdigit() and int(value) <= 100_000):
         raise ValueError("a number of blocks, or finalized")
-    return int(given)
+    return int(value)
 
 
-def _network(given: str) -> Network:
+def _network(value: str) -> Network:
     try:
-        return ipaddress.ip_network(given.strip(), strict=False)
+        return ipaddress.ip_network(value.strip(), strict=False)
     except ValueError:
-        raise ValueError("an address or a network such as 10.0.0.0/8") from None
+        raise ValueError("an IP address or a network such as 10.0.0.0/8") from None
 
 
-def _name(given: str) -> str:
-    name = text(given)
+def _name(value: str) -> str:
+    name = text(value)
     if len(name) > 64 or not name.isprintable():
         raise ValueError("a name of up to 64 characters")
     return name
 
 
-def _address(given: str) -> str:
+def _address(value: str) -> str:
     from swarm.protocol.signing import is_address
 
-    if not is_address(given.strip()):
-        raise ValueError("an Ethereum address with its EIP-55 checksum")
-    return given.strip()
+    if not is_address(value.strip()):
+        raise ValueError("an Ethereum address with an EIP-55 checksum")
+    return value.strip()
 
 
 #: Settings that have no effect without another.
-_NEEDS: Final = {
+_REQUIRES: Final = {
     "contract": "rpc",
     "public_rpc": "rpc",
     "chain_key": "rpc",
@@ -107,214 +107,220 @@ _NEEDS: Final = {
 
 @attrs.frozen(kw_only=True)
 class RootSettings:
-    """A root."""
+    """The options of ``swarm-root run``."""
 
     data: Path = setting(
-        "the root's data directory: keys, ledger, blocks; below XDG_DATA_HOME where that is set",
+        "directory for keys, the ledger and results; the default follows XDG_DATA_HOME",
         default=DEFAULT_DATA,
         parse=directory,
         in_data_home=True,
     )
     bind: Bind = setting(
-        "where the door listens; port 0 is a free one", default=Bind(host="127.0.0.1", port=8765), parse=parse_bind
+        "host and port of the API and dashboard; port 0 picks a free port",
+        default=Bind(host="127.0.0.1", port=8765),
+        parse=parse_bind,
     )
     public_url: str | None = setting(
-        "the URL that workers and requesters reach the door at", default=None, parse=_door_url
+        "URL at which workers and requesters reach the root", default=None, parse=_root_url
     )
-    tls_cert: Path | None = setting("the door's certificate chain, PEM", default=None, parse=directory)
-    tls_key: Path | None = setting("the certificate's key, PEM", default=None, parse=directory)
+    tls_cert: Path | None = setting("PEM file with the TLS certificate chain", default=None, parse=directory)
+    tls_key: Path | None = setting("PEM file with the TLS private key", default=None, parse=directory)
     trusted_proxy: tuple[Network, ...] = setting(
-        "a proxy whose X-Forwarded-For is trusted; may be given several times", parse=_network, many=True
+        "IP address or network of a proxy whose X-Forwarded-For header is trusted; can be repeated",
+        parse=_network,
+        many=True,
     )
-    name: str | None = setting("what the swarm is called", default=None, parse=_name)
+    name: str | None = setting("name of the swarm; defaults to the host name", default=None, parse=_name)
     admission: Admission | None = setting(
-        "who may enrol; by default invite, or open on a loopback --bind without --public-url and --trusted-proxy",
+        "admission policy for workers; defaults to invite, or to open if --bind is a loopback address "
+        "and neither --public-url nor --trusted-proxy is set",
         default=None,
         parse=choice("invite", "allowlist", "open"),
     )
     allow: tuple[str, ...] = setting(
-        "an address that may enrol with --admission allowlist; may be given several times", parse=_address, many=True
+        "Ethereum address of a worker to accept with --admission allowlist; can be repeated", parse=_address, many=True
     )
     ledger: str | None = setting(
-        "the ledger's database, such as postgresql://HOST/NAME; by default SQLite in the data directory",
+        "database URL, such as postgresql://HOST/NAME; defaults to SQLite in the data directory",
         default=None,
         parse=text,
     )
     host_rate: float = setting(
-        "requests a second that the swarm makes to one host; 0 is no limit",
+        "request rate limit per host, shared by all workers; 0 means no limit",
         default=1.0,
         parse=number(0.0, 100_000.0),
-        unit="a second",
+        unit="per second",
     )
     swarm_rate: float = setting(
-        "requests a second that the whole swarm makes; 0 is no limit",
+        "request rate limit for the whole swarm; 0 means no limit",
         default=0.0,
         parse=number(0.0, 1_000_000.0),
-        unit="a second",
+        unit="per second",
     )
     region_hours: tuple[tuple[str, Hours], ...] = setting(
-        "a region, its time zone and the hours at which its workers work, such as eu=Europe/Berlin,08:00-22:00; may "
-        "be given several times; others work at any time",
+        "time zone and working hours for the workers in a region, such as eu=Europe/Berlin,08:00-22:00; "
+        "other regions are unrestricted; can be repeated",
         parse=parse_hours,
         many=True,
     )
     newcomer_budget: int = setting(
-        "how many tasks a worker may hold before any of its work was accepted; 0 is no limit, ever",
+        "number of tasks that a worker may hold before its first accepted result; 0 disables budgets for all workers",
         default=NEWCOMER_BUDGET,
         parse=count(0, 10_000),
     )
     tier: tuple[tuple[str, float], ...] = setting(
-        "a tier of work and its share of the grants, such as interactive=70; may be given several times; by default "
-        "interactive=70 and bulk=30",
+        "a tier and its share of granted tasks, as NAME=SHARE; defaults to interactive=70 and bulk=30; can be repeated",
         parse=_tier,
         many=True,
     )
     intake: tuple[str, ...] = setting(
-        "a Redis queue that is drained into the ledger, such as redis://127.0.0.1:6379/0?queue=pages; may be given "
-        "several times",
+        "Redis queue to import tasks from, such as redis://127.0.0.1:6379/0?queue=pages; can be repeated",
         parse=text,
         many=True,
         secret=True,
     )
     mode: Mode = setting(
-        "ask: workers ask for tasks; assign: the root pushes them over the session to whoever has least to do",
+        "task distribution: with ask, workers claim tasks; with assign, the root pushes them to the least busy worker",
         default="ask",
         parse=choice("ask", "assign"),
     )
     pacing: str | None = setting(
-        "a Redis with the buckets of hosts that other swarms and crawlers take from too, such as "
-        "redis://127.0.0.1:6379/0; --host-rate gives their pace",
+        "Redis URL for sharing per-host rate limits with other swarms and crawlers, such as "
+        "redis://127.0.0.1:6379/0; --host-rate sets the rate",
         default=None,
         parse=text,
         secret=True,
     )
     first_lease: float = setting(
-        "the lease of a kind that has no samples yet", default=60.0, parse=duration_s, unit="seconds"
+        "lease duration for a task kind until its run times have been measured",
+        default=60.0,
+        parse=duration_s,
+        unit="seconds",
     )
     receipts: str = setting(
-        "whose completions are signed, for a receipt: of tasks with a reward, or of all",
+        "tasks that get signed receipts: only those with a reward, or all",
         default="paid",
         parse=choice("paid", "all"),
     )
     max_disk: int | None = setting(
-        "the most that stored blocks may take, such as 500GB; by default there is no limit",
+        "disk space limit for stored results, such as 500GB; unlimited by default",
         default=None,
         parse=bytes_size,
     )
     archive_after: float = setting(
-        "so long after its end a task is kept as one compressed record; 0 is never",
+        "time after which a finished task is compressed into an archive record; 0 disables archiving",
         default=30 * 86_400.0,
         parse=duration_s,
         unit="seconds",
     )
     ipfs: str | None = setting(
-        "the multiaddr of a Kubo RPC that keeps the blocks; by default the data directory does",
+        "multiaddr of a Kubo RPC API that stores results instead of the data directory",
         default=None,
         parse=text,
     )
     allow_private: bool = setting(
-        "let the root read robots.txt on this machine and its networks", default=False, parse=switch
+        "allow robots.txt requests and previews to access this machine and private networks",
+        default=False,
+        parse=switch,
     )
     site_ca_file: Path | None = setting(
-        "additional CA certificates to trust for robots.txt and previews, a PEM file", default=None, parse=directory
+        "PEM file with additional CA certificates to trust for robots.txt and previews", default=None, parse=directory
     )
     contact: str | None = setting(
-        "a URL or e-mail address for owners of sites, sent in the User-Agent", default=None, parse=text
+        "contact URL or email address for site owners, sent in the User-Agent header", default=None, parse=text
     )
     signature_agent: str | None = setting(
-        "sign requests to sites, so that they can tell who asks, and publish the keys; at this domain, such as "
-        "https://bots.example, sites must reach the door",
+        "sign requests with Web Bot Auth and publish the keys at this origin, such as "
+        "https://bots.example; sites must be able to reach the root there",
         default=None,
         parse=_domain,
     )
     signature_agent_form: SignatureAgentForm = setting(
-        "how requests name that domain: as today's draft of Web Bot Auth has it, or as a bare string, which some sites "
-        "still ask for",
+        "format of the Signature-Agent header: dictionary follows the current Web Bot Auth draft, but "
+        "some sites still require string",
         default="dictionary",
         parse=choice("dictionary", "string"),
     )
-    p2p: bool = setting("run a libp2p peer: gossip, discovery", default=True, parse=switch)
-    p2p_listen: tuple[str, ...] = setting(
-        "a multiaddr that the peer listens on; may be given several times", parse=text, many=True
+    p2p: bool = setting("run a libp2p peer for gossip and discovery", default=True, parse=switch)
+    p2p_listen: tuple[str, ...] = setting("multiaddr for the peer to listen on; can be repeated", parse=text, many=True)
+    dht: bool = setting("discover peers through the DHT", default=True, parse=switch)
+    mdns: bool = setting(
+        "discover peers on the local network, unless listening only on loopback", default=True, parse=switch
     )
-    dht: bool = setting("meet peers by the DHT", default=True, parse=switch)
-    mdns: bool = setting("meet peers by mDNS, unless only this machine reaches ours", default=True, parse=switch)
     psk: Path | None = setting(
-        "the file with the pre-shared key of a closed network, as Kubo's swarm.key; workers need it too",
+        "file with the pre-shared key of a private network, in Kubo's swarm.key format; workers need the same key",
         default=None,
         parse=directory,
     )
     rpc: str | None = setting(
-        "the JSON-RPC of an Ethereum node: rewards are funded and paid; without it there are none",
+        "JSON-RPC URL of an Ethereum node; required for payments",
         default=None,
         parse=_url,
         secret=True,
     )
     contract: str | None = setting(
-        "the address of the escrow contract; by default the one that was deployed from the data directory",
+        "address of the escrow contract; defaults to the one deployed from the data directory",
         default=None,
         parse=_address,
     )
     public_rpc: str | None = setting(
-        "the JSON-RPC that workers are told to look at the chain by; by default --rpc where both it and the door are "
-        "on this machine only",
+        "JSON-RPC URL advertised to workers; defaults to --rpc if both the node and the root are on loopback",
         default=None,
         parse=_url,
     )
     chain_key: Path | None = setting(
-        "the encrypted keystore of the key that pays; by default wallet.json in the data directory",
+        "encrypted keystore of the payer key; defaults to wallet.json in the data directory",
         default=None,
         parse=directory,
     )
     passphrase_file: Path | None = setting(
-        "the file of its passphrase; without it the terminal is asked", default=None, parse=directory
+        "file with the keystore's passphrase; if omitted, you are prompted", default=None, parse=directory
     )
     finality: Finality = setting(
-        "a transaction is final with so many blocks on top of its own, or, with the word `finalized`, once the chain "
-        "calls its block that",
+        "number of later blocks after which a transaction is final, or `finalized` to use the chain's own finality",
         default=12,
         parse=_finality,
         unit="blocks",
     )
     max_fee: float = setting(
-        "the most that is offered for a unit of gas", default=100.0, parse=number(0.000_000_001, 1e6), unit="gwei"
+        "maximum fee per unit of gas", default=100.0, parse=number(0.000_000_001, 1e6), unit="gwei"
     )
     alert_webhook: str | None = setting(
-        "POST each alert that begins or ends to this URL, as JSON", default=None, parse=_url, secret=True
+        "URL that receives a JSON POST request when an alert starts or ends", default=None, parse=_url, secret=True
     )
     alert_secret_file: Path | None = setting(
-        "the file of a secret that signs what is posted (X-Swarm-Signature)", default=None, parse=directory
+        "file with the secret that signs webhook requests (X-Swarm-Signature)", default=None, parse=directory
     )
     alert_success: float = setting(
-        "alert when less than this share of a worker's last attempts succeeded; 0 is never",
+        "alert if a worker's recent success rate falls below this fraction; 0 disables the alert",
         default=_ALARMS.success,
         parse=number(0.0, 1.0),
     )
     alert_queue_age: float = setting(
-        "alert when the oldest ready task has waited for so long; 0 is never",
+        "alert if the oldest ready task has waited this long; 0 disables the alert",
         default=_ALARMS.queue_age_s,
         parse=duration_s,
         unit="seconds",
     )
     alert_expiries: int = setting(
-        "alert when so many leases, or tasks, ran out within ten minutes; 0 is never",
+        "alert if this many leases or tasks expire within ten minutes; 0 disables the alert",
         default=_ALARMS.expiries,
         parse=count(0, 1_000_000),
     )
     alert_blocks: int = setting(
-        "alert when a site blocked so many requests within ten minutes; 0 is never",
+        "alert if a site blocks this many requests within ten minutes; 0 disables the alert",
         default=_ALARMS.blocks,
         parse=count(0, 1_000_000),
     )
     metrics_bind: Bind | None = setting(
-        "serve /metrics there too, without a key, such as 127.0.0.1:9464", default=None, parse=parse_bind
+        "also serve /metrics without authentication on this host and port, such as 127.0.0.1:9464",
+        default=None,
+        parse=parse_bind,
     )
     ready_file: Path | None = setting(
-        "write where the door is to this file once it serves", default=None, parse=directory
+        "write the root's URL and join link to this JSON file once it is ready", default=None, parse=directory
     )
-    log_level: str = setting(
-        "the lowest level that is logged", default="info", parse=choice("debug", "info", "warning", "error")
-    )
+    log_level: str = setting("minimum log level", default="info", parse=choice("debug", "info", "warning", "error"))
 
     @property
     def tier_shares(self) -> Mapping[str, float]:
@@ -323,31 +329,31 @@ class RootSettings:
 
     @property
     def _is_local_only(self) -> bool:
-        """Whether only this machine can reach the API. A reverse proxy exposes even a loopback address."""
+        """True if only this machine can reach the API. A reverse proxy exposes even a loopback address."""
         return self.bind.is_loopback and self.public_url is None and not self.trusted_proxy
 
     @property
     def effective_admission(self) -> Admission:
-        """Who may enrol."""
+        """The admission policy, with the default applied."""
         return self.admission or ("open" if self._is_local_only else "invite")
 
     @property
     def url(self) -> str:
-        """The URL that join links name."""
+        """The root's URL, as used in join links."""
         return self.public_url or self.bind.url(tls=self.tls_cert is not None)
 
     @property
     def link_is_for_here_alone(self) -> bool:
-        """Whether join links name this machine's loopback, though the door listens to other machines."""
+        """True if join links contain a loopback URL although the root accepts remote connections."""
         return not self.bind.is_loopback and is_this_machine(urlsplit(self.url).hostname or "")
 
     def with_contract(self, deployed: ContractFile | None) -> RootSettings:
-        """The settings with the contract that was deployed from the data directory, unless another was given."""
+        """Return settings that use the deployed contract, unless ``contract`` is already set."""
         return self if deployed is None or self.contract is not None else attrs.evolve(self, contract=deployed.contract)
 
     @property
     def told_rpc(self) -> str | None:
-        """The JSON-RPC that workers are told; never one with a secret in it that the operator didn't choose to tell."""
+        """The JSON-RPC URL advertised to workers. It never defaults to a URL that might contain a secret."""
         if self.public_rpc is not None or self.rpc is None or not self.bind.is_loopback:
             return self.public_rpc
         parts = urlsplit(self.rpc)
@@ -356,20 +362,20 @@ class RootSettings:
         return self.rpc if local and plain else None
 
     def check(self) -> None:
-        """Refuse settings that contradict each other.
+        """Check that the settings are consistent.
 
         Raises:
-            ConfigurationError: with what to do.
+            ConfigurationError: Settings conflict or are incomplete.
         """
         if (self.tls_cert is None) != (self.tls_key is None):
-            raise ConfigurationError("--tls-cert and --tls-key go together", hint="give both, or neither")
+            raise ConfigurationError("--tls-cert and --tls-key must be used together", hint="set both or neither")
         if self.allow and self.effective_admission != "allowlist":
             raise ConfigurationError(
                 f"--allow has no effect with --admission {self.effective_admission}", hint="add --admission allowlist"
             )
-        for one, other in _NEEDS.items():
-            if getattr(self, one) is not None and getattr(self, other) is None:
-                first, second = (f"--{name.replace('_', '-')}" for name in (one, other))
-                raise ConfigurationError(f"{first} has no effect without {second}", hint="give both, or neither")
+        for dependent, required in _REQUIRES.items():
+            if getattr(self, dependent) is not None and getattr(self, required) is None:
+                first, second = (f"--{name.replace('_', '-')}" for name in (dependent, required))
+                raise ConfigurationError(f"{first} has no effect without {second}", hint="set both or neither")
         if self.first_lease <= 0:
-            raise ConfigurationError("--first-lease must be above 0", hint="60 is the default")
+            raise ConfigurationError("--first-lease must be greater than 0", hint="the default is 60 seconds")

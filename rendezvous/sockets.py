@@ -1,4 +1,4 @@
-"""Where the root listens: the door's socket, with or without TLS, and the peer's port, the same at every start."""
+"""Listening sockets and addresses of the API server and the peer."""
 
 from __future__ import annotations
 
@@ -21,29 +21,28 @@ log = structlog.get_logger()
 
 
 def claim_bind(settings: RootSettings) -> tuple[RootSettings, socket.socket | None]:
-    """Find out early whether the door will be able to listen, before the peer has met anybody; warn where it is open.
+    """Check that the API address can be bound before the peer starts, and warn if it is exposed without TLS.
 
-    Port 0 stands for a free one: it is taken here, so that whatever says where the door is says the real port.
-
-    *Resource handling*: the socket is the caller's to close.
+    For port 0, a free port is reserved here so that every advertised URL has the real port.
 
     Returns:
-        The settings with the real port, and the socket that holds it; None where ``listen`` opens one itself.
+        The settings with the real port, and the socket that reserves it, which the caller must close. For a fixed port,
+        the socket is None.
 
     Raises:
-        ConfigurationError: it won't.
+        ConfigurationError: The address cannot be bound.
     """
     bind = settings.bind
     if not bind.is_loopback and settings.tls_cert is None:
-        log.warning("door_without_tls", bind=str(bind), todo="--tls-cert and --tls-key, or a proxy")
+        log.warning("door_without_tls", bind=str(bind), todo="set --tls-cert and --tls-key, or use a TLS proxy")
     with contextlib.ExitStack() as stack:
         try:
             family, _, _, _, address = socket.getaddrinfo(bind.host, bind.port, type=socket.SOCK_STREAM)[0]
             probe = stack.enter_context(socket.socket(family, socket.SOCK_STREAM))
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind(address)
-        except OSError as fault:
-            raise _cannot_listen(bind, fault) from fault
+        except OSError as exc:
+            raise _cannot_listen(bind, exc) from exc
         if bind.port != 0:
             return settings, None
         stack.pop_all()
@@ -51,10 +50,10 @@ def claim_bind(settings: RootSettings) -> tuple[RootSettings, socket.socket | No
 
 
 async def listen(settings: RootSettings, runner: web.AppRunner, held: socket.socket | None) -> web.BaseSite:
-    """Open the door's socket, or listen at the one that ``claim_bind`` holds.
+    """Start listening, on the socket from ``claim_bind`` if there is one.
 
     Raises:
-        ConfigurationError: it can't be opened, or the certificate can't be used.
+        ConfigurationError: The address cannot be bound, or the certificate cannot be loaded.
     """
     bind = settings.bind
     tls = _tls(settings.tls_cert, settings.tls_key)
@@ -65,15 +64,15 @@ async def listen(settings: RootSettings, runner: web.AppRunner, held: socket.soc
         site = web.TCPSite(runner, bind.host, bind.port, ssl_context=tls, reuse_address=True)
     try:
         await site.start()
-    except OSError as fault:
-        raise _cannot_listen(bind, fault) from fault
+    except OSError as exc:
+        raise _cannot_listen(bind, exc) from exc
     return site
 
 
-def _cannot_listen(bind: Bind, fault: OSError) -> ConfigurationError:
+def _cannot_listen(bind: Bind, exc: OSError) -> ConfigurationError:
     return ConfigurationError(
-        f"the door can't listen on {bind}: {fault.strerror or fault}",
-        hint="stop what listens there, or give another --bind",
+        f"cannot listen on {bind}: {exc.strerror or exc}",
+        hint="stop the process that is using this address, or change --bind",
     )
 
 
@@ -83,13 +82,13 @@ def _tls(cert: Path | None, key: Path | None) -> ssl.SSLContext | None:
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     try:
         context.load_cert_chain(cert, key)
-    except (OSError, ssl.SSLError) as fault:
-        raise ConfigurationError(f"the certificate {cert} can't be used: {fault}", hint="both files are PEM") from fault
+    except (OSError, ssl.SSLError) as exc:
+        raise ConfigurationError(f"cannot load the certificate {cert}: {exc}", hint="both files must be PEM") from exc
     return context
 
 
 def rpc_multiaddr(settings: RootSettings) -> str | None:
-    """The multiaddr of the door's guarded IPFS RPC; None where it can't be told, or has a path before it."""
+    """Return the multiaddr of the root's IPFS RPC, or None if its URL is unknown or has a path prefix."""
     parts = urlsplit(settings.url)
     if parts.path or (settings.public_url is None and settings.bind.is_wildcard):
         return None
@@ -106,16 +105,16 @@ def _host(bind: Bind) -> str:
 
 
 def peer_address(bind: Bind, port: int) -> str:
-    """The peer listens where the door does: on loopback only, unless the operator opened the door."""
+    """Return the peer's multiaddr. It uses the API's interface, so it is exposed only if the API is."""
     host = _host(bind)
     return f"/{'ip6' if ':' in host else 'ip4'}/{host}/tcp/{port}"
 
 
 def peer_port(bind: Bind, kept: int | None) -> int:
-    """The port of the last start while it is free, else another: workers find the peer again where it was.
+    """Choose the peer's port, reusing the previous one if it is free so that workers can reconnect.
 
     Raises:
-        ConfigurationError: there is no such address on this machine.
+        ConfigurationError: The address does not belong to this machine.
     """
     host = _host(bind)
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
@@ -123,6 +122,6 @@ def peer_port(bind: Bind, kept: int | None) -> int:
         with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_STREAM) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind((host, port))
-            found: int = probe.getsockname()[1]
-            return found
-    raise ConfigurationError(f"the peer can't listen on {host}", hint="name an address with --p2p-listen")
+            bound_port: int = probe.getsockname()[1]
+            return bound_port
+    raise ConfigurationError(f"the peer cannot listen on {host}", hint="set an address with --p2p-listen")

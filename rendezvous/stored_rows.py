@@ -1,7 +1,6 @@
-"""The rows of a job from its stored results, while it runs: some for a table, or all of them for a file.
+"""Paginated and streamed access to a job's extracted rows, including while the job is running.
 
-They are those of ``swarm results``, in the order of their tasks. Whatever the length of a job, few results are in
-memory at once.
+The rows are the same as those of ``swarm results``, in task order. Memory use does not grow with the size of the job.
 """
 
 from __future__ import annotations
@@ -30,11 +29,11 @@ from swarm.wire import ResultView
 
 __all__ = ["Place", "Rows", "read_rows", "write_rows"]
 
-#: Results that are read together.
+#: Results read per batch.
 TOGETHER: Final = 25
-#: A page of a table that finds few rows goes no further than so many results.
+#: Maximum number of results scanned to fill one page of rows.
 MOST_RESULTS: Final = 500
-#: A file is sent in pieces of this size, bytes.
+#: Chunk size for downloads.
 PIECE_BYTES: Final = 64 * 1024
 
 T = TypeVar("T")
@@ -43,7 +42,7 @@ Row = Mapping[str, Any]
 
 @attrs.frozen
 class Place:
-    """Where a page of rows begins: at a task, and after so many of its rows."""
+    """A position in a job's rows: a task, and an offset into that task's rows."""
 
     task: TaskId
     row: int = 0
@@ -54,8 +53,8 @@ class Rows:
     """A page of rows.
 
     Args:
-        problems: a sentence for each result that can't be read.
-        next: where the next page begins; None where no more is stored by now.
+        problems: An error message for each unreadable result.
+        next: The start of the next page, or None if there are no more rows yet.
     """
 
     rows: Sequence[Row]
@@ -64,81 +63,74 @@ class Rows:
 
 
 async def read_rows(ledger: Ledger, store: RootStore, job: JobId, *, at: Place | None, limit: int) -> Rows:
-    """A page of a job's rows.
-
-    Args:
-        ledger: knows the results.
-        store: has them.
-        job: whose.
-        at: where to begin; None is at the first.
-        limit: so many at most.
-    """
+    """Read up to ``limit`` rows of a job, starting from ``at`` or from the beginning."""
     rows: list[Row] = []
     problems: list[str] = []
-    seen = 0
-    async with aclosing(_results(ledger, store, job, at=at)) as together:
-        async for result in _each(together):
-            if len(rows) == limit or seen == MOST_RESULTS:
+    scanned = 0
+    async with aclosing(_result_batches(ledger, store, job, at=at)) as batches:
+        async for result in _flatten(batches):
+            if len(rows) == limit or scanned == MOST_RESULTS:
                 return Rows(rows=rows, problems=problems, next=Place(result.task))
-            seen += 1
+            scanned += 1
             if result.problem is not None:
                 problems.append(f"{result.urls[0]}: {result.problem}")
-            skipped = at.row if at is not None and at.task == result.task else 0
-            found, room = _found(result)[skipped:], limit - len(rows)
-            rows += found[:room]
-            if len(found) > room:
-                return Rows(rows=rows, problems=problems, next=Place(result.task, skipped + room))
+            offset = at.row if at is not None and at.task == result.task else 0
+            task_rows, remaining = _extracted_rows(result)[offset:], limit - len(rows)
+            rows += task_rows[:remaining]
+            if len(task_rows) > remaining:
+                return Rows(rows=rows, problems=problems, next=Place(result.task, offset + remaining))
     return Rows(rows=rows, problems=problems, next=None)
 
 
-async def _each(together: AsyncIterator[list[Result]]) -> AsyncIterator[Result]:
-    async for some in together:
-        for result in some:
+async def _flatten(batches: AsyncIterator[list[Result]]) -> AsyncIterator[Result]:
+    async for batch in batches:
+        for result in batch:
             yield result
 
 
-def _found(result: Result) -> list[Row]:
+def _extracted_rows(result: Result) -> list[Row]:
     return [] if result.problem is not None else [row for row in rows_of(result) if "_reason" not in row]
 
 
-async def _results(ledger: Ledger, store: RootStore, job: JobId, *, at: Place | None) -> AsyncGenerator[list[Result]]:
-    """The results of a job, some at a time."""
+async def _result_batches(
+    ledger: Ledger, store: RootStore, job: JobId, *, at: Place | None
+) -> AsyncGenerator[list[Result]]:
     cursor = None if at is None else await ledger.read(lambda reader: reader.before(at.task))
     while True:
         page = await ledger.read(
             lambda reader, cursor=cursor: reader.tasks(None, job, Status.COMPLETED, cursor, TOGETHER)  # type: ignore[misc]
         )
         views = [like(ResultView, view, task=view.id) for view in page.items]
-        contents = await _contents(store, [view.result for view in views if view.result is not None])
-        yield await asyncio.to_thread(lambda: [result_of(view, partial(_content, contents)) for view in views])  # noqa: B023 -- awaited at once
+        contents = await _load_contents(store, [view.result for view in views if view.result is not None])
+        yield await asyncio.to_thread(lambda: [result_of(view, partial(_get_content, contents)) for view in views])  # noqa: B023 -- awaited at once
         cursor = page.next
         if cursor is None:
             return
 
 
-async def _contents(store: RootStore, results: Sequence[Cid]) -> dict[Cid, bytes]:
-    """The manifests of results, and the records that they name."""
+async def _load_contents(store: RootStore, results: Sequence[Cid]) -> dict[Cid, bytes]:
+    """Load the results' manifests and the records that they reference."""
     manifests = await store.get_many(results, were_here=True)
     records: list[Cid] = []
     for body in manifests.values():
         try:
             records += [outcome.records.cid for outcome in decode_manifest(body).outcomes if outcome.records]
-        except MalformedInput:  # told when its own turn comes
+        except MalformedInput:  # reported later by result_of
             continue
-    found = dict(manifests)
+    contents = dict(manifests)
     for cid in records:
         try:
             content = await store.read(cid, MAX_CONTENT_BYTES, was_here=True)
         except (ContentMismatch, MalformedInput):
             continue
         if content is not None:
-            found[cid] = content
-    return found
+            contents[cid] = content
+    return contents
 
 
-def _content(contents: Mapping[Cid, bytes], cid: Cid, _most_bytes: int) -> bytes:
+def _get_content(contents: Mapping[Cid, bytes], cid: Cid, _max_bytes: int) -> bytes:
     if cid not in contents:
-        raise ContentMismatch(cid, "it isn't in the store (any more)")
+        raise ContentMismatch(cid, "the content is missing from the store")
     return contents[cid]
 
 
@@ -148,29 +140,29 @@ def _content(contents: Mapping[Cid, bytes], cid: Cid, _most_bytes: int) -> bytes
 async def write_rows(
     ledger: Ledger, store: RootStore, job: JobId, *, shape: str, send: Callable[[bytes], Awaitable[None]]
 ) -> None:
-    """Write all rows that a job has by now.
+    """Stream all rows that a job has extracted so far.
 
     Args:
-        ledger: knows the results.
-        store: has them.
-        job: whose.
-        shape: a name of ``swarm.outputs.formats``.
-        send: takes a piece of the file, and returns once there is room for the next.
+        ledger: Lists the job's results.
+        store: Holds their content.
+        job: The job's ID.
+        shape: A format name from ``swarm.outputs.formats``.
+        send: Sends one chunk, and returns when it can accept the next.
     """
-    loop, results, form = _Loop(), _results(ledger, store, job, at=None), FORMATS[shape]
+    portal, results, output_format = _LoopPortal(), _result_batches(ledger, store, job, at=None), FORMATS[shape]
 
     def rows() -> Iterator[Row]:
-        while (some := loop.wait(anext, results, None)) is not None:
-            for result in some:
-                yield from _found(result)
+        while (batch := portal.wait(anext, results, None)) is not None:
+            for result in batch:
+                yield from _extracted_rows(result)
 
     def write() -> None:
-        file = io.BufferedWriter(_Sending(partial(loop.wait, send)), PIECE_BYTES)
-        if form.encoding is None:
-            form.write(rows(), file)
+        file = io.BufferedWriter(_CallbackWriter(partial(portal.wait, send)), PIECE_BYTES)
+        if output_format.encoding is None:
+            output_format.write(rows(), file)
         else:
-            text = io.TextIOWrapper(file, encoding=form.encoding, newline="")
-            form.write(rows(), text)
+            text = io.TextIOWrapper(file, encoding=output_format.encoding, newline="")
+            output_format.write(rows(), text)
             text.detach()
         file.flush()
 
@@ -178,52 +170,50 @@ async def write_rows(
     try:
         await asyncio.get_running_loop().run_in_executor(pool, write)
     finally:
-        loop.close()
+        portal.close()
         pool.shutdown(wait=False)
 
 
-class _Loop:
-    """Lets a thread wait for what happens on this loop, until it is closed."""
+class _LoopPortal:
+    """A portal through which a thread runs coroutines on the current event loop."""
 
     def __init__(self) -> None:
         self._loop: Final = asyncio.get_running_loop()
         self._lock: Final = threading.Lock()
-        self._awaited: Future[Any] | None = None
+        self._pending: Future[Any] | None = None
         self._closed = False
 
-    def wait(self, do: Callable[..., Awaitable[T]], *values: Any) -> T:
-        """Do it there."""
+    def wait(self, function: Callable[..., Awaitable[T]], *args: Any) -> T:
+        """Run an async function on the loop and block until it returns."""
 
         async def run() -> T:
-            return await do(*values)
+            return await function(*args)
 
         with self._lock:
             if self._closed:
-                raise ClosedError("nobody wants the file any more")
-            awaited: Future[T] = asyncio.run_coroutine_threadsafe(run(), self._loop)
-            self._awaited = awaited
-        return awaited.result()
+                raise ClosedError("the download was cancelled")
+            future: Future[T] = asyncio.run_coroutine_threadsafe(run(), self._loop)
+            self._pending = future
+        return future.result()
 
     def close(self) -> None:
-        """Let the thread wait no longer."""
+        """Cancel the pending call and reject further calls."""
         with self._lock:
             self._closed = True
-            if self._awaited is not None:
-                self._awaited.cancel()
+            if self._pending is not None:
+                self._pending.cancel()
 
 
-class _Sending(io.RawIOBase):
-    """A file whose bytes go somewhere."""
+class _CallbackWriter(io.RawIOBase):
+    """A write-only file that passes its bytes to a blocking callback."""
 
     def __init__(self, send: Callable[[bytes], None]) -> None:
         super().__init__()
         self._send = send
 
     def writable(self) -> bool:
-        """That is all it does."""
         return True
 
-    def write(self, piece: Any) -> int:
-        """Send them, and wait until that is done."""
-        self._send(bytes(piece))
-        return len(piece)
+    def write(self, chunk: Any) -> int:
+        self._send(bytes(chunk))
+        return len(chunk)

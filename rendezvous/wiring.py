@@ -1,4 +1,4 @@
-"""How the root's resources are joined: what the door leans on, and who is notified of what the ledger commits."""
+"""Construction of the API server's components and their subscriptions to ledger events."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ from rendezvous.directory import RootDirectory
 from rendezvous.fleet import KEPT_S, Fleet
 from rendezvous.ledger.cluster.election import Alone, Office
 from rendezvous.ledger.cluster.registry import BEAT_S, RootCard
-from rendezvous.ledger.jobs.crawl import KIND as CRAWLED
+from rendezvous.ledger.jobs.crawl import KIND as CRAWL_KIND
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.admin_ops import PutInvite, PutKey
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
@@ -68,46 +68,46 @@ if TYPE_CHECKING:
 log = structlog.get_logger()
 
 OPERATOR: Final = "operator"
-#: What workers reported to the door is written this often, seconds; what a restart would miss, at once.
+#: Interval for saving worker state. Changes that must survive a restart are saved immediately.
 SAVE_S: Final = 5.0
-#: How often the workers of other roots are looked at; each root writes its own every 5 s.
+#: Interval for loading other roots' workers, which each root saves every 5 s.
 NEIGHBOURS_S: Final = 5.0
-#: So many are read at once where they are; more would hold up whoever else speaks to the door.
+#: Reads of up to this many rows run on the event loop. Larger ones would delay other requests.
 FEW_ROWS: Final = 32
-#: Longer rules are asked for once by each worker instead of travelling with each grant.
+#: Longer robots.txt rules are fetched once by each worker instead of being attached to every grant.
 MAX_GRANTED_RULES_CHARS: Final = 2_048
-#: So long after its start a restored root lets workers hand in what they have before it grants anything else, seconds.
+#: A restored root grants no tasks for this long after start-up, so that workers can first report existing results.
 HAND_IN_S: Final = 10.0
-#: An invite that the root makes at its start serves a small fleet for a day.
+#: The invite printed at start-up is enough for a small fleet and lasts a day.
 START_INVITE_USES: Final = 1_000
 START_INVITE_S: Final = 86_400.0
 
 
 def describe_peer(charter: Charter, peer: PeerThread | None, *, ipfs: str | None) -> Callable[[], PeerSettings | None]:
-    """What newcomers are told of our peer; None while there is none.
+    """Return a function that gives the peer's current settings, or None while no peer is running.
 
     Args:
-        charter: who we are.
-        peer: says where it is.
-        ipfs: the multiaddr that results are uploaded to; None is "at the door that you asked".
+        charter: The root's identity.
+        peer: The peer, if enabled.
+        ipfs: The multiaddr for uploading results. If None, workers use the root's URL.
     """
 
     def settings() -> PeerSettings | None:
         if peer is None or not peer.addrs:
             return None
-        # Results go to the door's own guarded RPC, wherever the blocks are kept: Kubo's own port is never exposed.
+        # Uploads always go through the root's authenticated RPC, so Kubo's own port is never exposed.
         return PeerSettings(id=charter.peer_id, addrs=peer.addrs, ipfs=ipfs, topic=charter.topic, closed=peer.is_closed)
 
     return settings
 
 
 def charter_of(settings: RootSettings, directory: RootDirectory, *, shared: bool) -> Charter:
-    """What doesn't change while the root runs.
+    """Build the root's identity and fixed configuration.
 
     Args:
-        settings: what the operator set.
-        directory: the root's own.
-        shared: whether other roots may use the ledger too, with the same swarm's key.
+        settings: The root's settings.
+        directory: The root's data directory.
+        shared: Whether other roots with the same swarm key may use the ledger.
     """
     return Charter(
         seed=directory.seed,
@@ -134,9 +134,9 @@ async def build_door(
     pay_desk: PayDesk | None = None,
     signer: DigestSigner | None = None,
 ) -> Door:
-    """Join what the door leans on; the fleet comes back from the ledger."""
+    """Assemble the API server and load the known workers from the ledger."""
     metrics = Metrics()
-    rng = random.Random()  # noqa: S311 -- spreads nudges, no secret
+    rng = random.Random()  # noqa: S311 -- only spreads out wake-ups
 
     async def recall(ref: WorkerRef) -> SeenWorker | None:
         return await ledger.read(lambda reader: reader.worker(ref))
@@ -154,7 +154,7 @@ async def build_door(
     )
     alerts = Alerts(wall=ledger.now) if pay_desk is None else pay_desk.alerts
     readiness = Readiness(ledger, clock=time.monotonic)
-    watch = Watch(
+    monitor = Watch(
         alerts,
         ledger,
         AlarmRules(
@@ -165,13 +165,13 @@ async def build_door(
         ),
         outages={STORE_FULL: store.outage, STORE_AWAY: store.absence, LEDGER_AWAY: readiness.outage},
     )
-    rules_of = _rules_at_hand(robots)
+    rules_of = _cached_rules_lookup(robots)
     if settings.mode == "assign":
         waker: Waker = Assigner(ledger, fleet, metrics, rng=rng, store=store, rules_of=rules_of, clock=time.monotonic)
     else:
         waker = Waker(ledger, fleet, metrics, rng=rng)
     checks = SpotChecks(ledger, store, metrics, fleet)
-    site = Site(charter, peer=peer, clock=time.time, neighbours=ledger.neighbours.roots)
+    publisher = Site(charter, peer=peer, clock=time.time, neighbours=ledger.neighbours.roots)
     return Door(
         ledger=ledger,
         store=store,
@@ -180,7 +180,7 @@ async def build_door(
         waker=waker,
         fleet=fleet,
         keys=Keys(ledger, clock=time.monotonic),
-        site=site,
+        site=publisher,
         turns=Turns(
             ledger=ledger,
             store=store,
@@ -189,10 +189,10 @@ async def build_door(
             rules_of=rules_of,
             on_free_slots=waker.look,
             pushes=waker.pushes,
-            roots=site.roots,
+            roots=publisher.roots,
             network_id=charter.network_id,
             checks=checks,
-            vouchers=await _vouchers(ledger, signer, charter.ethereum),
+            vouchers=await _create_vouchers(ledger, signer, charter.ethereum),
             grants_from=time.monotonic() + HAND_IN_S if ledger.now() - charter.term < RESTORED_S else 0.0,
         ),
         stream=EventStream(await ledger.read(lambda reader: reader.last_event_id())),
@@ -206,16 +206,16 @@ async def build_door(
         is_stopping=stop.is_set,
         stop=stop.set,
         started_at=time.monotonic(),
-        base_fee_wei=_no_chain if pay_desk is None else pay_desk.base_fee_wei,
+        base_fee_wei=_no_base_fee if pay_desk is None else pay_desk.base_fee_wei,
         chain_seen=(lambda: None) if pay_desk is None else pay_desk.seen,
         accept=acceptor(charter.seed, signer, charter.ethereum),
         alerts=alerts,
-        watch=watch,
+        watch=monitor,
         fields=FieldGuard(
             ledger,
             store,
             alerts,
-            Rechecks(ledger, lambda: charter.ethereum is None and CRAWLED in fleet.kinds()),
+            Rechecks(ledger, lambda: charter.ethereum is None and CRAWL_KIND in fleet.kinds()),
         ),
         tiers=frozenset(settings.tier_shares),
         key_directory=None if charter.signer is None else KeyDirectory(charter.signer, ledger),
@@ -226,8 +226,10 @@ async def build_door(
     )
 
 
-async def _vouchers(ledger: Ledger, signer: DigestSigner | None, ethereum: EthereumSettings | None) -> Vouchers | None:
-    """Who signs what is owed on channels; None in an unpaid swarm."""
+async def _create_vouchers(
+    ledger: Ledger, signer: DigestSigner | None, ethereum: EthereumSettings | None
+) -> Vouchers | None:
+    """Create the voucher issuer, or return None in an unpaid swarm."""
     if signer is None or ethereum is None:
         return None
     from rendezvous.api.dispatch.vouchers import Vouchers
@@ -237,33 +239,34 @@ async def _vouchers(ledger: Ledger, signer: DigestSigner | None, ethereum: Ether
     return Vouchers(ledger, signer, ethereum, payees=[channel.payee for channel in channels])
 
 
-async def _no_chain() -> None:
-    """What gas costs where there is no chain."""
+async def _no_base_fee() -> None:
+    """Return None, because an unpaid swarm has no gas price."""
 
 
 def fits(facts: WorkerFacts, kind: str, requires: Requires) -> bool:
-    """The policy's own rule, as far as it doesn't hang on host and history."""
+    """Return whether a worker meets a task's requirements, ignoring rules that depend on the host or history."""
     return check_demand(Demand(tier="", kind=kind, requires=requires), facts) is None
 
 
-def _rules_at_hand(robots: RobotsCache) -> Callable[[str], str | None]:
-    """The rules that travel with a grant.
+def _cached_rules_lookup(robots: RobotsCache) -> Callable[[str], str | None]:
+    """Return a function that looks up the robots.txt rules to attach to a grant.
 
-    Not those with a crawl-delay: the task may have been granted before its pace was, and whoever asks the door is told.
+    Rules with a crawl delay are never attached. The task may have been granted before the delay took effect, so the
+    worker must request the rules and be told whether to wait.
     """
 
     def rules_of(url: str) -> str | None:
-        answer = robots.at_hand(origin_of(url))
-        if answer is None or answer.crawl_delay_s or len(answer.rules) > MAX_GRANTED_RULES_CHARS:
+        cached = robots.at_hand(origin_of(url))
+        if cached is None or cached.crawl_delay_s or len(cached.rules) > MAX_GRANTED_RULES_CHARS:
             return None
-        return answer.rules
+        return cached.rules
 
     return rules_of
 
 
 @contextlib.contextmanager
 def listening(door: Door, announcer: Announcer | None, woken: asyncio.Event) -> Iterator[None]:
-    """Pass what the ledger commits to sessions, streams and gossip until the context is left."""
+    """Forward committed ledger events to sessions, event streams, alerts and gossip for the duration of the context."""
     notifier = Notifier(
         fleet=door.fleet, stream=door.stream, metrics=door.metrics, ready=door.waker.ready, tiers=door.tiers
     )
@@ -283,7 +286,7 @@ def listening(door: Door, announcer: Announcer | None, woken: asyncio.Event) -> 
 
 
 def inline_manifests(ledger: Ledger) -> Inline:
-    """Where the store looks for manifests that came with their completion."""
+    """Return the store's lookup function for manifests that are stored inline in the ledger."""
 
     async def inline(cids: Collection[str]) -> Mapping[str, bytes]:
         return await ledger.read(lambda reader: reader.manifests(cids), brief=len(cids) <= FEW_ROWS)
@@ -292,7 +295,7 @@ def inline_manifests(ledger: Ledger) -> Inline:
 
 
 def is_worker(keys: Keys) -> Callable[[web.Request], Awaitable[bool]]:
-    """The check that guards the IPFS RPC: a worker's key."""
+    """Return the IPFS RPC's authentication check, which requires a worker key."""
 
     async def check(request: web.Request) -> bool:
         caller = await keys.caller(bearer(request.headers.get("Authorization")))
@@ -302,10 +305,10 @@ def is_worker(keys: Keys) -> Callable[[web.Request], Awaitable[bool]]:
 
 
 def webhook_of(settings: RootSettings, door: Door) -> Webhook | None:
-    """Where alerts are posted to; None where nobody asked for it.
+    """Create the alert webhook and subscribe it to alerts, if one is configured.
 
     Raises:
-        ConfigurationError: the secret can't be read.
+        ConfigurationError: The secret file cannot be read.
     """
     if settings.alert_webhook is None:
         return None
@@ -316,15 +319,15 @@ def webhook_of(settings: RootSettings, door: Door) -> Webhook | None:
         swarm=charter.name,
         network_id=charter.network_id,
         wall=door.wall,
-        rng=random.Random(),  # noqa: S311 -- spreads waits, no secret
+        rng=random.Random(),  # noqa: S311 -- only used for jitter
     )
-    neighbours = door.ledger.neighbours
+    cluster = door.ledger.neighbours
 
-    def tell(alert: Alert, begins: bool) -> None:
-        if alert.code not in SEEN_BY_ALL or neighbours.holds(Office.REAPER):
-            webhook.tell(alert, begins)
+    def forward(alert: Alert, is_active: bool) -> None:
+        if alert.code not in SEEN_BY_ALL or cluster.holds(Office.REAPER):
+            webhook.tell(alert, is_active)
 
-    door.alerts.subscribe(tell)
+    door.alerts.subscribe(forward)
     return webhook
 
 
@@ -332,9 +335,9 @@ def webhook_of(settings: RootSettings, door: Door) -> Webhook | None:
 
 
 async def keep_operator_key(directory: RootDirectory, ledger: Ledger, charter: Charter) -> None:
-    """The operator's key, made at the first start; written to the ledger again where that is new.
+    """Create the operator key on first start, and register it if the ledger does not have it.
 
-    A name has one key: with other roots on the ledger, each directory's key is another operator's.
+    Each name has only one key, so roots that share a ledger use different operator names.
     """
     key = directory.operator_key()
     if key is None:
@@ -347,13 +350,13 @@ async def keep_operator_key(directory: RootDirectory, ledger: Ledger, charter: C
 
 
 def new_invite(*, uses: int, expires_in_s: float) -> tuple[str, PutInvite]:
-    """A fresh invite: what the link says, and what the ledger stores."""
+    """Return a new invite's secret and the operation that stores its hash."""
     secret = secrets.token_urlsafe(16)
     return secret, PutInvite(digest=digest_of(secret), uses=uses, expires_in_s=expires_in_s)
 
 
 async def join_link(settings: RootSettings, charter: Charter, ledger: Ledger) -> str:
-    """A link that admits workers from now on."""
+    """Return a join link, creating an invite if the admission policy requires one."""
     secret = None
     if charter.admission == "invite":
         secret, op = new_invite(uses=START_INVITE_USES, expires_in_s=START_INVITE_S)
@@ -361,11 +364,11 @@ async def join_link(settings: RootSettings, charter: Charter, ledger: Ledger) ->
     return format_join_link(JoinLink(url=settings.url, invite=secret, key_id=charter.key_id))
 
 
-# ── what is kept of workers ───────────────────────────────────────────────────────────────────────────────────────
+# ── worker state ────────── ───────────────────────────────────────────────────────────────────────────────────────
 
 
 async def save_workers_often(door: Door) -> None:
-    """Write what workers reported to the door, and forget the silent ones, until cancelled."""
+    """Periodically save worker state and evict inactive workers, until cancelled."""
     while True:
         await asyncio.sleep(SAVE_S)
         await save_workers(door)
@@ -374,26 +377,26 @@ async def save_workers_often(door: Door) -> None:
 
 
 async def save_workers(door: Door) -> None:
-    """Write what a restart must know of the workers; the ledger may be away for a while."""
-    seen = door.fleet.take_unsaved()
-    if not seen:
+    """Save changed worker state. If the ledger is unavailable, keep the changes for the next call."""
+    unsaved = door.fleet.take_unsaved()
+    if not unsaved:
         return
     try:
-        await door.ledger.call(SeeWorkers(seen=seen))
-    except SwarmError as fault:
-        door.fleet.put_back(seen)
-        log.warning("workers_not_saved", error=str(fault))
+        await door.ledger.call(SeeWorkers(seen=unsaved))
+    except SwarmError as exc:
+        door.fleet.put_back(unsaved)
+        log.warning("workers_not_saved", error=str(exc))
 
 
-# ── other roots on the ledger; with SQLite there are none ─────────────────────────────────────────────────────────
+# ── cluster (PostgreSQL only) ─────────────────────────── ─────────────────────────────────────────────────────────
 
 
 async def introduce(ledger: Ledger, charter: Charter, *, has_peer: bool) -> None:
-    """Register this root among those that share the ledger.
+    """Register this root in the cluster.
 
     Raises:
-        ConfigurationError: it may not share it, and why.
-        LedgerUnavailable: the database can't be written.
+        ConfigurationError: This root is incompatible with the others that use the ledger.
+        LedgerUnavailable: The database cannot be written.
     """
     card = RootCard(
         id=charter.peer_id,
@@ -407,19 +410,19 @@ async def introduce(ledger: Ledger, charter: Charter, *, has_peer: bool) -> None
 
 
 async def follow_neighbours(door: Door, peer: PeerThread | None) -> None:
-    """Keep up with the other roots until cancelled."""
+    """Track the other roots and their workers until cancelled."""
     if isinstance(door.ledger.neighbours, Alone):
         return
-    known: tuple[str, ...] = ()
-    looked_at = time.monotonic()
+    known_roots: tuple[str, ...] = ()
+    synced_at = time.monotonic()
     while True:
         await asyncio.sleep(BEAT_S)
         roots = door.site.roots()
-        if roots != known:
-            known = roots
+        if roots != known_roots:
+            known_roots = roots
             log.info("roots_changed", doors=door.site.doors())
             if peer is not None:
                 peer.trust(frozenset(roots))
-        if time.monotonic() - looked_at >= NEIGHBOURS_S:
-            looked_at = time.monotonic()
+        if time.monotonic() - synced_at >= NEIGHBOURS_S:
+            synced_at = time.monotonic()
             await note_workers_elsewhere(door)

@@ -1,1 +1,1 @@
-"""The commands of ``swarm-root`` beside ``run``."""
+"""Subcommands of ``swarm-root``."""

@@ -1,4 +1,4 @@
-"""``swarm-root backup``, ``restore`` and ``upgrade``: the whole of a root, where ``migrate`` is about its ledger."""
+"""The ``backup``, ``restore`` and ``upgrade`` commands. Unlike ``migrate``, they cover the whole data directory."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 __all__ = ["COMMANDS"]
 
-_PLACE = click.Path(path_type=Path, file_okay=False)
+_DIRECTORY = click.Path(path_type=Path, file_okay=False)
 
 
 def _progress(batches: Batches, length: int) -> AbstractContextManager[Batches]:
@@ -34,39 +34,39 @@ def _progress(batches: Batches, length: int) -> AbstractContextManager[Batches]:
 @click.command(
     cls=Command,
     examples=[
-        ("all that the swarm needs, while it runs; again, only what is new", "swarm-root backup /backups/swarm"),
-        ("with a ledger on PostgreSQL", "swarm-root backup /backups/swarm --ledger postgresql://db.example/swarm"),
+        ("create or update a backup", "swarm-root backup /backups/swarm"),
+        ("with a PostgreSQL ledger", "swarm-root backup /backups/swarm --ledger postgresql://db.example/swarm"),
     ],
 )
-@click.argument("directory", type=_PLACE)
+@click.argument("directory", type=_DIRECTORY)
 @options("data", "ledger")
 def backup(settings: RootSettings, directory: Path) -> None:
-    """Copy all that the swarm needs, while it runs.
+    """Back up the keys, ledger and stored results.
 
-    Keys, ledger and blocks go to DIRECTORY. The same DIRECTORY again is brought up to date. What the root is started
-    with isn't in it, nor are files that lie elsewhere (--tls-key, --psk, --chain-key).
+    The root can keep running. If DIRECTORY already contains a backup, it is updated incrementally. The backup does not
+    include the root's command-line options, or files outside the data directory (--tls-key, --psk, --chain-key).
     """
-    with existing_ledger(settings) as (engine, where):
-        _back_up(settings, engine, where, directory)
+    with existing_ledger(settings) as (engine, ledger_name):
+        _back_up(settings, engine, ledger_name, directory)
 
 
-def _back_up(settings: RootSettings, engine: Engine, where: str, directory: Path) -> None:
+def _back_up(settings: RootSettings, engine: Engine, ledger_name: str, directory: Path) -> None:
     from rendezvous.backup import back_up_all
 
     root = find(settings)
-    click.echo(f"copying the ledger at {where}, then the blocks", err=True)
+    click.echo(f"copying the ledger at {ledger_name}, then the blocks", err=True)
     written = back_up_all(root, engine, directory, progress=_progress)
-    click.echo(f"{directory} has the swarm {root.swarm.name} as it is now; new blocks: {written}")
+    click.echo(f"backed up swarm {root.swarm.name} to {directory}; new blocks: {written}")
     if root.copies.exists():
-        click.echo("results are in a Kubo (--ipfs), which isn't in it: copy its repository as well", err=True)
+        click.echo("results stored in Kubo (--ipfs) are not included: back up its repository separately", err=True)
 
 
 @click.command(
     cls=Command,
     examples=[
-        ("on another machine; then start it as before", "swarm-root restore /backups/swarm --data /srv/root"),
+        ("restore on a new machine", "swarm-root restore /backups/swarm --data /srv/root"),
         (
-            "with the ledger in an empty database",
+            "restore the ledger into an empty PostgreSQL database",
             "swarm-root restore /backups/swarm --data /srv/root --ledger postgresql://db.example/swarm",
         ),
     ],
@@ -74,11 +74,13 @@ def _back_up(settings: RootSettings, engine: Engine, where: str, directory: Path
 @click.argument("backup", type=click.Path(path_type=Path, file_okay=False, exists=True))
 @options("data", "ledger")
 def restore(settings: RootSettings, backup: Path) -> None:
-    """Make a new data directory of a BACKUP. Nothing is overwritten.
+    """Restore a backup into a new data directory.
 
-    It is the same swarm, with its key, and from its first start on the only one: workers find it by themselves, at
-    whatever address, as long as some peer of the swarm can be reached; the root that the backup is of ends when it is
-    started again. To try a backup out, start it with --p2p off: nobody hears of it.
+    Existing data is never overwritten. Once started, the restored root replaces the original. Workers find it
+    automatically, even at a new URL, as long as they can reach a peer of the swarm. The original root exits if it is
+    started again.
+
+    To test a backup without replacing the original, start the restored root with --p2p off.
     """
     from rendezvous.backup import restore_all
     from rendezvous.directory import ledger_url_in
@@ -91,51 +93,52 @@ def restore(settings: RootSettings, backup: Path) -> None:
         engine.dispose()
     root = find(settings)
     start = shlex.join(["swarm-root", "run", "--data", str(root.path)])
-    click.echo(f"{root.path} holds the swarm {root.swarm.name} as it was backed up; start it as before, by: {start} …")
+    click.echo(f"restored swarm {root.swarm.name} to {root.path}; start it with your usual options: {start} …")
     if root.swarm.url is not None:
-        click.echo(f"it takes the place of the root at {root.swarm.url}; to only look at it, add --p2p off")
+        click.echo(f"it will replace the root at {root.swarm.url}; to inspect it only, add --p2p off")
 
 
 @click.command(
     cls=Command,
-    examples=[("with the new version installed and all roots stopped", "swarm-root upgrade /backups/swarm")],
+    examples=[("after installing the new version and stopping all roots", "swarm-root upgrade /backups/swarm")],
 )
-@click.argument("directory", type=_PLACE)
+@click.argument("directory", type=_DIRECTORY)
 @options("data", "ledger")
 def upgrade(settings: RootSettings, directory: Path) -> None:
-    """Back up, then bring the ledger up to this version.
+    """Back up the root, then migrate its ledger.
 
-    The backup goes to DIRECTORY. All roots must be stopped. Where the ledger is this version's already, nothing is
-    done.
+    The backup is written to DIRECTORY. Stop all roots first. If the ledger is already up to date, this command does
+    nothing.
     """
     from rendezvous.directory import LEDGER_COPY
     from rendezvous.ledger.backup import refuse_running
     from rendezvous.ledger.db.migrate import look, migrate
     from swarm.protocol.identity import lock_directory
 
-    with lock_directory(find(settings).path), existing_ledger(settings) as (engine, where):
-        found = look(engine)
-        if not found.missing:
-            click.echo(f"the ledger at {where} is this version's (tables {found.present}); nothing is to be done")
+    with lock_directory(find(settings).path), existing_ledger(settings) as (engine, ledger_name):
+        schema = look(engine)
+        if not schema.missing:
+            click.echo(f"the ledger at {ledger_name} is up to date (schema {schema.present}); nothing to do")
             return
         refuse_running(engine)
-        click.echo(f"the ledger at {where} has tables {found.present}; to apply: {', '.join(found.missing)}")
-        _back_up(settings, engine, where, directory)
-        way_back = directory / f"ledger.before-{found.missing[0]}"  # the next backup replaces its own
-        _keep_as(way_back, directory / LEDGER_COPY)
+        click.echo(
+            f"the ledger at {ledger_name} has schema {schema.present}; pending migrations: {', '.join(schema.missing)}"
+        )
+        _back_up(settings, engine, ledger_name, directory)
+        rollback_file = directory / f"ledger.before-{schema.missing[0]}"  # survives the next backup
+        _link_or_copy(rollback_file, directory / LEDGER_COPY)
         migrate(engine, keeps_copy=False)
-    click.echo(f"the ledger is this version's (tables {found.missing[-1]}); start the roots")
-    where_it_is = ["--data", str(settings.data), *([] if settings.ledger is None else ["--ledger", where])]
-    back = shlex.join(["swarm-root", "migrate", *where_it_is, "restore", str(way_back)])
-    click.echo(f"to go back, install the earlier version and: {back}")
+    click.echo(f"the ledger is now up to date (schema {schema.missing[-1]}); you can start the roots")
+    location_args = ["--data", str(settings.data), *([] if settings.ledger is None else ["--ledger", ledger_name])]
+    rollback_command = shlex.join(["swarm-root", "migrate", *location_args, "restore", str(rollback_file)])
+    click.echo(f"to roll back, install the previous version and run: {rollback_command}")
 
 
-def _keep_as(name: Path, file: Path) -> None:
-    """Keep a file under another name, too."""
+def _link_or_copy(target: Path, source: Path) -> None:
     try:
-        os.link(file, name)
-    except OSError:  # it is there from an earlier try, or the file system has no links
-        shutil.copy(file, name)
+        os.link(source, target)
+    except OSError:  # left by a previous attempt, or the file system has no hard links
+        shutil.copy(source, target)
 
 
 COMMANDS = (backup, restore, upgrade)

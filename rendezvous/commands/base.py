@@ -1,6 +1,6 @@
-"""What the commands of ``swarm-root`` have in common: options from their one declaration, the directory, the ledger.
+"""Options and access to the data directory, ledger and chain for ``swarm-root`` commands.
 
-A command beside a running root writes to the same ledger, one operation at a time. This module knows no command.
+A command can write to the ledger while the root is running. The database serialises their transactions.
 """
 
 from __future__ import annotations
@@ -35,60 +35,60 @@ VARIABLES: Final = f"{ENVIRONMENT_PREFIX}ROOT_"
 
 
 def options(*only: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Give a command the options of all settings, or of these, and call it with its ``settings``."""
-    chosen = [one for one in declared(RootSettings, prefix=VARIABLES) if not only or one.field in only]
+    """Add options for the named settings (by default, all) and pass them to the command as ``settings``."""
+    selected = [setting for setting in declared(RootSettings, prefix=VARIABLES) if not only or setting.field in only]
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(function)
-        def run(*arguments: Any, **given: Any) -> Any:
-            named = {one.field: given.pop(one.field) for one in chosen}
-            return function(*arguments, settings=load(RootSettings, named, os.environ, prefix=VARIABLES), **given)
+        def run(*args: Any, **kwargs: Any) -> Any:
+            values = {setting.field: kwargs.pop(setting.field) for setting in selected}
+            return function(*args, settings=load(RootSettings, values, os.environ, prefix=VARIABLES), **kwargs)
 
         command: Callable[..., Any] = run
-        for one in reversed(chosen):
-            command = setting_option(one)(command)
+        for setting in reversed(selected):
+            command = setting_option(setting)(command)
         return command
 
     return decorate
 
 
 def duration_of(given: str, option: str) -> float:
-    """A duration that was given with an option, seconds."""
+    """Parse an option's value as a duration in seconds."""
     try:
         return duration_s(given)
-    except ValueError as fault:
-        raise ConfigurationError(f"{option}: {given!r} isn't {fault}") from None
+    except ValueError as exc:
+        raise ConfigurationError(f"{option}: {given!r} is not {exc}") from None
 
 
 def find(settings: RootSettings) -> RootDirectory:
-    """The data directory, which was made before; it isn't locked."""
+    """Open the existing data directory without locking it."""
     from rendezvous.directory import find_directory
 
     return find_directory(settings.data)
 
 
 def keystore_of(settings: RootSettings) -> Path:
-    """Where the key that pays is."""
+    """Return the path of the payer key's keystore."""
     return settings.chain_key or find(settings).wallet
 
 
 def payer_of(settings: RootSettings) -> Address:
-    """The address of the key that pays."""
+    """Return the address of the payer key."""
     from rendezvous.chain.keystore import keystore_address
 
     return keystore_address(keystore_of(settings))
 
 
 def rpc_of(settings: RootSettings) -> str:
-    """The JSON-RPC of the chain's node."""
+    """Return the JSON-RPC URL, which must be configured."""
     if settings.rpc is None:
-        raise ConfigurationError("which chain isn't known", hint="give --rpc, such as http://127.0.0.1:8545")
+        raise ConfigurationError("no Ethereum node is configured", hint="pass --rpc, such as http://127.0.0.1:8545")
     return settings.rpc
 
 
 @contextlib.contextmanager
 def open_node(settings: RootSettings, *, chain_id: int | None = None) -> Iterator[ChainReader]:
-    """The chain's node, which is of this chain where one is named."""
+    """Connect to the Ethereum node and verify its chain ID, if one is given."""
     from swarm.eth.chain_reader import open_chain_reader
 
     with open_chain_reader(rpc_of(settings)) as node:
@@ -98,20 +98,20 @@ def open_node(settings: RootSettings, *, chain_id: int | None = None) -> Iterato
 
 
 def contract_of(settings: RootSettings) -> Address:
-    """The address of the contract: the given one, or that which was deployed from the data directory."""
-    kept = None if settings.contract is not None else find(settings).contract()
-    address = settings.with_contract(kept).contract
+    """Return the address from ``--contract``, or that of the contract deployed from the data directory."""
+    deployed = None if settings.contract is not None else find(settings).contract()
+    address = settings.with_contract(deployed).contract
     if address is None:
         raise ConfigurationError(
-            "which contract isn't known: none was deployed from here",
-            hint="give --contract; or swarm-root contract deploy makes one",
+            "no contract has been deployed from this data directory",
+            hint="pass --contract, or run swarm-root contract deploy",
         )
     return address
 
 
 @contextlib.contextmanager
 def paying(settings: RootSettings) -> Iterator[tuple[ChainReader, Address, Address]]:
-    """The node, the contract, and whose key pays; refused where the ledger's money is somewhere else."""
+    """Yield the node, contract and payer, after checking that the ledger uses the same chain and contract."""
     from rendezvous.chain.reconcile import check_same
 
     address = payer_of(settings)
@@ -124,7 +124,7 @@ def paying(settings: RootSettings) -> Iterator[tuple[ChainReader, Address, Addre
 
 
 def show_facts(facts: Mapping[str, str]) -> None:
-    """Print a line a fact."""
+    """Print names and values in two aligned columns."""
     width = max(map(len, facts))
     for name, value in facts.items():
         click.echo(f"{name:<{width}}  {value}")
@@ -132,10 +132,11 @@ def show_facts(facts: Mapping[str, str]) -> None:
 
 @contextlib.contextmanager
 def open_ledger_engine(settings: RootSettings, *, migrates: bool = True) -> Iterator[Engine]:
-    """The ledger's database, with tables of this version; a running root may have it open too.
+    """Open the ledger database and, by default, migrate it. A running root may have it open too.
 
     Raises:
-        ConfigurationError: the root's ledger isn't in its directory, and isn't named: an invite would go to a new one.
+        ConfigurationError: The root uses an external ledger and ``--ledger`` is missing. Continuing would write to a
+            new database that the root never reads.
     """
     from rendezvous.ledger.db.engine import open_engine
     from rendezvous.ledger.db.migrate import migrate
@@ -146,8 +147,8 @@ def open_ledger_engine(settings: RootSettings, *, migrates: bool = True) -> Iter
     has_run = settings.ledger is None and find(settings).swarm.url is not None
     if migrates and has_run and not Path(engine.url.database or "").exists():
         raise ConfigurationError(
-            f"the ledger that this root ran on isn't in {settings.data}",
-            hint="name it with --ledger, as the root's is: postgresql://db.example/swarm",
+            f"this root's ledger is not in {settings.data}",
+            hint="pass the same --ledger as the root uses, such as postgresql://db.example/swarm",
         )
     try:
         if migrates:
@@ -158,7 +159,7 @@ def open_ledger_engine(settings: RootSettings, *, migrates: bool = True) -> Iter
 
 
 def read_money(settings: RootSettings, query: Callable[[MoneyReader], T]) -> T:
-    """Ask what the ledger has of money."""
+    """Run a query on the ledger's payment tables."""
     from rendezvous.ledger.reader import LedgerReader
     from rendezvous.money.reader import MoneyReader
 
@@ -167,10 +168,10 @@ def read_money(settings: RootSettings, query: Callable[[MoneyReader], T]) -> T:
 
 
 def apply(settings: RootSettings, *ops: Op) -> Any:
-    """Do operations in one transaction, as a writer beside the root's own; answers the last one's answer.
+    """Apply operations directly to the ledger in one transaction, and return the last result.
 
     Raises:
-        ConfigurationError: one was refused.
+        ConfigurationError: An operation was rejected.
     """
     import time
 
@@ -179,12 +180,12 @@ def apply(settings: RootSettings, *ops: Op) -> Any:
     with open_ledger_engine(settings) as engine:
         core = LedgerCore(engine)
         try:
-            answers = core.apply(ops, now=time.time()).answers
+            results = core.apply(ops, now=time.time()).answers
         finally:
             core.close()
-    for answer in answers:
-        if isinstance(answer, Exception):
-            raise answer
-        if isinstance(answer, Refusal):
-            raise ConfigurationError(answer.message, hint="nothing was changed")
-    return answers[-1]
+    for result in results:
+        if isinstance(result, Exception):
+            raise result
+        if isinstance(result, Refusal):
+            raise ConfigurationError(result.message, hint="nothing was changed")
+    return results[-1]

@@ -1,4 +1,4 @@
-"""``swarm-root migrate``: the ledger's tables brought up to this version, checked, copied to a file and back."""
+"""The ``migrate`` commands, which migrate, back up and restore the ledger."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from rendezvous.settings import RootSettings
 
-#: What ``migrate --check`` exits with where tables are to be changed.
+#: Exit code of ``migrate --check`` if migrations are pending.
 EXIT_BEHIND: Final = 1
 
 
@@ -27,96 +27,98 @@ EXIT_BEHIND: Final = 1
     invoke_without_command=True,
     epilog="""\b
 Examples:
-  # bring the tables up to this version; run does it too
+  # apply pending migrations (run also does this)
   swarm-root migrate
-  # say what that would do, and exit with 1 where it would do something
+  # list pending migrations without applying them
   swarm-root migrate --check --ledger postgresql://db.example/swarm
-  # copy the ledger to a file while roots run
+  # back up the ledger while roots are running
   swarm-root migrate backup /backups/ledger-1
-  # … and back, with all roots stopped
+  # restore it, after stopping all roots
   swarm-root migrate restore /backups/ledger-1
 """,
 )
-@click.option("--check", is_flag=True, help="change nothing; exit with 1 where tables are to be changed")
+@click.option("--check", is_flag=True, help="Change nothing, and exit with code 1 if migrations are pending.")
 @options("data", "ledger")
 @click.pass_context
 def migrate(context: click.Context, /, check: bool, settings: RootSettings) -> None:
-    """Bring the ledger's tables up to date; copy it and back.
+    """Migrate, back up or restore the ledger.
 
-    The options --data and --ledger come before backup or restore, too.
+    Without a subcommand, applies pending schema migrations. Put --data and --ledger before the subcommand.
     """
     context.obj = settings
     if context.invoked_subcommand is not None:
         if check:
-            raise ConfigurationError("--check goes with no backup and no restore", hint="leave one of them out")
+            raise ConfigurationError("--check cannot be used with backup or restore", hint="remove one of them")
         return
     from rendezvous.ledger.db.migrate import look
-    from rendezvous.ledger.db.migrate import migrate as bring_up
+    from rendezvous.ledger.db.migrate import migrate as migrate_ledger
 
-    with existing_ledger(settings) as (engine, where):
-        found = look(engine) if check else bring_up(engine)
-    if not found.missing:
-        click.echo(f"the ledger at {where} is this version's (tables {found.present})")
+    with existing_ledger(settings) as (engine, ledger_name):
+        schema = look(engine) if check else migrate_ledger(engine)
+    if not schema.missing:
+        click.echo(f"the ledger at {ledger_name} is up to date (schema {schema.present})")
         return
-    was = "has no tables yet" if found.present is None else f"has tables {found.present}"
+    state = "has no tables yet" if schema.present is None else f"has schema {schema.present}"
     if check:
-        click.echo(f"the ledger at {where} {was}; this version would apply {', '.join(found.missing)}")
+        click.echo(f"the ledger at {ledger_name} {state}; pending migrations: {', '.join(schema.missing)}")
         context.exit(EXIT_BEHIND)
-    click.echo(f"the ledger at {where} {was.replace('has', 'had', 1)}; applied {', '.join(found.missing)}")
+    click.echo(f"the ledger at {ledger_name} {state.replace('has', 'had', 1)}; applied {', '.join(schema.missing)}")
 
 
 @migrate.command(
     examples=[
-        ("to a file that isn't there yet", "swarm-root migrate backup /backups/ledger-1"),
-        ("of roots that share one", "swarm-root migrate --ledger postgresql://db.example/swarm backup /backups/one"),
+        ("back up to a new file", "swarm-root migrate backup /backups/ledger-1"),
+        ("with PostgreSQL", "swarm-root migrate --ledger postgresql://db.example/swarm backup /backups/one"),
     ]
 )
 @click.argument("file", type=click.Path(path_type=Path))
 @click.pass_obj
 def backup(settings: RootSettings, file: Path) -> None:
-    """Copy the ledger to FILE, as it is at one moment; roots may be running.
+    """Write a snapshot of the ledger to FILE.
 
-    PostgreSQL's pg_dump does it where the ledger is there. Keep swarm.key and the blocks as well: a ledger without them
-    names results that nobody has.
+    Roots can keep running. PostgreSQL ledgers are copied with pg_dump. The snapshot does not include swarm.key or the
+    stored results; use `swarm-root backup` for a full backup.
     """
     from rendezvous.ledger.backup import back_up
 
-    with existing_ledger(settings) as (engine, where):
+    with existing_ledger(settings) as (engine, ledger_name):
         size_bytes = back_up(engine, file)
-    click.echo(f"copied the ledger at {where} to {file}, {size_bytes} bytes")
+    click.echo(f"copied the ledger at {ledger_name} to {file}, {size_bytes} bytes")
 
 
 @migrate.command(
     examples=[
-        ("with all roots stopped", "swarm-root migrate restore /backups/ledger-1"),
-        ("of roots that share one", "swarm-root migrate --ledger postgresql://db.example/swarm restore /backups/one"),
+        ("after stopping all roots", "swarm-root migrate restore /backups/ledger-1"),
+        ("with PostgreSQL", "swarm-root migrate --ledger postgresql://db.example/swarm restore /backups/one"),
     ]
 )
 @click.argument("file", type=click.Path(path_type=Path, exists=True, dir_okay=False))
 @click.pass_obj
 def restore(settings: RootSettings, file: Path) -> None:
-    """Replace the ledger by the copy in FILE. All roots must be stopped; what came after the copy is forgotten.
+    """Replace the ledger with the snapshot in FILE.
 
-    Tasks that were completed since are done again. In a swarm that pays, the chain is looked at before anything is
-    paid twice.
+    Stop all roots first. Changes made since the snapshot are lost, and tasks completed since then run again. A paid
+    swarm checks the chain first, so that nothing is paid twice.
     """
-    from rendezvous.ledger.backup import restore as put_back
+    from rendezvous.ledger.backup import restore as restore_ledger
     from swarm.protocol.identity import lock_directory
 
-    with existing_ledger(settings, existing=False) as (engine, where):
-        alone = lock_directory(settings.data) if engine.dialect.name == "sqlite" else contextlib.nullcontext()
-        with alone:
-            put_back(engine, file)
-    click.echo(f"the ledger at {where} is the copy in {file}")
+    with existing_ledger(settings, existing=False) as (engine, ledger_name):
+        lock = lock_directory(settings.data) if engine.dialect.name == "sqlite" else contextlib.nullcontext()
+        with lock:
+            restore_ledger(engine, file)
+    click.echo(f"restored the ledger at {ledger_name} from {file}")
 
 
 @contextlib.contextmanager
 def existing_ledger(settings: RootSettings, *, existing: bool = True) -> Iterator[tuple[Engine, str]]:
-    """The ledger's database, and its name; one that must exist isn't made by looking for it."""
+    """Yield the unmigrated ledger and its display name. With ``existing``, a missing SQLite file is an error."""
     from rendezvous.ledger.db.errors import name_of
 
     with open_ledger_engine(settings, migrates=False) as engine:
-        where = name_of(engine.url)
+        ledger_name = name_of(engine.url)
         if existing and engine.dialect.name == "sqlite" and not Path(engine.url.database or "").exists():
-            raise ConfigurationError(f"there is no ledger at {where}", hint="name it with --ledger or --data")
-        yield engine, where
+            raise ConfigurationError(
+                f"there is no ledger at {ledger_name}", hint="set its location with --ledger or --data"
+            )
+        yield engine, ledger_name

@@ -1,7 +1,7 @@
-"""The commands of ``swarm-root`` that ask the running root: pause, quarantine, pin, fail, revoke, and their undoing.
+"""Operator commands that call a running root's API instead of opening the ledger.
 
-Each is one call of the door with the operator's key of the data directory, or with that of ``--key-file`` where the
-root runs elsewhere: the directory's key goes to the directory's door alone. Nothing here opens the ledger.
+They authenticate with ``--key-file`` or with the data directory's operator key. The directory's key is only ever sent
+to that directory's own root.
 """
 
 from __future__ import annotations
@@ -26,368 +26,402 @@ from swarm.errors import ConfigurationError
 if TYPE_CHECKING:
     from swarm.api.http import DoorHttp
 
-#: What one import carries at most: below the door's own caps.
+#: Size limits for one import request, set below the API's limits.
 PIECE_LINES: Final = 5_000
 PIECE_BYTES: Final = 3 * 1024 * 1024
 
 
-_why = click.option("--why", required=True, metavar="TEXT", help="the reason, kept in the history and shown by why")
-_reason = click.option("--why", default="", metavar="TEXT", help="the reason, kept in the history")
+_required_reason = click.option(
+    "--why", required=True, metavar="TEXT", help="Reason, shown in the audit log and by 'swarm why'."
+)
+_optional_reason = click.option("--why", default="", metavar="TEXT", help="Reason, shown in the audit log.")
 
 
 def _command(*examples: tuple[str, str], name: str | None = None) -> Callable[[Callable[..., Any]], click.Command]:
-    """A command that is called with the root's door, and has the options that say which root, and whose key."""
+    """Define a command that has the connection options and receives an API client as its first argument."""
 
     def decorate(function: Callable[..., Any]) -> click.Command:
         @options("data")
-        @click.option("--url", help="the door's URL; by default where this data directory's root ran last")
+        @click.option("--url", help="The root's URL.  [default: the data directory's last known URL]")
         @click.option(
             "--key-file",
             type=click.Path(path_type=Path),
-            help="an operator's key; by default the data directory's, for its own door",
+            help="File that contains an operator key. Required unless the URL is that of the data directory's root.",
         )
         @functools.wraps(function, updated=())
-        def run(settings: RootSettings, url: str | None, key_file: Path | None, **given: Any) -> Any:
-            with open_door(*_door_of(settings, url, key_file)) as door:
-                return function(door, **given)
+        def run(settings: RootSettings, url: str | None, key_file: Path | None, **kwargs: Any) -> Any:
+            with open_door(*_resolve_credentials(settings, url, key_file)) as door:
+                return function(door, **kwargs)
 
         parameters: list[click.Option] = vars(run)["__click_params__"]
-        parameters += getattr(function, "__click_params__", [])  # the command's own come first in its help
+        parameters += getattr(function, "__click_params__", [])  # listed first in the help
         return click.command(name=name, cls=Command, examples=examples)(run)
 
     return decorate
 
 
 def open_door(url: str, key: str) -> DoorHttp:
-    """A root's door, by an operator's key."""
+    """Create an API client that authenticates with an operator key."""
     from swarm.api.http import DoorHttp
 
-    return DoorHttp(url, key, hint="is the root running? --url says where else it is")
+    return DoorHttp(url, key, hint="check that the root is running, or pass its --url")
 
 
-def _ask(door: DoorHttp, method: str, path: str, body: bytes | None = None) -> dict[str, Any]:
+def _request(door: DoorHttp, method: str, path: str, body: bytes | None = None) -> dict[str, Any]:
     from swarm.api.http import data_of
 
     return data_of(door.send(method, path, body=body), dict[str, Any])
 
 
 def _get(door: DoorHttp, path: str) -> dict[str, Any]:
-    return _ask(door, "GET", path)
+    return _request(door, "GET", path)
 
 
-def _do(door: DoorHttp, action: str, **body: Any) -> dict[str, Any]:
-    """Have an operator's action done."""
-    return _ask(door, "POST", f"/v1/admin/{action}", orjson.dumps(body))
+def _post_action(door: DoorHttp, action: str, **body: Any) -> dict[str, Any]:
+    return _request(door, "POST", f"/v1/admin/{action}", orjson.dumps(body))
 
 
-def _door_of(settings: RootSettings, url: str | None, key_file: Path | None) -> tuple[str, str]:
-    """A door's URL and an operator's key for it.
+def _resolve_credentials(settings: RootSettings, url: str | None, key_file: Path | None) -> tuple[str, str]:
+    """Return the root's URL and an operator key for it.
 
     Raises:
-        ConfigurationError: there is no root or key where one was looked for.
+        ConfigurationError: The URL is unknown, or no key for it is available.
     """
     from swarm.urls.canonical import is_same
 
     url = None if url is None else door_address(url)
     if url is None or key_file is None:
         directory = find(settings)
-        its_door = directory.swarm.url
-        if url is not None and (its_door is None or not is_same(url, its_door)):
-            whose = its_door or "a root that never ran"
+        saved_url = directory.swarm.url
+        if url is not None and (saved_url is None or not is_same(url, saved_url)):
+            key_owner = saved_url or "a root that has never run"
             raise ConfigurationError(
-                f"no key for {url} was given: the one in {directory.path} is for {whose}; nothing was sent",
-                hint=f"--key-file names an operator's key; where it is one root: {directory.operator_key_file}",
+                f"no key for {url}: the key in {directory.path} is for {key_owner}; nothing was sent",
+                hint="pass an operator key with --key-file; if this is the same root, use "
+                f"{directory.operator_key_file}",
             )
-        url = url or its_door
+        url = url or saved_url
         key_file = key_file or directory.operator_key_file
     if url is None:
-        raise ConfigurationError("the root never ran, so where its door is isn't known", hint="give --url")
+        raise ConfigurationError("the root's URL is unknown because it has never run", hint="pass --url")
     try:
         return url.rstrip("/"), key_line(key_file.read_text(errors="replace"))
-    except OSError as fault:
-        raise ConfigurationError(f"{key_file}: {fault.strerror}", hint="--key-file names an operator's key") from fault
+    except OSError as exc:
+        raise ConfigurationError(f"{key_file}: {exc.strerror}", hint="pass an operator key with --key-file") from exc
 
 
-_host = click.option("--host", help="only the tasks of this site")
-_job = click.option("--job", help="only the tasks of this job")
+_host_option = click.option("--host", help="Apply only to this host.")
+_job_option = click.option("--job", help="Apply only to this job.")
 
 
 @_command(
-    ("everything", 'swarm-root pause --why "the network is being repaired"'),
-    ("one site", 'swarm-root pause --host example.com --why "its owner called"'),
-    ("one job", 'swarm-root pause --job JOB --why "wrong selector"'),
+    ("pause the whole swarm", 'swarm-root pause --why "network maintenance"'),
+    ("pause one site", 'swarm-root pause --host example.com --why "requested by the site owner"'),
+    ("pause one job", 'swarm-root pause --job JOB --why "wrong selector"'),
 )
-@_host
-@_job
-@_why
+@_host_option
+@_job_option
+@_required_reason
 def pause(door: DoorHttp, host: str | None, job: str | None, why: str) -> None:
-    """Grant nothing any more: of the swarm, a host or a job. What workers hold already they may finish."""
-    answer = _do(door, "pause", host=host, job=job, why=why)
-    ending = f" --{answer['scope']} {answer['name']}" if answer.get("name") else ""
-    click.echo(f"paused: {_named(answer)}; swarm-root resume{ending} ends it")
+    """Pause the swarm, a host or a job.
 
-
-@_command(("everything", "swarm-root resume"), ("one site", "swarm-root resume --host example.com --why solved"))
-@_host
-@_job
-@_reason
-def resume(door: DoorHttp, host: str | None, job: str | None, why: str) -> None:
-    """End a pause of the swarm, a host or a job."""
-    answer = _do(door, "resume", host=host, job=job, why=why)
-    click.echo(f"resumed: {_named(answer)}")
-
-
-def _named(answer: dict[str, Any]) -> str:
-    return " ".join(part for part in (answer["scope"], answer.get("name")) if part)
-
-
-@_command(
-    ("for the usual half hour", 'swarm-root quarantine 0x71C… example.com --why "it is being blocked"'),
-    ("for a day", 'swarm-root quarantine 0x71C… example.com --for 1d --why "its address is listed"'),
-)
-@click.argument("worker")
-@click.argument("host")
-@click.option("--for", "for_", default="30m", show_default=True, help="how long")
-@_why
-def quarantine(door: DoorHttp, worker: str, host: str, for_: str, why: str) -> None:
-    """Keep WORKER off HOST for a while. What it holds of it goes back.
-
-    WORKER is an address, or ADDRESS:INSTANCE where it has several workers.
+    No new tasks are granted. Workers can finish the tasks that they already hold.
     """
-    answer = _do(door, "quarantine", worker=worker, host=host, for_s=duration_of(for_, "--for"), why=why)
-    requeued = answer.get("requeued", 0)
-    click.echo(f"{answer['worker']} gets nothing of {answer['host']}; tasks that wait again: {requeued}")
-
-
-@_command(("a worker that a site takes again", "swarm-root unquarantine 0x71C… example.com"))
-@click.argument("worker")
-@click.argument("host")
-@_reason
-def unquarantine(door: DoorHttp, worker: str, host: str, why: str) -> None:
-    """End the quarantine of WORKER on HOST."""
-    answer = _do(door, "unquarantine", worker=worker, host=host, why=why)
-    host = answer["host"]
-    click.echo(f"{answer['worker']} may have tasks of {'all sites' if host == '*' else host} again")
+    response = _post_action(door, "pause", host=host, job=job, why=why)
+    flags = f" --{response['scope']} {response['name']}" if response.get("name") else ""
+    click.echo(f"paused: {_format_target(response)}; to resume, run: swarm-root resume{flags}")
 
 
 @_command(
-    ("one worker of a network at a time", 'swarm-root apart example.com --why "its owner asked"'),
-    ("as many as there are again", 'swarm-root apart example.com --end --why "its owner allows it"'),
+    ("resume the swarm", "swarm-root resume"),
+    ("resume one site", "swarm-root resume --host example.com --why resolved"),
+)
+@_host_option
+@_job_option
+@_optional_reason
+def resume(door: DoorHttp, host: str | None, job: str | None, why: str) -> None:
+    """Resume the swarm, a host or a job."""
+    response = _post_action(door, "resume", host=host, job=job, why=why)
+    click.echo(f"resumed: {_format_target(response)}")
+
+
+def _format_target(response: dict[str, Any]) -> str:
+    return " ".join(part for part in (response["scope"], response.get("name")) if part)
+
+
+@_command(
+    ("quarantine a worker for 30 minutes", 'swarm-root quarantine 0x71C… example.com --why "it is being blocked"'),
+    ("for a day", 'swarm-root quarantine 0x71C… example.com --for 1d --why "IP address is blocklisted"'),
+)
+@click.argument("worker")
+@click.argument("host")
+@click.option("--for", "for_", default="30m", show_default=True, help="Duration of the quarantine.")
+@_required_reason
+def quarantine(door: DoorHttp, worker: str, host: str, for_: str, why: str) -> None:
+    """Temporarily exclude a worker from a host.
+
+    The worker's active tasks for HOST are requeued. WORKER is an Ethereum address, or ADDRESS:INSTANCE if several
+    workers share the address.
+    """
+    response = _post_action(door, "quarantine", worker=worker, host=host, for_s=duration_of(for_, "--for"), why=why)
+    requeued = response.get("requeued", 0)
+    click.echo(f"{response['worker']} is quarantined from {response['host']}; tasks requeued: {requeued}")
+
+
+@_command(("after the site unblocks the worker", "swarm-root unquarantine 0x71C… example.com"))
+@click.argument("worker")
+@click.argument("host")
+@_optional_reason
+def unquarantine(door: DoorHttp, worker: str, host: str, why: str) -> None:
+    """Lift a worker's quarantine on a host."""
+    response = _post_action(door, "unquarantine", worker=worker, host=host, why=why)
+    host = response["host"]
+    click.echo(f"{response['worker']} is no longer quarantined from {'all sites' if host == '*' else host}")
+
+
+@_command(
+    ("set the limit", 'swarm-root apart example.com --why "requested by the site owner"'),
+    ("remove the limit", 'swarm-root apart example.com --end --why "no longer needed"'),
 )
 @click.argument("host")
-@click.option("--end", is_flag=True, help="let them together again")
-@_why
+@click.option("--end", is_flag=True, help="Remove the limit.")
+@_required_reason
 def apart(door: DoorHttp, host: str, end: bool, why: str) -> None:
-    """One worker of a network (/24, /48) at a time for HOST."""
-    answer = _do(door, "apart", host=host, apart=not end, why=why)
-    said = "are kept apart" if answer["apart"] else "may work together"
-    click.echo(f"workers of one network {said} on {answer['host']}")
+    """Limit a host to one worker per network.
+
+    No two workers in the same IPv4 /24 or IPv6 /48 network will hold tasks for HOST at the same time (anti-affinity).
+    """
+    response = _post_action(door, "apart", host=host, apart=not end, why=why)
+    limit = "one worker" if response["apart"] else "any number of workers"
+    click.echo(f"{response['host']}: {limit} per network")
 
 
-@_command(("what holds now, by whom and why", "swarm-root rules"))
+@_command(("list the rules, with their authors and reasons", "swarm-root rules"))
 def rules(door: DoorHttp) -> None:
-    """List what operators ordered that holds.
+    """List active operator rules.
 
-    That is pauses, pinned versions, hosts whose workers are kept apart, and quarantines.
+    Rules are pauses, approved versions, per-network limits and quarantines.
     """
     cursor: str | None = ""
     while cursor is not None:
         page = _get(door, f"/v1/rules{cursor}")
-        for one in page["items"]:
-            named = [one[field] for field in ("worker", "host", "job", "name", "version") if field in one]
-            left = age(one["left_s"]) if "left_s" in one else ""
-            told = [one["kind"], " ".join(named) or "swarm", left, one.get("who", ""), one.get("why", "")]
-            click.echo("\t".join(told))
+        for rule in page["items"]:
+            targets = [rule[field] for field in ("worker", "host", "job", "name", "version") if field in rule]
+            remaining = age(rule["left_s"]) if "left_s" in rule else ""
+            columns = [rule["kind"], " ".join(targets) or "swarm", remaining, rule.get("who", ""), rule.get("why", "")]
+            click.echo("\t".join(columns))
         cursor = f"?cursor={page['next']}" if "next" in page else None
 
 
-@_command(("who is kept off what, and how versions fare", "swarm-root policy"))
+@_command(("show the current state", "swarm-root policy"))
 def policy(door: DoorHttp) -> None:
-    """Show quarantines, profiles, and success by version."""
-    found = _get(door, "/v1/admin/policy")
-    page = found
+    """Show quarantines, profiles and success rates.
+
+    Success rates are grouped by worker and executor version.
+    """
+    report = _get(door, "/v1/admin/policy")
+    page = report
     while page.get("next") is not None:
         page = _get(door, f"/v1/admin/policy?cursor={page['next']}")
         for name in ("quarantines", "profiles", "versions"):
-            found[name] += page[name]
-    for one in found["quarantines"]:
-        by = one.get("who") or "the count"
-        click.echo(f"quarantine\t{one['worker']}\t{one['host']}\t{age(one['left_s'])}\t{by}\t{one['why']}")
-    for one in found["profiles"]:
-        click.echo(f"profile\t{one['name']}\t{one['worker']}\t{one['state']}\t{one['challenges']} challenges")
-    for one in found["versions"]:
-        of = one["done"] + one["failed"]
-        ran = f"{one['kind']} {one['version']}\tworker {one['worker']}"
-        click.echo(f"version\t{ran}\t{one['success_rate']:.1%} of {of}")
-    counted, second = found["quarantines_counted"], found["quarantines_second_order"]
+            report[name] += page[name]
+    for entry in report["quarantines"]:
+        author = entry.get("who") or "automatic"
+        click.echo(f"quarantine\t{entry['worker']}\t{entry['host']}\t{age(entry['left_s'])}\t{author}\t{entry['why']}")
+    for entry in report["profiles"]:
+        click.echo(f"profile\t{entry['name']}\t{entry['worker']}\t{entry['state']}\t{entry['challenges']} challenges")
+    for entry in report["versions"]:
+        total = entry["done"] + entry["failed"]
+        versions = f"{entry['kind']} {entry['version']}\tworker {entry['worker']}"
+        click.echo(f"version\t{versions}\t{entry['success_rate']:.1%} of {total}")
+    automatic, second_order = report["quarantines_counted"], report["quarantines_second_order"]
     click.echo(
-        f"quarantines after blocks so far\t{counted}, {second} of them of workers that had taken over another's tasks"
+        f"automatic quarantines\t{automatic}, including {second_order} of workers that took over another worker's tasks"
     )
 
 
 @_command(
-    ("only workers of this version get tasks", 'swarm-root approve-version worker 0.1.0 --why "0.2.0 leaks"'),
-    ("only this version of an executor", 'swarm-root approve-version scrape 2 --why "the audited one"'),
+    ("allow only one worker version", 'swarm-root approve-version worker 0.1.0 --why "memory leak in 0.2.0"'),
+    ("allow only one executor version", 'swarm-root approve-version scrape 2 --why "audited"'),
     (
-        "take it off; with none left every version may",
+        "withdraw an approval",
         'swarm-root approve-version scrape 2 --withdraw --why "fixed"',
     ),
     name="approve-version",
 )
 @click.argument("name", metavar="worker|KIND")
 @click.argument("version")
-@click.option("--withdraw", is_flag=True, help="take the version off the pinned ones")
-@_why
+@click.option("--withdraw", is_flag=True, help="Withdraw the approval.")
+@_required_reason
 def approve_version(door: DoorHttp, name: str, version: str, withdraw: bool, why: str) -> None:
-    """Grant tasks to pinned versions only.
+    """Grant tasks only to approved versions.
 
-    That is a version of the worker program, or of a kind's executor: workers with another one get no such tasks.
+    Pass `worker` to approve a version of the worker program, or a task kind to approve a version of its executor. If no
+    version is approved, all versions are allowed.
     """
-    answer = _do(door, "approve-version", name=name, version=version, approved=not withdraw, why=why)
-    versions = answer.get("versions", [])
-    for warning in answer.get("warnings", []):
+    response = _post_action(door, "approve-version", name=name, version=version, approved=not withdraw, why=why)
+    versions = response.get("versions", [])
+    for warning in response.get("warnings", []):
         click.echo(f"warning: {warning}", err=True)
-    click.echo(f"{name}: only {', '.join(versions)}" if versions else f"{name}: every version")
+    click.echo(f"{name}: only {', '.join(versions)}" if versions else f"{name}: all versions")
 
 
 @_command(
-    ("a task that can't end well: a dead letter at once", 'swarm-root fail TASK --why "the site asked us to stop"'),
-    ("count an attempt as failed and try again later", 'swarm-root fail TASK --retry --why "hangs on that worker"'),
-    ("queue it again later", "swarm retry TASK"),
+    ("fail a task permanently", 'swarm-root fail TASK --why "the site asked us to stop"'),
+    ("fail only the current attempt", 'swarm-root fail TASK --retry --why "hangs on that worker"'),
+    ("requeue a failed task", "swarm retry TASK"),
 )
 @click.argument("tasks", nargs=-1, required=True, metavar="TASK...")
-@click.option("--retry", is_flag=True, help="let it wait for its next attempt, where it has one left")
-@_why
+@click.option("--retry", is_flag=True, help="Retry the task later if it has attempts left.")
+@_required_reason
 def fail(door: DoorHttp, tasks: tuple[str, ...], retry: bool, why: str) -> int:
-    """Fail tasks by hand; whoever works on one is told at once."""
-    answer = _do(door, "fail", tasks=tasks, why=why, retry=retry)
-    faults = 0
-    for one in answer["tasks"]:
-        error = one.get("error")
-        faults += error is not None
-        click.echo(f"{one['task']}\t" + (f"{error['code']}: {error['message']}" if error else one["status"]))
-    return 1 if faults else 0
+    """Mark tasks as failed.
+
+    Workers that are running them are notified immediately.
+    """
+    response = _post_action(door, "fail", tasks=tasks, why=why, retry=retry)
+    errors = 0
+    for outcome in response["tasks"]:
+        error = outcome.get("error")
+        errors += error is not None
+        click.echo(f"{outcome['task']}\t" + (f"{error['code']}: {error['message']}" if error else outcome["status"]))
+    return 1 if errors else 0
 
 
 @_command(
-    ("a requester", 'swarm-root revoke alice --why "left the team"'),
-    ("a worker: its session ends, its tasks wait again", 'swarm-root revoke 0x71C… --why "sends broken results"'),
+    ("revoke a requester", 'swarm-root revoke alice --why "left the team"'),
+    ("disconnect a worker and requeue its tasks", 'swarm-root revoke 0x71C… --why "sends broken results"'),
 )
 @click.argument("owner")
-@_why
+@_required_reason
 def revoke(door: DoorHttp, owner: str, why: str) -> None:
-    """Shut OWNER out, at once.
+    """Revoke a user's or worker's access immediately.
 
-    All keys of it are revoked: of a requester's or operator's name, or of a worker's address. A revoked worker ends
-    with exit code 5 and isn't enrolled again (see admit); a name may get a new key (keys add).
+    OWNER is the name of a requester or operator, or a worker's address. All of its keys are revoked. A revoked worker
+    exits with code 5 and cannot enrol again until you `admit` it. To give a user a new key, use `keys add`.
     """
-    answer = _do(door, "revoke", owner=owner, why=why)
-    click.echo("keys revoked: {keys}; sessions ended: {sessions}; tasks that wait again: {requeued}".format(**answer))
+    response = _post_action(door, "revoke", owner=owner, why=why)
+    click.echo("keys revoked: {keys}; sessions closed: {sessions}; tasks requeued: {requeued}".format(**response))
 
 
-@_command(("a worker that was repaired", 'swarm-root admit 0x71C… --why "new disk"'))
+@_command(("readmit a repaired worker", 'swarm-root admit 0x71C… --why "new disk"'))
 @click.argument("address")
-@_why
+@_required_reason
 def admit(door: DoorHttp, address: str, why: str) -> None:
-    """Let a revoked worker enrol again. It needs a join link, as any newcomer."""
-    _do(door, "admit", owner=address, why=why)
+    """Allow a revoked worker to enrol again.
+
+    Like any new worker, it needs a join link.
+    """
+    _post_action(door, "admit", owner=address, why=why)
     click.echo(f"{address} may enrol again")
 
 
-@_command(("the latest", "swarm-root history"), ("more", "swarm-root history --limit 200"))
-@click.option("--limit", type=click.IntRange(1, 500), default=20, show_default=True, help="how many at most")
+@_command(("show recent actions", "swarm-root history"), ("show more", "swarm-root history --limit 200"))
+@click.option("--limit", type=click.IntRange(1, 500), default=20, show_default=True, help="Maximum number of entries.")
 def history(door: DoorHttp, limit: int) -> None:
-    """List what operators did, and why. The newest comes first."""
+    """Show the audit log of operator actions, newest first."""
     items = _get(door, f"/v1/admin/acts?limit={limit}")["items"]
     if not items:
-        click.echo("no operator did anything by hand yet", err=True)
-    for one in items:
-        click.echo(f"{_clock(one['at'])}\t{one['who']}\t{one['act']}\t{one['subject']}\t{one['why']}")
+        click.echo("No operator actions yet.", err=True)
+    for entry in items:
+        click.echo(f"{_format_time(entry['at'])}\t{entry['who']}\t{entry['act']}\t{entry['subject']}\t{entry['why']}")
 
 
-@_command(("what is wrong now", "swarm-root alerts"))
+@_command(("check for problems", "swarm-root alerts"))
 def alerts(door: DoorHttp) -> None:
-    """List what is wrong now, and what to do. --alert-webhook posts it."""
-    found = _get(door, "/v1/alerts")["items"]
-    for alert in found:
-        click.echo(f"{_clock(alert['since'])}\t{alert['code']}\t{alert.get('subject', '')}\t{alert['message']}")
+    """List active alerts and suggested fixes.
+
+    To be notified of alerts, run the root with --alert-webhook.
+    """
+    active = _get(door, "/v1/alerts")["items"]
+    for alert in active:
+        click.echo(f"{_format_time(alert['since'])}\t{alert['code']}\t{alert.get('subject', '')}\t{alert['message']}")
         click.echo(f"\t{alert['hint']}")
-    if not found:
-        click.echo("no alert lasts", err=True)
+    if not active:
+        click.echo("No active alerts.", err=True)
 
 
-@_command(("a link for this browser, or one on a telephone", "swarm-root dashboard"))
+@_command(("get a link to open in any browser", "swarm-root dashboard"))
 def dashboard(door: DoorHttp) -> None:
-    """Print a link that opens the dashboard, logged in. It serves once, within some minutes."""
-    answer = _ask(door, "POST", "/login-links")
-    click.echo(answer["url"])
-    click.echo(f"this link logs in once, within {answer['for_s'] / 60:.0f} minutes", err=True)
+    """Print a login link for the dashboard.
+
+    The link works once and expires after a few minutes.
+    """
+    response = _request(door, "POST", "/login-links")
+    click.echo(response["url"])
+    click.echo(f"this link works once and expires in {response['for_s'] / 60:.0f} minutes", err=True)
 
 
 @click.group()
 def queue() -> None:
-    """Look at what waits, write it to a file, take a file in."""
+    """Inspect, export and import queued tasks."""
 
 
-@_command(("what waits, and for which sites", "swarm-root queue show"), name="show")
+@_command(("summarise the queue", "swarm-root queue show"), name="show")
 def show_queue(door: DoorHttp) -> None:
-    """Show how many tasks wait, for how long, and for which hosts."""
-    answer = _get(door, "/v1/queue")
+    """Show the queue's size, age and hosts."""
+    response = _get(door, "/v1/queue")
     for name in ("pending", "waiting", "active", "oldest_ready_s"):
-        if answer.get(name) is not None:
-            click.echo(f"{name}\t{answer[name]}")
-    for host in answer.get("hosts", []):
+        if response.get(name) is not None:
+            click.echo(f"{name}\t{response[name]}")
+    for host in response.get("hosts", []):
         click.echo(f"{host['host']}\t{host['ready']}")
 
 
-@_command(("to a file", "swarm-root queue export > queue.jsonl"), name="export")
+@_command(("export to a file", "swarm-root queue export > queue.jsonl"), name="export")
 def export_queue(door: DoorHttp) -> None:
-    """Write the waiting tasks to standard output: JSON lines, each a task with its id, job and owner."""
-    with door.stream("GET", "/v1/queue/export") as answer:
-        for chunk in answer.iter_bytes():
+    """Write queued tasks to standard output as JSON Lines.
+
+    Each line contains a task with its ID, job and owner.
+    """
+    with door.stream("GET", "/v1/queue/export") as response:
+        for chunk in response.iter_bytes():
             sys.stdout.buffer.write(chunk)
 
 
 @_command(
-    ("what another root exported", "swarm-root queue import queue.jsonl"),
-    ("from a queue in Redis", "… | swarm-root queue import -"),
+    ("import another root's export", "swarm-root queue import queue.jsonl"),
+    ("read from standard input", "… | swarm-root queue import -"),
     name="import",
 )
 @click.argument("file", type=click.File("rb"))
 def import_queue(door: DoorHttp, file: Any) -> int:
-    """Submit the tasks of FILE, JSON lines. Owners and jobs stay; taking a file in twice makes nothing twice."""
-    created = duplicates = refused = before = 0
-    for lines in _pieces(file):
-        answer = _ask(door, "POST", "/v1/queue/import", b"".join(lines))
-        created, duplicates = created + answer["created"], duplicates + answer["duplicates"]
-        refused += answer["refused"]
-        for fault in answer.get("faults", []):
-            click.echo(f"line {before + fault['line']}: {fault['code']}: {fault['message']}", err=True)
-        before += len(lines)
-    click.echo(f"{created} tasks created, {duplicates} were there already, {refused} lines refused")
-    return 1 if refused else 0
+    """Submit tasks from a JSON Lines file.
+
+    Owners and jobs are preserved. Importing a file twice does not create duplicates.
+    """
+    created = duplicates = rejected = offset = 0
+    for lines in _batch_lines(file):
+        response = _request(door, "POST", "/v1/queue/import", b"".join(lines))
+        created, duplicates = created + response["created"], duplicates + response["duplicates"]
+        rejected += response["refused"]
+        for error in response.get("faults", []):
+            click.echo(f"line {offset + error['line']}: {error['code']}: {error['message']}", err=True)
+        offset += len(lines)
+    click.echo(f"{created} tasks created, {duplicates} already existed, {rejected} lines rejected")
+    return 1 if rejected else 0
 
 
 for _command in (show_queue, export_queue, import_queue):
     queue.add_command(_command)
 
 
-def _pieces(file: Iterable[bytes]) -> Iterator[list[bytes]]:
-    """A file's lines, as many together as one call may carry."""
-    piece: list[bytes] = []
+def _batch_lines(file: Iterable[bytes]) -> Iterator[list[bytes]]:
+    """Yield batches of lines that each fit in one request."""
+    batch: list[bytes] = []
     size_bytes = 0
     for line in file:
-        if piece and (len(piece) >= PIECE_LINES or size_bytes + len(line) > PIECE_BYTES):
-            yield piece
-            piece, size_bytes = [], 0
-        piece.append(line)
+        if batch and (len(batch) >= PIECE_LINES or size_bytes + len(line) > PIECE_BYTES):
+            yield batch
+            batch, size_bytes = [], 0
+        batch.append(line)
         size_bytes += len(line)
-    if piece:
-        yield piece
+    if batch:
+        yield batch
 
 
-def _clock(at: float) -> str:
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at))
+def _format_time(timestamp: float) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(timestamp))
 
 
 COMMANDS: Final = (
