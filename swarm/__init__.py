@@ -1,6 +1,6 @@
-"""What every member of the swarm shares, and the worker.
+"""The client, the worker and the code that they share with the root.
 
-``swarm`` is trio throughout; the root lives in ``rendezvous`` and is asyncio. Nothing here imports ``rendezvous``.
+This package uses trio. The root is in ``rendezvous``, which uses asyncio and is never imported from here.
 """
 
 from typing import TYPE_CHECKING, Any
@@ -18,7 +18,7 @@ __all__ = ["__version__", "acrawl", "crawl"]
 
 
 def __getattr__(name: str) -> Any:
-    """What one takes from here is imported when it is asked for: the programs don't need it."""
+    """Import the crawl functions lazily, so that the command-line programs start faster."""
     if name in {"acrawl", "crawl"}:
         from swarm import crawling
 

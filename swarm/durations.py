@@ -1,4 +1,4 @@
-"""Durations in words."""
+"""Duration formatting."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ __all__ = ["age"]
 
 
 def age(seconds: float) -> str:
-    """A duration in its largest fitting unit: ``12 s``, ``5 min``, ``3 h``, ``2 d``."""
+    """Format a duration in a suitable unit: ``12 s``, ``5 min``, ``3 h`` or ``2 d``."""
     for unit, unit_s in (("d", 86_400), ("h", 3_600), ("min", 60)):
         if seconds >= 2 * unit_s:
             return f"{seconds / unit_s:.0f} {unit}"

@@ -1,30 +1,29 @@
-"""Every exception of the project, split by who is to blame.
+"""The exception hierarchy.
 
-Refusals (a lost claim, a stale fence) are values, not exceptions: see ``swarm.model.Refusal``. What is raised here is
-a fault::
+Expected rejections, such as a lost claim or a stale fence, are returned as ``swarm.model.Refusal`` values. Exceptions
+are reserved for errors, and expose their details as attributes::
 
     SwarmError
-    ├── ClosedError              we closed it: used after close, or the session is shutting down
-    │   └── QueueClosed          … a queue
-    ├── PeerError                the other side broke the protocol
-    │   ├── MalformedInput       bytes that don't parse, or break a cap
-    │   ├── ContentMismatch      bytes that don't hash to the CID they were asked by
-    │   ├── UntrustedSettings    settings that aren't signed by the key we trust
-    │   └── RpcSaid              the chain's node answered with an error (its code, message, data)
-    ├── UnreachableError         nobody answered in time
-    │   ├── DoorUnreachable      … the door
-    │   ├── IpfsUnreachable      … the IPFS address
-    │   │   └── BlockNotFound    … for one block: it answered that it doesn't have it
-    │   ├── LedgerUnavailable    … the database, or its disk is full
-    │   ├── QueueUnreachable     … the server that keeps a queue
-    │   └── RpcUnreachable       … the chain's node
-    ├── StoreFull                a block doesn't fit: our cap is reached, or the disk is full
-    ├── DoorRefused              the door answered with an error (its code, message, status)
-    ├── BadRun                   a run lost access to the site, or lost its rows
-    └── ConfigurationError       the operator or worker configured it wrongly
-        └── DirectoryLocked      another process uses this data directory
-
-Data is in attributes, not only in the message.
+    ├── ClosedError
+    │   └── QueueClosed
+    ├── PeerError
+    │   ├── MalformedInput
+    │   ├── ContentMismatch
+    │   ├── UntrustedSettings
+    │   └── RpcError
+    ├── UnreachableError
+    │   ├── ApiUnreachable
+    │   ├── IpfsUnreachable
+    │   │   └── BlockNotFound
+    │   ├── LedgerUnavailable
+    │   ├── QueueUnreachable
+    │   └── RpcUnreachable
+    ├── StoreFull
+    ├── ApiError
+    ├── JobPaused
+    ├── BadRun
+    └── ConfigurationError
+        └── DirectoryLocked
 """
 
 from __future__ import annotations
@@ -53,9 +52,10 @@ __all__ = [
 
 
 class SwarmError(Exception):
-    """The base of all faults; ``hint`` says what to do, where there is something to do.
+    """The base class of the project's exceptions.
 
-    A traceback shows the hint as a note: in a program of others nobody else prints it.
+    Attributes:
+        hint: A suggested fix, or None. It is also added as a note, so that it appears in tracebacks.
     """
 
     hint: str | None
@@ -68,23 +68,23 @@ class SwarmError(Exception):
 
 
 class ClosedError(SwarmError):
-    """We closed it ourselves."""
+    """A resource was used after it was closed, or while it was shutting down."""
 
 
 class QueueClosed(ClosedError):
-    """The queue was closed; what is in flight stays in flight."""
+    """The queue was closed. Unacknowledged messages remain in flight."""
 
 
 class PeerError(SwarmError):
-    """The other side broke the protocol."""
+    """The remote side violated the protocol."""
 
 
 class MalformedInput(PeerError):
-    """Bytes from outside that don't parse, or break a cap."""
+    """External input cannot be parsed or exceeds a limit."""
 
 
 class ContentMismatch(PeerError):
-    """Bytes that don't hash to the CID they were asked by."""
+    """Content does not match the requested CID, which is available as ``cid``."""
 
     def __init__(self, cid: str, message: str) -> None:
         super().__init__(message)
@@ -92,11 +92,16 @@ class ContentMismatch(PeerError):
 
 
 class UntrustedSettings(PeerError):
-    """Settings that aren't signed by the key this worker trusts."""
+    """The root's settings are not signed by the trusted key."""
 
 
 class UnreachableError(SwarmError):
-    """Nobody answered in time; ``address`` is what was tried."""
+    """A service could not be reached or did not respond in time.
+
+    Attributes:
+        address: The service's URL or address.
+        reason: A description of the failure.
+    """
 
     def __init__(self, address: str, reason: str, *, hint: str | None = None) -> None:
         super().__init__(f"{address}: {reason}", hint=hint)
@@ -105,80 +110,80 @@ class UnreachableError(SwarmError):
 
 
 class DoorUnreachable(UnreachableError):
-    """The door didn't answer."""
+    """The root's API could not be reached."""
 
 
 class IpfsUnreachable(UnreachableError):
-    """The IPFS address didn't answer, or answered with a fault of its own."""
+    """The IPFS node could not be reached or returned a server error."""
 
 
 class BlockNotFound(IpfsUnreachable):
-    """The IPFS address answered, but doesn't have the block; ``cid`` is the block."""
+    """The IPFS node responded, but does not have the block ``cid``."""
 
     def __init__(self, address: str, cid: str) -> None:
-        super().__init__(address, f"it doesn't have {cid}")
+        super().__init__(address, f"block {cid} not found")
         self.cid = cid
 
 
 class LedgerUnavailable(UnreachableError):
-    """The database didn't answer, or can't write (a full disk)."""
+    """The database is unreachable or cannot be written, for example because its disk is full."""
 
 
 class QueueUnreachable(UnreachableError):
-    """The server that keeps a queue didn't answer, or can't do what was asked of it now."""
+    """The queue server is unreachable or temporarily unable to handle the request."""
 
 
 class RpcUnreachable(UnreachableError):
-    """The chain's node didn't answer in time, or with something that is no JSON-RPC."""
+    """The Ethereum node did not respond in time, or its response was not valid JSON-RPC."""
 
 
 class RpcSaid(PeerError):
-    """The chain's node answered with an error.
+    """The Ethereum node returned an error.
 
     Attributes:
-        code: JSON-RPC's.
-        message: the node's own words; they differ from client to client.
-        data: what a reverting call returned: the contract's error, ABI-encoded; empty where there is none.
+        code: The JSON-RPC error code.
+        message: The error message, which varies between node implementations.
+        data: The ABI-encoded contract error if the call reverted, otherwise empty.
     """
 
     def __init__(self, code: int, message: str, data: bytes = b"") -> None:
-        super().__init__(f"the chain's node said: {message} ({code})")
+        super().__init__(f"the Ethereum node returned an error: {message} ({code})")
         self.code = code
         self.message = message
         self.data = data
 
 
 class StoreFull(SwarmError):
-    """A block doesn't fit; nothing of it was stored.
+    """A block could not be stored. Nothing was written.
 
-    Attributes:
-        where: the directory or address.
-        limit_bytes: the cap that was reached; None where the disk itself is full.
-        why: what else keeps it from being written, such as a damaged file.
+    Args:
+        where: The store's directory or address.
+        limit_bytes: The size limit that was reached, or None if the disk is full.
+        why: Any other cause, such as a damaged file.
     """
 
     def __init__(
         self, where: str, *, limit_bytes: int | None = None, why: str | None = None, hint: str | None = None
     ) -> None:
         if why is not None:
-            reason, way_out = why, "bring it back from a copy"
+            reason, default_hint = why, "restore it from a backup"
         elif limit_bytes is not None:
-            reason, way_out = f"its cap of {limit_bytes} bytes is reached", "raise --max-disk, or free some space"
+            reason, default_hint = f"reached the limit of {limit_bytes} bytes", "raise --max-disk, or free some space"
         else:
-            reason, way_out = "no space is left on its disk", "free some space on that disk"
-        super().__init__(f"{where}: {reason}", hint=hint or way_out)
+            reason, default_hint = "no space left on the disk", "free some space on that disk"
+        super().__init__(f"{where}: {reason}", hint=hint or default_hint)
         self.where = where
         self.limit_bytes = limit_bytes
 
 
 class DoorRefused(SwarmError):
-    """The door answered with an error.
+    """The root's API returned an error response.
 
     Attributes:
-        code: the stable code (``swarm.model.RefusalCode`` where this version knows it).
-        status: the HTTP status.
-        retry_after_s: when to ask again, seconds, or None.
-        details: what the door added.
+        code: The stable error code. Codes known to this version are listed in ``swarm.model.RefusalCode``.
+        status: The HTTP status.
+        retry_after_s: The number of seconds to wait before retrying, or None.
+        details: Additional data about the error.
     """
 
     def __init__(
@@ -198,7 +203,7 @@ class DoorRefused(SwarmError):
 
 
 class JobPaused(SwarmError):
-    """A job waits for somebody to look at it: a field doesn't give any more what it gave."""
+    """A job was paused for review because a field's selector stopped matching as it did before."""
 
 
 class BadRun(SwarmError):
@@ -206,8 +211,8 @@ class BadRun(SwarmError):
 
 
 class ConfigurationError(SwarmError):
-    """The operator or the worker's owner configured it wrongly."""
+    """A setting, argument or local file is invalid."""
 
 
 class DirectoryLocked(ConfigurationError):
-    """Another process uses this data directory."""
+    """Another process is using the data directory."""

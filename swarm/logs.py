@@ -1,9 +1,10 @@
-"""How the project logs: structlog, JSON unless on a terminal, to standard error. Secrets never.
+"""Logging with structlog, to standard error. Output is JSON except on a terminal, and secrets are redacted.
 
-Event names are past tense (``task_completed``), facts are keys. Libraries' own lines come to the same stream by
-``logging``, from the level that ``LIBRARY_LEVELS`` gives them. Nothing is set up at import: an entry point calls
-``configure`` once, or ``configure_unless_done`` in a program of others. What such a program merely calls is no entry
-point: it takes ``write_unless_done``, which leaves ``logging`` alone.
+Event names use the past tense (``task_completed``) and data goes in keys. Records from the ``logging`` module are
+written to the same stream, subject to ``LIBRARY_LEVELS``.
+
+Nothing is configured at import time. Entry points call ``configure``, or ``configure_unless_done`` when embedded in
+another application. Library functions call ``write_unless_done``, which does not touch ``logging``.
 """
 
 from __future__ import annotations
@@ -31,9 +32,8 @@ __all__ = [
     "write_unless_done",
 ]
 
-#: facts/skeleton.md §7: what these say below this level is noise. libp2p warns at each served DHT request and each
-#: dead peer; its host, its dialers and what reads a connection log each peer that hung up as an error; httpx tells
-#: each request.
+#: Minimum levels for noisy libraries. libp2p warns about every DHT request and dead peer, and its host, dialers and
+#: multiplexer log every disconnect as an error. httpx logs every request.
 LIBRARY_LEVELS: Final[Mapping[str, int]] = {
     "alembic": logging.WARNING,
     "libp2p": logging.ERROR,
@@ -51,52 +51,52 @@ LIBRARY_LEVELS: Final[Mapping[str, int]] = {
     "asyncio": logging.WARNING,
 }
 
-#: Libraries whose lines peers cause: each of their loggers gets so many lines in so many seconds, or a peer that
-#: sends nonsense all day fills the disk.
+#: Libraries whose log records remote peers can trigger. Each of their loggers is rate-limited, so that a misbehaving
+#: peer cannot fill the disk.
 PEERS_LIBRARIES: Final = ("libp2p", "zeroconf")
 PEERS_LINES: Final = 10
 PEERS_LINES_PER_S: Final = 60.0
 
-#: A key is a secret if a part of its name is one of these words; ``key_id`` and the like are not.
+#: A value is redacted if its key contains one of these words or equals one of the names below. ``key_id`` is not.
 _SECRET_WORDS: Final = frozenset(
     {"authorization", "cookie", "cookies", "invite", "password", "passwd", "psk", "secret", "seed", "token"}
 )
 _SECRET_NAMES: Final = frozenset({"api_key", "eth_key", "private_key", "key"})
-_HIDDEN: Final = "…"
+_REDACTED: Final = "…"
 
 
-_work: ContextVar[tuple[str, int] | None] = ContextVar("work", default=None)
+_current_task: ContextVar[tuple[str, int] | None] = ContextVar("work", default=None)
 
 
 class working_on:
-    """Name a task and its fence in every line that is logged in this block (structlog's own way costs ten times)."""
+    """A context manager that adds a task ID and fence to log lines, at a tenth of the cost of structlog's own."""
 
-    __slots__ = ("_token", "_work")
+    __slots__ = ("_task", "_token")
 
     def __init__(self, task: str, fence: int) -> None:
-        self._work = (task, fence)
+        self._task = (task, fence)
 
     def __enter__(self) -> None:
-        self._token = _work.set(self._work)
+        self._token = _current_task.set(self._task)
 
     def __exit__(self, *_: object) -> None:
-        _work.reset(self._token)
+        _current_task.reset(self._token)
 
 
-def _name_work(_: Any, __: str, facts: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-    work = _work.get()
-    if work is not None:
-        facts.setdefault("task_id", work[0])
-        facts.setdefault("fence", work[1])
-    return facts
+def _add_task_context(_: Any, __: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
+    task = _current_task.get()
+    if task is not None:
+        event.setdefault("task_id", task[0])
+        event.setdefault("fence", task[1])
+    return event
 
 
 class LineBudget:
-    """Bounds how often a line is written that unknown peers can cause.
+    """A rate limit for log lines that untrusted peers can trigger.
 
     Args:
-        lines: how many are written in any ``per_s``, seconds, at most.
-        clock: monotonic seconds.
+        lines: The maximum number of lines in any period of ``per_s`` seconds.
+        clock: A monotonic clock, in seconds.
     """
 
     def __init__(self, lines: int, *, per_s: float, clock: Callable[[], float] = time.monotonic) -> None:
@@ -104,40 +104,40 @@ class LineBudget:
         self._per_s = per_s
         self._clock = clock
         self._written: deque[float] = deque(maxlen=lines)
-        self._held_back = 0
+        self._suppressed = 0
 
     def take(self) -> int | None:
-        """How many lines were held back since the last one, where one more may be written now; else None."""
+        """Return None if this line must be suppressed, and otherwise the number suppressed since the last one."""
         now = self._clock()
         if len(self._written) == self._lines and now - self._written[0] < self._per_s:
-            self._held_back += 1
+            self._suppressed += 1
             return None
         self._written.append(now)
-        held_back, self._held_back = self._held_back, 0
-        return held_back
+        suppressed, self._suppressed = self._suppressed, 0
+        return suppressed
 
 
-class _Sparingly(logging.Filter):
-    """Holds back what ``PEERS_LIBRARIES`` say beyond their budgets."""
+class _RateLimitFilter(logging.Filter):
+    """A filter that rate-limits the loggers of ``PEERS_LIBRARIES``."""
 
     def __init__(self) -> None:
         super().__init__()
         self._budgets: dict[str, LineBudget] = {}
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Whether a record is written; one that follows on others that weren't says how many."""
+        """Drop records over the limit, and add their count to the next record that passes."""
         if record.name.partition(".")[0] not in PEERS_LIBRARIES:
             return True
         budget = self._budgets.setdefault(record.name, LineBudget(PEERS_LINES, per_s=PEERS_LINES_PER_S))
-        held_back = budget.take()
-        if held_back:
-            record.held_back = held_back
-        return held_back is not None
+        suppressed = budget.take()
+        if suppressed:
+            record.held_back = suppressed
+        return suppressed is not None
 
 
 @functools.lru_cache(maxsize=1024)
 def is_secret_name(name: str) -> bool:
-    """Whether a value of this name must not be shown."""
+    """Return whether a value with this name must be redacted."""
     words = name.lower().replace("-", "_")
     return words in _SECRET_NAMES or not _SECRET_WORDS.isdisjoint(words.split("_"))
 
@@ -145,120 +145,119 @@ def is_secret_name(name: str) -> bool:
 def configure(
     *, level: str = "info", json: bool | None = None, stream: TextIO | None = None, libraries: bool = True
 ) -> None:
-    """Set up logging for this process. May be called again.
+    """Configure logging for this process. Calling it again replaces the configuration.
 
     Args:
-        level: the lowest level that is shown: debug, info, warning or error.
-        json: one JSON object a line; None: unless ``stream`` is a terminal.
-        stream: where lines go; standard error unless told.
-        libraries: take in what comes by ``logging`` as well.
+        level: The minimum level: debug, info, warning or error.
+        json: Whether to write JSON lines. Defaults to True unless ``stream`` is a terminal.
+        stream: The output stream. Defaults to standard error.
+        libraries: Whether to include records from the ``logging`` module.
     """
     stream = sys.stderr if stream is None else stream
     shared, renderer = _processors(stream, json=json)
-    # Our own lines don't go through ``logging``: there is one a task, and that way costs a fifth of a small one.
+    # Bypass ``logging`` for our own lines. There is one per task, and ``logging`` would cost a fifth of a small task.
     structlog.configure(
         processors=[*shared, *renderer],
-        logger_factory=lambda *_: _Lines(stream),
+        logger_factory=lambda *_: _LineWriter(stream),
         wrapper_class=structlog.make_filtering_bound_logger(logging.getLevelNamesMapping()[level.upper()]),
         cache_logger_on_first_use=True,
     )
     if libraries:
-        _take_libraries(stream, level, shared, renderer)
+        _capture_stdlib_logging(stream, level, shared, renderer)
     quieten_libraries()
 
 
 def configure_unless_done(level: str) -> None:
-    """Set up logging in a program that isn't ours, as far as it hasn't done so by itself.
+    """Configure logging unless the host application has already done so.
 
-    Left alone, structlog writes every line to standard output, from debug on. What the program logs by ``logging`` is
-    its own: where it has a handler, libraries' lines go there and nowhere else.
+    By default, structlog would write every level to standard output. If the application has a ``logging`` handler,
+    library records go only to that handler.
     """
-    for_now = any(isinstance(one, _WriteForNow) for one in structlog.get_config()["processors"])
-    if for_now or not structlog.is_configured():
+    uses_fallback = any(isinstance(processor, _FallbackWriter) for processor in structlog.get_config()["processors"])
+    if uses_fallback or not structlog.is_configured():
         configure(level=level, libraries=not logging.getLogger().handlers)
 
 
 def write_unless_done(level: str) -> None:
-    """Have our own lines go to standard error in a program that isn't ours, and only calls us.
+    """Send this project's log lines to standard error until structlog is configured.
 
-    Nothing of ``logging`` is touched, and whoever sets up structlog afterwards, as ``configure_unless_done`` does, is
-    heeded.
+    The ``logging`` module is not touched, and any later structlog configuration takes precedence.
     """
     if not structlog.is_configured():
         shared, renderer = _processors(sys.stderr, json=None)
-        # all of it in the processors: a program that configures these alone is rid of ours
-        structlog.configure(processors=[_OnlyFrom(level), *shared, *renderer, _WriteForNow(sys.stderr)])
+        # Set only processors, so that an application that replaces them removes this fallback entirely.
+        structlog.configure(processors=[_LevelFilter(level), *shared, *renderer, _FallbackWriter(sys.stderr)])
 
 
 def _processors(
     stream: TextIO, *, json: bool | None
 ) -> tuple[list[structlog.typing.Processor], list[structlog.typing.Processor]]:
-    """What is done to every line, and what makes text of it."""
+    """Return the shared processors and the rendering processors."""
     shared: list[structlog.typing.Processor] = [
         structlog.contextvars.merge_contextvars,
-        _name_work,
+        _add_task_context,
         structlog.processors.add_log_level,
         structlog.processors.TimeStamper(fmt="iso", utc=True),
-        _hide_secrets,
+        _redact_secrets,
     ]
     if not stream.isatty() if json is None else json:
         return shared, [structlog.processors.format_exc_info, structlog.processors.JSONRenderer(serializer=_as_json)]
-    return shared, [_console(stream)]
+    return shared, [_console_renderer(stream)]
 
 
-def _take_libraries(
+def _capture_stdlib_logging(
     stream: TextIO,
     level: str,
     shared: list[structlog.typing.Processor],
     renderer: list[structlog.typing.Processor],
 ) -> None:
-    """Have what comes by ``logging`` written as our own lines are."""
+    """Format records from the ``logging`` module like our own lines."""
     handler = logging.StreamHandler(stream)
     handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(
-            foreign_pre_chain=[*shared, _name_foreign],
+            foreign_pre_chain=[*shared, _wrap_library_record],
             processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, *renderer],
         )
     )
     handler.set_name("swarm")
-    handler.addFilter(_Sparingly())
+    handler.addFilter(_RateLimitFilter())
     root = logging.getLogger()
-    for old in [one for one in root.handlers if one.get_name() == "swarm"]:
+    for old in [existing for existing in root.handlers if existing.get_name() == "swarm"]:
         root.removeHandler(old)
     root.addHandler(handler)
     root.setLevel(level.upper())
 
 
 def quieten_libraries() -> None:
-    """Apply ``LIBRARY_LEVELS``; again after libp2p's import, which takes its logger off ours (facts/skeleton.md §7)."""
+    """Apply ``LIBRARY_LEVELS``. Call this again after importing libp2p, which disables propagation on its logger."""
     for name, level in LIBRARY_LEVELS.items():
         logger = logging.getLogger(name)
         logger.setLevel(level)
         logger.propagate = True
 
 
-def _console(stream: TextIO) -> structlog.typing.Processor:
-    """For a terminal. Tracebacks without the frames' variables: keys are among them."""
+def _console_renderer(stream: TextIO) -> structlog.typing.Processor:
+    """Return a terminal renderer whose tracebacks omit local variables, which may contain keys."""
     return structlog.dev.ConsoleRenderer(colors=stream.isatty(), exception_formatter=structlog.dev.plain_traceback)
 
 
-class _Lines:
-    """Writes our own lines; a reader that went away doesn't stop the work."""
+class _LineWriter:
+    """A structlog logger that ignores write errors, so that a closed pipe does not stop the program."""
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
 
     def msg(self, line: str) -> None:
-        """Write one line, in one piece."""
-        with contextlib.suppress(OSError, ValueError):  # closed, or its disk is full
+        """Write a line with a single call, so that threads do not interleave."""
+        with contextlib.suppress(OSError, ValueError):  # closed stream or full disk
             self._stream.write(line + "\n")
             self._stream.flush()
 
     debug = info = warning = error = critical = msg
 
 
-class _OnlyFrom:
-    """Drops what is logged below a level."""
+class _LevelFilter:
+    """A processor that drops events below a level."""
 
     def __init__(self, level: str) -> None:
         self._levels = logging.getLevelNamesMapping()
@@ -270,11 +269,11 @@ class _OnlyFrom:
         return event
 
 
-class _WriteForNow:
-    """The last processor, until somebody sets up structlog: it writes by itself."""
+class _FallbackWriter:
+    """A final processor that writes the line itself, used until structlog is configured."""
 
     def __init__(self, stream: TextIO) -> None:
-        self._lines = _Lines(stream)
+        self._lines = _LineWriter(stream)
 
     def __call__(self, _: Any, __: str, line: Any) -> NoReturn:
         self._lines.msg(line)
@@ -284,23 +283,23 @@ class _WriteForNow:
 def _as_json(event: Any, **options: Any) -> str:
     try:
         return orjson.dumps(event, default=options.get("default")).decode()
-    except TypeError:  # an integer of more than 64 bits, or a key that isn't text
+    except TypeError:  # an integer wider than 64 bits, or a non-string key
         return json_module.dumps(event, ensure_ascii=False, **options)
 
 
-def _hide_secrets(_: Any, __: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
+def _redact_secrets(_: Any, __: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
     for name in event:
         if name != "event" and is_secret_name(name):
-            event[name] = _HIDDEN
+            event[name] = _REDACTED
     return event
 
 
-def _name_foreign(logger: Any, _: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-    """A library's line keeps its text as ``said`` under one event name, so that ours stay a closed set."""
+def _wrap_library_record(logger: Any, _: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
+    """Log a library's message as ``library_logged`` with the text in ``said``, so that event names stay a fixed set."""
     event["said"] = event.pop("event")
     record = event.get("_record")
     event["library"] = record.name if record is not None else getattr(logger, "name", "?")
-    if held_back := getattr(record, "held_back", 0):
-        event["held_back"] = held_back
+    if suppressed := getattr(record, "held_back", 0):
+        event["held_back"] = suppressed
     event["event"] = "library_logged"
     return event

@@ -1,11 +1,11 @@
-"""Settings, each declared once: name, default, unit, environment variable, help; parsed once into a frozen section.
+"""Declarative settings.
 
-A section is an ``attrs.frozen`` class whose fields are made by ``setting``. From that one declaration come the command
-line option, the environment variable, the help text, the docs and the parser. An entry point calls ``load`` with what
-its command line gave and the environment; everything below it gets the section, or keyword arguments of it.
+A section is an ``attrs.frozen`` class whose fields are declared with ``setting``. Each declaration provides the
+command-line option, environment variable, help text, documentation and parser. An entry point calls ``load`` once and
+passes the section, or values from it, to the code that needs them.
 
-This module reads no file and no environment by itself, and knows no command line library. It looks once whether a
-data directory of earlier days is there.
+This module does not read ``os.environ`` or depend on a CLI library. Its only file system access is to check for an
+existing data directory.
 """
 
 from __future__ import annotations
@@ -42,13 +42,13 @@ __all__ = [
 
 ENVIRONMENT_PREFIX: Final = "SWARM_"
 
-#: Variables of the project that belong to no section: the client's profile and the path of the tests' Kubo.
+#: Environment variables of the client and the development tools, which belong to no section.
 OTHER_VARIABLES: Final = frozenset(
     {"SWARM_CACHE", "SWARM_KEY", "SWARM_KUBO", "SWARM_PROFILE", "SWARM_URL", "SWARM_VENV"}
 )
 
 _METADATA: Final = "swarm_setting"
-_UNITS_OF_BYTES: Final = {
+_BYTE_UNITS: Final = {
     "": 1,
     "b": 1,
     "k": 1000,
@@ -68,28 +68,29 @@ _UNITS_OF_BYTES: Final = {
     "ti": 1024**4,
     "tib": 1024**4,
 }
-_UNITS_OF_TIME: Final = {"": 1.0, "ms": 0.001, "s": 1.0, "m": 60.0, "min": 60.0, "h": 3600.0, "d": 86_400.0}
+_TIME_UNITS: Final = {"": 1.0, "ms": 0.001, "s": 1.0, "m": 60.0, "min": 60.0, "h": 3600.0, "d": 86_400.0}
 
 S = TypeVar("S")
 
 
 @attrs.frozen(kw_only=True)
 class Declared:
-    """One setting of a section, as declared.
+    """The declaration of one setting.
 
     Args:
-        field: the attribute of the section.
-        option: the command line option, without dashes.
-        variable: the environment variable.
-        default: what applies where nothing is said.
-        unit: what a bare number means, for people.
-        help: one sentence.
-        parse: text → value; raises ``ValueError`` with a clause that says what is taken.
-        many: may be given several times; in the environment separated by commas.
-        secret: its value is never shown.
-        hidden: not in ``--help``; for tests and experts.
-        choices: all texts that are taken, where they are few.
-        in_data_home: the default is a directory below ``~/.local/share``, or below ``XDG_DATA_HOME`` where that is set.
+        field: The attribute name in the section.
+        option: The command-line option, without leading dashes.
+        variable: The environment variable.
+        default: The default value.
+        unit: The unit of a bare number, for display.
+        help: The help text.
+        parse: Converts a string to a value. On failure, it raises ``ValueError`` with a noun phrase that describes
+            valid input.
+        many: Whether the option can be repeated. In the environment, values are separated by commas.
+        secret: Whether the value must never be displayed.
+        hidden: Whether to omit the option from ``--help``.
+        choices: The valid values, if there is a fixed set.
+        in_data_home: Whether the default directory moves from ``~/.local/share`` to ``XDG_DATA_HOME`` if that is set.
     """
 
     field: str
@@ -107,7 +108,7 @@ class Declared:
 
     @property
     def shown_default(self) -> str:
-        """The default as one would type it, such as ``30d``, or said in words; empty where there is none."""
+        """The default formatted for help, such as ``30d``, or an empty string if there is none."""
         match self.default:
             case None:
                 return self.unit or ""
@@ -118,18 +119,18 @@ class Declared:
             case int(size) if self.unit == "bytes":
                 return f"{size / 1000**3:g}GB" if size >= 1000**3 else f"{size / 1024**2:g}MiB"
             case float(time_s) if self.unit == "seconds":
-                unit = next(unit for unit in ("d", "h", "m", "s") if not time_s % _UNITS_OF_TIME[unit])
-                return f"{time_s / _UNITS_OF_TIME[unit]:g}{unit}"
+                unit = next(unit for unit in ("d", "h", "m", "s") if not time_s % _TIME_UNITS[unit])
+                return f"{time_s / _TIME_UNITS[unit]:g}{unit}"
             case int(number) | float(number):
                 return f"{number:g} {self.unit or ''}".strip()
             case other:
                 return str(other)
 
     def read(self, given: str | Sequence[str], *, source: str) -> Any:
-        """Parse what was given; ``source`` names where, for the error.
+        """Parse a value. ``source`` is the option or variable to name in errors.
 
         Raises:
-            ConfigurationError: the text isn't a value of this setting.
+            ConfigurationError: The value is invalid.
         """
         texts = [given] if isinstance(given, str) else list(given)
         try:
@@ -137,13 +138,13 @@ class Declared:
                 return tuple(self.parse(text) for text in texts)
             (single,) = texts
             return self.parse(single)
-        except ValueError as fault:
-            shown = "the given secret" if self.secret else f"{given!r}"
-            raise ConfigurationError(f"{source}: {shown} isn't {fault}", hint=self.help) from fault
+        except ValueError as exc:
+            display = "the secret value" if self.secret else f"{given!r}"
+            raise ConfigurationError(f"{source}: {display} is not {exc}", hint=self.help) from exc
 
 
 def setting(
-    help: str,  # noqa: A002 -- it *is* the help
+    help: str,  # noqa: A002 -- the conventional name, as in argparse and click
     *,
     default: Any = attrs.NOTHING,
     parse: Callable[[str], Any],
@@ -157,15 +158,15 @@ def setting(
     """Declare a field of a section.
 
     Args:
-        help: one sentence, lower case, without a full stop.
-        default: the value where nothing is said; a required setting has none.
-        parse: text → value, see ``Declared``.
-        option: the option's name where it isn't the field's.
-        unit: what a bare number means.
-        many: may be given several times; the value is a tuple.
-        secret: keep it out of ``repr``, logs and errors.
-        hidden: keep it out of ``--help``.
-        in_data_home: see ``Declared``.
+        help: The help text, in lower case and without a full stop. It is also used as an error hint.
+        default: The default value. Omit it for a required setting.
+        parse: Converts a string to a value; see ``Declared``.
+        option: The option name, if it differs from the field name.
+        unit: The unit of a bare number.
+        many: Whether the option can be repeated. If so, the value is a tuple.
+        secret: Whether to omit the value from ``repr``, logs and errors.
+        hidden: Whether to omit the option from ``--help``.
+        in_data_home: See ``Declared``.
     """
     if many and default is attrs.NOTHING:
         default = ()
@@ -175,29 +176,29 @@ def setting(
 
 
 def declared(section: type, *, prefix: str = ENVIRONMENT_PREFIX) -> tuple[Declared, ...]:
-    """All settings of a section, in the order of their declaration."""
+    """Return a section's settings in declaration order."""
     return tuple(_declared(section, prefix))
 
 
 def _declared(section: type, prefix: str) -> Iterator[Declared]:
     for field in attrs.fields(section):
-        told = field.metadata.get(_METADATA)
-        if told is None:
+        metadata = field.metadata.get(_METADATA)
+        if metadata is None:
             continue
-        option = told["option"] or field.name.replace("_", "-")
+        option = metadata["option"] or field.name.replace("_", "-")
         yield Declared(
             field=field.name,
             option=option,
             variable=prefix + option.replace("-", "_").upper(),
             default=field.default,
-            unit=told["unit"],
-            help=told["help"],
-            parse=told["parse"],
-            many=told["many"],
-            secret=told["secret"],
-            hidden=told["hidden"],
-            choices=getattr(told["parse"], "choices", ()),
-            in_data_home=told["in_data_home"],
+            unit=metadata["unit"],
+            help=metadata["help"],
+            parse=metadata["parse"],
+            many=metadata["many"],
+            secret=metadata["secret"],
+            hidden=metadata["hidden"],
+            choices=getattr(metadata["parse"], "choices", ()),
+            in_data_home=metadata["in_data_home"],
         )
 
 
@@ -210,67 +211,72 @@ def load(
     other_variables: Collection[str] = (),
     other_prefixes: Sequence[str] = (),
 ) -> S:
-    """Make a section: the command line wins over the environment, and that over the default.
+    """Build a section. Command-line values override the environment, which overrides the defaults.
 
     Args:
-        section: the ``attrs`` class.
-        given: texts by field name, as the command line had them; None or () is "not given". A value that isn't text
-            is taken as already parsed (for programs that compose a section themselves).
-        environment: the environment; variables that begin with ``prefix`` have to be known.
-        prefix: what this program's variables begin with.
-        other_variables: variables of other programs that may stand in the same environment.
-        other_prefixes: prefixes of other programs' variables.
+        section: The ``attrs`` class.
+        given: Command-line values by field name. None and () mean unset. Values other than strings are treated as
+            already parsed.
+        environment: The environment. Unknown variables that start with ``prefix`` are errors.
+        prefix: The prefix of this program's variables.
+        other_variables: Other programs' variables to ignore.
+        other_prefixes: Other programs' prefixes to ignore.
 
     Raises:
-        ConfigurationError: a value that can't be parsed, a required one that is missing, or an unknown name; the
-            message names the nearest.
+        ConfigurationError: A value is invalid or missing, or a name is unknown.
     """
     settings = declared(section, prefix=prefix)
-    fields = {one.field for one in settings}
+    fields = {declaration.field for declaration in settings}
     for name in given:
         if name not in fields:
-            raise _unknown("setting", name, fields)
-    variables = {one.variable for one in settings} | OTHER_VARIABLES | set(other_variables)
+            raise _unknown_name_error("setting", name, fields)
+    variables = {declaration.variable for declaration in settings} | OTHER_VARIABLES | set(other_variables)
     for name in environment:
         if name.startswith(prefix) and name not in variables and not name.startswith(tuple(other_prefixes)):
-            raise _unknown("environment variable", name, variables)
+            raise _unknown_name_error("environment variable", name, variables)
     values: dict[str, Any] = {}
-    for one in settings:
-        on_line = given.get(one.field)
-        in_environment = environment.get(one.variable)
-        if on_line is not None and on_line != ():
-            values[one.field] = one.read(on_line, source=f"--{one.option}") if _is_text(on_line) else on_line
-        elif in_environment is not None:
-            texts = [part.strip() for part in in_environment.split(",") if part.strip()]
-            values[one.field] = one.read(texts if one.many else in_environment, source=one.variable)
-        elif one.default is attrs.NOTHING:
-            raise ConfigurationError(f"--{one.option} is missing", hint=f"{one.help}; or set {one.variable}")
-        elif one.in_data_home:
-            values[one.field] = _in_data_home(one.default, environment)
+    for declaration in settings:
+        argument = given.get(declaration.field)
+        env_value = environment.get(declaration.variable)
+        if argument is not None and argument != ():
+            values[declaration.field] = (
+                declaration.read(argument, source=f"--{declaration.option}") if _is_text(argument) else argument
+            )
+        elif env_value is not None:
+            texts = [part.strip() for part in env_value.split(",") if part.strip()]
+            values[declaration.field] = declaration.read(
+                texts if declaration.many else env_value, source=declaration.variable
+            )
+        elif declaration.default is attrs.NOTHING:
+            raise ConfigurationError(
+                f"--{declaration.option} is required", hint=f"{declaration.help}; or set {declaration.variable}"
+            )
+        elif declaration.in_data_home:
+            values[declaration.field] = _in_data_home(declaration.default, environment)
     return section(**values)
 
 
-def _in_data_home(usual: Path, environment: Mapping[str, str]) -> Path:
-    """Where a program keeps its data: below ``XDG_DATA_HOME``, unless it has kept them at the usual place till now."""
+def _in_data_home(default: Path, environment: Mapping[str, str]) -> Path:
+    """Return the directory under ``XDG_DATA_HOME``, unless data already exists only at the default location."""
     base = Path(environment.get("XDG_DATA_HOME") or "")
-    if not base.is_absolute():  # the XDG base directory specification: such a path is to be ignored
-        return usual
-    moved = base.joinpath(*usual.parts[-2:])
-    return usual if os.path.exists(usual.expanduser()) and not os.path.exists(moved) else moved
+    if not base.is_absolute():  # the XDG specification says to ignore relative paths
+        return default
+    xdg_path = base.joinpath(*default.parts[-2:])
+    return default if os.path.exists(default.expanduser()) and not os.path.exists(xdg_path) else xdg_path
 
 
 def _is_text(value: Any) -> bool:
     return isinstance(value, str) or (isinstance(value, (tuple, list)) and all(isinstance(part, str) for part in value))
 
 
-def _unknown(what: str, name: str, known: Collection[str]) -> ConfigurationError:
-    close = nearest(name, known)
-    hint = f"did you mean {close}?" if close else f"known are {', '.join(sorted(known))}"
-    return ConfigurationError(f"there is no {what} {name}", hint=hint)
+def _unknown_name_error(kind: str, name: str, known: Collection[str]) -> ConfigurationError:
+    suggestion = nearest(name, known)
+    hint = f"did you mean {suggestion}?" if suggestion else f"valid names: {', '.join(sorted(known))}"
+    return ConfigurationError(f"unknown {kind} {name}", hint=hint)
 
 
 def nearest(name: str, known: Collection[str]) -> str | None:
-    """The known name that is most like ``name``, None where none is."""
+    """Return the known name most similar to ``name``, or None if none is close."""
     return next(iter(difflib.get_close_matches(name, sorted(known), n=1, cutoff=0.6)), None)
 
 
@@ -278,23 +284,23 @@ def nearest(name: str, known: Collection[str]) -> str | None:
 
 
 def text(given: str) -> str:
-    """Any text that isn't empty."""
+    """Parse a non-empty string."""
     if not given.strip():
-        raise ValueError("a text")
+        raise ValueError("a non-empty string")
     return given.strip()
 
 
 def directory(given: str) -> Path:
-    """A path, with ``~`` for the home directory."""
+    """Parse a path, expanding ``~``."""
     return Path(text(given)).expanduser()
 
 
 def switch(given: str) -> bool:
-    """``on`` or ``off``, and what people write instead."""
-    said = given.strip().lower()
-    if said in {"on", "yes", "true", "1"}:
+    """Parse a boolean: on/off, yes/no, true/false or 1/0."""
+    word = given.strip().lower()
+    if word in {"on", "yes", "true", "1"}:
         return True
-    if said in {"off", "no", "false", "0"}:
+    if word in {"off", "no", "false", "0"}:
         return False
     raise ValueError("on or off")
 
@@ -303,11 +309,11 @@ switch.choices = ("on", "off")  # type: ignore[attr-defined]
 
 
 def count(minimum: int, maximum: int) -> Callable[[str], int]:
-    """A parser of whole numbers within bounds."""
+    """Return a parser for integers in an inclusive range."""
 
-    def parse(given: str) -> int:
+    def parse(raw: str) -> int:
         try:
-            value = int(given)
+            value = int(raw)
         except ValueError:
             raise ValueError(f"a whole number from {minimum} to {maximum}") from None
         if not minimum <= value <= maximum:
@@ -318,11 +324,11 @@ def count(minimum: int, maximum: int) -> Callable[[str], int]:
 
 
 def number(minimum: float, maximum: float = math.inf) -> Callable[[str], float]:
-    """A parser of numbers within bounds."""
+    """Return a parser for numbers in an inclusive range."""
 
-    def parse(given: str) -> float:
+    def parse(raw: str) -> float:
         try:
-            value = float(given)
+            value = float(raw)
         except ValueError:
             value = math.nan
         if not minimum <= value <= maximum:
@@ -333,36 +339,36 @@ def number(minimum: float, maximum: float = math.inf) -> Callable[[str], float]:
 
 
 def fraction(given: str) -> float:
-    """A number from 0 to 1."""
+    """Parse a number from 0 to 1."""
     return number(0.0, 1.0)(given)
 
 
 def choice(*choices: str) -> Callable[[str], str]:
-    """A parser that takes one of a few words."""
+    """Return a case-insensitive parser for a fixed set of values."""
 
-    def parse(given: str) -> str:
-        said = given.strip().lower()
-        if said not in choices:
-            close = nearest(said, choices)
-            raise ValueError(f"one of {', '.join(choices)}" + (f" (did you mean {close}?)" if close else ""))
-        return said
+    def parse(raw: str) -> str:
+        word = raw.strip().lower()
+        if word not in choices:
+            suggestion = nearest(word, choices)
+            raise ValueError(f"one of {', '.join(choices)}" + (f" (did you mean {suggestion}?)" if suggestion else ""))
+        return word
 
     parse.choices = choices  # type: ignore[attr-defined]
     return parse
 
 
 def duration_s(given: str) -> float:
-    """Seconds, or a number with ms, s, m, h or d."""
-    return _scaled(given, _UNITS_OF_TIME, "a duration such as 8, 90s, 5m or 2h")
+    """Parse a duration into seconds. The optional unit is ms, s, m, h or d."""
+    return _parse_with_unit(given, _TIME_UNITS, "a duration such as 8, 90s, 5m or 2h")
 
 
 def bytes_size(given: str) -> int:
-    """Bytes, or a number with a unit such as 500MB or 10GiB."""
-    return int(_scaled(given, _UNITS_OF_BYTES, "a size such as 500MB or 10GiB"))
+    """Parse a size such as 4096, 500MB or 10GiB into bytes."""
+    return int(_parse_with_unit(given, _BYTE_UNITS, "a size such as 500MB or 10GiB"))
 
 
-def _scaled(given: str, units: Mapping[str, float], wanted: str) -> float:
-    found = re.fullmatch(r"\s*([0-9]+(?:\.[0-9]+)?)\s*([A-Za-z]*)\s*", given)
-    if found is None or found[2].lower() not in units:
-        raise ValueError(wanted)
-    return float(found[1]) * units[found[2].lower()]
+def _parse_with_unit(raw: str, units: Mapping[str, float], expected: str) -> float:
+    match = re.fullmatch(r"\s*([0-9]+(?:\.[0-9]+)?)\s*([A-Za-z]*)\s*", raw)
+    if match is None or match[2].lower() not in units:
+        raise ValueError(expected)
+    return float(match[1]) * units[match[2].lower()]

@@ -1,4 +1,4 @@
-"""A TCP port for a program that has to be told one."""
+"""Selection of free TCP ports for programs that need a fixed one."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ import contextlib
 import random
 import socket
 
-#: Below the ports of outgoing connections (32768 and up), any of which could take it before the program does.
+#: Below the ephemeral range (32768 and up), where an outgoing connection could take the port first.
 PORTS = range(20_000, 32_000)
-#: Never the generator that a test may have seeded: two tests that run at once would be given the same port.
+#: Tests may seed the global generator, which would give concurrent tests the same port.
 _random = random.SystemRandom()
 
 
 def free_port(host: str = "127.0.0.1") -> int:
-    """A port that was free a moment ago."""
+    """Return a port that is currently free."""
     while True:
         port = _random.choice(PORTS)
         with socket.socket() as probe, contextlib.suppress(OSError):

@@ -1,7 +1,7 @@
-"""Programs of this project without their imports, which take most of the time that a short-lived process has.
+"""A fork server that starts the project's programs without repeating their slow imports.
 
-One process for each test run imports what roots and workers need, and forks for each program that a test starts. What
-is forked is a process like any other: its own pid, environment, files and exit code. The test run's end ends them all.
+One process per test run imports the root and the worker, then forks for each program. Each child has its own PID,
+environment, files and exit code. All of them exit with the test run.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from tests.patience import PATIENCE_S
 from tests.tied import tied
 
 MAIN: Final = {"swarm": "swarm.cli.swarm", "swarm-worker": "swarm.cli.worker", "swarm-root": "rendezvous.cli"}
-#: What a running root and a running worker have imported.
+#: Modules that a running root or worker needs.
 IMPORTED: Final = (
     *MAIN.values(),
     *("rendezvous.root", "rendezvous.peer_thread", "swarm.worker.start", "swarm.peer.node", "swarm.executors.scrape"),
@@ -41,7 +41,7 @@ _PR_SET_PDEATHSIG: Final = 1
 
 
 class Process:
-    """A forked program, with what ``subprocess.Popen`` has of the same name."""
+    """A forked program, with a subset of the ``subprocess.Popen`` interface."""
 
     def __init__(
         self,
@@ -53,20 +53,20 @@ class Process:
         env: Mapping[str, str],
         netns: str | None = None,
     ) -> None:
-        asked = {"program": program, "arguments": list(arguments), "env": dict(env), "netns": netns}
-        self.pid: int = _ask(asked, out, err)
+        request = {"program": program, "arguments": list(arguments), "env": dict(env), "netns": netns}
+        self.pid: int = _call_server(request, out, err)
         self.returncode: int | None = None
         self._process = os.pidfd_open(self.pid)
 
     def poll(self) -> int | None:
-        """The exit code, or minus the signal that ended it; None while it runs."""
+        """Return the exit code, the negated signal number, or None if the process is still running."""
         if self.returncode is None and select.select([self._process], [], [], 0)[0]:
-            self.returncode = _ask({"ended": self.pid})
+            self.returncode = _call_server({"ended": self.pid})
             os.close(self._process)
         return self.returncode
 
     def wait(self, timeout: float | None = None) -> int:
-        """Wait for its end; raises ``subprocess.TimeoutExpired``."""
+        """Wait for the process to exit, or raise ``subprocess.TimeoutExpired``."""
         if self.returncode is None:
             select.select([self._process], [], [], timeout)
         code = self.poll()
@@ -75,7 +75,7 @@ class Process:
         return code
 
     def send_signal(self, number: int) -> None:
-        """Send a signal, unless it has ended."""
+        """Send a signal if the process is still running."""
         if self.poll() is None:
             signal.pidfd_send_signal(self._process, number)
 
@@ -85,12 +85,12 @@ class Process:
 
 
 def run(program: str, *arguments: str, env: Mapping[str, str] | None = None) -> subprocess.CompletedProcess[str]:
-    """Run one to its end.
+    """Run a program to completion and capture its output.
 
     Args:
-        program: its name, as it is installed.
-        arguments: its command line.
-        env: what is added to the environment.
+        program: The console script's name.
+        arguments: The command-line arguments.
+        env: Additional environment variables.
     """
     with tempfile.TemporaryFile("w+") as out, tempfile.TemporaryFile("w+") as err:
         process = Process(program, arguments, out=out.fileno(), err=err.fileno(), env={**os.environ, **(env or {})})
@@ -103,85 +103,85 @@ def run(program: str, *arguments: str, env: Mapping[str, str] | None = None) -> 
         return subprocess.CompletedProcess([program, *arguments], code, out.read(), err.read())
 
 
-_asking = threading.Lock()
+_server_lock = threading.Lock()
 
 
-def _ask(question: Mapping[str, Any], *files: int) -> int:
-    with _asking:
-        preloader, _ = _preloader()
-        socket.send_fds(preloader, [json.dumps(question).encode()], files)
-        answer = preloader.recv(MESSAGE_BYTES)
-    assert answer, "the process that forks programs has ended"
-    return int(answer)
+def _call_server(request: Mapping[str, Any], *files: int) -> int:
+    with _server_lock:
+        preloader, _ = _fork_server()
+        socket.send_fds(preloader, [json.dumps(request).encode()], files)
+        response = preloader.recv(MESSAGE_BYTES)
+    assert response, "the fork server has exited"
+    return int(response)
 
 
 @functools.cache
-def _preloader() -> tuple[socket.socket, subprocess.Popen[bytes]]:
-    """The process that forks for this run, and ends with it; questions go by the socket."""
-    ours, its = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    with its:
+def _fork_server() -> tuple[socket.socket, subprocess.Popen[bytes]]:
+    """Start this test run's fork server, and return its socket and process."""
+    client_end, server_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    with server_end:
         process = subprocess.Popen(
-            tied([sys.executable, "-m", "tests.preloaded", str(its.fileno())]),
+            tied([sys.executable, "-m", "tests.preloaded", str(server_end.fileno())]),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
-            pass_fds=[its.fileno()],
+            pass_fds=[server_end.fileno()],
             cwd=Path(__file__).parents[1],
             env={**os.environ, "PYTHONUNBUFFERED": "1"},
         )
-    atexit.register(_end, ours, process)
-    return ours, process
+    atexit.register(_stop_server, client_end, process)
+    return client_end, process
 
 
-def _end(asking: socket.socket, process: subprocess.Popen[bytes]) -> None:
-    asking.close()
+def _stop_server(connection: socket.socket, process: subprocess.Popen[bytes]) -> None:
+    connection.close()
     process.wait()
 
 
-def _serve(asked: socket.socket) -> dict[str, Any] | None:
-    """Answer until the run has ended; in each process that was forked, return what it has to run."""
+def _serve(connection: socket.socket) -> dict[str, Any] | None:
+    """Serve requests until the test run ends. In each forked child, return the request to run."""
     while True:
-        message, files, _, _ = socket.recv_fds(asked, MESSAGE_BYTES, 2)
+        message, files, _, _ = socket.recv_fds(connection, MESSAGE_BYTES, 2)
         if not message:
             return None
-        question: dict[str, Any] = json.loads(message)
-        if "ended" in question:
-            _, status = os.waitpid(question["ended"], 0)
-            asked.send(str(os.waitstatus_to_exitcode(status)).encode())
+        request: dict[str, Any] = json.loads(message)
+        if "ended" in request:
+            _, status = os.waitpid(request["ended"], 0)
+            connection.send(str(os.waitstatus_to_exitcode(status)).encode())
             continue
-        preloader = os.getpid()
+        server_pid = os.getpid()
         pid = os.fork()
         if pid:
-            asked.send(str(pid).encode())
+            connection.send(str(pid).encode())
             for file in files:
                 os.close(file)
             continue
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-        if os.getppid() != preloader:
-            os._exit(1)  # it ended before it could be said that we go with it
-        asked.close()
-        for file, standard in zip(files, (sys.stdout, sys.stderr), strict=True):
-            os.dup2(file, standard.fileno())
+        if os.getppid() != server_pid:
+            os._exit(1)  # the parent died before the death signal was set
+        connection.close()
+        for file, stream in zip(files, (sys.stdout, sys.stderr), strict=True):
+            os.dup2(file, stream.fileno())
             os.close(file)
-        return question
+        return request
 
 
 def main() -> int | None:
-    """Import, fork when asked; in a forked process, run its program."""
+    """Run the fork server or, in a forked child, the requested program."""
     for module in IMPORTED:
         importlib.import_module(module)
-    assert len(os.listdir("/proc/self/task")) == 1, "an import has started a thread, which no fork would have"
+    assert len(os.listdir("/proc/self/task")) == 1, "an import started a thread, which would not survive a fork"
     gc.collect()
-    gc.freeze()  # what is never looked at again is never copied
-    asked = _serve(socket.socket(fileno=int(sys.argv[1])))
-    if asked is None:
+    gc.freeze()  # keeps the collector from touching copy-on-write pages
+    request = _serve(socket.socket(fileno=int(sys.argv[1])))
+    if request is None:
         return 0
     os.environ.clear()
-    os.environ.update(asked["env"])
+    os.environ.update(request["env"])
     sys.path[:0] = [path for path in os.environ.get("PYTHONPATH", "").split(os.pathsep) if path not in sys.path]
-    sys.argv = [asked["program"], *asked["arguments"]]
-    place = Namespace(asked["netns"]).entered() if asked["netns"] else contextlib.nullcontext()
-    with place:
-        code: int | None = sys.modules[MAIN[asked["program"]]].main()
+    sys.argv = [request["program"], *request["arguments"]]
+    namespace = Namespace(request["netns"]).entered() if request["netns"] else contextlib.nullcontext()
+    with namespace:
+        code: int | None = sys.modules[MAIN[request["program"]]].main()
     return code
 
 

@@ -1,4 +1,4 @@
-"""What went wrong in a nursery: the faults in a group of groups, without the cancellations that follow from them."""
+"""Unwrapping of the exception groups that trio nurseries raise."""
 
 from __future__ import annotations
 
@@ -8,21 +8,22 @@ __all__ = ["faults_in", "the_one_fault"]
 
 
 def faults_in(group: BaseExceptionGroup[BaseException]) -> list[BaseException]:
-    """All faults of a group and of the groups in it, in order."""
-    found: list[BaseException] = []
-    for fault in group.exceptions:
-        if isinstance(fault, BaseExceptionGroup):
-            found += faults_in(fault)
-        elif not isinstance(fault, trio.Cancelled):
-            found.append(fault)
-    return found
+    """Return the exceptions in a nested group, in order and without cancellations."""
+    errors: list[BaseException] = []
+    for exc in group.exceptions:
+        if isinstance(exc, BaseExceptionGroup):
+            errors += faults_in(exc)
+        elif not isinstance(exc, trio.Cancelled):
+            errors.append(exc)
+    return errors
 
 
 def the_one_fault(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
-    """The one fault in a group, so that callers can name what they catch; None where there are several.
+    """Return a group's only distinct exception, so that callers can catch it by type. Otherwise return None.
 
-    Several tasks may meet the same: a door that turns a worker away says so to the session, and to the turn under way.
+    Several tasks can raise the same error. For example, a revoked worker is rejected both in its session and in a
+    pending poll.
     """
-    faults = faults_in(group)
-    said = {(type(fault), str(fault)) for fault in faults}
-    return faults[0] if len(said) == 1 else None
+    errors = faults_in(group)
+    distinct = {(type(exc), str(exc)) for exc in errors}
+    return errors[0] if len(distinct) == 1 else None

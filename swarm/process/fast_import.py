@@ -1,4 +1,4 @@
-"""Import what a program needs at its start in less time: a fifth of it goes into what nobody uses."""
+"""Faster start-up imports. Unused optional dependencies account for a fifth of the import time."""
 
 from __future__ import annotations
 
@@ -9,25 +9,25 @@ from typing import Any, Final
 
 __all__ = ["import_lean"]
 
-#: httpx imports them for a command of its own, structlog for coloured tracebacks. Our programs have neither.
+#: httpx imports these for its CLI and structlog for coloured tracebacks. We use neither feature.
 UNUSED: Final = ("rich", "pygments")
 
 
 def import_lean(*modules: str) -> None:
-    """Import modules as if ``UNUSED`` weren't installed; whoever wants these gets them afterwards.
+    """Import modules while hiding the ``UNUSED`` packages, which can still be imported later.
 
-    Nothing is searched for garbage meanwhile: what is imported stays.
+    Garbage collection is suspended during the import, because imported objects are long-lived.
     """
-    known: dict[str, Any] = sys.modules
-    hidden = [name for name in UNUSED if name not in known]
-    collects = gc.isenabled()
-    known.update(dict.fromkeys(hidden))
+    loaded: dict[str, Any] = sys.modules
+    hidden = [name for name in UNUSED if name not in loaded]
+    gc_was_enabled = gc.isenabled()
+    loaded.update(dict.fromkeys(hidden))
     gc.disable()
     try:
         for module in modules:
             importlib.import_module(module)
     finally:
-        if collects:
+        if gc_was_enabled:
             gc.enable()
         for name in hidden:
-            del known[name]
+            del loaded[name]

@@ -1,4 +1,4 @@
-"""Tell the supervisor that started us that we are ready, as systemd's units of ``Type=notify`` wait for."""
+"""Readiness notification for systemd units with ``Type=notify``."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ __all__ = ["tell_ready"]
 
 
 def tell_ready() -> None:
-    """Say it to the socket in ``NOTIFY_SOCKET`` (sd_notify(3)); nobody is told where there is none."""
+    """Send ``READY=1`` to ``NOTIFY_SOCKET``, if it is set. See sd_notify(3)."""
     address = os.environ.get("NOTIFY_SOCKET")
     if not address:
         return
-    # Its variable may come from further up, as into a container, where its socket isn't.
+    # The variable may be inherited without access to the socket, for example in a container.
     with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:
         supervisor.connect(f"\0{address[1:]}" if address.startswith("@") else address)
         supervisor.send(b"READY=1")

@@ -1,4 +1,4 @@
-"""A worker made by hand: it enrols and says its turns over plain HTTP, so that a test decides each word."""
+"""A scripted worker that enrols and polls over plain HTTP, so that a test controls every request."""
 
 from __future__ import annotations
 
@@ -19,16 +19,12 @@ HELLO = {"version": "0.1.0", "kinds": {"noop": "1"}, "slots": 8}
 
 
 class HandWorker:
-    """A worker without a process.
-
-    Args:
-        link: the join link of the root.
-    """
+    """A worker that runs inside the test and enrols with a join link."""
 
     def __init__(self, link: str) -> None:
         invitation = parse_join_link(link)
-        stranger = Door(invitation.url, None)
-        settings = json.loads(stranger.call("GET", "/settings").raw)
+        anonymous = Door(invitation.url, None)
+        settings = json.loads(anonymous.call("GET", "/settings").raw)
         eth_key, peer_seed = secrets.token_bytes(32), secrets.token_bytes(32)
         self.address: str = Account.from_key(eth_key).address
         self.boot = uuid.uuid4().hex
@@ -42,7 +38,7 @@ class HandWorker:
             instance=instance,
         )
         signature, peer_signature = sign_enrolment(eth_key, peer_seed, digest)
-        enrolled = stranger.call(
+        enrolment = anonymous.call(
             "POST",
             "/v1/enrolments",
             {
@@ -57,23 +53,23 @@ class HandWorker:
             }
             | ({"invite": invitation.invite} if invitation.invite else {}),
         ).ok()
-        stranger.close()
-        self.door = Door(invitation.url, enrolled["api_key"])
-        self._turns = 0
+        anonymous.close()
+        self.door = Door(invitation.url, enrolment["api_key"])
+        self._poll_count = 0
 
-    def turn(self, **said: Any) -> dict[str, Any]:
-        """Say one turn; returns the answer."""
-        self._turns += 1
-        hello = {"hello": HELLO} if self._turns == 1 else {}
-        body = {"boot": self.boot, "n": self._turns, "free": 0} | hello | said
-        answer: dict[str, Any] = self.door.call("POST", "/v1/turns", body).ok()
-        return answer
+    def turn(self, **fields: Any) -> dict[str, Any]:
+        """Send one poll and return the response."""
+        self._poll_count += 1
+        hello = {"hello": HELLO} if self._poll_count == 1 else {}
+        body = {"boot": self.boot, "n": self._poll_count, "free": 0} | hello | fields
+        response: dict[str, Any] = self.door.call("POST", "/v1/turns", body).ok()
+        return response
 
     def claim(self, task: str) -> Reply:
         return self.door.call("POST", f"/v1/tasks/{task}/claim", {})
 
     def complete(self, task: str, fence: int) -> Reply:
-        """Report a result of one's own for a task."""
+        """Complete a task with an empty result."""
         body = encode_manifest(Manifest(task=task, worker=self.address, kind="noop"))
         return self.door.call(
             "POST",

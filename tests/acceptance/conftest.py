@@ -1,4 +1,4 @@
-"""A scene for each acceptance test, and a chain for all; a failed one shows the tails of its processes' logs."""
+"""Acceptance test fixtures. The report of a failed test includes the end of each process's log."""
 
 from __future__ import annotations
 
@@ -13,23 +13,23 @@ from tests.rendezvous.chain.hardhat import Hardhat, running_hardhat
 
 @pytest.fixture(scope="session")
 def hardhat() -> Iterator[Hardhat]:
-    """A chain whose clock is right; the one of ``tests/rendezvous/chain`` is set ahead."""
+    """Start a separate chain, because ``tests/rendezvous/chain`` moves its chain's clock forward."""
     with running_hardhat() as node:
         yield node
 
 
 @pytest.fixture
 def scene(tmp_path: Path) -> Iterator[Scene]:
-    with Scene(tmp_path) as opened:
-        yield opened
+    with Scene(tmp_path) as current_scene:
+        yield current_scene
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> object:
     report = yield
-    opened = getattr(item, "funcargs", {}).get("scene")
-    if report.when == "call" and report.failed and isinstance(opened, Scene):
-        report.sections.append(("processes of the scene", opened.tails()))
+    current_scene = getattr(item, "funcargs", {}).get("scene")
+    if report.when == "call" and report.failed and isinstance(current_scene, Scene):
+        report.sections.append(("process logs", current_scene.tails()))
     return report
 
 

@@ -1,4 +1,4 @@
-"""Does a task's history hold together? Every step is one that the transition table knows, and it ends once."""
+"""Assertions that a task's history follows the transition table and finishes exactly once."""
 
 from __future__ import annotations
 
@@ -9,30 +9,27 @@ from swarm.model import MOVES, TERMINAL, Actor, Move, Status
 
 
 def fold(history: Sequence[dict[str, Any]]) -> Status:
-    """Walk a history from nothing to its last status.
+    """Replay a task's history and return its final status.
 
     Args:
-        history: ``EventView`` dicts of one task, oldest first.
-
-    Returns:
-        The status that it ends in.
+        history: The task's ``EventView`` dicts, oldest first.
 
     Raises:
-        AssertionError: a step is missing, repeated, out of order, or not allowed.
+        AssertionError: A transition is missing, repeated, out of order or not allowed.
     """
     status: Status | None = None
     fence = 0
     assert [event["seq"] for event in history] == list(range(1, len(history) + 1)), history
     for event in history:
-        move = Move(event["move"])
-        rule = MOVES[move]
+        transition = Move(event["move"])
+        rule = MOVES[transition]
         source = Status(event["source"]) if event.get("source") else None
         assert source == status, (status, event)
         assert source in rule.sources, event
         assert Actor(event["by"]) in rule.actors, event
         status = Status(event["to"])
         assert status in rule.targets, event
-        if move is Move.GRANT:
+        if transition is Move.GRANT:
             assert event["fence"] > fence, event
             fence = event["fence"]
     assert status is not None
@@ -40,6 +37,6 @@ def fold(history: Sequence[dict[str, Any]]) -> Status:
 
 
 def assert_ended_once(history: Sequence[dict[str, Any]], *, how: Status = Status.COMPLETED) -> None:
-    """The task ended exactly once, and as said."""
+    """Assert that the task finished exactly once, with the expected status."""
     assert fold(history) is how, history
     assert sum(Status(event["to"]) in TERMINAL for event in history) == 1, history

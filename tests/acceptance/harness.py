@@ -1,8 +1,7 @@
-"""Real processes for the acceptance tests: started here, watched with deadlines, ended by their own pid.
+"""A harness that runs roots and workers as real processes.
 
-A ``Scene`` owns whatever it started and ends it; what was running when a test failed shows the tail of
-its log in the report. Nothing here knows what a test is about: the swarm is seen from outside, through the command
-lines, the door and the logs.
+A ``Scene`` owns the processes that it starts and kills them on exit. Tests observe the swarm only from outside, through
+the commands, the API and the logs.
 """
 
 from __future__ import annotations
@@ -31,63 +30,63 @@ from tests.tied import tied
 T = TypeVar("T")
 
 POLL_S = 0.02
-#: Who has waited long asks more rarely, as what is waited for needs the processor too; a wait is this much longer.
+#: The polling interval grows to this fraction of the time waited, which leaves CPU time for the processes under test.
 POLL_SHARE = 0.05
 LONGEST_POLL_S = 0.2
 TAIL_LINES = 60
-#: A worker's exit code.
+#: A worker's exit code if it cannot reach the root.
 NO_DOOR_ANSWERED = 3
 
 PROJECT = Path(__file__).parents[2]
 
 
 class NotInTime(AssertionError):
-    """What was waited for didn't come before the deadline."""
+    """A condition was not met before the deadline."""
 
 
 def until(
     probe: Callable[[], T | None], what: str, *, within_s: float = PATIENCE_S, guard: Sequence[Running] = ()
 ) -> T:
-    """Poll until ``probe`` gives something truthy.
+    """Poll until ``probe`` returns a truthy value, and return that value.
 
     Args:
-        probe: called again and again; what it last gave is in the error.
-        what: what is waited for, as a clause.
-        within_s: the deadline, seconds; named where the test is about this time, and else a guard.
-        guard: processes that have to live meanwhile; the end of one ends the wait.
+        probe: The function to poll. Its last result is included in the error.
+        what: A description of the condition.
+        within_s: The timeout. Set it only if the test is about timing.
+        guard: Processes that must stay alive during the wait.
 
     Raises:
-        NotInTime: the deadline passed, or a guarded process ended.
+        WaitTimeout: The deadline passed, or a guarded process exited.
     """
-    began = time.monotonic()
+    started_at = time.monotonic()
     while True:
-        found = probe()
-        if found:
-            return found
+        result = probe()
+        if result:
+            return result
         for process in guard:
             if not process.alive:
-                raise NotInTime(f"{process.name} ended with {process.code} while waiting for: {what}")
-        waited_s = time.monotonic() - began
+                raise NotInTime(f"{process.name} exited with {process.code} while waiting for: {what}")
+        waited_s = time.monotonic() - started_at
         if waited_s > within_s:
-            raise NotInTime(f"not within {within_s:g} s: {what} (last: {found!r})")
+            raise NotInTime(f"timed out after {within_s:g} s waiting for: {what} (last: {result!r})")
         time.sleep(min(max(POLL_S, POLL_SHARE * waited_s), LONGEST_POLL_S))
 
 
 def command(program: str) -> list[str]:
-    """How to start one of the project's programs from this very checkout."""
+    """Return the command line that runs one of the project's programs from this checkout."""
     return [sys.executable, "-c", f"import sys; from {MAIN[program]} import main; sys.exit(main())"]
 
 
 class Running:
-    """A process of ours: its pid, its output, its end.
+    """A child process with captured output.
 
     Args:
-        name: what it is called in reports and log files.
-        argv: the program and its arguments; one of the project's is named as it is installed.
-        log: where its standard error goes; standard output goes beside it.
-        env: what is added to the environment.
-        netns: the network namespace it runs in, None for the machine's own.
-        anew: it imports what it needs by itself, as it does for users: for who measures that.
+        name: The name used in reports and log files.
+        argv: The command line. Use console script names for the project's programs.
+        log: The file for standard error. Standard output goes to the same path with the suffix ``.out``.
+        env: Additional environment variables.
+        netns: The network namespace to run in, if any.
+        cold_start: Whether to start a new interpreter instead of forking a preloaded one, for benchmarks.
     """
 
     def __init__(
@@ -107,12 +106,14 @@ class Running:
         self._process: subprocess.Popen[bytes] | Process
         with self.log.open("ab") as err, self.out.open("ab") as out:
             if argv[0] in MAIN and not anew:
-                place = netns.name if netns is not None else None
-                self._process = Process(argv[0], argv[1:], out=out.fileno(), err=err.fileno(), env=env, netns=place)
+                netns_name = netns.name if netns is not None else None
+                self._process = Process(
+                    argv[0], argv[1:], out=out.fileno(), err=err.fileno(), env=env, netns=netns_name
+                )
                 return
-            started = [*command(argv[0]), *argv[1:]] if argv[0] in MAIN else argv
+            full_argv = [*command(argv[0]), *argv[1:]] if argv[0] in MAIN else argv
             self._process = subprocess.Popen(
-                tied([*(netns.prefix if netns is not None else ()), *started]),
+                tied([*(netns.prefix if netns is not None else ()), *full_argv]),
                 stdin=subprocess.DEVNULL,
                 stdout=out,
                 stderr=err,
@@ -133,17 +134,17 @@ class Running:
         return self._process.poll()
 
     def signal(self, number: int) -> None:
-        """Send a signal to this process alone."""
+        """Send a signal to the process, but not to its children."""
         if self.alive:
             self._process.send_signal(number)
 
     def kill(self) -> None:
-        """SIGKILL, and wait for the end."""
+        """Send SIGKILL and wait for the process to exit."""
         self._process.kill()
         self._process.wait(PATIENCE_S)
 
     def stop(self, *, within_s: float = PATIENCE_S) -> int:
-        """SIGTERM and wait; SIGKILL past the deadline. Returns the exit code."""
+        """Send SIGTERM, then SIGKILL after the timeout. Return the exit code."""
         self.signal(signal.SIGCONT)
         self.signal(signal.SIGTERM)
         try:
@@ -153,28 +154,28 @@ class Running:
             return -signal.SIGKILL
 
     def wait(self, within_s: float) -> int:
-        """Wait for it to end by itself. Returns the exit code."""
+        """Wait for the process to exit and return its exit code."""
         return self._process.wait(within_s)
 
     def cpu_s(self) -> float:
-        """User and system time so far, seconds."""
+        """Return the user and system CPU time used so far."""
         fields = Path(f"/proc/{self.pid}/stat").read_text().rsplit(")", 1)[1].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
     def events(self, *names: str) -> list[dict[str, Any]]:
-        """The JSON log lines so far, those of the named events where names are given."""
-        found = []
+        """Return the JSON log entries so far, optionally filtered by event name."""
+        entries = []
         for line in self.log.read_text(errors="replace").splitlines():
             with contextlib.suppress(ValueError):
                 entry = json.loads(line)
                 if isinstance(entry, dict) and (not names or entry.get("event") in names):
-                    found.append(entry)
-        return found
+                    entries.append(entry)
+        return entries
 
     def tail(self) -> str:
-        """The last lines of what it wrote, for a report."""
+        """Return the last lines of output, for a failure report."""
         lines = [*_last_lines(self.out), *_last_lines(self.log)]
-        state = "running" if self.alive else f"ended with {self.code}"
+        state = "running" if self.alive else f"exited with {self.code}"
         return "\n".join([f"── {self.name} (pid {self.pid}, {state})", *lines])
 
 
@@ -183,12 +184,12 @@ def _last_lines(path: Path) -> list[str]:
 
 
 def _python_path(env: Mapping[str, str] | None) -> str:
-    given = (env or {}).get("PYTHONPATH")
-    return os.pathsep.join([str(PROJECT), *([given] if given else [])])
+    extra = (env or {}).get("PYTHONPATH")
+    return os.pathsep.join([str(PROJECT), *([extra] if extra else [])])
 
 
 class Reply:
-    """An answer of the door: the status, and either data or an error."""
+    """An API response: a status, and either data or an error."""
 
     def __init__(self, response: httpx.Response) -> None:
         self.status = response.status_code
@@ -202,13 +203,13 @@ class Reply:
         return self.error.get("code")
 
     def ok(self) -> Any:
-        """The data of an answer that has to be a yes."""
+        """Assert that the request succeeded and return the data."""
         assert self.status < 300, f"{self.status} {self.error or self.raw[:500]!r}"
         return self.data
 
 
 class Door:
-    """The door as somebody with a key sees it."""
+    """A synchronous client for the root's API."""
 
     def __init__(self, url: str, key: str | None, *, netns: Namespace | None = None, timeout_s: float = 10.0) -> None:
         self.url = url
@@ -222,41 +223,41 @@ class Door:
     def call(
         self, method: str, path: str, body: Any = None, *, headers: Mapping[str, str] | None = None, **params: Any
     ) -> Reply:
-        """One request; sockets are made inside the namespace of the door."""
+        """Send a request from inside the root's network namespace."""
         with self.netns.entered() if self.netns else contextlib.nullcontext():
             return Reply(self._http.request(method, path, json=body, params=params or None, headers=headers))
 
     def up(self) -> bool:
-        """Whether it answers at all."""
+        """Return whether the API is responding."""
         try:
             return self.call("GET", "/settings").status == 200
         except httpx.TransportError:
             return False
 
-    def submit(self, tasks: Sequence[dict[str, Any]], *, key: str | None = None, **more: object) -> Any:
-        """Submit tasks; returns ``Submitted`` as a dict."""
-        body = {"tasks": list(tasks)} | {name: value for name, value in more.items() if value}
+    def submit(self, tasks: Sequence[dict[str, Any]], *, key: str | None = None, **fields: object) -> Any:
+        """Submit tasks and return ``Submitted`` as a dict."""
+        body = {"tasks": list(tasks)} | {name: value for name, value in fields.items() if value}
         return self.call("POST", "/v1/tasks", body, headers={"Idempotency-Key": key or uuid.uuid4().hex}).ok()
 
     def task(self, task: str) -> dict[str, Any]:
-        found: dict[str, Any] = self.call("GET", f"/v1/tasks/{task}").ok()
-        return found
+        view: dict[str, Any] = self.call("GET", f"/v1/tasks/{task}").ok()
+        return view
 
     def history(self, task: str) -> list[dict[str, Any]]:
-        """The events of a task, oldest first."""
+        """Return a task's events, oldest first."""
         data = self.call("GET", f"/v1/tasks/{task}/events").ok()
         return list(data["items"] if isinstance(data, dict) else data)
 
     def job(self, job: str) -> dict[str, Any]:
-        found: dict[str, Any] = self.call("GET", f"/v1/jobs/{job}").ok()
-        return found
+        view: dict[str, Any] = self.call("GET", f"/v1/jobs/{job}").ok()
+        return view
 
     def workers(self) -> list[dict[str, Any]]:
         data = self.call("GET", "/v1/workers").ok()
         return list(data["items"] if isinstance(data, dict) else data)
 
     def tasks_of(self, job: str) -> Iterator[dict[str, Any]]:
-        """All tasks of a job, page by page."""
+        """Yield all tasks of a job."""
         cursor: str | None = None
         while True:
             page = self.call("GET", "/v1/tasks", job=job, limit=500, **({"cursor": cursor} if cursor else {})).ok()
@@ -266,7 +267,7 @@ class Door:
                 return
 
     def wait_done(self, job: str, *, within_s: float = PATIENCE_S, guard: Sequence[Running] = ()) -> dict[str, Any]:
-        """Wait until all tasks of a job have ended; a door that is being restarted is waited for."""
+        """Wait for a job to finish, tolerating restarts of the root."""
 
         def done() -> dict[str, Any] | None:
             try:
@@ -277,38 +278,35 @@ class Door:
 
         try:
             return until(done, f"job {job} to be done", within_s=within_s, guard=guard)
-        except NotInTime as late:
-            left = [
+        except NotInTime as exc:
+            unfinished = [
                 (task["id"], task["status"], task.get("assignee"), self.call("GET", f"/v1/tasks/{task['id']}/why").data)
                 for task in self.tasks_of(job)
                 if task["status"] not in {"completed", "failed", "cancelled"}
             ]
-            raise NotInTime(f"{late}; {len(left)} left, such as {left[:3]}") from None
+            raise NotInTime(f"{exc}; {len(unfinished)} left, such as {unfinished[:3]}") from None
 
 
 _urls = itertools.count(1)
 
 
 def noop(*, host: str = "noop.invalid", more: Mapping[str, Any] | None = None, **spec: Any) -> dict[str, Any]:
-    """A task that asks no site; no two have the same URL, so none is another's duplicate.
+    """Build a task that makes no requests. Its URL is unique, so it is never deduplicated.
 
     Args:
-        host: of its URL.
-        more: further fields of ``NewTask``.
-        spec: what the kind takes: ``sleep_s``, ``size``, ``fail``.
+        host: The host of the task's URL.
+        more: Additional ``NewTask`` fields.
+        spec: Options for the executor: ``sleep_s``, ``size`` or ``fail``.
     """
     return {"kind": "noop", "urls": [f"http://{host}/{next(_urls)}"], "spec": spec, **(more or {})}
 
 
 class Scene:
-    """All that one test started, and its directory.
-
-    Resource handling: a context manager; leaving it ends every process that is still there, the last one first.
-    """
+    """A context manager that owns one test's processes and working directory."""
 
     def __init__(self, directory: Path, *, anew: bool = False) -> None:
         self.directory = directory
-        self._anew = anew
+        self._cold_start = anew
         self.running: list[Running] = []
         self.closing = contextlib.ExitStack()
 
@@ -316,18 +314,18 @@ class Scene:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """End what is left at once: how a process leaves is seen where a test stops it."""
+        """Kill the remaining processes. Tests of graceful shutdown stop theirs explicitly."""
         for process in self.running:
             process.signal(signal.SIGKILL)
         for process in self.running:
             process.wait(PATIENCE_S)
         self.closing.close()
 
-    def start(self, name: str, argv: Sequence[str], **how: Any) -> Running:
-        """Start a process under a name; its log is kept below the scene's directory."""
-        # A root writes the profile of whoever starts it; that is the scene's, never the tester's own.
-        env = {"SWARM_PROFILE": str(self.directory / "profile.json"), **(how.pop("env", None) or {})}
-        process = Running(name, argv, log=self.directory / f"{name}.log", env=env, anew=self._anew, **how)
+    def start(self, name: str, argv: Sequence[str], **kwargs: Any) -> Running:
+        """Start a process that logs to the scene's directory."""
+        # A root writes a login profile at start-up. Keep it away from the developer's own profile.
+        env = {"SWARM_PROFILE": str(self.directory / "profile.json"), **(kwargs.pop("env", None) or {})}
+        process = Running(name, argv, log=self.directory / f"{name}.log", env=env, anew=self._cold_start, **kwargs)
         self.running.append(process)
         return process
 
@@ -339,7 +337,7 @@ class Scene:
         port: int | None = None,
         name: str = "root",
     ) -> Root:
-        """Start a root and wait until its door is open."""
+        """Start a root and wait until it is ready."""
         root = Root(self, options, netns=netns, host=host, port=port or free_port(), name=name)
         root.start()
         return root
@@ -354,43 +352,43 @@ class Scene:
         env: Mapping[str, str] | None = None,
         wait: bool = True,
     ) -> Worker:
-        """Start a worker; with ``wait``, until the door lists it."""
+        """Start a worker and, by default, wait until the root lists it."""
         worker = Worker(self, root, options, name=name, link=link or root.join_link, netns=netns, env=env)
         worker.start()
         if wait:
             worker.wait_seen()
         return worker
 
-    def workers(self, root: Root, *options: str, names: Sequence[str], **how: Any) -> list[Worker]:
-        """Start several workers at once, and wait until the door lists them all."""
-        started = [self.worker(root, *options, name=name, wait=False, **how) for name in names]
-        for worker in started:
+    def workers(self, root: Root, *options: str, names: Sequence[str], **kwargs: Any) -> list[Worker]:
+        """Start several workers concurrently and wait until the root lists them all."""
+        workers = [self.worker(root, *options, name=name, wait=False, **kwargs) for name in names]
+        for worker in workers:
             worker.wait_seen()
-        return started
+        return workers
 
     def site(self, *options: str) -> str:
-        """Start the demo's site; returns its URL."""
+        """Start the demo site and return its URL."""
         site = self.start("site", [sys.executable, str(PROJECT / "scripts" / "site"), *options])
         return until(lambda: site.out.read_text().partition("\n")[0], "the site's URL", guard=[site])
 
     def swarm(self, *arguments: str) -> str:
-        """Run ``swarm`` with the profile that the root wrote; returns what it printed."""
-        done = run("swarm", *arguments, env={"SWARM_PROFILE": str(self.directory / "profile.json")})
-        assert done.returncode == 0, f"swarm {' '.join(arguments)}: {done.returncode}: {done.stderr}"
-        return done.stdout
+        """Run ``swarm`` with the profile that the root wrote, and return its standard output."""
+        result = run("swarm", *arguments, env={"SWARM_PROFILE": str(self.directory / "profile.json")})
+        assert result.returncode == 0, f"swarm {' '.join(arguments)}: {result.returncode}: {result.stderr}"
+        return result.stdout
 
     def tails(self) -> str:
-        """The logs' tails of everything started, for a failed test."""
+        """Return the last lines of output of every process."""
         return "\n".join(process.tail() for process in self.running)
 
 
-def _alone(options: Sequence[str]) -> list[str]:
-    """Options with mDNS off unless they say otherwise: other swarms of this machine would be met by it."""
+def _default_mdns_off(options: Sequence[str]) -> list[str]:
+    """Disable mDNS unless the options set it, so that concurrent tests do not discover each other."""
     return [*options] if "--mdns" in options else [*options, "--mdns", "off"]
 
 
 class Root:
-    """A root: its door's port and data directory stay the same over restarts."""
+    """A root process that keeps its port and data directory across restarts."""
 
     def __init__(
         self, scene: Scene, options: Sequence[str], *, netns: Namespace | None, host: str, port: int, name: str
@@ -406,7 +404,7 @@ class Root:
         self.process: Running
 
     def start(self, *options: str) -> None:
-        """Start it (again), with further options where given, and wait until the door answers."""
+        """Start or restart the root with any extra options, and wait until it is ready."""
         self._ready_file.unlink(missing_ok=True)
         self.process = self.scene.start(
             self.name,
@@ -415,7 +413,7 @@ class Root:
                 *("--data", str(self.data)),
                 *("--bind", f"{self.host}:{self.port}"),
                 *("--ready-file", str(self._ready_file)),
-                *_alone([*self.options, *options]),
+                *_default_mdns_off([*self.options, *options]),
             ],
             netns=self.netns,
         )
@@ -428,17 +426,17 @@ class Root:
 
     def _read_ready(self) -> dict[str, Any] | None:
         try:
-            read: dict[str, Any] = json.loads(self._ready_file.read_text())
+            info: dict[str, Any] = json.loads(self._ready_file.read_text())
         except (FileNotFoundError, ValueError):
             return None
-        return read
+        return info
 
     def kill(self) -> None:
         self.process.kill()
 
 
 class Worker:
-    """A worker: its data directory, so its identity, stays the same over restarts."""
+    """A worker process that keeps its data directory, and therefore its identity, across restarts."""
 
     def __init__(
         self,
@@ -462,7 +460,7 @@ class Worker:
         self.process: Running
 
     def argv(self) -> list[str]:
-        return ["swarm-worker", self.link, "--data", str(self.data), *_alone(self.options)]
+        return ["swarm-worker", self.link, "--data", str(self.data), *_default_mdns_off(self.options)]
 
     def start(self) -> None:
         self.process = self.scene.start(self.name, self.argv(), netns=self.netns, env=self.env)
@@ -471,27 +469,27 @@ class Worker:
         self.process.kill()
 
     def wait_seen(self) -> dict[str, Any]:
-        """Wait until the door lists it as ready; returns what the door says of it."""
-        return until(self._joined, f"the door to list {self.name}")
+        """Wait until the root lists this worker, and return its entry."""
+        return until(self._check_joined, f"the root to list {self.name}")
 
-    def _joined(self) -> dict[str, Any] | None:
-        """As ``seen``. A busy door may be silent for longer than a newcomer tries: then it is started again."""
+    def _check_joined(self) -> dict[str, Any] | None:
+        """Return the worker's entry, if any. Restart the worker if it gave up on an overloaded root."""
         if self.process.code == NO_DOOR_ANSWERED:
             self.start()
         elif not self.process.alive:
-            raise NotInTime(f"{self.name} ended with {self.process.code} while waiting for the door to list it")
+            raise NotInTime(f"{self.name} exited with {self.process.code} before the root listed it")
         with contextlib.suppress(httpx.TransportError):
             return self.seen()
         return None
 
     def seen(self) -> dict[str, Any] | None:
-        """What the door says of this worker, None where it doesn't list it."""
+        """Return this worker's entry in the root's worker list, if any."""
         address = self.address
         return next((entry for entry in self.root.door.workers() if entry["address"] == address), None)
 
     @property
     def address(self) -> str | None:
-        """Its Ethereum address, from its data directory; None until it has made its keys."""
+        """The worker's Ethereum address, or None until it has generated its keys."""
         try:
             return str(json.loads((self.data / "eth.key").read_text())["address"])
         except (FileNotFoundError, ValueError):

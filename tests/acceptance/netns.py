@@ -1,6 +1,6 @@
-"""Network namespaces that a test makes and removes: machines of their own, joined by cables.
+"""Temporary network namespaces that simulate separate machines.
 
-Nothing is added to the machine's own network: a cable (veth pair) is made between two namespaces and goes with them.
+The host's network is not modified. A veth pair connects two namespaces directly and is deleted with them.
 """
 
 from __future__ import annotations
@@ -20,11 +20,7 @@ _numbers = itertools.count(1)
 
 
 class Namespace:
-    """A network namespace: a machine with a loopback and the cables it was given.
-
-    Args:
-        name: as ``ip netns`` lists it.
-    """
+    """A network namespace, identified by its name in ``ip netns``."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -32,27 +28,27 @@ class Namespace:
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
-        """Sockets that this thread makes inside belong to the namespace."""
+        """Move the current thread into the namespace, so that new sockets belong to it."""
         libc = ctypes.CDLL(None, use_errno=True)
-        with open("/proc/thread-self/ns/net") as home, open(f"/run/netns/{self.name}") as there:
-            _set_namespace(libc, there.fileno())
+        with open("/proc/thread-self/ns/net") as original, open(f"/run/netns/{self.name}") as target:
+            _set_namespace(libc, target.fileno())
             try:
                 yield
             finally:
-                _set_namespace(libc, home.fileno())
+                _set_namespace(libc, original.fileno())
 
     def run(self, *argv: str) -> str:
-        """Run a command inside; returns its output."""
+        """Run a command in the namespace and return its output."""
         return _run(*self.prefix, *argv)
 
     def drop_tcp_to(self, address: str, *, but: int) -> None:
-        """From now on no TCP that leaves here for an address arrives but to one port (and it is counted)."""
+        """Drop and count outgoing TCP packets to an address, except for one port."""
         self.run("nft", "add", "table", "inet", "cut")
         self.run("nft", "add chain inet cut out { type filter hook output priority 0; }")
         self.run("nft", f"add rule inet cut out ip daddr {address} tcp dport != {but} counter drop")
 
     def dropped(self) -> int:
-        """How many packets ``drop_tcp_to`` has dropped."""
+        """Return the number of packets that ``drop_tcp_to`` has dropped."""
         words = self.run("nft", "list", "table", "inet", "cut").split()
         return int(words[words.index("packets") + 1])
 
@@ -63,47 +59,47 @@ def _set_namespace(libc: ctypes.CDLL, descriptor: int) -> None:
 
 
 def _run(*argv: str) -> str:
-    done = subprocess.run(argv, capture_output=True, text=True, timeout=10, check=False)
-    assert done.returncode == 0, f"{' '.join(argv)}: {done.stderr}"
-    return done.stdout
+    result = subprocess.run(argv, capture_output=True, text=True, timeout=10, check=False)
+    assert result.returncode == 0, f"{' '.join(argv)}: {result.stderr}"
+    return result.stdout
 
 
 @contextlib.contextmanager
 def new_namespace(name: str) -> Iterator[Namespace]:
-    """A namespace with a loopback; gone at the end.
+    """Create a temporary namespace with a loopback interface.
 
     Args:
-        name: of a few letters; what ``ip netns`` lists says besides which run it belongs to.
+        name: A short label. The full name also contains the PID of the test run.
     """
-    _remove_what_killed_runs_left()
-    made = Namespace(f"swarm-{name}-{os.getpid()}-{next(_numbers)}")
-    _run("ip", "netns", "add", made.name)
+    _remove_stale_namespaces()
+    namespace = Namespace(f"swarm-{name}-{os.getpid()}-{next(_numbers)}")
+    _run("ip", "netns", "add", namespace.name)
     try:
-        made.run("ip", "link", "set", "lo", "up")
-        yield made
+        namespace.run("ip", "link", "set", "lo", "up")
+        yield namespace
     finally:
-        _run("ip", "netns", "del", made.name)
+        _run("ip", "netns", "del", namespace.name)
 
 
 @contextlib.contextmanager
 def two_machines() -> Iterator[tuple[Namespace, str, Namespace, str]]:
-    """Two namespaces joined by a cable, with an address each; gone at the end.
+    """Create two temporary namespaces connected by a veth pair.
 
-    Returns:
-        The first, its address, the second, its address.
+    Yields:
+        The first namespace, its IP address, the second namespace and its IP address.
     """
     addresses = ("10.213.0.1", "10.213.0.2")
-    with new_namespace("a") as here, new_namespace("b") as there:
-        _run("ip", "link", "add", "cable", "netns", here.name, "type", "veth", "peer", "cable", "netns", there.name)
-        for machine, address in zip((here, there), addresses, strict=True):
+    with new_namespace("a") as first, new_namespace("b") as second:
+        _run("ip", "link", "add", "cable", "netns", first.name, "type", "veth", "peer", "cable", "netns", second.name)
+        for machine, address in zip((first, second), addresses, strict=True):
             machine.run("ip", "address", "add", f"{address}/24", "dev", "cable")
             machine.run("ip", "link", "set", "cable", "up")
             machine.run("ip", "route", "add", "224.0.0.0/4", "dev", "cable")
-        yield here, addresses[0], there, addresses[1]
+        yield first, addresses[0], second, addresses[1]
 
 
-def _remove_what_killed_runs_left() -> None:
+def _remove_stale_namespaces() -> None:
     for name in os.listdir("/run/netns") if os.path.isdir("/run/netns") else ():
-        left_by = re.fullmatch(r"swarm-\w+-(\d+)-\d+", name)
-        if left_by and not run_lives(int(left_by[1])):
-            subprocess.run(["ip", "netns", "del", name], capture_output=True, check=False)  # or another run did it
+        match = re.fullmatch(r"swarm-\w+-(\d+)-\d+", name)
+        if match and not run_lives(int(match[1])):
+            subprocess.run(["ip", "netns", "del", name], capture_output=True, check=False)  # may race with another run

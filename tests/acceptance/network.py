@@ -1,8 +1,7 @@
-"""A network of hosts that loses and delays packets and falls in two, as a test wishes.
+"""A simulated network with packet loss, latency and partitions.
 
-Each host is a network namespace with one TUN device, and a thread of the test is the switch between them: not every
-kernel has ``tc netem``. What a process says to its own host never passes the switch, so a test that speaks to a door
-from the door's host is heard at any time.
+Each host is a network namespace with a TUN device. A thread acts as the switch, because not every kernel has ``tc
+netem``. Traffic within a host bypasses the switch, so a test can always reach a root from the root's own host.
 """
 
 from __future__ import annotations
@@ -28,12 +27,12 @@ _IFF_TUN: Final = 0x0001
 _IFF_NO_PI: Final = 0x1000
 _IPV4: Final = 4
 _MAX_PACKET_BYTES: Final = 65_536
-#: Where an IPv4 header has the address that it is for.
+#: The destination address in an IPv4 header.
 _TARGET: Final = slice(16, 20)
 
 
 class Host(Namespace):
-    """A machine with one address, at the switch."""
+    """A namespace with one IP address, connected to the switch."""
 
     def __init__(self, name: str, address: ipaddress.IPv4Address, tun: int) -> None:
         super().__init__(name)
@@ -43,13 +42,13 @@ class Host(Namespace):
 
 
 class Network:
-    """Hosts and the switch between them; made by ``open_network``.
+    """A set of hosts and the switch that connects them. Use it as a context manager.
 
     Attributes:
-        loss: the share of packets that are lost, each for itself.
-        delay_s: how long each packet is on its way, one way.
-        passed: how many packets arrived so far.
-        lost: how many didn't, hosts that were apart included.
+        loss: The probability that a packet is dropped.
+        delay_s: The one-way latency.
+        passed: The number of packets delivered.
+        lost: The number of packets dropped, including those dropped by partitions.
     """
 
     def __init__(self, seed: int) -> None:
@@ -59,7 +58,7 @@ class Network:
         self._rng = random.Random(seed)
         self._hosts: dict[int, Host] = {}
         self._by_address: dict[bytes, Host] = {}
-        self._apart: frozenset[Host] = frozenset()
+        self._isolated: frozenset[Host] = frozenset()
         self._poll = select.epoll()
         self._closing, self._closed = os.pipe()
         self._poll.register(self._closing, select.EPOLLIN)
@@ -67,7 +66,7 @@ class Network:
         self._thread = threading.Thread(target=self._switch, daemon=True)
 
     def host(self, name: str) -> Host:
-        """Add a machine."""
+        """Add a host."""
         namespace = self._resources.enter_context(new_namespace(name))
         address = NETWORK[len(self._hosts) + 1]
         with namespace.entered():
@@ -83,39 +82,39 @@ class Network:
 
     @contextlib.contextmanager
     def parted(self, hosts: Iterable[Host]) -> Iterator[None]:
-        """Meanwhile these hosts reach one another and nobody else."""
-        self._apart = frozenset(hosts)
+        """Partition these hosts from the rest of the network for the duration of the context."""
+        self._isolated = frozenset(hosts)
         yield
-        self._apart = frozenset()
+        self._isolated = frozenset()
 
     def _switch(self) -> None:
-        on_the_way: deque[tuple[float, Host, bytes]] = deque()
+        in_flight: deque[tuple[float, Host, bytes]] = deque()
         while True:
-            wait_s = max(0.0, on_the_way[0][0] - time.monotonic()) if on_the_way else -1
+            wait_s = max(0.0, in_flight[0][0] - time.monotonic()) if in_flight else -1
             for file, _ in self._poll.poll(wait_s):
                 if file == self._closing:
                     return
                 with contextlib.suppress(OSError):
                     packet = os.read(file, _MAX_PACKET_BYTES)
                     due_at = time.monotonic() + self.delay_s
-                    on_the_way.extend((due_at, host, packet) for host in self._targets(self._hosts[file], packet))
-            while on_the_way and on_the_way[0][0] <= time.monotonic():
-                _, host, packet = on_the_way.popleft()
-                with contextlib.suppress(OSError):  # its queue is full: lost, as elsewhere
+                    in_flight.extend((due_at, host, packet) for host in self._targets(self._hosts[file], packet))
+            while in_flight and in_flight[0][0] <= time.monotonic():
+                _, host, packet = in_flight.popleft()
+                with contextlib.suppress(OSError):  # a full queue drops the packet, as in a real network
                     os.write(host.tun, packet)
                     self.passed += 1
 
     def _targets(self, source: Host, packet: bytes) -> Iterator[Host]:
-        """Whom a packet reaches."""
+        """Yield the hosts that receive a packet."""
         target = packet[_TARGET]
         if packet[0] >> 4 != _IPV4:
             return
         is_multicast = target[0] >> 4 == 0xE
-        found = list(self._hosts.values()) if is_multicast else [self._by_address.get(target)]
-        for host in found:
+        candidates = list(self._hosts.values()) if is_multicast else [self._by_address.get(target)]
+        for host in candidates:
             if host is None or host is source:
                 continue
-            if (host in self._apart) != (source in self._apart) or self._rng.random() < self.loss:
+            if (host in self._isolated) != (source in self._isolated) or self._rng.random() < self.loss:
                 self.lost += 1
             else:
                 yield host

@@ -1,4 +1,4 @@
-"""Executors that a test brings along, as a plugin brings them: a module and its entry point."""
+"""Test executors, installed like real plugins as a module with an entry point."""
 
 from __future__ import annotations
 
@@ -33,29 +33,29 @@ _numbers = itertools.count(1)
 
 
 def install(directory: Path, source: str) -> dict[str, str]:
-    """Install an executor of the kind that its class is called.
+    """Install an executor whose task kind is its class name in lower case.
 
     Returns:
-        The environment of workers that have it.
+        The environment variables that make it available to a worker.
     """
-    kind, _, _ = source.partition("class ")[2].partition(":")
-    name = kind.lower()
-    described = directory / f"{name}-1.dist-info"
-    described.mkdir(parents=True)
+    class_name, _, _ = source.partition("class ")[2].partition(":")
+    name = class_name.lower()
+    dist_info = directory / f"{name}-1.dist-info"
+    dist_info.mkdir(parents=True)
     (directory / f"{name}.py").write_text(source)
-    (described / "METADATA").write_text(f"Metadata-Version: 2.1\nName: {name}\nVersion: 1\n")
-    (described / "entry_points.txt").write_text(f"[swarm.executors]\n{name} = {name}:{kind}\n")
+    (dist_info / "METADATA").write_text(f"Metadata-Version: 2.1\nName: {name}\nVersion: 1\n")
+    (dist_info / "entry_points.txt").write_text(f"[swarm.executors]\n{name} = {name}:{class_name}\n")
     return {"PYTHONPATH": str(directory)}
 
 
 class Hold:
-    """Tasks of the kind ``held`` that run until the test lets them go, however slow the machine is."""
+    """A factory for ``held`` tasks, which run until the test releases them."""
 
     def __init__(self, directory: Path) -> None:
-        self._go = directory / f"go-{next(_numbers)}"
+        self._release_file = directory / f"go-{next(_numbers)}"
 
     def task(self, host: str = "held.invalid") -> dict[str, Any]:
-        return {"kind": "held", "urls": [f"http://{host}/{next(_numbers)}"], "spec": {"until": str(self._go)}}
+        return {"kind": "held", "urls": [f"http://{host}/{next(_numbers)}"], "spec": {"until": str(self._release_file)}}
 
     def let_go(self) -> None:
-        self._go.touch()
+        self._release_file.touch()

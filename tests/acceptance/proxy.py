@@ -1,7 +1,7 @@
-"""A TCP proxy that reads along: it can hold an upload, or lose one message of a WebSocket.
+"""A TCP proxy between a worker and the root that can stall an upload or drop a WebSocket message.
 
-It stands between a worker and the door. What the client sends is looked at as plain bytes; what the server sends is
-forwarded as it is until the connection becomes a WebSocket, and message by message from then on.
+Client traffic is inspected as raw bytes. Server traffic passes through unchanged until a WebSocket upgrade, and is then
+inspected one message at a time.
 """
 
 from __future__ import annotations
@@ -13,32 +13,31 @@ import threading
 from collections.abc import Callable, Iterator
 
 _CHUNK_BYTES = 65_536
-#: Enough of what was seen before, so that a pattern over two reads is found.
+#: Bytes kept from the previous read, so that a pattern that spans two reads is found.
 _OVERLAP_BYTES = 256
 
 
 class Verdict(enum.Enum):
-    """What becomes of what passes."""
+    """The action to take on intercepted data."""
 
     FORWARD = enum.auto()
-    #: It is lost, and so is the connection, as when a cable is pulled.
+    #: Drop the data and close the connection.
     CUT = enum.auto()
-    #: It is kept back until the proxy closes.
+    #: Withhold the data until the proxy closes.
     HOLD = enum.auto()
 
 
 def forward_all(_: bytes) -> Verdict:
-    """Let everything pass."""
     return Verdict.FORWARD
 
 
 class Proxy:
-    """Forwards connections to one door.
+    """A proxy for one root.
 
     Args:
-        target: host and port of the door.
-        on_upstream: asked for each piece that the client sends (with some of the piece before it).
-        on_message: asked for each whole WebSocket message that the server sends.
+        target: The root's host and port.
+        on_upstream: Called with each chunk from the client, prefixed with the end of the previous chunk.
+        on_message: Called with each complete WebSocket message from the server.
     """
 
     def __init__(
@@ -59,7 +58,7 @@ class Proxy:
         self._threads: list[threading.Thread] = []
 
     def link(self, link: str) -> str:
-        """The same join link, by way of this proxy."""
+        """Rewrite a join link to go through this proxy."""
         return link.replace(f"{self._target[0]}:{self._target[1]}", f"127.0.0.1:{self.port}")
 
     def _spawn(self, work: Callable[..., None], *args: object) -> None:
@@ -84,59 +83,59 @@ class Proxy:
             self._spawn(self._pump, client, server, self._upstream(server))
             self._spawn(self._pump, server, client, self._downstream(client))
 
-    def _pump(self, source: socket.socket, sink: socket.socket, take: Callable[[bytes], Verdict]) -> None:
+    def _pump(self, source: socket.socket, sink: socket.socket, handle: Callable[[bytes], Verdict]) -> None:
         with contextlib.suppress(OSError):
-            while piece := source.recv(_CHUNK_BYTES):
-                verdict = take(piece)
+            while chunk := source.recv(_CHUNK_BYTES):
+                verdict = handle(chunk)
                 if verdict is Verdict.HOLD:
                     self._closing.wait()
                 if verdict is not Verdict.FORWARD:
                     break
-        for end in (source, sink):
+        for sock in (source, sink):
             with contextlib.suppress(OSError):
-                end.shutdown(socket.SHUT_RDWR)
+                sock.shutdown(socket.SHUT_RDWR)
 
     def _upstream(self, server: socket.socket) -> Callable[[bytes], Verdict]:
-        before = b""
+        overlap = b""
 
-        def take(piece: bytes) -> Verdict:
-            nonlocal before
-            verdict = self._on_upstream(before + piece)
-            before = piece[-_OVERLAP_BYTES:]
+        def handle(chunk: bytes) -> Verdict:
+            nonlocal overlap
+            verdict = self._on_upstream(overlap + chunk)
+            overlap = chunk[-_OVERLAP_BYTES:]
             if verdict is Verdict.FORWARD:
-                server.sendall(piece)
+                server.sendall(chunk)
             return verdict
 
-        return take
+        return handle
 
     def _downstream(self, client: socket.socket) -> Callable[[bytes], Verdict]:
-        seen = bytearray()
-        framed = False
+        buffer = bytearray()
+        is_websocket = False
 
-        def take(piece: bytes) -> Verdict:
-            nonlocal framed
-            if not framed:
-                seen.extend(piece)
-                if not seen.startswith(b"HTTP/1.1 101"[: len(seen)]):
-                    seen.clear()
-                    client.sendall(piece)
+        def handle(chunk: bytes) -> Verdict:
+            nonlocal is_websocket
+            if not is_websocket:
+                buffer.extend(chunk)
+                if not buffer.startswith(b"HTTP/1.1 101"[: len(buffer)]):
+                    buffer.clear()
+                    client.sendall(chunk)
                     return Verdict.FORWARD
-                head, mark, rest = bytes(seen).partition(b"\r\n\r\n")
-                if not mark:
+                head, separator, rest = bytes(buffer).partition(b"\r\n\r\n")
+                if not separator:
                     return Verdict.FORWARD
-                framed = True
-                client.sendall(head + mark)
-                seen[:] = rest
+                is_websocket = True
+                client.sendall(head + separator)
+                buffer[:] = rest
             else:
-                seen.extend(piece)
-            for frame, payload in _frames(seen):
+                buffer.extend(chunk)
+            for frame, payload in _frames(buffer):
                 verdict = self._on_message(payload)
                 if verdict is not Verdict.FORWARD:
                     return verdict
                 client.sendall(frame)
             return Verdict.FORWARD
 
-        return take
+        return handle
 
     def __enter__(self) -> Proxy:
         self._spawn(self._accept)
@@ -145,24 +144,24 @@ class Proxy:
     def __exit__(self, *_: object) -> None:
         self._closing.set()
         with self._lock:
-            for each in self._sockets:
+            for sock in self._sockets:
                 with contextlib.suppress(OSError):
-                    each.shutdown(socket.SHUT_RDWR)
-                each.close()
+                    sock.shutdown(socket.SHUT_RDWR)
+                sock.close()
         for thread in self._threads:
             thread.join(5)
 
 
-def _frames(seen: bytearray) -> Iterator[tuple[bytes, bytes]]:
-    """Take whole server frames (unmasked) off the front: the frame's bytes, and its payload."""
-    while len(seen) >= 2:
-        length, start = seen[1] & 0x7F, 2
+def _frames(buffer: bytearray) -> Iterator[tuple[bytes, bytes]]:
+    """Remove complete unmasked frames from the buffer, and yield each with its payload."""
+    while len(buffer) >= 2:
+        length, start = buffer[1] & 0x7F, 2
         if length == 126:
-            length, start = int.from_bytes(seen[2:4], "big"), 4
+            length, start = int.from_bytes(buffer[2:4], "big"), 4
         elif length == 127:
-            length, start = int.from_bytes(seen[2:10], "big"), 10
-        if len(seen) < start + length:
+            length, start = int.from_bytes(buffer[2:10], "big"), 10
+        if len(buffer) < start + length:
             return
-        frame = bytes(seen[: start + length])
-        del seen[: start + length]
+        frame = bytes(buffer[: start + length])
+        del buffer[: start + length]
         yield frame, frame[start:]

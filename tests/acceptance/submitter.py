@@ -1,4 +1,4 @@
-"""Somebody who submits on and on while a test kills what it submits to."""
+"""A client that keeps submitting tasks while a test kills the root."""
 
 from __future__ import annotations
 
@@ -14,44 +14,46 @@ from tests.patience import PATIENCE_S
 
 
 class Submitter:
-    """Submits batches of one job in a thread, as many as the test allows: each kill finds it at work, however slow.
+    """A thread that submits batches when the test allows, so that kills overlap with submissions on any machine.
 
     Args:
-        job: which one.
-        door: the door to try next.
-        batches: the tasks of each submission.
+        job: The job's ID.
+        get_api: Returns the client to use for the next attempt.
+        batches: The tasks of each submission.
     """
 
-    def __init__(self, job: str, door: Callable[[], Door], batches: Sequence[Sequence[dict[str, Any]]]) -> None:
+    def __init__(self, job: str, get_api: Callable[[], Door], batches: Sequence[Sequence[dict[str, Any]]]) -> None:
         self._job = job
-        self._door = door
+        self._get_api = get_api
         self._batches = batches
         self._allowed = threading.Semaphore(0)
-        self._taken = 0
+        self._accepted = 0
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
 
     def allow(self, submissions: int) -> None:
-        """Let it submit so many more; returns when the first of them was taken."""
-        before = self._taken
+        """Allow more submissions, and wait until the first is accepted."""
+        before = self._accepted
         self._allowed.release(submissions)
-        until(lambda: self._taken > before, "a submission to be taken")
+        until(lambda: self._accepted > before, "a submission to be accepted")
 
     def finish(self) -> None:
-        """Let it submit the rest, and wait for it."""
+        """Allow the remaining submissions and wait for them."""
         self._allowed.release(len(self._batches))
         self._thread.join(PATIENCE_S)
-        assert self._taken == len(self._batches), f"{self._taken} of {len(self._batches)} submissions were taken"
+        assert self._accepted == len(self._batches), (
+            f"{self._accepted} of {len(self._batches)} submissions were accepted"
+        )
 
     def _run(self) -> None:
         for number, tasks in enumerate(self._batches):
             self._allowed.acquire()
-            until(partial(self._submitted, number, tasks), "a submission to be taken")
-            self._taken += 1
+            until(partial(self._try_submit, number, tasks), "a submission to be accepted")
+            self._accepted += 1
 
-    def _submitted(self, number: int, tasks: Sequence[dict[str, Any]]) -> bool:
-        """Whether it was taken; one whose answer was lost is sent again as the same."""
+    def _try_submit(self, number: int, tasks: Sequence[dict[str, Any]]) -> bool:
+        """Return whether the batch was accepted. Retries use the same idempotency key."""
         try:
-            return bool(self._door().submit(tasks, job=self._job, key=f"submission-{number}-of-{self._job}"))
-        except (httpx.TransportError, AssertionError):  # down, or it says 503
+            return bool(self._get_api().submit(tasks, job=self._job, key=f"submission-{number}-of-{self._job}"))
+        except (httpx.TransportError, AssertionError):  # the root is down or returned 503
             return False

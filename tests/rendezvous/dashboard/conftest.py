@@ -1,7 +1,7 @@
-"""A root that tests look at by a browser: Debian's Chromium, against a real door.
+"""Fixtures for testing the dashboard in Chromium against a real API server.
 
-``look`` is a page of the operator, ``root`` the door in a thread of its own, so that tests stay
-plain functions. The root lasts for a test file: its tests share it, and what each needs has names of its own.
+The server runs in its own thread so that tests can be synchronous. All tests in a module share it, so they must use
+distinct names.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from tests.rendezvous.api_harness import Caller, Stage, door
 
 T = TypeVar("T")
 
-#: What a page shows by itself is there within a second; the fault names what isn't.
+#: Generous, but shorter than the test timeout, so that a failure names the missing element.
 ELEMENT_MS = 45_000.0
 expect.set_options(timeout=ELEMENT_MS)
 
-#: Chromium asks nobody anything by itself.
+#: Keep Chromium from making network requests of its own.
 FLAGS = (
     "--disable-gpu",
     "--disable-quic",
@@ -36,33 +36,33 @@ FLAGS = (
 )
 
 
-#: A narrow telephone and a window of a desktop, each in one of the themes.
+#: A phone in the light theme and a desktop in the dark theme.
 SIZES = (("light", 390, 844), ("dark", 1280, 800))
 AXE = Path(__file__).parents[3] / "node_modules" / "axe-core" / "axe.min.js"
 
 
 def faults_of(page: Page, *paths: str) -> list[str]:
-    """What is wrong with pages for people who see little, use no mouse, or have a small screen: by axe-core."""
-    assert AXE.exists(), f"{AXE} isn't there: scripts/contract/setup puts it there"
-    found = []
+    """Return the pages' serious axe-core violations and any horizontal overflow."""
+    assert AXE.exists(), f"{AXE} is missing: run scripts/contract/setup"
+    problems = []
     for theme, width, height in SIZES:
         page.emulate_media(color_scheme="dark" if theme == "dark" else "light")
         page.set_viewport_size({"width": width, "height": height})
         for path in paths:
             page.goto(path)
-            where = f"{path} ({theme}, {width} px)"
+            label = f"{path} ({theme}, {width} px)"
             if page.evaluate("document.documentElement.scrollWidth") > width:
-                found.append(f"{where}: it is wider than the screen")
+                problems.append(f"{label}: the page is wider than the screen")
             page.evaluate(AXE.read_text())
-            for fault in page.evaluate("axe.run()")["violations"]:
-                if fault["impact"] in {"serious", "critical"}:
-                    found.append(f"{where}: {fault['help']}: {fault['nodes'][0]['html']}")
-    return found
+            for violation in page.evaluate("axe.run()")["violations"]:
+                if violation["impact"] in {"serious", "critical"}:
+                    problems.append(f"{label}: {violation['help']}: {violation['nodes'][0]['html']}")
+    return problems
 
 
 @attrs.frozen
 class Root:
-    """A door in a thread of its own."""
+    """An API server that runs in its own thread."""
 
     stage: Stage
     _portal: BlockingPortal
@@ -71,9 +71,9 @@ class Root:
     def url(self) -> str:
         return self.stage.url
 
-    def do(self, function: Callable[..., Coroutine[Any, Any, T]], *arguments: Any, **named: Any) -> T:
-        """Call what is async, such as ``root.do(root.stage.submit, alice, 3)``."""
-        return self._portal.call(lambda: function(*arguments, **named))
+    def do(self, function: Callable[..., Coroutine[Any, Any, T]], *args: Any, **kwargs: Any) -> T:
+        """Call an async function on the server's event loop."""
+        return self._portal.call(lambda: function(*args, **kwargs))
 
     def requester(self, name: str) -> Caller:
         return self.do(self.stage.requester, name)
@@ -100,23 +100,23 @@ def browser() -> Iterator[Browser]:
 
 @pytest.fixture
 def visitor(browser: Browser, root: Root) -> Iterator[Page]:
-    """A page of somebody who isn't logged in; a fault in a script fails the test."""
+    """Open a page without logging in. Any script error or CSP violation fails the test."""
     context = browser.new_context(base_url=root.url)
     context.set_default_timeout(ELEMENT_MS)
     page = context.new_page()
-    faults: list[str] = []
-    page.on("pageerror", lambda fault: faults.append(str(fault)))
-    page.on("console", lambda said: faults.append(said.text) if "Content Security Policy" in said.text else None)
+    errors: list[str] = []
+    page.on("pageerror", lambda error: errors.append(str(error)))
+    page.on("console", lambda entry: errors.append(entry.text) if "Content Security Policy" in entry.text else None)
     yield page
     context.close()
-    assert not faults
+    assert not errors
 
 
 @pytest.fixture
 def look(visitor: Page, root: Root) -> Page:
-    """A page of the operator, on the overview."""
+    """Log in as the operator and open the overview."""
     visitor.goto("/")
-    visitor.get_by_label("Operator's key").fill(root.stage.operator.key or "")
+    visitor.get_by_label("Operator key").fill(root.stage.operator.key or "")
     visitor.get_by_role("button", name="Log in").click()
     visitor.get_by_role("navigation").wait_for()
     return visitor
