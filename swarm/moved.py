@@ -7,7 +7,7 @@ below. An alias imports nothing until it is used.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import reduce, wraps
 from importlib import import_module
 from importlib.machinery import ModuleSpec
@@ -468,7 +468,7 @@ class _AliasLoader:
             *parents, name = path.split(".")
             owner = reduce(getattr, parents, module)
             if keyword:
-                setattr(owner, name, _alias_keyword(getattr(owner, name), keyword, new))
+                setattr(owner, name, _alias_keyword(vars(owner).get(name) or getattr(owner, name), keyword, new))
             elif parents:
                 setattr(owner, name, _MemberAlias(new))
             else:
@@ -477,13 +477,16 @@ class _AliasLoader:
 
 
 class _MemberAlias:
-    """A descriptor that reads another member, including a subclass's override of it."""
+    """A descriptor that forwards to another member, including a subclass's override of it."""
 
     def __init__(self, name: str) -> None:
         self._name = name
 
     def __get__(self, instance: object, owner: type) -> Any:
         return getattr(owner if instance is None else instance, self._name)
+
+    def __set__(self, instance: object, value: object) -> None:
+        setattr(instance, self._name, value)
 
 
 def _alias_names(module: ModuleType, names: dict[str, str]) -> None:
@@ -499,13 +502,19 @@ def _alias_names(module: ModuleType, names: dict[str, str]) -> None:
         raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
 
     vars(module)["__getattr__"] = resolve
+    if hasattr(module, "__all__"):
+        vars(module)["__all__"] = [*module.__all__, *names]  # for ``from module import *``
 
 
-def _alias_keyword(function: Callable[..., Any], old: str, new: str) -> Callable[..., Any]:
+def _alias_keyword(function: Any, old: str, new: str) -> Any:
+    if isinstance(function, classmethod | staticmethod):
+        return type(function)(_alias_keyword(function.__func__, old, new))
+
     @wraps(function)
     def wrapper(*args: Any, **kwargs: Any) -> Any:
-        renamed = {new: kwargs.pop(old)} if old in kwargs else {}
-        return function(*args, **kwargs, **renamed)
+        if old in kwargs:
+            kwargs[new] = kwargs.pop(old)  # the old name wins, because attrs.evolve() passes both
+        return function(*args, **kwargs)
 
     vars(wrapper)["renamed_keywords"] = {**getattr(function, "renamed_keywords", {}), old: new}
     return wrapper

@@ -1,4 +1,4 @@
-"""Old names of modules go on working."""
+"""Aliases for released names."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any
 
+import attrs
 import pytest
 
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -17,7 +18,7 @@ from swarm.moved import MOVED, RENAMED, _Finder
 
 
 @pytest.mark.parametrize(("old", "new"), MOVED.items())
-def test_an_old_name_gives_the_module_of_the_new_one(old: str, new: str) -> None:
+def test_old_module_path_imports_its_successor(old: str, new: str) -> None:
     module = import_module(old)
     assert module is import_module(new)
     assert module.__name__ == new
@@ -53,8 +54,30 @@ def test_a_moved_package_loads_once_and_keeps_its_old_names(tmp_path: Path, monk
     assert cart is import_module("new_shop.cart")
     assert cart.Basket().put(thing="tea") == cart.Cart().add(item="tea") == "tea"
     assert not hasattr(cart, "Trolley")
-    with pytest.raises(TypeError, match="multiple values"):
-        cart.Cart().add(thing="tea", item="coffee")
+
+
+def test_renamed_fields_and_class_methods_keep_working(tmp_path, monkeypatch):
+    (tmp_path / "orders.py").write_text(
+        "import attrs\n"
+        "__all__ = ['Order']\n"
+        "@attrs.define\n"
+        "class Order:\n"
+        "    limit: int\n"
+        "    @classmethod\n"
+        "    def create(cls, limit): return cls(limit)"
+    )
+    renamed = {f"orders:Order.{old}": "limit" for old in ("most", "__init__(most)", "create(most)")}
+    renamed["orders:Purchase"] = "orders:Order"
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "meta_path", [_Finder({}, renamed), *sys.meta_path])
+    orders = import_module("orders")
+
+    order = orders.Order(most=1).create(most=2)
+    order.most += 1
+
+    assert order.limit == 3
+    assert attrs.evolve(order, most=4).limit == 4
+    assert "Purchase" in orders.__all__
 
 
 def test_an_old_name_works_in_every_form_of_import() -> None:
@@ -70,16 +93,16 @@ def test_an_old_name_works_in_every_form_of_import() -> None:
     assert done.stdout.split() == ["rendezvous.commands.operate", "swarm.api.credentials"], done.stderr
 
 
-def test_what_operators_ask_can_be_imported_from_where_it_once_was() -> None:
+def test_admin_operations_import_from_their_old_module() -> None:
     assert import_module("rendezvous.ledger.ops").PutKey is import_module("rendezvous.ledger.admin_ops").PutKey
 
 
-def test_the_message_layer_can_be_imported_from_where_it_once_was() -> None:
+def test_pubsub_builder_imports_from_its_old_module() -> None:
     old, new = (import_module(f"swarm.peer.{name}") for name in ("hardened", "hardened_pubsub"))
     assert old.build_pubsub is new.build_pubsub
 
 
-def test_what_a_worker_reports_is_named_by_its_task_first() -> None:
+def test_worker_reports_keep_their_positional_order() -> None:
     from swarm.turn_wire import Done, Failed, Released
 
     assert Done("a task", 3, "a CID") == Done(task="a task", fence=3, cid="a CID")
