@@ -22,9 +22,9 @@ from rendezvous.ledger.models.ops import LedgerEvent
 from swarm.model import Status, TaskId
 from swarm.wire import (
     MAX_CLOSED_PER_MESSAGE,
-    MAX_DOOR_CHARS,
     MAX_GOSSIP_BYTES,
     MAX_OFFERS_PER_MESSAGE,
+    MAX_ROOT_URL_CHARS,
     Announcement,
     Offer,
     encode,
@@ -32,19 +32,19 @@ from swarm.wire import (
 
 VERSION: Final = 1
 #: Minimum time between messages. A py-libp2p mesh sustains about 20 messages per second.
-GATHER_S: Final = 0.05
+MIN_INTERVAL_S: Final = 0.05
 #: Maximum time between messages. An empty message serves as a heartbeat.
 HEARTBEAT_S: Final = 10.0
 #: Heartbeat interval while a new worker is waiting for its first message.
-WELCOME_S: Final = 1.0
+NEWCOMER_HEARTBEAT_S: Final = 1.0
 OFFERS_PER_SLOT: Final = 2
 #: An unclaimed offer stops counting against the limit after this time, so that tasks of a rate-limited host, for
 #: example, do not hold back other offers.
 OFFER_TTL_S: Final = 2.0
 #: Maximum number of offers tracked so that they can be closed later.
-MAX_REMEMBERED: Final = 20_000
+MAX_OPEN_OFFERS: Final = 20_000
 #: Space reserved for everything except offers and closed IDs.
-_ENVELOPE_BYTES: Final = 400 + 2 * MAX_DOOR_CHARS
+_ENVELOPE_BYTES: Final = 400 + 2 * MAX_ROOT_URL_CHARS
 #: Size of a quoted task ID and a comma.
 _CLOSED_BYTES: Final = 39
 
@@ -80,7 +80,7 @@ class Announcer:
         root: str,
         epoch: int,
         clock: Callable[[], float],
-        door: str | None = None,
+        root_url: str | None = None,
         term: int = 0,
         head_start_s: float = 0.0,
     ) -> None:
@@ -88,7 +88,7 @@ class Announcer:
         self._root = root
         self._epoch = epoch
         self._clock = clock
-        self._root_url = door if door is not None and len(door) <= MAX_DOOR_CHARS else None
+        self._root_url = root_url if root_url is not None and len(root_url) <= MAX_ROOT_URL_CHARS else None
         self._term = term
         self._head_start_s = head_start_s
         self._seq = 0
@@ -101,7 +101,7 @@ class Announcer:
         self._live_counts: Counter[_OfferGroup] = Counter()
         self._live_offers: OrderedDict[TaskId, _OpenOffer] = OrderedDict()
 
-    def take(self, events: Sequence[LedgerEvent]) -> None:
+    def handle_events(self, events: Sequence[LedgerEvent]) -> None:
         """Queue offers for newly pending tasks, and close offers for tasks that are no longer pending."""
         now = self._clock()
         self._expire_offers(now)
@@ -116,11 +116,11 @@ class Announcer:
         """Return the time until the next message is due, or 0 if it is due now."""
         elapsed_s = self._clock() - self._sent_at
         if self._closed:
-            return max(0.0, GATHER_S - elapsed_s)
+            return max(0.0, MIN_INTERVAL_S - elapsed_s)
         if self._offers:
             _, _, send_at = next(iter(self._offers.values()))
-            return max(0.0, GATHER_S - elapsed_s, send_at - self._clock())
-        return max(0.0, (WELCOME_S if self._fleet.has_newcomer() else HEARTBEAT_S) - elapsed_s)
+            return max(0.0, MIN_INTERVAL_S - elapsed_s, send_at - self._clock())
+        return max(0.0, (NEWCOMER_HEARTBEAT_S if self._fleet.has_newcomer() else HEARTBEAT_S) - elapsed_s)
 
     def message(self) -> bytes:
         """Build the next message, of up to 100 offers and 60 KB. Anything that does not fit stays queued."""
@@ -177,7 +177,7 @@ class Announcer:
         self._offers[event.task] = (offer, encode(offer), now + self._head_start_s)
         self._open[event.task] = self._live_offers[event.task] = _OpenOffer(group=group, expires_at=now + OFFER_TTL_S)
         self._live_counts[group] += 1
-        while len(self._open) > MAX_REMEMBERED:
+        while len(self._open) > MAX_OPEN_OFFERS:
             self._discard(next(iter(self._open)))
 
     def _close(self, task: TaskId) -> None:
@@ -221,7 +221,7 @@ async def announce(announcer: Announcer, woken: asyncio.Event, publish: Callable
         if wait_s > 0:
             woken.clear()
             try:
-                async with asyncio.timeout(min(wait_s, WELCOME_S)):  # recheck for new workers
+                async with asyncio.timeout(min(wait_s, NEWCOMER_HEARTBEAT_S)):  # recheck for new workers
                     await woken.wait()
             except TimeoutError:
                 pass

@@ -22,7 +22,7 @@ from sqlalchemy.engine import Engine
 from rendezvous.directory import LEDGER_COPY, SWARM_KEY, RootDirectory, find_directory
 from rendezvous.ledger.backup import back_up, restore
 from rendezvous.ledger.db.errors import name_of
-from rendezvous.ledger.db.migrate import look
+from rendezvous.ledger.db.migrate import migration_state
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.store.collect import unneeded
 from swarm.errors import ConfigurationError, LedgerUnavailable
@@ -33,7 +33,7 @@ from swarm.storage.blocks import BlockStore
 __all__ = ["back_up_all", "restore_all"]
 
 #: Blocks copied per batch, at most 64 MiB in total.
-BLOCKS_AT_ONCE: Final = 32
+BLOCKS_PER_BATCH: Final = 32
 #: Placeholder content of the ledger snapshot file while a backup or restore is incomplete.
 _INCOMPLETE: Final = b""
 
@@ -120,7 +120,7 @@ def restore_all(backup: Path, data: Path, engine: Engine, *, progress: Progress 
                 raise ConfigurationError(f"{data} is not empty", hint="choose a new directory with --data")
             write_private(marker, _INCOMPLETE)
         if saved_state != filled:
-            if saved_state != filling and look(engine).present is not None:
+            if saved_state != filling and migration_state(engine).present is not None:
                 marker.unlink()
                 raise ConfigurationError(
                     f"the ledger at {name_of(engine.url)} already has tables",
@@ -130,7 +130,7 @@ def restore_all(backup: Path, data: Path, engine: Engine, *, progress: Progress 
             restore(engine, snapshot)
             write_private(marker, filled)
         _copy(backup, data, engine, progress)
-        find_directory(data).keep_former()
+        find_directory(data).mark_restored()
         marker.unlink()
 
 
@@ -154,7 +154,7 @@ def _copy(source: Path, target: Path, ledger: Engine, progress: Progress) -> tup
 
 
 def _batches(cids: Iterator[Cid]) -> Iterator[list[Cid]]:
-    while batch := list(islice(cids, BLOCKS_AT_ONCE)):
+    while batch := list(islice(cids, BLOCKS_PER_BATCH)):
         yield batch
 
 

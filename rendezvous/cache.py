@@ -6,12 +6,12 @@ import asyncio
 from collections.abc import Callable, Coroutine, Hashable
 from typing import Any, Final, Generic, TypeVar
 
-__all__ = ["Shared"]
+__all__ = ["AsyncCache"]
 
 T = TypeVar("T")
 
 
-class Shared(Generic[T]):
+class AsyncCache(Generic[T]):
     """A cache in which concurrent requests for a key share one computation.
 
     Args:
@@ -19,8 +19,8 @@ class Shared(Generic[T]):
         clock: A monotonic clock, in seconds.
     """
 
-    def __init__(self, *, for_s: float, clock: Callable[[], float]) -> None:
-        self._ttl_s: Final = for_s
+    def __init__(self, *, ttl_s: float, clock: Callable[[], float]) -> None:
+        self._ttl_s: Final = ttl_s
         self._clock: Final = clock
         self._entries: Final[dict[Hashable, tuple[float, asyncio.Task[T]]]] = {}
 

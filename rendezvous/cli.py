@@ -22,7 +22,7 @@ from urllib.parse import urlsplit
 import click
 
 from rendezvous.commands import backup, operate
-from rendezvous.commands.base import apply, duration_of, find, open_ledger_engine, options
+from rendezvous.commands.base import apply, duration_of, find_data_directory, open_ledger_engine, options
 from rendezvous.commands.channel import channel
 from rendezvous.commands.contract import contract
 from rendezvous.commands.help import OPTION_SECTIONS, Sections
@@ -36,7 +36,7 @@ from swarm.urls.canonical import is_this_machine
 
 EXIT_UNREACHABLE: Final = 3
 EXIT_LOCKED: Final = 6
-EXIT_FAULT: Final = 1
+EXIT_ERROR: Final = 1
 
 
 def main() -> None:
@@ -59,15 +59,15 @@ def _exit_code(exc: SwarmError) -> int:
         return EXIT_LOCKED
     if isinstance(exc, UnreachableError):
         return EXIT_UNREACHABLE
-    return EXIT_USAGE if isinstance(exc, ConfigurationError) else EXIT_FAULT
+    return EXIT_USAGE if isinstance(exc, ConfigurationError) else EXIT_ERROR
 
 
 #: The interpreter's thread switch interval. The ledger writer releases the GIL for each of about 16 statements per
 #: batch, and at the default of 5 ms it waits for the busy event loop every time. On a loaded machine, this value gives
 #: 1.1 to 2.7 times the throughput for single tasks.
-SWITCH_S: Final = 0.0005
+SWITCH_INTERVAL_S: Final = 0.0005
 #: A second signal within this time is ignored, because both the terminal and a parent process may forward one Ctrl-C.
-AGAIN_S: Final = 1.0
+SIGNAL_DEBOUNCE_S: Final = 1.0
 
 
 @click.group(
@@ -145,7 +145,7 @@ def run_root(settings: RootSettings) -> None:
     from swarm.logs import configure
 
     configure(level=settings.log_level)
-    sys.setswitchinterval(SWITCH_S)
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
     with asyncio.Runner(loop_factory=_uvloop_factory()) as runner:
         runner.run(_run(settings))
 
@@ -163,7 +163,7 @@ async def _run(settings: RootSettings) -> None:
     import msgspec
 
     from rendezvous.root import Ready, serve
-    from swarm.process.sd_notify import tell_ready
+    from swarm.process.sd_notify import notify_ready
     from swarm.protocol.identity import write_private
 
     stop = asyncio.Event()
@@ -173,7 +173,7 @@ async def _run(settings: RootSettings) -> None:
         stop.set()
         for number in (signal.SIGINT, signal.SIGTERM):
             loop.remove_signal_handler(number)
-            signal.signal(number, _force_exit_handler(time.monotonic() + AGAIN_S))
+            signal.signal(number, _force_exit_handler(time.monotonic() + SIGNAL_DEBOUNCE_S))
         click.echo("stopping; press Ctrl-C again to exit immediately", err=True)
 
     for number in (signal.SIGINT, signal.SIGTERM):
@@ -184,14 +184,14 @@ async def _run(settings: RootSettings) -> None:
         click.echo(f"the root is running at {info.door}; the operator key is in {info.operator_key_file}")
         click.echo("open that URL in a browser for the dashboard; swarm-root dashboard prints a login link")
         click.echo(f"workers join with: swarm-worker '{info.join_link}'")
-        if settings.link_is_for_here_alone:
+        if settings.lacks_public_url:
             _warn_local_link("set --public-url to the URL at which remote workers can reach the root")
         if login is not None:
             click.echo(login)
         sys.stdout.flush()
         if settings.ready_file is not None:
             write_private(settings.ready_file, msgspec.json.encode(info) + b"\n")  # the join link is a secret
-        tell_ready()
+        notify_ready()
         # Exclude long-lived start-up objects from garbage collection. Scanning them blocks all threads for 135 ms.
         gc.collect()
         gc.freeze()
@@ -266,7 +266,7 @@ def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None) 
     from rendezvous.wiring import new_invite
     from swarm.protocol.signing import JoinLink, format_join_link, peer_id_from_seed
 
-    directory = find(settings)
+    directory = find_data_directory(settings)
     root_url = url or directory.swarm.url
     if root_url is None:
         raise ConfigurationError("the root's URL is unknown because it has never run", hint="pass --url")
@@ -311,7 +311,7 @@ def add_key(settings: RootSettings, role: str, name: str, allowance: str | None)
 
     if not (name.isprintable() and 0 < len(name) <= 64):
         raise ConfigurationError("NAME must be 1 to 64 printable characters")
-    find(settings)
+    find_data_directory(settings)
     key = new_key(Role(role))
     ops: list[Op] = []
     if allowance is not None:
@@ -346,7 +346,7 @@ def change_allowance(settings: RootSettings, name: str, amount: str | None) -> N
     from rendezvous.ledger.models.admin_ops import SetAllowance
     from swarm.eth.amounts import parse_wei, show_wei
 
-    find(settings)
+    find_data_directory(settings)
     sign, digits = (amount[0], amount[1:]) if amount and amount[0] in "+-" else ("", amount)
     change_wei = parse_wei(digits) if digits else 0
     view = apply(
@@ -368,7 +368,7 @@ def list_keys(settings: RootSettings) -> None:
     """
     from rendezvous.ledger.reader import LedgerReader
 
-    find(settings)
+    find_data_directory(settings)
     with open_ledger_engine(settings) as engine:
         for key in LedgerReader(engine).api_keys():
             click.echo(f"{key.role}\t{key.owner}\t{'revoked' if key.revoked else 'active'}")
@@ -387,7 +387,7 @@ def revoke_keys(settings: RootSettings, name: str, why: str) -> None:
     from rendezvous.ledger.models.admin_ops import Revoke
     from rendezvous.wiring import OPERATOR
 
-    find(settings)
+    find_data_directory(settings)
     revoked = apply(settings, Revoke(owner=name, who=OPERATOR, why=why))
     if not revoked.keys and not revoked.workers:
         raise ConfigurationError(f"no keys found for {name}", hint="see swarm-root keys list")
@@ -409,7 +409,7 @@ def collect_blocks(settings: RootSettings, min_age: str) -> None:
     from rendezvous.store.collect import collect
 
     min_age_s = duration_of(min_age, "--min-age")
-    deleted, freed_bytes = asyncio.run(collect(settings, find(settings), min_age_s=min_age_s))
+    deleted, freed_bytes = asyncio.run(collect(settings, find_data_directory(settings), min_age_s=min_age_s))
     click.echo(f"deleted {deleted} blocks, {freed_bytes} bytes")
 
 

@@ -114,7 +114,7 @@ class RootDirectory:
                 f"{self.contract_file} is damaged: {exc}", hint="restore it from a backup, or pass --contract"
             ) from exc
 
-    def keep_contract(self, deployed: ContractFile) -> None:
+    def save_contract(self, deployed: ContractFile) -> None:
         write_private(self.contract_file, msgspec.json.format(msgspec.json.encode(deployed)) + b"\n")
 
     def own_seed(self) -> bytes:
@@ -153,10 +153,10 @@ class RootDirectory:
             )
         return key
 
-    def keep_operator_key(self, key: str) -> None:
+    def save_operator_key(self, key: str) -> None:
         write_private(self.operator_key_file, key.encode() + b"\n")
 
-    def keep(self, *, url: str, name: str | None, p2p_port: int | None) -> RootDirectory:
+    def save(self, *, url: str, name: str | None, p2p_port: int | None) -> RootDirectory:
         """Save the root's URL, the swarm's name and the peer's port for the next start."""
         return self._save(
             msgspec.structs.replace(
@@ -164,7 +164,7 @@ class RootDirectory:
             )
         )
 
-    def keep_former(self) -> None:
+    def mark_restored(self) -> None:
         """Record the saved URL as that of the original root, after a restore."""
         self._save(msgspec.structs.replace(self.swarm, former=self.swarm.url))
 

@@ -16,56 +16,56 @@ from urllib.parse import urlsplit
 import aiohttp
 import structlog
 
-from rendezvous.api.bootstrap import Site
-from rendezvous.api.resources import Door
+from rendezvous.api.bootstrap import SettingsPublisher
+from rendezvous.api.resources import ApiServer
 from rendezvous.peer_thread import PeerThread
 from swarm.urls.canonical import is_this_machine
 from swarm.wire import encode
 
-__all__ = ["SUCCESSOR_PATH", "end_former", "tell_doors"]
+__all__ = ["SUCCESSOR_PATH", "notify_former_root", "publish_root_record"]
 
 log = structlog.get_logger()
 
 SUCCESSOR_PATH: Final = "/v1/successor"
 #: The interval for notifying the original root during the first hour after a restore. It then grows, because the URL
 #: may have a new owner.
-TELL_EVERY_S: Final = 15.0
-TELL_AT_LEAST_EVERY_S: Final = 600.0
-TELL_FOR_S: Final = 30 * 86_400.0
+MIN_NOTIFY_INTERVAL_S: Final = 15.0
+MAX_NOTIFY_INTERVAL_S: Final = 600.0
+NOTIFY_PERIOD_S: Final = 30 * 86_400.0
 TIMEOUT_S: Final = 10.0
 #: The interval for updating the peer's list of root URLs.
-FOLLOW_EVERY_S: Final = 10.0
+ADVERTISE_INTERVAL_S: Final = 10.0
 
 
-async def tell_doors(former: str | None, peer: PeerThread, door: Door) -> None:
+async def publish_root_record(former: str | None, peer: PeerThread, server: ApiServer) -> None:
     """Publish the roots' URLs in the DHT, and step down if a root with a higher term appears there."""
-    publisher = door.site
-    if former is not None and _is_test_restore(publisher.doors()[0], former):
+    publisher = server.publisher
+    if former is not None and _is_test_restore(publisher.root_urls()[0], former):
         return  # a test restore must not replace the real root's record
     while True:
-        peer.tell_doors(publisher.doors(), seed=publisher.charter.seed, term=publisher.charter.term)
-        await asyncio.sleep(FOLLOW_EVERY_S)
+        peer.publish_root_record(publisher.root_urls(), seed=publisher.charter.seed, term=publisher.charter.term)
+        await asyncio.sleep(ADVERTISE_INTERVAL_S)
         if peer.successor is not None:
             (url, *_), term = peer.successor
-            if not _is_test_restore(url, publisher.doors()[0]):
-                door.give_way(url, term=term)
+            if not _is_test_restore(url, publisher.root_urls()[0]):
+                server.step_down(url, term=term)
 
 
-async def end_former(former: str | None, site: Site) -> None:
+async def notify_former_root(former: str | None, publisher: SettingsPublisher) -> None:
     """Repeatedly notify the original root that it has been replaced, in case it comes back."""
-    if former is None or former in site.doors() or _is_test_restore(site.doors()[0], former):
+    if former is None or former in publisher.root_urls() or _is_test_restore(publisher.root_urls()[0], former):
         return
     timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
     async with aiohttp.ClientSession(timeout=timeout, trust_env=False) as http:
-        while (age_s := time.time() - site.charter.term) < TELL_FOR_S:
+        while (age_s := time.time() - publisher.charter.term) < NOTIFY_PERIOD_S:
             with contextlib.suppress(aiohttp.ClientError, TimeoutError, OSError, ValueError):
-                body, headers = encode(site.signed()), {"Content-Type": "application/json"}
+                body, headers = encode(publisher.signed()), {"Content-Type": "application/json"}
                 async with http.post(
                     former + SUCCESSOR_PATH, data=body, headers=headers, allow_redirects=False
                 ) as response:
                     if response.status == 200:
                         log.warning("former_root_ended", url=former)
-            await asyncio.sleep(min(max(TELL_EVERY_S, age_s / 240), TELL_AT_LEAST_EVERY_S))
+            await asyncio.sleep(min(max(MIN_NOTIFY_INTERVAL_S, age_s / 240), MAX_NOTIFY_INTERVAL_S))
 
 
 def _is_test_restore(restored: str, former: str) -> bool:

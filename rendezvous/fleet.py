@@ -1,8 +1,8 @@
 """The API server's in-memory registry of workers, their sessions and their free slots.
 
 Every poll updates the registry. Anything that must survive a restart is also saved to the ledger (``SeeWorkers``). A
-worker is live for ``LIVE_S`` after its last poll. It is evicted after ``KEPT_S`` of silence, and reloaded from the
-ledger if it returns.
+worker is live for ``LIVE_S`` after its last poll. It is evicted after ``EVICT_AFTER_S`` of silence, and reloaded from
+the ledger if it returns.
 """
 
 from __future__ import annotations
@@ -28,26 +28,26 @@ CLOSED_LAG_S: Final = 0.06
 #: A new worker that receives no gossip within this time is unlikely to receive any.
 NEWCOMER_S: Final = 30.0
 #: The number of workers with free slots that may claim at once, without spreading their requests.
-ASKERS_AT_ONCE: Final = 4
+MAX_SIMULTANEOUS_CLAIMANTS: Final = 4
 #: Workers poll every 10 s, so if several are silent for longer, they were cut off together.
 SILENT_S: Final = 12.0
 #: Worker counts are cached for this long, because recounting on every poll would be quadratic.
-COUNT_FRESH_S: Final = 0.05
+COUNT_TTL_S: Final = 0.05
 #: A task offered to an idle worker is reserved for this long. Otherwise, a worker that happens to be reporting a result
 #: would take it, and a small job would run on one worker while others stay idle.
 RESERVED_S: Final = 0.1
 #: Heartbeats come every 10 s, so a poll that comes sooner than this is not just a heartbeat.
-BEAT_LEAST_S: Final = 9.0
+MIN_HEARTBEAT_S: Final = 9.0
 #: Idle workers are already notified of new tasks, so their heartbeats query the ledger only to catch missed ones. These
 #: checks are limited to this rate across the fleet, but each worker gets one at least once per minute.
-LOOKS_PER_S: Final = 2.0
-LOOKS_AFTER_S: Final = 60.0
+IDLE_CHECKS_PER_S: Final = 2.0
+MAX_IDLE_CHECK_INTERVAL_S: Final = 60.0
 #: A silent worker is listed as offline for this long. The list must be bounded, since admission may be open.
-KEPT_S: Final = 3600.0
+EVICT_AFTER_S: Final = 3600.0
 _NO_REQUIREMENTS: Final = Requires()
 
 
-class Pushes(Protocol):
+class PushChannel(Protocol):
     """The messages that the API server can push over a worker's session. No method blocks."""
 
     def nudge(self, tasks: tuple[TaskId, ...] = ()) -> None:
@@ -98,30 +98,30 @@ class Worker:
     facts: WorkerFacts = attrs.field(factory=WorkerFacts)
     boot: str = ""
     #: The sequence number of its last poll.
-    turn_n: int = 0
+    poll_n: int = 0
     #: The time of the last pushed grant.
     pushed_at: float = 0.0
     slots: int = 0
     free: int = 0
     gossip: bool = False
     stats: Stats = attrs.field(factory=Stats)
-    last_turn: float | None = None
+    last_poll: float | None = None
     #: The time of its last hello.
     introduced: float = float("-inf")
     seen_at: float = 0.0
     #: The time this entry was last used, for eviction.
     touched: float = 0.0
-    session: Pushes | None = None
+    session: PushChannel | None = None
     #: The time its last session closed.
-    hung_up: float = float("-inf")
+    disconnected_at: float = float("-inf")
     #: True if it has been woken since its last poll. One wake-up is enough.
-    nudged: bool = False
+    woken: bool = False
     #: The time of its last poll that had nothing to report and found no work.
     idle_at: float | None = None
     #: True if it accepts tasks that were not offered through gossip.
-    wants: bool = False
+    takes_unoffered: bool = False
     #: True if its last poll requested more tasks than it got. False during a poll.
-    hungry: bool = False
+    wants_work: bool = False
     unsaved: bool = False
     removed: bool = False
 
@@ -158,7 +158,7 @@ class Fleet:
         #: The worker and expiry time of each task reservation, oldest first.
         self._reserved: dict[TaskId, tuple[Worker, float]] = {}
         #: The monotonic time of the latest poll on any root.
-        self.heard_at = float("-inf")
+        self.last_poll_at = float("-inf")
         #: The monotonic time of the latest hello.
         self._introduced_at = float("-inf")
         self._counted_at = -1.0
@@ -170,7 +170,7 @@ class Fleet:
     def load(self, seen: Iterable[SeenWorker]) -> None:
         """Load saved workers from the ledger. They are offline until they poll."""
         for status in seen:
-            worker = self.known(status.worker, status.payout)
+            worker = self.get_or_create(status.worker, status.payout)
             worker.peer_id = status.peer_id
             worker.seen_at = status.at
             worker.boot = status.boot
@@ -179,7 +179,7 @@ class Fleet:
             worker.slots = worker.hello.slots if worker.hello else 0
             worker.stats = _decode_or_none(status.stats, Stats) or Stats()
 
-    def note_elsewhere(
+    def merge_remote(
         self, seen: Iterable[SeenWorker], *, now: float
     ) -> tuple[tuple[WorkerRef, WorkerFacts, float], ...]:
         """Merge in workers that polled other roots. They have no free slots on this root.
@@ -198,14 +198,14 @@ class Fleet:
                 continue
             self.load((status,))
             worker = self._workers[status.worker]
-            worker.last_turn = self._clock() - max(0.0, now - status.at)
-            self.heard_at = max(self.heard_at, worker.last_turn)
+            worker.last_poll = self._clock() - max(0.0, now - status.at)
+            self.last_poll_at = max(self.last_poll_at, worker.last_poll)
             worker.gossip, worker.free = False, 0
             remote.append((status.worker, worker.facts, status.at))
         self._counted_at = -1.0
         return tuple(remote)
 
-    def known(self, ref: WorkerRef, payout: Address) -> Worker:
+    def get_or_create(self, ref: WorkerRef, payout: Address) -> Worker:
         """Return a worker's entry, creating it if necessary."""
         worker = self._workers.get(ref)
         if worker is None:
@@ -213,7 +213,7 @@ class Fleet:
         worker.touched = self._clock()
         return worker
 
-    async def met(self, ref: WorkerRef, payout: Address) -> Worker:
+    async def get_or_load(self, ref: WorkerRef, payout: Address) -> Worker:
         """Return a worker's entry, loading it from the ledger or creating it if necessary.
 
         Raises:
@@ -223,11 +223,11 @@ class Fleet:
             saved = await self._load_worker(ref)
             if saved is not None and ref not in self._workers:
                 self.load((saved,))
-        return self.known(ref, payout)
+        return self.get_or_create(ref, payout)
 
-    def forget_silent(self) -> None:
-        """Evict workers that have no session and have been silent for ``KEPT_S``."""
-        since = self._clock() - KEPT_S
+    def evict_silent(self) -> None:
+        """Evict workers that have no session and have been silent for ``EVICT_AFTER_S``."""
+        since = self._clock() - EVICT_AFTER_S
         for worker in list(self._workers.values()):
             if worker.touched < since and worker.session is None and not worker.unsaved:
                 del self._workers[worker.ref]
@@ -235,7 +235,7 @@ class Fleet:
     def __contains__(self, ref: WorkerRef) -> bool:
         return ref in self._workers
 
-    def introduce(self, worker: Worker, hello: Hello) -> None:
+    def record_hello(self, worker: Worker, hello: Hello) -> None:
         """Record the capabilities in a worker's hello."""
         worker.hello = hello
         worker.facts = msgspec.structs.replace(facts_of(hello), prefix=worker.facts.prefix)
@@ -244,17 +244,17 @@ class Fleet:
         worker.peer_id = hello.peer_id or worker.peer_id
         worker.unsaved = True
 
-    def comes_from(self, worker: Worker, address: str) -> None:
+    def record_network(self, worker: Worker, address: str) -> None:
         """Record the network prefix of a worker's IP address."""
         prefix = prefix_of(address)
         if prefix != worker.facts.prefix:
             worker.facts = msgspec.structs.replace(worker.facts, prefix=prefix)
 
-    def took_turn(self, worker: Worker, *, free: int, gossip: bool, seen_at: float) -> None:
-        worker.last_turn = self.heard_at = self._clock()
+    def record_poll(self, worker: Worker, *, free: int, gossip: bool, seen_at: float) -> None:
+        worker.last_poll = self.last_poll_at = self._clock()
         worker.seen_at = seen_at
         worker.gossip = gossip
-        worker.nudged = worker.hungry = False
+        worker.woken = worker.wants_work = False
         worker.removed = False
         worker.unsaved = True
         self.set_free(worker, free)
@@ -273,14 +273,14 @@ class Fleet:
         for task in tasks:
             self._reserved.pop(task, None)
 
-    def hang_up(self, worker: Worker) -> None:
+    def record_disconnect(self, worker: Worker) -> None:
         """Record that a worker's session has closed."""
         worker.session = None
-        worker.hung_up = self._clock()
+        worker.disconnected_at = self._clock()
 
     def leave(self, worker: Worker) -> None:
         """Mark a worker that is shutting down as offline until it polls again."""
-        worker.last_turn = None
+        worker.last_poll = None
         worker.free = 0
         self._counted_at = -1.0
 
@@ -289,7 +289,7 @@ class Fleet:
         worker = self._workers.get(ref)
         if worker is not None:
             worker.removed = True
-            worker.last_turn = None
+            worker.last_poll = None
             self._counted_at = -1.0
 
     def take_unsaved(self) -> tuple[SeenWorker, ...]:
@@ -310,7 +310,7 @@ class Fleet:
             for worker in unsaved
         )
 
-    def put_back(self, seen: Iterable[SeenWorker]) -> None:
+    def mark_unsaved(self, seen: Iterable[SeenWorker]) -> None:
         """Mark workers as unsaved again after a failed write."""
         for status in seen:
             worker = self._workers.get(status.worker)
@@ -332,7 +332,7 @@ class Fleet:
         return sum(not worker.removed for worker in self._workers.values())
 
     def is_live(self, worker: Worker) -> bool:
-        return worker.last_turn is not None and self._clock() - worker.last_turn <= LIVE_S
+        return worker.last_poll is not None and self._clock() - worker.last_poll <= LIVE_S
 
     def state(self, worker: Worker) -> str:
         """Return the worker's ``WorkerState``."""
@@ -345,16 +345,16 @@ class Fleet:
 
         That is the case if all workers went silent together, and at least two did so without closing their sessions.
         """
-        if self._clock() - self.heard_at <= SILENT_S:
+        if self._clock() - self.last_poll_at <= SILENT_S:
             return False
         last_active = [
             worker
             for worker in self._workers.values()
-            if worker.last_turn is not None and self.heard_at - worker.last_turn <= SILENT_S
+            if worker.last_poll is not None and self.last_poll_at - worker.last_poll <= SILENT_S
         ]
         return (
             sum(
-                member.session is not None or member.hung_up - (member.last_turn or 0.0) > SILENT_S
+                member.session is not None or member.disconnected_at - (member.last_poll or 0.0) > SILENT_S
                 for member in last_active
             )
             > 1
@@ -385,20 +385,20 @@ class Fleet:
     def spread_s(self) -> float:
         """Return the period over which workers should spread their claims to avoid competing for the same offer."""
         self._refresh_counts()
-        return round(CLOSED_LAG_S * max(0, self._with_free_slots - ASKERS_AT_ONCE), 3)
+        return round(CLOSED_LAG_S * max(0, self._with_free_slots - MAX_SIMULTANEOUS_CLAIMANTS), 3)
 
-    def may_rest(self, worker: Worker) -> bool:
+    def can_skip_ledger(self, worker: Worker) -> bool:
         """Return True if an idle worker's heartbeat can be answered without querying the ledger.
 
         A worker with neither a session nor gossip finds new tasks only by polling, so its polls are never skipped.
         """
         is_notified = worker.session is not None or worker.gossip
-        if worker.idle_at is None or worker.last_turn is None or worker.nudged or not is_notified:
+        if worker.idle_at is None or worker.last_poll is None or worker.woken or not is_notified:
             return False
         now = self._clock()
         self._refresh_counts()
-        check_interval_s = min(self._with_free_slots / LOOKS_PER_S, LOOKS_AFTER_S)
-        return now - worker.last_turn >= BEAT_LEAST_S and now - worker.idle_at < check_interval_s
+        check_interval_s = min(self._with_free_slots / IDLE_CHECKS_PER_S, MAX_IDLE_CHECK_INTERVAL_S)
+        return now - worker.last_poll >= MIN_HEARTBEAT_S and now - worker.idle_at < check_interval_s
 
     def free_slots(self, kind: str, requires: Requires) -> int:
         """Count the free slots of live workers that receive gossip and are eligible for such a task."""
@@ -420,12 +420,12 @@ class Fleet:
         """Return True if any live worker is eligible for such a task."""
         return any(self._fits(worker.facts, kind, requires) for worker in self.live())
 
-    def addresses_for(self, kind: str, requires: Requires, *, but_not: Container[WorkerRef] = ()) -> set[Address]:
-        """Return the addresses of live workers that are eligible for such a task, ignoring those in ``but_not``."""
+    def addresses_for(self, kind: str, requires: Requires, *, exclude: Container[WorkerRef] = ()) -> set[Address]:
+        """Return the addresses of live workers that are eligible for such a task, ignoring those in ``exclude``."""
         return {
             worker.ref.address
             for worker in self.live()
-            if worker.ref not in but_not and self._fits(worker.facts, kind, requires)
+            if worker.ref not in exclude and self._fits(worker.facts, kind, requires)
         }
 
     def idle(self, kind: str | None = None, requires: Requires = _NO_REQUIREMENTS) -> list[Worker]:
@@ -436,14 +436,14 @@ class Fleet:
             requires: the task's requirements.
         """
         workers = [
-            worker for worker in self.live() if worker.session is not None and worker.free > 0 and not worker.nudged
+            worker for worker in self.live() if worker.session is not None and worker.free > 0 and not worker.woken
         ]
         if kind is None:
             return workers
         return [
             worker
             for worker in workers
-            if (worker.wants or not worker.gossip) and self._fits(worker.facts, kind, requires)
+            if (worker.takes_unoffered or not worker.gossip) and self._fits(worker.facts, kind, requires)
         ]
 
     def pause(self, reason: str | None) -> None:
@@ -452,24 +452,24 @@ class Fleet:
             if worker.session is not None:
                 worker.session.pause(reason)
 
-    def reserved(self, *, but_for: Worker) -> tuple[TaskId, ...]:
+    def reserved(self, *, exclude: Worker) -> tuple[TaskId, ...]:
         """Return the tasks that are currently reserved for other workers."""
         now = self._clock()
         while self._reserved and next(iter(self._reserved.values()))[1] <= now:
             del self._reserved[next(iter(self._reserved))]
-        return tuple(task for task, (worker, _) in self._reserved.items() if worker is not but_for)
+        return tuple(task for task, (worker, _) in self._reserved.items() if worker is not exclude)
 
-    def has_hungry(self) -> bool:
+    def any_wants_work(self) -> bool:
         """Return True if a worker with a session requested more tasks than it got."""
-        return any(worker.hungry and worker.session is not None for worker in self._workers.values())
+        return any(worker.wants_work and worker.session is not None for worker in self._workers.values())
 
-    def hungry(self, *, since: float = float("inf")) -> list[Worker]:
+    def wanting_work(self, *, since: float = float("inf")) -> list[Worker]:
         """Return the idle workers that want more tasks and have not polled after the monotonic time ``since``."""
-        return [worker for worker in self.idle() if worker.hungry and (worker.last_turn or 0.0) <= since]
+        return [worker for worker in self.idle() if worker.wants_work and (worker.last_poll or 0.0) <= since]
 
     def _refresh_counts(self) -> None:
         now = self._clock()
-        if self._counted_at >= 0 and now - self._counted_at < COUNT_FRESH_S:
+        if self._counted_at >= 0 and now - self._counted_at < COUNT_TTL_S:
             return
         live = [worker for worker in self._workers.values() if self.is_live(worker)]
         self._live = len(live)

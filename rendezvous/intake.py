@@ -21,9 +21,9 @@ from typing import Final
 import msgspec
 import structlog
 
-from rendezvous.alerts.watch import Watch
+from rendezvous.alerts.watch import AlertMonitor
 from rendezvous.api.metrics import Metrics
-from rendezvous.api.requester.submit import TASKS_A_SLICE, check_reward, prepare
+from rendezvous.api.requester.submit import TASKS_PER_SLICE, check_reward, prepare
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
 from rendezvous.wiring import OPERATOR
@@ -40,19 +40,19 @@ log = structlog.get_logger()
 #: Options accepted in an intake URL.
 INTAKE_OPTIONS: Final = (*QUEUE_OPTIONS, "owner", "as", "dedupe", "backlog")
 #: Messages that are committed and acknowledged together.
-MESSAGES_A_ROUND: Final = 256
+BATCH_SIZE: Final = 256
 #: The default number of queued tasks at which intake pauses.
-BACKLOG: Final = 10_000
+DEFAULT_BACKLOG: Final = 10_000
 #: The delivery limit is high because a crash is rarely caused by the message, unless it happens every time.
-DELIVERIES: Final = 20
+MAX_DELIVERIES: Final = 20
 #: Backoff range for polling an empty queue.
-FIRST_LOOK_S: Final = 0.01
-LAST_LOOK_S: Final = 0.2
+MIN_POLL_S: Final = 0.01
+MAX_POLL_S: Final = 0.2
 #: Polling interval while the backlog is full.
-BACKLOG_LOOK_S: Final = 0.5
+BACKLOG_POLL_S: Final = 0.5
 #: Backoff range while Redis or the ledger is unavailable.
-FIRST_RETRY_S: Final = 0.5
-LAST_RETRY_S: Final = 5.0
+MIN_RETRY_S: Final = 0.5
+MAX_RETRY_S: Final = 5.0
 
 
 class Intake:
@@ -77,57 +77,57 @@ class Intake:
 
     def __init__(
         self,
-        where: RedisUrl,
+        url: RedisUrl,
         queue: RedisQueue,
         ledger: Ledger,
         metrics: Metrics,
         *,
         network_id: str,
         paid: bool,
-        watch: Watch | None,
+        watch: AlertMonitor | None,
     ) -> None:
         self._queue: Final = queue
         self._ledger: Final = ledger
         self._metrics: Final = metrics
         self._paid: Final = paid
         self._watch: Final = watch
-        self._owner, self._name = _owner_and_name(where)
-        self._dedupe: Final = option(where, "dedupe", switch, True)
-        self._backlog: Final = option(where, "backlog", count(1, 10_000_000), BACKLOG)
+        self._owner, self._name = _owner_and_name(url)
+        self._dedupe: Final = option(url, "dedupe", switch, True)
+        self._backlog: Final = option(url, "backlog", count(1, 10_000_000), DEFAULT_BACKLOG)
         #: The subject of alerts. It includes the server, because queue names are not unique across servers.
         self._subject: Final = f"{queue.name} of {queue.where.shown}"
         #: The number of damaged messages already reported.
         self._damaged = 0
         self.job: Final = str(uuid.uuid5(uuid.NAMESPACE_URL, f"swarm:{network_id}/{self._owner}/{self._name}"))
         #: The current error, or None while intake is working.
-        self.trouble: str | None = None
+        self.error: str | None = None
 
     async def run(self) -> None:
         """Drain the queue until cancelled."""
         log.info("intake_started", queue=self._queue.name, address=self._queue.where.shown, job=self.job)
-        delay_s = FIRST_LOOK_S
+        delay_s = MIN_POLL_S
         while True:
             try:
                 delay_s = await self._import_batch(delay_s)
                 self._report_recovery()
             except (QueueUnreachable, LedgerUnavailable, ConfigurationError) as exc:
-                delay_s = min(LAST_RETRY_S, max(FIRST_RETRY_S, delay_s * 2))
+                delay_s = min(MAX_RETRY_S, max(MIN_RETRY_S, delay_s * 2))
                 self._report_outage(str(exc))
             await asyncio.sleep(delay_s)
 
     def _report_outage(self, error: str) -> None:
-        if self.trouble is None:
+        if self.error is None:
             log.error("intake_waits", queue=self._queue.name, reason=error)
         self._set_error(error)
 
     def _set_error(self, error: str | None) -> None:
-        self.trouble = error
+        self.error = error
         if self._watch is not None:
-            self._watch.note_intake(self._subject, error)
+            self._watch.set_intake_error(self._subject, error)
 
     def _report_recovery(self) -> None:
-        if self.trouble is not None:
-            log.info("intake_recovered", queue=self._queue.name, after=self.trouble)
+        if self.error is not None:
+            log.info("intake_recovered", queue=self._queue.name, after=self.error)
             self._set_error(None)
 
     async def _import_batch(self, delay_s: float) -> float:
@@ -135,12 +135,12 @@ class Intake:
         counts = await self._ledger.read(lambda reader: reader.counts())
         capacity = self._backlog - counts[Status.PENDING] - counts[Status.WAITING]
         if capacity <= 0:
-            return BACKLOG_LOOK_S
-        async with self._receive(min(capacity, MESSAGES_A_ROUND)) as deliveries:
+            return BACKLOG_POLL_S
+        async with self._receive(min(capacity, BATCH_SIZE)) as deliveries:
             damaged, self._damaged = self._queue.damaged - self._damaged, self._queue.damaged
             self._count("dead", damaged)
             if not deliveries:
-                return min(LAST_LOOK_S, max(FIRST_LOOK_S, delay_s * 2))
+                return min(MAX_POLL_S, max(MIN_POLL_S, delay_s * 2))
             await self._submit(deliveries)
         return 0.0
 
@@ -175,7 +175,7 @@ class Intake:
                 ops.append((delivery, op))
             else:
                 rejected.append((delivery, op))
-            if number % TASKS_A_SLICE == 0:
+            if number % TASKS_PER_SLICE == 0:
                 await asyncio.sleep(0)
         results: list[SubmitResult | Refusal] = await asyncio.gather(*(self._ledger.call(op) for _, op in ops))
         done: list[RawDelivery] = []
@@ -235,7 +235,7 @@ async def open_intakes(
     *,
     network_id: str,
     paid: bool,
-    watch: Watch | None = None,
+    watch: AlertMonitor | None = None,
 ) -> AsyncIterator[list[Intake]]:
     """Open an ``Intake`` for each URL.
 
@@ -248,7 +248,7 @@ async def open_intakes(
     with contextlib.ExitStack() as stack:
         intakes: list[Intake] = []
         for url in _check_unique_names([read_redis_url(location, known=INTAKE_OPTIONS) for location in locations]):
-            url.options.setdefault("deliveries", str(DELIVERIES))
+            url.options.setdefault("deliveries", str(MAX_DELIVERIES))
             queue = stack.enter_context(await asyncio.to_thread(open_redis_queue, url))
             intakes.append(Intake(url, queue, ledger, metrics, network_id=network_id, paid=paid, watch=watch))
         yield intakes

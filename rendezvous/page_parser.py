@@ -17,7 +17,7 @@ __all__ = ["PageParser", "ParserBusy"]
 #: Limits the parser to 3% of a core that another process keeps busy.
 NICENESS: Final = 15
 #: How long a page may wait for the parser before its worker is told to retry.
-PATIENCE_S: Final = 5.0
+MAX_QUEUE_WAIT_S: Final = 5.0
 
 log = structlog.get_logger()
 
@@ -33,14 +33,14 @@ class PageParser:
         self._lock: Final = asyncio.Lock()
         self._process: ParserProcess | None = None
 
-    async def parse(self, asked: Mapping[str, Any], page: bytes) -> tuple[dict[str, Any], bytes] | None:
+    async def parse(self, request: Mapping[str, Any], page: bytes) -> tuple[dict[str, Any], bytes] | None:
         """Return the head and body of the parser's response, or None if it timed out or crashed.
 
         Raises:
             ParserBusy: Other pages are queued; try again later.
         """
         try:
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(MAX_QUEUE_WAIT_S):
                 await self._lock.acquire()
         except TimeoutError:
             raise ParserBusy from None
@@ -48,12 +48,12 @@ class PageParser:
             async with asyncio.timeout(PARSE_TIMEOUT_S):
                 if self._process is None or self._process.is_closed:
                     self._process = await ParserProcess.start(niceness=NICENESS)
-                head, body = await self._process.request(orjson.dumps(asked), page)
+                head, body = await self._process.request(orjson.dumps(request), page)
         except (TimeoutError, OSError, ParserDied) as exc:
             log.warning("page_not_parsed", page_bytes=len(page), reason=type(exc).__name__)
             if not isinstance(exc, TimeoutError):
                 with contextlib.suppress(OSError):  # the original error is already logged
-                    await diagnose_startup(PATIENCE_S)
+                    await diagnose_startup(MAX_QUEUE_WAIT_S)
             return None
         finally:
             self._lock.release()

@@ -30,14 +30,14 @@ __all__ = ["Advertised", "PeerConfig", "PeerThread"]
 log = structlog.get_logger()
 
 #: Capacity of the outgoing message queue, which is ample at 20 messages per second.
-OUTBOX: Final = 256
+OUTBOX_SIZE: Final = 256
 #: Interval for checking the peer's addresses.
-LOOK_S: Final = 5.0
+WATCH_INTERVAL_S: Final = 5.0
 #: Importing libp2p takes 0.7 s, or several seconds on a busy machine.
 START_TIMEOUT_S: Final = 60.0
 STOP_TIMEOUT_S: Final = 5.0
 #: Time limit for finding lost blocks. API clients that are waiting for them give up after 30 s.
-FIND_S: Final = 15.0
+FIND_TIMEOUT_S: Final = 15.0
 
 
 class PeerThread:
@@ -96,14 +96,14 @@ class PeerThread:
         """Set the roots whose gossip is accepted."""
         self._in_trio(lambda: self._peer.set_roots(roots) if self._peer is not None else None)
 
-    def tell_doors(self, urls: tuple[str, ...], *, seed: bytes, term: int) -> None:
+    def publish_root_record(self, urls: tuple[str, ...], *, seed: bytes, term: int) -> None:
         """Keep the roots' URLs published in the DHT, signed with the swarm key."""
 
         def advertise() -> None:
-            from swarm.peer.root_record import Doors
+            from swarm.peer.root_record import RootRecord
 
             if self._peer is not None:
-                self._peer.tell_doors(Doors(urls, seed, term))
+                self._peer.publish_root_record(RootRecord(urls, seed, term))
 
         self._in_trio(advertise)
 
@@ -120,7 +120,7 @@ class PeerThread:
         async def find(peer: Peer) -> None:
             blocks: Mapping[Cid, bytes] = {}
             try:
-                blocks = await peer.find_blocks(cids, timeout_s=FIND_S)
+                blocks = await peer.find_blocks(cids, timeout_s=FIND_TIMEOUT_S)
             except Exception as exc:  # noqa: BLE001 -- supervision boundary: a failed search must not stop the peer
                 log.warning("search_failed", blocks=len(cids), error=repr(exc))
             finally:
@@ -134,7 +134,7 @@ class PeerThread:
 
         self._in_trio(start)
         with contextlib.suppress(TimeoutError):  # the thread exited during the search
-            async with asyncio.timeout(FIND_S + 1.0):
+            async with asyncio.timeout(FIND_TIMEOUT_S + 1.0):
                 return await future
         return {}
 
@@ -200,7 +200,7 @@ class PeerThread:
 
         quieten_libraries()
         config = self._config if self._psk is None else attrs.evolve(self._config, psk=read_swarm_key(self._psk))
-        self._outbox, messages = trio.open_memory_channel[bytes](OUTBOX)
+        self._outbox, messages = trio.open_memory_channel[bytes](OUTBOX_SIZE)
         self._scope = trio.CancelScope()
         self._token = trio.lowlevel.current_trio_token()
         if self._stopping:  # stop() was called during the import
@@ -229,7 +229,7 @@ class PeerThread:
                 self._in_asyncio(lambda addrs=addrs: self._set_addrs(addrs))  # type: ignore[misc]
             if (record := peer.successor) is not None:
                 self.successor = record.urls, record.term
-            await trio.sleep(LOOK_S)
+            await trio.sleep(WATCH_INTERVAL_S)
 
     def _set_addrs(self, addrs: tuple[str, ...]) -> None:
         self.addrs = addrs

@@ -23,10 +23,10 @@ from swarm.urls.canonical import canonical
 
 __all__ = ["Preview", "Previews"]
 
-AT_ONCE: Final = 2
+MAX_CONCURRENT_PREVIEWS: Final = 2
 TIMEOUT_S: Final = 60.0
 #: Size limit for each of the subprocess's output streams.
-MOST_BYTES: Final = 4 * 1024 * 1024
+MAX_OUTPUT_BYTES: Final = 4 * 1024 * 1024
 #: -P keeps the current directory off ``sys.path``.
 COMMAND: Final = (sys.executable, "-P", "-c", "from swarm.cli.swarm import main; main()", "try", "--format=jsonl")
 
@@ -61,7 +61,7 @@ class Previews:
             *([f"--contact={contact}"] if contact else []),
             *([f"--site-ca-file={site_ca_file}"] if site_ca_file else []),
         )
-        self._semaphore: Final = asyncio.Semaphore(AT_ONCE)
+        self._semaphore: Final = asyncio.Semaphore(MAX_CONCURRENT_PREVIEWS)
 
     async def make(self, url: str, *, fields: Mapping[str, str], each: str | None = None) -> Preview | Refusal:
         """Fetch a page and extract its rows.
@@ -102,8 +102,8 @@ class Previews:
 
 
 async def _read(stream: asyncio.StreamReader | None) -> bytes:
-    """Drain a stream and return the complete lines within its first ``MOST_BYTES``."""
+    """Drain a stream and return the complete lines within its first ``MAX_OUTPUT_BYTES``."""
     output = bytearray()
     while stream is not None and (chunk := await stream.read(64 * 1024)):
-        output += chunk[: MOST_BYTES - len(output)]
-    return bytes(output) if len(output) < MOST_BYTES else bytes(output[: output.rfind(b"\n") + 1])
+        output += chunk[: MAX_OUTPUT_BYTES - len(output)]
+    return bytes(output) if len(output) < MAX_OUTPUT_BYTES else bytes(output[: output.rfind(b"\n") + 1])

@@ -30,31 +30,31 @@ from rendezvous.robots_outages import Outages
 from swarm.backoff import backoff_delay
 from swarm.model import Reason, Refusal, RefusalCode
 from swarm.web.blocked import retry_after
-from swarm.web.capture import OutOfReach, TaskFailed
+from swarm.web.capture import HostUnreachable, TaskFailed
 from swarm.web.guard import Guard, Resolve, resolve_name
-from swarm.web.robots import Rules, extract_rules
+from swarm.web.robots import RobotsRules, extract_rules
 from swarm.web.robots_file import asks_to_wait, fetch_robots
 from swarm.web.signature import RequestSigner
 from swarm.web.transfer import canonical_or_refused, origin_of
 from swarm.wire import RobotsAnswer
 
 #: The maximum cache lifetime recommended by RFC 9309 §2.4.
-FRESH_S: Final = 86_400.0
+CACHE_TTL_S: Final = 86_400.0
 #: Short, because the requesting worker holds a lease while it waits.
 TIMEOUT_S: Final = 10.0
 FIRST_RETRY_S: Final = 60.0
-LONGEST_RETRY_S: Final = 3_600.0
+MAX_RETRY_S: Final = 3_600.0
 #: A site's tasks stop waiting after this many consecutive failures, which take three minutes …
 MAX_FAILURES: Final = 3
 #: … or an hour if its robots.txt was readable before: a crawl in progress should survive a maintenance window.
 MAX_FAILURES_IF_KNOWN: Final = 7
 #: Cache lifetime of a connection failure. It is shorter than a task's retry delay, so that each attempt checks the site
 #: again.
-OUT_OF_REACH_S: Final = 1.0
+UNREACHABLE_TTL_S: Final = 1.0
 #: RFC 9309 §2.3.1.4: "a reasonably long period of time (for example, 30 days)".
 LOST_AFTER_S: Final = 30 * 86_400.0
 #: Maximum time that a worker waits for the rules. A slower fetch continues in the background.
-ANSWER_WITHIN_S: Final = 3.0
+MAX_WAIT_S: Final = 3.0
 #: At about 1 KiB each, this is enough for a large crawl and fits on a small machine.
 MAX_ORIGINS: Final = 10_000
 #: Maximum number of concurrent fetches. Each may buffer half a megabyte.
@@ -152,7 +152,7 @@ class RobotsCache:
             await asyncio.wait({entry.fetch}, timeout=None if remaining_s == math.inf else remaining_s)
         return self._build_response(name, entry)
 
-    def at_hand(self, origin: str) -> RobotsAnswer | None:
+    def get_cached(self, origin: str) -> RobotsAnswer | None:
         """Return an origin's rules if they are cached and fresh, without fetching them."""
         entry = self._origins.get(origin)
         if entry is None or entry.rules is None or self._clock() >= entry.expires_at:
@@ -199,7 +199,7 @@ class RobotsCache:
                 retry_after_s = retry_after(hop.headers, now=self._wall_clock())
                 reason = Reason.HTTP_5XX if hop.status >= 500 else Reason.BLOCKED
                 raise TaskFailed(reason, f"{hop.url} returned HTTP {hop.status}")
-        except OutOfReach as exc:
+        except HostUnreachable as exc:
             self._record_unreachable(name, entry, exc)
             return
         except TaskFailed as exc:
@@ -207,15 +207,15 @@ class RobotsCache:
             return
         # A hostile file of half a megabyte takes a second to parse, so keep it off the event loop.
         rules, entry.crawl_delay_s = await asyncio.to_thread(_parse_rules, b"" if hop is None else hop.body)
-        await asyncio.to_thread(self._outages.over, _cache_key(name, entry.proxy))
+        await asyncio.to_thread(self._outages.clear, _cache_key(name, entry.proxy))
         entry.rules, entry.refusal = rules, None
-        entry.expires_at = self._clock() + FRESH_S
+        entry.expires_at = self._clock() + CACHE_TTL_S
         log.info("robots_read", origin=name, status=hop.status if hop else None, rules_chars=len(rules))
 
-    def _record_unreachable(self, name: str, entry: _CacheEntry, failure: OutOfReach) -> None:
+    def _record_unreachable(self, name: str, entry: _CacheEntry, failure: HostUnreachable) -> None:
         # After a slow failure the worker has released its task. The result must still be here when the task returns.
         was_slow = self._clock() - entry.fetch_started_at >= self._answer_within_s
-        entry.expires_at = self._clock() + (FIRST_RETRY_S if was_slow else OUT_OF_REACH_S)
+        entry.expires_at = self._clock() + (FIRST_RETRY_S if was_slow else UNREACHABLE_TTL_S)
         entry.refusal = Refusal(RefusalCode.ROBOTS_UNAVAILABLE, failure.detail, details={"reason": str(failure.reason)})
         log.warning("robots_unavailable", origin=name, reason=failure.reason, why=failure.detail)
 
@@ -224,9 +224,9 @@ class RobotsCache:
     ) -> None:
         now = self._wall_clock()
         outage = await asyncio.to_thread(
-            self._outages.failed, _cache_key(name, entry.proxy), now=now, rules=entry.rules
+            self._outages.record_failure, _cache_key(name, entry.proxy), now=now, rules=entry.rules
         )
-        delay_s = backoff_delay(FIRST_RETRY_S, LONGEST_RETRY_S, retries=outage.failures - 1)
+        delay_s = backoff_delay(FIRST_RETRY_S, MAX_RETRY_S, retries=outage.failures - 1)
         is_lost = now - outage.since >= LOST_AFTER_S
         is_final = outage.failures >= (MAX_FAILURES if outage.rules is None else MAX_FAILURES_IF_KNOWN)
         # While tasks are failing, a recovery has to be noticed soon.
@@ -235,7 +235,7 @@ class RobotsCache:
         )
         if is_lost:
             entry.rules = outage.rules or ""
-            entry.crawl_delay_s = (await asyncio.to_thread(Rules, entry.rules)).crawl_delay_s
+            entry.crawl_delay_s = (await asyncio.to_thread(RobotsRules, entry.rules)).crawl_delay_s
         # Older workers ignore "final", but fail a task for "connect".
         details = {"reason": Reason.CONNECT.value, "final": True} if is_final else {"reason": str(failure.reason)}
         message = f"robots.txt of {name} cannot be read ({failure})"
@@ -270,4 +270,4 @@ def _cache_key(origin: str, proxy: str | None) -> str:
 
 def _parse_rules(body: bytes) -> tuple[str, float | None]:
     rules = extract_rules(body)
-    return rules, Rules(rules).crawl_delay_s
+    return rules, RobotsRules(rules).crawl_delay_s

@@ -17,7 +17,7 @@ import structlog
 from swarm.storage import sqlite_file
 
 #: After this long without a fetch, a failure starts a new outage: the site may have recovered in between.
-UNASKED_S: Final = 7 * 86_400.0
+STALE_AFTER_S: Final = 7 * 86_400.0
 
 SCHEMA_VERSION: Final = 1
 _SCHEMA: Final = """
@@ -60,10 +60,10 @@ class Outages:
         for origin, *columns in self._run("SELECT origin, since, last, failures, rules FROM outages"):
             self._by_origin[origin] = Outage(*columns)
 
-    def failed(self, origin: str, *, now: float, rules: str | None) -> Outage:
+    def record_failure(self, origin: str, *, now: float, rules: str | None) -> Outage:
         """Record a failed fetch at Unix time ``now``. ``rules`` holds the last known rules, if any."""
         previous = self._by_origin.get(origin)
-        if previous is None or now - previous.last > UNASKED_S:
+        if previous is None or now - previous.last > STALE_AFTER_S:
             outage = Outage(now, now, 1, rules)
         else:
             outage = attrs.evolve(previous, last=now, failures=previous.failures + 1)
@@ -71,7 +71,7 @@ class Outages:
         self._run("INSERT OR REPLACE INTO outages VALUES (?, ?, ?, ?, ?)", origin, *attrs.astuple(outage))
         return outage
 
-    def over(self, origin: str) -> None:
+    def clear(self, origin: str) -> None:
         """Clear the origin's outage after a successful fetch."""
         if self._by_origin.pop(origin, None) is not None:
             self._run("DELETE FROM outages WHERE origin = ?", origin)

@@ -27,19 +27,19 @@ from aiohttp import web
 from rendezvous.announce import Announcer, announce
 from rendezvous.api.app import build_app
 from rendezvous.api.bootstrap import Charter
-from rendezvous.api.http.client_errors import quieten_client_faults
-from rendezvous.api.http.protocol import DoorRunner
-from rendezvous.api.resources import Door
+from rendezvous.api.http.client_errors import silence_client_errors
+from rendezvous.api.http.protocol import ApiRunner
+from rendezvous.api.resources import ApiServer
 from rendezvous.api.worker.ipfs_rpc import add_ipfs_routes
 from rendezvous.dashboard.app import add_dashboard
 from rendezvous.directory import RootDirectory, open_directory
-from rendezvous.failover import end_former, tell_doors
+from rendezvous.failover import notify_former_root, publish_root_record
 from rendezvous.fleet import RESERVED_S
 from rendezvous.intake import open_intakes
 from rendezvous.ledger.db.engine import is_shared
 from rendezvous.ledger.ledger import open_ledger
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.state.shared_rate_limit import open_shared_pace
+from rendezvous.ledger.state.shared_rate_limit import open_shared_rate_limiter
 from rendezvous.peer_thread import Advertised, PeerConfig, PeerThread
 from rendezvous.policy.rate_limit import HOST_BURST
 from rendezvous.sampler import sample_progress
@@ -48,31 +48,31 @@ from rendezvous.settings import RootSettings
 from rendezvous.sockets import claim_bind, listen, peer_address, peer_port, rpc_multiaddr
 from rendezvous.store import open_store
 from rendezvous.store.collect import collect_from
-from rendezvous.store.copies import copy_manifests, waking
+from rendezvous.store.copies import copy_manifests, wake_on_completion
 from rendezvous.store.lost import LostBlocks
 from rendezvous.store.when_full import free_when_full
 from rendezvous.wiring import (
-    build_door,
+    build_server,
     charter_of,
     describe_peer,
-    follow_neighbours,
+    ensure_operator_key,
+    follow_cluster,
+    forward_events,
     inline_manifests,
-    introduce,
     is_worker,
     join_link,
-    keep_operator_key,
-    listening,
+    register_root,
     save_workers,
-    save_workers_often,
+    save_workers_periodically,
     webhook_of,
 )
 from swarm.errors import ConfigurationError
-from swarm.net.bind import is_here_alone
+from swarm.net.bind import is_loopback_only
 
 if TYPE_CHECKING:  # an unpaid root never imports the chain package
     from rendezvous.chain.keys import LocalSigner
-    from rendezvous.chain.reconcile import ChainSettings, PayDesk
-    from rendezvous.chain.view import Rules
+    from rendezvous.chain.reconcile import ChainSettings, Reconciler
+    from rendezvous.chain.view import OutboxRules
 
 log = structlog.get_logger()
 
@@ -87,7 +87,7 @@ GWEI: Final = 10**9
 
 
 class Ready(msgspec.Struct, frozen=True):
-    """Connection details of a started root, as written to ``--ready-file``. ``door`` is the root's URL."""
+    """Connection details of a started root, as written to ``--ready-file``. ``server`` is the root's URL."""
 
     door: str
     peer_id: str | None
@@ -96,17 +96,17 @@ class Ready(msgspec.Struct, frozen=True):
 
 
 @attrs.frozen(kw_only=True)
-class Opened:
+class RootResources:
     """A root whose resources are open, but which is not listening yet."""
 
     settings: RootSettings
     directory: RootDirectory
     charter: Charter
-    door: Door
+    server: ApiServer
     app: web.Application
     peer: PeerThread | None
     #: The payment reconciler, or None in an unpaid swarm.
-    pay_desk: PayDesk | None = None
+    reconciler: Reconciler | None = None
 
 
 async def serve(settings: RootSettings, *, ready: Callable[[Ready], None], stop: asyncio.Event) -> None:
@@ -121,15 +121,15 @@ async def serve(settings: RootSettings, *, ready: Callable[[Ready], None], stop:
         ConfigurationError: The settings are invalid, or a root restored from a backup has replaced this one.
         LedgerUnavailable: The database is unreachable at start-up.
     """
-    quieten_client_faults()
+    silence_client_errors()
     settings, reserved_socket = claim_bind(settings)
     async with contextlib.AsyncExitStack() as stack:
         if reserved_socket is not None:
             stack.enter_context(reserved_socket)
-        root = await stack.enter_async_context(open_door(settings, stop=stop))
+        root = await stack.enter_async_context(open_root(settings, stop=stop))
         if root.peer is not None:
             await root.peer.ready()
-        runner = DoorRunner(
+        runner = ApiRunner(
             root.app,
             access_log=None,
             shutdown_timeout=SHUTDOWN_TIMEOUT_S,
@@ -142,7 +142,7 @@ async def serve(settings: RootSettings, *, ready: Callable[[Ready], None], stop:
                 from rendezvous.api.metrics_server import serve_metrics
 
                 await stack.enter_async_context(
-                    serve_metrics(root.door, settings.metrics_bind.host, settings.metrics_bind.port)
+                    serve_metrics(root.server, settings.metrics_bind.host, settings.metrics_bind.port)
                 )
             site = await listen(settings, runner, reserved_socket)
             ready(await _ready_info(root))
@@ -150,22 +150,22 @@ async def serve(settings: RootSettings, *, ready: Callable[[Ready], None], stop:
             await stop.wait()
             log.info("root_stopping")
             await site.stop()
-            root.door.stream.wake()
-            await root.door.sessions.close_all()
+            root.server.stream.wake()
+            await root.server.sessions.close_all()
             if root.peer is not None:
                 await root.peer.stop()
         finally:
             await runner.cleanup()
     log.info("root_stopped")
-    if root.door.site.successor is not None:
+    if root.server.publisher.successor is not None:
         raise ConfigurationError(
-            f"this root has been replaced by one restored from a backup, at {root.door.site.successor}",
+            f"this root has been replaced by one restored from a backup, at {root.server.publisher.successor}",
             hint="workers and requesters now use that root; to switch back, back up this root and restore it",
         )
 
 
 @contextlib.asynccontextmanager
-async def open_door(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIterator[Opened]:
+async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIterator[RootResources]:
     """Open the root's resources and build the API server, without listening.
 
     Leaving the context stops the background tasks and the peer, closes the store and the ledger, and unlocks the
@@ -179,7 +179,7 @@ async def open_door(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
     settings.check()
     async with contextlib.AsyncExitStack() as stack:
         directory = stack.enter_context(open_directory(settings.data, name=settings.name))
-        directory = directory.keep(url=settings.url, name=settings.name, p2p_port=_peer_port(settings, directory))
+        directory = directory.save(url=settings.url, name=settings.name, p2p_port=_peer_port(settings, directory))
         location = settings.ledger or directory.ledger_url
         charter = charter_of(settings, directory, shared=is_shared(location))
         signer = None
@@ -193,20 +193,20 @@ async def open_door(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
         if peer is not None:
             peer.start()
             stack.push_async_callback(peer.stop)
-        rate_limiter = await stack.enter_async_context(open_shared_pace(settings.pacing))
+        rate_limiter = await stack.enter_async_context(open_shared_rate_limiter(settings.pacing))
         ledger = await stack.enter_async_context(
-            open_ledger(location, _ledger_settings(settings, signer, directory), pace=rate_limiter)
+            open_ledger(location, _ledger_settings(settings, signer, directory), shared_limiter=rate_limiter)
         )
         charter = attrs.evolve(charter, term=await ledger.read(lambda reader: reader.term()))
         reconciler = None
         if signer is not None:
-            from rendezvous.chain.reconcile import open_pay_desk
+            from rendezvous.chain.reconcile import open_reconciler
 
             reconciler = await stack.enter_async_context(
-                open_pay_desk(ledger, signer, _chain_settings(settings, directory))
+                open_reconciler(ledger, signer, _chain_settings(settings, directory))
             )
             charter = attrs.evolve(
-                charter, ethereum=msgspec.structs.replace(reconciler.ethereum, rpc=settings.told_rpc)
+                charter, ethereum=msgspec.structs.replace(reconciler.ethereum, rpc=settings.advertised_rpc)
             )
         store = await stack.enter_async_context(
             open_store(
@@ -217,9 +217,9 @@ async def open_door(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
         if peer is not None:
             store.recover = LostBlocks(store, peer.find_blocks).recover
         charter = attrs.evolve(charter, stores=await store.peer_ids())
-        await introduce(ledger, charter, has_peer=peer is not None)
-        await keep_operator_key(directory, ledger, charter)
-        door = await build_door(
+        await register_root(ledger, charter, has_peer=peer is not None)
+        await ensure_operator_key(directory, ledger, charter)
+        server = await build_server(
             settings,
             directory=directory,
             charter=charter,
@@ -227,42 +227,46 @@ async def open_door(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             ledger=ledger,
             store=store,
             stop=stop,
-            pay_desk=reconciler,
+            reconciler=reconciler,
             signer=signer,
         )
-        stack.push_async_callback(door.checks.aclose)
-        stack.push_async_callback(save_workers, door)
+        stack.push_async_callback(server.checks.aclose)
+        stack.push_async_callback(save_workers, server)
         intakes = await stack.enter_async_context(
             open_intakes(
                 settings.intake,
                 ledger,
-                door.metrics,
+                server.metrics,
                 network_id=charter.network_id,
                 paid=charter.ethereum is not None,
-                watch=door.watch,
+                watch=server.watch,
             )
         )
-        app = build_app(door)
-        add_dashboard(app, door)
+        app = build_app(server)
+        add_dashboard(app, server)
         add_ipfs_routes(
             app,
             store,
-            authenticate=is_worker(door.keys),
+            authenticate=is_worker(server.keys),
             identity=lambda: None if (info := peer_settings()) is None else (info.id, info.addrs),
         )
         services = [
-            save_workers_often(door),
-            door.sessions.recheck(door.keys),
-            door.waker.run(),
-            follow_neighbours(door, peer),
+            save_workers_periodically(server),
+            server.sessions.recheck(server.keys),
+            server.waker.run(),
+            follow_cluster(server, peer),
             sample_progress(ledger),
         ]
-        services += [door.watch.run(), door.fields.run()]
+        services += [server.watch.run(), server.fields.run()]
         scheduler = Scheduler(
-            ledger, door.alerts, door.schedules_changed, paid=charter.ethereum is not None, review=door.fields.review
+            ledger,
+            server.alerts,
+            server.schedules_changed,
+            paid=charter.ethereum is not None,
+            review=server.fields.review,
         )
         services.append(scheduler.run())
-        webhook = webhook_of(settings, door)
+        webhook = webhook_of(settings, server)
         if webhook is not None:
             services.append(webhook.run())
         if reconciler is not None:
@@ -270,36 +274,36 @@ async def open_door(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
         services += [intake.run() for intake in intakes]
         if settings.ipfs is not None:
             completed = asyncio.Event()
-            stack.enter_context(waking(ledger, completed))
+            stack.enter_context(wake_on_completion(ledger, completed))
             kubo = (*charter.stores, settings.ipfs)[0]
             services.append(copy_manifests(ledger, store, completed, file=directory.copies, kubo=kubo))
         announcer, woken = None, asyncio.Event()
         if peer is not None:
             former = directory.swarm.former
-            services += [end_former(former, door.site), tell_doors(former, peer, door)]
+            services += [notify_former_root(former, server.publisher), publish_root_record(former, peer, server)]
             announcer = Announcer(
-                door.fleet,
+                server.fleet,
                 root=charter.peer_id,
                 epoch=time.time_ns(),
                 clock=time.monotonic,
-                door=settings.url,
+                root_url=settings.url,
                 term=charter.term,
                 head_start_s=RESERVED_S,
             )
-            services.append(announce(announcer, woken, _publisher(peer, door)))
+            services.append(announce(announcer, woken, _publisher(peer, server)))
         # In assign mode, tasks are not announced and gossip carries only heartbeats.
-        task_announcer = None if door.waker.pushes else announcer
-        stack.enter_context(listening(door, task_announcer, woken))
+        task_announcer = None if server.waker.pushes else announcer
+        stack.enter_context(forward_events(server, task_announcer, woken))
         await stack.enter_async_context(_run_in_background(*services))
-        stack.callback(ledger.leave)  # runs before the final saves
-        yield Opened(
+        stack.callback(ledger.begin_shutdown)  # runs before the final saves
+        yield RootResources(
             settings=settings,
             directory=directory,
             charter=charter,
-            door=door,
+            server=server,
             app=app,
             peer=peer,
-            pay_desk=reconciler,
+            reconciler=reconciler,
         )
 
 
@@ -324,13 +328,13 @@ def _chain_settings(settings: RootSettings, directory: RootDirectory) -> ChainSe
     )
 
 
-def _chain_rules(settings: RootSettings) -> Rules:
-    from rendezvous.chain.view import Rules
+def _chain_rules(settings: RootSettings) -> OutboxRules:
+    from rendezvous.chain.view import OutboxRules
 
     max_fee_wei = int(settings.max_fee * GWEI)
     if settings.finality == "finalized":
-        return Rules(finalized_tag=True, max_fee_wei=max_fee_wei)
-    return Rules(finality_blocks=settings.finality, max_fee_wei=max_fee_wei)
+        return OutboxRules(finalized_tag=True, max_fee_wei=max_fee_wei)
+    return OutboxRules(finality_blocks=settings.finality, max_fee_wei=max_fee_wei)
 
 
 def _ledger_settings(settings: RootSettings, signer: LocalSigner | None, directory: RootDirectory) -> LedgerSettings:
@@ -366,8 +370,8 @@ def _create_peer(settings: RootSettings, directory: RootDirectory, charter: Char
         listen=listen,
         roots=frozenset({charter.peer_id}),
         dht=settings.dht,
-        mdns=settings.mdns and not is_here_alone(listen),
-        door=_mdns_advertisement(settings, charter),
+        mdns=settings.mdns and not is_loopback_only(listen),
+        advertisement=_mdns_advertisement(settings, charter),
         known_peers=directory.known_peers,
     )
     return PeerThread(config, psk=settings.psk)
@@ -375,7 +379,7 @@ def _create_peer(settings: RootSettings, directory: RootDirectory, charter: Char
 
 def _mdns_advertisement(settings: RootSettings, charter: Charter) -> Advertised | None:
     """Describe the root for mDNS. Return None if it uses TLS but has no public URL to match the certificate."""
-    lacks_public_url = settings.link_is_for_here_alone
+    lacks_public_url = settings.lacks_public_url
     if lacks_public_url and settings.tls_cert is not None:
         return None
     return Advertised(
@@ -387,20 +391,20 @@ def _mdns_advertisement(settings: RootSettings, charter: Charter) -> Advertised 
     )
 
 
-def _publisher(peer: PeerThread, door: Door) -> Callable[[bytes], None]:
+def _publisher(peer: PeerThread, server: ApiServer) -> Callable[[bytes], None]:
     def publish(message: bytes) -> None:
-        door.metrics.count("swarm_announcements_total")
+        server.metrics.count("swarm_announcements_total")
         peer.publish(message)
 
     return publish
 
 
-async def _ready_info(root: Opened) -> Ready:
+async def _ready_info(root: RootResources) -> Ready:
     return Ready(
         door=root.settings.url,
         peer_id=root.charter.peer_id if root.peer is not None else None,
         operator_key_file=str(root.directory.operator_key_file),
-        join_link=await join_link(root.settings, root.charter, root.door.ledger),
+        join_link=await join_link(root.settings, root.charter, root.server.ledger),
     )
 
 

@@ -6,7 +6,7 @@ import asyncio
 
 import structlog
 
-from rendezvous.ledger.cluster.election import Office
+from rendezvous.ledger.cluster.election import LeaderRole
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.progress import SampleJobs
 from rendezvous.ledger.readers.jobs import STEP_S
@@ -25,7 +25,7 @@ async def sample_progress(ledger: Ledger, *, every_s: float = STEP_S) -> None:
             await asyncio.sleep(every_s)
             jobs = tuple(changed)
             changed.clear()
-            if jobs and ledger.neighbours.holds(Office.REAPER):
+            if jobs and ledger.cluster.holds(LeaderRole.REAPER):
                 try:
                     await ledger.call(SampleJobs(jobs=jobs))
                 except SwarmError as exc:  # the ledger logs its own outages

@@ -18,7 +18,7 @@ from rendezvous.alerts import Alerts
 from rendezvous.alerts.watch import SCHEDULE_FAILED
 from rendezvous.api.dispatch.since import Review
 from rendezvous.api.requester.schedules import start_run
-from rendezvous.ledger.cluster.election import Office
+from rendezvous.ledger.cluster.election import LeaderRole
 from rendezvous.ledger.jobs.schedules import DueRun, NotStarted, StartRun
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
@@ -32,9 +32,9 @@ STANDBY_S: Final = 0.3
 #: Maximum sleep, in case the machine was suspended or its clock changed.
 POLL_S: Final = 60.0
 #: Maximum sleep in a cluster, where another root may have added a schedule.
-POLL_AMONG_ROOTS_S: Final = 5.0
+CLUSTER_POLL_S: Final = 5.0
 #: Retry delay while the ledger is unavailable.
-AGAIN_S: Final = 1.0
+RETRY_S: Final = 1.0
 
 
 class Scheduler:
@@ -61,7 +61,7 @@ class Scheduler:
         """Start runs until cancelled."""
         while True:
             self._changed.clear()
-            delay_s = AGAIN_S
+            delay_s = RETRY_S
             try:
                 delay_s = await self.start_due()
             except LedgerUnavailable as exc:  # the ledger logs the outage itself
@@ -79,17 +79,17 @@ class Scheduler:
         Raises:
             LedgerUnavailable: The ledger is unavailable.
         """
-        cluster = self._ledger.neighbours
-        standby_s = 0.0 if cluster.holds(Office.REAPER) else STANDBY_S
+        cluster = self._ledger.cluster
+        standby_s = 0.0 if cluster.holds(LeaderRole.REAPER) else STANDBY_S
         while runs := await self._ledger.read(partial(LedgerReader.due_runs, now=self._ledger.now() - standby_s)):
             await asyncio.gather(*map(self._start, runs))
         failing = await self._ledger.read(LedgerReader.failing_schedules)
-        self._alerts.keep(SCHEDULE_FAILED, [f"{owner}/{name}" for owner, name, _ in failing])
+        self._alerts.end_all_except(SCHEDULE_FAILED, [f"{owner}/{name}" for owner, name, _ in failing])
         for owner, name, error in failing:
             subject = f"{owner}/{name}"
             hint = f"fix the cause, then: swarm schedule run {subject}; or pause it: swarm schedule pause {subject}"
             self._alerts.begin(SCHEDULE_FAILED, f"{name} did not run: {error}", hint=hint, subject=subject)
-        max_sleep_s = POLL_AMONG_ROOTS_S if cluster.exclusive else POLL_S
+        max_sleep_s = CLUSTER_POLL_S if cluster.exclusive else POLL_S
         next_wake = await self._ledger.read(LedgerReader.next_wake, brief=True)
         return (
             max_sleep_s if next_wake is None else max(0.0, min(max_sleep_s, next_wake + standby_s - self._ledger.now()))

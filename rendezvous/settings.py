@@ -343,7 +343,7 @@ class RootSettings:
         return self.public_url or self.bind.url(tls=self.tls_cert is not None)
 
     @property
-    def link_is_for_here_alone(self) -> bool:
+    def lacks_public_url(self) -> bool:
         """True if join links contain a loopback URL although the root accepts remote connections."""
         return not self.bind.is_loopback and is_this_machine(urlsplit(self.url).hostname or "")
 
@@ -352,7 +352,7 @@ class RootSettings:
         return self if deployed is None or self.contract is not None else attrs.evolve(self, contract=deployed.contract)
 
     @property
-    def told_rpc(self) -> str | None:
+    def advertised_rpc(self) -> str | None:
         """The JSON-RPC URL advertised to workers. It never defaults to a URL that might contain a secret."""
         if self.public_rpc is not None or self.rpc is None or not self.bind.is_loopback:
             return self.public_rpc

@@ -49,7 +49,7 @@ def claim_bind(settings: RootSettings) -> tuple[RootSettings, socket.socket | No
         return attrs.evolve(settings, bind=attrs.evolve(bind, port=probe.getsockname()[1])), probe
 
 
-async def listen(settings: RootSettings, runner: web.AppRunner, held: socket.socket | None) -> web.BaseSite:
+async def listen(settings: RootSettings, runner: web.AppRunner, reserved_socket: socket.socket | None) -> web.BaseSite:
     """Start listening, on the socket from ``claim_bind`` if there is one.
 
     Raises:
@@ -58,8 +58,8 @@ async def listen(settings: RootSettings, runner: web.AppRunner, held: socket.soc
     bind = settings.bind
     tls = _tls(settings.tls_cert, settings.tls_key)
     site: web.BaseSite
-    if held is not None:
-        site = web.SockSite(runner, held, ssl_context=tls)
+    if reserved_socket is not None:
+        site = web.SockSite(runner, reserved_socket, ssl_context=tls)
     else:
         site = web.TCPSite(runner, bind.host, bind.port, ssl_context=tls, reuse_address=True)
     try:
@@ -110,7 +110,7 @@ def peer_address(bind: Bind, port: int) -> str:
     return f"/{'ip6' if ':' in host else 'ip4'}/{host}/tcp/{port}"
 
 
-def peer_port(bind: Bind, kept: int | None) -> int:
+def peer_port(bind: Bind, previous: int | None) -> int:
     """Choose the peer's port, reusing the previous one if it is free so that workers can reconnect.
 
     Raises:
@@ -118,7 +118,7 @@ def peer_port(bind: Bind, kept: int | None) -> int:
     """
     host = _host(bind)
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    for port in (kept, 0) if kept else (0,):
+    for port in (previous, 0) if previous else (0,):
         with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_STREAM) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind((host, port))

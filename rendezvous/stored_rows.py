@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 
 import attrs
 
-from rendezvous.api.http.envelope import like
+from rendezvous.api.http.envelope import copy_as
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.store import RootStore
 from swarm.api.results import MAX_CONTENT_BYTES, Result, result_of
@@ -27,21 +27,21 @@ from swarm.outputs.formats import FORMATS
 from swarm.outputs.rows import rows_of
 from swarm.wire import ResultView
 
-__all__ = ["Place", "Rows", "read_rows", "write_rows"]
+__all__ = ["RowCursor", "Rows", "read_rows", "write_rows"]
 
 #: Results read per batch.
-TOGETHER: Final = 25
+BATCH_SIZE: Final = 25
 #: Maximum number of results scanned to fill one page of rows.
-MOST_RESULTS: Final = 500
+MAX_SCANNED_RESULTS: Final = 500
 #: Chunk size for downloads.
-PIECE_BYTES: Final = 64 * 1024
+CHUNK_BYTES: Final = 64 * 1024
 
 T = TypeVar("T")
 Row = Mapping[str, Any]
 
 
 @attrs.frozen
-class Place:
+class RowCursor:
     """A position in a job's rows: a task, and an offset into that task's rows."""
 
     task: TaskId
@@ -59,18 +59,18 @@ class Rows:
 
     rows: Sequence[Row]
     problems: Sequence[str]
-    next: Place | None
+    next: RowCursor | None
 
 
-async def read_rows(ledger: Ledger, store: RootStore, job: JobId, *, at: Place | None, limit: int) -> Rows:
+async def read_rows(ledger: Ledger, store: RootStore, job: JobId, *, at: RowCursor | None, limit: int) -> Rows:
     """Read up to ``limit`` rows of a job, starting from ``at`` or from the beginning."""
     rows: list[Row] = []
     problems: list[str] = []
     scanned = 0
     async with aclosing(_result_batches(ledger, store, job, at=at)) as batches:
         async for result in _flatten(batches):
-            if len(rows) == limit or scanned == MOST_RESULTS:
-                return Rows(rows=rows, problems=problems, next=Place(result.task))
+            if len(rows) == limit or scanned == MAX_SCANNED_RESULTS:
+                return Rows(rows=rows, problems=problems, next=RowCursor(result.task))
             scanned += 1
             if result.problem is not None:
                 problems.append(f"{result.urls[0]}: {result.problem}")
@@ -78,7 +78,7 @@ async def read_rows(ledger: Ledger, store: RootStore, job: JobId, *, at: Place |
             task_rows, remaining = _extracted_rows(result)[offset:], limit - len(rows)
             rows += task_rows[:remaining]
             if len(task_rows) > remaining:
-                return Rows(rows=rows, problems=problems, next=Place(result.task, offset + remaining))
+                return Rows(rows=rows, problems=problems, next=RowCursor(result.task, offset + remaining))
     return Rows(rows=rows, problems=problems, next=None)
 
 
@@ -93,14 +93,14 @@ def _extracted_rows(result: Result) -> list[Row]:
 
 
 async def _result_batches(
-    ledger: Ledger, store: RootStore, job: JobId, *, at: Place | None
+    ledger: Ledger, store: RootStore, job: JobId, *, at: RowCursor | None
 ) -> AsyncGenerator[list[Result]]:
-    cursor = None if at is None else await ledger.read(lambda reader: reader.before(at.task))
+    cursor = None if at is None else await ledger.read(lambda reader: reader.cursor_at(at.task))
     while True:
         page = await ledger.read(
-            lambda reader, cursor=cursor: reader.tasks(None, job, Status.COMPLETED, cursor, TOGETHER)  # type: ignore[misc]
+            lambda reader, cursor=cursor: reader.tasks(None, job, Status.COMPLETED, cursor, BATCH_SIZE)  # type: ignore[misc]
         )
-        views = [like(ResultView, view, task=view.id) for view in page.items]
+        views = [copy_as(ResultView, view, task=view.id) for view in page.items]
         contents = await _load_contents(store, [view.result for view in views if view.result is not None])
         yield await asyncio.to_thread(lambda: [result_of(view, partial(_get_content, contents)) for view in views])  # noqa: B023 -- awaited at once
         cursor = page.next
@@ -110,7 +110,7 @@ async def _result_batches(
 
 async def _load_contents(store: RootStore, results: Sequence[Cid]) -> dict[Cid, bytes]:
     """Load the results' manifests and the records that they reference."""
-    manifests = await store.get_many(results, were_here=True)
+    manifests = await store.get_many(results, recover=True)
     records: list[Cid] = []
     for body in manifests.values():
         try:
@@ -120,7 +120,7 @@ async def _load_contents(store: RootStore, results: Sequence[Cid]) -> dict[Cid, 
     contents = dict(manifests)
     for cid in records:
         try:
-            content = await store.read(cid, MAX_CONTENT_BYTES, was_here=True)
+            content = await store.read(cid, MAX_CONTENT_BYTES, recover=True)
         except (ContentMismatch, MalformedInput):
             continue
         if content is not None:
@@ -157,7 +157,7 @@ async def write_rows(
                 yield from _extracted_rows(result)
 
     def write() -> None:
-        file = io.BufferedWriter(_CallbackWriter(partial(portal.wait, send)), PIECE_BYTES)
+        file = io.BufferedWriter(_CallbackWriter(partial(portal.wait, send)), CHUNK_BYTES)
         if output_format.encoding is None:
             output_format.write(rows(), file)
         else:

@@ -17,14 +17,14 @@ from rendezvous.acceptance import DigestSigner, acceptor
 from rendezvous.alerts import Alert, Alerts
 from rendezvous.alerts.fields import FieldGuard
 from rendezvous.alerts.recheck import Rechecks
-from rendezvous.alerts.watch import LEDGER_AWAY, SEEN_BY_ALL, STORE_AWAY, STORE_FULL, Watch
+from rendezvous.alerts.watch import CLUSTER_WIDE_ALERTS, LEDGER_UNAVAILABLE, STORE_FULL, STORE_UNAVAILABLE, AlertMonitor
 from rendezvous.alerts.webhook import Webhook, read_secret
 from rendezvous.announce import Announcer
-from rendezvous.api.bootstrap import Charter, Site
-from rendezvous.api.dispatch.crawl_delay import HostPaces
+from rendezvous.api.bootstrap import Charter, SettingsPublisher
+from rendezvous.api.dispatch.crawl_delay import CrawlDelays
 from rendezvous.api.dispatch.event_buffer import EventStream
 from rendezvous.api.dispatch.notify import Notifier
-from rendezvous.api.dispatch.poll import Turns
+from rendezvous.api.dispatch.poll import PollHandler
 from rendezvous.api.dispatch.sessions import Sessions
 from rendezvous.api.dispatch.spot_checks import SpotChecks
 from rendezvous.api.dispatch.waker import Assigner, Waker
@@ -33,13 +33,13 @@ from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from rendezvous.api.http.request import Caller
 from rendezvous.api.key_directory import KeyDirectory
 from rendezvous.api.metrics import Metrics
-from rendezvous.api.operator.workers import note_workers_elsewhere
+from rendezvous.api.operator.workers import sync_remote_workers
 from rendezvous.api.readiness import Readiness
-from rendezvous.api.resources import Door
+from rendezvous.api.resources import ApiServer
 from rendezvous.directory import RootDirectory
-from rendezvous.fleet import KEPT_S, Fleet
-from rendezvous.ledger.cluster.election import Alone, Office
-from rendezvous.ledger.cluster.registry import BEAT_S, RootCard
+from rendezvous.fleet import EVICT_AFTER_S, Fleet
+from rendezvous.ledger.cluster.election import LeaderRole, SingleRoot
+from rendezvous.ledger.cluster.registry import HEARTBEAT_INTERVAL_S, RootInfo
 from rendezvous.ledger.jobs.crawl import KIND as CRAWL_KIND
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.admin_ops import PutInvite, PutKey
@@ -48,9 +48,9 @@ from rendezvous.ledger.models.ops import LedgerEvent, SeenWorker, SeeWorkers
 from rendezvous.ledger.sweep import RESTORED_S
 from rendezvous.peer_thread import PeerThread
 from rendezvous.policy.alarms import AlarmRules
-from rendezvous.policy.eligibility import Demand, check_demand
+from rendezvous.policy.eligibility import Requirements, check_requirements
 from rendezvous.preview import Previews
-from rendezvous.robots import ANSWER_WITHIN_S, RobotsCache
+from rendezvous.robots import MAX_WAIT_S, RobotsCache
 from rendezvous.robots_outages import Outages
 from rendezvous.settings import RootSettings
 from rendezvous.store import Inline, RootStore
@@ -63,21 +63,21 @@ from swarm.wire import EthereumSettings, PeerSettings, Requires
 
 if TYPE_CHECKING:
     from rendezvous.api.dispatch.vouchers import Vouchers
-    from rendezvous.chain.reconcile import PayDesk
+    from rendezvous.chain.reconcile import Reconciler
 
 log = structlog.get_logger()
 
 OPERATOR: Final = "operator"
 #: Interval for saving worker state. Changes that must survive a restart are saved immediately.
-SAVE_S: Final = 5.0
+SAVE_INTERVAL_S: Final = 5.0
 #: Interval for loading other roots' workers, which each root saves every 5 s.
-NEIGHBOURS_S: Final = 5.0
+CLUSTER_SYNC_INTERVAL_S: Final = 5.0
 #: Reads of up to this many rows run on the event loop. Larger ones would delay other requests.
-FEW_ROWS: Final = 32
+MAX_INLINE_READ_ROWS: Final = 32
 #: Longer robots.txt rules are fetched once by each worker instead of being attached to every grant.
 MAX_GRANTED_RULES_CHARS: Final = 2_048
 #: A restored root grants no tasks for this long after start-up, so that workers can first report existing results.
-HAND_IN_S: Final = 10.0
+RESTORE_GRACE_S: Final = 10.0
 #: The invite printed at start-up is enough for a small fleet and lasts a day.
 START_INVITE_USES: Final = 1_000
 START_INVITE_S: Final = 86_400.0
@@ -114,7 +114,7 @@ def charter_of(settings: RootSettings, directory: RootDirectory, *, shared: bool
         name=directory.swarm.name,
         network_id=directory.swarm.network_id,
         admission=settings.effective_admission,
-        doors=(settings.url,),
+        root_urls=(settings.url,),
         allowed=frozenset(settings.allow),
         signature_agent=settings.signature_agent,
         signature_agent_form=settings.signature_agent_form,
@@ -122,7 +122,7 @@ def charter_of(settings: RootSettings, directory: RootDirectory, *, shared: bool
     )
 
 
-async def build_door(
+async def build_server(
     settings: RootSettings,
     *,
     directory: RootDirectory,
@@ -131,9 +131,9 @@ async def build_door(
     ledger: Ledger,
     store: RootStore,
     stop: asyncio.Event,
-    pay_desk: PayDesk | None = None,
+    reconciler: Reconciler | None = None,
     signer: DigestSigner | None = None,
-) -> Door:
+) -> ApiServer:
     """Assemble the API server and load the known workers from the ledger."""
     metrics = Metrics()
     rng = random.Random()  # noqa: S311 -- only spreads out wake-ups
@@ -143,18 +143,18 @@ async def build_door(
 
     fleet = Fleet(clock=time.monotonic, fits=fits, recall=recall)
     ledger.is_cut_off = fleet.is_silent
-    fleet.load(await ledger.read(lambda reader: reader.workers(seen_since=ledger.now() - KEPT_S)))
+    fleet.load(await ledger.read(lambda reader: reader.workers(seen_since=ledger.now() - EVICT_AFTER_S)))
     robots = RobotsCache(
         agent=user_agent(settings.contact, role="root"),
         tls=trusted_cas(settings.site_ca_file),
         allow_private=settings.allow_private,
-        answer_within_s=ANSWER_WITHIN_S,
+        answer_within_s=MAX_WAIT_S,
         outages=Outages(directory.outages),
         signer=charter.signer,
     )
-    alerts = Alerts(wall=ledger.now) if pay_desk is None else pay_desk.alerts
+    alerts = Alerts(wall=ledger.now) if reconciler is None else reconciler.alerts
     readiness = Readiness(ledger, clock=time.monotonic)
-    monitor = Watch(
+    monitor = AlertMonitor(
         alerts,
         ledger,
         AlarmRules(
@@ -163,7 +163,11 @@ async def build_door(
             expiries=settings.alert_expiries,
             blocks=settings.alert_blocks,
         ),
-        outages={STORE_FULL: store.outage, STORE_AWAY: store.absence, LEDGER_AWAY: readiness.outage},
+        outages={
+            STORE_FULL: store.outage,
+            STORE_UNAVAILABLE: store.unreachable_reason,
+            LEDGER_UNAVAILABLE: readiness.outage,
+        },
     )
     rules_of = _cached_rules_lookup(robots)
     if settings.mode == "assign":
@@ -171,29 +175,29 @@ async def build_door(
     else:
         waker = Waker(ledger, fleet, metrics, rng=rng)
     checks = SpotChecks(ledger, store, metrics, fleet)
-    publisher = Site(charter, peer=peer, clock=time.time, neighbours=ledger.neighbours.roots)
-    return Door(
+    publisher = SettingsPublisher(charter, peer=peer, clock=time.time, cluster_roots=ledger.cluster.roots)
+    return ApiServer(
         ledger=ledger,
         store=store,
         robots=robots,
-        paces=HostPaces(ledger, rate_per_s=settings.host_rate, clock=time.monotonic),
+        crawl_delays=CrawlDelays(ledger, rate_per_s=settings.host_rate, clock=time.monotonic),
         waker=waker,
         fleet=fleet,
         keys=Keys(ledger, clock=time.monotonic),
-        site=publisher,
-        turns=Turns(
+        publisher=publisher,
+        polls=PollHandler(
             ledger=ledger,
             store=store,
             fleet=fleet,
             metrics=metrics,
             rules_of=rules_of,
-            on_free_slots=waker.look,
+            on_free_slots=waker.schedule_round,
             pushes=waker.pushes,
             roots=publisher.roots,
             network_id=charter.network_id,
             checks=checks,
             vouchers=await _create_vouchers(ledger, signer, charter.ethereum),
-            grants_from=time.monotonic() + HAND_IN_S if ledger.now() - charter.term < RESTORED_S else 0.0,
+            grants_from=time.monotonic() + RESTORE_GRACE_S if ledger.now() - charter.term < RESTORED_S else 0.0,
         ),
         stream=EventStream(await ledger.read(lambda reader: reader.last_event_id())),
         sessions=Sessions(),
@@ -206,8 +210,8 @@ async def build_door(
         is_stopping=stop.is_set,
         stop=stop.set,
         started_at=time.monotonic(),
-        base_fee_wei=_no_base_fee if pay_desk is None else pay_desk.base_fee_wei,
-        chain_seen=(lambda: None) if pay_desk is None else pay_desk.seen,
+        base_fee_wei=_no_base_fee if reconciler is None else reconciler.base_fee_wei,
+        chain_seen=(lambda: None) if reconciler is None else reconciler.seen,
         accept=acceptor(charter.seed, signer, charter.ethereum),
         alerts=alerts,
         watch=monitor,
@@ -245,7 +249,7 @@ async def _no_base_fee() -> None:
 
 def fits(facts: WorkerFacts, kind: str, requires: Requires) -> bool:
     """Return whether a worker meets a task's requirements, ignoring rules that depend on the host or history."""
-    return check_demand(Demand(tier="", kind=kind, requires=requires), facts) is None
+    return check_requirements(Requirements(tier="", kind=kind, requires=requires), facts) is None
 
 
 def _cached_rules_lookup(robots: RobotsCache) -> Callable[[str], str | None]:
@@ -256,7 +260,7 @@ def _cached_rules_lookup(robots: RobotsCache) -> Callable[[str], str | None]:
     """
 
     def rules_of(url: str) -> str | None:
-        cached = robots.at_hand(origin_of(url))
+        cached = robots.get_cached(origin_of(url))
         if cached is None or cached.crawl_delay_s or len(cached.rules) > MAX_GRANTED_RULES_CHARS:
             return None
         return cached.rules
@@ -265,20 +269,20 @@ def _cached_rules_lookup(robots: RobotsCache) -> Callable[[str], str | None]:
 
 
 @contextlib.contextmanager
-def listening(door: Door, announcer: Announcer | None, woken: asyncio.Event) -> Iterator[None]:
+def forward_events(server: ApiServer, announcer: Announcer | None, woken: asyncio.Event) -> Iterator[None]:
     """Forward committed ledger events to sessions, event streams, alerts and gossip for the duration of the context."""
     notifier = Notifier(
-        fleet=door.fleet, stream=door.stream, metrics=door.metrics, ready=door.waker.ready, tiers=door.tiers
+        fleet=server.fleet, stream=server.stream, metrics=server.metrics, ready=server.waker.ready, tiers=server.tiers
     )
 
     def listen(events: Sequence[LedgerEvent]) -> None:
-        notifier.take(events)
-        door.watch.take(events)
+        notifier.publish(events)
+        server.watch.handle_events(events)
         if announcer is not None:
-            announcer.take(events)
+            announcer.handle_events(events)
             woken.set()
 
-    unsubscribe = door.ledger.subscribe(listen)
+    unsubscribe = server.ledger.subscribe(listen)
     try:
         yield
     finally:
@@ -289,7 +293,7 @@ def inline_manifests(ledger: Ledger) -> Inline:
     """Return the store's lookup function for manifests that are stored inline in the ledger."""
 
     async def inline(cids: Collection[str]) -> Mapping[str, bytes]:
-        return await ledger.read(lambda reader: reader.manifests(cids), brief=len(cids) <= FEW_ROWS)
+        return await ledger.read(lambda reader: reader.manifests(cids), brief=len(cids) <= MAX_INLINE_READ_ROWS)
 
     return inline
 
@@ -304,7 +308,7 @@ def is_worker(keys: Keys) -> Callable[[web.Request], Awaitable[bool]]:
     return check
 
 
-def webhook_of(settings: RootSettings, door: Door) -> Webhook | None:
+def webhook_of(settings: RootSettings, server: ApiServer) -> Webhook | None:
     """Create the alert webhook and subscribe it to alerts, if one is configured.
 
     Raises:
@@ -312,29 +316,29 @@ def webhook_of(settings: RootSettings, door: Door) -> Webhook | None:
     """
     if settings.alert_webhook is None:
         return None
-    charter = door.site.charter
+    charter = server.publisher.charter
     webhook = Webhook(
         settings.alert_webhook,
         secret=None if settings.alert_secret_file is None else read_secret(settings.alert_secret_file),
         swarm=charter.name,
         network_id=charter.network_id,
-        wall=door.wall,
+        wall=server.wall,
         rng=random.Random(),  # noqa: S311 -- only used for jitter
     )
-    cluster = door.ledger.neighbours
+    cluster = server.ledger.cluster
 
     def forward(alert: Alert, is_active: bool) -> None:
-        if alert.code not in SEEN_BY_ALL or cluster.holds(Office.REAPER):
-            webhook.tell(alert, is_active)
+        if alert.code not in CLUSTER_WIDE_ALERTS or cluster.holds(LeaderRole.REAPER):
+            webhook.enqueue(alert, is_active)
 
-    door.alerts.subscribe(forward)
+    server.alerts.subscribe(forward)
     return webhook
 
 
 # ── keys and links ────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def keep_operator_key(directory: RootDirectory, ledger: Ledger, charter: Charter) -> None:
+async def ensure_operator_key(directory: RootDirectory, ledger: Ledger, charter: Charter) -> None:
     """Create the operator key on first start, and register it if the ledger does not have it.
 
     Each name has only one key, so roots that share a ledger use different operator names.
@@ -342,7 +346,7 @@ async def keep_operator_key(directory: RootDirectory, ledger: Ledger, charter: C
     key = directory.operator_key()
     if key is None:
         key = new_key(Role.OPERATOR)
-        directory.keep_operator_key(key)
+        directory.save_operator_key(key)
     digest = digest_of(key)
     if await ledger.read(lambda reader: reader.key(digest)) is None:
         owner = OPERATOR if charter.peer_seed is None else f"{OPERATOR}-{charter.peer_id[-8:]}"
@@ -367,62 +371,62 @@ async def join_link(settings: RootSettings, charter: Charter, ledger: Ledger) ->
 # ── worker state ────────── ───────────────────────────────────────────────────────────────────────────────────────
 
 
-async def save_workers_often(door: Door) -> None:
+async def save_workers_periodically(server: ApiServer) -> None:
     """Periodically save worker state and evict inactive workers, until cancelled."""
     while True:
-        await asyncio.sleep(SAVE_S)
-        await save_workers(door)
-        door.fleet.forget_silent()
-        door.turns.forget_silent()
+        await asyncio.sleep(SAVE_INTERVAL_S)
+        await save_workers(server)
+        server.fleet.evict_silent()
+        server.polls.evict_stale()
 
 
-async def save_workers(door: Door) -> None:
+async def save_workers(server: ApiServer) -> None:
     """Save changed worker state. If the ledger is unavailable, keep the changes for the next call."""
-    unsaved = door.fleet.take_unsaved()
+    unsaved = server.fleet.take_unsaved()
     if not unsaved:
         return
     try:
-        await door.ledger.call(SeeWorkers(seen=unsaved))
+        await server.ledger.call(SeeWorkers(seen=unsaved))
     except SwarmError as exc:
-        door.fleet.put_back(unsaved)
+        server.fleet.mark_unsaved(unsaved)
         log.warning("workers_not_saved", error=str(exc))
 
 
 # ── cluster (PostgreSQL only) ─────────────────────────── ─────────────────────────────────────────────────────────
 
 
-async def introduce(ledger: Ledger, charter: Charter, *, has_peer: bool) -> None:
+async def register_root(ledger: Ledger, charter: Charter, *, has_peer: bool) -> None:
     """Register this root in the cluster.
 
     Raises:
         ConfigurationError: This root is incompatible with the others that use the ledger.
         LedgerUnavailable: The database cannot be written.
     """
-    card = RootCard(
+    card = RootInfo(
         id=charter.peer_id,
         key_id=charter.key_id,
         network_id=charter.network_id,
-        door=charter.doors[0],
+        url=charter.root_urls[0],
         peer_id=charter.peer_id if has_peer else None,
         stores=charter.stores,
     )
-    await asyncio.to_thread(ledger.neighbours.introduce, card)
+    await asyncio.to_thread(ledger.cluster.join, card)
 
 
-async def follow_neighbours(door: Door, peer: PeerThread | None) -> None:
+async def follow_cluster(server: ApiServer, peer: PeerThread | None) -> None:
     """Track the other roots and their workers until cancelled."""
-    if isinstance(door.ledger.neighbours, Alone):
+    if isinstance(server.ledger.cluster, SingleRoot):
         return
     known_roots: tuple[str, ...] = ()
     synced_at = time.monotonic()
     while True:
-        await asyncio.sleep(BEAT_S)
-        roots = door.site.roots()
+        await asyncio.sleep(HEARTBEAT_INTERVAL_S)
+        roots = server.publisher.roots()
         if roots != known_roots:
             known_roots = roots
-            log.info("roots_changed", doors=door.site.doors())
+            log.info("roots_changed", doors=server.publisher.root_urls())
             if peer is not None:
                 peer.trust(frozenset(roots))
-        if time.monotonic() - synced_at >= NEIGHBOURS_S:
+        if time.monotonic() - synced_at >= CLUSTER_SYNC_INTERVAL_S:
             synced_at = time.monotonic()
-            await note_workers_elsewhere(door)
+            await sync_remote_workers(server)

@@ -33,8 +33,8 @@ from demo_chain import REWARD_WEI, ChainError, DemoChain, is_node_up, node_comma
 
 from swarm.client import Client, Result
 from swarm.errors import SwarmError
-from swarm.model import TERMINAL, Move, Status, Via
-from swarm.protocol.receipts import receipt_fault
+from swarm.model import TERMINAL, Status, Transition, Via
+from swarm.protocol.receipts import check_receipt
 from swarm.wire import NewTask, TaskView
 
 T = TypeVar("T")
@@ -317,7 +317,7 @@ def verify(client: Client, task: TaskView, result: Result) -> None:
     """Check a result's CID, content and records, and that its task was completed exactly once."""
     if result.problem or result.manifest is None or result.cid != task.result:
         raise DemoError(f"cannot verify the result of {task.urls[0]}: {result.problem or 'no result'}")
-    for content in result.manifest.named():
+    for content in result.manifest.content_refs():
         if len(client.content(content.cid)) != content.size_bytes:
             raise DemoError(f"{content.cid} is not {content.size_bytes} bytes long")
     number = task.urls[0].rsplit("/", 1)[1]
@@ -339,7 +339,7 @@ def verify_payments(client: Client, chain: DemoChain, tasks: list[TaskView]) -> 
     payouts: dict[str, int] = {}
     for task in completed:
         receipt = client.receipt(task.id)
-        if error := receipt_fault(receipt, signer=chain.payer):
+        if error := check_receipt(receipt, signer=chain.payer):
             raise DemoError(f"the receipt of {task.urls[0]} is invalid: {error}")
         if (receipt.completion.result, receipt.acceptance.reward_wei) != (task.result, str(REWARD_WEI)):
             raise DemoError(f"the receipt of {task.urls[0]} has the wrong result or reward")
@@ -364,7 +364,7 @@ def print_tasks(client: Client, tasks: list[TaskView], names: dict[str, str]) ->
         status = f"[{colour}]{task.status}[/]"
         # A failed task has no assignee, so look up its worker in the history.
         worker = task.assignee or next(
-            (event.who for event in client.history(task.id) if event.move == Move.GRANT), None
+            (event.who for event in client.history(task.id) if event.move == Transition.GRANT), None
         )
         table.add_row(task.id, page, names.get(worker or "", worker), task.via, status, outcome)
     Console(width=None if sys.stdout.isatty() else 200).print(table)

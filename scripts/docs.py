@@ -24,12 +24,12 @@ from rendezvous.api.http.request import ANYONE
 from rendezvous.api.metrics import METRICS
 from rendezvous.api.routes import ROUTES
 from rendezvous.cli import cli as root_cli
-from rendezvous.commands.base import VARIABLES as ROOT_VARIABLES
+from rendezvous.commands.base import ENV_PREFIX as ROOT_VARIABLES
 from rendezvous.settings import RootSettings
 from swarm.cli.swarm import cli as swarm_cli
 from swarm.cli.worker import worker as worker_cli
 from swarm.cli.worker_money import redeem, release, wallet
-from swarm.model import MOVES, RETRYABLE_REASONS, Reason, RefusalCode
+from swarm.model import RETRYABLE_REASONS, TRANSITIONS, Reason, RefusalCode
 from swarm.settings import ENVIRONMENT_PREFIX, Declared, declared
 from swarm.worker import metrics as worker_metrics
 from swarm.worker.settings import WorkerSettings
@@ -108,7 +108,7 @@ def http() -> Iterator[str]:
     yield "are in [errors.md](errors.md). A running root documents every field at `/docs` and `/openapi.json`."
     yield "\n| Endpoint | Role | Description |\n|---|---|---|"
     for route in ROUTES:
-        who = "" if route.who == ANYONE else ", ".join(sorted(route.who))
+        who = "" if route.roles == ANYONE else ", ".join(sorted(route.roles))
         yield f"| `{route.method} {route.path}` | {who} | {route.summary} |"
 
 
@@ -126,7 +126,7 @@ def metrics() -> Iterator[str]:
     yield "and `swarm_worker_grants_total` by delivery method (`via`)."
     yield "\n| Metric | Type | Description |\n|---|---|---|"
     yield from (f"| `{name}` | {kind} | {text} |" for name, kind, text in worker_metrics.METRICS.values())
-    yield from (f"| `{name}` | counter | {text} |" for name, text in worker_metrics.HEARD_METRICS.values())
+    yield from (f"| `{name}` | counter | {text} |" for name, text in worker_metrics.GOSSIP_METRICS.values())
 
 
 def _read_comments(cls: type) -> dict[str, str]:
@@ -149,7 +149,7 @@ def errors() -> Iterator[str]:
         yield f"| `{reason}` | {'yes' if reason in RETRYABLE_REASONS else 'no'} | {meanings[reason.name]} |"
     yield "\n## Task status transitions\n"
     yield "| Transition | From | To | Actors |\n|---|---|---|---|"
-    for move, rule in MOVES.items():
+    for move, rule in TRANSITIONS.items():
         sources, targets = sorted(source or "–" for source in rule.sources), sorted(rule.targets)
         yield f"| `{move}` | {', '.join(sources)} | {', '.join(targets)} | {', '.join(sorted(rule.actors))} |"
 

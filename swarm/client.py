@@ -19,15 +19,15 @@ import attrs
 
 from swarm.api.connection import UNSUPPORTED_STATUSES, Connection
 from swarm.api.content import ContentReader, Page, prefetch
-from swarm.api.http import DoorHttp
+from swarm.api.http import ApiHttp
 from swarm.api.job_polling import poll_finished_tasks, poll_job
 from swarm.api.results import MAX_CONTENT_BYTES, Result
 from swarm.api.schedules import ScheduleCalls
-from swarm.api.submissions import chunks, of_new_job
-from swarm.errors import DoorRefused, MalformedInput
+from swarm.api.submissions import chunks, new_job_fields
+from swarm.errors import ApiError, MalformedInput
 from swarm.model import Cid, JobId, Settle, Status, TaskId
 from swarm.wire import (
-    RECOVERED,
+    RECOVERED_HEADER,
     AcceptedBy,
     AccountView,
     AddressView,
@@ -81,7 +81,7 @@ class Client(ScheduleCalls):
     Requests are retried without creating duplicate tasks, and all content is verified against its CID. The client is
     thread-safe. Use it as a context manager, or call ``close``.
 
-    Any request can raise ``DoorRefused`` if the root returns an error, or ``DoorUnreachable`` if it does not respond.
+    Any request can raise ``ApiError`` if the root returns an error, or ``ApiUnreachable`` if it does not respond.
 
     Args:
         url: The root's URL, such as ``https://root.example``.
@@ -120,7 +120,7 @@ class Client(ScheduleCalls):
         rng: random.Random | None = None,
     ) -> None:
         self.has_recovered = False
-        http = DoorHttp(url, key, timeout_s=timeout_s, transport=transport, hear=self._on_headers)
+        http = ApiHttp(url, key, timeout_s=timeout_s, transport=transport, on_headers=self._on_headers)
         self.url = http.url
         rng = rng or random.Random()  # noqa: S311 -- used only for jitter
         self._connection = Connection(http, patience_s=patience_s, sleep=sleep, clock=clock, rng=rng)
@@ -188,7 +188,7 @@ class Client(ScheduleCalls):
         warnings: dict[str, None] = {}
         common = {} if request is None else {"request": request}
         created = 0
-        job_fields = of_new_job(
+        job_fields = new_job_fields(
             name=name, budget_wei=budget_wei, settle=settle, crawl=crawl, on_drop=on_drop, acceptance=acceptance
         )
         for number, chunk in enumerate(chunks(tasks)):
@@ -275,7 +275,7 @@ class Client(ScheduleCalls):
         """Return a job's warnings about broken fields or a bad run. Empty if the root is too old to report them."""
         try:
             return self.fields(job).warnings
-        except DoorRefused as exc:
+        except ApiError as exc:
             if exc.status not in UNSUPPORTED_STATUSES:
                 raise
             return ()
@@ -426,4 +426,4 @@ class Client(ScheduleCalls):
         return self._connection.paginate(f"/v1/jobs/{job}/results", ResultView)
 
     def _on_headers(self, headers: Mapping[str, str]) -> None:
-        self.has_recovered = self.has_recovered or RECOVERED in headers
+        self.has_recovered = self.has_recovered or RECOVERED_HEADER in headers

@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from swarm.errors import BadRun, MalformedInput, SwarmError
 from swarm.model import DISCARDED
-from swarm.resume import Begun, rules_key
+from swarm.resume import ResumeFile, rules_key
 
 if TYPE_CHECKING:
     from swarm.client import Client, Receipt
     from swarm.wire import AcceptedBy, CrawlRules, NewTask, OnDrop, RequestOptions, Submission
 
-__all__ = ["acrawl", "begin", "crawl", "starts_of", "submission_of"]
+__all__ = ["acrawl", "crawl", "normalize_start_urls", "start_crawl", "submission_of"]
 
 #: The default time limit for a crawl: one week.
 MAX_TIME_S = 604_800.0
@@ -86,7 +86,7 @@ def crawl(
             for row in crawl("https://shop.example/", title="h1::text", price=".price::text"):
                 print(row["title"], row["price"])
     """
-    from swarm.extract.fields import check_here
+    from swarm.extract.fields import check_dependencies
     from swarm.extract.parse import check_selectors
     from swarm.extract.row_schema import read_schema
     from swarm.local import LocalSettings, open_local
@@ -105,7 +105,7 @@ def crawl(
     if selectors:
         check_selectors(selectors, each=each)
         if client is None:
-            check_here(selectors.values())
+            check_dependencies(selectors.values())
     if schema:
         read_schema(schema)
     spec = {
@@ -117,7 +117,7 @@ def crawl(
     }
     if unknown := [name for name in rules or () if name not in rule_names]:
         raise MalformedInput(f"unknown rule {unknown[0]}; valid rules are {', '.join(rule_names)}")
-    crawl_rules = CrawlRules(start=starts_of(urls), **(rules or {}))
+    crawl_rules = CrawlRules(start=normalize_start_urls(urls), **(rules or {}))
     options = read_options(request) if request else None
     settings = LocalSettings(
         workers=1,
@@ -132,7 +132,7 @@ def crawl(
 
     spec = {name: value for name, value in spec.items() if value}
     resume_file = (
-        Begun.of(("crawl()", rules_key(crawl_rules), repr(spec), repr(request)), os.environ) if resumable else None
+        ResumeFile.of(("crawl()", rules_key(crawl_rules), repr(spec), repr(request)), os.environ) if resumable else None
     )
     return Rows(
         _run_crawl(open_swarm, crawl_rules, spec, max_time_s=max_time_s, request=options, resume_file=resume_file)
@@ -166,14 +166,14 @@ def _run_crawl(
     *,
     max_time_s: float,
     request: RequestOptions | None,
-    resume_file: Begun | None,
+    resume_file: ResumeFile | None,
 ) -> Generator[dict[str, Any] | None]:
     with open_swarm() as client:
         job, is_complete = None if resume_file is None else resume_file.job(client), False
         if job is None:
-            job = begin(client, rules, spec, max_time_s=max_time_s, request=request)
+            job = start_crawl(client, rules, spec, max_time_s=max_time_s, request=request)
         if resume_file is not None:
-            resume_file.keep(job)
+            resume_file.save(job)
         try:
             yield from _iter_rows(client, job, has_fields="extract" in spec)
             is_complete = True
@@ -181,7 +181,7 @@ def _run_crawl(
             _report_warnings(client, job)
         finally:
             if is_complete and resume_file is not None:
-                resume_file.forget()
+                resume_file.delete()
             elif not is_complete and resume_file is None:  # the crawl cannot be resumed
                 with suppress(SwarmError):  # do not mask the original error
                     client.cancel_job(job)
@@ -268,7 +268,7 @@ async def acrawl(*urls: str, **options: Any) -> AsyncIterator[dict[str, Any]]:
             await anyio.to_thread.run_sync(steps.close)
 
 
-def starts_of(urls: Iterable[str]) -> tuple[str, ...]:
+def normalize_start_urls(urls: Iterable[str]) -> tuple[str, ...]:
     """Normalise and deduplicate start URLs, adding a scheme if one is missing.
 
     Raises:
@@ -297,7 +297,7 @@ class Submitter(Protocol):
         """Submit tasks as one job."""
 
 
-def begin(
+def start_crawl(
     client: Submitter,
     rules: CrawlRules,
     spec: Mapping[str, Any],
@@ -327,11 +327,11 @@ def submission_of(
 
     from swarm.extract.fields import labels_of
     from swarm.urls.canonical import host_of
-    from swarm.wire import CRAWL_OPTIONS, NewTask, Requires, Submission
+    from swarm.wire import CRAWL_OPTIONS_LABEL, NewTask, Requires, Submission
 
     task_spec = {**spec, "sitemaps": rules.scope != "page"}
     has_options = spec.get("extract_from") or rules.follow_nofollow or rules.disabled_guards
-    requires = Requires(labels=(*labels_of(spec), *([CRAWL_OPTIONS] if has_options else [])))
+    requires = Requires(labels=(*labels_of(spec), *([CRAWL_OPTIONS_LABEL] if has_options else [])))
     return Submission(
         tasks=tuple(
             NewTask(kind="crawl-page", urls=(url,), spec=task_spec, requires=requires, expires_in_s=max_time_s)

@@ -29,20 +29,20 @@ are reserved for errors, and expose their details as attributes::
 from __future__ import annotations
 
 __all__ = [
+    "ApiError",
+    "ApiUnreachable",
     "BlockNotFound",
     "ClosedError",
     "ConfigurationError",
     "ContentMismatch",
     "DirectoryLocked",
-    "DoorRefused",
-    "DoorUnreachable",
     "IpfsUnreachable",
     "LedgerUnavailable",
     "MalformedInput",
     "PeerError",
     "QueueClosed",
     "QueueUnreachable",
-    "RpcSaid",
+    "RpcError",
     "RpcUnreachable",
     "StoreFull",
     "SwarmError",
@@ -109,7 +109,7 @@ class UnreachableError(SwarmError):
         self.reason = reason
 
 
-class DoorUnreachable(UnreachableError):
+class ApiUnreachable(UnreachableError):
     """The root's API could not be reached."""
 
 
@@ -137,7 +137,7 @@ class RpcUnreachable(UnreachableError):
     """The Ethereum node did not respond in time, or its response was not valid JSON-RPC."""
 
 
-class RpcSaid(PeerError):
+class RpcError(PeerError):
     """The Ethereum node returned an error.
 
     Attributes:
@@ -176,7 +176,7 @@ class StoreFull(SwarmError):
         self.limit_bytes = limit_bytes
 
 
-class DoorRefused(SwarmError):
+class ApiError(SwarmError):
     """The root's API returned an error response.
 
     Attributes:

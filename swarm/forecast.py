@@ -14,33 +14,33 @@ from typing import Final, NamedTuple
 
 from swarm.durations import age
 
-__all__ = ["Forecast", "Sample", "outlived", "rate_text"]
+__all__ = ["Forecast", "Sample", "rate_text", "sample_to_evict"]
 
 #: The minimum duration and number of finished tasks for an estimate.
-LEAST_S: Final = 4.0
-LEAST_ENDED: Final = 4
+MIN_DURATION_S: Final = 4.0
+MIN_FINISHED: Final = 4
 #: The window for the displayed rate, and the longer one used if few tasks finished within it.
-LATELY_S: Final = 60.0
-STILL_S: Final = 600.0
+RATE_WINDOW_S: Final = 60.0
+MAX_RATE_WINDOW_S: Final = 600.0
 UNITS: Final = (("second", 1), ("minute", 60), ("hour", 3_600))
 #: The windows whose rates are compared, as fractions of the elapsed time.
-PARTS: Final = (1 / 16, 1 / 8, 1 / 4, 1 / 2, 1.0)
+WINDOW_FRACTIONS: Final = (1 / 16, 1 / 8, 1 / 4, 1 / 2, 1.0)
 #: A rate that has varied will keep varying. The range is widened by a power of the capped ratio between the fastest and
 #: slowest rates, and by a constant factor. These values were tuned on simulated jobs.
-SPREAD: Final = 1.25
-MOST_SPREAD: Final = 2.0
+SPREAD_EXPONENT: Final = 1.25
+MAX_SPREAD: Final = 2.0
 MARGIN: Final = 1.1
 #: The uncertainty in the time that the slowest host needs.
 SITE_MARGIN: Final = 1.25
 #: A job counts as idle in an interval of at least this length with less than this fraction of its average rate.
 IDLE_S: Final = 120.0
-IDLE_PART: Final = 0.1
+IDLE_FRACTION: Final = 0.1
 #: A crawl that discovers this many new pages per fetched page has no upper estimate.
-ENDLESS: Final = 0.95
+MAX_DISCOVERY_RATIO: Final = 0.95
 #: Bounds within this ratio are shown as a single value.
-ALIKE: Final = 1.6
+NARROW_RANGE_RATIO: Final = 1.6
 #: The spacing of retained samples doubles each time their age does. This power of two sets their density.
-KEPT: Final = 64
+SAMPLE_DENSITY: Final = 64
 
 
 class Sample(NamedTuple):
@@ -52,12 +52,12 @@ class Sample(NamedTuple):
     failed: int = 0
 
 
-def outlived(number: int) -> int:
+def sample_to_evict(number: int) -> int:
     """Return the number of the sample to evict when sample ``number`` is added, which thins out old samples.
 
     Samples are numbered from 1. A result below 1 means that nothing is evicted.
     """
-    return number - KEPT * (number & -number)
+    return number - SAMPLE_DENSITY * (number & -number)
 
 
 class Forecast:
@@ -73,14 +73,14 @@ class Forecast:
         self._last = 0
         self.slowest_s = slowest_s
         for sample in samples:
-            self.see(sample.at, ended=sample.ended, total=sample.total)
+            self.add_sample(sample.at, ended=sample.ended, total=sample.total)
 
-    def see(self, now: float, *, ended: int, total: int) -> None:
+    def add_sample(self, now: float, *, ended: int, total: int) -> None:
         """Record the number of finished and total tasks at a given time."""
         before = [self._samples[number].ended for number in (self._last - 1, self._last) if number in self._samples]
         if before != [ended, ended]:  # while the job is stalled, overwrite the last sample
             self._last += 1
-            self._samples.pop(outlived(self._last), None)
+            self._samples.pop(sample_to_evict(self._last), None)
         self._samples[self._last] = Sample(now, ended, total)
 
     @property
@@ -88,10 +88,10 @@ class Forecast:
         """The recent rate in tasks per second, or None if there is too little data."""
         samples = list(self._samples.values())
         now, ended = samples[-1].at, samples[-1].ended
-        if now - samples[0].at < LEAST_S or ended - samples[0].ended < LEAST_ENDED:
+        if now - samples[0].at < MIN_DURATION_S or ended - samples[0].ended < MIN_FINISHED:
             return None
         for since in reversed(samples):
-            if now - since.at >= (LATELY_S if ended - since.ended >= LEAST_ENDED else STILL_S):
+            if now - since.at >= (RATE_WINDOW_S if ended - since.ended >= MIN_FINISHED else MAX_RATE_WINDOW_S):
                 break
         return (ended - since.ended) / (now - since.at)
 
@@ -106,21 +106,23 @@ class Forecast:
         samples = _without_idling(list(self._samples.values()))
         now, ended, total, _ = samples[-1]
         rates, discovery_ratios = [], []
-        for fraction in PARTS:
+        for fraction in WINDOW_FRACTIONS:
             since = samples[
                 bisect_right(samples, now - fraction * (now - samples[0].at), key=lambda sample: sample.at) - 1
             ]
-            if now - since.at >= LEAST_S and ended - since.ended >= LEAST_ENDED:
+            if now - since.at >= MIN_DURATION_S and ended - since.ended >= MIN_FINISHED:
                 rates.append((ended - since.ended) / (now - since.at))
                 discovery_ratios.append((total - since.total) / (ended - since.ended))
         if not rates:
             return None
         left, fastest, slowest = total - ended, max(rates), min(rates)
-        margin = MARGIN * min(fastest / slowest, MOST_SPREAD) ** SPREAD * (1 + (ended - samples[0].ended) ** -0.5)
+        margin = (
+            MARGIN * min(fastest / slowest, MAX_SPREAD) ** SPREAD_EXPONENT * (1 + (ended - samples[0].ended) ** -0.5)
+        )
         slowing = min(1.0, rates[0] / rates[-1])
         lower = max(left / fastest / margin, self.slowest_s / SITE_MARGIN)
         discovery_ratio = max(0.0, *discovery_ratios[:2])
-        if discovery_ratio >= ENDLESS:
+        if discovery_ratio >= MAX_DISCOVERY_RATIO:
             return lower, None
         return lower, max(left / (1 - discovery_ratio) / slowest * margin / slowing, self.slowest_s * SITE_MARGIN)
 
@@ -137,7 +139,7 @@ class Forecast:
         lower, upper = self.left_s
         if upper is None:
             return f"at least {age(lower)} left"
-        if upper <= ALIKE * lower or age(lower) == age(upper):
+        if upper <= NARROW_RANGE_RATIO * lower or age(lower) == age(upper):
             return f"about {age((lower * upper) ** 0.5)} left"
         return f"{age(lower)} to {age(upper)} left"
 
@@ -158,7 +160,7 @@ def _without_idling(samples: list[Sample]) -> list[Sample]:
     idled_s, adjusted = 0.0, [samples[0]]
     for before, sample in pairwise(samples):
         elapsed_s = sample.at - before.at
-        if elapsed_s >= IDLE_S and sample.ended - before.ended < IDLE_PART * average_rate * elapsed_s:
+        if elapsed_s >= IDLE_S and sample.ended - before.ended < IDLE_FRACTION * average_rate * elapsed_s:
             idled_s += elapsed_s
         adjusted.append(sample._replace(at=sample.at - idled_s))
     return adjusted

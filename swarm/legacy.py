@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
-from swarm.cli.options.sources import Reading, open_urls
+from swarm.cli.options.sources import InputOptions, open_urls
 
 if TYPE_CHECKING:
     import trio
@@ -18,7 +18,7 @@ __all__: list[str] = []
 
 def read_urls(sources: Iterable[str]) -> Iterator[str]:
     """Yield the distinct canonical URLs of command-line arguments and files, in order."""
-    with open_urls(list(sources), Reading(columns="none")) as urls:
+    with open_urls(list(sources), InputOptions(columns="none")) as urls:
         yield from (url for url, _ in urls)
 
 

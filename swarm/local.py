@@ -25,13 +25,13 @@ import attrs
 import orjson
 
 from swarm.client import Client
-from swarm.errors import ConfigurationError, DoorRefused, SwarmError
+from swarm.errors import ApiError, ConfigurationError, SwarmError
 from swarm.model import JobId
 from swarm.web.agent import trusted_cas
 from swarm.web.environment import list_proxy_variables
 from swarm.wire import JobView
 
-__all__ = ["LocalClient", "LocalSettings", "is_there", "open_local"]
+__all__ = ["LocalClient", "LocalSettings", "local_swarm_exists", "open_local"]
 
 START_TIMEOUT_S: Final = 60.0
 #: Longer than a worker's shutdown grace period.
@@ -62,7 +62,7 @@ class LocalSettings:
     site_ca_file: Path | None = None
 
 
-class Programs:
+class ChildProcesses:
     """The local swarm's child processes, starting with the root.
 
     Linux signals a child when the *thread* that started it exits, which prevents orphans if the command is killed.
@@ -117,7 +117,7 @@ class LocalClient(Client):
         join_link: The link for other machines, or None if there are no workers.
     """
 
-    def __init__(self, url: str, key: str, programs: Programs, join_link: str | None) -> None:
+    def __init__(self, url: str, key: str, programs: ChildProcesses, join_link: str | None) -> None:
         super().__init__(url, key)
         self._programs = programs
         self.join_link = join_link
@@ -130,12 +130,12 @@ class LocalClient(Client):
             SwarmError: The root or a worker has exited.
         """
         if self._programs.any_exited:
-            hint = f"see the logs in {directory_of(os.environ)}; rerun this command to resume"
+            hint = f"see the logs in {data_directory(os.environ)}; rerun this command to resume"
             raise SwarmError("the local swarm stopped unexpectedly", hint=hint)
         view = super().job(job)
         awaits_repair = any(warning.is_paused for warning in view.warnings)
         if self.join_link is not None and job not in self._unfinished and not awaits_repair:
-            with suppress(DoorRefused):  # the job was not paused
+            with suppress(ApiError):  # the job was not paused
                 self._connection.call("DELETE", "/v1/rules", dict[str, Any], params={"kind": "pause", "job": job})
             self._unfinished.add(job)
         return view
@@ -162,14 +162,14 @@ class LocalClient(Client):
         self._connection.call("POST", "/v1/rules", dict[str, Any], body=orjson.dumps(pause))
 
 
-def directory_of(environment: Mapping[str, str]) -> Path:
+def data_directory(environment: Mapping[str, str]) -> Path:
     """Return the local swarm's data directory."""
     return Path(environment.get("XDG_DATA_HOME") or "~/.local/share").expanduser() / "task-swarm" / "local"
 
 
-def is_there(environment: Mapping[str, str]) -> bool:
+def local_swarm_exists(environment: Mapping[str, str]) -> bool:
     """Return whether a local swarm has ever run."""
-    return (directory_of(environment) / "root" / "ledger.sqlite").exists()
+    return (data_directory(environment) / "root" / "ledger.sqlite").exists()
 
 
 def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> LocalClient:
@@ -180,7 +180,7 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
     """
     if settings.site_ca_file is not None:
         trusted_cas(settings.site_ca_file)  # report a bad file here instead of in a log
-    directory = directory_of(environment)
+    directory = data_directory(environment)
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     ready = directory / "ready.json"
     running = _find_running(ready)
@@ -190,13 +190,13 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
                 "another command is already running the local swarm",
                 hint="wait for it to finish, or run several jobs at once with swarm-root run and swarm-worker LINK",
             )
-        return LocalClient(running["door"], _read_operator_key(running), Programs(), None)
+        return LocalClient(running["door"], _read_operator_key(running), ChildProcesses(), None)
     ready.unlink(missing_ok=True)
     child_env = {name: value for name, value in environment.items() if not name.startswith("SWARM_")}
     for name in list_proxy_variables(child_env):  # with --share, the worker would reach the root through the proxy
         del child_env[name]
     child_env["SWARM_PROFILE"] = str(directory / "root" / "profile.json")  # keep the root from logging the user in
-    programs = Programs()
+    programs = ChildProcesses()
     try:
         root = programs.start(directory / "root.log", _root_command(settings, directory, ready), child_env)
         names = [f"worker-{number}" for number in range(1, settings.workers + 1)]

@@ -4,7 +4,7 @@ Event names use the past tense (``task_completed``) and data goes in keys. Recor
 written to the same stream, subject to ``LIBRARY_LEVELS``.
 
 Nothing is configured at import time. Entry points call ``configure``, or ``configure_unless_done`` when embedded in
-another application. Library functions call ``write_unless_done``, which does not touch ``logging``.
+another application. Library functions call ``configure_fallback``, which does not touch ``logging``.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ import structlog
 
 __all__ = [
     "configure",
+    "configure_fallback",
     "configure_unless_done",
     "is_secret_name",
     "quieten_libraries",
     "working_on",
-    "write_unless_done",
 ]
 
 #: Minimum levels for noisy libraries. libp2p warns about every DHT request and dead peer, and its host, dialers and
@@ -53,9 +53,9 @@ LIBRARY_LEVELS: Final[Mapping[str, int]] = {
 
 #: Libraries whose log records remote peers can trigger. Each of their loggers is rate-limited, so that a misbehaving
 #: peer cannot fill the disk.
-PEERS_LIBRARIES: Final = ("libp2p", "zeroconf")
-PEERS_LINES: Final = 10
-PEERS_LINES_PER_S: Final = 60.0
+RATE_LIMITED_LIBRARIES: Final = ("libp2p", "zeroconf")
+MAX_LIBRARY_LINES: Final = 10
+LIBRARY_WINDOW_S: Final = 60.0
 
 #: A value is redacted if its key contains one of these words or equals one of the names below. ``key_id`` is not.
 _SECRET_WORDS: Final = frozenset(
@@ -118,7 +118,7 @@ class LineBudget:
 
 
 class _RateLimitFilter(logging.Filter):
-    """A filter that rate-limits the loggers of ``PEERS_LIBRARIES``."""
+    """A filter that rate-limits the loggers of ``RATE_LIMITED_LIBRARIES``."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -126,9 +126,9 @@ class _RateLimitFilter(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         """Drop records over the limit, and add their count to the next record that passes."""
-        if record.name.partition(".")[0] not in PEERS_LIBRARIES:
+        if record.name.partition(".")[0] not in RATE_LIMITED_LIBRARIES:
             return True
-        budget = self._budgets.setdefault(record.name, LineBudget(PEERS_LINES, per_s=PEERS_LINES_PER_S))
+        budget = self._budgets.setdefault(record.name, LineBudget(MAX_LIBRARY_LINES, per_s=LIBRARY_WINDOW_S))
         suppressed = budget.take()
         if suppressed:
             record.held_back = suppressed
@@ -178,7 +178,7 @@ def configure_unless_done(level: str) -> None:
         configure(level=level, libraries=not logging.getLogger().handlers)
 
 
-def write_unless_done(level: str) -> None:
+def configure_fallback(level: str) -> None:
     """Send this project's log lines to standard error until structlog is configured.
 
     The ``logging`` module is not touched, and any later structlog configuration takes precedence.

@@ -1,7 +1,7 @@
 """The task model: statuses, the transition table, failure reasons and error codes.
 
-``MOVES`` is the only definition of the allowed status changes. The ledger enforces it, and the state machine tests are
-driven by it.
+``TRANSITIONS`` is the only definition of the allowed status changes. The ledger enforces it, and the state machine
+tests are driven by it.
 """
 
 from __future__ import annotations
@@ -14,22 +14,22 @@ import attrs
 
 __all__ = [
     "AGENT",
-    "MOVES",
+    "FATAL_REFUSALS",
     "RETRYABLE_REASONS",
     "TERMINAL",
-    "TURNS_AWAY",
+    "TRANSITIONS",
     "Actor",
     "Address",
     "Cid",
     "JobId",
-    "Move",
     "Reason",
     "Refusal",
     "RefusalCode",
     "Role",
-    "Rule",
     "Status",
     "TaskId",
+    "Transition",
+    "TransitionRule",
     "Via",
     "Wei",
     "is_retryable",
@@ -97,7 +97,7 @@ class Via(enum.StrEnum):
     ASSIGN = "assign"
 
 
-class Move(enum.StrEnum):
+class Transition(enum.StrEnum):
     """A task transition. It updates the task and appends one event in the same transaction."""
 
     SUBMIT = "submitted"
@@ -119,7 +119,7 @@ class Move(enum.StrEnum):
 
 
 @attrs.frozen(kw_only=True)
-class Rule:
+class TransitionRule:
     """A row of the transition table. A source of None means that the task does not exist yet."""
 
     sources: frozenset[Status | None]
@@ -127,8 +127,10 @@ class Rule:
     actors: frozenset[Actor]
 
 
-def _rule(sources: set[Status | None] | set[Status] | set[None], targets: set[Status], actors: set[Actor]) -> Rule:
-    return Rule(sources=frozenset(sources), targets=frozenset(targets), actors=frozenset(actors))
+def _rule(
+    sources: set[Status | None] | set[Status] | set[None], targets: set[Status], actors: set[Actor]
+) -> TransitionRule:
+    return TransitionRule(sources=frozenset(sources), targets=frozenset(targets), actors=frozenset(actors))
 
 
 _W, _P, _A, _C, _F, _X = (
@@ -141,35 +143,35 @@ _W, _P, _A, _C, _F, _X = (
 )
 
 #: The transition table: source statuses, target statuses and permitted actors.
-MOVES: Final[Mapping[Move, Rule]] = {
-    Move.SUBMIT: _rule({None}, {_P, _W}, {Actor.REQUESTER}),
-    Move.WAKE: _rule({_W}, {_P}, {Actor.LEDGER}),
-    Move.GRANT: _rule({_P}, {_A}, {Actor.WORKER}),
-    Move.RENEW: _rule({_A}, {_A}, {Actor.ASSIGNEE}),
+TRANSITIONS: Final[Mapping[Transition, TransitionRule]] = {
+    Transition.SUBMIT: _rule({None}, {_P, _W}, {Actor.REQUESTER}),
+    Transition.WAKE: _rule({_W}, {_P}, {Actor.LEDGER}),
+    Transition.GRANT: _rule({_P}, {_A}, {Actor.WORKER}),
+    Transition.RENEW: _rule({_A}, {_A}, {Actor.ASSIGNEE}),
     # A funded task that was cancelled can still be completed until its lease would have expired.
-    Move.COMPLETE: _rule({_A, _X}, {_C}, {Actor.ASSIGNEE}),
-    Move.RELEASE: _rule({_A}, {_P}, {Actor.ASSIGNEE, Actor.LEDGER, Actor.OPERATOR}),
-    Move.EXPIRE_LEASE: _rule({_A}, {_P, _F}, {Actor.LEDGER}),
-    Move.QUARANTINE: _rule({_A}, {_P}, {Actor.LEDGER, Actor.OPERATOR}),
-    Move.RETRY: _rule({_A}, {_W}, {Actor.ASSIGNEE}),
-    Move.FAIL: _rule({_A}, {_F}, {Actor.ASSIGNEE, Actor.LEDGER}),
-    Move.FAIL_BY_HAND: _rule({_P, _W, _A}, {_W, _F}, {Actor.OPERATOR}),
-    Move.EXPIRE: _rule({_A, _W, _P}, {_F}, {Actor.LEDGER}),
-    Move.UNFUND: _rule({_A, _W, _P}, {_F}, {Actor.LEDGER}),
-    Move.CANCEL: _rule({_A, _W, _P}, {_X}, {Actor.REQUESTER, Actor.OPERATOR}),
-    Move.REJECT: _rule({_C}, {_P, _F}, {Actor.POLICY}),
-    Move.REPLAY: _rule({_F}, {_P}, {Actor.REQUESTER, Actor.OPERATOR}),
+    Transition.COMPLETE: _rule({_A, _X}, {_C}, {Actor.ASSIGNEE}),
+    Transition.RELEASE: _rule({_A}, {_P}, {Actor.ASSIGNEE, Actor.LEDGER, Actor.OPERATOR}),
+    Transition.EXPIRE_LEASE: _rule({_A}, {_P, _F}, {Actor.LEDGER}),
+    Transition.QUARANTINE: _rule({_A}, {_P}, {Actor.LEDGER, Actor.OPERATOR}),
+    Transition.RETRY: _rule({_A}, {_W}, {Actor.ASSIGNEE}),
+    Transition.FAIL: _rule({_A}, {_F}, {Actor.ASSIGNEE, Actor.LEDGER}),
+    Transition.FAIL_BY_HAND: _rule({_P, _W, _A}, {_W, _F}, {Actor.OPERATOR}),
+    Transition.EXPIRE: _rule({_A, _W, _P}, {_F}, {Actor.LEDGER}),
+    Transition.UNFUND: _rule({_A, _W, _P}, {_F}, {Actor.LEDGER}),
+    Transition.CANCEL: _rule({_A, _W, _P}, {_X}, {Actor.REQUESTER, Actor.OPERATOR}),
+    Transition.REJECT: _rule({_C}, {_P, _F}, {Actor.POLICY}),
+    Transition.REPLAY: _rule({_F}, {_P}, {Actor.REQUESTER, Actor.OPERATOR}),
 }
 
 
-def sources(move: Move) -> frozenset[Status]:
+def sources(transition: Transition) -> frozenset[Status]:
     """Return the statuses that a transition may start from."""
-    return frozenset(status for status in MOVES[move].sources if status is not None)
+    return frozenset(status for status in TRANSITIONS[transition].sources if status is not None)
 
 
-def targets(move: Move) -> frozenset[Status]:
+def targets(transition: Transition) -> frozenset[Status]:
     """Return the statuses that a transition may lead to."""
-    return MOVES[move].targets
+    return TRANSITIONS[transition].targets
 
 
 class Settle(enum.StrEnum):
@@ -259,17 +261,17 @@ RETRYABLE_REASONS: Final = frozenset(
 )
 
 
-def is_retryable(reason: str, said: bool | None = None) -> bool:
+def is_retryable(reason: str, retry_hint: bool | None = None) -> bool:
     """Return whether a failure may be retried.
 
     Args:
         reason: a ``Reason``, or an executor's custom reason.
-        said: the executor's retry flag. It is ignored for built-in reasons.
+        retry_hint: the executor's retry flag. It is ignored for built-in reasons.
     """
     try:
         return Reason(reason) in RETRYABLE_REASONS
     except ValueError:
-        return bool(said)
+        return bool(retry_hint)
 
 
 class RefusalCode(enum.StrEnum):
@@ -416,7 +418,7 @@ class RefusalCode(enum.StrEnum):
 
 
 #: A worker stops when it receives one of these errors, because retrying cannot help, even at another root.
-TURNS_AWAY: Final = frozenset({RefusalCode.KEY_REVOKED, RefusalCode.VERSION_UNSUPPORTED, RefusalCode.FORBIDDEN})
+FATAL_REFUSALS: Final = frozenset({RefusalCode.KEY_REVOKED, RefusalCode.VERSION_UNSUPPORTED, RefusalCode.FORBIDDEN})
 
 
 @attrs.frozen

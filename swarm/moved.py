@@ -19,7 +19,6 @@ from swarm._aliases import MOVED, RENAMED
 __all__ = ["MOVED", "RENAMED", "find_moved_modules"]
 
 
-
 def find_moved_modules() -> None:
     """Install the import hook, once.
 

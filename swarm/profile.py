@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 import attrs
 import orjson
 
-from swarm.api.address import door_address, key_line
+from swarm.api.address import normalize_root_url, parse_api_key
 from swarm.errors import ConfigurationError
 from swarm.outputs.outfile import open_outfile
 from swarm.urls.canonical import is_same, is_this_machine
@@ -65,7 +65,7 @@ def read_profile(environment: Mapping[str, str]) -> Profile:
             raise ConfigurationError(
                 f"{path} is not a valid profile: {exc}", hint="recreate it with: swarm login URL"
             ) from exc
-        if not key and url and not is_same(door_address(url), saved.url):
+        if not key and url and not is_same(normalize_root_url(url), saved.url):
             raise ConfigurationError(
                 f"{KEY_VARIABLE} is not set: the key in {path} is for {saved.url}, not for {url}; nothing was sent",
                 hint=f"set {KEY_VARIABLE} as well, or unset {URL_VARIABLE}",
@@ -77,7 +77,7 @@ def read_profile(environment: Mapping[str, str]) -> Profile:
                 hint=f"set {URL_VARIABLE} as well, or unset {KEY_VARIABLE}",
             )
         url, key = url or saved.url, key or saved.key
-    return Profile(url=door_address(url), key=key_line(key))
+    return Profile(url=normalize_root_url(url), key=parse_api_key(key))
 
 
 def write_profile(environment: Mapping[str, str], profile: Profile) -> Path:

@@ -7,13 +7,13 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from swarm.errors import DoorRefused
+from swarm.errors import ApiError
 
 if TYPE_CHECKING:
     from swarm.client import Client
     from swarm.wire import CrawlRules
 
-__all__ = ["Begun"]
+__all__ = ["ResumeFile"]
 
 #: Existing resume keys contain these rules even at their defaults. Never extend this list.
 _ORIGINAL_RULES: Final = ("start", "scope", "include", "exclude", "depth", "max_pages", "since")
@@ -31,14 +31,14 @@ def rules_key(rules: CrawlRules) -> str:
     return f"CrawlRules({arguments})"
 
 
-class Begun:
+class ResumeFile:
     """A file that holds a crawl's job ID until all its rows have been written."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
 
     @classmethod
-    def of(cls, parts: Iterable[object], environment: Mapping[str, str]) -> Begun:
+    def of(cls, parts: Iterable[object], environment: Mapping[str, str]) -> ResumeFile:
         """Return the resume file for a key. The ``repr`` of each part must be stable across releases."""
         digest = hashlib.sha256(repr((environment.get("SWARM_URL"), *parts)).encode()).hexdigest()
         base = Path(environment.get("XDG_STATE_HOME") or "~/.local/state").expanduser()
@@ -50,14 +50,14 @@ class Begun:
             job = self.path.read_text().strip()
             client.job(job)
             return job
-        except (FileNotFoundError, DoorRefused):
+        except (FileNotFoundError, ApiError):
             return None
 
-    def keep(self, job: str) -> None:
+    def save(self, job: str) -> None:
         """Save the job ID."""
         self.path.parent.mkdir(parents=True, exist_ok=True)
         self.path.write_text(f"{job}\n")
 
-    def forget(self) -> None:
+    def delete(self) -> None:
         """Delete the file, so that the same command starts a new crawl."""
         self.path.unlink(missing_ok=True)

@@ -1,6 +1,6 @@
 """In-memory fakes for testing workers and code that builds on them.
 
-``MemoryDoor`` simulates a root for one worker. It implements fences, leases, idempotent polls and the revocation of a
+``MemoryApi`` simulates a root for one worker. It implements fences, leases, idempotent polls and the revocation of a
 previous boot's leases, and it can simulate outages and lost responses. It has no HTTP layer, scheduling policy or
 persistence.
 """
@@ -16,7 +16,7 @@ import trio
 
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, decode_manifest
-from swarm.errors import DoorUnreachable, IpfsUnreachable
+from swarm.errors import ApiUnreachable, IpfsUnreachable
 from swarm.model import Cid, RefusalCode, Status, is_retryable
 from swarm.protocol.poll import (
     CancelPush,
@@ -24,23 +24,23 @@ from swarm.protocol.poll import (
     Failed,
     Grant,
     GrantPush,
-    Nudge,
     Outcome,
     PausePush,
+    PollRejected,
+    PollRequest,
+    PollResponse,
     Released,
     Renewed,
-    Turn,
-    TurnAnswer,
-    TurnRefused,
+    WakeUpPush,
 )
 from swarm.wire import ErrorBody, Settings, SwarmSettings, TaskBody
 
-__all__ = ["MemoryDoor", "MemoryIpfs", "MemoryTask"]
+__all__ = ["MemoryApi", "MemoryIpfs", "MemoryTask"]
 
 
 @attrs.define(kw_only=True)
 class MemoryTask:
-    """The state of a task in ``MemoryDoor``."""
+    """The state of a task in ``MemoryApi``."""
 
     body: TaskBody
     status: Status = Status.PENDING
@@ -71,7 +71,7 @@ class MemoryIpfs:
         """Do nothing, because there is no connection to close."""
 
 
-class MemoryDoor:
+class MemoryApi:
     """An in-memory root for one worker.
 
     Args:
@@ -83,8 +83,8 @@ class MemoryDoor:
         down: if true, polls fail as unreachable.
         lose_answers: the number of upcoming polls to process without responding.
         refuse: if set, the error with which polls are rejected.
-        turns: all polls received, in order, including retries.
-        unheard: the polls sent while ``down`` was set.
+        polls: all polls received, in order, including retries.
+        failed_polls: the polls sent while ``down`` was set.
     """
 
     def __init__(self, *, clock: Callable[[], float], lease_s: float = 60.0, ipfs: MemoryIpfs | None = None) -> None:
@@ -95,8 +95,8 @@ class MemoryDoor:
         self.refuse: ErrorBody | None = None
         self.paused: str | None = None
         self.tasks: dict[str, MemoryTask] = {}
-        self.turns: list[Turn] = []
-        self.unheard: list[Turn] = []
+        self.polls: list[PollRequest] = []
+        self.failed_polls: list[PollRequest] = []
         self.settings = Settings(
             peer=None,
             ethereum=None,
@@ -114,8 +114,8 @@ class MemoryDoor:
         self._lease_s = lease_s
         self._ipfs = ipfs or MemoryIpfs()
         self._fence = 0
-        self._responses: dict[tuple[str, int], TurnAnswer] = {}
-        self._push, self.pushes = trio.open_memory_channel[Nudge | CancelPush | PausePush | GrantPush](64)
+        self._responses: dict[tuple[str, int], PollResponse] = {}
+        self._push, self.pushes = trio.open_memory_channel[WakeUpPush | CancelPush | PausePush | GrantPush](64)
         self._changed = trio.Event()
 
     @property
@@ -132,7 +132,7 @@ class MemoryDoor:
         task = str(uuid.UUID(int=len(self.tasks) + 1))
         body = TaskBody(id=task, job=task, kind=kind, urls=(url,), spec=dict(spec or {}), **more)
         self.tasks[task] = MemoryTask(body=body)
-        self._send_push(Nudge())
+        self._send_push(WakeUpPush())
         return task
 
     def cancel(self, task: str) -> None:
@@ -140,7 +140,7 @@ class MemoryDoor:
         self.tasks[task].status = Status.CANCELLED
         self._send_push(CancelPush(tasks=(task,)))
 
-    def take_away(self, task: str) -> None:
+    def revoke(self, task: str) -> None:
         """Revoke a task's lease without making the task available again."""
         self.tasks[task].status = Status.WAITING
         self.tasks[task].fence = self._next_fence()
@@ -155,7 +155,7 @@ class MemoryDoor:
         await self.until(lambda: self.tasks[task].status is status)
         return self.tasks[task]
 
-    def _send_push(self, push: Nudge | CancelPush | PausePush) -> None:
+    def _send_push(self, push: WakeUpPush | CancelPush | PausePush) -> None:
         if not self.down:
             self._push.send_nowait(push)
 
@@ -169,26 +169,26 @@ class MemoryDoor:
 
     # Worker interface
 
-    async def turn(self, turn: Turn) -> TurnAnswer | TurnRefused:
+    async def poll(self, request: PollRequest) -> PollResponse | PollRejected:
         """Handle one poll."""
         await trio.lowlevel.checkpoint()
         if self.down:
-            self.unheard.append(turn)
+            self.failed_polls.append(request)
             self._notify()
-            raise DoorUnreachable(self.url, "simulated outage")
+            raise ApiUnreachable(self.url, "simulated outage")
         if self.refuse is not None:
-            return TurnRefused(n=turn.n, error=self.refuse)
-        self.turns.append(turn)
-        response = self._responses.get((turn.boot, turn.n))
+            return PollRejected(n=request.n, error=self.refuse)
+        self.polls.append(request)
+        response = self._responses.get((request.boot, request.n))
         if response is None:
-            response = self._responses[turn.boot, turn.n] = self._handle_poll(turn)
+            response = self._responses[request.boot, request.n] = self._handle_poll(request)
         self._notify()
         if self.lose_answers:
             self.lose_answers -= 1
-            raise DoorUnreachable(self.url, "the response was lost")
+            raise ApiUnreachable(self.url, "the response was lost")
         return response
 
-    def _handle_poll(self, request: Turn) -> TurnAnswer:
+    def _handle_poll(self, request: PollRequest) -> PollResponse:
         now = self._clock()
         entries: tuple[Done | Failed | Released, ...] = (*request.done, *request.failed, *request.released)
         outcomes = tuple(self._handle_report(entry, now) for entry in entries)
@@ -223,7 +223,7 @@ class MemoryDoor:
                 row.status, row.fence, row.boot = Status.ACTIVE, self._next_fence(), request.boot
                 row.lease_until = now + self._lease_s
                 grants.append(self._grant(row))
-        return TurnAnswer(
+        return PollResponse(
             n=request.n,
             outcomes=outcomes,
             grants=tuple(grants),
@@ -262,7 +262,7 @@ class MemoryDoor:
         if body is None or raw_cid(body) != done.cid:
             return self._unreadable(done)
         manifest = decode_manifest(body)
-        if any(ref.cid not in self._ipfs.blocks for ref in manifest.named()):
+        if any(ref.cid not in self._ipfs.blocks for ref in manifest.content_refs()):
             return self._unreadable(done)
         row.status, row.result = Status.COMPLETED, manifest
         row.completions += 1

@@ -8,11 +8,11 @@ from typing import Any
 
 import attrs
 
-__all__ = ["Said", "Swarm"]
+__all__ = ["CommandResult", "Swarm"]
 
 
 @attrs.frozen(kw_only=True)
-class Said:
+class CommandResult:
     code: int
     out: str
     err: str
@@ -24,4 +24,4 @@ class Said:
         return [{name: cell for name, cell in row.items() if name not in {"_task", "_cid"}} for row in rows]
 
 
-Swarm = Callable[..., Said]
+Swarm = Callable[..., CommandResult]

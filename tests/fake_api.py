@@ -28,14 +28,14 @@ def task_id(number: int) -> str:
     return f"01920000-0000-7000-8000-{number:012d}"
 
 
-class FakeDoor:
+class FakeApi:
     """A fake API without a ledger or workers. Tests end tasks with ``finish`` and ``fail``."""
 
     def __init__(self) -> None:
         self.tasks: dict[str, dict[str, Any]] = {}
         self.jobs: dict[str, dict[str, Any]] = {}
         self.blocks: dict[str, bytes] = {}
-        self.answered: dict[str, bytes] = {}
+        self.cached_responses: dict[str, bytes] = {}
         #: Task → its receipt.
         self.receipts: dict[str, dict[str, Any]] = {}
         #: The response to ``GET /v1/account``.
@@ -43,15 +43,15 @@ class FakeDoor:
         #: (method, path) of every request.
         self.requests: list[tuple[str, str]] = []
         #: Errors to inject, one per request: a status with an error body, or an exception to raise.
-        self.faults: list[tuple[int, dict[str, Any]] | Exception] = []
+        self.errors: list[tuple[int, dict[str, Any]] | Exception] = []
         #: Called with the job ID when its status is requested, so that a test can advance the job.
-        self.on_look: Callable[[str], object] = lambda job: None
+        self.on_job_request: Callable[[str], object] = lambda job: None
         #: Called with the job ID when its results are requested.
         self.on_results: Callable[[str], object] = lambda job: None
         #: Called with each requested CID.
         self.on_content: Callable[[str], object] = lambda cid: None
         #: Older roots serve only one block per request.
-        self.gives_many = True
+        self.supports_batches = True
         #: Called with the number of tasks in each accepted submission.
         self.on_submit: Callable[[int], object] = lambda count: None
 
@@ -85,7 +85,7 @@ class FakeDoor:
 
     def transport(self) -> httpx.MockTransport:
         def handle(request: httpx.Request) -> httpx.Response:
-            status, body = self.answer(
+            status, body = self.respond(
                 request.method, str(request.url.raw_path, "ascii"), dict(request.headers), request.content
             )
             return httpx.Response(status, content=body)
@@ -102,7 +102,7 @@ class FakeDoor:
             def do_GET(self) -> None:
                 length = int(self.headers.get("content-length", 0))
                 headers = {name.lower(): value for name, value in self.headers.items()}
-                status, body = api.answer(self.command, self.path, headers, self.rfile.read(length))
+                status, body = api.respond(self.command, self.path, headers, self.rfile.read(length))
                 self.send_response(status)
                 self.send_header("content-length", str(len(body)))
                 self.end_headers()
@@ -128,11 +128,11 @@ class FakeDoor:
 
     # Request handling
 
-    def answer(self, method: str, target: str, headers: dict[str, str], body: bytes) -> tuple[int, bytes]:
+    def respond(self, method: str, target: str, headers: dict[str, str], body: bytes) -> tuple[int, bytes]:
         path, query = urlsplit(target).path, dict(parse_qsl(urlsplit(target).query))
         self.requests.append((method, path))
-        if self.faults:
-            error = self.faults.pop(0)
+        if self.errors:
+            error = self.errors.pop(0)
             if isinstance(error, Exception):
                 raise error
             return error[0], json.dumps({"error": error[1]}).encode()
@@ -144,10 +144,10 @@ class FakeDoor:
             case ["GET", "v1", "account"]:
                 return _data(self.account)
             case ["GET", "v1", "jobs"]:
-                return self._page([self.answer_job(job) for job in reversed(self.jobs)], query)
+                return self._page([self.job_view(job) for job in reversed(self.jobs)], query)
             case ["GET", "v1", "jobs", job] if job in self.jobs:
-                self.on_look(job)
-                return _data(self.answer_job(job))
+                self.on_job_request(job)
+                return _data(self.job_view(job))
             case ["GET", "v1", "jobs", job, "results"] if job in self.jobs:
                 self.on_results(job)
                 finished = [task for task in self.tasks.values() if task["job"] == job and task["status"] != "pending"]
@@ -182,7 +182,7 @@ class FakeDoor:
             case ["POST", "v1", "tasks", task, "cancel" | "replay" as verb] if task in self.tasks:
                 self._change([task], verb)
                 return _data({"task": task, "fence": 0, "status": self.tasks[task]["status"]})
-            case ["POST", "v1", "contents"] if self.gives_many:
+            case ["POST", "v1", "contents"] if self.supports_batches:
                 matches = [cid for cid in json.loads(body)["cids"] if cid in self.blocks]
                 for cid in matches:
                     self.on_content(cid)
@@ -203,8 +203,8 @@ class FakeDoor:
 
     def _submit(self, key: str, body: bytes) -> tuple[int, bytes]:
         digest = f"{key}/{hashlib.sha256(body).hexdigest()}"
-        if digest in self.answered:
-            return 200, self.answered[digest]
+        if digest in self.cached_responses:
+            return 200, self.cached_responses[digest]
         submission = json.loads(body)
         job = submission.get("job") or f"01930000-0000-7000-8000-{len(self.jobs):012d}"
         self.jobs.setdefault(
@@ -226,10 +226,10 @@ class FakeDoor:
                 ids = {"id": known[url], "job": job, "owner": "alice", "created_at": 1.0}
                 self.tasks[known[url]] = {**base, **new, **ids}
         self.on_submit(len(results))
-        self.answered[digest] = _data({"job": job, "tasks": results})[1]
-        return 200, self.answered[digest]
+        self.cached_responses[digest] = _data({"job": job, "tasks": results})[1]
+        return 200, self.cached_responses[digest]
 
-    def answer_job(self, job: str) -> dict[str, Any]:
+    def job_view(self, job: str) -> dict[str, Any]:
         statuses = [task["status"] for task in self.tasks.values() if task["job"] == job]
         counts = {status: statuses.count(status) for status in dict.fromkeys(statuses)}
         common = {"id": job, "owner": "alice", "created_at": 1.0, "name": self.jobs[job]["name"]}

@@ -17,7 +17,7 @@ from typing import Final
 import attrs
 import httpx
 
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.tied import tied
 
 CONFIGURATION: Final = (
@@ -88,7 +88,7 @@ class Kubo:
                 stderr=log,
                 start_new_session=True,
             )
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TEST_TIMEOUT_S
         while not self._is_ready(address):
             log_text = (self.repository / "log").read_text()
             assert self.process.poll() is None, f"the daemon exited: {log_text}"
@@ -102,7 +102,7 @@ class Kubo:
         process, self.process = self.process, None
         process.terminate()
         try:
-            process.wait(PATIENCE_S)
+            process.wait(TEST_TIMEOUT_S)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()

@@ -9,7 +9,7 @@ import threading
 from collections.abc import Iterator
 
 #: Invalid or unexpected responses, none of which may crash the client.
-NONSENSE = (
+INVALID_RESPONSES = (
     b":abc\r\n",
     b"$abc\r\n",
     b"*abc\r\n",
@@ -33,7 +33,7 @@ NONSENSE = (
 
 
 @contextlib.contextmanager
-def saying(response: bytes, *, drip_s: float | None = None) -> Iterator[str]:
+def fake_redis(response: bytes, *, drip_s: float | None = None) -> Iterator[str]:
     """Run the server and yield its URL.
 
     Args:

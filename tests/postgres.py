@@ -25,8 +25,8 @@ import psycopg
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 from tests.free_port import free_port
-from tests.patience import PATIENCE_S
-from tests.tied import directory_of_this_run, tied
+from tests.patience import TEST_TIMEOUT_S
+from tests.tied import make_run_directory, tied
 
 BINARIES: Final = Path("/usr/lib/postgresql")
 TEMPLATE: Final = "ledger_template"
@@ -80,7 +80,7 @@ class Postgres:
         options = [part for name, value in settings.items() for part in ("-c", f"{name}={value}")]
         with open(self.directory / "log", "ab") as log:
             self.process = subprocess.Popen(
-                tied([find_binary("postgres"), "-D", self.directory / "data", *options], sent=signal.SIGQUIT),
+                tied([find_binary("postgres"), "-D", self.directory / "data", *options], death_signal=signal.SIGQUIT),
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -88,7 +88,7 @@ class Postgres:
                 start_new_session=True,
                 **_server_user(),
             )
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TEST_TIMEOUT_S
         while True:
             try:
                 psycopg.connect(self.url(), connect_timeout=2).close()
@@ -104,7 +104,7 @@ class Postgres:
             return
         process, self.process = self.process, None
         process.send_signal(how)
-        process.wait(PATIENCE_S)
+        process.wait(TEST_TIMEOUT_S)
 
     def crash(self) -> None:
         """Stop the server without a checkpoint, so that recent commits exist only in the WAL."""
@@ -156,7 +156,7 @@ def postgres_cluster(*, durable: bool) -> Iterator[Postgres]:
     Args:
         durable: enable fsync. This only affects what survives a power failure.
     """
-    directory = directory_of_this_run("swarm-pg")  # pytest's directory is private, and too long for a socket path
+    directory = make_run_directory("swarm-pg")  # pytest's directory is private, and too long for a socket path
     try:
         as_user = _server_user()
         if as_user:

@@ -26,12 +26,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from tests.acceptance.netns import Namespace
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.tied import tied
 
 MAIN: Final = {"swarm": "swarm.cli.swarm", "swarm-worker": "swarm.cli.worker", "swarm-root": "rendezvous.cli"}
 #: Modules that a running root or worker needs.
-IMPORTED: Final = (
+PRELOADED_MODULES: Final = (
     *MAIN.values(),
     *("rendezvous.root", "rendezvous.peer_thread", "swarm.worker.start", "swarm.peer.node", "swarm.executors.scrape"),
     *("eth_account", "httpcore", "psycopg", "redis"),
@@ -95,7 +95,7 @@ def run(program: str, *arguments: str, env: Mapping[str, str] | None = None) -> 
     with tempfile.TemporaryFile("w+") as out, tempfile.TemporaryFile("w+") as err:
         process = Process(program, arguments, out=out.fileno(), err=err.fileno(), env={**os.environ, **(env or {})})
         try:
-            code = process.wait(PATIENCE_S)
+            code = process.wait(TEST_TIMEOUT_S)
         finally:
             process.kill()
         for file in (out, err):
@@ -167,7 +167,7 @@ def _serve(connection: socket.socket) -> dict[str, Any] | None:
 
 def main() -> int | None:
     """Run the fork server or, in a forked child, the requested program."""
-    for module in IMPORTED:
+    for module in PRELOADED_MODULES:
         importlib.import_module(module)
     assert len(os.listdir("/proc/self/task")) == 1, "an import started a thread, which would not survive a fork"
     gc.collect()

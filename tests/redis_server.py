@@ -14,7 +14,7 @@ from redis.exceptions import RedisError
 
 from tests.acceptance.harness import until
 from tests.free_port import free_port
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.tied import tied
 
 
@@ -54,7 +54,7 @@ class RedisServer:
 
     def kill(self) -> None:
         self._process.kill()
-        self._process.wait(PATIENCE_S)
+        self._process.wait(TEST_TIMEOUT_S)
 
     def freeze(self) -> None:
         """Suspend the process until ``thaw``. Connections are accepted but get no response."""

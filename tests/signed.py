@@ -17,7 +17,7 @@ from http_message_signatures import (
     algorithms,
 )
 
-from tests.sites import Asked
+from tests.sites import ReceivedRequest
 
 #: The components that the Web Bot Auth draft requires a signature to cover.
 COVERED = ('"@authority"', '"signature-agent";key="sig1"')
@@ -52,7 +52,9 @@ def verifier(directory: bytes) -> HTTPMessageVerifier:
     return HTTPMessageVerifier(signature_algorithm=algorithms.ED25519, key_resolver=Keys(directory))
 
 
-def check_request(site: str, received: Asked, directory: bytes, *, covered: Sequence[str] = COVERED) -> dict[str, Any]:
+def check_request(
+    site: str, received: ReceivedRequest, directory: bytes, *, covered: Sequence[str] = COVERED
+) -> dict[str, Any]:
     """Verify a request that a site received.
 
     Returns:

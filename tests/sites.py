@@ -25,7 +25,7 @@ MAX_HEAD_BYTES = 64 * 1024
 
 
 @attrs.frozen
-class Asked:
+class ReceivedRequest:
     """A request that the server received."""
 
     target: str
@@ -34,8 +34,8 @@ class Asked:
     body: bytes = b""
 
 
-Answer = bytes | Iterable[bytes]
-Page = Answer | Callable[[Asked], Answer]
+RawResponse = bytes | Iterable[bytes]
+Page = RawResponse | Callable[[ReceivedRequest], RawResponse]
 
 
 @attrs.define
@@ -44,7 +44,7 @@ class Site:
 
     port: int
     scheme: str = "http"
-    asked: list[Asked] = attrs.field(factory=list)
+    requests: list[ReceivedRequest] = attrs.field(factory=list)
 
     @property
     def url(self) -> str:
@@ -52,7 +52,7 @@ class Site:
 
     @property
     def paths(self) -> list[str]:
-        return [request.target for request in self.asked]
+        return [request.target for request in self.requests]
 
 
 def reply(body: bytes = b"", status: int = 200, headers: Mapping[str, str] | None = None) -> bytes:
@@ -88,7 +88,7 @@ def open_site(pages: Mapping[str, Page], *, tls: ssl.SSLContext | None = None, p
             request = _read_request(connection)
             if request is None:
                 return
-            site.asked.append(request)
+            site.requests.append(request)
             page = pages.get(request.target, reply(b"no such page", 404))
             response = page(request) if callable(page) else page
             for piece in [response] if isinstance(response, bytes) else response:
@@ -109,7 +109,7 @@ def open_site(pages: Mapping[str, Page], *, tls: ssl.SSLContext | None = None, p
         server.socket.close()
 
 
-def _read_request(connection: socket.socket) -> Asked | None:
+def _read_request(connection: socket.socket) -> ReceivedRequest | None:
     data = b""
     while b"\r\n\r\n" not in data and len(data) < MAX_HEAD_BYTES:
         chunk = connection.recv(4096)
@@ -117,7 +117,7 @@ def _read_request(connection: socket.socket) -> Asked | None:
             return None
         data += chunk
         if not data[:1].isalpha():
-            return Asked("not http", {})  # such as a TLS handshake
+            return ReceivedRequest("not http", {})  # such as a TLS handshake
     head, _, body = data.partition(b"\r\n\r\n")
     first, *lines = head.decode("latin-1").split("\r\n")
     headers = {
@@ -126,7 +126,7 @@ def _read_request(connection: socket.socket) -> Asked | None:
     while len(body) < int(headers.get("content-length", 0)):
         body += connection.recv(4096)
     method, target, _ = first.split(" ")
-    return Asked(target, headers, method, body)
+    return ReceivedRequest(target, headers, method, body)
 
 
 def certificate(directory: Path, *names: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 
-def tied(argv: Sequence[str | Path], *, sent: signal.Signals = signal.SIGKILL) -> list[str]:
+def tied(argv: Sequence[str | Path], *, death_signal: signal.Signals = signal.SIGKILL) -> list[str]:
     """Wrap a command line so that the program is signalled when the calling thread exits.
 
     Args:
@@ -27,10 +27,10 @@ def tied(argv: Sequence[str | Path], *, sent: signal.Signals = signal.SIGKILL) -
     """
     if threading.current_thread() is not threading.main_thread():
         raise RuntimeError("the kernel ties a program to the thread that starts it: start it from the main thread")
-    return ["setpriv", "--pdeathsig", sent.name, "--", *map(str, argv)]
+    return ["setpriv", "--pdeathsig", death_signal.name, "--", *map(str, argv)]
 
 
-def directory_of_this_run(name: str) -> Path:
+def make_run_directory(name: str) -> Path:
     """Create a temporary directory outside pytest's own, and remove any left by killed runs.
 
     Args:
@@ -39,12 +39,12 @@ def directory_of_this_run(name: str) -> Path:
     directory = Path(tempfile.mkdtemp(prefix=f"{name}-{os.getpid()}-"))
     for other in directory.parent.glob(f"{name}-*-*"):
         match = re.fullmatch(rf"{re.escape(name)}-(\d+)-\w+", other.name)
-        if match and not run_lives(int(match[1])):
+        if match and not is_process_alive(int(match[1])):
             shutil.rmtree(other, ignore_errors=True)
     return directory
 
 
-def run_lives(pid: int) -> bool:
+def is_process_alive(pid: int) -> bool:
     try:
         os.kill(pid, 0)
     except ProcessLookupError:

@@ -17,7 +17,7 @@ import structlog
 log = structlog.get_logger()
 
 #: Further alerts are dropped and logged once, so that a fleet-wide failure does not raise thousands of them.
-MOST: Final = 200
+MAX_ALERTS: Final = 200
 
 
 class Alert(msgspec.Struct, frozen=True, kw_only=True):
@@ -54,7 +54,7 @@ class Alerts:
         """The active alerts, oldest first."""
         return tuple(sorted(self._active.values(), key=lambda alert: alert.since))
 
-    def lasts(self, code: str, subject: str = "") -> bool:
+    def is_active(self, code: str, subject: str = "") -> bool:
         return (code, subject) in self._active
 
     def subjects(self, code: str) -> frozenset[str]:
@@ -94,7 +94,7 @@ class Alerts:
             since=started_at if existing is None else existing.since,
             subject=subject,
         )
-        if existing is None and len(self._active) >= MOST:
+        if existing is None and len(self._active) >= MAX_ALERTS:
             if not self._is_full:  # detectors repeat their alerts every few seconds
                 log.warning("alerts_not_listed", active=len(self._active), code=code, subject=subject, message=message)
             self._is_full = True
@@ -112,7 +112,7 @@ class Alerts:
             log.info("alert_ended", code=code, subject=subject, lasted_s=round(self._wall() - alert.since, 1))
             self._notify(alert, False)
 
-    def keep(self, code: str, subjects: Iterable[str]) -> None:
+    def end_all_except(self, code: str, subjects: Iterable[str]) -> None:
         """Resolve all alerts with this code, except those for the given subjects."""
         retained = set(subjects)
         for active_code, subject in list(self._active):

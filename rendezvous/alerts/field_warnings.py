@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from rendezvous.ledger.jobs.field_stats import FieldRun, KeptWarning
+from rendezvous.ledger.jobs.field_stats import FieldRun, StoredWarning
 from rendezvous.policy.field_counts import Example, FieldCounts
 from rendezvous.policy.fields import EMPTY, TYPES, Drop
 from swarm.wire import FieldWarning, encode
@@ -14,19 +14,19 @@ from swarm.wire import FieldWarning, encode
 __all__: list[str] = []
 
 #: The maximum number of fields in a suggested command.
-FIELDS_NAMED: Final = 5
+MAX_COMMAND_FIELDS: Final = 5
 
 
 def build_warnings(
     run: FieldRun, drops: Sequence[tuple[str, str, Drop]], before: FieldCounts | None
-) -> Iterator[KeptWarning]:
+) -> Iterator[StoredWarning]:
     """Build a job's warnings, and truncate each field's series so that later runs are compared with its good part."""
     hint = _build_repair_command([name for name, _, _ in drops], run)
     for name, kind, drop in drops:
         example = _find_example(name, drop.letter, run.counts, before)
         warning = _build_warning(kind, drop, example, run, hint=hint, name=name)
         run.counts.end_series(name, kind, drop, before)
-        yield KeptWarning(job=run.n, field=name, warning=encode(warning).decode())
+        yield StoredWarning(job=run.n, field=name, warning=encode(warning).decode())
 
 
 def _find_example(name: str, letter: str, *runs: FieldCounts | None) -> Example | None:
@@ -41,11 +41,11 @@ def _build_warning(
     such_as = "" if example is None else f", such as {example.value}"
     before = f"{drop.found_before} of {drop.pages_before} pages like {kind} had"
     after = f"{drop.found or 'none'} of the last {drop.pages} {'have' if drop.found > 1 else 'has'}"
-    if drop.gives == EMPTY:
+    if drop.new_letter == EMPTY:
         message = f"{name} is missing: {before} it{such_as}; {after} it"
     else:
         type_ = f"{'an' if drop.letter == 'o' else 'a'} {TYPES[drop.letter]}"
-        message = f"{name} changed type to {TYPES[drop.gives]}: {before} {type_}{such_as}; {after} one"
+        message = f"{name} changed type to {TYPES[drop.new_letter]}: {before} {type_}{such_as}; {after} one"
     return FieldWarning(
         field=name,
         message=message,
@@ -53,7 +53,7 @@ def _build_warning(
         pages=tuple(run.counts.latest.get(kind, ())),
         is_stored=not _fails_without(name, run),
         is_paused=run.pauses,
-        is_missing=drop.gives == EMPTY,
+        is_missing=drop.new_letter == EMPTY,
     )
 
 
@@ -72,8 +72,8 @@ def _build_repair_command(dropped: Sequence[str], run: FieldRun) -> str:
     else:
         each_option = f" --each {shlex.quote(spec['each'])}" if "each" in spec else ""
     others = {name: selector for name, selector in spec["extract"].items() if name not in dropped}
-    unchanged = others.items() if len(others) <= FIELDS_NAMED else ()
+    unchanged = others.items() if len(others) <= MAX_COMMAND_FIELDS else ()
     fields = [f" -e {shlex.quote(f'{name}={selector}')}" for name, selector in unchanged]
-    fields += [f" -e {shlex.quote(name)}='NEW SELECTOR'" for name in dropped[:FIELDS_NAMED]]
-    required = () if is_stored else spec["require"][:FIELDS_NAMED]
+    fields += [f" -e {shlex.quote(name)}='NEW SELECTOR'" for name in dropped[:MAX_COMMAND_FIELDS]]
+    required = () if is_stored else spec["require"][:MAX_COMMAND_FIELDS]
     return f"{command}{each_option}{''.join(fields)}{''.join(f' --require {shlex.quote(name)}' for name in required)}"

@@ -24,13 +24,13 @@ from rendezvous.alerts.board import Alerts
 from rendezvous.alerts.field_warnings import build_warnings
 from rendezvous.alerts.recheck import Rechecks
 from rendezvous.alerts.runs import RunReviewer
-from rendezvous.ledger.cluster.election import Office
-from rendezvous.ledger.jobs.field_stats import DonePage, FieldRun, KeepFields, KeptFields, KeptWarning, packed
+from rendezvous.ledger.cluster.election import LeaderRole
+from rendezvous.ledger.jobs.field_stats import DonePage, FieldRun, KeepFields, StoredFields, StoredWarning, pack_counts
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.admin_ops import Pause
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.field_counts import FieldCounts, Recheck, page_letter
-from rendezvous.policy.fields import Drop, kind_of
+from rendezvous.policy.fields import Drop, url_pattern
 from rendezvous.policy.pauses import Scope
 from rendezvous.store import RootStore
 from swarm.content.cid import is_raw
@@ -52,18 +52,18 @@ GUARD: Final = "field guard"
 #: The interval between checks.
 POLL_S: Final = 2.0
 #: The interval during a recheck. It is short because the job keeps fetching pages, possibly with a broken selector.
-SOON_S: Final = 0.3
+RECHECK_POLL_S: Final = 0.3
 #: Limits per check: completion events scanned, pages read per job, and pages read in total.
-WINDOW: Final = 2_000
-PAGES_OF_JOB: Final = 100
-PAGES: Final = 200
+MAX_EVENTS: Final = 2_000
+MAX_PAGES_PER_JOB: Final = 100
+MAX_PAGES: Final = 200
 #: Only the first rows of a long page are read.
-ROWS: Final = 200
-ROWS_BYTES: Final = 128 * 1024
+MAX_ROWS: Final = 200
+MAX_ROWS_BYTES: Final = 128 * 1024
 #: The number of jobs whose baseline (last good run) is cached.
-JOBS_REMEMBERED: Final = 100
+MAX_CACHED_BASELINES: Final = 100
 #: The longest that a caller waits for the guard to catch up and finish its rechecks.
-WITHIN_S: Final = 15.0
+CATCH_UP_TIMEOUT_S: Final = 15.0
 
 
 #: A page that failed counts as a single row that lacks the missing fields.
@@ -71,7 +71,7 @@ _FAILED_ROWS: Final[Sequence[dict[str, Any]]] = ({},)
 
 
 @attrs.frozen
-class ReadPage:
+class ExtractedPage:
     """The first rows of a page. If required fields are missing, ``detail`` names them."""
 
     url: str
@@ -101,7 +101,7 @@ class FieldGuard:
         self._position = 0
         #: The statistics of each job's last good run, by job number.
         self._baselines: Final[dict[int, FieldCounts | None]] = {}
-        self._reviewer: Final = RunReviewer(ledger, store, self.caught_up)
+        self._reviewer: Final = RunReviewer(ledger, store, self.wait_until_checked)
 
     async def run(self) -> None:
         """Check running jobs and review finished ones until cancelled."""
@@ -117,9 +117,9 @@ class FieldGuard:
         skip_backlog: bool | None = None
         while True:
             try:
-                if self._ledger.neighbours.holds(Office.REAPER):
+                if self._ledger.cluster.holds(LeaderRole.REAPER):
                     if skip_backlog is None:  # on the very first run, do not scan years of history
-                        skip_backlog = not await self._ledger.read(LedgerReader.checked_to)
+                        skip_backlog = not await self._ledger.read(LedgerReader.last_checked_event)
                     if skip_backlog:
                         self._position = await self._ledger.read(LedgerReader.last_event_id)
                     skip_backlog = False
@@ -133,18 +133,18 @@ class FieldGuard:
                 log.exception("field_guard_failed")
                 skip_backlog = True
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(SOON_S if self._rechecking else POLL_S):
+                async with asyncio.timeout(RECHECK_POLL_S if self._rechecking else POLL_S):
                     await self._wakeup.wait()
             self._wakeup.clear()
 
-    async def caught_up(self, job: JobId) -> None:
+    async def wait_until_checked(self, job: JobId) -> None:
         """Wait, with a timeout, until some root has checked all the tasks that a job has completed so far."""
-        checked_to = max(self._position, await self._ledger.read(LedgerReader.checked_to))
+        checked_to = max(self._position, await self._ledger.read(LedgerReader.last_checked_event))
         last = await self._ledger.read(partial(LedgerReader.last_done, after=checked_to))
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(WITHIN_S):
+            async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
                 while (
-                    max(self._position, await self._ledger.read(LedgerReader.checked_to)) < last
+                    max(self._position, await self._ledger.read(LedgerReader.last_checked_event)) < last
                     or job in self._rechecking.values()
                 ):
                     self._wakeup.set()
@@ -152,12 +152,14 @@ class FieldGuard:
 
     async def _check(self) -> bool:
         """Check the tasks completed since the last check. Return True if more may be waiting."""
-        checked_to = await self._ledger.read(LedgerReader.checked_to)
+        checked_to = await self._ledger.read(LedgerReader.last_checked_event)
         after, last = max(checked_to, self._position), await self._ledger.read(LedgerReader.last_event_id)
         if last <= after:
             return False
-        completions = await self._ledger.read(partial(LedgerReader.done_after, after=after, up_to=last, most=WINDOW))
-        is_caught_up = len(completions) < WINDOW
+        completions = await self._ledger.read(
+            partial(LedgerReader.done_after, after=after, up_to=last, limit=MAX_EVENTS)
+        )
+        is_caught_up = len(completions) < MAX_EVENTS
         through = last if is_caught_up else completions[-1][0]
         if completions or self._rechecking:
             pages = (
@@ -195,7 +197,7 @@ class FieldGuard:
     async def _load_baseline(self, run: FieldRun) -> FieldCounts | None:
         """Return the statistics of the last good run. They cannot change during this run, so they are cached."""
         if run.n not in self._baselines:
-            if len(self._baselines) >= JOBS_REMEMBERED:
+            if len(self._baselines) >= MAX_CACHED_BASELINES:
                 self._baselines.clear()
             previous = await self._ledger.read(partial(LedgerReader.fields_before, job=run.n, run=run.run))
             self._baselines[run.n] = None if previous is None else previous[1]
@@ -205,8 +207,8 @@ class FieldGuard:
         self, run: FieldRun, name: str, kind: str, drop: Drop, baseline: FieldCounts | None
     ) -> bool:
         """Return whether a drop is already certain. Start a recheck if that could settle it."""
-        has_baseline = baseline is not None and baseline.knows(name, kind)
-        if has_baseline or run.is_called_off or not self._rechecks.is_possible():
+        has_baseline = baseline is not None and baseline.has_series(name, kind)
+        if has_baseline or run.is_cancelled or not self._rechecks.is_possible():
             return drop.is_sure
         if not run.counts.wants_recheck(name) or await self._rechecks.begin(run, name, kind, drop.letter):
             return False
@@ -214,7 +216,7 @@ class FieldGuard:
 
     async def _finish_rechecks(self, run: FieldRun, kinds: defaultdict[int, set[str]]) -> list[Recheck]:
         """Return the finished rechecks that confirm a drop, and add their URL patterns to ``kinds``."""
-        finished = await self._rechecks.ended(run)
+        finished = await self._rechecks.list_finished(run)
         pages = await self._load_pages({result for results in finished.values() for result in results})
         confirmed = []
         for recheck, results in finished.items():
@@ -227,7 +229,7 @@ class FieldGuard:
                 run.counts.postpone_recheck(recheck.field)
         return confirmed
 
-    async def _load_pages(self, results: Collection[Cid]) -> dict[Cid, list[ReadPage]]:
+    async def _load_pages(self, results: Collection[Cid]) -> dict[Cid, list[ExtractedPage]]:
         """Load the extracted rows for each of these manifests."""
         manifests = await self._store.get_many(results) if results else {}
         decoded = await asyncio.to_thread(_decode_manifests, manifests)
@@ -243,13 +245,13 @@ class FieldGuard:
 
     async def _read_head(self, cid: Cid) -> bytes:
         """Read the beginning of a file that spans several blocks."""
-        walk, parts = FileWalk(cid, max_bytes=MAX_CONTENT_BYTES, length_bytes=ROWS_BYTES), []
+        walk, parts = FileWalk(cid, max_bytes=MAX_CONTENT_BYTES, length_bytes=MAX_ROWS_BYTES), []
         with contextlib.suppress(ContentMismatch, MalformedInput):
             while (next_cid := walk.wanted) is not None and (block := await self._store.get(next_cid)) is not None:
                 parts.append(walk.feed(block))
         return b"".join(parts)
 
-    async def _pause_jobs(self, runs: dict[int, FieldRun], warnings: Iterable[KeptWarning]) -> None:
+    async def _pause_jobs(self, runs: dict[int, FieldRun], warnings: Iterable[StoredWarning]) -> None:
         for job in {warning.job for warning in warnings if runs[warning.job].pauses}:
             reason = "; ".join(
                 msgspec.json.decode(warning.warning, type=FieldWarning).message
@@ -260,9 +262,9 @@ class FieldGuard:
 
     async def _update_alerts(self) -> None:
         now = self._ledger.now()
-        active = await self._ledger.read(lambda reader: reader.lasting_warnings(now=now))
+        active = await self._ledger.read(lambda reader: reader.active_warnings(now=now))
         subjects = {f"{warning.field} of {job}": warning for job, warning in active}
-        self._alerts.keep(DROPPED, subjects)
+        self._alerts.end_all_except(DROPPED, subjects)
         for subject, warning in subjects.items():
             self._alerts.begin(DROPPED, warning.message, hint=warning.repair, subject=subject, since=warning.since)
 
@@ -272,9 +274,9 @@ def _sample_tasks(completions: Sequence[tuple[int, int, int]]) -> list[int]:
     by_job: defaultdict[int, list[int]] = defaultdict(list)
     for _, task, job in completions:
         by_job[job].append(task)
-    limit = max(1, min(PAGES_OF_JOB, PAGES // len(by_job)))
+    limit = max(1, min(MAX_PAGES_PER_JOB, MAX_PAGES // len(by_job)))
     sample = []
-    for tasks in list(by_job.values())[-PAGES:]:
+    for tasks in list(by_job.values())[-MAX_PAGES:]:
         count = min(limit, len(tasks))
         sample += [tasks[index * len(tasks) // count] for index in range(count)]
     return sample
@@ -291,12 +293,12 @@ def _decode_manifests(blocks: dict[Cid, bytes]) -> dict[Cid, Manifest]:
     return manifests
 
 
-def _parse_pages(manifests: dict[Cid, Manifest], heads: dict[Cid, bytes]) -> dict[Cid, list[ReadPage]]:
+def _parse_pages(manifests: dict[Cid, Manifest], heads: dict[Cid, bytes]) -> dict[Cid, list[ExtractedPage]]:
     return {
         cid: [
-            ReadPage(outcome.url, _FAILED_ROWS, outcome.detail)
+            ExtractedPage(outcome.url, _FAILED_ROWS, outcome.detail)
             if outcome.reason == Reason.SELECTOR_MISSING
-            else ReadPage(
+            else ExtractedPage(
                 outcome.url,
                 []
                 if outcome.records is None or outcome.change == "gone"
@@ -315,7 +317,7 @@ def _parse_pages(manifests: dict[Cid, Manifest], heads: dict[Cid, bytes]) -> dic
 def _parse_rows(head: bytes) -> list[dict[str, Any]]:
     """Parse the first rows of a page, ignoring a truncated last line."""
     rows = []
-    for line in head[:ROWS_BYTES].split(b"\n", ROWS)[:ROWS]:
+    for line in head[:MAX_ROWS_BYTES].split(b"\n", MAX_ROWS)[:MAX_ROWS]:
         with contextlib.suppress(orjson.JSONDecodeError):
             row = orjson.loads(line)
             if isinstance(row, dict):
@@ -324,7 +326,7 @@ def _parse_rows(head: bytes) -> list[dict[str, Any]]:
 
 
 def _count_pages(
-    pages: Sequence[DonePage], results: dict[Cid, list[ReadPage]], runs: dict[int, FieldRun]
+    pages: Sequence[DonePage], results: dict[Cid, list[ExtractedPage]], runs: dict[int, FieldRun]
 ) -> defaultdict[int, set[str]]:
     """Add the pages to their jobs' statistics, and return the URL patterns seen per job."""
     kinds: defaultdict[int, set[str]] = defaultdict(set)
@@ -332,7 +334,9 @@ def _count_pages(
         run = runs[page.job]
         run.counts.asked = {name: page.spec[name] for name in ("extract", "each", "require") if page.spec.get(name)}
         extracted = (
-            [ReadPage(page.url, _FAILED_ROWS, page.detail)] if page.result is None else results.get(page.result, ())
+            [ExtractedPage(page.url, _FAILED_ROWS, page.detail)]
+            if page.result is None
+            else results.get(page.result, ())
         )
         globs = tuple(page.spec.get("extract_from", ()))
         for result in extracted:
@@ -343,7 +347,7 @@ def _count_pages(
             if not names:
                 names = page.spec["extract"] if result.rows or not required else required
             run.counts.add(result.url, names, result.rows, task=page.task, dropped=run.warned)
-            kinds[page.job].add(kind_of(result.url))
+            kinds[page.job].add(url_pattern(result.url))
     return kinds
 
 
@@ -360,5 +364,5 @@ def _find_drops(
     return list(drops.values())
 
 
-def _pack_runs(runs: Iterable[FieldRun]) -> tuple[KeptFields, ...]:
-    return tuple(KeptFields(job=run.n, run=run.run, counts=packed(run.counts)) for run in runs)
+def _pack_runs(runs: Iterable[FieldRun]) -> tuple[StoredFields, ...]:
+    return tuple(StoredFields(job=run.n, run=run.run, counts=pack_counts(run.counts)) for run in runs)

@@ -2,7 +2,7 @@
 
 A shop that lists books before toys stops yielding authors partway through a crawl, although nothing is broken. Without
 a previous run, only a recheck can distinguish this from a new layout. Recheck tasks belong to the same job and have the
-highest priority. They yield no rows, because ``swarm.wire.AGAIN`` marks them as duplicates of the original tasks.
+highest priority. They yield no rows, because ``swarm.wire.RECHECK_KEY`` marks them as duplicates of the original tasks.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from rendezvous.ledger.models.ops import PreparedTask, Submit
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.field_counts import Recheck
 from swarm.model import TERMINAL, Cid, Refusal, Status
-from swarm.wire import AGAIN, REQUEST, TaskView
+from swarm.wire import RECHECK_KEY, REQUEST_DIGEST_KEY, TaskView
 
 __all__ = ["Rechecks"]
 
@@ -33,7 +33,7 @@ PRIORITY: Final = 9
 EXPIRES_S: Final = 600.0
 MAX_RUN_S: Final = 60.0
 #: The ``spec`` keys that a recheck copies from the original task.
-_COPIED_KEYS: Final = ("extract", "each", "schema", REQUEST)
+_COPIED_KEYS: Final = ("extract", "each", "schema", REQUEST_DIGEST_KEY)
 
 
 class Rechecks:
@@ -65,7 +65,7 @@ class Rechecks:
         run.counts.rechecks.append(Recheck(field, kind, letter, tuple(task.id for task in tasks)))
         return True
 
-    async def ended(self, run: FieldRun) -> Mapping[Recheck, list[Cid]]:
+    async def list_finished(self, run: FieldRun) -> Mapping[Recheck, list[Cid]]:
         """Return the finished rechecks with their results. Pages that failed are omitted."""
         finished: dict[Recheck, list[Cid]] = {}
         for recheck in run.counts.rechecks:
@@ -84,7 +84,7 @@ def _build_recheck_task(view: TaskView) -> PreparedTask:
         urls=view.urls[:1],
         host=view.host,
         spec=spec,
-        meta={AGAIN: view.id},
+        meta={RECHECK_KEY: view.id},
         priority=PRIORITY,
         tier=view.tier,
         requires=view.requires,

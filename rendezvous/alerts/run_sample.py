@@ -29,7 +29,7 @@ from swarm.content.manifest import UrlOutcome, decode_manifest
 from swarm.content.previous import GONE_STATUS
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import DUPLICATE, GONE, Cid
-from swarm.wire import REQUEST
+from swarm.wire import REQUEST_DIGEST_KEY
 
 __all__: list[str] = []
 
@@ -146,4 +146,4 @@ def _read_depth(task: FinishedTask) -> int:
 
 
 def _sent_credentials(spec: Mapping[str, object]) -> bool:
-    return REQUEST in spec and not str(spec[REQUEST]).endswith(ANONYMOUS)
+    return REQUEST_DIGEST_KEY in spec and not str(spec[REQUEST_DIGEST_KEY]).endswith(ANONYMOUS)

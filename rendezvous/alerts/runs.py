@@ -17,7 +17,7 @@ import structlog
 
 from rendezvous.alerts.field_warnings import build_warnings
 from rendezvous.alerts.run_sample import load_run
-from rendezvous.ledger.jobs.field_stats import FieldRun, KeptWarning
+from rendezvous.ledger.jobs.field_stats import FieldRun, StoredWarning
 from rendezvous.ledger.jobs.reviews import SaveReview
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
@@ -68,7 +68,7 @@ class RunReviewer:
             self._running.update(range(self._last_job + 1, last_job + 1))
         self._last_job = last_job
         if self._running:
-            finished = await self._ledger.read(partial(LedgerReader.list_ended_runs, jobs=self._running))
+            finished = await self._ledger.read(partial(LedgerReader.list_finished_runs, jobs=self._running))
             for number, job in finished.items():
                 self._running.remove(number)
                 if job is not None:
@@ -98,7 +98,7 @@ class RunReviewer:
             return
         previous = await self._ledger.read(lambda reader: reader.find_baseline(job))
         baseline = (await load(previous) if previous else None) or Run()
-        new_warnings: list[KeptWarning] = []
+        new_warnings: list[StoredWarning] = []
         name, verdict = ACCESS_LOST, check_access(run, baseline)
         names = fields.counts.asked.get("extract", ())
         if verdict is None and not (names and job.accepted.issuperset(names)):
@@ -116,11 +116,11 @@ class RunReviewer:
             warning = FieldWarning(field=name, message=f"bad run: {verdict.message}", hint=hint, pages=pages)
             if not new_warnings and warning == job.warnings.get(name):
                 return
-            new_warnings.append(KeptWarning(job=job.n, field=name, warning=encode(warning).decode()))
+            new_warnings.append(StoredWarning(job=job.n, field=name, warning=encode(warning).decode()))
         if new_warnings or job.warnings.keys() & RUN_WARNINGS:
             await self._ledger.call(SaveReview(job=job.n, run=fields.run, warnings=tuple(new_warnings)))
 
-    async def _find_vanished_fields(self, fields: FieldRun) -> list[KeptWarning]:
+    async def _find_vanished_fields(self, fields: FieldRun) -> list[StoredWarning]:
         """Warn of fields that went from all pages to none in a run too small for the field guard's statistics."""
         drops, baseline = [], None
         for name, count in fields.counts.fields.items():

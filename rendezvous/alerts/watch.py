@@ -21,16 +21,16 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.policy.alarms import WINDOW_S, AlarmRules, Counts, check_count, check_queue_age, check_success
 from swarm.errors import SwarmError
-from swarm.model import Move, Reason
+from swarm.model import Reason, Transition
 
 log = structlog.get_logger()
 
 #: The interval between evaluations of the rules.
-LOOK_S: Final = 5.0
+CHECK_INTERVAL_S: Final = 5.0
 #: The granularity of the sliding window.
 STEP_S: Final = 60.0
 #: The maximum number of workers or hosts tracked. Further ones are ignored until others leave the window.
-MOST_COUNTED: Final = 10_000
+MAX_TRACKED_KEYS: Final = 10_000
 
 SUCCESS_LOW: Final = "worker_success_low"
 QUEUE_OLD: Final = "queue_old"
@@ -38,17 +38,19 @@ LEASES_EXPIRED: Final = "leases_expired"
 EXPIRED: Final = "tasks_expired"
 BLOCKED: Final = "host_blocks"
 INTAKE_DEAD: Final = "intake_dead"
-INTAKE_WAITS: Final = "intake_waits"
+INTAKE_STALLED: Final = "intake_waits"
 STORE_FULL: Final = "store_full"
-STORE_AWAY: Final = "ipfs_unavailable"
-LEDGER_AWAY: Final = "ledger_unavailable"
+STORE_UNAVAILABLE: Final = "ipfs_unavailable"
+LEDGER_UNAVAILABLE: Final = "ledger_unavailable"
 #: Raised by ``rendezvous.schedules``.
 SCHEDULE_FAILED: Final = "schedule_failed"
 
 #: Alerts that every root in a cluster raises, because they all see the same events. Only one root delivers them.
-SEEN_BY_ALL: Final = frozenset({SUCCESS_LOW, QUEUE_OLD, LEASES_EXPIRED, EXPIRED, BLOCKED, SCHEDULE_FAILED, DROPPED})
+CLUSTER_WIDE_ALERTS: Final = frozenset(
+    {SUCCESS_LOW, QUEUE_OLD, LEASES_EXPIRED, EXPIRED, BLOCKED, SCHEDULE_FAILED, DROPPED}
+)
 #: The transitions that end an attempt without a result.
-_FAILED: Final = frozenset({Move.RETRY, Move.FAIL, Move.EXPIRE_LEASE})
+_FAILED: Final = frozenset({Transition.RETRY, Transition.FAIL, Transition.EXPIRE_LEASE})
 #: The description and hint of each alert that is raised when a count reaches its threshold.
 _THRESHOLD_ALERTS: Final = {
     LEASES_EXPIRED: (
@@ -76,11 +78,11 @@ _OUTAGES: Final = {
         "results are being rejected: {}",
         "raise --max-disk, add disk space or run swarm-root gc; workers keep their results until then",
     ),
-    STORE_AWAY: (
+    STORE_UNAVAILABLE: (
         "cannot store results: {}",
         "start the IPFS node or check --ipfs; workers keep their results until then",
     ),
-    LEDGER_AWAY: (
+    LEDGER_UNAVAILABLE: (
         "cannot write to the ledger: {}",
         "free up disk space or restart the database; no data is lost, and the root resumes automatically",
     ),
@@ -96,7 +98,7 @@ class Tally:
     def add(self, key: str, *, at: float, by: int = 1) -> None:
         steps = self._steps.get(key)
         if steps is None:
-            if len(self._steps) >= MOST_COUNTED:
+            if len(self._steps) >= MAX_TRACKED_KEYS:
                 return
             steps = self._steps[key] = defaultdict(int)
         steps[int(at // STEP_S)] += by
@@ -115,7 +117,7 @@ class Tally:
         return totals
 
 
-class Watch:
+class AlertMonitor:
     """A background service that raises and resolves alerts.
 
     Args:
@@ -151,32 +153,32 @@ class Watch:
         #: The current error of each intake that cannot read its queue.
         self._intake_errors: Final[dict[str, str]] = {}
 
-    def take(self, events: Sequence[LedgerEvent]) -> None:
+    def handle_events(self, events: Sequence[LedgerEvent]) -> None:
         """Count newly committed events."""
         for event in events:
-            if event.move is Move.COMPLETE:
+            if event.move is Transition.COMPLETE:
                 if event.worker is not None:
                     self._succeeded.add(event.worker.address, at=event.at)
             elif event.move in _FAILED:
                 if event.worker is not None:
                     self._failed.add(event.worker.address, at=event.at)
-                if event.move is Move.EXPIRE_LEASE:
+                if event.move is Transition.EXPIRE_LEASE:
                     self._tallies[LEASES_EXPIRED].add("", at=event.at)
                 elif event.reason == Reason.BLOCKED:
                     self._tallies[BLOCKED].add(event.host, at=event.at)
-            elif event.move is Move.EXPIRE:
+            elif event.move is Transition.EXPIRE:
                 self._tallies[EXPIRED].add("", at=event.at)
 
     def count_dead(self, subject: str, messages: int) -> None:
         """Count an intake's dead letters. ``subject`` gives the name and location of its queue."""
         self._tallies[INTAKE_DEAD].add(subject, at=self._ledger.now(), by=messages)
 
-    def note_intake(self, subject: str, trouble: str | None) -> None:
+    def set_intake_error(self, subject: str, error: str | None) -> None:
         """Record the error that blocks an intake, or clear it with None."""
-        if trouble is None:
+        if error is None:
             self._intake_errors.pop(subject, None)
         else:
-            self._intake_errors[subject] = trouble
+            self._intake_errors[subject] = error
 
     async def run(self) -> None:
         """Evaluate the rules periodically until cancelled."""
@@ -186,10 +188,10 @@ class Watch:
             except SwarmError as exc:  # the outage has its own alert, and the other rules do not need the ledger
                 log.debug("queue_age_unknown", error=str(exc))
             else:
-                self.look_at_queue(ready_since)
-            self.look()
+                self.check_queue(ready_since)
+            self.check_counts()
             await self._check_outages()
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
 
     async def _check_outages(self) -> None:
         for code, probe in self._outages.items():
@@ -199,7 +201,7 @@ class Watch:
                 message, hint = _OUTAGES[code]
                 self._alerts.begin(code, message.format(reason), hint=hint)
 
-    def look(self) -> None:
+    def check_counts(self) -> None:
         """Raise or resolve the alerts that depend on counts and intake errors."""
         now = self._ledger.now()
         self._check_workers(now)
@@ -207,23 +209,23 @@ class Watch:
             counts = tally.counts(now=now)
             for subject in counts.keys() | self._alerts.subjects(code):
                 count = counts.get(subject, 0)
-                if check_count(count, self._thresholds[code], lasts=self._alerts.lasts(code, subject)):
+                if check_count(count, self._thresholds[code], is_active=self._alerts.is_active(code, subject)):
                     description, hint = (template.format(subject=subject) for template in _THRESHOLD_ALERTS[code])
                     message = f"{count} {description} in {WINDOW_S / 60:.0f} min"
                     self._alerts.begin(code, message, hint=hint, subject=subject)
                 else:
                     self._alerts.end(code, subject)
-        self._alerts.keep(INTAKE_WAITS, self._intake_errors)
+        self._alerts.end_all_except(INTAKE_STALLED, self._intake_errors)
         for queue, error in self._intake_errors.items():
             hint = "no messages are lost, and the intake resumes automatically once this is fixed"
-            self._alerts.begin(INTAKE_WAITS, f"cannot read from {queue}: {error}", hint=hint, subject=queue)
+            self._alerts.begin(INTAKE_STALLED, f"cannot read from {queue}: {error}", hint=hint, subject=queue)
 
     def _check_workers(self, now: float) -> None:
         done, failed = self._succeeded.counts(now=now), self._failed.counts(now=now)
         alerting = self._alerts.subjects(SUCCESS_LOW)
         for worker in done.keys() | failed.keys() | alerting:
             counts = Counts(done=done.get(worker, 0), failed=failed.get(worker, 0))
-            if check_success(counts, self._rules, lasts=worker in alerting):
+            if check_success(counts, self._rules, is_active=worker in alerting):
                 self._alerts.begin(
                     SUCCESS_LOW,
                     f"{counts.done} of the last {counts.total} attempts by {worker} succeeded",
@@ -233,10 +235,10 @@ class Watch:
             else:
                 self._alerts.end(SUCCESS_LOW, worker)
 
-    def look_at_queue(self, ready_since: float | None) -> None:
+    def check_queue(self, ready_since: float | None) -> None:
         """Update the queue age alert, given the time when the oldest ready task became ready (None if none is)."""
         age_s = None if ready_since is None else self._ledger.now() - ready_since
-        if check_queue_age(age_s, self._rules, lasts=self._alerts.lasts(QUEUE_OLD)):
+        if check_queue_age(age_s, self._rules, is_active=self._alerts.is_active(QUEUE_OLD)):
             self._alerts.begin(
                 QUEUE_OLD,
                 f"the oldest ready task has been waiting for {(age_s or 0.0) / 60:.0f} min",

@@ -29,13 +29,13 @@ from swarm.protocol.identity import read_private
 log = structlog.get_logger()
 
 #: The delay before each retry. The message is dropped after the last one.
-WAITS_S: Final = (1.0, 2.0, 4.0, 8.0, 16.0)
+RETRY_DELAYS_S: Final = (1.0, 2.0, 4.0, 8.0, 16.0)
 #: Each delay is extended by up to this fraction, so that several roots do not retry in step.
 JITTER: Final = 0.25
 TIMEOUT_S: Final = 10.0
 #: When the queue is full, the oldest message is dropped.
-MAX_WAITING: Final = 200
-SECRET_CHARS: Final = 16
+MAX_QUEUED: Final = 200
+MIN_SECRET_CHARS: Final = 16
 SIGNATURE_HEADER: Final = "X-Swarm-Signature"
 #: Retried in addition to 5xx.
 _RETRYABLE_STATUSES: Final = frozenset({408, 425, 429})
@@ -64,8 +64,8 @@ def read_secret(path: Path) -> bytes:
             f"--alert-secret-file: {path} does not exist", hint="create it with a random secret and mode 0600"
         )
     secret = body.strip()
-    if len(secret) < SECRET_CHARS:
-        raise ConfigurationError(f"--alert-secret-file: {path} must contain at least {SECRET_CHARS} characters")
+    if len(secret) < MIN_SECRET_CHARS:
+        raise ConfigurationError(f"--alert-secret-file: {path} must contain at least {MIN_SECRET_CHARS} characters")
     return secret
 
 
@@ -97,7 +97,7 @@ class Webhook:
         network_id: str,
         wall: Callable[[], float],
         rng: random.Random,
-        waits_s: tuple[float, ...] = WAITS_S,
+        waits_s: tuple[float, ...] = RETRY_DELAYS_S,
     ) -> None:
         self._url: Final = url
         self._secret: Final = secret
@@ -109,9 +109,9 @@ class Webhook:
         self._queue: Final[deque[Message]] = deque()
         self._wakeup: Final = asyncio.Event()
 
-    def tell(self, alert: Alert, begins: bool) -> None:
+    def enqueue(self, alert: Alert, begins: bool) -> None:
         """Queue a notification that an alert began or ended. Never blocks."""
-        if len(self._queue) >= MAX_WAITING:
+        if len(self._queue) >= MAX_QUEUED:
             dropped = self._queue.popleft()
             log.warning("alert_not_delivered", code=dropped.alert.code, reason="the delivery queue is full")
         self._queue.append(

@@ -19,13 +19,13 @@ from aiohttp import web
 from aiohttp.typedefs import Handler as AiohttpHandler
 
 from rendezvous.api.http.auth import bearer
-from rendezvous.api.http.envelope import data, refusal_of, refused
+from rendezvous.api.http.envelope import data_response, error_response, refusal_of
 from rendezvous.api.http.integers import whole_number
-from rendezvous.api.http.protocol import unrouted
-from rendezvous.api.http.request import ANYONE, Caller, Posted, Query, Route, Shown
-from rendezvous.api.http.storable import storable_fault
+from rendezvous.api.http.protocol import convert_http_error
+from rendezvous.api.http.request import ANYONE, Caller, CustomResponse, Posted, Query, Route
+from rendezvous.api.http.storable import find_unstorable
 from rendezvous.api.metrics import METHODS, OTHER, Metrics
-from rendezvous.api.resources import Door
+from rendezvous.api.resources import ApiServer
 from rendezvous.api.routes import ROUTES
 from swarm.errors import MalformedInput, SwarmError
 from swarm.model import Refusal, RefusalCode
@@ -41,12 +41,12 @@ BODY_TIMEOUT_S: Final = 30.0
 SEND_TIMEOUT_S: Final = 60.0
 
 
-def build_app(door: Door) -> web.Application:
+def build_app(server: ApiServer) -> web.Application:
     """Build the application. The caller may add more routes, such as the IPFS RPC."""
     app = web.Application(middlewares=[_error_middleware])
-    app.on_response_prepare.append(partial(_record_metrics, door.metrics))
+    app.on_response_prepare.append(partial(_record_metrics, server.metrics))
     for route in ROUTES:
-        app.router.add_route(route.method, route.path, _make_endpoint(route, door))
+        app.router.add_route(route.method, route.path, _make_endpoint(route, server))
     return app
 
 
@@ -69,16 +69,16 @@ async def _error_middleware(request: web.Request, handler: AiohttpHandler) -> we
     except web.HTTPException as exc:
         if exc.status < 400:
             raise
-        return unrouted(exc, request.path)
+        return convert_http_error(exc, request.path)
 
 
-def _make_endpoint(route: Route, door: Door) -> AiohttpHandler:
+def _make_endpoint(route: Route, server: ApiServer) -> AiohttpHandler:
     async def endpoint(request: web.Request) -> web.StreamResponse:
         try:
-            response = await _handle_request(route, door, request)
+            response = await _handle_request(route, server, request)
         except SwarmError as exc:
             refusal = refusal_of(exc)
-            response = _internal_error(route) if refusal is None else refused(refusal)
+            response = _internal_error(route) if refusal is None else error_response(refusal)
         except web.HTTPException:
             raise
         except (ConnectionError, TimeoutError):  # the client of a stream disconnected or is too slow
@@ -113,60 +113,60 @@ async def _send(request: web.Request, response: web.StreamResponse) -> None:
 def _internal_error(route: Route) -> web.Response:
     """Log the exception being handled and return a 500 response."""
     log.exception("request_failed", method=route.method, route=route.path)
-    return refused(Refusal(RefusalCode.INTERNAL, "internal server error; see the root's log for details"))
+    return error_response(Refusal(RefusalCode.INTERNAL, "internal server error; see the root's log for details"))
 
 
-async def _handle_request(route: Route, door: Door, request: web.Request) -> web.StreamResponse:
-    caller = await _authorize(route, door, request)
+async def _handle_request(route: Route, server: ApiServer, request: web.Request) -> web.StreamResponse:
+    caller = await _authorize(route, server, request)
     if isinstance(caller, Refusal):
-        return refused(caller)
+        return error_response(caller)
     queries = _parse_queries(route, request)
     if isinstance(queries, Refusal):
-        return refused(queries)
+        return error_response(queries)
     raw, body = b"", None
     if route.body is not None or route.raw:
         payload = await _read_body(request, route.max_body_bytes)
         if isinstance(payload, Refusal):
-            return _close_connection(refused(payload))
+            return _close_connection(error_response(payload))
         raw = payload
     if route.body is not None:
         if route.body_optional and not raw:
             raw = b"{}"
         body = _decode_body(raw, route.body)
-        error = storable_fault(raw, body)
+        error = find_unstorable(raw, body)
         if error is not None:
-            return refused(Refusal(RefusalCode.UNSTORABLE_TEXT, f"the request body cannot be stored: {error}"))
+            return error_response(Refusal(RefusalCode.UNSTORABLE_TEXT, f"the request body cannot be stored: {error}"))
     path_error = check_storable(dict(request.match_info))
     if path_error is not None:
-        return refused(Refusal(RefusalCode.UNSTORABLE_TEXT, f"invalid path: {path_error}"))
-    reply = await route.handler(door, Posted(request=request, caller=caller, raw=raw, body=body, queries=queries))
+        return error_response(Refusal(RefusalCode.UNSTORABLE_TEXT, f"invalid path: {path_error}"))
+    reply = await route.handler(server, Posted(request=request, caller=caller, raw=raw, body=body, queries=queries))
     if isinstance(reply, web.StreamResponse):
         return reply
     if isinstance(reply, Refusal):
-        return refused(reply)
-    if isinstance(reply, Shown):
+        return error_response(reply)
+    if isinstance(reply, CustomResponse):
         if reply.enveloped:
             return web.Response(body=encode(reply.value), content_type="application/json", headers=reply.headers)
-        return data(reply.value, request=request, status=reply.status, headers=reply.headers)
-    return data(reply, request=request, status=route.status)
+        return data_response(reply.value, request=request, status=reply.status, headers=reply.headers)
+    return data_response(reply, request=request, status=route.status)
 
 
-async def _authorize(route: Route, door: Door, request: web.Request) -> Caller | Refusal | None:
+async def _authorize(route: Route, server: ApiServer, request: web.Request) -> Caller | Refusal | None:
     """Authenticate the caller, check its role and apply the rate limit. Public routes have no caller."""
-    if route.who == ANYONE:
+    if route.roles == ANYONE:
         if not route.limited:
             return None
-        return door.charge_address(request)
-    caller = await door.keys.caller(bearer(request.headers.get("Authorization")))
+        return server.charge_address(request)
+    caller = await server.keys.caller(bearer(request.headers.get("Authorization")))
     if isinstance(caller, Refusal):
-        return door.charge_address(request) or caller
-    if caller.role not in route.who:
-        roles = " or ".join(sorted(route.who))
+        return server.charge_address(request) or caller
+    if caller.role not in route.roles:
+        roles = " or ".join(sorted(route.roles))
         return Refusal(
             RefusalCode.FORBIDDEN,
             f"this endpoint requires the {roles} role, but your API key has the {caller.role} role",
         )
-    return door.limiter.charge_key(caller.digest) or caller
+    return server.limiter.charge_key(caller.digest) or caller
 
 
 def _parse_queries(route: Route, request: web.Request) -> dict[str, Any] | Refusal:

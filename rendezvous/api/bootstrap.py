@@ -1,7 +1,8 @@
 """The swarm's signed settings (``GET /settings``) and enrolment challenges.
 
-The signed settings are cached for ``FRESH_S``, so a burst of new workers costs one signature. Challenges are stateless:
-any root with the swarm's key can verify one. The ledger ensures that each address uses a challenge only once.
+The signed settings are cached for ``SETTINGS_TTL_S``, so a burst of new workers costs one signature. Challenges are
+stateless: any root with the swarm's key can verify one. The ledger ensures that each address uses a challenge only
+once.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Final, Literal
 
 import attrs
 
-from rendezvous.ledger.cluster.registry import RootCard
+from rendezvous.ledger.cluster.registry import RootInfo
 from swarm import __version__
 from swarm.model import Address, Refusal, RefusalCode
 from swarm.protocol.signing import peer_id_from_seed, sign_settings
@@ -24,10 +25,10 @@ from swarm.wire import (
     MAX_INLINE_MANIFEST_BYTES,
     MAX_MANIFEST_BYTES,
     MAX_META_BYTES,
+    MAX_POLL_BYTES,
     MAX_SUBMISSION_BYTES,
     MAX_TASK_BYTES,
     MAX_TASKS_PER_SUBMISSION,
-    MAX_TURN_BYTES,
     EthereumSettings,
     PeerSettings,
     Settings,
@@ -40,9 +41,9 @@ from swarm.wire import (
 Admission = Literal["invite", "allowlist", "open"]
 
 #: Time allowed between fetching the settings and posting the enrolment.
-CHALLENGE_S: Final = 300.0
+CHALLENGE_TTL_S: Final = 300.0
 #: Cache lifetime of the signed settings. It is short so that a worker that enrols again gets a new challenge.
-FRESH_S: Final = 1.0
+SETTINGS_TTL_S: Final = 1.0
 #: Tolerated clock difference between roots.
 CLOCK_SKEW_S: Final = 30.0
 _STAMP_BYTES: Final = 8
@@ -55,7 +56,7 @@ _LIMITS: Final = {
     "meta_bytes": MAX_META_BYTES,
     "inline_manifest_bytes": MAX_INLINE_MANIFEST_BYTES,
     "manifest_bytes": MAX_MANIFEST_BYTES,
-    "turn_bytes": MAX_TURN_BYTES,
+    "turn_bytes": MAX_POLL_BYTES,
 }
 
 
@@ -66,7 +67,7 @@ class Charter:
     Args:
         seed: the swarm's secret 32-byte Ed25519 key.
         network_id: the swarm's unique ID.
-        doors: this root's public URLs.
+        root_urls: this root's public URLs.
         allowed: the addresses that may enrol if admission is ``allowlist``.
         stores: peer IDs of the Kubo nodes that store the swarm's blocks.
         signature_agent: the origin that publishes the request signing keys, such as ``https://bots.example``.
@@ -79,7 +80,7 @@ class Charter:
     name: str
     network_id: str
     admission: Admission
-    doors: tuple[str, ...]
+    root_urls: tuple[str, ...]
     allowed: frozenset[str] = frozenset()
     ethereum: EthereumSettings | None = None
     stores: tuple[str, ...] = ()
@@ -116,14 +117,14 @@ class Charter:
         return f"/swarm/{self.network_id}/peers/1"
 
 
-class Site:
+class SettingsPublisher:
     """The source of signed settings and enrolment challenges.
 
     Args:
         charter: the swarm's identity and configuration.
         peer: returns this root's current peer settings, or None if it has no peer.
         clock: returns Unix time.
-        neighbours: returns all roots that share the ledger, including this one.
+        cluster_roots: returns all roots that share the ledger, including this one.
 
     Attributes:
         successor: the URL of the root that replaced this one, if any.
@@ -135,10 +136,10 @@ class Site:
         *,
         peer: Callable[[], PeerSettings | None],
         clock: Callable[[], float],
-        neighbours: Callable[[], tuple[RootCard, ...]] = tuple,
+        cluster_roots: Callable[[], tuple[RootInfo, ...]] = tuple,
     ) -> None:
         self.charter = charter
-        self._cluster_roots = neighbours
+        self._cluster_roots = cluster_roots
         self.key_id = charter.key_id
         self.peer = peer
         self.successor: str | None = None
@@ -156,16 +157,16 @@ class Site:
         """The account that pays rewards, or None in an unpaid swarm."""
         return self.charter.ethereum.payer if self.charter.ethereum is not None else None
 
-    def doors(self) -> tuple[str, ...]:
+    def root_urls(self) -> tuple[str, ...]:
         """Return the URLs of all roots, this one first."""
-        return tuple(dict.fromkeys((*self.charter.doors, *(root.door for root in self._cluster_roots()))))
+        return tuple(dict.fromkeys((*self.charter.root_urls, *(root.url for root in self._cluster_roots()))))
 
     def signed(self) -> SignedSettings:
-        """Return the signed settings, signing them again after ``FRESH_S`` or when an address changes."""
+        """Return the signed settings, signing them again after ``SETTINGS_TTL_S`` or when an address changes."""
         now = self._clock()
         peer = self.peer()
-        addresses = (peer, self.roots(), self.doors())
-        if self._signed is None or not 0 <= now - self._signed[0] < FRESH_S or self._signed[1] != addresses:
+        addresses = (peer, self.roots(), self.root_urls())
+        if self._signed is None or not 0 <= now - self._signed[0] < SETTINGS_TTL_S or self._signed[1] != addresses:
             settings = sign_settings(self.charter.seed, encode(self._settings(peer)))
             self._signed = (now, addresses, settings)
         return self._signed[2]
@@ -188,7 +189,7 @@ class Site:
         if len(body) != _STAMP_BYTES + _NONCE_BYTES or not hmac.compare_digest(mac, self._mac(body)):
             return stale
         age_s = self._clock() - int.from_bytes(body[:_STAMP_BYTES], "big") / 1000
-        return None if -CLOCK_SKEW_S <= age_s <= CHALLENGE_S else stale
+        return None if -CLOCK_SKEW_S <= age_s <= CHALLENGE_TTL_S else stale
 
     def _mac(self, body: bytes) -> bytes:
         return hmac.digest(self._mac_key, body, hashlib.sha256)[:_MAC_BYTES]
@@ -204,7 +205,7 @@ class Site:
                 rendezvous_tag=charter.rendezvous_tag,
                 admission=charter.admission,
                 roots=self.roots(),
-                doors=self.doors(),
+                doors=self.root_urls(),
                 versions={"root": __version__, "protocol": "1"},
                 limits=dict(_LIMITS),
                 stores=charter.stores,

@@ -26,28 +26,28 @@ from swarm import __version__
 from swarm.errors import SwarmError
 
 if TYPE_CHECKING:
-    from rendezvous.api.resources import Door
+    from rendezvous.api.resources import ApiServer
     from rendezvous.ledger.reader import LedgerReader
 
 WEI: Final = 10**18
 #: The ledger is reported as down after this long. Prometheus's own timeout is ten seconds.
-READ_WITHIN_S: Final = 3.0
+READ_TIMEOUT_S: Final = 3.0
 
 
-async def expose(door: Door, accept: str) -> tuple[str, bytes]:
+async def expose(server: ApiServer, accept: str) -> tuple[str, bytes]:
     """Render all metrics.
 
     Args:
-        door: the API server.
+        server: the API server.
         accept: the ``Accept`` header, which selects OpenMetrics or the default Prometheus text format.
 
     Returns:
         The content type and the body.
     """
-    gauges = await door.shared_gauges.get(None, partial(_read_gauges, door))
+    gauges = await server.shared_gauges.get(None, partial(_read_gauges, server))
     registry = CollectorRegistry()
     registry.register(
-        _SnapshotCollector(door.metrics, {**gauges, **_memory_gauges(door)}, commits=door.ledger.commit_times)
+        _SnapshotCollector(server.metrics, {**gauges, **_memory_gauges(server)}, commits=server.ledger.commit_times)
     )
     ProcessCollector(registry=registry)
     GCCollector(registry=registry)
@@ -55,15 +55,15 @@ async def expose(door: Door, accept: str) -> tuple[str, bytes]:
     return content_type, encode(registry)
 
 
-async def _read_gauges(door: Door) -> Values:
+async def _read_gauges(server: ApiServer) -> Values:
     """Read the gauges of the ledger and the store."""
     gauges: Values = {"swarm_ledger_up": {(): 1.0}}
     try:
-        async with asyncio.timeout(READ_WITHIN_S):
-            gauges |= await door.ledger.read(partial(_read_ledger, now=door.wall()))
+        async with asyncio.timeout(READ_TIMEOUT_S):
+            gauges |= await server.ledger.read(partial(_read_ledger, now=server.wall()))
     except (SwarmError, TimeoutError):
         gauges["swarm_ledger_up"] = {(): 0.0}
-    if (capacity := await door.store.room()) is not None:
+    if (capacity := await server.store.capacity()) is not None:
         gauges["swarm_store_size_bytes"] = {(): float(capacity.size_bytes)}
         gauges["swarm_store_free_bytes"] = {(): float(capacity.free_bytes)}
     return gauges
@@ -82,25 +82,25 @@ def _read_ledger(reader: LedgerReader, *, now: float) -> Values:
     }
 
 
-def _memory_gauges(door: Door) -> Values:
+def _memory_gauges(server: ApiServer) -> Values:
     """Return the gauges that need no I/O."""
-    live = list(door.fleet.live())
+    live = list(server.fleet.live())
     gauges: Values = {
-        "swarm_ledger_queue_operations": {(): float(door.ledger.waiting)},
+        "swarm_ledger_queue_operations": {(): float(server.ledger.waiting)},
         "swarm_workers": {
             (state,): float(workers)
-            for state, workers in Counter(door.fleet.state(worker) for worker in door.fleet.all()).items()
+            for state, workers in Counter(server.fleet.state(worker) for worker in server.fleet.all()).items()
         },
         "swarm_slots": {(): float(sum(worker.slots for worker in live))},
         "swarm_gossip_workers": {(): float(sum(worker.gossip for worker in live))},
         "swarm_free_slots": {(): float(sum(worker.free_slots for worker in live))},
-        "swarm_sessions": {(): float(len(door.sessions))},
-        "swarm_event_streams": {(): float(door.stream.readers)},
+        "swarm_sessions": {(): float(len(server.sessions))},
+        "swarm_event_streams": {(): float(server.stream.readers)},
         "swarm_alerts": {
-            (code,): float(alerts) for code, alerts in Counter(alert.code for alert in door.alerts.active).items()
+            (code,): float(alerts) for code, alerts in Counter(alert.code for alert in server.alerts.active).items()
         },
     }
-    if (chain := door.chain_seen()) is not None:
+    if (chain := server.chain_seen()) is not None:
         gauges |= {
             "swarm_chain_head_block": {(): float(chain.head)},
             "swarm_chain_head_timestamp_seconds": {(): float(chain.timestamp)},

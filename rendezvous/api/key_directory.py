@@ -16,7 +16,7 @@ from typing import Any, Final
 import msgspec
 from aiohttp import web
 
-from rendezvous.cache import Shared
+from rendezvous.cache import AsyncCache
 from rendezvous.ledger.ledger import Ledger
 from swarm.web.signature import RequestSigner, base64url, is_proven, proof_of, thumbprint
 from swarm.wire import SigningKey
@@ -24,15 +24,15 @@ from swarm.wire import SigningKey
 DIRECTORY_TYPE: Final = "application/http-message-signatures-directory+json"
 #: Cache lifetimes for clients and for the root. A revoked key must leave both caches within a minute.
 CACHE_S: Final = 30
-FRESH_S: Final = 5.0
+REBUILD_INTERVAL_S: Final = 5.0
 #: Workers unseen for this long are no longer fetching, so their keys are omitted.
-SILENT_S: Final = 3_600.0
+MAX_IDLE_S: Final = 3_600.0
 #: More signatures would exceed 4 KiB of headers, which makes nginx respond with 502.
 MAX_PROOFS: Final = 12
 
 
 class KeyDirectory:
-    """The signed key directory, cached for ``FRESH_S``.
+    """The signed key directory, cached for ``REBUILD_INTERVAL_S``.
 
     Args:
         signer: the root's signer.
@@ -43,7 +43,9 @@ class KeyDirectory:
         self.agent = signer.agent
         self._signer = signer
         self._ledger = ledger
-        self._cache: Shared[tuple[bytes, dict[str, str]]] = Shared(for_s=FRESH_S, clock=time.monotonic)
+        self._cache: AsyncCache[tuple[bytes, dict[str, str]]] = AsyncCache(
+            ttl_s=REBUILD_INTERVAL_S, clock=time.monotonic
+        )
 
     async def serve(self) -> web.Response:
         """Return the current directory.
@@ -55,7 +57,7 @@ class KeyDirectory:
         return web.Response(body=body, content_type=DIRECTORY_TYPE, headers=headers)
 
     async def _build(self) -> tuple[bytes, dict[str, str]]:
-        since = self._ledger.now() - SILENT_S
+        since = self._ledger.now() - MAX_IDLE_S
         keys = await self._ledger.read(lambda reader: reader.signing_keys(seen_since=since))
         return await asyncio.to_thread(self._sign, keys)  # 30 ms for 5,000 workers
 

@@ -14,9 +14,9 @@ from typing import Final
 import attrs
 
 from rendezvous.histogram import COMMIT_BOUNDS_S, Histogram
-from rendezvous.ledger.readers.hosts import COUNTED
-from rendezvous.ledger.readers.jobs import JOBS_LOOKED_AT
-from swarm.model import Move, Reason, Status, Via
+from rendezvous.ledger.readers.hosts import MAX_COUNT
+from rendezvous.ledger.readers.jobs import JOBS_SEARCHED
+from swarm.model import Reason, Status, Transition, Via
 
 #: The label for any undeclared value.
 OTHER: Final = "other"
@@ -78,7 +78,7 @@ METRICS: Final[Mapping[str, Metric]] = {
     "swarm_ledger_events_total": Metric(
         "counter",
         "Task events written to the ledger, by transition.",
-        {"move": tuple(move.value for move in Move)},
+        {"move": tuple(move.value for move in Transition)},
     ),
     "swarm_task_start_delay_seconds": Metric(
         "histogram",
@@ -107,10 +107,10 @@ METRICS: Final[Mapping[str, Metric]] = {
     ),
     "swarm_failed_tasks": Metric(
         "gauge",
-        f"Current dead letters, by reason. Capped at {COUNTED:,} per reason.",
+        f"Current dead letters, by reason. Capped at {MAX_COUNT:,} per reason.",
         {"reason": _REASONS},
     ),
-    "swarm_jobs_running": Metric("gauge", f"Jobs with unfinished tasks, among the latest {JOBS_LOOKED_AT:,} jobs."),
+    "swarm_jobs_running": Metric("gauge", f"Jobs with unfinished tasks, among the latest {JOBS_SEARCHED:,} jobs."),
     "swarm_oldest_ready_task_age_seconds": Metric(
         "gauge", "Time that the oldest ready task has been waiting, or 0 if none is ready."
     ),

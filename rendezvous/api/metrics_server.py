@@ -13,7 +13,7 @@ import structlog
 from aiohttp import web
 
 from rendezvous.api.exposition import expose
-from rendezvous.api.resources import Door
+from rendezvous.api.resources import ApiServer
 from swarm.errors import ConfigurationError
 
 log = structlog.get_logger()
@@ -23,11 +23,11 @@ SHUTDOWN_TIMEOUT_S: Final = 1.0
 
 
 @contextlib.asynccontextmanager
-async def serve_metrics(door: Door, host: str, port: int) -> AsyncIterator[str]:
+async def serve_metrics(server: ApiServer, host: str, port: int) -> AsyncIterator[str]:
     """Serve the metrics for the duration of the context.
 
     Args:
-        door: the API server.
+        server: the API server.
         host: the address to listen on.
         port: the port, or 0 to pick a free one.
 
@@ -39,7 +39,7 @@ async def serve_metrics(door: Door, host: str, port: int) -> AsyncIterator[str]:
     """
 
     async def metrics(request: web.Request) -> web.Response:
-        content_type, text = await expose(door, request.headers.get("Accept", ""))
+        content_type, text = await expose(server, request.headers.get("Accept", ""))
         return web.Response(body=text, headers={"Content-Type": content_type})
 
     app = web.Application()

@@ -7,8 +7,8 @@ from typing import Final
 
 from aiohttp import web
 
-from rendezvous.api.http.request import Call, Empty, Posted, Shown
-from rendezvous.api.resources import Door
+from rendezvous.api.http.request import Call, CustomResponse, Empty, Posted
+from rendezvous.api.resources import ApiServer
 from rendezvous.api.spec.docs_page import page
 from swarm.errors import MalformedInput, UntrustedSettings
 from swarm.model import Refusal, RefusalCode
@@ -25,41 +25,43 @@ HEADERS: Final = {
 }
 
 
-async def join(door: Door, call: Call) -> web.Response:
+async def join(server: ApiServer, call: Call) -> web.Response:
     """Show instructions for using a join link."""
     del call
     body = (
-        f"<p>This link lets a worker join the task swarm <b>{html.escape(door.site.charter.name)}</b>.</p>"
+        f"<p>This link lets a worker join the task swarm <b>{html.escape(server.publisher.charter.name)}</b>.</p>"
         "<p>Copy the full URL, including the part after <code>#</code>, and run this on the worker's machine:</p>"
         "<pre>swarm-worker 'FULL_URL'</pre>"
     )
     return web.Response(text=page("Join the swarm", body), content_type="text/html", headers=HEADERS)
 
 
-async def settings(door: Door, call: Call) -> Shown[SignedSettings]:
+async def settings(server: ApiServer, call: Call) -> CustomResponse[SignedSettings]:
     """Get the swarm's signed settings.
 
     The settings contain everything that a worker needs to join. The response has a ``signature`` field next to
     ``data``.
     """
     del call
-    return Shown(value=door.site.signed(), headers={"Cache-Control": f"public, max-age={CACHE_S:.0f}"}, enveloped=True)
+    return CustomResponse(
+        value=server.publisher.signed(), headers={"Cache-Control": f"public, max-age={CACHE_S:.0f}"}, enveloped=True
+    )
 
 
-async def successor(door: Door, call: Posted[SignedSettings]) -> Empty | Refusal:
+async def successor(server: ApiServer, call: Posted[SignedSettings]) -> Empty | Refusal:
     """Notify an outdated root that a restored root has replaced it.
 
     Send the new root's signed settings. If they are signed with the same key and have a higher term, this root shuts
     down.
     """
     try:
-        verified, _ = verify_settings(call.raw, key_id=door.site.key_id)
+        verified, _ = verify_settings(call.raw, key_id=server.publisher.key_id)
     except (MalformedInput, UntrustedSettings) as exc:
         return Refusal(RefusalCode.SIGNATURE_INVALID, str(exc))
-    swarm, charter = verified.swarm, door.site.charter
+    swarm, charter = verified.swarm, server.publisher.charter
     if swarm.network_id != charter.network_id or swarm.term <= charter.term:
         return Refusal(
             RefusalCode.WRONG_STATUS, "these settings are not from a more recently restored root of this swarm"
         )
-    door.give_way(next(iter(swarm.doors), "an unknown URL"), term=swarm.term)
+    server.step_down(next(iter(swarm.doors), "an unknown URL"), term=swarm.term)
     return Empty()

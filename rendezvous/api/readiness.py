@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from rendezvous.api.http.envelope import or_refusal, refusal_of
-from rendezvous.cache import Shared
+from rendezvous.cache import AsyncCache
 from rendezvous.ledger.models.ops import Probe
 from swarm.errors import LedgerUnavailable
 from swarm.model import Refusal
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from rendezvous.ledger.ledger import Ledger
 
 #: Cache lifetime of the result. Supervisors typically probe every five to ten seconds.
-GOOD_FOR_S: Final = 5.0
+CACHE_TTL_S: Final = 5.0
 #: A commit takes milliseconds, and supervisors time out after a few seconds.
-PATIENCE_S: Final = 3.0
+PROBE_TIMEOUT_S: Final = 3.0
 
 
 class Readiness:
@@ -35,7 +35,7 @@ class Readiness:
 
     def __init__(self, ledger: Ledger, *, clock: Callable[[], float]) -> None:
         self._ledger = ledger
-        self._cache: Shared[Refusal | None] = Shared(for_s=GOOD_FOR_S, clock=clock)
+        self._cache: AsyncCache[Refusal | None] = AsyncCache(ttl_s=CACHE_TTL_S, clock=clock)
 
     async def check(self) -> Refusal | None:
         """Return an error if the ledger is not writable, otherwise None."""
@@ -43,13 +43,13 @@ class Readiness:
 
     async def outage(self) -> str | None:
         """Describe the current ledger outage, if any. Probe only if an operation failed recently."""
-        if self._ledger.trouble is not None and await self.check() is None:
-            self._ledger.trouble = None
-        return self._ledger.trouble
+        if self._ledger.last_error is not None and await self.check() is None:
+            self._ledger.last_error = None
+        return self._ledger.last_error
 
     async def _probe(self) -> Refusal | None:
         try:
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(PROBE_TIMEOUT_S):
                 return await or_refusal(self._ledger.call(Probe()))
         except TimeoutError:
-            return refusal_of(LedgerUnavailable("the ledger", f"a test write timed out after {PATIENCE_S:g} s"))
+            return refusal_of(LedgerUnavailable("the ledger", f"a test write timed out after {PROBE_TIMEOUT_S:g} s"))

@@ -14,11 +14,11 @@ from aiohttp import web
 from rendezvous.acceptance import Accept
 from rendezvous.alerts import Alerts
 from rendezvous.alerts.fields import FieldGuard
-from rendezvous.alerts.watch import Watch
-from rendezvous.api.bootstrap import Site
-from rendezvous.api.dispatch.crawl_delay import HostPaces
+from rendezvous.alerts.watch import AlertMonitor
+from rendezvous.api.bootstrap import SettingsPublisher
+from rendezvous.api.dispatch.crawl_delay import CrawlDelays
 from rendezvous.api.dispatch.event_buffer import EventStream
-from rendezvous.api.dispatch.poll import Turns
+from rendezvous.api.dispatch.poll import PollHandler
 from rendezvous.api.dispatch.sessions import Sessions
 from rendezvous.api.dispatch.spot_checks import SpotChecks
 from rendezvous.api.dispatch.waker import Waker
@@ -27,7 +27,7 @@ from rendezvous.api.http.rate_limit import Network, RateLimiter, client_address
 from rendezvous.api.key_directory import KeyDirectory
 from rendezvous.api.metrics import Metrics, Values
 from rendezvous.api.readiness import Readiness
-from rendezvous.cache import Shared
+from rendezvous.cache import AsyncCache
 from rendezvous.fleet import Fleet
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.preview import Previews
@@ -38,7 +38,7 @@ from swarm.model import Refusal, Wei
 log = structlog.get_logger()
 
 #: Cache lifetime of the ledger and store gauges.
-GAUGES_GOOD_FOR_S: Final = 1.0
+GAUGE_TTL_S: Final = 1.0
 
 
 class ChainSeen(Protocol):
@@ -70,7 +70,7 @@ Robots = RobotsCache
 
 
 @attrs.frozen(kw_only=True)
-class Door:
+class ApiServer:
     """The API server's resources, passed to every handler.
 
     Args:
@@ -97,12 +97,12 @@ class Door:
     ledger: Ledger
     store: RootStore
     robots: RobotsCache
-    paces: HostPaces
+    crawl_delays: CrawlDelays
     waker: Waker
     fleet: Fleet
     keys: Keys
-    site: Site
-    turns: Turns
+    publisher: SettingsPublisher
+    polls: PollHandler
     stream: EventStream
     sessions: Sessions
     limiter: RateLimiter
@@ -116,7 +116,7 @@ class Door:
     base_fee_wei: Callable[[], Awaitable[Wei | None]]
     accept: Accept
     alerts: Alerts
-    watch: Watch
+    watch: AlertMonitor
     fields: FieldGuard
     tiers: frozenset[str]
     previews: Previews
@@ -124,14 +124,14 @@ class Door:
     chain_seen: Callable[[], ChainSeen | None]
     key_directory: KeyDirectory | None = None
     enrolling: asyncio.Lock = attrs.field(factory=asyncio.Lock)
-    shared_gauges: Shared[Values] = attrs.field(factory=lambda: Shared(for_s=GAUGES_GOOD_FOR_S, clock=time.monotonic))
+    shared_gauges: AsyncCache[Values] = attrs.field(factory=lambda: AsyncCache(ttl_s=GAUGE_TTL_S, clock=time.monotonic))
     stop: Callable[[], None] = lambda: None
     schedules_changed: asyncio.Event = attrs.field(factory=asyncio.Event)
 
-    def give_way(self, successor: str, *, term: int) -> None:
+    def step_down(self, successor: str, *, term: int) -> None:
         """Shut down because a root with a higher term has taken over at the URL ``successor``."""
         log.error("root_replaced", successor=successor, term=term)
-        self.site.successor = successor
+        self.publisher.successor = successor
         self.stop()
 
     def charge_address(self, request: web.BaseRequest) -> Refusal | None:

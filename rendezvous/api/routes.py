@@ -15,7 +15,7 @@ from rendezvous.api.http.request import Call, Query, Route
 from rendezvous.api.key_directory import DIRECTORY_TYPE
 from rendezvous.api.operator import admin, policy, rules, status, workers
 from rendezvous.api.requester import account, content, events, fields, queue, receipt, schedules, submit, tasks
-from rendezvous.api.resources import Door
+from rendezvous.api.resources import ApiServer
 from rendezvous.api.spec.docs_page import docs_page
 from rendezvous.api.spec.openapi import openapi
 from rendezvous.api.worker import cookies, diagnostics, enrol, leases, poll, robots, signing_keys
@@ -24,8 +24,8 @@ from swarm.model import Role, Status
 from swarm.protocol.schedules import RunView, ScheduleView
 from swarm.urls.canonical import MAX_URL_CHARACTERS
 from swarm.wire import (
+    MAX_POLL_BYTES,
     MAX_SUBMISSION_BYTES,
-    MAX_TURN_BYTES,
     EventView,
     JobView,
     ResultView,
@@ -37,15 +37,15 @@ _OPERATOR: Final = frozenset({Role.OPERATOR})
 _OWNER: Final = frozenset({Role.REQUESTER, Role.OPERATOR})
 _ANY_KEY: Final = frozenset(Role)
 _PAGED: Final = (tasks.LIMIT, tasks.CURSOR)
-_NUMBERED: Final = (tasks.LIMIT, tasks.NUMBER)
+_NUMBERED: Final = (tasks.LIMIT, tasks.INTEGER_CURSOR)
 _HTML: Final = "text/html"
 #: Enough for 1,000 CIDs.
-MAX_WANTED_BYTES: Final = 128 * 1024
+MAX_CID_LIST_BYTES: Final = 128 * 1024
 
 
-async def openapi_json(door: Door, call: Call) -> web.Response:
+async def openapi_json(server: ApiServer, call: Call) -> web.Response:
     """Get the OpenAPI document."""
-    del door, call
+    del server, call
     return web.Response(body=_openapi_document(), content_type="application/json")
 
 
@@ -55,10 +55,10 @@ def _openapi_document() -> bytes:
     return openapi(ROUTES)
 
 
-async def docs(door: Door, call: Call) -> web.Response:
+async def docs(server: ApiServer, call: Call) -> web.Response:
     """Show the API reference as HTML."""
     del call
-    text = docs_page(ROUTES, url=door.site.charter.doors[0])
+    text = docs_page(ROUTES, url=server.publisher.charter.root_urls[0])
     return web.Response(text=text, content_type=_HTML, headers=pages.HEADERS)
 
 
@@ -78,7 +78,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         "POST",
         "/v1/tasks",
         submit.submit,
-        who=_OWNER,
+        roles=_OWNER,
         max_body_bytes=MAX_SUBMISSION_BYTES,
         headers=(submit.IDEMPOTENCY_KEY,),
     ),
@@ -86,7 +86,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         "GET",
         "/v1/tasks",
         tasks.tasks,
-        who=_OWNER,
+        roles=_OWNER,
         item=TaskView,
         queries=(
             Query(name="job", help="Filter by job ID."),
@@ -94,66 +94,66 @@ ROUTES: Final[tuple[Route, ...]] = (
             *_PAGED,
         ),
     ),
-    Route("GET", "/v1/tasks/{id}", tasks.task, who=_OWNER),
-    Route("GET", "/v1/tasks/{id}/events", tasks.task_events, who=_OWNER, item=EventView, queries=_NUMBERED),
-    Route("GET", "/v1/tasks/{id}/why", tasks.why, who=_OWNER),
-    Route("GET", "/v1/tasks/{id}/receipt", receipt.receipt, who=_ANY_KEY),
-    Route("POST", "/v1/tasks/{id}/cancel", tasks.cancel_task, who=_OWNER),
-    Route("POST", "/v1/tasks/{id}/replay", tasks.replay_task, who=_OWNER),
-    Route("GET", "/v1/jobs", tasks.jobs, who=_OWNER, item=JobView, queries=_PAGED),
-    Route("GET", "/v1/jobs/{id}", tasks.job, who=_OWNER),
-    Route("GET", "/v1/jobs/{id}/progress", tasks.progress, who=_OWNER),
-    Route("GET", "/v1/jobs/{id}/results", tasks.results, who=_OWNER, item=ResultView, queries=_PAGED),
-    Route("GET", "/v1/jobs/{id}/fields", fields.fields, who=_OWNER),
-    Route("POST", "/v1/jobs/{id}/fields", fields.end_warnings, who=_OWNER),
-    Route("POST", "/v1/jobs/{id}/rules", tasks.change_rules, who=_OWNER),
+    Route("GET", "/v1/tasks/{id}", tasks.task, roles=_OWNER),
+    Route("GET", "/v1/tasks/{id}/events", tasks.task_events, roles=_OWNER, item=EventView, queries=_NUMBERED),
+    Route("GET", "/v1/tasks/{id}/why", tasks.why, roles=_OWNER),
+    Route("GET", "/v1/tasks/{id}/receipt", receipt.receipt, roles=_ANY_KEY),
+    Route("POST", "/v1/tasks/{id}/cancel", tasks.cancel_task, roles=_OWNER),
+    Route("POST", "/v1/tasks/{id}/replay", tasks.replay_task, roles=_OWNER),
+    Route("GET", "/v1/jobs", tasks.jobs, roles=_OWNER, item=JobView, queries=_PAGED),
+    Route("GET", "/v1/jobs/{id}", tasks.job, roles=_OWNER),
+    Route("GET", "/v1/jobs/{id}/progress", tasks.progress, roles=_OWNER),
+    Route("GET", "/v1/jobs/{id}/results", tasks.results, roles=_OWNER, item=ResultView, queries=_PAGED),
+    Route("GET", "/v1/jobs/{id}/fields", fields.fields, roles=_OWNER),
+    Route("POST", "/v1/jobs/{id}/fields", fields.end_warnings, roles=_OWNER),
+    Route("POST", "/v1/jobs/{id}/rules", tasks.change_rules, roles=_OWNER),
     Route(
         "GET",
         "/v1/addresses",
         tasks.address,
-        who=_OWNER,
+        roles=_OWNER,
         queries=(
             Query(name="url", help="The URL to find.", required=True, max_characters=MAX_URL_CHARACTERS, format="uri"),
             Query(name="job", help="Search only the crawl with this job ID."),
         ),
     ),
-    Route("POST", "/v1/jobs/{id}/cancel", tasks.cancel_job, who=_OWNER),
-    Route("POST", "/v1/jobs/{id}/replay", tasks.replay_job, who=_OWNER),
-    Route("GET", "/v1/schedules", schedules.schedules, who=_OWNER, item=ScheduleView, queries=_PAGED),
-    Route("POST", "/v1/schedules", schedules.add, who=_OWNER, max_body_bytes=MAX_SUBMISSION_BYTES),
-    Route("GET", "/v1/schedules/{id}", schedules.schedule, who=_OWNER),
+    Route("POST", "/v1/jobs/{id}/cancel", tasks.cancel_job, roles=_OWNER),
+    Route("POST", "/v1/jobs/{id}/replay", tasks.replay_job, roles=_OWNER),
+    Route("GET", "/v1/schedules", schedules.schedules, roles=_OWNER, item=ScheduleView, queries=_PAGED),
+    Route("POST", "/v1/schedules", schedules.add, roles=_OWNER, max_body_bytes=MAX_SUBMISSION_BYTES),
+    Route("GET", "/v1/schedules/{id}", schedules.schedule, roles=_OWNER),
     Route(
         "POST",
         "/v1/schedules/{id}",
         schedules.change,
-        who=_OWNER,
+        roles=_OWNER,
         max_body_bytes=MAX_SUBMISSION_BYTES,
     ),
-    Route("DELETE", "/v1/schedules/{id}", schedules.remove, who=_OWNER),
+    Route("DELETE", "/v1/schedules/{id}", schedules.remove, roles=_OWNER),
     Route(
         "POST",
         "/v1/schedules/{id}/parts",
         schedules.put_part,
-        who=_OWNER,
+        roles=_OWNER,
         max_body_bytes=MAX_SUBMISSION_BYTES,
     ),
-    Route("POST", "/v1/schedules/{id}/run", schedules.run_now, who=_OWNER, headers=(submit.IDEMPOTENCY_KEY,)),
-    Route("GET", "/v1/schedules/{id}/runs", schedules.runs, who=_OWNER, item=RunView, queries=_PAGED),
-    Route("GET", "/v1/account", account.account, who=_OWNER),
-    Route("GET", "/v1/content/{cid}", content.content, who=_OWNER, media="application/vnd.ipld.raw"),
+    Route("POST", "/v1/schedules/{id}/run", schedules.run_now, roles=_OWNER, headers=(submit.IDEMPOTENCY_KEY,)),
+    Route("GET", "/v1/schedules/{id}/runs", schedules.runs, roles=_OWNER, item=RunView, queries=_PAGED),
+    Route("GET", "/v1/account", account.account, roles=_OWNER),
+    Route("GET", "/v1/content/{cid}", content.content, roles=_OWNER, media="application/vnd.ipld.raw"),
     Route(
         "POST",
         "/v1/contents",
         content.contents,
-        who=_OWNER,
-        max_body_bytes=MAX_WANTED_BYTES,
+        roles=_OWNER,
+        max_body_bytes=MAX_CID_LIST_BYTES,
         media=CAR_TYPE,
     ),
     Route(
         "GET",
         "/v1/events",
         events.events,
-        who=_ANY_KEY,
+        roles=_ANY_KEY,
         media="text/event-stream",
         queries=(
             Query(name="job", help="Filter by job ID."),
@@ -163,53 +163,55 @@ ROUTES: Final[tuple[Route, ...]] = (
         headers=(Query(name="Last-Event-ID", help="Resume the stream after this event ID."),),
     ),
     # Workers
-    Route("GET", "/v1/session", poll.session, who=_WORKER, status=101),
-    Route("POST", "/v1/turns", poll.turns, who=_WORKER, max_body_bytes=MAX_TURN_BYTES),
-    Route("POST", "/v1/tasks/{id}/claim", leases.claim, who=_WORKER, body_optional=True),
-    Route("POST", "/v1/tasks/{id}/complete", leases.complete, who=_WORKER),
-    Route("POST", "/v1/tasks/{id}/cookies", cookies.save_cookies, who=_WORKER, max_body_bytes=MAX_TURN_BYTES),
-    Route("POST", "/v1/tasks/{id}/fail", leases.fail, who=_WORKER),
-    Route("POST", "/v1/tasks/{id}/release", leases.release, who=_WORKER),
+    Route("GET", "/v1/session", poll.session, roles=_WORKER, status=101),
+    Route("POST", "/v1/turns", poll.turns, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES),
+    Route("POST", "/v1/tasks/{id}/claim", leases.claim, roles=_WORKER, body_optional=True),
+    Route("POST", "/v1/tasks/{id}/complete", leases.complete, roles=_WORKER),
+    Route("POST", "/v1/tasks/{id}/cookies", cookies.save_cookies, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES),
+    Route("POST", "/v1/tasks/{id}/fail", leases.fail, roles=_WORKER),
+    Route("POST", "/v1/tasks/{id}/release", leases.release, roles=_WORKER),
     Route(
         "GET",
         "/v1/robots",
         robots.robots,
-        who=_WORKER,
+        roles=_WORKER,
         queries=(
             Query(name="origin", help="The site's origin, such as https://example.com.", required=True, format="uri"),
         ),
     ),
-    Route("POST", "/v1/robots", robots.proxied_robots, who=_WORKER),
-    Route("GET", "/v1/standing", diagnostics.standing, who=_WORKER),
-    Route("PUT", "/v1/signing-key", signing_keys.keep, who=_WORKER),
+    Route("POST", "/v1/robots", robots.proxied_robots, roles=_WORKER),
+    Route("GET", "/v1/standing", diagnostics.standing, roles=_WORKER),
+    Route("PUT", "/v1/signing-key", signing_keys.keep, roles=_WORKER),
     # Operators
-    Route("GET", "/v1/workers", workers.workers, who=_OPERATOR, item=workers.WorkerView, queries=_PAGED),
-    Route("GET", "/v1/workers/{id}", workers.worker, who=_OPERATOR),
+    Route("GET", "/v1/workers", workers.workers, roles=_OPERATOR, item=workers.WorkerView, queries=_PAGED),
+    Route("GET", "/v1/workers/{id}", workers.worker, roles=_OPERATOR),
     Route(
         "DELETE",
         "/v1/workers/{id}",
         workers.remove_worker,
-        who=_OPERATOR,
+        roles=_OPERATOR,
         queries=(Query(name="why", help="The reason, recorded in the audit log."),),
     ),
-    Route("GET", "/v1/status", status.status, who=_OPERATOR),
-    Route("GET", "/v1/queue", queue.queue, who=_OPERATOR),
-    Route("POST", "/v1/queue/import", queue.import_queue, who=_OPERATOR, raw=True, max_body_bytes=MAX_SUBMISSION_BYTES),
-    Route("GET", "/v1/queue/export", queue.export_queue, who=_OPERATOR, media="application/jsonl"),
-    Route("GET", "/v1/alerts", status.alerts, who=_OPERATOR, item=status.AlertView),
-    Route("GET", "/v1/rules", rules.rules, who=_OPERATOR, item=rules.RuleView, queries=_PAGED),
-    Route("POST", "/v1/rules", rules.put_rule, who=_OPERATOR),
-    Route("DELETE", "/v1/rules", rules.end_rule, who=_OPERATOR, queries=rules.NAMED),
-    Route("POST", "/v1/admin/pause", admin.pause, who=_OPERATOR),
-    Route("POST", "/v1/admin/resume", admin.resume, who=_OPERATOR),
-    Route("POST", "/v1/admin/quarantine", admin.quarantine, who=_OPERATOR),
-    Route("POST", "/v1/admin/unquarantine", admin.unquarantine, who=_OPERATOR),
-    Route("POST", "/v1/admin/approve-version", admin.approve, who=_OPERATOR),
-    Route("POST", "/v1/admin/fail", admin.fail_tasks, who=_OPERATOR),
-    Route("POST", "/v1/admin/revoke", admin.revoke, who=_OPERATOR),
-    Route("POST", "/v1/admin/admit", admin.admit, who=_OPERATOR),
-    Route("POST", "/v1/admin/apart", admin.apart, who=_OPERATOR),
-    Route("GET", "/v1/admin/policy", policy.policy, who=_OPERATOR, queries=_PAGED),
-    Route("GET", "/v1/admin/acts", admin.acts, who=_OPERATOR, item=admin.ActView, queries=_NUMBERED),
-    Route("GET", "/metrics", status.metrics, who=_OPERATOR, media="text/plain"),
+    Route("GET", "/v1/status", status.status, roles=_OPERATOR),
+    Route("GET", "/v1/queue", queue.queue, roles=_OPERATOR),
+    Route(
+        "POST", "/v1/queue/import", queue.import_queue, roles=_OPERATOR, raw=True, max_body_bytes=MAX_SUBMISSION_BYTES
+    ),
+    Route("GET", "/v1/queue/export", queue.export_queue, roles=_OPERATOR, media="application/jsonl"),
+    Route("GET", "/v1/alerts", status.alerts, roles=_OPERATOR, item=status.AlertView),
+    Route("GET", "/v1/rules", rules.rules, roles=_OPERATOR, item=rules.RuleView, queries=_PAGED),
+    Route("POST", "/v1/rules", rules.put_rule, roles=_OPERATOR),
+    Route("DELETE", "/v1/rules", rules.end_rule, roles=_OPERATOR, queries=rules.RULE_QUERIES),
+    Route("POST", "/v1/admin/pause", admin.pause, roles=_OPERATOR),
+    Route("POST", "/v1/admin/resume", admin.resume, roles=_OPERATOR),
+    Route("POST", "/v1/admin/quarantine", admin.quarantine, roles=_OPERATOR),
+    Route("POST", "/v1/admin/unquarantine", admin.unquarantine, roles=_OPERATOR),
+    Route("POST", "/v1/admin/approve-version", admin.approve, roles=_OPERATOR),
+    Route("POST", "/v1/admin/fail", admin.fail_tasks, roles=_OPERATOR),
+    Route("POST", "/v1/admin/revoke", admin.revoke, roles=_OPERATOR),
+    Route("POST", "/v1/admin/admit", admin.admit, roles=_OPERATOR),
+    Route("POST", "/v1/admin/apart", admin.apart, roles=_OPERATOR),
+    Route("GET", "/v1/admin/policy", policy.policy, roles=_OPERATOR, queries=_PAGED),
+    Route("GET", "/v1/admin/acts", admin.acts, roles=_OPERATOR, item=admin.ActView, queries=_NUMBERED),
+    Route("GET", "/metrics", status.metrics, roles=_OPERATOR, media="text/plain"),
 )

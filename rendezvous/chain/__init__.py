@@ -1,5 +1,5 @@
 """On-chain payments: executes each of the ledger's intents exactly once.
 
-Any function that queries the node may raise ``RpcUnreachable`` (no response in time) or ``RpcSaid`` (an error
+Any function that queries the node may raise ``RpcUnreachable`` (no response in time) or ``RpcError`` (an error
 response).
 """

@@ -17,7 +17,7 @@ from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.escrow import ChainTask, ContractEvent, TaskState
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.money.ops import Intent, IntentKind, IntentState
-from rendezvous.money.reader import NONCES_MOST, MoneyReader, read_money
+from rendezvous.money.reader import MAX_NONCES, MoneyReader, read_money
 from swarm.model import Address, Wei
 
 #: Events that settle a task.
@@ -118,8 +118,8 @@ class Auditor:
         """Compare transactions with their events. Return the tasks they funded without a matching intent."""
         unknown: set[bytes] = set()
         nonces = sorted(by_nonce)
-        for start in range(0, len(nonces), NONCES_MOST):
-            batch = nonces[start : start + NONCES_MOST]
+        for start in range(0, len(nonces), MAX_NONCES):
+            batch = nonces[start : start + MAX_NONCES]
             events = [event for nonce in batch for event in by_nonce[nonce]]
             intents = await read_money(self._ledger, MoneyReader.carried_intents, self._chain.payer, batch)
             differences += differences_of(intents, events)
@@ -149,10 +149,10 @@ class Auditor:
         """
         differences: list[str] = []
         after = 0
-        while page := await read_money(self._ledger, MoneyReader.silent_intents, self._chain.payer, after=after):
+        while page := await read_money(self._ledger, MoneyReader.unconfirmed_intents, self._chain.payer, after=after):
             done = [intent for intent in page if intent.state is IntentState.DONE]
             for intent, task in zip(done, await self._chain.tasks(map(chain_task, done), block), strict=True):
-                differences += silent_difference(intent, task)
+                differences += check_satisfied_intent(intent, task)
             for intent in page if foreign else ():
                 if intent.kind is IntentKind.CREATE and (task_id := chain_task(intent)) in foreign:
                     foreign.remove(task_id)
@@ -214,12 +214,12 @@ def _settling_difference(intent: Intent, event: ContractEvent | None) -> Iterato
         yield f"{_describe(intent)} is refunded in the ledger, but paid on the chain"
 
 
-def silent_difference(intent: Intent, found: ChainTask) -> Iterator[str]:
+def check_satisfied_intent(intent: Intent, task: ChainTask) -> Iterator[str]:
     """Yield a message if the chain contradicts an intent that the ledger recorded as already satisfied."""
-    if found.state not in _EXPECTED_STATES[intent.kind] or found.reward_wei != intent.amount_wei:
+    if task.state not in _EXPECTED_STATES[intent.kind] or task.reward_wei != intent.amount_wei:
         yield (
             f"{_describe(intent)} is marked as done ({intent.kind.value}, {intent.amount_wei} wei), but the chain has "
-            f"{found.state.name.lower()}, {found.reward_wei} wei"
+            f"{task.state.name.lower()}, {task.reward_wei} wei"
         )
 
 

@@ -21,9 +21,9 @@ log = structlog.get_logger()
 #: Events that change a channel. Each has the payer and the payee as indexed arguments.
 EVENTS: Final = ("ChannelFunded", "ChannelSettled", "ExitStarted", "ChannelClosed")
 #: Interval between full refreshes (an hour on mainnet), in case a reorg hid an event.
-LOOK_AT_ALL_BLOCKS: Final = 300
+FULL_REFRESH_BLOCKS: Final = 300
 #: Channels per ledger write, so that other writes can run in between.
-WRITE_MOST: Final = 200
+MAX_CHANNELS_PER_WRITE: Final = 200
 
 
 class ChannelFollower:
@@ -43,7 +43,7 @@ class ChannelFollower:
         final = await self._chain.final()
         if self._read_up_to is not None and final <= self._read_up_to:
             return 0
-        if self._read_up_to is None or final - self._last_full_refresh >= LOOK_AT_ALL_BLOCKS:
+        if self._read_up_to is None or final - self._last_full_refresh >= FULL_REFRESH_BLOCKS:
             payees = {
                 channel.payee for channel in await read_money(self._ledger, MoneyReader.all_channels, self._chain.payer)
             }
@@ -63,8 +63,8 @@ class ChannelFollower:
     async def _refresh(self, payees: list[Address], block: int) -> list[Address]:
         """Write these channels to the ledger. Return the payees of every batch that was not fully applied."""
         retry: list[Address] = []
-        for start in range(0, len(payees), WRITE_MOST):
-            channels = await self._chain.channels(payees[start : start + WRITE_MOST], block)
+        for start in range(0, len(payees), MAX_CHANNELS_PER_WRITE):
+            channels = await self._chain.channels(payees[start : start + MAX_CHANNELS_PER_WRITE], block)
             states = tuple(
                 ChannelSeen(
                     payee=payee,

@@ -13,7 +13,7 @@ from swarm.eth.vouchers import Channel, chain_task_id
 from swarm.model import Address, Wei
 
 #: Items per transaction: the measured maximums, less a safety margin.
-BATCH_MOST: Final[Mapping[str, int]] = {
+MAX_BATCH_ITEMS: Final[Mapping[str, int]] = {
     "create": 500,
     "settle": 200,
     "deposit": 1,
@@ -30,7 +30,7 @@ CHANNEL_KINDS: Final = frozenset({IntentKind.FUND, IntentKind.EXIT, IntentKind.C
 
 
 @attrs.frozen(kw_only=True)
-class Purse:
+class Balances:
     """Spendable funds in the wallet and in escrow, excluding amounts committed to pending transactions."""
 
     wallet_wei: Wei
@@ -60,7 +60,7 @@ def batches(queued: Sequence[Intent], *, by: float) -> list[tuple[Intent, ...]]:
     groups: dict[tuple[str, Wei, int], list[Intent]] = {}
     for intent in queued:
         reward_wei = intent.amount_wei if intent.kind is IntentKind.CREATE else 0
-        limit = max(1, BATCH_MOST[intent.kind.slot] >> intent.delays)
+        limit = max(1, MAX_BATCH_ITEMS[intent.kind.slot] >> intent.delays)
         batch = groups.setdefault((intent.kind.slot, reward_wei, limit), [])
         if len(batch) < limit:
             batch.append(intent)
@@ -76,10 +76,10 @@ def channels_of(intents: Iterable[Intent]) -> list[Address]:
     return [_payee(intent) for intent in intents if intent.kind in CHANNEL_KINDS]
 
 
-def is_met(intent: Intent, purse: Purse, channels: Mapping[Address, Channel]) -> bool:
+def is_met(intent: Intent, balances: Balances, channels: Mapping[Address, Channel]) -> bool:
     """Return True if a deposit or channel intent is already satisfied."""
     if intent.kind is IntentKind.DEPOSIT:
-        return purse.escrow_wei >= intent.amount_wei
+        return balances.escrow_wei >= intent.amount_wei
     if intent.kind not in CHANNEL_KINDS:
         return False
     channel = channels[_payee(intent)]
@@ -94,7 +94,7 @@ def is_met(intent: Intent, purse: Purse, channels: Mapping[Address, Channel]) ->
 
 def compose(
     intents: Sequence[Intent],
-    purse: Purse,
+    balances: Balances,
     *,
     sender: Address,
     timestamp: int,
@@ -104,7 +104,7 @@ def compose(
 
     Args:
         intents: Unsatisfied intents of one slot. Task fundings must all have the same reward.
-        purse: The spendable funds.
+        balances: The spendable funds.
         sender: The calling account.
         timestamp: The latest block's Unix time.
         channels: The state of the intents' channels at a final block.
@@ -112,14 +112,14 @@ def compose(
     first = intents[0]
     match first.kind:
         case IntentKind.CREATE:
-            chosen, amounts = _affordable([(intent, intent.amount_wei) for intent in intents], purse)
+            chosen, amounts = _affordable([(intent, intent.amount_wei) for intent in intents], balances)
             tasks = [chain_task(intent) for intent in chosen]
             return Composed(
                 chosen, escrow.call("createBatch", tasks, first.amount_wei, timestamp + DEADLINE_S), **amounts
             )
         case IntentKind.FUND:
             missing_wei = {intent.n: intent.amount_wei - channels[_payee(intent)].held_wei for intent in intents}
-            chosen, amounts = _affordable([(intent, missing_wei[intent.n]) for intent in intents], purse)
+            chosen, amounts = _affordable([(intent, missing_wei[intent.n]) for intent in intents], balances)
             return Composed(
                 chosen, escrow.call("fund", [(_payee(intent), missing_wei[intent.n]) for intent in chosen]), **amounts
             )
@@ -131,7 +131,7 @@ def compose(
             owed = [(_payee(intent), intent.amount_wei, bytes.fromhex(intent.output or "")) for intent in intents]
             return Composed(tuple(intents), escrow.call("settleBatch", owed))
         case IntentKind.DEPOSIT:
-            return Composed(tuple(intents), escrow.call("deposit"), value_wei=first.amount_wei - purse.escrow_wei)
+            return Composed(tuple(intents), escrow.call("deposit"), value_wei=first.amount_wei - balances.escrow_wei)
         case IntentKind.WITHDRAW:
             data = escrow.call("withdraw", first.payee or sender, first.amount_wei)
             return Composed(tuple(intents), data, draw_wei=first.amount_wei)
@@ -141,10 +141,10 @@ def compose(
             return Composed(ordered, escrow.call("completeBatch", list(map(_completion, ordered))))
 
 
-def _affordable(priced: Iterable[tuple[Intent, Wei]], purse: Purse) -> tuple[tuple[Intent, ...], dict[str, Wei]]:
+def _affordable(priced: Iterable[tuple[Intent, Wei]], balances: Balances) -> tuple[tuple[Intent, ...], dict[str, Wei]]:
     """Return the affordable intents and how to split their cost. The escrow balance is spent first."""
-    escrow_wei = max(0, purse.escrow_wei)
-    available_wei = escrow_wei + max(0, purse.wallet_wei)
+    escrow_wei = max(0, balances.escrow_wei)
+    available_wei = escrow_wei + max(0, balances.wallet_wei)
     total_wei, chosen = 0, []
     for intent, price_wei in priced:
         if total_wei + price_wei <= available_wei:

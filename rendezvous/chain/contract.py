@@ -13,8 +13,8 @@ from typing import Any, Final, TypeVar
 from rendezvous.chain import escrow
 from rendezvous.chain.escrow import ChainTask, ContractEvent, TaskState
 from rendezvous.chain.finality import Finality
-from rendezvous.chain.rpc import Call, Portion, Rpc, check_answers
-from swarm.errors import RpcSaid
+from rendezvous.chain.rpc import AdaptiveLimit, Call, Rpc, check_results
+from swarm.errors import RpcError
 from swarm.eth import calldata
 from swarm.eth.vouchers import NO_CHANNEL, Channel
 from swarm.model import Address, Wei
@@ -22,9 +22,9 @@ from swarm.model import Address, Wei
 T = TypeVar("T")
 
 #: Maximum block range per ``eth_getLogs`` call.
-LOG_BLOCKS: Final = 5_000
+MAX_LOG_BLOCKS: Final = 5_000
 #: The per-transaction gas cap (EIP-7825).
-GAS_MOST: Final = 16_777_216
+MAX_GAS: Final = 16_777_216
 #: The gas limit is the estimate times this margin, plus the reserve.
 GAS_MARGIN_PERCENT: Final = 120
 GAS_RESERVE: Final = 80_000
@@ -39,17 +39,17 @@ class PayerOnChain:
         contract: The escrow contract's address.
         payer: The owner of the tasks and channels.
         finality: The finality tracker.
-        most_blocks: The initial and maximum block range per log query.
+        max_blocks: The initial and maximum block range per log query.
     """
 
     def __init__(
-        self, rpc: Rpc, contract: Address, payer: Address, finality: Finality, *, most_blocks: int = LOG_BLOCKS
+        self, rpc: Rpc, contract: Address, payer: Address, finality: Finality, *, max_blocks: int = MAX_LOG_BLOCKS
     ) -> None:
         self.rpc: Final = rpc
         self.contract: Final = contract
         self.payer: Final = payer
         self.finality: Final = finality
-        self._window: Final = Portion(most_blocks)
+        self._window: Final = AdaptiveLimit(max_blocks)
 
     @property
     def window_blocks(self) -> int:
@@ -58,13 +58,13 @@ class PayerOnChain:
 
     async def final(self) -> int:
         """Return the number of the latest final block, or 0 if there is none."""
-        return await self.finality.look(self.rpc)
+        return await self.finality.fetch_final(self.rpc)
 
     async def gas_of(self, data: bytes, *, value_wei: Wei) -> int:
         """Estimate the gas limit for a call by the payer."""
         request = {"from": self.payer, "to": self.contract, "data": "0x" + data.hex(), "value": hex(value_wei)}
         estimate = int(await self.rpc.call("eth_estimateGas", request), 16)
-        return min(GAS_MOST, estimate * GAS_MARGIN_PERCENT // 100 + GAS_RESERVE)
+        return min(MAX_GAS, estimate * GAS_MARGIN_PERCENT // 100 + GAS_RESERVE)
 
     async def balance_wei(self, block: int) -> Wei:
         """Return the payer's free escrow balance."""
@@ -104,11 +104,11 @@ class PayerOnChain:
             }
             try:
                 logs: list[Mapping[str, Any]] = await self.rpc.call("eth_getLogs", log_filter)
-            except RpcSaid as exc:
-                if not self._window.shrinks(end - first + 1, exc):
+            except RpcError as exc:
+                if not self._window.shrink(end - first + 1, exc):
                     raise
                 continue
-            self._window.note_taken()
+            self._window.record_success()
             # Some nodes return logs outside the requested range.
             matches += (log for log in logs if first <= int(log["blockNumber"], 16) <= end)
             first = end + 1
@@ -120,5 +120,5 @@ class PayerOnChain:
         calls: list[Call] = [
             ("eth_call", [{"to": self.contract, "data": "0x" + data.hex()}, hex(block)]) for data in payloads
         ]
-        results = check_answers(await self.rpc.batch(calls))
+        results = check_results(await self.rpc.batch(calls))
         return [default if result == "0x" else decode(result) for result in results]

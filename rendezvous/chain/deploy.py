@@ -18,7 +18,7 @@ from rendezvous.chain.contract import GAS_MARGIN_PERCENT, GAS_RESERVE
 from rendezvous.chain.fees import first_fees
 from rendezvous.chain.keys import LocalSigner
 from rendezvous.directory import ContractFile
-from swarm.errors import ConfigurationError, RpcSaid, RpcUnreachable
+from swarm.errors import ConfigurationError, RpcError, RpcUnreachable
 from swarm.eth.amounts import show_wei
 from swarm.eth.confirmations import await_receipt
 from swarm.eth.json_rpc import redact_url
@@ -65,7 +65,7 @@ class Deployment(ContractFile, frozen=True, kw_only=True):
 
 
 @attrs.frozen(kw_only=True)
-class Look:
+class ContractInfo:
     """The result of inspecting a deployed contract.
 
     Args:
@@ -118,7 +118,7 @@ def _node_url(chain: Web3) -> str:
 
 @contextlib.contextmanager
 def _translate_errors(chain: Web3) -> Iterator[None]:
-    """Convert web3 errors to ``RpcSaid`` (error response) or ``RpcUnreachable`` (no valid response)."""
+    """Convert web3 errors to ``RpcError`` (error response) or ``RpcUnreachable`` (no valid response)."""
     from requests import RequestException
     from web3.exceptions import Web3Exception, Web3RPCError
 
@@ -126,11 +126,11 @@ def _translate_errors(chain: Web3) -> Iterator[None]:
         yield
     except Web3RPCError as exc:
         error = (exc.rpc_response or {}).get("error", {})
-        raise RpcSaid(int(error.get("code") or 0), str(error.get("message") or exc)) from exc
+        raise RpcError(int(error.get("code") or 0), str(error.get("message") or exc)) from exc
     except (RequestException, OSError, ValueError) as exc:
         raise RpcUnreachable(_node_url(chain), reason_of(exc)) from exc
     except Web3Exception as exc:
-        raise RpcSaid(0, str(exc)) from exc
+        raise RpcError(0, str(exc)) from exc
 
 
 def plan_deployment(chain: Web3, payer: Address, *, exit_delay_s: int, max_fee_wei: Wei) -> DeployPlan:
@@ -226,7 +226,7 @@ def _constructor(chain: Web3, exit_delay_s: int) -> Any:
     return contract.constructor(exit_delay_s)
 
 
-def look_at(chain: Web3, contract: Address, payer: Address) -> Look:
+def inspect_contract(chain: Web3, contract: Address, payer: Address) -> ContractInfo:
     """Inspect a contract and a payer's balances, all at the same block.
 
     Raises:
@@ -241,7 +241,7 @@ def look_at(chain: Web3, contract: Address, payer: Address) -> Look:
                 f"there is no contract at {contract} on chain {chain.eth.chain_id} ({_node_url(chain)})",
                 hint="check --contract and --rpc",
             )
-        digest = hashlib.sha256(escrow.without_choices(code)).hexdigest()
+        digest = hashlib.sha256(escrow.mask_immutables(code)).hexdigest()
         is_ours = digest == escrow.runtime_sha256()
         version = exit_delay_s = balance_wei = None
         if is_ours:
@@ -249,7 +249,7 @@ def look_at(chain: Web3, contract: Address, payer: Address) -> Look:
             version = calls.eip712Domain().call(block_identifier=block)[2]
             exit_delay_s = calls.EXIT_DELAY().call(block_identifier=block)
             balance_wei = calls.balanceOf(payer).call(block_identifier=block)
-        return Look(
+        return ContractInfo(
             chain_id=chain.eth.chain_id,
             contract=contract,
             code_sha256=digest,

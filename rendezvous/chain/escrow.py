@@ -119,7 +119,7 @@ def abi() -> list[dict[str, Any]]:
     return entries
 
 
-def without_choices(code: bytes) -> bytes:
+def mask_immutables(code: bytes) -> bytes:
     """Zero the immutables in runtime code, so that all deployments of one build compare equal."""
     masked = bytearray(code)
     for start, length in _exported()["runtime"]["immutables"]:
@@ -159,25 +159,25 @@ def output_digest(result: Cid) -> bytes:
 # ── decoding ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def decode_task(answer: str) -> ChainTask:
+def decode_task(result: str) -> ChainTask:
     """Decode the result of ``calldata.task_call``."""
     from eth_abi.abi import decode
 
-    ((reward, deadline, state),) = decode(["(uint96,uint40,uint8)"], bytes.fromhex(answer[2:]))
+    ((reward, deadline, state),) = decode(["(uint96,uint40,uint8)"], bytes.fromhex(result[2:]))
     return ChainTask(reward_wei=reward, deadline=deadline, state=TaskState(state))
 
 
-def decode_channel(answer: str) -> Channel:
+def decode_channel(result: str) -> Channel:
     """Decode the result of ``calldata.channel_call``."""
     from eth_abi.abi import decode
 
-    ((locked, settled, exit_at),) = decode(["(uint96,uint96,uint40)"], bytes.fromhex(answer[2:]))
+    ((locked, settled, exit_at),) = decode(["(uint96,uint96,uint40)"], bytes.fromhex(result[2:]))
     return Channel(locked_wei=locked, settled_wei=settled, exit_at=exit_at)
 
 
-def decode_balance(answer: str) -> Wei:
+def decode_balance(result: str) -> Wei:
     """Decode the result of ``calldata.balance_call``. Return 0 if the contract does not exist."""
-    return int(answer, 16) if answer != "0x" else 0
+    return int(result, 16) if result != "0x" else 0
 
 
 def decode_error(data: bytes) -> ContractError | None:

@@ -10,12 +10,12 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from rendezvous.chain import escrow
-from rendezvous.chain.compose import Purse, chain_task, channels_of, compose, is_met
+from rendezvous.chain.compose import Balances, chain_task, channels_of, compose, is_met
 from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.escrow import ChainTask, ContractError, TaskState
 from rendezvous.chain.view import ChainView
 from rendezvous.money.ops import Intent, IntentKind, ItemOutcome, Transaction, Verdict
-from swarm.errors import RpcSaid
+from swarm.errors import RpcError
 from swarm.eth.json_rpc import is_execution_error
 from swarm.eth.vouchers import Channel
 from swarm.model import Address
@@ -27,7 +27,7 @@ RETRY_FACTOR: Final = 4
 _INSUFFICIENT_FUNDS: Final = ("insufficient funds", "doesn't have enough funds")
 
 
-class Judge:
+class BatchDiagnoser:
     """Diagnosis of one payer's failed batches."""
 
     def __init__(self, chain: PayerOnChain) -> None:
@@ -46,21 +46,21 @@ class Judge:
         """
         return await self._chain.channels(channels_of(intents), max(0, view.final))
 
-    async def cure(self, intents: Sequence[Intent], view: ChainView) -> list[ItemOutcome]:
+    async def diagnose(self, intents: Sequence[Intent], view: ChainView) -> list[ItemOutcome]:
         """Return an outcome for each intent in a failed batch.
 
         Node errors propagate, so no intent is blamed for them.
         """
-        purse = Purse(wallet_wei=view.wallet_wei, escrow_wei=view.escrow_wei)
+        balances = Balances(wallet_wei=view.wallet_wei, escrow_wei=view.escrow_wei)
         channels = await self.channels(intents, view)
         task_intents = [intent for intent in intents if intent.task is not None]
         tasks = await self._chain.tasks(map(chain_task, task_intents), max(0, view.final))
         done = {intent.n for intent, task in zip(task_intents, tasks, strict=True) if _is_satisfied(intent, task)}
-        done |= {intent.n for intent in intents if is_met(intent, purse, channels)}
-        outcomes = [true_already(intent) for intent in intents if intent.n in done]
+        done |= {intent.n for intent in intents if is_met(intent, balances, channels)}
+        outcomes = [already_satisfied(intent) for intent in intents if intent.n in done]
         remaining = [intent for intent in intents if intent.n not in done]
         while remaining:
-            error = await self._dry_run(remaining, purse, view, channels)
+            error = await self._dry_run(remaining, balances, view, channels)
             if error is None:
                 return outcomes + [ItemOutcome(n=intent.n, verdict=Verdict.AGAIN) for intent in remaining]
             invalid = remaining if len(remaining) == 1 and not _is_funds_error(error) else _named_by(error, remaining)
@@ -71,25 +71,25 @@ class Judge:
         return outcomes
 
     async def _dry_run(
-        self, intents: Sequence[Intent], purse: Purse, view: ChainView, channels: Mapping[Address, Channel]
+        self, intents: Sequence[Intent], balances: Balances, view: ChainView, channels: Mapping[Address, Channel]
     ) -> ContractError | str | None:
         """Simulate the batch. Return its error, or None if it would succeed."""
-        call = compose(intents, purse, sender=self._chain.payer, timestamp=view.timestamp, channels=channels)
+        call = compose(intents, balances, sender=self._chain.payer, timestamp=view.timestamp, channels=channels)
         if len(call.intents) < len(intents):
             return "insufficient funds"
         request = {"from": self._chain.payer, "to": self._chain.contract, "data": "0x" + call.data.hex()}
         try:
             await self._chain.rpc.call("eth_call", {**request, "value": hex(call.value_wei)}, "latest")
-        except RpcSaid as exc:
+        except RpcError as exc:
             if not is_execution_error(exc):
                 raise
             return escrow.decode_error(exc.data) or exc.message
         return None
 
 
-def is_empty_wallet(words: str) -> bool:
+def is_empty_wallet(message: str) -> bool:
     """Return True if a node's error message reports insufficient funds."""
-    return any(phrase in words.lower() for phrase in _INSUFFICIENT_FUNDS)
+    return any(phrase in message.lower() for phrase in _INSUFFICIENT_FUNDS)
 
 
 def _is_satisfied(intent: Intent, task: ChainTask) -> bool:
@@ -119,7 +119,7 @@ def _is_funds_error(error: ContractError | str) -> bool:
     return is_empty_wallet(error) if isinstance(error, str) else error.name == "InsufficientBalance"
 
 
-def true_already(intent: Intent) -> ItemOutcome:
+def already_satisfied(intent: Intent) -> ItemOutcome:
     """Return the outcome for an intent that is already satisfied."""
     return ItemOutcome(n=intent.n, verdict=Verdict.DONE)
 

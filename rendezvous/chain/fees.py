@@ -18,7 +18,7 @@ HEADROOM: Final = 2
 RAISE_EIGHTHS: Final = 9
 _EIGHTHS: Final = 8
 #: The minimum replacement fee that nodes accept, as a percentage of the previous fee.
-LEAST_RAISE_PERCENT: Final = 110
+MIN_REPLACEMENT_PERCENT: Final = 110
 
 
 @attrs.frozen(kw_only=True)
@@ -42,7 +42,7 @@ def first_fees(*, base_fee_wei: Wei, tip_wei: Wei, cap_wei: Wei) -> Fees | None:
     return Fees(max_fee_wei=min(cap_wei, HEADROOM * base_fee_wei + tip_wei), tip_wei=tip_wei)
 
 
-def raised(last: Fees, *, base_fee_wei: Wei, tip_wei: Wei, cap_wei: Wei) -> Fees | None:
+def replacement_fees(last: Fees, *, base_fee_wei: Wei, tip_wei: Wei, cap_wei: Wei) -> Fees | None:
     """Return the fees for a replacement, or None if the cap allows none that a node would accept.
 
     Args:
@@ -67,4 +67,4 @@ def _bump(wei: Wei) -> Wei:
 
 
 def _min_replacement(wei: Wei) -> Wei:
-    return -(-wei * LEAST_RAISE_PERCENT // 100)
+    return -(-wei * MIN_REPLACEMENT_PERCENT // 100)

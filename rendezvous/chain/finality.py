@@ -16,7 +16,7 @@ from typing import Any, Final, Protocol
 import structlog
 
 from rendezvous.chain.rpc import Call, Rpc
-from swarm.errors import RpcSaid
+from swarm.errors import RpcError
 
 log = structlog.get_logger()
 
@@ -53,7 +53,7 @@ class Finality:
         self._tag_unavailable = False
         self._is_dev_chain = False
 
-    async def learn(self, rpc: Rpc) -> None:
+    async def detect_dev_chain(self, rpc: Rpc) -> None:
         """Detect whether this is a development chain, and log a warning if so."""
         *automine, client, chain_id = await rpc.batch(_DEV_CHAIN_PROBES)
         name = client if isinstance(client, str) else ""
@@ -72,18 +72,18 @@ class Finality:
         """The calls whose results ``number`` needs."""
         return [("eth_getBlockByNumber", ["finalized", False])] if self._use_tag else []
 
-    def number(self, head: int, answers: list[Any]) -> int:
+    def number(self, head: int, results: list[Any]) -> int:
         """Return the number of the latest final block, which is negative if the chain is too short.
 
         Args:
             head: The latest block number.
-            answers: The result or ``RpcSaid`` for each of ``calls``.
+            results: The result or ``RpcError`` for each of ``calls``.
         """
         if self._is_dev_chain:
             return head
         if not self._use_tag:
             return head - self._confirmations
-        (result,) = answers
+        (result,) = results
         if isinstance(result, Mapping) and "number" in result:
             if self._tag_unavailable:
                 self._tag_unavailable = False
@@ -93,13 +93,13 @@ class Finality:
             return min(head, self._last_finalized)
         if not self._tag_unavailable:
             self._tag_unavailable = True
-            reason = str(result) if isinstance(result, RpcSaid) else "the node has no finalized block"
+            reason = str(result) if isinstance(result, RpcError) else "the node has no finalized block"
             log.warning("finalized_unknown", counted_instead_blocks=self._confirmations, reason=reason)
         return head - self._confirmations
 
-    async def look(self, rpc: Rpc) -> int:
+    async def fetch_final(self, rpc: Rpc) -> int:
         """Fetch the number of the latest final block, or 0 if there is none."""
         head, *results = await rpc.batch([("eth_blockNumber", []), *self.calls])
-        if isinstance(head, RpcSaid):
+        if isinstance(head, RpcError):
             raise head
         return max(0, self.number(int(head, 16), results))

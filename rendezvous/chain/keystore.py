@@ -22,7 +22,7 @@ from swarm.protocol.identity import write_private
 _KEY_BYTES: Final = 32
 #: The order of secp256k1. A valid key is strictly between zero and this.
 _ORDER: Final = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
-PASSPHRASE_CHARS: Final = 1_024
+MAX_PASSPHRASE_CHARS: Final = 1_024
 
 
 def make_keystore(path: Path, passphrase: str, *, key: bytes | None = None) -> Address:
@@ -133,8 +133,8 @@ def read_passphrase(file: Path | None, *, confirm: bool = False) -> str:
             "cannot prompt for the wallet passphrase without a terminal",
             hint="pass --passphrase-file, or set SWARM_ROOT_PASSPHRASE_FILE",
         )
-    if not 0 < len(passphrase) <= PASSPHRASE_CHARS:
-        raise ConfigurationError(f"the passphrase must have 1 to {PASSPHRASE_CHARS} characters")
+    if not 0 < len(passphrase) <= MAX_PASSPHRASE_CHARS:
+        raise ConfigurationError(f"the passphrase must have 1 to {MAX_PASSPHRASE_CHARS} characters")
     return passphrase
 
 

@@ -17,17 +17,17 @@ import attrs
 import msgspec
 import structlog
 
-from rendezvous.chain.compose import Purse, batches, compose, is_met
+from rendezvous.chain.compose import Balances, batches, compose, is_met
 from rendezvous.chain.contract import PayerOnChain
-from rendezvous.chain.failed_batches import Judge, is_empty_wallet, true_already
-from rendezvous.chain.fees import Fees, first_fees, raised
+from rendezvous.chain.failed_batches import BatchDiagnoser, already_satisfied, is_empty_wallet
+from rendezvous.chain.fees import Fees, first_fees, replacement_fees
 from rendezvous.chain.keys import LocalSigner
-from rendezvous.chain.view import ChainView, Receipt, Rules, Worry, WorryCode, look
+from rendezvous.chain.view import AlertCondition, ChainAlertCode, ChainView, OutboxRules, Receipt, fetch_view
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.money import ops
 from rendezvous.money.ops import Intent, SenderHeld, Transaction, TxState, Verdict
 from rendezvous.money.reader import MoneyReader, read_money
-from swarm.errors import RpcSaid, RpcUnreachable, SwarmError
+from swarm.errors import RpcError, RpcUnreachable, SwarmError
 from swarm.eth.json_rpc import is_execution_error, least_tip_wei
 from swarm.model import Wei
 
@@ -61,15 +61,15 @@ class Round:
     """The result of an outbox round.
 
     Args:
-        moved: The round made progress, so another round may find more work.
+        progressed: The round made progress, so another round may find more work.
         pending: Intents or transactions are outstanding.
-        worries: Conditions that block payments.
+        conditions: Conditions that block payments.
         refused: The node returned an error for a transaction lookup.
     """
 
-    moved: bool
+    progressed: bool
     pending: bool
-    worries: tuple[Worry, ...]
+    conditions: tuple[AlertCondition, ...]
     refused: bool = False
 
 
@@ -86,16 +86,16 @@ class Outbox:
     """
 
     # Per-round state.
-    _backlog: ops.Book
+    _backlog: ops.Backlog
     _view: ChainView
-    _conditions: list[Worry]
+    _conditions: list[AlertCondition]
     _suspect_nonces: set[int]
     _has_unknown_outcome: bool
     _has_bumped: bool
     _has_reorged: bool
 
     def __init__(
-        self, ledger: Ledger, chain: PayerOnChain, signer: LocalSigner, *, chain_id: int, epoch: int, rules: Rules
+        self, ledger: Ledger, chain: PayerOnChain, signer: LocalSigner, *, chain_id: int, epoch: int, rules: OutboxRules
     ) -> None:
         self._ledger: Final = ledger
         self._chain: Final = chain
@@ -103,7 +103,7 @@ class Outbox:
         self._chain_id: Final = chain_id
         self._epoch: Final = epoch
         self._rules: Final = rules
-        self._diagnoser: Final = Judge(chain)
+        self._diagnoser: Final = BatchDiagnoser(chain)
         self._heartbeat_at = ledger.now()
         #: When each nonce first appeared to be used by another program. A freed nonce n has the key -1 - n.
         self._suspect_since: dict[int, float] = {}
@@ -120,21 +120,21 @@ class Outbox:
             RpcSaid: A required query failed. No decision is based on the error.
             SenderLost: Another process took over the key.
         """
-        backlog = await read_money(self._ledger, MoneyReader.book, self._signer.address, now=self._ledger.now())
+        backlog = await read_money(self._ledger, MoneyReader.backlog, self._signer.address, now=self._ledger.now())
         if backlog is None or backlog.sender.epoch != self._epoch:
             raise SenderLost(SenderHeld(holder=None, for_s=0.0))
-        self.seen = view = await look(self._chain, backlog, least_tip_wei=self._min_tip_wei)
+        self.seen = view = await fetch_view(self._chain, backlog, least_tip_wei=self._min_tip_wei)
         if self._ledger.now() - self._heartbeat_at >= HEARTBEAT_S:
             await self._write()
         progressed = await self._advance(backlog, view)
         return Round(
-            moved=progressed,
+            progressed=progressed,
             pending=bool(backlog.queued) or any(tx.state is not TxState.FINAL for tx in backlog.transactions),
-            worries=tuple(self._conditions),
+            conditions=tuple(self._conditions),
             refused=bool(view.unanswered),
         )
 
-    async def _advance(self, backlog: ops.Book, view: ChainView) -> bool:
+    async def _advance(self, backlog: ops.Backlog, view: ChainView) -> bool:
         """Do all work that is due. Return True if there was progress."""
         self._backlog, self._view, self._conditions, self._suspect_nonces = backlog, view, [], set()
         self._has_unknown_outcome = self._has_bumped = self._has_reorged = False
@@ -152,21 +152,21 @@ class Outbox:
         if view.unanswered:
             error = next(iter(view.unanswered.values()))
             self._add_condition(
-                WorryCode.CHAIN_REFUSES,
+                ChainAlertCode.CHAIN_REFUSES,
                 f"the node failed to report the status of {len(view.unanswered)} transactions: {error}",
                 "nothing is resent or abandoned while the query is retried; if this persists, use another --rpc",
             )
         if backlog.parked:
             self._add_condition(
-                WorryCode.PARKED,
+                ChainAlertCode.PARKED,
                 f"{backlog.parked} intents failed too often and are parked",
                 "see the log for the causes, fix them, then run: swarm-root wallet retry",
                 at_once=True,
             )
         return progressed
 
-    def _add_condition(self, code: WorryCode, message: str, hint: str, *, at_once: bool = False) -> None:
-        self._conditions.append(Worry(code, message, hint, at_once=at_once))
+    def _add_condition(self, code: ChainAlertCode, message: str, hint: str, *, at_once: bool = False) -> None:
+        self._conditions.append(AlertCondition(code, message, hint, urgent=at_once))
 
     # ── transactions ──────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -207,7 +207,7 @@ class Outbox:
             )
         if self._age_s(transaction) >= self._rules.alert_after_s + self._rules.final_after_s:
             self._add_condition(
-                WorryCode.NOT_FINAL,
+                ChainAlertCode.NOT_FINAL,
                 f"a transaction (nonce {nonce}) is in block {receipt.number}, which is not final yet",
                 f"check that the chain is producing blocks (latest: {self._view.head}, final: {self._view.final})",
                 at_once=True,
@@ -243,7 +243,7 @@ class Outbox:
         waited_blocks = view.head - transaction.signed_block
         if self._age_s(transaction) >= self._rules.alert_after_s:
             self._add_condition(
-                WorryCode.NOT_MINED,
+                ChainAlertCode.NOT_MINED,
                 f"a transaction (nonce {transaction.nonce}) was not mined within {waited_blocks} blocks",
                 "fees are bumped only up to --max-fee; raise it if gas is expensive, and check that the "
                 "chain is producing blocks",
@@ -261,12 +261,12 @@ class Outbox:
         """Replace a transaction with higher fees, within the operator's cap."""
         view, last, cap_wei = self._view, transaction.attempts[-1], self._rules.max_fee_wei
         previous_fees = Fees(max_fee_wei=last.max_fee_wei, tip_wei=last.tip_wei)
-        fees = raised(previous_fees, base_fee_wei=view.base_fee_wei, tip_wei=view.tip_wei, cap_wei=cap_wei)
+        fees = replacement_fees(previous_fees, base_fee_wei=view.base_fee_wei, tip_wei=view.tip_wei, cap_wei=cap_wei)
         if fees is not None:
             return await self._bump(transaction, fees)
         if view.least_tip_wei > last.tip_wei:
             self._add_condition(
-                WorryCode.CHAIN_DEAR,
+                ChainAlertCode.CHAIN_DEAR,
                 f"the node requires a tip of at least {view.least_tip_wei} wei",
                 f"--max-fee is {cap_wei} wei per gas; raise it to resume payments",
             )
@@ -278,7 +278,7 @@ class Outbox:
         """Return True once a nonce anomaly has persisted long enough to rule out a lagging load-balanced node."""
         self._suspect_nonces.add(nonce)
         now = self._ledger.now()
-        return now - self._suspect_since.setdefault(nonce, now) >= self._rules.doubt_s
+        return now - self._suspect_since.setdefault(nonce, now) >= self._rules.foreign_nonce_grace_s
 
     async def _follow_foreign(self, transaction: Transaction) -> bool:
         """Handle a nonce that was used although none of our attempts has a receipt."""
@@ -308,7 +308,7 @@ class Outbox:
         sender, view, rules = self._backlog.sender, self._view, self._rules
         if sender.stopped is not None:
             self._add_condition(
-                WorryCode.SENDER_STOPPED,
+                ChainAlertCode.SENDER_STOPPED,
                 f"signing is stopped for {sender.address}: {sender.stopped}",
                 "make sure that nothing else signs with this key, then run: swarm-root wallet resume",
                 at_once=True,
@@ -317,7 +317,7 @@ class Outbox:
         if view.nonce > sender.next_nonce and self._is_confirmed(sender.next_nonce):
             return await self._write(ops.Stopped(reason=foreign_reason(sender.next_nonce)))
         in_flight = sum(tx.state is not TxState.FINAL for tx in self._backlog.transactions)
-        if self._suspect_nonces or self._has_unknown_outcome or in_flight >= rules.in_flight_most:
+        if self._suspect_nonces or self._has_unknown_outcome or in_flight >= rules.max_in_flight:
             return False
         ready = batches(self._backlog.queued, by=self._ledger.now() - rules.linger_s if in_flight else math.inf)
         fees = self._first_fees()
@@ -327,7 +327,7 @@ class Outbox:
                     return True
         elif ready:
             self._add_condition(
-                WorryCode.CHAIN_DEAR,
+                ChainAlertCode.CHAIN_DEAR,
                 f"the gas price is {view.base_fee_wei + view.tip_wei} wei, more than --max-fee {rules.max_fee_wei}",
                 "funding and payments are waiting for lower gas prices; raise --max-fee to resume now",
             )
@@ -339,38 +339,38 @@ class Outbox:
         pending = [tx for tx in self._backlog.transactions if tx.state in (TxState.SIGNED, TxState.SENT)]
         pending = [tx for tx in pending if not any(attempt.hash in view.receipts for attempt in tx.attempts)]
         gas_wei = sum(tx.gas * max(attempt.max_fee_wei for attempt in tx.attempts) for tx in pending)
-        purse = Purse(
+        balances = Balances(
             wallet_wei=view.wallet_wei - gas_wei - sum(tx.value_wei for tx in pending),
             escrow_wei=view.escrow_wei - sum(tx.draw_wei for tx in pending),
         )
         channels = await self._diagnoser.channels(intents, view)
-        satisfied = [intent for intent in intents if is_met(intent, purse, channels)]
+        satisfied = [intent for intent in intents if is_met(intent, balances, channels)]
         if satisfied:
-            await self._write(ops.Deferred(outcomes=tuple(map(true_already, satisfied))))
+            await self._write(ops.Deferred(outcomes=tuple(map(already_satisfied, satisfied))))
         remaining = [intent for intent in intents if intent not in satisfied]
         if not remaining:
             return True
-        call = compose(remaining, purse, sender=self._signer.address, timestamp=view.timestamp, channels=channels)
+        call = compose(remaining, balances, sender=self._signer.address, timestamp=view.timestamp, channels=channels)
         if not call.intents:
             return self._report_low_funds(f"{len(intents)} intents")
         try:
             gas = await self._chain.gas_of(call.data, value_wei=call.value_wei)
-        except RpcSaid as exc:
+        except RpcError as exc:
             if not is_execution_error(exc):
                 raise
             if is_empty_wallet(exc.message):
                 return self._report_low_funds(f"{len(intents)} intents")
-            outcomes = await self._diagnoser.cure(call.intents, view)
+            outcomes = await self._diagnoser.diagnose(call.intents, view)
             deferred = tuple(outcome for outcome in outcomes if outcome.verdict is not Verdict.AGAIN)
             if deferred:
                 return await self._write(ops.Deferred(outcomes=deferred))
             self._add_condition(
-                WorryCode.BATCH_FAILS,
+                ChainAlertCode.BATCH_FAILS,
                 f"cannot sign a batch of {len(call.intents)} intents: {exc.message}",
                 "the batch is retried automatically; nothing is lost",
             )
             return False
-        if purse.wallet_wei < call.value_wei + gas * fees.max_fee_wei:
+        if balances.wallet_wei < call.value_wei + gas * fees.max_fee_wei:
             return self._report_low_funds(f"a batch of {len(call.intents)} intents")
         nonce = self._backlog.sender.next_nonce
         entry = ops.Signed(
@@ -434,7 +434,7 @@ class Outbox:
         except RpcUnreachable:
             await self._write(ops.Sent(nonce=nonce))  # the node may have accepted it
             raise
-        except RpcSaid as exc:
+        except RpcError as exc:
             message = exc.message.lower()
             if is_empty_wallet(message):
                 return self._report_low_funds(f"a signed transaction (nonce {nonce})")
@@ -443,7 +443,7 @@ class Outbox:
             if not required_wei and not any(phrase in message for phrase in _ALREADY_KNOWN):
                 # An automining node returns an error for a mined transaction that reverted, so wait for the receipt.
                 self._add_condition(
-                    WorryCode.CHAIN_REFUSES,
+                    ChainAlertCode.CHAIN_REFUSES,
                     f"the node returned an error for a transaction (nonce {nonce}): {exc.message}",
                     "the transaction is resent automatically; if this persists, check the node or use another --rpc",
                 )
@@ -453,14 +453,16 @@ class Outbox:
         """Report insufficient funds and return False (no progress)."""
         address = self._signer.address
         hint = f"send ether to {address}; payments resume automatically"
-        self._add_condition(WorryCode.WALLET_EMPTY, f"the wallet {address} has insufficient funds for {purpose}", hint)
+        self._add_condition(
+            ChainAlertCode.WALLET_EMPTY, f"the wallet {address} has insufficient funds for {purpose}", hint
+        )
         return False
 
     # ── ledger writes ─────────────────────────────────────────────────────────────────────────────────────────────
 
     async def _record_revert(self, transaction: Transaction) -> bool:
         """Record a final revert and the outcome of each intent."""
-        outcomes = await self._diagnoser.cure(transaction.intents, self._view)
+        outcomes = await self._diagnoser.diagnose(transaction.intents, self._view)
         return await self._write(ops.Finalized(nonce=transaction.nonce, ok=False, outcomes=tuple(outcomes)))
 
     async def _record_foreign(self, transaction: Transaction, *, final: bool) -> bool:
@@ -470,7 +472,7 @@ class Outbox:
             return await self._write(ops.Foreign(nonce=transaction.nonce, reason=reason))
         if await self._diagnoser.took_effect(transaction, self._view):
             return False  # an event has our hash, so the receipt is only delayed
-        outcomes = await self._diagnoser.cure(transaction.intents, self._view)
+        outcomes = await self._diagnoser.diagnose(transaction.intents, self._view)
         resolutions = tuple(
             outcome if outcome.verdict is Verdict.DONE else ops.ItemOutcome(n=outcome.n, verdict=Verdict.AGAIN)
             for outcome in outcomes
@@ -480,7 +482,9 @@ class Outbox:
     async def _write(self, *entries: ops.Entry) -> bool:
         """Write entries under this sender's epoch. With no entries, this is a heartbeat."""
         self._heartbeat_at = self._ledger.now()
-        result = await self._ledger.call(ops.Record(address=self._signer.address, epoch=self._epoch, entries=entries))
+        result = await self._ledger.call(
+            ops.WriteJournal(address=self._signer.address, epoch=self._epoch, entries=entries)
+        )
         if isinstance(result, SenderHeld):
             raise SenderLost(result)
         for entry, written in zip(entries, result, strict=True):

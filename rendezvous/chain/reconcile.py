@@ -23,18 +23,18 @@ from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.finality import Finality
 from rendezvous.chain.keys import LocalSigner
 from rendezvous.chain.outbox import Outbox, SenderLost
-from rendezvous.chain.rpc import Rpc, check_answers, open_rpc
-from rendezvous.chain.view import ChainView, Rules, Worry, WorryCode
+from rendezvous.chain.rpc import Rpc, check_results, open_rpc
+from rendezvous.chain.view import AlertCondition, ChainAlertCode, ChainView, OutboxRules
 from rendezvous.funding import uncovered_tasks
-from rendezvous.ledger.cluster.election import Office
+from rendezvous.ledger.cluster.election import LeaderRole
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.money.ops import ClaimSender, Sender, SenderHeld
 from rendezvous.money.reader import MoneyReader, read_money
 from swarm.backoff import backoff_delay
-from swarm.errors import ConfigurationError, LedgerUnavailable, RpcSaid, RpcUnreachable
+from swarm.errors import ConfigurationError, LedgerUnavailable, RpcError, RpcUnreachable
 from swarm.eth.json_rpc import redact_url
-from swarm.model import TERMINAL, Address, Move, Wei
+from swarm.model import TERMINAL, Address, Transition, Wei
 from swarm.wire import EthereumSettings
 
 log = structlog.get_logger()
@@ -44,14 +44,14 @@ SWEEP_S: Final = 10.0
 #: Polling interval while work is pending.
 POLL_S: Final = 1.0
 #: While the node fails, the interval doubles up to this many times, capped at the idle interval.
-DOUBLINGS_MOST: Final = 10
+MAX_DOUBLINGS: Final = 10
 #: A condition that blocks payments for this long raises an alert.
 ALERT_AFTER_S: Final = 120.0
 #: Delay before the first audit, and the interval between later ones.
 FIRST_AUDIT_S: Final = 3_600.0
 AUDIT_EVERY_S: Final = 86_400.0
 #: Interval between checks for payees awaiting collateral. Each check reads every channel.
-FUNDING_LOOK_S: Final = 30.0
+FUNDING_CHECK_INTERVAL_S: Final = 30.0
 #: Conventional network names, by chain ID.
 _NETWORKS: Final = {1: "mainnet", 11155111: "sepolia", 17000: "holesky", 31337: "hardhat"}
 
@@ -73,13 +73,13 @@ class ChainSettings:
     url: str = attrs.field(repr=redact_url)
     contract: Address
     holder: str
-    rules: Rules = attrs.field(factory=Rules)
+    rules: OutboxRules = attrs.field(factory=OutboxRules)
     poll_s: float = POLL_S
     sweep_s: float = SWEEP_S
     alert_after_s: float = ALERT_AFTER_S
 
 
-class PayDesk:
+class Reconciler:
     """The service that pays what the ledger owes.
 
     Attributes:
@@ -102,7 +102,7 @@ class PayDesk:
         self._auditor: Final = Auditor(ledger, self._chain)
         self._channels: Final = ChannelFollower(ledger, self._chain)
         #: When each condition began, in ledger time.
-        self._condition_since: dict[WorryCode, float] = {}
+        self._condition_since: dict[ChainAlertCode, float] = {}
         #: When each payee began waiting for final collateral, in ledger time.
         self._waiting_since: dict[Address, float] = {}
         self._funding_checked_at: float | None = None
@@ -127,7 +127,7 @@ class PayDesk:
         """Return the latest block's base fee, or None if it is unavailable."""
         try:
             block = await self._chain.rpc.call("eth_getBlockByNumber", "latest", False)
-        except (RpcUnreachable, RpcSaid):
+        except (RpcUnreachable, RpcError):
             return None
         return int(block["baseFeePerGas"], 16) if block and "baseFeePerGas" in block else None
 
@@ -138,7 +138,8 @@ class PayDesk:
     def on_events(self, events: Sequence[LedgerEvent]) -> None:
         """Wake up if any of these ledger events funds or settles a task."""
         if any(
-            event.reward_wei and (event.move in (Move.SUBMIT, Move.REPLAY) or event.to in TERMINAL) for event in events
+            event.reward_wei and (event.move in (Transition.SUBMIT, Transition.REPLAY) or event.to in TERMINAL)
+            for event in events
         ):
             self.wake()
 
@@ -160,30 +161,30 @@ class PayDesk:
 
     async def sweep(self) -> float:
         """Run outbox rounds until there is no progress. Return the delay until the next sweep, in seconds."""
-        if not self._ledger.neighbours.holds(Office.PAYER):
+        if not self._ledger.cluster.holds(LeaderRole.PAYER):
             self._outbox = None
             self._update_alerts(())  # the root that now pays also raises the alerts
             return self._settings.poll_s
-        conditions: tuple[Worry, ...] = ()
+        conditions: tuple[AlertCondition, ...] = ()
         delay_s = self._settings.sweep_s
         failures, self._failures = self._failures + 1, 0
         try:
             outbox = self._outbox or await self._claim()
             while True:
                 result = await outbox.round()
-                conditions = result.worries
-                if not result.moved:
+                conditions = result.conditions
+                if not result.progressed:
                     break
             delay_s = min(delay_s, self._settings.poll_s) if result.pending else delay_s
             self._failures = failures if result.refused else 0
             if (
-                not any(condition.code is WorryCode.CHAIN_LOST for condition in conditions)
+                not any(condition.code is ChainAlertCode.CHAIN_LOST for condition in conditions)
                 and await self._channels.follow()
             ):
                 self.wake()  # an underfunded channel may have queued a top-up
                 self._funding_checked_at = None
             conditions = (*conditions, *await self._check_funding())
-        except (RpcUnreachable, RpcSaid) as exc:
+        except (RpcUnreachable, RpcError) as exc:
             conditions, self._failures = (_condition_for(exc),), failures
         except SenderLost as exc:
             self._stand_by(exc.held)
@@ -196,7 +197,7 @@ class PayDesk:
             conditions = (_condition_for(exc),)
         self._update_alerts(conditions)
         if self._failures:
-            retries = min(self._failures, DOUBLINGS_MOST)
+            retries = min(self._failures, MAX_DOUBLINGS)
             delay_s = backoff_delay(self._settings.poll_s, self._settings.sweep_s, retries=retries)
         return delay_s
 
@@ -209,7 +210,7 @@ class PayDesk:
 
     async def _claim(self) -> Outbox:
         """Claim the signing key, or raise ``SenderLost`` if another process holds it."""
-        await self._chain.finality.learn(self._chain.rpc)
+        await self._chain.finality.detect_dev_chain(self._chain.rpc)
         row = await claim(self._ledger, self._chain, holder=self._settings.holder, chain_id=self._chain_id)
         self._active_holder = None
         self._outbox = Outbox(
@@ -222,10 +223,10 @@ class PayDesk:
         )
         return self._outbox
 
-    async def _check_funding(self) -> tuple[Worry, ...]:
+    async def _check_funding(self) -> tuple[AlertCondition, ...]:
         """Report payees whose collateral is overdue. Their workers stop requesting tasks."""
         now = self._ledger.now()
-        if self._funding_checked_at is None or now - self._funding_checked_at >= FUNDING_LOOK_S:
+        if self._funding_checked_at is None or now - self._funding_checked_at >= FUNDING_CHECK_INTERVAL_S:
             self._funding_checked_at = now
             waiting = await self._ledger.read(lambda reader: uncovered_tasks(reader, self._signer.address))
             self._waiting_since = {payee: self._waiting_since.get(payee, now) for payee in waiting}
@@ -237,9 +238,9 @@ class PayDesk:
             "collateral to become final; their workers have stopped requesting tasks"
         )
         hint = "see the other alerts for the cause; if there are none, check that the chain is producing blocks"
-        return (Worry(WorryCode.FUNDING_WAITS, message, hint),)
+        return (AlertCondition(ChainAlertCode.FUNDING_WAITS, message, hint),)
 
-    def _update_alerts(self, conditions: tuple[Worry, ...]) -> None:
+    def _update_alerts(self, conditions: tuple[AlertCondition, ...]) -> None:
         """Raise alerts for urgent or persistent conditions, and clear the resolved ones."""
         now = self._ledger.now()
         self._condition_since = {
@@ -247,11 +248,11 @@ class PayDesk:
         }
         for condition in conditions:
             since = self._condition_since[condition.code]
-            if condition.at_once or now - since >= self._settings.alert_after_s:
-                if not self.alerts.lasts(condition.code):
+            if condition.urgent or now - since >= self._settings.alert_after_s:
+                if not self.alerts.is_active(condition.code):
                     log.error("chain_alert", code=condition.code.value, message=condition.message, hint=condition.hint)
                 self.alerts.begin(condition.code, condition.message, hint=condition.hint, since=since)
-        for code in set(WorryCode) - {WorryCode.AUDIT_DIFFERS} - self._condition_since.keys():
+        for code in set(ChainAlertCode) - {ChainAlertCode.AUDIT_DIFFERS} - self._condition_since.keys():
             self.alerts.end(code)
 
     # ── audit ─────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -266,7 +267,7 @@ class PayDesk:
                 try:
                     await self.audit()
                     delay_s = AUDIT_EVERY_S
-                except (RpcUnreachable, RpcSaid, LedgerUnavailable) as exc:
+                except (RpcUnreachable, RpcError, LedgerUnavailable) as exc:
                     log.warning("chain_not_audited", reason=str(exc))
                 except Exception:  # a bug here or in the node must not stop the root
                     log.exception("chain_not_audited")
@@ -276,12 +277,12 @@ class PayDesk:
         report = await self._auditor.audit()
         if report.differences:
             self.alerts.begin(
-                WorryCode.AUDIT_DIFFERS,
+                ChainAlertCode.AUDIT_DIFFERS,
                 f"ledger and chain differ: {'; '.join(report.differences[:5])}",
                 hint="see the log for details; nothing will be paid twice, but find out who else uses this key",
             )
         else:
-            self.alerts.end(WorryCode.AUDIT_DIFFERS)
+            self.alerts.end(ChainAlertCode.AUDIT_DIFFERS)
         log.info("chain_audited", block=report.block, tasks=report.tasks, differences=report.differences)
         return report
 
@@ -306,9 +307,9 @@ async def claim(ledger: Ledger, chain: PayerOnChain, *, holder: str, chain_id: i
                 ("eth_getTransactionCount", [chain.payer, "pending"]),
             ]
         )
-        check_answers([block, latest])
+        check_results([block, latest])
         block_hash = block["hash"]
-        nonce = max(int(latest, 16), 0 if isinstance(pending, RpcSaid) else int(pending, 16))
+        nonce = max(int(latest, 16), 0 if isinstance(pending, RpcError) else int(pending, 16))
     else:
         check_same(existing, chain.contract, chain_id)
     op = ClaimSender(
@@ -320,7 +321,7 @@ async def claim(ledger: Ledger, chain: PayerOnChain, *, holder: str, chain_id: i
         anchor_number=number,
         anchor_hash=block_hash,
         balance_wei=balance_wei,
-        takes_over=ledger.neighbours.exclusive,
+        takes_over=ledger.cluster.exclusive,
     )
     result = await ledger.call(op)
     if isinstance(result, SenderHeld):
@@ -339,16 +340,16 @@ def check_same(sender: Sender, contract: Address, chain_id: int) -> None:
         )
 
 
-def _condition_for(exc: Exception) -> Worry:
+def _condition_for(exc: Exception) -> AlertCondition:
     if isinstance(exc, RpcUnreachable):
         hint = "tasks keep running, but funding and payments are paused; start the node, or use another --rpc"
-        return Worry(WorryCode.CHAIN_UNREACHABLE, f"the Ethereum node is unreachable: {exc}", hint)
+        return AlertCondition(ChainAlertCode.CHAIN_UNREACHABLE, f"the Ethereum node is unreachable: {exc}", hint)
     hint = "the query is retried automatically; if this persists, use another --rpc"
-    return Worry(WorryCode.CHAIN_REFUSES, f"a chain query failed: {exc}", hint)
+    return AlertCondition(ChainAlertCode.CHAIN_REFUSES, f"a chain query failed: {exc}", hint)
 
 
 @asynccontextmanager
-async def open_pay_desk(ledger: Ledger, signer: LocalSigner, settings: ChainSettings) -> AsyncIterator[PayDesk]:
+async def open_reconciler(ledger: Ledger, signer: LocalSigner, settings: ChainSettings) -> AsyncIterator[Reconciler]:
     """Open a reconciler, and close its connections on exit. Call its ``run`` method to start paying.
 
     Raises:
@@ -361,7 +362,7 @@ async def open_pay_desk(ledger: Ledger, signer: LocalSigner, settings: ChainSett
         try:
             chain_id = int(await rpc.call("eth_chainId"), 16)
             code = await rpc.call("eth_getCode", settings.contract, "latest")
-        except (RpcUnreachable, RpcSaid):
+        except (RpcUnreachable, RpcError):
             if sender is None:
                 raise
             chain_id, code = sender.chain_id, "unknown"  # known chain: run tasks now and pay later
@@ -372,4 +373,4 @@ async def open_pay_desk(ledger: Ledger, signer: LocalSigner, settings: ChainSett
                 f"there is no contract at {settings.contract} on chain {chain_id} ({redact_url(settings.url)})",
                 hint="deploy one, or check --contract and --rpc",
             )
-        yield PayDesk(ledger, rpc, signer, settings, chain_id=chain_id)
+        yield Reconciler(ledger, rpc, signer, settings, chain_id=chain_id)

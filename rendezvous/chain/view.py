@@ -10,9 +10,9 @@ import attrs
 
 from rendezvous.chain import escrow
 from rendezvous.chain.contract import PayerOnChain
-from rendezvous.chain.rpc import Call, check_answers
-from rendezvous.money.ops import Book, Sender, TxState
-from swarm.errors import RpcSaid
+from rendezvous.chain.rpc import Call, check_results
+from rendezvous.money.ops import Backlog, Sender, TxState
+from swarm.errors import RpcError
 from swarm.eth import calldata
 from swarm.eth.json_rpc import is_unknown_method
 from swarm.model import Wei
@@ -24,7 +24,7 @@ FINALIZED_BLOCKS: Final = 96
 
 
 @attrs.frozen(kw_only=True)
-class Rules:
+class OutboxRules:
     """Operator settings for the outbox.
 
     Args:
@@ -33,9 +33,9 @@ class Rules:
         watch_blocks: Further final blocks during which a final transaction is watched for reorgs.
         stuck_blocks: Blocks to wait before bumping a pending transaction's fees.
         max_fee_wei: The maximum fee per gas.
-        in_flight_most: The maximum number of transactions that are not yet final.
+        max_in_flight: The maximum number of transactions that are not yet final.
         linger_s: The time an intent waits for its batch to fill while another transaction is in flight.
-        doubt_s: The time a nonce must appear foreign before that is trusted. Load-balanced nodes may lag.
+        foreign_nonce_grace_s: The time a nonce must appear foreign before that is trusted. Load-balanced nodes may lag.
         alert_after_s: The time payments may be blocked before an alert is raised.
     """
 
@@ -44,9 +44,9 @@ class Rules:
     watch_blocks: int = 64
     stuck_blocks: int = 5
     max_fee_wei: Wei = 100 * 10**9
-    in_flight_most: int = 8
+    max_in_flight: int = 8
     linger_s: float = 1.0
-    doubt_s: float = 30.0
+    foreign_nonce_grace_s: float = 30.0
     alert_after_s: float = 120.0
 
     @property
@@ -55,7 +55,7 @@ class Rules:
         return BLOCK_S * max(self.finality_blocks, FINALIZED_BLOCKS if self.finalized_tag else 0)
 
 
-class WorryCode(StrEnum):
+class ChainAlertCode(StrEnum):
     """Alert codes for payment problems."""
 
     CHAIN_LOST = "chain_lost"
@@ -73,13 +73,13 @@ class WorryCode(StrEnum):
 
 
 @attrs.frozen
-class Worry:
+class AlertCondition:
     """A payment problem and its remedy. It raises an alert if it persists, or immediately if it is urgent."""
 
-    code: WorryCode
+    code: ChainAlertCode
     message: str
     hint: str
-    at_once: bool = attrs.field(default=False, kw_only=True)
+    urgent: bool = attrs.field(default=False, kw_only=True)
 
 
 @attrs.frozen(kw_only=True)
@@ -129,7 +129,7 @@ class ChainView:
     unanswered: Mapping[str, str] = attrs.field(factory=dict)
     least_tip_wei: Wei = 0
 
-    def lost(self, sender: Sender) -> Worry | None:
+    def lost(self, sender: Sender) -> AlertCondition | None:
         """Return an alert condition if this is not the chain that the ledger recorded."""
         if self.anchor_hash != sender.anchor_hash:
             actual = "no such block" if self.anchor_hash is None else f"a different block ({self.anchor_hash})"
@@ -148,24 +148,24 @@ class ChainView:
             )
         else:
             return None
-        return Worry(WorryCode.CHAIN_LOST, message, hint, at_once=True)
+        return AlertCondition(ChainAlertCode.CHAIN_LOST, message, hint, urgent=True)
 
 
-async def look(chain: PayerOnChain, book: Book, *, least_tip_wei: Wei) -> ChainView:
+async def fetch_view(chain: PayerOnChain, backlog: Backlog, *, least_tip_wei: Wei) -> ChainView:
     """Fetch the sender's balances and nonces, and the status of its tracked transactions.
 
     ``least_tip_wei`` is the minimum tip that the node's mempool has reported.
     """
     balance_of = {"from": chain.payer, "to": chain.contract, "data": "0x" + calldata.balance_call(chain.payer).hex()}
-    sent = [attempt.hash for tx in book.transactions for attempt in tx.attempts]
-    pooled = [attempt.hash for tx in book.transactions if tx.state is not TxState.FINAL for attempt in tx.attempts]
+    sent = [attempt.hash for tx in backlog.transactions for attempt in tx.attempts]
+    pooled = [attempt.hash for tx in backlog.transactions if tx.state is not TxState.FINAL for attempt in tx.attempts]
     calls: list[Call] = [
         ("eth_getBlockByNumber", ["latest", False]),
         ("eth_maxPriorityFeePerGas", []),
         ("eth_getTransactionCount", [chain.payer, "latest"]),
         ("eth_getBalance", [chain.payer, "latest"]),
         ("eth_call", [balance_of, "latest"]),
-        ("eth_getBlockByNumber", [hex(book.sender.anchor_number), False]),
+        ("eth_getBlockByNumber", [hex(backlog.sender.anchor_number), False]),
         *chain.finality.calls,
     ]
     first_lookup = len(calls)
@@ -173,15 +173,15 @@ async def look(chain: PayerOnChain, book: Book, *, least_tip_wei: Wei) -> ChainV
     calls += [("eth_getTransactionByHash", [tx_hash]) for tx_hash in pooled]
     results = await chain.rpc.batch(calls)
     latest, tip, nonce, wallet, balance, anchor, *finalized = results[:first_lookup]
-    check_answers([latest, nonce, wallet, balance, anchor])
-    if isinstance(tip, RpcSaid) and not is_unknown_method(tip):
+    check_results([latest, nonce, wallet, balance, anchor])
+    if isinstance(tip, RpcError) and not is_unknown_method(tip):
         raise tip
     lookups = list(zip([*sent, *pooled], results[first_lookup:], strict=True))
     receipts = {tx_hash: _receipt(result) for tx_hash, result in lookups[: len(sent)] if isinstance(result, dict)}
     head = int(latest["number"], 16)
     final = chain.finality.number(head, finalized)
     heights = sorted(
-        {tx.mined_number for tx in book.transactions if tx.mined_number is not None}
+        {tx.mined_number for tx in backlog.transactions if tx.mined_number is not None}
         | {receipt.number for receipt in receipts.values()}
     )
     *blocks, final_nonce = await chain.rpc.batch(
@@ -195,9 +195,9 @@ async def look(chain: PayerOnChain, book: Book, *, least_tip_wei: Wei) -> ChainV
         final=final,
         timestamp=int(latest["timestamp"], 16),
         base_fee_wei=int(latest.get("baseFeePerGas") or "0x0", 16),
-        tip_wei=max(least_tip_wei, 0 if isinstance(tip, RpcSaid) else int(tip, 16)),
+        tip_wei=max(least_tip_wei, 0 if isinstance(tip, RpcError) else int(tip, 16)),
         nonce=int(nonce, 16),
-        final_nonce=0 if isinstance(final_nonce, RpcSaid) else int(final_nonce, 16),
+        final_nonce=0 if isinstance(final_nonce, RpcError) else int(final_nonce, 16),
         wallet_wei=int(wallet, 16),
         escrow_wei=escrow.decode_balance(balance),
         receipts=receipts,
@@ -205,14 +205,14 @@ async def look(chain: PayerOnChain, book: Book, *, least_tip_wei: Wei) -> ChainV
         hashes={
             height: block["hash"] if isinstance(block, dict) else None
             for height, block in zip(heights, blocks, strict=True)
-            if not isinstance(block, RpcSaid)
+            if not isinstance(block, RpcError)
         },
         anchor_hash=anchor["hash"] if isinstance(anchor, dict) else None,
         has_contract=balance != "0x",
         unanswered={
             tx_hash: result.message
             for tx_hash, result in lookups
-            if isinstance(result, RpcSaid) and tx_hash not in receipts
+            if isinstance(result, RpcError) and tx_hash not in receipts
         },
         least_tip_wei=least_tip_wei,
     )

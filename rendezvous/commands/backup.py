@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rendezvous.commands.base import find, options
+from rendezvous.commands.base import find_data_directory, options
 from rendezvous.commands.help import Command
 from rendezvous.commands.ledger import existing_ledger
 
@@ -53,7 +53,7 @@ def backup(settings: RootSettings, directory: Path) -> None:
 def _back_up(settings: RootSettings, engine: Engine, ledger_name: str, directory: Path) -> None:
     from rendezvous.backup import back_up_all
 
-    root = find(settings)
+    root = find_data_directory(settings)
     click.echo(f"copying the ledger at {ledger_name}, then the blocks", err=True)
     written = back_up_all(root, engine, directory, progress=_progress)
     click.echo(f"backed up swarm {root.swarm.name} to {directory}; new blocks: {written}")
@@ -91,7 +91,7 @@ def restore(settings: RootSettings, backup: Path) -> None:
         restore_all(backup, settings.data, engine, progress=_progress)
     finally:
         engine.dispose()
-    root = find(settings)
+    root = find_data_directory(settings)
     start = shlex.join(["swarm-root", "run", "--data", str(root.path)])
     click.echo(f"restored swarm {root.swarm.name} to {root.path}; start it with your usual options: {start} …")
     if root.swarm.url is not None:
@@ -111,16 +111,16 @@ def upgrade(settings: RootSettings, directory: Path) -> None:
     nothing.
     """
     from rendezvous.directory import LEDGER_COPY
-    from rendezvous.ledger.backup import refuse_running
-    from rendezvous.ledger.db.migrate import look, migrate
+    from rendezvous.ledger.backup import check_no_roots_running
+    from rendezvous.ledger.db.migrate import migrate, migration_state
     from swarm.protocol.identity import lock_directory
 
-    with lock_directory(find(settings).path), existing_ledger(settings) as (engine, ledger_name):
-        schema = look(engine)
+    with lock_directory(find_data_directory(settings).path), existing_ledger(settings) as (engine, ledger_name):
+        schema = migration_state(engine)
         if not schema.missing:
             click.echo(f"the ledger at {ledger_name} is up to date (schema {schema.present}); nothing to do")
             return
-        refuse_running(engine)
+        check_no_roots_running(engine)
         click.echo(
             f"the ledger at {ledger_name} has schema {schema.present}; pending migrations: {', '.join(schema.missing)}"
         )

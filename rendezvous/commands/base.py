@@ -31,18 +31,18 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-VARIABLES: Final = f"{ENVIRONMENT_PREFIX}ROOT_"
+ENV_PREFIX: Final = f"{ENVIRONMENT_PREFIX}ROOT_"
 
 
 def options(*only: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """Add options for the named settings (by default, all) and pass them to the command as ``settings``."""
-    selected = [setting for setting in declared(RootSettings, prefix=VARIABLES) if not only or setting.field in only]
+    selected = [setting for setting in declared(RootSettings, prefix=ENV_PREFIX) if not only or setting.field in only]
 
     def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
         @functools.wraps(function)
         def run(*args: Any, **kwargs: Any) -> Any:
             values = {setting.field: kwargs.pop(setting.field) for setting in selected}
-            return function(*args, settings=load(RootSettings, values, os.environ, prefix=VARIABLES), **kwargs)
+            return function(*args, settings=load(RootSettings, values, os.environ, prefix=ENV_PREFIX), **kwargs)
 
         command: Callable[..., Any] = run
         for setting in reversed(selected):
@@ -60,7 +60,7 @@ def duration_of(given: str, option: str) -> float:
         raise ConfigurationError(f"{option}: {given!r} is not {exc}") from None
 
 
-def find(settings: RootSettings) -> RootDirectory:
+def find_data_directory(settings: RootSettings) -> RootDirectory:
     """Open the existing data directory without locking it."""
     from rendezvous.directory import find_directory
 
@@ -69,7 +69,7 @@ def find(settings: RootSettings) -> RootDirectory:
 
 def keystore_of(settings: RootSettings) -> Path:
     """Return the path of the payer key's keystore."""
-    return settings.chain_key or find(settings).wallet
+    return settings.chain_key or find_data_directory(settings).wallet
 
 
 def payer_of(settings: RootSettings) -> Address:
@@ -99,7 +99,7 @@ def open_node(settings: RootSettings, *, chain_id: int | None = None) -> Iterato
 
 def contract_of(settings: RootSettings) -> Address:
     """Return the address from ``--contract``, or that of the contract deployed from the data directory."""
-    deployed = None if settings.contract is not None else find(settings).contract()
+    deployed = None if settings.contract is not None else find_data_directory(settings).contract()
     address = settings.with_contract(deployed).contract
     if address is None:
         raise ConfigurationError(
@@ -110,7 +110,7 @@ def contract_of(settings: RootSettings) -> Address:
 
 
 @contextlib.contextmanager
-def paying(settings: RootSettings) -> Iterator[tuple[ChainReader, Address, Address]]:
+def open_payer(settings: RootSettings) -> Iterator[tuple[ChainReader, Address, Address]]:
     """Yield the node, contract and payer, after checking that the ledger uses the same chain and contract."""
     from rendezvous.chain.reconcile import check_same
 
@@ -123,7 +123,7 @@ def paying(settings: RootSettings) -> Iterator[tuple[ChainReader, Address, Addre
         yield node, contract, address
 
 
-def show_facts(facts: Mapping[str, str]) -> None:
+def print_fields(facts: Mapping[str, str]) -> None:
     """Print names and values in two aligned columns."""
     width = max(map(len, facts))
     for name, value in facts.items():
@@ -140,11 +140,11 @@ def open_ledger_engine(settings: RootSettings, *, migrates: bool = True) -> Iter
     """
     from rendezvous.ledger.db.engine import open_engine
     from rendezvous.ledger.db.migrate import migrate
-    from swarm.logs import write_unless_done
+    from swarm.logs import configure_fallback
 
-    write_unless_done("info")
-    engine = open_engine(settings.ledger or find(settings).ledger_url)
-    has_run = settings.ledger is None and find(settings).swarm.url is not None
+    configure_fallback("info")
+    engine = open_engine(settings.ledger or find_data_directory(settings).ledger_url)
+    has_run = settings.ledger is None and find_data_directory(settings).swarm.url is not None
     if migrates and has_run and not Path(engine.url.database or "").exists():
         raise ConfigurationError(
             f"this root's ledger is not in {settings.data}",
@@ -180,7 +180,7 @@ def apply(settings: RootSettings, *ops: Op) -> Any:
     with open_ledger_engine(settings) as engine:
         core = LedgerCore(engine)
         try:
-            results = core.apply(ops, now=time.time()).answers
+            results = core.apply(ops, now=time.time()).results
         finally:
             core.close()
     for result in results:

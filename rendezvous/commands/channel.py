@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from rendezvous.commands.base import apply, options, payer_of, paying, read_money
+from rendezvous.commands.base import apply, open_payer, options, payer_of, read_money
 from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
@@ -111,12 +111,12 @@ def payout_of(row: ChannelRow) -> AddIntent:
 def _confirm(settings: RootSettings, rows: list[ChannelRow], *, yes: bool) -> None:
     """Show the cost of the payout and ask for confirmation. Without a terminal, ``--yes`` is required."""
     from rendezvous.chain import escrow
-    from rendezvous.chain.compose import BATCH_MOST
+    from rendezvous.chain.compose import MAX_BATCH_ITEMS
     from rendezvous.money.ops import IntentKind
 
-    size = BATCH_MOST[IntentKind.PAYOUT.slot]
+    size = MAX_BATCH_ITEMS[IntentKind.PAYOUT.slot]
     due_wei = sum(row.due_wei for row in rows)
-    with paying(settings) as (node, contract, payer):
+    with open_payer(settings) as (node, contract, payer):
         plans = [
             node.prepare(
                 contract,

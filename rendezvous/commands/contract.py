@@ -16,13 +16,13 @@ import msgspec
 from rendezvous.commands.base import (
     contract_of,
     duration_of,
-    find,
+    find_data_directory,
     keystore_of,
     options,
     payer_of,
+    print_fields,
     read_money,
     rpc_of,
-    show_facts,
 )
 from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
@@ -71,7 +71,7 @@ def deploy(settings: RootSettings, exit_delay: str, chain_id: int | None, yes: b
     """
     exit_delay_s = duration_of(exit_delay, "--exit-delay")
     url, keystore = rpc_of(settings), keystore_of(settings)
-    directory = find(settings)
+    directory = find_data_directory(settings)
     saved = directory.contract()
     if saved is not None:
         raise ConfigurationError(
@@ -93,7 +93,7 @@ def deploy(settings: RootSettings, exit_delay: str, chain_id: int | None, yes: b
     deployment = chains.deploy(chain, open_signer(keystore, settings.passphrase_file), plan)
     record = ContractFile(**{name: getattr(deployment, name) for name in ContractFile.__struct_fields__})
     try:
-        directory.keep_contract(record)
+        directory.save_contract(record)
     finally:  # print the address even if it cannot be saved
         _print_fields(msgspec.structs.asdict(deployment), as_json=as_json)
     click.echo(f"saved in {directory.contract_file}; swarm-root run --rpc URL will use this contract", err=True)
@@ -142,11 +142,11 @@ def show(settings: RootSettings, chain_id: int | None, as_json: bool) -> None:
     from rendezvous.chain import deploy as chains
 
     url, address = rpc_of(settings), contract_of(settings)
-    saved = None if settings.contract is not None else find(settings).contract()
+    saved = None if settings.contract is not None else find_data_directory(settings).contract()
     if saved is not None and chain_id is None:
         chain_id = saved.chain_id
     payer = saved.payer if saved is not None and not keystore_of(settings).exists() else payer_of(settings)
-    info = chains.look_at(chains.open_chain(url, chain_id=chain_id), address, payer)
+    info = chains.inspect_contract(chains.open_chain(url, chain_id=chain_id), address, payer)
     fields = attrs.asdict(info)
     if saved is not None:
         fields |= {"deployed_by": saved.payer, "deployed_in_block": saved.block}
@@ -166,7 +166,7 @@ def _print_fields(fields: dict[str, Any], *, as_json: bool) -> None:
         document = {name: str(value) if _is_wei(name, value) else value for name, value in fields.items()}
         click.echo(orjson.dumps(document, option=orjson.OPT_INDENT_2).decode())
         return
-    show_facts({_label(name): _format_value(name, value) for name, value in fields.items()})
+    print_fields({_label(name): _format_value(name, value) for name, value in fields.items()})
 
 
 def _label(name: str) -> str:

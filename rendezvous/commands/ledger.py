@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from rendezvous.settings import RootSettings
 
 #: Exit code of ``migrate --check`` if migrations are pending.
-EXIT_BEHIND: Final = 1
+EXIT_MIGRATIONS_PENDING: Final = 1
 
 
 @click.group(
@@ -50,18 +50,18 @@ def migrate(context: click.Context, /, check: bool, settings: RootSettings) -> N
         if check:
             raise ConfigurationError("--check cannot be used with backup or restore", hint="remove one of them")
         return
-    from rendezvous.ledger.db.migrate import look
     from rendezvous.ledger.db.migrate import migrate as migrate_ledger
+    from rendezvous.ledger.db.migrate import migration_state
 
     with existing_ledger(settings) as (engine, ledger_name):
-        schema = look(engine) if check else migrate_ledger(engine)
+        schema = migration_state(engine) if check else migrate_ledger(engine)
     if not schema.missing:
         click.echo(f"the ledger at {ledger_name} is up to date (schema {schema.present})")
         return
     state = "has no tables yet" if schema.present is None else f"has schema {schema.present}"
     if check:
         click.echo(f"the ledger at {ledger_name} {state}; pending migrations: {', '.join(schema.missing)}")
-        context.exit(EXIT_BEHIND)
+        context.exit(EXIT_MIGRATIONS_PENDING)
     click.echo(f"the ledger at {ledger_name} {state.replace('has', 'had', 1)}; applied {', '.join(schema.missing)}")
 
 

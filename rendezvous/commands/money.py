@@ -14,14 +14,14 @@ import click
 
 from rendezvous.commands.base import (
     apply,
-    find,
+    find_data_directory,
     keystore_of,
     open_node,
+    open_payer,
     options,
     payer_of,
-    paying,
+    print_fields,
     read_money,
-    show_facts,
 )
 from rendezvous.commands.help import Command, Group
 from rendezvous.settings import RootSettings
@@ -94,12 +94,12 @@ def show_wallet(settings: RootSettings) -> None:
     address = payer_of(settings)
     fields = {"address": address, "keystore": str(keystore_of(settings))}
     if settings.rpc is not None:
-        contract = settings.contract or settings.with_contract(find(settings).contract()).contract
+        contract = settings.contract or settings.with_contract(find_data_directory(settings).contract()).contract
         with open_node(settings) as node:
             fields |= {"chain": str(node.number("eth_chainId")), "on chain": show_wei(node.ether(address))}
             if contract is not None:
                 fields |= {"in the contract": show_wei(node.credit(contract, address))}
-    show_facts(fields)
+    print_fields(fields)
 
 
 @wallet.command(
@@ -113,7 +113,7 @@ def resume(settings: RootSettings) -> None:
     """
     from rendezvous.money.ops import ResumeSender
 
-    with paying(settings) as (node, _contract, address):
+    with open_payer(settings) as (node, _contract, address):
         nonce = node.number("eth_getTransactionCount", address, "latest")
     sender = read_money(settings, lambda money: money.sender(address))
     if sender is None or sender.stopped is None:
@@ -152,7 +152,7 @@ def deposit(settings: RootSettings, amount: str) -> None:
     from rendezvous.money.ops import AddIntent, IntentKind
 
     amount_wei = _parse_positive_wei(amount)
-    with paying(settings) as (node, contract, address):
+    with open_payer(settings) as (node, contract, address):
         ether_wei, target_wei = node.ether(address), node.credit(contract, address) + amount_wei
     if amount_wei > ether_wei:
         raise ConfigurationError(f"{address} has {show_wei(ether_wei)}, less than {amount}", hint="send it ether first")
@@ -186,7 +186,7 @@ def withdraw(settings: RootSettings, amount: str, to: str) -> None:
         raise ConfigurationError(
             "--to must be an Ethereum address with an EIP-55 checksum", hint="copy the full address"
         )
-    with paying(settings) as (node, contract, address):
+    with open_payer(settings) as (node, contract, address):
         free_wei = node.credit(contract, address)
     if amount_wei > free_wei:
         raise ConfigurationError(

@@ -16,19 +16,19 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 import orjson
 
-from rendezvous.commands.base import duration_of, find, options
+from rendezvous.commands.base import duration_of, find_data_directory, options
 from rendezvous.commands.help import Command
 from rendezvous.settings import RootSettings
-from swarm.api.address import door_address, key_line
+from swarm.api.address import normalize_root_url, parse_api_key
 from swarm.durations import age
 from swarm.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from swarm.api.http import DoorHttp
+    from swarm.api.http import ApiHttp
 
 #: Size limits for one import request, set below the API's limits.
-PIECE_LINES: Final = 5_000
-PIECE_BYTES: Final = 3 * 1024 * 1024
+MAX_IMPORT_LINES: Final = 5_000
+MAX_IMPORT_BYTES: Final = 3 * 1024 * 1024
 
 
 _required_reason = click.option(
@@ -50,8 +50,8 @@ def _command(*examples: tuple[str, str], name: str | None = None) -> Callable[[C
         )
         @functools.wraps(function, updated=())
         def run(settings: RootSettings, url: str | None, key_file: Path | None, **kwargs: Any) -> Any:
-            with open_door(*_resolve_credentials(settings, url, key_file)) as door:
-                return function(door, **kwargs)
+            with open_api(*_resolve_credentials(settings, url, key_file)) as api:
+                return function(api, **kwargs)
 
         parameters: list[click.Option] = vars(run)["__click_params__"]
         parameters += getattr(function, "__click_params__", [])  # listed first in the help
@@ -60,25 +60,25 @@ def _command(*examples: tuple[str, str], name: str | None = None) -> Callable[[C
     return decorate
 
 
-def open_door(url: str, key: str) -> DoorHttp:
+def open_api(url: str, key: str) -> ApiHttp:
     """Create an API client that authenticates with an operator key."""
-    from swarm.api.http import DoorHttp
+    from swarm.api.http import ApiHttp
 
-    return DoorHttp(url, key, hint="check that the root is running, or pass its --url")
-
-
-def _request(door: DoorHttp, method: str, path: str, body: bytes | None = None) -> dict[str, Any]:
-    from swarm.api.http import data_of
-
-    return data_of(door.send(method, path, body=body), dict[str, Any])
+    return ApiHttp(url, key, hint="check that the root is running, or pass its --url")
 
 
-def _get(door: DoorHttp, path: str) -> dict[str, Any]:
-    return _request(door, "GET", path)
+def _request(api: ApiHttp, method: str, path: str, body: bytes | None = None) -> dict[str, Any]:
+    from swarm.api.http import decode_data
+
+    return decode_data(api.send(method, path, body=body), dict[str, Any])
 
 
-def _post_action(door: DoorHttp, action: str, **body: Any) -> dict[str, Any]:
-    return _request(door, "POST", f"/v1/admin/{action}", orjson.dumps(body))
+def _get(api: ApiHttp, path: str) -> dict[str, Any]:
+    return _request(api, "GET", path)
+
+
+def _post_action(api: ApiHttp, action: str, **body: Any) -> dict[str, Any]:
+    return _request(api, "POST", f"/v1/admin/{action}", orjson.dumps(body))
 
 
 def _resolve_credentials(settings: RootSettings, url: str | None, key_file: Path | None) -> tuple[str, str]:
@@ -89,9 +89,9 @@ def _resolve_credentials(settings: RootSettings, url: str | None, key_file: Path
     """
     from swarm.urls.canonical import is_same
 
-    url = None if url is None else door_address(url)
+    url = None if url is None else normalize_root_url(url)
     if url is None or key_file is None:
-        directory = find(settings)
+        directory = find_data_directory(settings)
         saved_url = directory.swarm.url
         if url is not None and (saved_url is None or not is_same(url, saved_url)):
             key_owner = saved_url or "a root that has never run"
@@ -105,7 +105,7 @@ def _resolve_credentials(settings: RootSettings, url: str | None, key_file: Path
     if url is None:
         raise ConfigurationError("the root's URL is unknown because it has never run", hint="pass --url")
     try:
-        return url.rstrip("/"), key_line(key_file.read_text(errors="replace"))
+        return url.rstrip("/"), parse_api_key(key_file.read_text(errors="replace"))
     except OSError as exc:
         raise ConfigurationError(f"{key_file}: {exc.strerror}", hint="pass an operator key with --key-file") from exc
 
@@ -122,12 +122,12 @@ _job_option = click.option("--job", help="Apply only to this job.")
 @_host_option
 @_job_option
 @_required_reason
-def pause(door: DoorHttp, host: str | None, job: str | None, why: str) -> None:
+def pause(api: ApiHttp, host: str | None, job: str | None, why: str) -> None:
     """Pause the swarm, a host or a job.
 
     No new tasks are granted. Workers can finish the tasks that they already hold.
     """
-    response = _post_action(door, "pause", host=host, job=job, why=why)
+    response = _post_action(api, "pause", host=host, job=job, why=why)
     flags = f" --{response['scope']} {response['name']}" if response.get("name") else ""
     click.echo(f"paused: {_format_target(response)}; to resume, run: swarm-root resume{flags}")
 
@@ -139,9 +139,9 @@ def pause(door: DoorHttp, host: str | None, job: str | None, why: str) -> None:
 @_host_option
 @_job_option
 @_optional_reason
-def resume(door: DoorHttp, host: str | None, job: str | None, why: str) -> None:
+def resume(api: ApiHttp, host: str | None, job: str | None, why: str) -> None:
     """Resume the swarm, a host or a job."""
-    response = _post_action(door, "resume", host=host, job=job, why=why)
+    response = _post_action(api, "resume", host=host, job=job, why=why)
     click.echo(f"resumed: {_format_target(response)}")
 
 
@@ -157,13 +157,13 @@ def _format_target(response: dict[str, Any]) -> str:
 @click.argument("host")
 @click.option("--for", "for_", default="30m", show_default=True, help="Duration of the quarantine.")
 @_required_reason
-def quarantine(door: DoorHttp, worker: str, host: str, for_: str, why: str) -> None:
+def quarantine(api: ApiHttp, worker: str, host: str, for_: str, why: str) -> None:
     """Temporarily exclude a worker from a host.
 
     The worker's active tasks for HOST are requeued. WORKER is an Ethereum address, or ADDRESS:INSTANCE if several
     workers share the address.
     """
-    response = _post_action(door, "quarantine", worker=worker, host=host, for_s=duration_of(for_, "--for"), why=why)
+    response = _post_action(api, "quarantine", worker=worker, host=host, for_s=duration_of(for_, "--for"), why=why)
     requeued = response.get("requeued", 0)
     click.echo(f"{response['worker']} is quarantined from {response['host']}; tasks requeued: {requeued}")
 
@@ -172,9 +172,9 @@ def quarantine(door: DoorHttp, worker: str, host: str, for_: str, why: str) -> N
 @click.argument("worker")
 @click.argument("host")
 @_optional_reason
-def unquarantine(door: DoorHttp, worker: str, host: str, why: str) -> None:
+def unquarantine(api: ApiHttp, worker: str, host: str, why: str) -> None:
     """Lift a worker's quarantine on a host."""
-    response = _post_action(door, "unquarantine", worker=worker, host=host, why=why)
+    response = _post_action(api, "unquarantine", worker=worker, host=host, why=why)
     host = response["host"]
     click.echo(f"{response['worker']} is no longer quarantined from {'all sites' if host == '*' else host}")
 
@@ -186,25 +186,25 @@ def unquarantine(door: DoorHttp, worker: str, host: str, why: str) -> None:
 @click.argument("host")
 @click.option("--end", is_flag=True, help="Remove the limit.")
 @_required_reason
-def apart(door: DoorHttp, host: str, end: bool, why: str) -> None:
+def apart(api: ApiHttp, host: str, end: bool, why: str) -> None:
     """Limit a host to one worker per network.
 
     No two workers in the same IPv4 /24 or IPv6 /48 network will hold tasks for HOST at the same time (anti-affinity).
     """
-    response = _post_action(door, "apart", host=host, apart=not end, why=why)
+    response = _post_action(api, "apart", host=host, apart=not end, why=why)
     limit = "one worker" if response["apart"] else "any number of workers"
     click.echo(f"{response['host']}: {limit} per network")
 
 
 @_command(("list the rules, with their authors and reasons", "swarm-root rules"))
-def rules(door: DoorHttp) -> None:
+def rules(api: ApiHttp) -> None:
     """List active operator rules.
 
     Rules are pauses, approved versions, per-network limits and quarantines.
     """
     cursor: str | None = ""
     while cursor is not None:
-        page = _get(door, f"/v1/rules{cursor}")
+        page = _get(api, f"/v1/rules{cursor}")
         for rule in page["items"]:
             targets = [rule[field] for field in ("worker", "host", "job", "name", "version") if field in rule]
             remaining = age(rule["left_s"]) if "left_s" in rule else ""
@@ -214,15 +214,15 @@ def rules(door: DoorHttp) -> None:
 
 
 @_command(("show the current state", "swarm-root policy"))
-def policy(door: DoorHttp) -> None:
+def policy(api: ApiHttp) -> None:
     """Show quarantines, profiles and success rates.
 
     Success rates are grouped by worker and executor version.
     """
-    report = _get(door, "/v1/admin/policy")
+    report = _get(api, "/v1/admin/policy")
     page = report
     while page.get("next") is not None:
-        page = _get(door, f"/v1/admin/policy?cursor={page['next']}")
+        page = _get(api, f"/v1/admin/policy?cursor={page['next']}")
         for name in ("quarantines", "profiles", "versions"):
             report[name] += page[name]
     for entry in report["quarantines"]:
@@ -253,13 +253,13 @@ def policy(door: DoorHttp) -> None:
 @click.argument("version")
 @click.option("--withdraw", is_flag=True, help="Withdraw the approval.")
 @_required_reason
-def approve_version(door: DoorHttp, name: str, version: str, withdraw: bool, why: str) -> None:
+def approve_version(api: ApiHttp, name: str, version: str, withdraw: bool, why: str) -> None:
     """Grant tasks only to approved versions.
 
     Pass `worker` to approve a version of the worker program, or a task kind to approve a version of its executor. If no
     version is approved, all versions are allowed.
     """
-    response = _post_action(door, "approve-version", name=name, version=version, approved=not withdraw, why=why)
+    response = _post_action(api, "approve-version", name=name, version=version, approved=not withdraw, why=why)
     versions = response.get("versions", [])
     for warning in response.get("warnings", []):
         click.echo(f"warning: {warning}", err=True)
@@ -274,12 +274,12 @@ def approve_version(door: DoorHttp, name: str, version: str, withdraw: bool, why
 @click.argument("tasks", nargs=-1, required=True, metavar="TASK...")
 @click.option("--retry", is_flag=True, help="Retry the task later if it has attempts left.")
 @_required_reason
-def fail(door: DoorHttp, tasks: tuple[str, ...], retry: bool, why: str) -> int:
+def fail(api: ApiHttp, tasks: tuple[str, ...], retry: bool, why: str) -> int:
     """Mark tasks as failed.
 
     Workers that are running them are notified immediately.
     """
-    response = _post_action(door, "fail", tasks=tasks, why=why, retry=retry)
+    response = _post_action(api, "fail", tasks=tasks, why=why, retry=retry)
     errors = 0
     for outcome in response["tasks"]:
         error = outcome.get("error")
@@ -294,33 +294,33 @@ def fail(door: DoorHttp, tasks: tuple[str, ...], retry: bool, why: str) -> int:
 )
 @click.argument("owner")
 @_required_reason
-def revoke(door: DoorHttp, owner: str, why: str) -> None:
+def revoke(api: ApiHttp, owner: str, why: str) -> None:
     """Revoke a user's or worker's access immediately.
 
     OWNER is the name of a requester or operator, or a worker's address. All of its keys are revoked. A revoked worker
     exits with code 5 and cannot enrol again until you `admit` it. To give a user a new key, use `keys add`.
     """
-    response = _post_action(door, "revoke", owner=owner, why=why)
+    response = _post_action(api, "revoke", owner=owner, why=why)
     click.echo("keys revoked: {keys}; sessions closed: {sessions}; tasks requeued: {requeued}".format(**response))
 
 
 @_command(("readmit a repaired worker", 'swarm-root admit 0x71C… --why "new disk"'))
 @click.argument("address")
 @_required_reason
-def admit(door: DoorHttp, address: str, why: str) -> None:
+def admit(api: ApiHttp, address: str, why: str) -> None:
     """Allow a revoked worker to enrol again.
 
     Like any new worker, it needs a join link.
     """
-    _post_action(door, "admit", owner=address, why=why)
+    _post_action(api, "admit", owner=address, why=why)
     click.echo(f"{address} may enrol again")
 
 
 @_command(("show recent actions", "swarm-root history"), ("show more", "swarm-root history --limit 200"))
 @click.option("--limit", type=click.IntRange(1, 500), default=20, show_default=True, help="Maximum number of entries.")
-def history(door: DoorHttp, limit: int) -> None:
+def history(api: ApiHttp, limit: int) -> None:
     """Show the audit log of operator actions, newest first."""
-    items = _get(door, f"/v1/admin/acts?limit={limit}")["items"]
+    items = _get(api, f"/v1/admin/acts?limit={limit}")["items"]
     if not items:
         click.echo("No operator actions yet.", err=True)
     for entry in items:
@@ -328,12 +328,12 @@ def history(door: DoorHttp, limit: int) -> None:
 
 
 @_command(("check for problems", "swarm-root alerts"))
-def alerts(door: DoorHttp) -> None:
+def alerts(api: ApiHttp) -> None:
     """List active alerts and suggested fixes.
 
     To be notified of alerts, run the root with --alert-webhook.
     """
-    active = _get(door, "/v1/alerts")["items"]
+    active = _get(api, "/v1/alerts")["items"]
     for alert in active:
         click.echo(f"{_format_time(alert['since'])}\t{alert['code']}\t{alert.get('subject', '')}\t{alert['message']}")
         click.echo(f"\t{alert['hint']}")
@@ -342,12 +342,12 @@ def alerts(door: DoorHttp) -> None:
 
 
 @_command(("get a link to open in any browser", "swarm-root dashboard"))
-def dashboard(door: DoorHttp) -> None:
+def dashboard(api: ApiHttp) -> None:
     """Print a login link for the dashboard.
 
     The link works once and expires after a few minutes.
     """
-    response = _request(door, "POST", "/login-links")
+    response = _request(api, "POST", "/login-links")
     click.echo(response["url"])
     click.echo(f"this link works once and expires in {response['for_s'] / 60:.0f} minutes", err=True)
 
@@ -358,9 +358,9 @@ def queue() -> None:
 
 
 @_command(("summarise the queue", "swarm-root queue show"), name="show")
-def show_queue(door: DoorHttp) -> None:
+def show_queue(api: ApiHttp) -> None:
     """Show the queue's size, age and hosts."""
-    response = _get(door, "/v1/queue")
+    response = _get(api, "/v1/queue")
     for name in ("pending", "waiting", "active", "oldest_ready_s"):
         if response.get(name) is not None:
             click.echo(f"{name}\t{response[name]}")
@@ -369,12 +369,12 @@ def show_queue(door: DoorHttp) -> None:
 
 
 @_command(("export to a file", "swarm-root queue export > queue.jsonl"), name="export")
-def export_queue(door: DoorHttp) -> None:
+def export_queue(api: ApiHttp) -> None:
     """Write queued tasks to standard output as JSON Lines.
 
     Each line contains a task with its ID, job and owner.
     """
-    with door.stream("GET", "/v1/queue/export") as response:
+    with api.stream("GET", "/v1/queue/export") as response:
         for chunk in response.iter_bytes():
             sys.stdout.buffer.write(chunk)
 
@@ -385,14 +385,14 @@ def export_queue(door: DoorHttp) -> None:
     name="import",
 )
 @click.argument("file", type=click.File("rb"))
-def import_queue(door: DoorHttp, file: Any) -> int:
+def import_queue(api: ApiHttp, file: Any) -> int:
     """Submit tasks from a JSON Lines file.
 
     Owners and jobs are preserved. Importing a file twice does not create duplicates.
     """
     created = duplicates = rejected = offset = 0
     for lines in _batch_lines(file):
-        response = _request(door, "POST", "/v1/queue/import", b"".join(lines))
+        response = _request(api, "POST", "/v1/queue/import", b"".join(lines))
         created, duplicates = created + response["created"], duplicates + response["duplicates"]
         rejected += response["refused"]
         for error in response.get("faults", []):
@@ -411,7 +411,7 @@ def _batch_lines(file: Iterable[bytes]) -> Iterator[list[bytes]]:
     batch: list[bytes] = []
     size_bytes = 0
     for line in file:
-        if batch and (len(batch) >= PIECE_LINES or size_bytes + len(line) > PIECE_BYTES):
+        if batch and (len(batch) >= MAX_IMPORT_LINES or size_bytes + len(line) > MAX_IMPORT_BYTES):
             yield batch
             batch, size_bytes = [], 0
         batch.append(line)

@@ -1,7 +1,7 @@
 """Request handling for the dashboard: authentication, forms, error pages and security headers.
 
-The browser polls live pages and updates them in place. Each is cached per key and URL for ``SHARED_S``, so twenty open
-windows put no more load on the root than one.
+The browser polls live pages and updates them in place. Each is cached per key and URL for ``PAGE_CACHE_TTL_S``, so
+twenty open windows put no more load on the root than one.
 """
 
 from __future__ import annotations
@@ -21,31 +21,31 @@ import structlog
 from aiohttp import web
 
 from rendezvous.api.http.auth import bearer, digest_of
-from rendezvous.api.http.envelope import STATUS_OF, data, refusal_of, refused
+from rendezvous.api.http.envelope import STATUS_OF, data_response, error_response, refusal_of
 from rendezvous.api.http.rate_limit import client_address
 from rendezvous.api.http.request import Caller
-from rendezvous.api.resources import Door
-from rendezvous.cache import Shared
-from rendezvous.dashboard.login import LINK_S, LOGIN_S, Logins, comes_from_us, comes_over_tls
-from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, Reply, address
+from rendezvous.api.resources import ApiServer
+from rendezvous.cache import AsyncCache
+from rendezvous.dashboard.login import LINK_TTL_S, LOGIN_TTL_S, Logins, is_https, is_same_origin
+from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, Reply, page_url
 from rendezvous.dashboard.rendering import render, static_digest, static_file
 from rendezvous.dashboard.routes import PAGES
 from rendezvous.ledger.models.admin_ops import UseLoginLink
 from swarm.errors import SwarmError
 from swarm.model import Refusal, RefusalCode, Role
-from swarm.wire import Answer, check_storable
+from swarm.wire import Response, check_storable
 
 log = structlog.get_logger()
 
 #: Lifetime of a cached live page.
-SHARED_S: Final = 1.0
+PAGE_CACHE_TTL_S: Final = 1.0
 #: Time limit for receiving a form's body.
 FORM_TIMEOUT_S: Final = 30.0
 #: The cookie that carries a flash message across a redirect.
 NOTICE_COOKIE: Final = "swarm_notice"
-NOTICE_S: Final = 30
+NOTICE_TTL_S: Final = 30
 MAX_NOTICE_CHARS: Final = 1_000
-DEFECT_LOGGED_EVERY_S: Final = 3600.0
+ERROR_LOG_INTERVAL_S: Final = 3600.0
 #: Forbid third-party resources and framing. The referrer policy lets browsers send ``Origin`` with our own forms.
 HEADERS: Final = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
@@ -56,18 +56,18 @@ HEADERS: Final = {
 }
 
 
-class LoginLink(Answer, frozen=True):
+class LoginLink(Response, frozen=True):
     """A single-use login URL and its lifetime in seconds."""
 
     url: str
     for_s: float
 
 
-def add_dashboard(app: web.Application, door: Door) -> None:
+def add_dashboard(app: web.Application, server: ApiServer) -> None:
     """Add the dashboard's routes to the API application."""
-    dashboard = Dashboard(door)
+    dashboard = Dashboard(server)
     for route in PAGES:
-        app.router.add_route(route.method, route.path, partial(dashboard.answer, route))
+        app.router.add_route(route.method, route.path, partial(dashboard.handle, route))
     app.router.add_get("/static/{digest}/{name}", dashboard.static)
     app.router.add_post("/login", dashboard.log_in)
     app.router.add_get("/login/{secret}", dashboard.offer_login)
@@ -78,16 +78,16 @@ def add_dashboard(app: web.Application, door: Door) -> None:
 class Dashboard:
     """The dashboard's request handlers."""
 
-    def __init__(self, door: Door) -> None:
-        self._server: Final = door
-        self._logins: Final = Logins(door.site.charter, clock=door.wall)
+    def __init__(self, server: ApiServer) -> None:
+        self._server: Final = server
+        self._logins: Final = Logins(server.publisher.charter, clock=server.wall)
         #: (route, file, line) of an unexpected error → its reference and the earliest time to log it again.
         self._logged_errors: Final[dict[tuple[str | None, str, int | None], tuple[str, float]]] = {}
-        self._page_cache: Final = Shared[tuple[str, int]](for_s=SHARED_S, clock=door.clock)
+        self._page_cache: Final = AsyncCache[tuple[str, int]](ttl_s=PAGE_CACHE_TTL_S, clock=server.clock)
 
     # ── pages ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    async def answer(self, route: PageRoute, request: web.Request) -> web.StreamResponse:
+    async def handle(self, route: PageRoute, request: web.Request) -> web.StreamResponse:
         """Handle a page request or form submission."""
         caller = await self._authenticate(request)
         if isinstance(caller, Refusal):
@@ -152,19 +152,19 @@ class Dashboard:
         """Return a page's HTML and status, or those of an error page if rendering fails."""
         root = _relative_root(request)
         context: dict[str, Any] = {
-            "swarm": self._server.site.charter.name,
+            "swarm": self._server.publisher.charter.name,
             "caller": caller,
             "csrf": None if caller is None else self._logins.token(caller.digest),
             "notice": notice,
             "tabs": [
                 (route.tab, route.path)
                 for route in PAGES
-                if route.tab and (not route.is_paid or self._server.site.payer is not None)
+                if route.tab and (not route.is_paid or self._server.publisher.payer is not None)
             ],
             "path": request.path,
             "now": self._server.wall(),
             "root": root,
-            "link": lambda *parts, **queries: root + address(*map(str, parts), **queries),
+            "link": lambda *parts, **queries: root + page_url(*map(str, parts), **queries),
             "static": lambda name: f"{root}static/{static_digest()}/{name}",
         }
         # Render in a thread so that worker polls are not delayed. The first page takes about 100 ms.
@@ -187,7 +187,7 @@ class Dashboard:
         now = self._server.clock()
         reference, next_log_at = self._logged_errors.get(location, (secrets.token_hex(4), now))
         if now >= next_log_at:
-            self._logged_errors[location] = reference, now + DEFECT_LOGGED_EVERY_S
+            self._logged_errors[location] = reference, now + ERROR_LOG_INTERVAL_S
             log.exception("page_failed", reference=reference, method=request.method, path=request.path)
         message = f"internal error; search the root's log for reference {reference}"
         return Refusal(RefusalCode.INTERNAL, message)
@@ -197,7 +197,7 @@ class Dashboard:
         response = web.Response(status=303, headers={**HEADERS, "Location": root + redirect.to})
         if redirect.notice:
             notice = quote(redirect.notice[:MAX_NOTICE_CHARS])
-            response.set_cookie(NOTICE_COOKIE, notice, max_age=NOTICE_S, httponly=True, samesite="Strict")
+            response.set_cookie(NOTICE_COOKIE, notice, max_age=NOTICE_TTL_S, httponly=True, samesite="Strict")
         return response
 
     async def static(self, request: web.Request) -> web.Response:
@@ -236,7 +236,7 @@ class Dashboard:
 
     def _passes_csrf_check(self, request: web.Request, form: Mapping[str, str], caller: Caller) -> bool:
         has_token = hmac.compare_digest(form.get("csrf", "").encode(), self._logins.token(caller.digest).encode())
-        return has_token and comes_from_us(request, self._server.site.doors())
+        return has_token and is_same_origin(request, self._server.publisher.root_urls())
 
     async def _login_page(self, request: web.Request, refusal: Refusal, *, to: str | None = None) -> web.Response:
         """Return the login form, or an error page if logging in would not help."""
@@ -256,7 +256,7 @@ class Dashboard:
             return await self._login_page(request, form)
         client_ip = client_address(request, self._server.trusted_proxies)
         refusal = self._server.limiter.charge_address(client_ip)
-        if refusal is None and not comes_from_us(request, self._server.site.doors()):
+        if refusal is None and not is_same_origin(request, self._server.publisher.root_urls()):
             refusal = Refusal(RefusalCode.FORBIDDEN, "the login request came from another site; use this form instead")
         if refusal is None:
             caller = await self._authenticate_form(request, form)
@@ -266,10 +266,10 @@ class Dashboard:
                 response.set_cookie(
                     self._logins.cookie,
                     self._logins.new(caller.digest),
-                    max_age=int(LOGIN_S),
+                    max_age=int(LOGIN_TTL_S),
                     httponly=True,
                     samesite="Strict",
-                    secure=comes_over_tls(request),
+                    secure=is_https(request),
                 )
                 return response
             refusal = caller
@@ -300,14 +300,14 @@ class Dashboard:
         if isinstance(caller, Caller):
             caller = await self._get_operator(caller.digest)
         if isinstance(caller, Refusal):
-            return refused(self._server.charge_address(request) or caller)
-        url = f"{self._server.site.charter.doors[0]}/login/{self._logins.new_link(caller.digest)}"
-        return data(LoginLink(url=url, for_s=LINK_S), request=request)
+            return error_response(self._server.charge_address(request) or caller)
+        url = f"{self._server.publisher.charter.root_urls[0]}/login/{self._logins.new_link(caller.digest)}"
+        return data_response(LoginLink(url=url, for_s=LINK_TTL_S), request=request)
 
     async def log_out(self, request: web.Request) -> web.Response:
         """Delete the login cookie."""
         response = self._redirect(request, Redirect(""))
-        if comes_from_us(request, self._server.site.doors()):
+        if is_same_origin(request, self._server.publisher.root_urls()):
             response.del_cookie(self._logins.cookie)
         return response
 

@@ -13,8 +13,8 @@ from functools import partial
 import attrs
 
 from rendezvous.api.http.envelope import STATUS_OF, or_refusal
-from rendezvous.api.resources import Door
-from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, address
+from rendezvous.api.resources import ApiServer
+from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, page_url
 from swarm.model import Refusal, RefusalCode
 
 #: An action's query parameters or form fields.
@@ -51,16 +51,16 @@ class Action:
     fields: tuple[str, ...]
     button: str
     title: str
-    explains: str
+    description: str
     command: str | None = None
-    run: Callable[[Door, PageRequest], Awaitable[str | Refusal]]
+    run: Callable[[ApiServer, PageRequest], Awaitable[str | Refusal]]
     choices: tuple[Choice, ...] = ()
-    needs_why: bool = True
-    has_why: bool = True
-    is_hard: bool = False
+    requires_reason: bool = True
+    has_reason: bool = True
+    is_destructive: bool = False
 
 
-def confirmed(*actions: Action) -> tuple[PageRoute, ...]:
+def action_routes(*actions: Action) -> tuple[PageRoute, ...]:
     """Return the GET and POST routes for these actions."""
     return tuple(
         PageRoute(path=f"/do/{action.name}", method=method, handler=partial(handler, action))
@@ -69,21 +69,21 @@ def confirmed(*actions: Action) -> tuple[PageRoute, ...]:
     )
 
 
-async def _show_form(action: Action, door: Door, request: PageRequest) -> Page:
-    del door
+async def _show_form(action: Action, server: ApiServer, request: PageRequest) -> Page:
+    del server
     return _form_page(action, request.http.query)
 
 
-async def _run_action(action: Action, door: Door, request: PageRequest) -> Page | Redirect:
+async def _run_action(action: Action, server: ApiServer, request: PageRequest) -> Page | Redirect:
     """Run the action and redirect back, or show the form again with the error."""
     if missing := [field for field in action.fields if not request.form.get(field)]:
         return _form_page(
             action, request.form, error=Refusal(RefusalCode.BAD_REQUEST, f"missing form field: {missing[0]}")
         )
-    result = await or_refusal(action.run(door, request))
+    result = await or_refusal(action.run(server, request))
     if isinstance(result, Refusal):
         return _form_page(action, request.form, error=result)
-    return Redirect(address(*request.form.get("back", "").split("/")), result)
+    return Redirect(page_url(*request.form.get("back", "").split("/")), result)
 
 
 def _form_page(action: Action, form: Form, error: Refusal | None = None) -> Page:
@@ -105,5 +105,5 @@ def _format_command(action: Action, params: Form) -> str | None:
     if action.command is None:
         return None
     return action.command.format(**{name: shlex.quote(value) for name, value in params.items()}) + (
-        ' --why "…"' if action.has_why else ""
+        ' --why "…"' if action.has_reason else ""
     )

@@ -5,23 +5,23 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from rendezvous.api.resources import Door
-from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, address
+from rendezvous.api.resources import ApiServer
+from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, page_url
 from rendezvous.ledger.models.ops import Replay
 from swarm.model import Reason, Refusal, TaskId
 
 if TYPE_CHECKING:
     from rendezvous.ledger.reader import LedgerReader
 
-A_PAGE: Final = 50
-SITES_SHOWN: Final = 12
+PAGE_SIZE: Final = 50
+MAX_SITES: Final = 12
 #: Tasks retried per ledger operation. Worker polls are served between batches.
-A_BATCH: Final = 500
+RETRY_BATCH_SIZE: Final = 500
 #: Time limit for one retry request. The page that it returns submits the next request.
-STEP_S: Final = 1.0
+RETRY_STEP_S: Final = 1.0
 
 #: An explanation of each failure reason, with advice on retrying.
-MEANING: Final[Mapping[str, str]] = {
+EXPLANATIONS: Final[Mapping[str, str]] = {
     Reason.DNS: "The host name could not be resolved. Check it, then retry.",
     Reason.CONNECT: "The connection failed. Retry when the site is back up.",
     Reason.TIMEOUT: "The request timed out. Retry when the site is less busy.",
@@ -49,34 +49,34 @@ MEANING: Final[Mapping[str, str]] = {
 }
 
 
-async def failed(door: Door, request: PageRequest) -> Page:
+async def failed(server: ApiServer, request: PageRequest) -> Page:
     """Show the number of failed tasks per reason."""
     del request
 
     def load(reader: LedgerReader) -> list[Any]:
         return [(group, reader.dead_letters_by_site(group.reason, 3)) for group in reader.dead_letters()]
 
-    return Page("failed.html", {"groups": await door.ledger.read(load), "explanations": MEANING})
+    return Page("failed.html", {"groups": await server.ledger.read(load), "explanations": EXPLANATIONS})
 
 
-async def failed_for(door: Door, request: PageRequest) -> Page:
+async def failed_for(server: ApiServer, request: PageRequest) -> Page:
     """List the tasks that failed for one reason, optionally filtered by site."""
     reason, host = request.path("reason"), request.query("host") or None
 
     def load(reader: LedgerReader) -> dict[str, Any]:
-        tasks, after = reader.failed_tasks(reason, host=host, after=request.query("after") or None, limit=A_PAGE)
+        tasks, after = reader.failed_tasks(reason, host=host, after=request.query("after") or None, limit=PAGE_SIZE)
         views = [reader.task(task) for task in tasks]
         return {
             "tasks": [view for view in views if view is not None],
             "next": after,
-            "sites": reader.dead_letters_by_site(reason, SITES_SHOWN),
+            "sites": reader.dead_letters_by_site(reason, MAX_SITES),
         }
 
-    values = {"reason": reason, "host": host, "explanation": MEANING.get(reason, "")}
-    return Page("failed_for.html", {**await door.ledger.read(load), **values})
+    values = {"reason": reason, "host": host, "explanation": EXPLANATIONS.get(reason, "")}
+    return Page("failed_for.html", {**await server.ledger.read(load), **values})
 
 
-async def retry(door: Door, request: PageRequest) -> Page | Redirect | Refusal:
+async def retry(server: ApiServer, request: PageRequest) -> Page | Redirect | Refusal:
     """Requeue the tasks that failed for one reason. If time runs out, return a page that continues the retry."""
     reason, host = request.path("reason"), request.form.get("host") or None
     form = request.form
@@ -84,12 +84,12 @@ async def retry(door: Door, request: PageRequest) -> Page | Redirect | Refusal:
     after: str | None = request.form.get("after") or None
 
     def load_batch(reader: LedgerReader) -> tuple[list[TaskId], str | None]:
-        return reader.failed_tasks(reason, host=host, after=after, limit=A_BATCH)
+        return reader.failed_tasks(reason, host=host, after=after, limit=RETRY_BATCH_SIZE)
 
-    started_at = door.clock()
-    while door.clock() - started_at < STEP_S:
-        tasks, after = await door.ledger.read(load_batch)
-        results = await door.ledger.call(Replay(owner=None, who=request.caller.owner, tasks=tuple(tasks)))
+    started_at = server.clock()
+    while server.clock() - started_at < RETRY_STEP_S:
+        tasks, after = await server.ledger.read(load_batch)
+        results = await server.ledger.call(Replay(owner=None, who=request.caller.owner, tasks=tuple(tasks)))
         rejected = sum(isinstance(result.outcome, Refusal) for result in results)
         counts["refused"] += rejected
         counts["done"] += len(results) - rejected
@@ -97,7 +97,7 @@ async def retry(door: Door, request: PageRequest) -> Page | Redirect | Refusal:
             notice = f"{counts['done']} tasks requeued"
             if counts["refused"]:
                 notice += f"; {counts['refused']} rejected because a newer task replaced them or they cannot be funded"
-            return Redirect(address("failed"), notice)
+            return Redirect(page_url("failed"), notice)
     return Page("retrying.html", {"reason": reason, "host": host, "after": after, **counts})
 
 

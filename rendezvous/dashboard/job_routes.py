@@ -6,22 +6,22 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from rendezvous.api.resources import Door
+from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard import jobs, rows, start, tasks
-from rendezvous.dashboard.confirmation import Action, confirmed
+from rendezvous.dashboard.confirmation import Action, action_routes
 from rendezvous.dashboard.page import PageRequest, PageRoute
 from rendezvous.ledger.models.ops import Cancel, Replay
 from swarm.model import Refusal
 
 
 async def _cancel_or_retry(
-    op: Callable[..., Cancel | Replay], verb: str, door: Door, request: PageRequest
+    op: Callable[..., Cancel | Replay], verb: str, server: ApiServer, request: PageRequest
 ) -> str | Refusal:
     form = request.form
     target: dict[str, Any] = {"job": form["job"]} if "job" in form else {"tasks": (form["task"],)}
-    if "job" in form and not await door.ledger.read(lambda reader: reader.has_job(form["job"])):
-        return jobs.no_job(form["job"])
-    results = await door.ledger.call(op(owner=None, who=request.caller.owner, **target))
+    if "job" in form and not await server.ledger.read(lambda reader: reader.has_job(form["job"])):
+        return jobs.job_not_found(form["job"])
+    results = await server.ledger.call(op(owner=None, who=request.caller.owner, **target))
     refusals = [result.outcome for result in results if isinstance(result.outcome, Refusal)]
     if refusals and len(refusals) == len(results):
         return refusals[0]
@@ -35,21 +35,21 @@ def _actions(noun: str, cancel_text: str, retry_text: str) -> tuple[Action, Acti
         fields=(noun,),
         button="Cancel",
         title=f"Cancel {noun} {{{noun}}}?",
-        explains=cancel_text,
+        description=cancel_text,
         command=f"swarm cancel {{{noun}}}",
         run=partial(_cancel_or_retry, Cancel, "cancelled"),
-        has_why=False,
-        is_hard=True,
+        has_reason=False,
+        is_destructive=True,
     )
     retry = Action(
         name=f"retry-{noun}",
         fields=(noun,),
         button="Retry",
         title=f"Retry {noun} {{{noun}}}?",
-        explains=f"{retry_text} with the attempt count reset.",
+        description=f"{retry_text} with the attempt count reset.",
         command=f"swarm retry {{{noun}}}",
         run=partial(_cancel_or_retry, Replay, "requeued"),
-        has_why=False,
+        has_reason=False,
     )
     return cancel, retry
 
@@ -59,13 +59,13 @@ JOBS: Final[tuple[PageRoute, ...]] = (
     PageRoute(path="/jobs/{id}", handler=jobs.job, live=True),
     PageRoute(path="/jobs/{id}/rows", handler=rows.rows),
     PageRoute(path="/jobs/{id}/rows/{shape}", handler=rows.download),
-    PageRoute(path="/jobs/{id}/rules", handler=start.ask_rules),
+    PageRoute(path="/jobs/{id}/rules", handler=start.rules_form),
     PageRoute(path="/jobs/{id}/rules", handler=start.change_rules, method="POST"),
     PageRoute(path="/tasks", handler=tasks.tasks),
     PageRoute(path="/tasks/{id}", handler=tasks.task, live=True),
     PageRoute(path="/start", handler=start.form),
     PageRoute(path="/start", handler=start.start, method="POST"),
-    *confirmed(
+    *action_routes(
         *_actions(
             "job",
             "All unfinished tasks will be cancelled. This cannot be undone. Existing results are kept.",

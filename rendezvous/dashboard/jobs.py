@@ -8,9 +8,9 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final
 
-from rendezvous.api.requester.tasks import WhyView, why_waits
-from rendezvous.api.resources import Door
-from rendezvous.dashboard.failures import MEANING
+from rendezvous.api.requester.tasks import WhyView, explain_task
+from rendezvous.api.resources import ApiServer
+from rendezvous.dashboard.failures import EXPLANATIONS
 from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.progress import chart_of, forecasts
 from rendezvous.ledger.reader import LedgerReader
@@ -19,45 +19,45 @@ from rendezvous.policy.pauses import Scope
 from swarm.forecast import Forecast
 from swarm.model import Refusal, RefusalCode
 from swarm.urls.skips import explain
-from swarm.wire import REQUEST, AcceptedBy, CrawlRules, JobView, OnDrop
+from swarm.wire import REQUEST_DIGEST_KEY, AcceptedBy, CrawlRules, JobView, OnDrop
 
-A_PAGE: Final = 25
+PAGE_SIZE: Final = 25
 #: Maximum number of jobs scanned to fill one page of a filtered list.
-MOST_LOOKED_AT: Final = 1_000
+MAX_SCANNED_JOBS: Final = 1_000
 #: Number of sites for which the page explains why the next task is waiting.
-SITES_ASKED: Final = 3
-SITES_SHOWN: Final = 20
+MAX_EXPLAINED_SITES: Final = 3
+MAX_SITES: Final = 20
 STATES: Final = {"": "All", "running": "Running", "ended": "Finished"}
 
 
-def no_job(job: str) -> Refusal:
+def job_not_found(job: str) -> Refusal:
     return Refusal(RefusalCode.NOT_FOUND, f"job {job[:40]} not found")
 
 
-async def jobs(door: Door, request: PageRequest) -> Page:
+async def jobs(server: ApiServer, request: PageRequest) -> Page:
     """List jobs, newest first."""
     state, owner = request.query("state"), request.query("owner")
-    now = door.wall()
+    now = server.wall()
 
     def load(reader: LedgerReader) -> dict[str, Any]:
         matches: list[JobView] = []
         cursor: str | None = request.query("cursor") or None
-        for _ in range(0, MOST_LOOKED_AT, A_PAGE):
-            page = reader.jobs(owner or None, cursor, A_PAGE - len(matches))
+        for _ in range(0, MAX_SCANNED_JOBS, PAGE_SIZE):
+            page = reader.jobs(owner or None, cursor, PAGE_SIZE - len(matches))
             matches += [job for job in page.items if state not in STATES or not state or job.done == (state == "ended")]
             cursor = page.next
-            if cursor is None or len(matches) == A_PAGE:
+            if cursor is None or len(matches) == PAGE_SIZE:
                 break
         paused = {pause.name for pause in reader.pauses() if pause.scope is Scope.JOB}
         return {"jobs": matches, "next": cursor, "forecasts": forecasts(reader, matches, now=now), "paused": paused}
 
     filters = {"state": state, "owner": owner, "states": STATES}
-    return Page("jobs.html", {**await door.ledger.read(load), **filters})
+    return Page("jobs.html", {**await server.ledger.read(load), **filters})
 
 
-async def job(door: Door, request: PageRequest) -> Page | Refusal:
+async def job(server: ApiServer, request: PageRequest) -> Page | Refusal:
     """Show a job's progress, queued sites, fields, failures and skipped links."""
-    job_id, now = request.path("id"), door.wall()
+    job_id, now = request.path("id"), server.wall()
 
     def load(reader: LedgerReader) -> dict[str, Any] | None:
         view = reader.job(job_id)
@@ -70,18 +70,18 @@ async def job(door: Door, request: PageRequest) -> Page | Refusal:
             "job": view,
             "forecast": Forecast(samples, slowest_s=slowest_s(sites)),
             "chart": chart_of(samples),
-            "sites": sites[:SITES_SHOWN],
+            "sites": sites[:MAX_SITES],
             "failures": reader.failures(job_id) if view.counts.get("failed") else [],
             "pause": next((rule for rule in reader.pauses() if rule.scope is Scope.JOB and rule.name == job_id), None),
             "spec": first[0].spec if first else {},
             "fields": reader.fields(job_id) if first and first[0].spec.get("extract") else None,
         }
 
-    context = await door.ledger.read(load)
+    context = await server.ledger.read(load)
     if context is None:
-        return no_job(job_id)
-    next_tasks = [] if context["pause"] else [site.task for site in context["sites"][:SITES_ASKED]]
-    diagnoses = await asyncio.gather(*map(partial(why_waits, door, owner=None), next_tasks))
+        return job_not_found(job_id)
+    next_tasks = [] if context["pause"] else [site.task for site in context["sites"][:MAX_EXPLAINED_SITES]]
+    diagnoses = await asyncio.gather(*map(partial(explain_task, server, owner=None), next_tasks))
     view: JobView = context["job"]
     return Page(
         "job.html",
@@ -90,7 +90,7 @@ async def job(door: Door, request: PageRequest) -> Page | Refusal:
             "wait_reasons": {
                 diagnosis.task: _describe_wait(diagnosis) for diagnosis in diagnoses if isinstance(diagnosis, WhyView)
             },
-            "explanations": MEANING,
+            "explanations": EXPLANATIONS,
             "explain_skip": explain,
             "command": None
             if view.crawl is None
@@ -129,6 +129,6 @@ def crawl_command(
         ),
         *((("--on-drop", on_drop),) if on_drop == "pause" else ()),
         *((("--acceptance", acceptance),) if acceptance == "spot-check" else ()),
-        *((("--header", "@FILE"),) if REQUEST in spec else ()),
+        *((("--header", "@FILE"),) if REQUEST_DIGEST_KEY in spec else ()),
     ]
     return shlex.join(["swarm", "crawl", *rules.start, *(part for option in options for part in option)])

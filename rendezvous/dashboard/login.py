@@ -19,8 +19,8 @@ from aiohttp import web
 
 from rendezvous.api.bootstrap import Charter
 
-LOGIN_S: Final = 7 * 86_400.0
-LINK_S: Final = 600.0
+LOGIN_TTL_S: Final = 7 * 86_400.0
+LINK_TTL_S: Final = 600.0
 _DIGEST_BYTES: Final = 32
 _STAMP_BYTES: Final = 8
 #: Distinguishes links created in the same second. This length also avoids base64 padding, which terminals do not treat
@@ -44,7 +44,7 @@ class Logins:
 
     def new(self, key: bytes) -> str:
         """Create a login cookie for an API key hash."""
-        return self._sign(b"login", key, LOGIN_S)
+        return self._sign(b"login", key, LOGIN_TTL_S)
 
     def key_of(self, cookie: str) -> bytes | None:
         """Return the API key hash in a cookie, or None if the cookie is invalid or expired."""
@@ -56,7 +56,7 @@ class Logins:
 
     def new_link(self, key: bytes) -> str:
         """Create the secret of a login link. The ledger ensures that it is used only once."""
-        return self._sign(b"link", key, LINK_S, nonce=secrets.token_bytes(_NONCE_BYTES))
+        return self._sign(b"link", key, LINK_TTL_S, nonce=secrets.token_bytes(_NONCE_BYTES))
 
     def key_of_link(self, secret: str) -> bytes | None:
         """Return the API key hash in a login link, or None if the link is invalid or expired."""
@@ -81,7 +81,7 @@ class Logins:
         return hmac.digest(self._mac_key, purpose + b"\0" + body, hashlib.sha256)
 
 
-def comes_from_us(request: web.Request, doors: tuple[str, ...]) -> bool:
+def is_same_origin(request: web.Request, root_urls: tuple[str, ...]) -> bool:
     """Check the browser's headers to see whether a form was submitted from the dashboard itself.
 
     The swarm's public URLs are accepted as origins too, because a proxy may rewrite the ``Host`` header.
@@ -90,9 +90,9 @@ def comes_from_us(request: web.Request, doors: tuple[str, ...]) -> bool:
     if fetch_site is not None:
         return fetch_site == "same-origin"
     origin = request.headers.get("Origin")
-    return origin is None or origin.partition("://")[2] in {request.host, *(urlsplit(url).netloc for url in doors)}
+    return origin is None or origin.partition("://")[2] in {request.host, *(urlsplit(url).netloc for url in root_urls)}
 
 
-def comes_over_tls(request: web.Request) -> bool:
+def is_https(request: web.Request) -> bool:
     """Return whether the browser uses HTTPS, either directly or through a proxy."""
     return request.headers.get("Origin", request.scheme).startswith("https")

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from rendezvous.api.http.integers import whole_number
-from rendezvous.api.resources import Door
+from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute
 from rendezvous.funding import uncovered_tasks
 from swarm.model import Refusal, RefusalCode
@@ -15,7 +15,7 @@ from swarm.wire import MAX_INT
 if TYPE_CHECKING:
     from rendezvous.ledger.reader import LedgerReader
 
-A_PAGE: Final = 50
+PAGE_SIZE: Final = 50
 #: Transaction state → label and badge style.
 STATES: Final[Mapping[str, tuple[str, str]]] = {
     "signed": ("signed", "busy"),
@@ -41,9 +41,9 @@ KINDS: Final[Mapping[str, str]] = {
 }
 
 
-async def money(door: Door, request: PageRequest) -> Page | Refusal:
+async def money(server: ApiServer, request: PageRequest) -> Page | Refusal:
     """List transactions, newest first."""
-    ethereum = door.site.charter.ethereum
+    ethereum = server.publisher.charter.ethereum
     if ethereum is None or ethereum.payer is None:
         return Refusal(RefusalCode.UNPAID_SWARM, "payments are not enabled for this swarm; see docs/paying.md")
     payer, before = ethereum.payer, whole_number(request.query("before"), at_most=MAX_INT)
@@ -54,19 +54,19 @@ async def money(door: Door, request: PageRequest) -> Page | Refusal:
         money_reader = MoneyReader(reader)
         return {
             "sender": money_reader.sender(payer),
-            "transactions": money_reader.sent(payer, before=MAX_INT if before is None else before, limit=A_PAGE + 1),
+            "transactions": money_reader.sent(payer, before=MAX_INT if before is None else before, limit=PAGE_SIZE + 1),
             "waiting": uncovered_tasks(reader, payer),
         }
 
-    context = await door.ledger.read(load)
+    context = await server.ledger.read(load)
     transactions = context.pop("transactions")
     return Page(
         "money.html",
         {
             **context,
             "ethereum": ethereum,
-            "transactions": transactions[:A_PAGE],
-            "next": transactions[A_PAGE - 1].nonce if len(transactions) > A_PAGE else None,
+            "transactions": transactions[:PAGE_SIZE],
+            "next": transactions[PAGE_SIZE - 1].nonce if len(transactions) > PAGE_SIZE else None,
             "states": STATES,
             "kinds": KINDS,
         },

@@ -15,14 +15,14 @@ import msgspec
 from aiohttp import web
 
 from rendezvous.api.http.request import Caller, Posted
-from rendezvous.api.resources import Door
+from rendezvous.api.resources import ApiServer
 from swarm.errors import MalformedInput
 from swarm.model import Refusal
 
 T = TypeVar("T", bound=msgspec.Struct)
 
 
-def address(*parts: str, **queries: object) -> str:
+def page_url(*parts: str, **queries: object) -> str:
     """Build a URL relative to the dashboard's root, as in ``page_url("workers", id, status="busy")``.
 
     Args:
@@ -89,7 +89,7 @@ class PageRequest:
 
 
 Reply = Page | Redirect | Refusal | web.StreamResponse
-Handler = Callable[[Door, PageRequest], Awaitable[Reply]]
+Handler = Callable[[ApiServer, PageRequest], Awaitable[Reply]]
 
 
 @attrs.frozen(kw_only=True)

@@ -9,7 +9,7 @@ import attrs
 
 from rendezvous.alerts import watch
 from rendezvous.alerts.fields import DROPPED
-from rendezvous.dashboard.page import address
+from rendezvous.dashboard.page import page_url
 from rendezvous.dashboard.rendering import counted, number, sentence
 from rendezvous.policy.pauses import Scope
 
@@ -40,7 +40,7 @@ class Problem:
         is_urgent: False if the condition is deliberate or can wait.
     """
 
-    says: str
+    message: str
     since: float | None = None
     hint: str = ""
     buttons: tuple[Button, ...] = ()
@@ -52,62 +52,62 @@ def without_workers(unfinished: int, live: int) -> Iterator[Problem]:
     """Yield a problem if there are unfinished tasks but no workers."""
     if unfinished and not live:
         yield Problem(
-            says=f"{number(unfinished)} tasks are waiting, but no workers are online",
+            message=f"{number(unfinished)} tasks are waiting, but no workers are online",
             hint="Create a join link with this command, then use it to start a worker.",
             command="swarm-root invite",
         )
 
 
-_SITES: Final = Button("Sites", address("sites"))
-_WORKERS: Final = Button("Workers", address("workers"))
+_SITES: Final = Button("Sites", page_url("sites"))
+_WORKERS: Final = Button("Workers", page_url("workers"))
 
 
-def of_alerts(alerts: Sequence[Alert], *, runs: Callable[[str], bool]) -> Iterator[Problem]:
+def from_alerts(alerts: Sequence[Alert], *, is_running: Callable[[str], bool]) -> Iterator[Problem]:
     """Yield a problem for each active alert. Only running jobs get a pause button."""
     for alert in alerts:
         yield Problem(
-            says=sentence(alert.message),
+            message=sentence(alert.message),
             since=alert.since,
             hint=sentence(alert.hint),
-            buttons=tuple(_alert_buttons(alert, runs)),
+            buttons=tuple(_alert_buttons(alert, is_running)),
             command="swarm-root gc" if alert.code == watch.STORE_FULL else None,
         )
 
 
 def _alert_buttons(alert: Alert, is_running: Callable[[str], bool]) -> Iterator[Button]:
     if alert.code == watch.BLOCKED:
-        yield Button(f"Pause {alert.subject}", address("do", "pause-site", host=alert.subject))
-        yield Button("View site", address("sites", alert.subject))
+        yield Button(f"Pause {alert.subject}", page_url("do", "pause-site", host=alert.subject))
+        yield Button("View site", page_url("sites", alert.subject))
     elif alert.code == watch.SUCCESS_LOW:
-        yield Button("Revoke", address("do", "revoke", owner=alert.subject))
-        yield Button("View worker", address("workers", alert.subject))
+        yield Button("Revoke", page_url("do", "revoke", owner=alert.subject))
+        yield Button("View worker", page_url("workers", alert.subject))
     elif alert.code == watch.LEASES_EXPIRED:
         yield _WORKERS
     elif alert.code == watch.SCHEDULE_FAILED:
         for text, action in (("Run now", "run-schedule"), ("Pause", "pause-schedule")):
-            yield Button(text, address("do", action, schedule=alert.subject, name=alert.subject))
-        yield Button("View schedule", address("schedules", alert.subject))
+            yield Button(text, page_url("do", action, schedule=alert.subject, name=alert.subject))
+        yield Button("View schedule", page_url("schedules", alert.subject))
     elif alert.code in {watch.QUEUE_OLD, watch.EXPIRED}:
         yield _SITES
         yield _WORKERS
     elif alert.code == DROPPED:
         job = alert.subject.rpartition(" of ")[2]
         if is_running(job):
-            yield Button("Pause job", address("do", "pause-job", job=job))
-        yield Button("View job", address("jobs", job))
+            yield Button("Pause job", page_url("do", "pause-job", job=job))
+        yield Button("View job", page_url("jobs", job))
 
 
-def of_pauses(pauses: Sequence[Pause]) -> Iterator[Problem]:
+def from_pauses(pauses: Sequence[Pause]) -> Iterator[Problem]:
     """Yield a problem for each pause, because pauses last until an operator lifts them."""
     for pause in pauses:
         if pause.scope is Scope.SWARM:
-            target, resume_url = "The whole swarm", address("do", "resume-swarm")
+            target, resume_url = "The whole swarm", page_url("do", "resume-swarm")
         elif pause.scope is Scope.HOST:
-            target, resume_url = pause.name, address("do", "resume-site", host=pause.name)
+            target, resume_url = pause.name, page_url("do", "resume-site", host=pause.name)
         else:
-            target, resume_url = f"Job {pause.name}", address("do", "resume-job", job=pause.name)
+            target, resume_url = f"Job {pause.name}", page_url("do", "resume-job", job=pause.name)
         yield Problem(
-            says=f"{target} is paused",
+            message=f"{target} is paused",
             since=pause.since,
             hint=f"{pause.who}: {pause.why}",
             buttons=(Button("Resume", resume_url),),
@@ -115,14 +115,14 @@ def of_pauses(pauses: Sequence[Pause]) -> Iterator[Problem]:
         )
 
 
-def of_dead_letters(found: Sequence[DeadLetters], tasks: int) -> Iterator[Problem]:
+def from_dead_letters(groups: Sequence[DeadLetters], tasks: int) -> Iterator[Problem]:
     """Yield one problem that summarises all failed tasks, if there are any."""
-    if found:
+    if groups:
         yield Problem(
-            says=f"{number(tasks)} {'task' if tasks == 1 else 'tasks'} failed",
+            message=f"{number(tasks)} {'task' if tasks == 1 else 'tasks'} failed",
             hint="Review and retry them by reason:",
             buttons=tuple(
-                Button(f"{group.reason} {counted(group.tasks)}", address("failed", group.reason)) for group in found
+                Button(f"{group.reason} {counted(group.tasks)}", page_url("failed", group.reason)) for group in groups
             ),
             is_urgent=False,
         )

@@ -38,7 +38,7 @@ class Chart:
     """
 
     points: str
-    most: str
+    peak: str
     since: float
     until: float
     width: int = WIDTH
@@ -58,7 +58,7 @@ def chart_of(samples: Sequence[Sample]) -> Chart | None:
     for step, rate in enumerate(rates):
         height = HEIGHT - HEIGHT * rate / peak
         corners += [f"{step * WIDTH / STEPS:g},{height:.1f}", f"{(step + 1) * WIDTH / STEPS:g},{height:.1f}"]
-    return Chart(points=" ".join([*corners, f"{WIDTH},{HEIGHT}"]), most=rate_text(peak), since=since, until=until)
+    return Chart(points=" ".join([*corners, f"{WIDTH},{HEIGHT}"]), peak=rate_text(peak), since=since, until=until)
 
 
 def _interpolate_finished(samples: Sequence[Sample], at: float) -> float:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 import orjson
 
-from rendezvous.ledger.readers.hosts import COUNTED
+from rendezvous.ledger.readers.hosts import MAX_COUNT
 from swarm.durations import age
 from swarm.eth.amounts import show_wei
 
@@ -54,7 +54,7 @@ def number(value: float) -> str:
 
 def counted(value: int) -> str:
     """Format a count that the ledger caps, adding ``+`` if it reached the cap."""
-    return number(value) + ("+" if value >= COUNTED else "")
+    return number(value) + ("+" if value >= MAX_COUNT else "")
 
 
 def sentence(clause: str) -> str:

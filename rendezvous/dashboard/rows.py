@@ -10,18 +10,18 @@ from typing import Any, Final
 import structlog
 from aiohttp import web
 
-from rendezvous.api.resources import Door
-from rendezvous.dashboard.jobs import no_job
+from rendezvous.api.resources import ApiServer
+from rendezvous.dashboard.jobs import job_not_found
 from rendezvous.dashboard.page import Page, PageRequest
-from rendezvous.stored_rows import Place, read_rows, write_rows
+from rendezvous.stored_rows import RowCursor, read_rows, write_rows
 from swarm.errors import MalformedInput
 from swarm.model import Refusal
 
 log = structlog.get_logger()
 
-A_PAGE: Final = 50
+PAGE_SIZE: Final = 50
 #: Format name in ``swarm.outputs.formats`` → label, file extension and media type.
-FILES: Final = {
+DOWNLOAD_FORMATS: Final = {
     "csv": ("CSV", "csv", "text/csv; charset=utf-8"),
     "excel": ("CSV for Excel", "csv", "text/csv; charset=utf-16le"),
     "jsonl": ("JSON Lines", "jsonl", "application/jsonl"),
@@ -30,23 +30,29 @@ FILES: Final = {
 }
 
 
-def shapes() -> dict[str, str]:
+def available_formats() -> dict[str, str]:
     """Return the labels of the available download formats, by name."""
     has_parquet = importlib.util.find_spec("duckdb") is not None
-    return {format_name: label for format_name, (label, *_) in FILES.items() if format_name != "parquet" or has_parquet}
+    return {
+        format_name: label
+        for format_name, (label, *_) in DOWNLOAD_FORMATS.items()
+        if format_name != "parquet" or has_parquet
+    }
 
 
-async def rows(door: Door, request: PageRequest) -> Page | Refusal:
+async def rows(server: ApiServer, request: PageRequest) -> Page | Refusal:
     """Show one page of a job's rows."""
     job_id = request.path("id")
-    job = await door.ledger.read(lambda reader: reader.job(job_id))
+    job = await server.ledger.read(lambda reader: reader.job(job_id))
     if job is None:
-        return no_job(job_id)
-    page = await read_rows(door.ledger, door.store, job_id, at=_parse_cursor(request.query("from")), limit=A_PAGE)
+        return job_not_found(job_id)
+    page = await read_rows(
+        server.ledger, server.store, job_id, at=_parse_cursor(request.query("from")), limit=PAGE_SIZE
+    )
     cursor = None if page.next is None else f"{page.next.task}.{page.next.row}"
     return Page(
         "rows.html",
-        {"job": job, "columns": columns_of(page.rows), "page": page, "cursor": cursor, "formats": shapes()},
+        {"job": job, "columns": columns_of(page.rows), "page": page, "cursor": cursor, "formats": available_formats()},
     )
 
 
@@ -55,22 +61,22 @@ def columns_of(rows: Iterable[Mapping[str, Any]]) -> list[str]:
     return list(dict.fromkeys(name for row in rows for name in row if name not in ("_task", "_cid", "_meta")))
 
 
-def _parse_cursor(text: str) -> Place | None:
+def _parse_cursor(text: str) -> RowCursor | None:
     if not text:
         return None
     match = re.fullmatch(r"([0-9a-f-]{36})\.([0-9]{1,9})", text)
     if match is None:
         raise MalformedInput(f"invalid cursor {text[:60]!r}")
-    return Place(match[1], int(match[2]))
+    return RowCursor(match[1], int(match[2]))
 
 
-async def download(door: Door, request: PageRequest) -> web.StreamResponse | Refusal:
+async def download(server: ApiServer, request: PageRequest) -> web.StreamResponse | Refusal:
     """Stream all rows extracted so far as a file."""
     job_id, format_name = request.path("id"), request.path("shape")
-    job = await door.ledger.read(lambda reader: reader.job(job_id))
-    if job is None or format_name not in shapes():
-        return no_job(job_id)
-    _, extension, media_type = FILES[format_name]
+    job = await server.ledger.read(lambda reader: reader.job(job_id))
+    if job is None or format_name not in available_formats():
+        return job_not_found(job_id)
+    _, extension, media_type = DOWNLOAD_FORMATS[format_name]
     name = re.sub(r"[^\w.-]+", "-", job.name or "", flags=re.ASCII).strip("-.") or job_id
     response = web.StreamResponse(
         headers={
@@ -82,7 +88,7 @@ async def download(door: Door, request: PageRequest) -> web.StreamResponse | Ref
     )
     await response.prepare(request.http)
     try:
-        await write_rows(door.ledger, door.store, job_id, shape=format_name, send=response.write)
+        await write_rows(server.ledger, server.store, job_id, shape=format_name, send=response.write)
     except ConnectionError:  # the client disconnected
         return response
     except Exception as exc:  # noqa: BLE001 -- abort so that a truncated file does not look complete

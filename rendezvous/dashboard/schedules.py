@@ -10,49 +10,60 @@ from typing import Final
 import msgspec
 
 from rendezvous.api.requester.schedules import add, start_now
-from rendezvous.api.resources import Door
-from rendezvous.dashboard.confirmation import Action, confirmed
-from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, address
+from rendezvous.api.resources import ApiServer
+from rendezvous.dashboard.confirmation import Action, action_routes
+from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, page_url
 from rendezvous.ledger.jobs.schedules import ChangeSchedule
 from swarm.model import Refusal, RefusalCode
-from swarm.protocol.schedules import LEFT_OUT, NewSchedule, ScheduleView
+from swarm.protocol.schedules import SKIP_DESCRIPTIONS, NewSchedule, ScheduleView
 from swarm.urls.canonical import host_of
 from swarm.wire import LAST, Submission
 
-A_PAGE: Final = 100
-RUNS_SHOWN: Final = 50
+PAGE_SIZE: Final = 100
+MAX_RUNS: Final = 50
 
 
-def there(at: float, view: ScheduleView) -> str:
+def format_local_time(at: float, view: ScheduleView) -> str:
     """Format a Unix time in the schedule's time zone."""
     from zoneinfo import ZoneInfo
 
     return datetime.fromtimestamp(at, ZoneInfo(view.timezone)).strftime("%a %H:%M %Z")
 
 
-async def schedules(door: Door, request: PageRequest) -> Page:
+async def schedules(server: ApiServer, request: PageRequest) -> Page:
     """List schedules."""
     after = request.query("after") or None
-    page = await door.ledger.read(lambda reader: reader.schedules(None, after, A_PAGE))
-    values = {"schedules": page.items, "next": page.next, "local_time": there, "skip_reasons": LEFT_OUT}
+    page = await server.ledger.read(lambda reader: reader.schedules(None, after, PAGE_SIZE))
+    values = {
+        "schedules": page.items,
+        "next": page.next,
+        "local_time": format_local_time,
+        "skip_reasons": SKIP_DESCRIPTIONS,
+    }
     return Page("schedules.html", values)
 
 
-async def schedule(door: Door, request: PageRequest) -> Page | Refusal:
+async def schedule(server: ApiServer, request: PageRequest) -> Page | Refusal:
     """Show a schedule and its recent runs."""
-    entry = await _find(door, request.path("id"))
+    entry = await _find(server, request.path("id"))
     if isinstance(entry, Refusal):
         return entry
     number, view = entry
-    runs, submission = await door.ledger.read(
-        lambda reader: (reader.runs(number, None, RUNS_SHOWN), reader.begins_with(number))
+    runs, submission = await server.ledger.read(
+        lambda reader: (reader.runs(number, None, MAX_RUNS), reader.first_submission(number))
     )
-    values = {"view": view, "submission": submission, "runs": runs.items, "local_time": there, "skip_reasons": LEFT_OUT}
+    values = {
+        "view": view,
+        "submission": submission,
+        "runs": runs.items,
+        "local_time": format_local_time,
+        "skip_reasons": SKIP_DESCRIPTIONS,
+    }
     return Page("schedule.html", values)
 
 
 async def schedule_crawl(
-    door: Door, request: PageRequest, submission: Submission, *, cron: str, timezone: str
+    server: ApiServer, request: PageRequest, submission: Submission, *, cron: str, timezone: str
 ) -> Redirect | Refusal:
     """Schedule a crawl in which each run is compared with the previous one.
 
@@ -64,30 +75,30 @@ async def schedule_crawl(
     name = re.sub("[^A-Za-z0-9_.-]+", "-", submission.name or host_of(rules.start[0])).strip("-._")[:64]
     incremental = msgspec.structs.replace(submission, crawl=msgspec.structs.replace(rules, since=LAST))
     new = NewSchedule(name=name or "crawl", cron=cron, timezone=timezone or "UTC", submission=incremental)
-    view = await add(door, request.call(new))
-    return view if isinstance(view, Refusal) else Redirect(address("schedules", view.id), f"{view.name} is scheduled")
+    view = await add(server, request.call(new))
+    return view if isinstance(view, Refusal) else Redirect(page_url("schedules", view.id), f"{view.name} is scheduled")
 
 
-async def _find(door: Door, key: str) -> tuple[int, ScheduleView] | Refusal:
-    entry = await door.ledger.read(lambda reader: reader.schedule(key, caller="", owner=None))
+async def _find(server: ApiServer, key: str) -> tuple[int, ScheduleView] | Refusal:
+    entry = await server.ledger.read(lambda reader: reader.schedule(key, caller="", owner=None))
     return entry or Refusal(RefusalCode.NOT_FOUND, "schedule not found")
 
 
-async def _pause(paused: bool, door: Door, request: PageRequest) -> str | Refusal:
-    entry = await _find(door, request.form.get("schedule", ""))
+async def _pause(paused: bool, server: ApiServer, request: PageRequest) -> str | Refusal:
+    entry = await _find(server, request.form.get("schedule", ""))
     if isinstance(entry, Refusal):
         return entry
     operator, reason = request.caller.owner, request.form.get("why", "")
-    refusal = await door.ledger.call(ChangeSchedule(schedule=entry[0], paused=paused, who=operator, why=reason))
-    door.schedules_changed.set()
+    refusal = await server.ledger.call(ChangeSchedule(schedule=entry[0], paused=paused, who=operator, why=reason))
+    server.schedules_changed.set()
     return refusal or f"{'Paused' if paused else 'Resumed'}: {entry[1].name}"
 
 
-async def _run(door: Door, request: PageRequest) -> str | Refusal:
-    entry = await _find(door, request.form.get("schedule", ""))
+async def _run(server: ApiServer, request: PageRequest) -> str | Refusal:
+    entry = await _find(server, request.form.get("schedule", ""))
     if isinstance(entry, Refusal):
         return entry
-    result = await start_now(door, entry[0], who=request.caller.owner, why=request.form.get("why", ""))
+    result = await start_now(server, entry[0], who=request.caller.owner, why=request.form.get("why", ""))
     if result is None:
         return Refusal(RefusalCode.NOT_FOUND, "schedule not found")
     return result if isinstance(result, Refusal) else f"{entry[1].name} has started"
@@ -96,13 +107,13 @@ async def _run(door: Door, request: PageRequest) -> str | Refusal:
 SCHEDULES: Final[tuple[PageRoute, ...]] = (
     PageRoute(path="/schedules", handler=schedules, live=True, tab="Schedules"),
     PageRoute(path="/schedules/{id}", handler=schedule, live=True),
-    *confirmed(
+    *action_routes(
         Action(
             name="pause-schedule",
             fields=("schedule", "name"),
             button="Pause",
             title="Pause {name}?",
-            explains="No new runs will start. A run in progress will continue.",
+            description="No new runs will start. A run in progress will continue.",
             run=partial(_pause, True),
         ),
         Action(
@@ -110,18 +121,18 @@ SCHEDULES: Final[tuple[PageRoute, ...]] = (
             fields=("schedule", "name"),
             button="Resume",
             title="Resume {name}?",
-            explains="The next run will start when it is due. Runs missed during the pause are skipped.",
+            description="The next run will start when it is due. Runs missed during the pause are skipped.",
             run=partial(_pause, False),
-            needs_why=False,
+            requires_reason=False,
         ),
         Action(
             name="run-schedule",
             fields=("schedule", "name"),
             button="Run now",
             title="Run {name} now?",
-            explains="An extra run will start immediately. Scheduled runs are not affected.",
+            description="An extra run will start immediately. Scheduled runs are not affected.",
             run=_run,
-            needs_why=False,
+            requires_reason=False,
         ),
     ),
 )

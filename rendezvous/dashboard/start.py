@@ -13,23 +13,23 @@ import msgspec
 
 from rendezvous.api.requester.submit import submit
 from rendezvous.api.requester.tasks import change_rules as change
-from rendezvous.api.resources import Door
-from rendezvous.dashboard.jobs import crawl_command, no_job
-from rendezvous.dashboard.page import Page, PageRequest, Redirect, address
+from rendezvous.api.resources import ApiServer
+from rendezvous.dashboard.jobs import crawl_command, job_not_found
+from rendezvous.dashboard.page import Page, PageRequest, Redirect, page_url
 from rendezvous.dashboard.schedules import schedule_crawl
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.pauses import check_paused, pauses_of
 from rendezvous.policy.rate_limit import check_host
 from rendezvous.preview import Preview
-from swarm.crawling import starts_of, submission_of
+from swarm.crawling import normalize_start_urls, submission_of
 from swarm.errors import MalformedInput
 from swarm.model import Refusal, RefusalCode
 from swarm.urls.canonical import host_of
-from swarm.wire import REQUEST, CrawlRules, JobView, Submission, encode
+from swarm.wire import REQUEST_DIGEST_KEY, CrawlRules, JobView, Submission, encode
 
 #: The initial and maximum number of field rows in the form.
-FIELDS: Final = 3
-MOST_FIELDS: Final = 50
+INITIAL_FIELDS: Final = 3
+MAX_FIELDS: Final = 50
 #: Crawl scope → label.
 SCOPES: Final = {
     "host": "the whole site",
@@ -40,7 +40,7 @@ SCOPES: Final = {
 
 
 @attrs.frozen(kw_only=True)
-class Filled:
+class CrawlForm:
     """The values of the crawl form. Attribute names match the HTML input names."""
 
     url: str = ""
@@ -65,7 +65,7 @@ class Filled:
     @property
     def rows(self) -> list[tuple[str, str]]:
         """The fields, followed by at least one blank row."""
-        blanks = max(FIELDS - len(self.fields), 1)
+        blanks = max(INITIAL_FIELDS - len(self.fields), 1)
         return [*self.fields, *[("", "")] * blanks]
 
     def spec(self) -> dict[str, Any]:
@@ -99,7 +99,9 @@ class Filled:
         """
         if not self.url:
             raise MalformedInput("enter a start URL, such as https://example.com/")
-        submission = submission_of(self.rules(starts_of(self.url.split())), self.spec(), name=self.name or None)
+        submission = submission_of(
+            self.rules(normalize_start_urls(self.url.split())), self.spec(), name=self.name or None
+        )
         return msgspec.structs.replace(
             submission,
             on_drop="pause" if self.pauses else None,
@@ -124,23 +126,25 @@ class Filled:
             raise MalformedInput(str(exc)) from exc
 
 
-def _parse_form(form: Mapping[str, str]) -> Filled:
-    values: dict[str, Any] = {name: form[name].strip() for name in attrs.fields_dict(Filled) if name in form}
-    pairs = [(form.get(f"name-{n}", "").strip(), form.get(f"selector-{n}", "").strip()) for n in range(MOST_FIELDS)]
-    return Filled(**{**values, "fields": [pair for pair in pairs if any(pair)]})
+def _parse_form(form: Mapping[str, str]) -> CrawlForm:
+    values: dict[str, Any] = {name: form[name].strip() for name in attrs.fields_dict(CrawlForm) if name in form}
+    pairs = [(form.get(f"name-{n}", "").strip(), form.get(f"selector-{n}", "").strip()) for n in range(MAX_FIELDS)]
+    return CrawlForm(**{**values, "fields": [pair for pair in pairs if any(pair)]})
 
 
-async def form(door: Door, request: PageRequest) -> Page | Refusal:
+async def form(server: ApiServer, request: PageRequest) -> Page | Refusal:
     """Show the crawl form, either blank or copied from the job in the ``like`` parameter."""
     if not request.query("like"):
-        return _start_page(Filled(url=request.query("url")))
+        return _start_page(CrawlForm(url=request.query("url")))
     job_id = request.query("like")
-    job, first = await door.ledger.read(lambda reader: (reader.job(job_id), reader.tasks(None, job_id, limit=1).items))
+    job, first = await server.ledger.read(
+        lambda reader: (reader.job(job_id), reader.tasks(None, job_id, limit=1).items)
+    )
     if job is None or job.crawl is None or not first:
-        return no_job(job_id)
+        return job_not_found(job_id)
     rules, spec = job.crawl.rules, first[0].spec
     return _start_page(
-        Filled(
+        CrawlForm(
             url=" ".join(rules.start),
             fields=list(spec.get("extract", {}).items()),
             each=spec.get("each", ""),
@@ -148,7 +152,7 @@ async def form(door: Door, request: PageRequest) -> Page | Refusal:
             checks="on" if job.acceptance == "spot-check" else "",
             **_rules_to_form(rules),
         ),
-        error="Headers and cookies were not copied. Use swarm crawl to set them." if REQUEST in spec else "",
+        error="Headers and cookies were not copied. Use swarm crawl to set them." if REQUEST_DIGEST_KEY in spec else "",
     )
 
 
@@ -162,7 +166,7 @@ def _rules_to_form(rules: CrawlRules) -> dict[str, Any]:
     }
 
 
-async def start(door: Door, request: PageRequest) -> Page | Redirect | Refusal:
+async def start(server: ApiServer, request: PageRequest) -> Page | Redirect | Refusal:
     """Handle the crawl form: add a field, or preview, schedule or start the crawl."""
     crawl_form = _parse_form(request.form)
     if request.form.get("do") == "add":
@@ -171,7 +175,7 @@ async def start(door: Door, request: PageRequest) -> Page | Redirect | Refusal:
         submission = await asyncio.to_thread(crawl_form.submission)
         if request.form.get("do") == "schedule":
             scheduled = await schedule_crawl(
-                door, request, submission, cron=crawl_form.cron, timezone=crawl_form.timezone
+                server, request, submission, cron=crawl_form.cron, timezone=crawl_form.timezone
             )
             return (
                 _start_page(crawl_form, error=scheduled.message, status=400)
@@ -179,23 +183,23 @@ async def start(door: Door, request: PageRequest) -> Page | Redirect | Refusal:
                 else scheduled
             )
         if request.form.get("do") != "start":
-            return await _preview_page(door, crawl_form, submission)
+            return await _preview_page(server, crawl_form, submission)
     except MalformedInput as exc:
         return _start_page(crawl_form, error=str(exc), status=400)
     body = encode(submission)
     # Submitting the same form twice starts one crawl, unless its values have changed.
     key = f"{crawl_form.once}-{hashlib.sha256(body).hexdigest()[:32]}"
-    response = await submit(door, attrs.evolve(request.call(submission), raw=body), key=key)
+    response = await submit(server, attrs.evolve(request.call(submission), raw=body), key=key)
     if isinstance(response, Refusal):
         return _start_page(crawl_form, error=response.message, status=400)
-    return Redirect(address("jobs", response.job), " ".join(["Crawl started.", *response.warnings]))
+    return Redirect(page_url("jobs", response.job), " ".join(["Crawl started.", *response.warnings]))
 
 
-async def _preview_page(door: Door, crawl_form: Filled, submission: Submission) -> Page:
+async def _preview_page(server: ApiServer, crawl_form: CrawlForm, submission: Submission) -> Page:
     rules, spec = submission.crawl, submission.tasks[0].spec
     assert rules is not None  # noqa: S101 -- the form only submits crawls
-    url = starts_of([crawl_form.sample])[0] if crawl_form.sample else rules.start[0]
-    preview = await _check_host_available(door, host_of(url)) or await door.previews.make(
+    url = normalize_start_urls([crawl_form.sample])[0] if crawl_form.sample else rules.start[0]
+    preview = await _check_host_available(server, host_of(url)) or await server.previews.make(
         url, fields=spec.get("extract", {}), each=spec.get("each")
     )
     if isinstance(preview, Refusal):
@@ -204,20 +208,20 @@ async def _preview_page(door: Door, crawl_form: Filled, submission: Submission) 
     return _start_page(crawl_form, preview=preview, preview_url=url, command=command)
 
 
-async def _check_host_available(door: Door, host: str) -> Refusal | None:
+async def _check_host_available(server: ApiServer, host: str) -> Refusal | None:
     """Reject a preview if the host is paused or has blocked the swarm."""
 
     def check(reader: LedgerReader) -> Refusal | None:
         site = reader.site(host)
-        refusal = None if site is None else check_host(host, site.bucket, now=door.wall())
+        refusal = None if site is None else check_host(host, site.bucket, now=server.wall())
         is_blocked = refusal is not None and refusal.code in (RefusalCode.PAUSED, RefusalCode.HOST_HELD)
         return check_paused(pauses_of(reader.pauses()), host=host) or (refusal if is_blocked else None)
 
-    return await door.ledger.read(check)
+    return await server.ledger.read(check)
 
 
 def _start_page(
-    crawl_form: Filled,
+    crawl_form: CrawlForm,
     *,
     error: str = "",
     preview: Preview | None = None,
@@ -233,32 +237,32 @@ def _start_page(
 # ── editing an existing crawl's rules ────────────────────────────────────────────────────────────────────────────
 
 
-async def ask_rules(door: Door, request: PageRequest) -> Page | Refusal:
+async def rules_form(server: ApiServer, request: PageRequest) -> Page | Refusal:
     """Show the form for editing a crawl's rules."""
     job_id = request.path("id")
-    job = await door.ledger.read(lambda reader: reader.job(job_id))
+    job = await server.ledger.read(lambda reader: reader.job(job_id))
     if job is None or job.crawl is None:
-        return no_job(job_id)
-    return _rules_page(job, Filled(**_rules_to_form(job.crawl.rules)))
+        return job_not_found(job_id)
+    return _rules_page(job, CrawlForm(**_rules_to_form(job.crawl.rules)))
 
 
-async def change_rules(door: Door, request: PageRequest) -> Page | Redirect | Refusal:
+async def change_rules(server: ApiServer, request: PageRequest) -> Page | Redirect | Refusal:
     """Save a crawl's edited rules."""
     job_id = request.path("id")
-    job = await door.ledger.read(lambda reader: reader.job(job_id))
+    job = await server.ledger.read(lambda reader: reader.job(job_id))
     if job is None or job.crawl is None:
-        return no_job(job_id)
+        return job_not_found(job_id)
     crawl_form = _parse_form(request.form)
     try:
         rules = crawl_form.rules(job.crawl.rules.start)
     except MalformedInput as exc:
         return _rules_page(job, crawl_form, error=str(exc))
-    response = await change(door, request.call(rules))
+    response = await change(server, request.call(rules))
     if isinstance(response, Refusal):
         return _rules_page(job, crawl_form, error=response.message)
-    return Redirect(address("jobs", job_id), f"Rules saved; {response.changed} more pages to fetch.")
+    return Redirect(page_url("jobs", job_id), f"Rules saved; {response.changed} more pages to fetch.")
 
 
-def _rules_page(job: JobView, crawl_form: Filled, *, error: str = "") -> Page:
+def _rules_page(job: JobView, crawl_form: CrawlForm, *, error: str = "") -> Page:
     context = {"job": job, "form": crawl_form, "scopes": SCOPES, "error": error}
     return Page("rules.html", context, status=400 if error else 200)

@@ -4,36 +4,36 @@ from __future__ import annotations
 
 from typing import Any
 
-from rendezvous.api.requester.tasks import WhyView, why_waits
-from rendezvous.api.resources import Door
+from rendezvous.api.requester.tasks import WhyView, explain_task
+from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.rows import columns_of
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.stored_rows import Place, read_rows
+from rendezvous.stored_rows import RowCursor, read_rows
 from swarm import wire
 from swarm.model import TERMINAL, Refusal, RefusalCode, Status
 from swarm.wire import TaskView
 
-A_PAGE = 50
-ROWS_SHOWN = 20
+PAGE_SIZE = 50
+MAX_ROWS = 20
 
 
-async def task(door: Door, request: PageRequest) -> Page | Refusal:
+async def task(server: ApiServer, request: PageRequest) -> Page | Refusal:
     """Show a task's timeline and rows, and the reason why it is waiting."""
-    task_id, now = request.path("id"), door.wall()
+    task_id, now = request.path("id"), server.wall()
 
     def load(reader: LedgerReader) -> tuple[TaskView, Any] | None:
         view = reader.task(task_id, now=now)
         return None if view is None else (view, reader.history(task_id))
 
-    loaded = await door.ledger.read(load)
+    loaded = await server.ledger.read(load)
     if loaded is None:
         return Refusal(RefusalCode.NOT_FOUND, f"task {task_id[:40]} not found")
     view, history = loaded
-    diagnosis = None if Status(view.status) in TERMINAL else await why_waits(door, task_id, None)
+    diagnosis = None if Status(view.status) in TERMINAL else await explain_task(server, task_id, None)
     rows = []
     if view.status == Status.COMPLETED and view.result is not None:
-        page = await read_rows(door.ledger, door.store, view.job, at=Place(task_id), limit=ROWS_SHOWN)
+        page = await read_rows(server.ledger, server.store, view.job, at=RowCursor(task_id), limit=MAX_ROWS)
         rows = [row for row in page.rows if row["_task"] == task_id]
     return Page(
         "task.html",
@@ -48,16 +48,16 @@ async def task(door: Door, request: PageRequest) -> Page | Refusal:
     )
 
 
-async def tasks(door: Door, request: PageRequest) -> Page:
+async def tasks(server: ApiServer, request: PageRequest) -> Page:
     """List tasks, optionally filtered by job, status or, within a job, failure reason."""
     job, state, reason = request.query("job"), request.query("status"), request.query("reason")
     cursor, status = request.query("cursor") or None, Status(state) if state in set(Status) else None
 
     def load(reader: LedgerReader) -> wire.Page:
         if job and reason:
-            return reader.failed_for(job, reason, cursor, A_PAGE)
-        return reader.tasks(None, job or None, status, cursor, A_PAGE)
+            return reader.failed_for(job, reason, cursor, PAGE_SIZE)
+        return reader.tasks(None, job or None, status, cursor, PAGE_SIZE)
 
-    page = await door.ledger.read(load)
+    page = await server.ledger.read(load)
     filters = {"job": job, "status": "failed" if reason else state, "reason": reason}
     return Page("tasks.html", {"tasks": page.items, "next": page.next, "statuses": list(map(str, Status)), **filters})

@@ -11,22 +11,22 @@ from rendezvous.ledger.models.admin_ops import Admit, Enrol, PutInvite, PutKey, 
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import KeepAcceptance, KeepSigningKey, RemoveWorker, SeeWorkers
 from rendezvous.ledger.models.rows import WorkerRow
-from rendezvous.ledger.state.audit_log import note
+from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.ledger.tasks.failures import give_back
+from rendezvous.ledger.tasks.failures import release_task
 from swarm.model import Actor, Address, Refusal, RefusalCode, Role
 from swarm.wire import encode
 
 __all__ = [
     "admit",
     "enrol",
-    "keep_acceptance",
-    "keep_signing_key",
     "put_invite",
     "put_key",
     "remove_worker",
     "revoke",
-    "see_workers",
+    "save_acceptance",
+    "save_signing_key",
+    "save_worker_status",
     "use_login_link",
 ]
 
@@ -111,7 +111,7 @@ def put_invite(tx: Transaction, op: PutInvite) -> None:
 def enrol(tx: Transaction, op: Enrol) -> Refusal | None:
     """Bind a worker to its payout address and store its API key."""
     address = op.worker.address
-    if (refusal := tx.book.refuse_revoked(address)) is not None:
+    if (refusal := tx.rule_cache.refuse_revoked(address)) is not None:
         return refusal
     if not tx.db.run(USE_CHALLENGE, challenge=op.challenge, address=address, now=tx.now):
         return Refusal(
@@ -136,29 +136,29 @@ def _redeem_invite(tx: Transaction, invite: bytes, worker: WorkerRef) -> bool:
     return True
 
 
-def see_workers(tx: Transaction, op: SeeWorkers) -> None:
+def save_worker_status(tx: Transaction, op: SeeWorkers) -> None:
     """Save the status that workers last reported to the API server."""
     workers = tx.workers([seen.worker for seen in op.seen])
     tx.db.write_rows(
         SAVE_STATUS, [(*_status_columns(seen), worker.n) for seen, worker in zip(op.seen, workers, strict=True)]
     )
     for seen in op.seen:
-        tx.fleet.note_seen(seen.worker, at=seen.at)
+        tx.fleet.record_heartbeat(seen.worker, at=seen.at)
 
 
-def keep_signing_key(tx: Transaction, op: KeepSigningKey) -> None:
+def save_signing_key(tx: Transaction, op: KeepSigningKey) -> None:
     """Save a worker's signing key. Membership is checked later, when keys are published."""
     tx.db.run(SAVE_SIGNING_KEY, key=encode(op.key).decode(), n=tx.worker(op.worker).n)
 
 
-def keep_acceptance(tx: Transaction, op: KeepAcceptance) -> None:
+def save_acceptance(tx: Transaction, op: KeepAcceptance) -> None:
     """Save the root's signature on a receipt, unless the receipt already has one."""
     tx.db.run(SAVE_ACCEPTANCE, task=op.task, generation=op.generation, signature=op.signature, acceptance=op.acceptance)
 
 
 def remove_worker(tx: Transaction, op: RemoveWorker) -> int:
     """Remove a worker and requeue its tasks without counting an attempt."""
-    note(tx, who=op.who, done="removed", subject=f"{op.worker.address}:{op.worker.instance}", why=op.why)
+    log_action(tx, who=op.who, action="removed", subject=f"{op.worker.address}:{op.worker.instance}", why=op.why)
     suffix = f": {op.why}" if op.why else ""
     return _remove_workers(tx, [tx.worker(op.worker)], who=op.who, detail=f"the worker was removed{suffix}")
 
@@ -170,7 +170,7 @@ def revoke(tx: Transaction, op: Revoke) -> Revoked:
     if not keys and not workers:
         return Revoked(keys=0)
     tx.db.run(PUT_REVOCATION, owner=op.owner, who=op.who, why=op.why, now=tx.now)
-    note(tx, who=op.who, done="revoked", subject=op.owner, why=op.why)
+    log_action(tx, who=op.who, action="revoked", subject=op.owner, why=op.why)
     requeued = _remove_workers(tx, workers, who=op.who, detail=f"its worker was revoked: {op.why}")
     return Revoked(keys=keys, workers=tuple(worker.ref for worker in workers), requeued=requeued)
 
@@ -179,7 +179,7 @@ def admit(tx: Transaction, op: Admit) -> bool:
     """Allow a revoked address to enrol again."""
     lifted = bool(tx.db.run(LIFT_REVOCATION, owner=op.owner))
     if lifted:
-        note(tx, who=op.who, done="admitted", subject=op.owner, why=op.why)
+        log_action(tx, who=op.who, action="admitted", subject=op.owner, why=op.why)
     return lifted
 
 
@@ -193,9 +193,9 @@ def _remove_workers(tx: Transaction, workers: Sequence[WorkerRow], *, who: str, 
         return 0
     held = tx.held(*(worker.n for worker in workers))
     for row in held:
-        give_back(tx, row, Actor.OPERATOR, who=who, detail=detail)
+        release_task(tx, row, Actor.OPERATOR, who=who, detail=detail)
     for worker in workers:
         tx.db.run(CLEAR_STATUS, n=worker.n)
         tx.db.run(CLEAR_RESULTS, n=worker.n)
-        tx.fleet.forget(worker.ref)
+        tx.fleet.remove(worker.ref)
     return len(held)

@@ -21,31 +21,31 @@ from rendezvous.ledger.models.admin_ops import (
     TakeBack,
 )
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.models.ops import Cancel, Ended, Replay
+from rendezvous.ledger.models.ops import Cancel, Replay, TaskOutcome
 from rendezvous.ledger.models.rows import TaskRow
-from rendezvous.ledger.state.audit_log import note
-from rendezvous.ledger.state.rules import APART, OPERATION
+from rendezvous.ledger.state.audit_log import log_action
+from rendezvous.ledger.state.rules import ANTI_AFFINITY, OPERATION
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.assignee import not_found
-from rendezvous.ledger.tasks.failures import fail, give_back
+from rendezvous.ledger.tasks.failures import fail, release_task
 from rendezvous.ledger.tasks.quarantine import requeue_held
 from rendezvous.ledger.tasks.submit import holders_of, jobs_by_id, take_key
 from rendezvous.policy.pauses import Scope
-from rendezvous.policy.quarantine import CLEAN, check_record, lifted, quarantined
-from swarm.model import TERMINAL, Actor, Move, Refusal, RefusalCode, Status, TaskId
+from rendezvous.policy.quarantine import CLEAN, check_record, clear_quarantine, start_quarantine
+from swarm.model import TERMINAL, Actor, Refusal, RefusalCode, Status, TaskId, Transition
 
 __all__ = [
     "BATCH",
     "approve",
     "cancel",
     "fail_by_hand",
-    "keep_apart",
     "lift",
     "pause",
     "quarantine",
     "replay",
     "resume",
-    "take_back",
+    "revoke_leases",
+    "set_anti_affinity",
     "unpark",
 ]
 
@@ -94,13 +94,13 @@ def pause(tx: Transaction, op: Pause) -> Refusal | None:
     if op.scope is Scope.HOST:
         tx.hosts.pause(op.name, paused=True)
     tx.db.run(PUT_PAUSE, scope=op.scope.value, name=_name(op), who=op.who, why=op.why, now=tx.now)
-    note(tx, who=op.who, done="paused", subject=_subject(op), why=op.why)
+    log_action(tx, who=op.who, action="paused", subject=_subject(op), why=op.why)
     return None
 
 
 def resume(tx: Transaction, op: Resume) -> Refusal | None:
     """End a pause. For a job, one batch of parked tasks is requeued now, and later sweeps requeue the rest."""
-    pauses = tx.book.rules.pauses
+    pauses = tx.rule_cache.rules.pauses
     paused = {Scope.SWARM: {"": pauses.swarm} if pauses.swarm else {}, Scope.HOST: pauses.hosts, Scope.JOB: pauses.jobs}
     if _name(op) not in paused[op.scope]:
         return Refusal(RefusalCode.NOT_FOUND, f"{_subject(op)} isn't paused")
@@ -111,7 +111,7 @@ def resume(tx: Transaction, op: Resume) -> Refusal | None:
         tx.db.run(DROP_PAUSE, scope=op.scope.value, name=_name(op))
     if op.scope is Scope.HOST:
         tx.hosts.pause(op.name, paused=False)
-    note(tx, who=op.who, done="resumed", subject=_subject(op), why=op.why)
+    log_action(tx, who=op.who, action="resumed", subject=_subject(op), why=op.why)
     return None
 
 
@@ -145,9 +145,9 @@ def quarantine(tx: Transaction, op: Quarantine) -> tuple[TaskId, ...]:
     """Quarantine a worker on a host and requeue its tasks for that host."""
     worker = tx.worker(op.worker).n
     host = tx.hosts.named(op.host).n
-    record = tx.book.records(worker).get(host, CLEAN)
-    tx.book.keep_record(worker, host, quarantined(record, for_s=op.for_s, by=op.who, why=op.why, now=tx.now))
-    note(tx, who=op.who, done="quarantined", subject=_worker_on_host(op.worker, op.host), why=op.why)
+    record = tx.rule_cache.records(worker).get(host, CLEAN)
+    tx.rule_cache.save_record(worker, host, start_quarantine(record, for_s=op.for_s, by=op.who, why=op.why, now=tx.now))
+    log_action(tx, who=op.who, action="quarantined", subject=_worker_on_host(op.worker, op.host), why=op.why)
     return requeue_held(tx, worker, host, by=Actor.OPERATOR, who=op.who, why=op.why)
 
 
@@ -155,20 +155,22 @@ def lift(tx: Transaction, op: LiftQuarantine) -> Refusal | None:
     """End a quarantine early."""
     worker = tx.worker(op.worker).n
     host = tx.hosts.named(op.host).n
-    record = tx.book.records(worker).get(host, CLEAN)
+    record = tx.rule_cache.records(worker).get(host, CLEAN)
     if check_record(record, op.host, now=tx.now) is None:
         return Refusal(RefusalCode.NOT_FOUND, f"{_worker_on_host(op.worker, op.host)} isn't in quarantine")
-    tx.book.keep_record(worker, host, lifted(record))
-    note(tx, who=op.who, done="quarantine_lifted", subject=_worker_on_host(op.worker, op.host), why=op.why)
+    tx.rule_cache.save_record(worker, host, clear_quarantine(record))
+    log_action(tx, who=op.who, action="quarantine_lifted", subject=_worker_on_host(op.worker, op.host), why=op.why)
     return None
 
 
-def keep_apart(tx: Transaction, op: KeepApart) -> None:
+def set_anti_affinity(tx: Transaction, op: KeepApart) -> None:
     """Enable or disable anti-affinity for a host."""
     tx.db.run(SET_APART, apart=1 if op.apart else None, n=tx.hosts.named(op.host).n)
-    tx.next(APART)
-    tx.book.__dict__.pop("apart", None)
-    note(tx, who=op.who, done="kept_apart" if op.apart else "let_together", subject=f"host {op.host}", why=op.why)
+    tx.next(ANTI_AFFINITY)
+    tx.rule_cache.__dict__.pop("apart", None)
+    log_action(
+        tx, who=op.who, action="kept_apart" if op.apart else "let_together", subject=f"host {op.host}", why=op.why
+    )
 
 
 def _worker_on_host(worker: WorkerRef, host: str) -> str:
@@ -182,43 +184,43 @@ def approve(tx: Transaction, op: ApproveVersion) -> tuple[str, ...]:
     else:
         tx.db.run(DROP_APPROVAL, name=op.name, version=op.version)
     action = "version_approved" if op.approved else "version_withdrawn"
-    note(tx, who=op.who, done=action, subject=f"{op.name} {op.version}", why=op.why)
-    return tuple(sorted(tx.book.rules.approved.get(op.name, ())))
+    log_action(tx, who=op.who, action=action, subject=f"{op.name} {op.version}", why=op.why)
+    return tuple(sorted(tx.rule_cache.rules.approved.get(op.name, ())))
 
 
 # ── tasks ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def fail_by_hand(tx: Transaction, op: FailByHand) -> tuple[Ended, ...]:
+def fail_by_hand(tx: Transaction, op: FailByHand) -> tuple[TaskOutcome, ...]:
     """Record a failed attempt for each task."""
 
     def handle(row: TaskRow) -> Status | Refusal:
         if row.status in TERMINAL:
             return _wrong_status(row, "failed manually")
-        fail(tx, row, Actor.OPERATOR, reason=op.reason, detail=op.detail, who=op.who, again=op.retry)
+        fail(tx, row, Actor.OPERATOR, reason=op.reason, detail=op.detail, who=op.who, force_retry=op.retry)
         return row.status
 
     outcomes = _apply_to_tasks(tx, dict.fromkeys(op.tasks), handle)
     failed = [entry.task for entry in outcomes if not isinstance(entry.outcome, Refusal)]
     if failed:
         more = f" and {len(failed) - MAX_LOGGED_TASKS} more" if len(failed) > MAX_LOGGED_TASKS else ""
-        note(
+        log_action(
             tx,
             who=op.who,
-            done="failed",
+            action="failed",
             subject=", ".join(failed[:MAX_LOGGED_TASKS]) + more,
             why=op.detail or op.reason,
         )
     return tuple(outcomes)
 
 
-def take_back(tx: Transaction, op: TakeBack) -> tuple[Ended, ...]:
+def revoke_leases(tx: Transaction, op: TakeBack) -> tuple[TaskOutcome, ...]:
     """Revoke the leases of the given tasks."""
 
     def handle(row: TaskRow) -> Status | Refusal:
         if row.status is not Status.ACTIVE:
             return _wrong_status(row, "taken back")
-        give_back(tx, row, Actor.OPERATOR, who=op.who, detail=op.why or None)
+        release_task(tx, row, Actor.OPERATOR, who=op.who, detail=op.why or None)
         return row.status
 
     return tuple(_apply_to_tasks(tx, dict.fromkeys(op.tasks), handle))
@@ -230,7 +232,7 @@ def _apply_to_tasks(
     handle: Callable[[TaskRow], Status | Refusal],
     *,
     owner: str | None = None,
-) -> list[Ended]:
+) -> list[TaskOutcome]:
     """Call ``handle`` on each task that exists and belongs to ``owner``. An owner of None matches every task."""
     rows = tx.tasks_by_id(tasks)
     missing = [task for task in tasks if task not in rows]
@@ -239,11 +241,11 @@ def _apply_to_tasks(
     for task in tasks:
         row = rows.get(task)
         if task in archived and owner in (None, archived[task][1]):
-            outcomes.append(Ended(task=task, fence=0, outcome=_archived_refusal(archived[task][0])))
+            outcomes.append(TaskOutcome(task=task, fence=0, outcome=_archived_refusal(archived[task][0])))
         elif row is None or owner not in (None, row.owner):
-            outcomes.append(Ended(task=task, fence=0, outcome=not_found(task)))
+            outcomes.append(TaskOutcome(task=task, fence=0, outcome=not_found(task)))
         else:
-            outcomes.append(Ended(task=task, fence=row.fence, outcome=handle(row)))
+            outcomes.append(TaskOutcome(task=task, fence=row.fence, outcome=handle(row)))
     return outcomes
 
 
@@ -268,7 +270,7 @@ def _archived_refusal(status: str) -> Refusal:
 # An operation on a whole job handles one batch. The caller repeats it until it returns a partial batch.
 
 
-def cancel(tx: Transaction, op: Cancel) -> tuple[Ended, ...]:
+def cancel(tx: Transaction, op: Cancel) -> tuple[TaskOutcome, ...]:
     """Cancel tasks.
 
     A worker that holds one is notified in its next poll, and its result is rejected. For a funded task, however, a
@@ -281,13 +283,13 @@ def cancel(tx: Transaction, op: Cancel) -> tuple[Ended, ...]:
         if row.status is not Status.ACTIVE or row.reward_wei == "0":
             row.lease_until = None  # a funded task keeps this as the deadline for an in-flight result
         row.wake_at = None
-        tx.move(row, Move.CANCEL, Status.CANCELLED, _actor(op.owner), who=_operator(op))
+        tx.transition(row, Transition.CANCEL, Status.CANCELLED, _actor(op.owner), who=_operator(op))
         return row.status
 
     return _apply_to_selection(tx, op, handle, LIVE_OF_JOB)
 
 
-def replay(tx: Transaction, op: Replay) -> tuple[Ended, ...]:
+def replay(tx: Transaction, op: Replay) -> tuple[TaskOutcome, ...]:
     """Requeue dead letters, resetting their attempts and lost leases and starting a new funding generation."""
 
     def handle(row: TaskRow) -> Status | Refusal:
@@ -303,7 +305,7 @@ def replay(tx: Transaction, op: Replay) -> tuple[Ended, ...]:
         row.attempts, row.funding_generation = 0, row.funding_generation + 1
         row.lost = row.reason = row.detail = row.lease_until = row.wake_at = row.finished_at = None
         tx.hosts.place(row, passed_over=frozenset(), suspect=False, careful=False, parked=False)
-        tx.move(row, Move.REPLAY, Status.PENDING, _actor(op.owner), who=_operator(op))
+        tx.transition(row, Transition.REPLAY, Status.PENDING, _actor(op.owner), who=_operator(op))
         return row.status
 
     return _apply_to_selection(tx, op, handle, FAILED_OF_JOB)
@@ -334,12 +336,12 @@ def _reclaim_dedupe_key(tx: Transaction, row: TaskRow) -> Refusal | None:
 
 def _apply_to_selection(
     tx: Transaction, op: Cancel | Replay, handle: Callable[[TaskRow], Status | Refusal], job_query: Sql
-) -> tuple[Ended, ...]:
+) -> tuple[TaskOutcome, ...]:
     """Call ``handle`` on the listed tasks and on one batch of the job's tasks."""
     outcomes = _apply_to_tasks(tx, op.tasks, handle, owner=op.owner)
     if op.job is not None:
         tx.write()
         after = 0 if op.after is None else tx.tasks_by_id([op.after])[op.after].seq
         batch = [row for row in tx.select(job_query, job=op.job, after=after) if op.owner in (None, row.owner)]
-        outcomes += [Ended(task=row.id, fence=row.fence, outcome=handle(row)) for row in batch]
+        outcomes += [TaskOutcome(task=row.id, fence=row.fence, outcome=handle(row)) for row in batch]
     return tuple(outcomes)

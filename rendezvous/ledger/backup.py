@@ -23,21 +23,21 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from rendezvous.ledger.cluster.registry import live_roots
 from rendezvous.ledger.db.engine import open_engine
-from rendezvous.ledger.db.errors import name_of, said, unavailable
-from rendezvous.ledger.db.migrate import copy_sqlite, look, migrate, written_whole
-from rendezvous.ledger.db.postgres import WRITING, lock_key
+from rendezvous.ledger.db.errors import driver_message, name_of, unavailable
+from rendezvous.ledger.db.migrate import atomic_file, copy_sqlite, migrate, migration_state
+from rendezvous.ledger.db.postgres import WRITE_LOCK, lock_key
 from rendezvous.ledger.db.tables import TERM, metadata
 from swarm.errors import ConfigurationError, LedgerUnavailable
 
-__all__ = ["back_up", "refuse_running", "restore"]
+__all__ = ["back_up", "check_no_roots_running", "restore"]
 
 #: Exceeds the number of grants or events that can occur between two backups.
-FORGOTTEN: Final = 1_000_000_000
+COUNTER_GAP: Final = 1_000_000_000
 _SQLITE_MAGIC: Final = b"SQLite format 3\0"
 _POSTGRES_MAGIC: Final = b"PGDMP"
 #: URL parts are passed as libpq environment variables, because other users could read a password on the command line.
 _VARIABLES: Final = {"host": "PGHOST", "port": "PGPORT", "username": "PGUSER", "password": "PGPASSWORD"}
-_ADVANCE_COUNTERS: Final = f"UPDATE counters SET value = value + {FORGOTTEN} WHERE name IN ('fence', 'event')"  # noqa: S608
+_ADVANCE_COUNTERS: Final = f"UPDATE counters SET value = value + {COUNTER_GAP} WHERE name IN ('fence', 'event')"  # noqa: S608
 
 #: Expires the claim on the payer key, so that the next root need not wait for it. Subtracting preserves the order of
 #: claims: a root without a key attributes its debts to the key that was held last.
@@ -59,7 +59,7 @@ def back_up(engine: Engine, file: Path) -> int:
         LedgerUnavailable: the database can't be read.
         ConfigurationError: the file exists or can't be written, or the PostgreSQL client programs aren't installed.
     """
-    if look(engine).present is None:
+    if migration_state(engine).present is None:
         raise ConfigurationError(
             f"there is no ledger at {name_of(engine.url)}", hint="specify it with --ledger or --data"
         )
@@ -71,7 +71,7 @@ def back_up(engine: Engine, file: Path) -> int:
             hint=f"create it first: mkdir -p {file.parent}",
         )
     try:
-        with written_whole(file) as temporary:
+        with atomic_file(file) as temporary:
             if engine.dialect.name == "sqlite":
                 copy_sqlite(_sqlite_file(engine), temporary)
             else:
@@ -139,7 +139,7 @@ def _restore_sqlite(engine: Engine, file: Path) -> None:
         prepared.chmod(0o600)
         copy = open_engine(str(prepared))
         try:
-            if look(copy).present is None:
+            if migration_state(copy).present is None:
                 raise ConfigurationError(f"{file} is not a ledger backup", hint="nothing was changed")
             with copy.begin() as connection:
                 integrity = connection.exec_driver_sql("PRAGMA integrity_check(1)").scalar()
@@ -149,7 +149,7 @@ def _restore_sqlite(engine: Engine, file: Path) -> None:
                 connection.exec_driver_sql(_begin_term())
                 connection.exec_driver_sql(_RELEASE_KEY)
         except (SQLAlchemyError, LedgerUnavailable) as exc:
-            reason = said(exc) if isinstance(exc, SQLAlchemyError) else exc.reason
+            reason = driver_message(exc) if isinstance(exc, SQLAlchemyError) else exc.reason
             raise ConfigurationError(f"{file} is damaged: {reason}", hint="nothing was changed") from exc
         finally:
             copy.dispose()
@@ -160,14 +160,14 @@ def _restore_sqlite(engine: Engine, file: Path) -> None:
 # ── PostgreSQL ────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def refuse_running(engine: Engine) -> None:
+def check_no_roots_running(engine: Engine) -> None:
     """Check that no root is using a PostgreSQL ledger. A SQLite ledger is protected by its directory lock instead.
 
     Raises:
         ConfigurationError: a root is running.
         LedgerUnavailable: the database can't be read.
     """
-    if engine.dialect.name == "sqlite" or look(engine).present is None:
+    if engine.dialect.name == "sqlite" or migration_state(engine).present is None:
         return
     try:
         with engine.connect() as connection:
@@ -176,15 +176,15 @@ def refuse_running(engine: Engine) -> None:
         raise unavailable(engine, exc) from exc
     if running:
         raise ConfigurationError(
-            f"the root at {running[0].door} is using the ledger at {name_of(engine.url)}",
+            f"the root at {running[0].url} is using the ledger at {name_of(engine.url)}",
             hint="stop all roots first; a killed root counts as stopped after 10 s",
         )
 
 
 def _restore_postgres(engine: Engine, file: Path) -> None:
-    refuse_running(engine)
+    check_no_roots_running(engine)
     tables = ", ".join(metadata.tables)
-    before = f"SELECT pg_advisory_xact_lock({lock_key(WRITING)}); DROP TABLE IF EXISTS {tables} CASCADE"
+    before = f"SELECT pg_advisory_xact_lock({lock_key(WRITE_LOCK)}); DROP TABLE IF EXISTS {tables} CASCADE"
     no_roots = ("UPDATE last_writer SET holder = 0", "DELETE FROM roots")
     after = ("RESET search_path", _ADVANCE_COUNTERS, _begin_term(), _RELEASE_KEY, *no_roots)
     with tempfile.TemporaryDirectory() as directory:

@@ -24,13 +24,13 @@ from rendezvous.ledger.jobs import crawl, field_stats, reviews, schedules
 from rendezvous.ledger.models import admin_ops, ops
 from rendezvous.ledger.models.ops import LedgerEvent, Op
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.state.live_workers import Fleet
-from rendezvous.ledger.state.shared_rate_limit import SharedPace, Tokens, TokensWanted
+from rendezvous.ledger.state.live_workers import LiveWorkers
+from rendezvous.ledger.state.shared_rate_limit import SharedRateLimiter, Tokens, TokensWanted
 from rendezvous.ledger.state.transaction import Transaction, load_money
 from rendezvous.ledger.tasks import archive
-from rendezvous.ledger.tasks.claim import answer, assign, grant
+from rendezvous.ledger.tasks.claim import assign, build_poll_result, grant
 from rendezvous.ledger.tasks.cookies import SaveCookies, save_cookies
-from rendezvous.ledger.tasks.report import settle
+from rendezvous.ledger.tasks.report import process_reports
 from rendezvous.ledger.tasks.request_options import HoldsProxy, holds_proxy
 from rendezvous.ledger.tasks.submit import SPOT_CHECKED, submit
 from swarm.errors import LedgerUnavailable, SwarmError
@@ -45,24 +45,24 @@ class Group:
     """The outcome of a group of operations.
 
     Args:
-        answers: one result or exception per operation, in order.
+        results: one result or exception per operation, in order.
         events: the events that the group wrote, in order.
     """
 
-    answers: list[Any]
+    results: list[Any]
     events: list[LedgerEvent]
 
 
-def _process_polls(tx: Transaction, requests: Sequence[ops.TakeTurn]) -> list[ops.TurnResult]:
-    polls = settle(tx, requests)
+def _process_polls(tx: Transaction, requests: Sequence[ops.TakeTurn]) -> list[ops.PollResult]:
+    polls = process_reports(tx, requests)
     tx.write()
     grant(tx, polls)
     tx.write()
-    return [answer(tx, poll) for poll in polls]
+    return [build_poll_result(tx, poll) for poll in polls]
 
 
 def _set_rate_limit(tx: Transaction, op: ops.SetHostPace) -> None:
-    tx.hosts.set_pace(op.host, rate_per_s=op.rate_per_s, burst=op.burst, one_at_a_time=op.one_at_a_time)
+    tx.hosts.set_rate_limit(op.host, rate_per_s=op.rate_per_s, burst=op.burst, one_at_a_time=op.one_at_a_time)
 
 
 def _probe(tx: Transaction, _op: ops.Probe) -> None:
@@ -71,13 +71,13 @@ def _probe(tx: Transaction, _op: ops.Probe) -> None:
 
 #: The handler for each operation type, in execution order. Handlers of ``_BATCHED`` types take a list of operations.
 #: Any other type is a payment operation and runs first.
-EACH: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
+HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     admin_ops.PutKey: accounts.put_key,
-    ops.KeepAcceptance: accounts.keep_acceptance,
+    ops.KeepAcceptance: accounts.save_acceptance,
     admin_ops.PutInvite: accounts.put_invite,
     admin_ops.Enrol: accounts.enrol,
-    ops.SeeWorkers: accounts.see_workers,
-    ops.KeepSigningKey: accounts.keep_signing_key,
+    ops.SeeWorkers: accounts.save_worker_status,
+    ops.KeepSigningKey: accounts.save_signing_key,
     SaveCookies: save_cookies,
     HoldsProxy: holds_proxy,
     ops.SetHostPace: _set_rate_limit,
@@ -86,12 +86,12 @@ EACH: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     admin_ops.Pause: admin.pause,
     admin_ops.Resume: admin.resume,
     admin_ops.ApproveVersion: admin.approve,
-    ops.NoteElsewhere: lambda tx, op: tx.fleet.note_elsewhere(op.workers),
+    ops.NoteElsewhere: lambda tx, op: tx.fleet.merge_remote(op.workers),
     ops.Probe: _probe,
     ops.Rearm: lambda tx, _: sweep.rearm(tx),
     ops.Sweep: lambda tx, op: sweep.sweep(tx, reaps=op.reaps),
     ops.Submit: submit,
-    ops.Follow: crawl.follow,
+    ops.Follow: crawl.enqueue_links,
     ops.ChangeRules: crawl.change_rules,
     schedules.AddSchedule: schedules.add,
     schedules.ChangeSchedule: schedules.change,
@@ -101,25 +101,25 @@ EACH: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     ops.Cancel: admin.cancel,
     ops.Replay: admin.replay,
     admin_ops.FailByHand: admin.fail_by_hand,
-    admin_ops.TakeBack: admin.take_back,
+    admin_ops.TakeBack: admin.revoke_leases,
     admin_ops.Quarantine: admin.quarantine,
     admin_ops.LiftQuarantine: admin.lift,
-    admin_ops.KeepApart: admin.keep_apart,
+    admin_ops.KeepApart: admin.set_anti_affinity,
     ops.RemoveWorker: accounts.remove_worker,
     admin_ops.Revoke: accounts.revoke,
     admin_ops.Admit: accounts.admit,
     admin_ops.UseLoginLink: accounts.use_login_link,
     ops.TakeTurn: _process_polls,
     ops.Assign: assign,
-    ops.Forget: archive.forget,
-    ops.ClearLanes: archive.clear_lanes,
+    ops.Forget: archive.archive_tasks,
+    ops.ClearLanes: archive.delete_empty_queues,
     progress.SampleJobs: progress.sample,
-    field_stats.KeepFields: field_stats.keep,
+    field_stats.KeepFields: field_stats.save_fields,
     reviews.SaveReview: reviews.save_review,
     field_stats.EndWarnings: field_stats.end_warnings,
 }
 _BATCHED: Final = (ops.Submit, schedules.StartRun, ops.TakeTurn)
-_ORDER: Final = {kind: index for index, kind in enumerate(EACH)}
+_ORDER: Final = {kind: index for index, kind in enumerate(HANDLERS)}
 
 
 class LedgerCore:
@@ -131,14 +131,14 @@ class LedgerCore:
         *,
         rng: random.Random | None = None,
         settings: LedgerSettings | None = None,
-        pace: SharedPace | None = None,
+        shared_limiter: SharedRateLimiter | None = None,
     ) -> None:
         self._connection: Final = open_writer(engine)
         self._settings: Final = settings or LedgerSettings()
         self._rng: Final = rng or random.Random()  # noqa: S311 -- used only for jitter
-        self._shared_limiter: Final = pace
-        self._fleet: Final = Fleet(self._settings.tier_shares)
-        #: The counters read by ``take_turn``, or None if it has not opened a transaction.
+        self._shared_limiter: Final = shared_limiter
+        self._fleet: Final = LiveWorkers(self._settings.tier_shares)
+        #: The counters read by ``acquire_write_lock``, or None if it has not opened a transaction.
         self._open_counters: dict[str, int] | None = None
         #: True if any job uses spot checks. Assumed until the first group has read the counters.
         self.has_spot_checks = True
@@ -151,7 +151,7 @@ class LedgerCore:
         """The PostgreSQL backend PID of the writer's session, or None on SQLite."""
         return self._connection.session_id
 
-    def take_turn(self) -> None:
+    def acquire_write_lock(self) -> None:
         """Begin a write transaction early, so that operations queued while waiting for the lock can join the group.
 
         ``apply`` must be called next. It reports the error if the database is unavailable.
@@ -175,16 +175,16 @@ class LedgerCore:
             return self._transact(ops, now=now)
         except LedgerUnavailable as exc:
             self._abandon()
-            return Group(answers=[exc] * len(ops), events=[])
+            return Group(results=[exc] * len(ops), events=[])
         except Exception as exc:
             # Supervision boundary: retry individually, so that a bad operation affects only its caller.
             self._abandon()
             if len(ops) == 1:
                 log.warning("operation_failed", operation=type(ops[0]).__name__, exc_info=exc)
-                return Group(answers=[exc], events=[])
+                return Group(results=[exc], events=[])
         retried = [self.apply([op], now=now) for op in ops]
         return Group(
-            answers=[answer for group in retried for answer in group.answers],
+            results=[answer for group in retried for answer in group.results],
             events=[event for group in retried for event in group.events],
         )
 
@@ -216,7 +216,7 @@ class LedgerCore:
         self._connection.commit(tx.events[-1].id if tx.events else None)
         self._fleet.count(tx.outcomes)
         self.has_spot_checks = tx.counter(SPOT_CHECKED) > 0
-        return Group(answers=results, events=tx.events)
+        return Group(results=results, events=tx.events)
 
 
 def _dispatch(tx: Transaction, ops: Sequence[Op]) -> list[Any]:
@@ -226,7 +226,7 @@ def _dispatch(tx: Transaction, ops: Sequence[Op]) -> list[Any]:
     for index, op in enumerate(ops):
         by_kind.setdefault(type(op), []).append(index)
     for kind in sorted(by_kind, key=lambda kind: _ORDER.get(kind, -1)):
-        handler, indexes = EACH.get(kind) or load_money().OPERATIONS[kind], by_kind[kind]
+        handler, indexes = HANDLERS.get(kind) or load_money().OPERATIONS[kind], by_kind[kind]
         if kind in _BATCHED:
             outcomes = handler(tx, [ops[position] for position in indexes])
         else:

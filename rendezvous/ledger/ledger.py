@@ -28,7 +28,7 @@ from sqlalchemy.engine import Engine
 from rendezvous.histogram import COMMIT_BOUNDS_S, Histogram
 from rendezvous.ledger.admin import BATCH
 from rendezvous.ledger.cluster.clock import LedgerClock
-from rendezvous.ledger.cluster.election import Alone, Office, RootsTogether
+from rendezvous.ledger.cluster.election import Cluster, LeaderRole, SingleRoot
 from rendezvous.ledger.cluster.event_delivery import EventDelivery
 from rendezvous.ledger.core import Group, LedgerCore, weight_of
 from rendezvous.ledger.db.engine import BUSY_TIMEOUT_MS, open_engine, open_reading_engine
@@ -38,7 +38,6 @@ from rendezvous.ledger.models.base import Answer, Operation
 from rendezvous.ledger.models.ops import (
     Cancel,
     ClearLanes,
-    Ended,
     Forget,
     LedgerEvent,
     Op,
@@ -47,11 +46,12 @@ from rendezvous.ledger.models.ops import (
     Replay,
     Sweep,
     TakeTurn,
+    TaskOutcome,
 )
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.state.hosts import repace
-from rendezvous.ledger.state.shared_rate_limit import SharedPace
+from rendezvous.ledger.state.hosts import apply_default_rate_limit
+from rendezvous.ledger.state.shared_rate_limit import SharedRateLimiter
 from swarm.errors import ClosedError, LedgerUnavailable
 from swarm.model import Status
 
@@ -90,14 +90,14 @@ class Ledger:
         *,
         clock: Callable[[], float],
         last_event: int = 0,
-        together: Engine | None = None,
+        shared_engine: Engine | None = None,
         connections: Sequence[OpenConnections] = (),  # aborted if shutdown stalls; empty for SQLite
     ) -> None:
         self.reader: Final = reader
-        self.neighbours: Final[Alone | RootsTogether] = (
-            Alone() if together is None else RootsTogether(together, on_news=self._on_remote_commit)
+        self.cluster: Final[SingleRoot | Cluster] = (
+            SingleRoot() if shared_engine is None else Cluster(shared_engine, on_commit=self._on_remote_commit)
         )
-        self._is_shared: Final = together is not None
+        self._is_shared: Final = shared_engine is not None
         self._delivery: Final = EventDelivery(last_event, read=reader.ledger_events, deliver=self._deliver)
         self._core: Final = core
         self._clock: Final = clock
@@ -119,7 +119,7 @@ class Ledger:
         #: The monotonic time at which the writer started waiting for the database, or None if it is idle.
         self._blocked_since: float | None = None
         #: The reason for the last database failure. Code that detects a recovery resets it to None.
-        self.trouble: str | None = None
+        self.last_error: str | None = None
         self._connections: Final = tuple(connections)
         self._watchdog: asyncio.Task[None] | None = None
         self._aborted = False
@@ -169,20 +169,22 @@ class Ledger:
         if self._aborted:
             raise self._aborted_error()
         if (blocked_s := self._blocked_s()) > SILENT_S:
-            raise LedgerUnavailable(self.reader.where, f"no response for {blocked_s:.0f} s")
+            raise LedgerUnavailable(self.reader.location, f"no response for {blocked_s:.0f} s")
 
     def _blocked_s(self) -> float:
         since = self._blocked_since
         return 0.0 if since is None else time.monotonic() - since
 
     def _aborted_error(self) -> LedgerUnavailable:
-        return LedgerUnavailable(self.reader.where, f"no response for {SILENT_S:g} s, and this root is shutting down")
+        return LedgerUnavailable(
+            self.reader.location, f"no response for {SILENT_S:g} s, and this root is shutting down"
+        )
 
-    async def _call_in_batches(self, op: Cancel | Replay) -> tuple[Ended, ...]:
+    async def _call_in_batches(self, op: Cancel | Replay) -> tuple[TaskOutcome, ...]:
         """Process a whole job in batches, so that worker polls can run in between."""
-        outcomes: list[Ended] = []
+        outcomes: list[TaskOutcome] = []
         while True:
-            batch: tuple[Ended, ...] = await self._enqueue(op)
+            batch: tuple[TaskOutcome, ...] = await self._enqueue(op)
             outcomes.extend(batch)
             if len(batch) - len(op.tasks) < BATCH:
                 return tuple(outcomes)
@@ -230,7 +232,7 @@ class Ledger:
             if item is not None:
                 self._blocked_since = started_at = time.monotonic()
                 if not self._aborted:
-                    self._core.take_turn()
+                    self._core.acquire_write_lock()
             batch: list[tuple[Op, asyncio.Future[Any]]] = []
             tasks = 0
             while item is not None:
@@ -247,7 +249,7 @@ class Ledger:
                 group = self._apply([op for op, _ in batch])
                 self.commit_times.observe(time.monotonic() - started_at)
                 self._blocked_since = time.monotonic()  # delivery may first read other roots' events
-                deliver = partial(self._deliver, futures=[future for _, future in batch], answers=group.answers)
+                deliver = partial(self._deliver, futures=[future for _, future in batch], answers=group.results)
                 self._delivery.committed(group.events, deliver)
                 self._blocked_since = None
 
@@ -268,13 +270,13 @@ class Ledger:
         """Deliver events that another root committed. Runs on the cluster's listener thread."""
         if notification is None:
             with contextlib.suppress(LedgerUnavailable):  # the next notification catches up
-                self._delivery.elsewhere(self.reader.last_event_id())
+                self._delivery.deliver_remote(self.reader.last_event_id())
         elif notification[1] != self._core.session_id:
-            self._delivery.elsewhere(notification[0])
+            self._delivery.deliver_remote(notification[0])
 
     def _apply(self, ops: list[Op]) -> Group:
         if self._aborted:
-            return Group(answers=[self._aborted_error()] * len(ops), events=[])
+            return Group(results=[self._aborted_error()] * len(ops), events=[])
         now = self._clock()
         reaps = [op.reaps for op in ops if isinstance(op, Sweep)]
         # The first poll after an outage may report results on leases that have expired in the meantime.
@@ -285,15 +287,15 @@ class Ledger:
         except Exception as exc:
             # Supervision boundary: callers must always get a result, and the writer must keep running.
             log.exception("ledger_group_failed", operations=len(ops))
-            return Group(answers=[exc] * len(ops), events=[])
-        answers = group.answers[1:] if stalled else group.answers
-        if (reconnected or any(reaps)) and not any(isinstance(result, Exception) for result in group.answers):
+            return Group(results=[exc] * len(ops), events=[])
+        answers = group.results[1:] if stalled else group.results
+        if (reconnected or any(reaps)) and not any(isinstance(result, Exception) for result in group.results):
             if stalled and self._swept_at is not None:
-                log.warning("leases_rearmed", stalled_s=round(now - self._swept_at, 1), leases=group.answers[0])
+                log.warning("leases_rearmed", stalled_s=round(now - self._swept_at, 1), leases=group.results[0])
             self._swept_at, self._reaping_suspended = now, False
         elif reaps and not any(reaps):
             self._reaping_suspended = True
-        return Group(answers=answers, events=group.events)
+        return Group(results=answers, events=group.events)
 
     def _resolve(
         self, futures: Sequence[asyncio.Future[Any]], answers: Sequence[Any], events: Sequence[LedgerEvent]
@@ -312,7 +314,7 @@ class Ledger:
                 continue
             if isinstance(result, BaseException):
                 if isinstance(result, LedgerUnavailable):
-                    self.trouble = result.reason
+                    self.last_error = result.reason
                 future.set_exception(result)
             else:
                 future.set_result(result)
@@ -326,7 +328,7 @@ class Ledger:
             due_s = TICK_S
             try:
                 async with asyncio.timeout(SILENT_S):
-                    if self.neighbours.holds(Office.REAPER):
+                    if self.cluster.holds(LeaderRole.REAPER):
                         due_s = await self.call(Sweep(reaps=not self.is_cut_off()))
                     else:
                         self._swept_at = None  # treat a takeover as a stall: workers may not have renewed
@@ -338,7 +340,7 @@ class Ledger:
                 if available:
                     timed_out = f"no response for {SILENT_S:g} s"
                     reason = exc.reason if isinstance(exc, LedgerUnavailable) else timed_out
-                    log.error("ledger_unavailable", address=self.reader.where, reason=reason)
+                    log.error("ledger_unavailable", address=self.reader.location, reason=reason)
                 available = False
             except Exception:
                 # Supervision boundary: without sweeps, leases would never expire.
@@ -353,7 +355,7 @@ class Ledger:
         """Periodically archive old tasks and delete empty host queues, if this root has the reaper role."""
         while True:
             try:
-                if self.neighbours.holds(Office.REAPER):
+                if self.cluster.holds(LeaderRole.REAPER):
                     if after_s:
                         await self._archive_tasks(after_s)
                     await self._delete_empty_queues()
@@ -377,12 +379,12 @@ class Ledger:
 
     async def _delete_empty_queues(self) -> None:
         last_event = await self.read(LedgerReader.last_event_id)
-        if queues := await self.read(LedgerReader.empty_lanes):
+        if queues := await self.read(LedgerReader.empty_queues):
             await self.call(ClearLanes(lanes=tuple(queues), last_event=last_event))
 
     # ── shutdown ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def leave(self) -> None:
+    def begin_shutdown(self) -> None:
         """Begin shutdown. From now on, abort the database connections if a call takes longer than ``SILENT_S``.
 
         The limit covers the current group, pending reads and leaving the cluster, whether the server is frozen or just
@@ -400,16 +402,16 @@ class Ledger:
     def _abort_connections(self) -> None:
         """Shut down all connections, so that calls blocked on them fail with ``LedgerUnavailable``."""
         first, self._aborted = not self._aborted, True  # set first, so that the writer doesn't retry
-        count = sum(connections.hang_up() for connections in self._connections)
+        count = sum(connections.abort() for connections in self._connections)
         if first:
-            log.error("ledger_hung_up", address=self.reader.where, waited_s=SILENT_S, connections=count)
+            log.error("ledger_hung_up", address=self.reader.location, waited_s=SILENT_S, connections=count)
 
     async def _close(self) -> None:
         self._closed = True
-        self.leave()
-        if isinstance(self.neighbours, RootsTogether) and not await asyncio.to_thread(self.neighbours.stop):
+        self.begin_shutdown()
+        if isinstance(self.cluster, Cluster) and not await asyncio.to_thread(self.cluster.stop):
             self._abort_connections()
-            await asyncio.to_thread(self.neighbours.stop)
+            await asyncio.to_thread(self.cluster.stop)
         self._queue.put(None)
         await asyncio.to_thread(self._writer.join)
         self._blocked_since = time.monotonic()  # the watchdog now times the readers
@@ -427,7 +429,7 @@ async def open_ledger(
     clock: Callable[[], float] | None = None,
     rng: random.Random | None = None,
     busy_timeout_ms: int = BUSY_TIMEOUT_MS,
-    pace: SharedPace | None = None,
+    shared_limiter: SharedRateLimiter | None = None,
 ) -> AsyncIterator[Ledger]:
     """Open a ledger and migrate it to this version.
 
@@ -440,7 +442,7 @@ async def open_ledger(
         clock: returns the ledger time in Unix seconds. Defaults to a ``LedgerClock``.
         rng: the source of jitter.
         busy_timeout_ms: how long a statement waits for another process's lock on the database.
-        pace: the shared rate limiter, if any.
+        shared_limiter: the shared rate limiter, if any.
 
     Raises:
         LedgerUnavailable: the database can't be opened or written. There is no fallback.
@@ -453,24 +455,24 @@ async def open_ledger(
     reading: Engine | None = None
     try:
         await asyncio.to_thread(migrate, engine)
-        await asyncio.to_thread(repace, engine, settings)
+        await asyncio.to_thread(apply_default_rate_limit, engine, settings)
         reading = open_reading_engine(location)
         if shared:
             connections.append(OpenConnections(reading))
         reader = LedgerReader(reading, settings=settings)
         if clock is None:
             wall = await asyncio.to_thread(database_time, engine) if shared else None
-            clock = LedgerClock(not_before=await asyncio.to_thread(reader.last_moment), wall=wall)
+            clock = LedgerClock(not_before=await asyncio.to_thread(reader.last_timestamp), wall=wall)
         ledger = Ledger(
-            LedgerCore(engine, rng=rng, settings=settings, pace=pace),
+            LedgerCore(engine, rng=rng, settings=settings, shared_limiter=shared_limiter),
             reader,
             clock=clock,
             last_event=await asyncio.to_thread(reader.last_event_id),
-            together=engine if shared else None,
+            shared_engine=engine if shared else None,
             connections=connections,
         )
-        if isinstance(ledger.neighbours, RootsTogether):
-            await asyncio.to_thread(ledger.neighbours.start)
+        if isinstance(ledger.cluster, Cluster):
+            await asyncio.to_thread(ledger.cluster.start)
         ledger._writer.start()
         background = [
             asyncio.create_task(ledger._run_sweeps()),
@@ -488,4 +490,4 @@ async def open_ledger(
         if reading is not None:
             reading.dispose()
         for registry in connections:
-            registry.hang_up()  # abort reads whose callers were cancelled
+            registry.abort()  # abort reads whose callers were cancelled

@@ -1,7 +1,7 @@
 """Stored samples of job progress, so that every root can estimate rates and finish times, even after a restart.
 
 A sample has a time and the numbers of total, finished and failed tasks. Older samples are thinned out
-(``swarm.forecast.outlived``). Polls never write samples: ``rendezvous.sampler`` requests them periodically.
+(``swarm.forecast.sample_to_evict``). Polls never write samples: ``rendezvous.sampler`` requests them periodically.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation
 from rendezvous.ledger.readers.jobs import STEP_S
 from rendezvous.ledger.state.transaction import Transaction
-from swarm.forecast import outlived
+from swarm.forecast import sample_to_evict
 from swarm.model import JobId
 
 __all__ = ["SampleJobs", "sample"]
@@ -60,5 +60,6 @@ def sample(tx: Transaction, op: SampleJobs) -> None:
         add_sample(job, n + 1, tx.now, totals)
     tx.db.write(INSERT_SAMPLE, new_samples)
     tx.db.write(
-        DELETE_SAMPLE, [{"job": sample["job"], "n": n} for sample in new_samples if (n := outlived(sample["n"])) > 0]
+        DELETE_SAMPLE,
+        [{"job": sample["job"], "n": n} for sample in new_samples if (n := sample_to_evict(sample["n"])) > 0],
     )

@@ -21,7 +21,7 @@ from rendezvous.ledger.readers.tasks import TaskReader
 from rendezvous.ledger.readers.workers import KeyRow, WorkerReader
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.transaction import load_money
-from rendezvous.ledger.tasks.explain import looking, why_not
+from rendezvous.ledger.tasks.explain import explain_refusals, read_only_transaction
 from rendezvous.policy.pauses import Pause
 from rendezvous.policy.rate_limit import FOREVER
 from swarm.model import Refusal, TaskId
@@ -59,11 +59,11 @@ class LedgerReader(TaskReader, ScheduleReader, WorkerReader, RuleReader, ResultR
             workers: the live workers and their capabilities.
             now: the current ledger time.
         """
-        return why_not(self._database, task, workers, settings=self._settings, now=now)
+        return explain_refusals(self._database, task, workers, settings=self._settings, now=now)
 
     def pauses(self) -> list[Pause]:
         """Return the active pauses: the swarm's first, then those of hosts and jobs."""
-        pauses = looking(self._database, settings=self._settings, now=0.0).book.rules.pauses
+        pauses = read_only_transaction(self._database, settings=self._settings, now=0.0).rule_cache.rules.pauses
         swarm = [] if pauses.swarm is None else [pauses.swarm]
         return [*swarm, *pauses.hosts.values(), *pauses.jobs.values()]
 
@@ -125,7 +125,7 @@ class LedgerReader(TaskReader, ScheduleReader, WorkerReader, RuleReader, ResultR
         rows = self._database.rows(sql, limit=limit)
         return [(row.host, row.tasks) for row in rows]
 
-    def empty_lanes(self) -> list[int]:
+    def empty_queues(self) -> list[int]:
         """Return the numbers of the host queues that no task refers to."""
         # With NOT IN, PostgreSQL would rescan all tasks for each queue.
         sql = "SELECT n FROM lanes WHERE head_seq IS NULL EXCEPT SELECT lane FROM tasks LIMIT 10000"

@@ -11,27 +11,27 @@ from typing import Final
 from rendezvous.ledger.admin import unpark
 from rendezvous.ledger.db.tables import TERM
 from rendezvous.ledger.db.writer import Sql
-from rendezvous.ledger.jobs.crawl import look_back
+from rendezvous.ledger.jobs.crawl import revisit_previous_pages
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.ledger.tasks.failures import expire, lose, reconsider_passed_over
-from rendezvous.ledger.tasks.request_options import forget_requests
-from rendezvous.policy.affinity import SESSION_KEPT_S
-from rendezvous.policy.leases import REARM_S, RESTORED_REARM_S, SAMPLES_KEPT
+from rendezvous.ledger.tasks.failures import expire, expire_lease, reconsider_passed_over
+from rendezvous.ledger.tasks.request_options import delete_finished_secrets
+from rendezvous.policy.affinity import SESSION_IDLE_S
+from rendezvous.policy.leases import MAX_SAMPLES, REARM_S, RESTORED_REARM_S
 from rendezvous.policy.spot_checks import WINDOW_S
-from swarm.model import Actor, Move, Status
+from swarm.model import Actor, Status, Transition
 
 __all__ = ["rearm", "sweep"]
 
 #: The maximum interval between sweeps.
-LONGEST_PAUSE_S: Final = 60.0
+MAX_SWEEP_INTERVAL_S: Final = 60.0
 #: The period after a restore during which workers may still be looking for the root.
 RESTORED_S: Final = 3600.0
 #: A used challenge must be remembered for longer than its 5-minute lifetime.
-CHALLENGE_KEEP_S: Final = 3600.0
+CHALLENGE_RETENTION_S: Final = 3600.0
 #: The retention period of a worker's block and quarantine record after its last change.
-RECORD_KEEP_S: Final = 86_400.0
+RECORD_RETENTION_S: Final = 86_400.0
 #: Caps the version combinations with stored outcomes, because workers can report arbitrary versions.
-VERSIONS_MOST: Final = 1_000
+MAX_VERSIONS: Final = 1_000
 
 EXPIRED_LEASES: Final = Sql("""
     SELECT seq FROM tasks WHERE status = 'active' AND lease_until <= :now ORDER BY lease_until LIMIT 1000
@@ -88,40 +88,40 @@ def sweep(tx: Transaction, *, reaps: bool = True) -> float:
         if row.expires_at <= tx.now:
             expire(tx, row)
         else:
-            lose(tx, row)
+            expire_lease(tx, row)
     tx.write()
     for row in tx.select(EXPIRED_TASKS, now=tx.now):
         expire(tx, row)
     tx.write()
     for row in tx.select(DUE_WAITING, now=tx.now):
         row.wake_at = None
-        tx.move(row, Move.WAKE, Status.PENDING, Actor.LEDGER)
+        tx.transition(row, Transition.WAKE, Status.PENDING, Actor.LEDGER)
     tx.write()
     for row in tx.select(DUE_PASSED_OVER, now=tx.now):
         reconsider_passed_over(tx, row)
         tx.hosts.place_now(row)
     has_more = unpark(tx)
     tx.write()
-    forget_requests(tx)  # before the next step adds tasks that the job counts don't include yet
-    has_more = look_back(tx) or has_more
+    delete_finished_secrets(tx)  # before the next step adds tasks that the job counts don't include yet
+    has_more = revisit_previous_pages(tx) or has_more
     for statement, retention_s in (
         (PURGE_IDEMPOTENCY, tx.settings.idempotency_keep_s),
-        (PURGE_CHALLENGES, CHALLENGE_KEEP_S),
+        (PURGE_CHALLENGES, CHALLENGE_RETENTION_S),
         (PURGE_INVITES, 0.0),
-        (PURGE_RECORDS, RECORD_KEEP_S),
+        (PURGE_RECORDS, RECORD_RETENTION_S),
         (PURGE_FLAGS, 0.0),
-        (PURGE_SESSIONS, SESSION_KEPT_S),
+        (PURGE_SESSIONS, SESSION_IDLE_S),
         (PURGE_FIRST_RESULTS, WINDOW_S),
         (PURGE_FAILED_SPOT_CHECKS, WINDOW_S),
     ):
         tx.db.write(statement, [{"before": tx.now - retention_s, "now": tx.now}])
-    tx.db.write(HALVE_DURATIONS, [{"max_samples": SAMPLES_KEPT}])
-    tx.fleet.forget_silent(now=tx.now)
+    tx.db.write(HALVE_DURATIONS, [{"max_samples": MAX_SAMPLES}])
+    tx.fleet.evict_silent(now=tx.now)
     _save_version_counts(tx)
     due: list[float] = [at for at in tx.db.rows(NEXT_DUE)[0] if at is not None]
     if not reaps:
-        return LONGEST_PAUSE_S
-    return 0.0 if has_more else max(0.0, min([at - tx.now for at in due] + [LONGEST_PAUSE_S]))
+        return MAX_SWEEP_INTERVAL_S
+    return 0.0 if has_more else max(0.0, min([at - tx.now for at in due] + [MAX_SWEEP_INTERVAL_S]))
 
 
 def _save_version_counts(tx: Transaction) -> None:
@@ -130,7 +130,7 @@ def _save_version_counts(tx: Transaction) -> None:
     if not tally:
         return
     known = set(map(tuple, tx.db.rows(VERSIONS)))
-    fresh = sorted(tally.keys() - known)[: max(0, VERSIONS_MOST - len(known))]
+    fresh = sorted(tally.keys() - known)[: max(0, MAX_VERSIONS - len(known))]
     rows = [
         {"kind": kind, "worker": worker, "version": version, "done": done, "failed": failed}
         for (kind, worker, version), (done, failed) in sorted(tally.items())
@@ -142,6 +142,6 @@ def _save_version_counts(tx: Transaction) -> None:
 def rearm(tx: Transaction) -> int:
     """Extend leases after a stall, during which workers could not renew them."""
     tx.write()
-    tx.forget()
+    tx.clear_task_cache()
     was_restored = tx.now - tx.counter(TERM) < RESTORED_S
     return tx.db.run(REARM, until=tx.now + (REARM_S if not was_restored else RESTORED_REARM_S))

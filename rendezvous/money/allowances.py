@@ -135,7 +135,7 @@ def charge(tx: Transaction, rows: Sequence[TaskRow]) -> None:
             tx.db.write(INSERT_CHARGE, charges)
 
 
-def give_back(tx: Transaction, task: TaskId, generation: int, *, at: float | None) -> None:
+def return_charge(tx: Transaction, task: TaskId, generation: int, *, at: float | None) -> None:
     """Return the charge for one funding generation of a task. This is idempotent.
 
     ``at`` is the ledger time of the refund. Pass None to reinstate the charge, for example after a reorg.

@@ -17,11 +17,11 @@ import attrs
 
 from rendezvous.ledger.db.errors import StatementFailed
 from rendezvous.ledger.db.writer import Sql
-from rendezvous.money.allowances import give_back
+from rendezvous.money.allowances import return_charge
 from rendezvous.money.journal import add_intent
 from rendezvous.money.mark_paid import mark_vouchers_on_chain, mark_vouchers_paid
 from rendezvous.money.ops import AddIntent, AdoptVoucher, ChannelSeen, IntentKind, IntentState
-from rendezvous.policy.collateral import AHEAD_WITHOUT_BUDGET, collateral_target_wei
+from rendezvous.policy.collateral import DEFAULT_PREFUNDED_TASKS, collateral_target_wei
 from swarm.content.cid import parse_cid
 from swarm.eth.vouchers import EMPTY_TASKS_ROOT, chain_task_id, next_tasks_root
 from swarm.model import Address, Cid, Wei
@@ -65,7 +65,7 @@ LAST_WITHIN: Final = Sql("""
     SELECT max(n) FROM vouchers WHERE payer = :payer AND payee = :payee AND cumulative_wei <= :amount
 """)
 PAYEE: Final = Sql("SELECT coalesce(payout, address) FROM workers WHERE n = :worker")
-ASKED: Final = Sql("SELECT n, state FROM intents WHERE slot = :slot AND key = :key")
+INTENT_BY_KEY: Final = Sql("SELECT n, state FROM intents WHERE slot = :slot AND key = :key")
 RAISE_AMOUNT: Final = Sql("UPDATE intents SET amount_wei = :amount WHERE n = :n AND state = 'queued'")
 LIVE_TASKS: Final = Sql("""
     SELECT coalesce(sum(tasks), 0) FROM job_counts WHERE job = :job AND status IN ('waiting', 'pending', 'active')
@@ -146,7 +146,7 @@ class Channels:
         """
         tx, generation, reward_wei = self._tx, row.funding_generation, int(row.reward_wei)
         # If this is a late result for a cancelled task, reinstate the charge that was returned.
-        give_back(tx, row.id, generation, at=None)
+        return_charge(tx, row.id, generation, at=None)
         ((payee,),) = tx.db.rows(PAYEE, worker=worker)
         channel = self._channel(payee)
         tasks_root = next_tasks_root(
@@ -157,26 +157,26 @@ class Channels:
         )
         self._add_voucher(channel, reward_wei, tasks_root, task=row.id, generation=generation, result=result)
         pending_funding = self._pending_funding(channel)
-        budget = tx.worker_by_number(worker).budget or tx.settings.newcomer_budget or AHEAD_WITHOUT_BUDGET
+        budget = tx.worker_by_number(worker).budget or tx.settings.newcomer_budget or DEFAULT_PREFUNDED_TASKS
         held_wei = max(channel.held_wei, channel.target_wei if pending_funding else 0)
         target_wei = self._target_wei(channel, row.job, reward_wei, budget=budget, held_wei=held_wei)
         if target_wei is not None:
             self._request_funding(channel, target_wei, pending_funding)
         self._save(channel)
 
-    def see(self, seen: ChannelSeen, number: int) -> bool:
+    def update_from_chain(self, state: ChannelSeen, number: int) -> bool:
         """Record a channel's state at block ``number``. Return False if a later block is already recorded."""
-        channel = self._channel(seen.payee)
+        channel = self._channel(state.payee)
         if channel.seen_number is not None and channel.seen_number > number:
             return False
-        channel.seen_number, channel.exit_at = number, seen.exit_at
-        channel.locked_wei, channel.settled_wei = seen.locked_wei, seen.settled_wei
+        channel.seen_number, channel.exit_at = number, state.exit_at
+        channel.locked_wei, channel.settled_wei = state.locked_wei, state.settled_wei
         self._cover_debt(channel)
-        if seen.exit_at is not None and channel.locked_wei:
+        if state.exit_at is not None and channel.locked_wei:
             # Finish the exit automatically after the delay.
-            key = f"{self._payer}:{channel.payee}:{seen.exit_at}"
-            if not self._tx.db.rows(ASKED, slot=IntentKind.CLOSE.slot, key=key):
-                self._add_intent(IntentKind.CLOSE, key, channel, 0, not_before=seen.exit_at + CLOSE_AFTER_S)
+            key = f"{self._payer}:{channel.payee}:{state.exit_at}"
+            if not self._tx.db.rows(INTENT_BY_KEY, slot=IntentKind.CLOSE.slot, key=key):
+                self._add_intent(IntentKind.CLOSE, key, channel, 0, not_before=state.exit_at + CLOSE_AFTER_S)
         self._save(channel)
         return True
 
@@ -222,13 +222,13 @@ class Channels:
         if not channel.fundings:
             return None
         key = fund_key(channel.payer, channel.payee, channel.fundings)
-        ((n, state),) = self._tx.db.rows(ASKED, slot=IntentKind.FUND.slot, key=key)
+        ((n, state),) = self._tx.db.rows(INTENT_BY_KEY, slot=IntentKind.FUND.slot, key=key)
         return None if state in (IntentState.DONE, IntentState.VOID) else n
 
     def _target_wei(self, channel: ChannelRow, job: int, reward_wei: Wei, *, budget: int, held_wei: Wei) -> Wei | None:
         """Return the total a channel should cover while its worker runs this job, or None if it has enough."""
         ((live,),) = self._tx.db.rows(LIVE_TASKS, job=job)
-        live = int(live) + self._tx.counted(job)
+        live = int(live) + self._tx.unfinished_delta(job)
         return collateral_target_wei(
             owed_wei=channel.owed_wei, held_wei=held_wei, budget=budget, reward_wei=reward_wei, live=live
         )
@@ -246,7 +246,7 @@ class Channels:
             last = {"payer": self._payer, "payee": channel.payee, "n": channel.accepted}
             for job, reward_wei in self._tx.db.rows(TASK_OF_VOUCHER, **last):
                 target_wei = self._target_wei(
-                    channel, job, int(reward_wei), budget=AHEAD_WITHOUT_BUDGET, held_wei=channel.held_wei
+                    channel, job, int(reward_wei), budget=DEFAULT_PREFUNDED_TASKS, held_wei=channel.held_wei
                 )
         self._request_funding(channel, target_wei or channel.owed_wei, None)
 

@@ -15,10 +15,10 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.ops import Submit
 from rendezvous.ledger.models.rows import TaskRow
-from rendezvous.ledger.state.hooks import Moved
+from rendezvous.ledger.state.hooks import PaidTransition
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.money import journal
-from rendezvous.money.allowances import charge, check, give_back, open_budget, set_allowance
+from rendezvous.money.allowances import charge, check, open_budget, return_charge, set_allowance
 from rendezvous.money.channels import Channels
 from rendezvous.money.mark_paid import clear_marks
 from rendezvous.money.ops import (
@@ -26,10 +26,10 @@ from rendezvous.money.ops import (
     AdoptVoucher,
     ClaimSender,
     IntentKind,
-    Record,
     ResumeSender,
     RetryParked,
     SeeChannels,
+    WriteJournal,
 )
 from rendezvous.money.reader import MoneyReader
 from swarm.model import TERMINAL, Address, JobId, Refusal, Status, TaskId, Wei
@@ -43,9 +43,9 @@ OPERATIONS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     AddIntent: journal.add_intent,
     RetryParked: journal.retry_parked,
     ResumeSender: journal.resume_sender,
-    Record: journal.record,
+    WriteJournal: journal.record,
     AdoptVoucher: lambda tx, op: Channels(tx, op.payer).adopt(op),
-    SeeChannels: lambda tx, op: sum(Channels(tx, op.payer).see(each, op.number) for each in op.seen),
+    SeeChannels: lambda tx, op: sum(Channels(tx, op.payer).update_from_chain(each, op.number) for each in op.seen),
 }
 
 #: Create a generation's settlement intent. The amount comes from the funding, and the payee from the task.
@@ -103,7 +103,7 @@ class Hooks:
             self._checked.append(opened_by)
         return refusal
 
-    def after_moves(self, moves: Sequence[Moved]) -> None:
+    def after_transitions(self, transitions: Sequence[PaidTransition]) -> None:
         """Charge for new fundings, and write the intents and vouchers for these transitions.
 
         Raises:
@@ -112,10 +112,10 @@ class Hooks:
         for op in self._checked:
             open_budget(self._tx, op)
         self._checked.clear()
-        to_fund = [transition.row for transition in moves if transition.to not in TERMINAL]
+        to_fund = [transition.row for transition in transitions if transition.to not in TERMINAL]
         charge(self._tx, to_fund)
         self._fund([row for row in to_fund if not row.on_channels])
-        for transition in moves:
+        for transition in transitions:
             if transition.to in TERMINAL:
                 is_paid = transition.to is Status.COMPLETED and not transition.row.is_unpaid
                 if transition.row.on_channels:
@@ -158,11 +158,11 @@ class Hooks:
     def _settle_on_channel(self, row: TaskRow, *, is_paid: bool) -> None:
         """Write a voucher for accepted work. Otherwise return the charge, since nothing was locked for the task."""
         if not is_paid:
-            give_back(self._tx, row.id, row.funding_generation, at=self._tx.now)
+            return_charge(self._tx, row.id, row.funding_generation, at=self._tx.now)
         elif self._payer is not None and row.worker is not None and row.result is not None:
             Channels(self._tx, self._payer).accept(row, worker=row.worker, result=row.result)
 
-    def _settle(self, transition: Moved, *, is_paid: bool) -> None:
+    def _settle(self, transition: PaidTransition, *, is_paid: bool) -> None:
         """Queue either a payment or a refund, once per funding."""
         tx, row = self._tx, transition.row
         key = task_key(row.id, row.funding_generation)
@@ -175,4 +175,4 @@ class Hooks:
             if tx.db.run(SETTLE, **values, now=tx.now, key=key):
                 return
         if not is_paid:  # the funding was cancelled, parked or never requested
-            give_back(tx, row.id, row.funding_generation, at=tx.now)
+            return_charge(tx, row.id, row.funding_generation, at=tx.now)

@@ -16,15 +16,15 @@ from rendezvous.ledger.db.errors import StatementFailed
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.money import ops
-from rendezvous.money.allowances import give_back
+from rendezvous.money.allowances import return_charge
 from rendezvous.money.mark_paid import mark_task
 from rendezvous.money.ops import IntentKind, IntentState, SenderHeld, TxState, Verdict
-from swarm.model import TERMINAL, Actor, Address, Move, Reason, Status, TaskId
+from swarm.model import TERMINAL, Actor, Address, Reason, Status, TaskId, Transition
 
 #: A claim on a sender expires this long after its last write: six missed sweeps.
 CLAIM_S: Final = 60.0
 #: An intent is parked after causing this many batch failures.
-TRIES_MOST: Final = 3
+MAX_TRIES: Final = 3
 
 # ── senders ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -83,7 +83,7 @@ MARK_SIGNED_AGAIN: Final = Sql("""
     WHERE sender = :sender AND nonce = :nonce AND state IN ('signed', 'sent')
 """)
 #: Reuse a reverted or abandoned transaction as a no-op. Its intents have already been detached.
-EMPTY: Final = Sql("""
+REUSE_AS_NO_OP: Final = Sql("""
     UPDATE transactions SET state = 'signed', data = :data, value_wei = '0', draw_wei = '0', gas = :gas,
         signed_at = :now, signed_block = :block, mined_number = NULL, mined_hash = NULL, mined_tx = NULL,
         final_at = NULL
@@ -149,7 +149,7 @@ UNFINISH_INTENTS: Final = Sql("""
     UPDATE intents SET state = 'signed', done_at = NULL WHERE sender = :sender AND nonce = :nonce AND state = 'done'
 """)
 #: Record an intent's outcome and detach it from its transaction.
-JUDGE_INTENT: Final = Sql("""
+SET_INTENT_OUTCOME: Final = Sql("""
     UPDATE intents SET state = :state, nonce = NULL, tries = tries + :tries, delays = delays + :delays,
         not_before = :not_before, note = :note, done_at = :done_at
     WHERE n = :n AND sender = :sender AND state IN ('queued', 'signed')
@@ -160,7 +160,7 @@ VOID_REFUND: Final = Sql("""
     WHERE slot = 'settle' AND key = :key AND kind = 'fail' AND state = 'queued'
 """)
 #: Refresh a channel after a funding completes, because new earnings may require another.
-UNSEE_CHANNEL: Final = Sql("UPDATE channels SET seen_number = NULL WHERE payer = :sender AND payee = :payee")
+INVALIDATE_CHANNEL: Final = Sql("UPDATE channels SET seen_number = NULL WHERE payer = :sender AND payee = :payee")
 
 
 # ── intent operations ─────────────────────────────────────────────────────────────────────────────────────────────
@@ -237,7 +237,7 @@ def resume_sender(tx: Transaction, op: ops.ResumeSender) -> bool:
 # ── journal entries ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def record(tx: Transaction, op: ops.Record) -> tuple[bool, ...] | SenderHeld:
+def record(tx: Transaction, op: ops.WriteJournal) -> tuple[bool, ...] | SenderHeld:
     """Write a sender's entries if its epoch is still current."""
     if not tx.db.run(HOLD_SENDER, until=tx.now + CLAIM_S, sender=op.address, epoch=op.epoch):
         return _current_claim(tx, op.address) or SenderHeld(holder=None, for_s=0.0)
@@ -332,7 +332,7 @@ class _EntryWriter:
 
     def _fill(self, entry: ops.Filled) -> bool:
         no_op = {"data": b"", "gas": entry.gas, "block": entry.block}
-        if not self._mark(EMPTY, entry.nonce, **no_op) and not self._mark(
+        if not self._mark(REUSE_AS_NO_OP, entry.nonce, **no_op) and not self._mark(
             INSERT_TRANSACTION, entry.nonce, value_wei="0", draw_wei="0", **no_op
         ):
             return False
@@ -371,12 +371,12 @@ class _EntryWriter:
     def _on_intent_done(self, kind: str, task: TaskId | None, generation: int | None, payee: Address | None) -> None:
         self._update_task(kind, task, generation, self._tx.now)
         if kind == IntentKind.FUND:
-            self._run(UNSEE_CHANNEL, payee=payee)
+            self._run(INVALIDATE_CHANNEL, payee=payee)
 
     def _update_task(self, kind: str, task: TaskId | None, generation: int | None, at: float | None) -> None:
         mark_task(self._tx, kind, task, generation, at=at)
         if kind == IntentKind.FAIL:
-            give_back(self._tx, task or "", generation or 0, at=at)
+            return_charge(self._tx, task or "", generation or 0, at=at)
 
     def _apply_outcomes(self, outcomes: tuple[ops.ItemOutcome, ...]) -> bool:
         for outcome in outcomes:
@@ -393,11 +393,11 @@ class _EntryWriter:
             state = IntentState.DONE
         elif kind == IntentKind.CREATE and self._run(VOID_REFUND, key=key):
             state = IntentState.VOID  # the task finished without a result and no longer needs funding
-        elif outcome.verdict is Verdict.NAMED and tries + 1 >= TRIES_MOST:
+        elif outcome.verdict is Verdict.NAMED and tries + 1 >= MAX_TRIES:
             state = IntentState.PARKED
         finished = state in (IntentState.DONE, IntentState.VOID)
         self._run(
-            JUDGE_INTENT,
+            SET_INTENT_OUTCOME,
             n=outcome.n,
             state=state.value,
             tries=int(outcome.verdict is Verdict.NAMED),
@@ -409,7 +409,7 @@ class _EntryWriter:
         if state is IntentState.DONE:
             self._on_intent_done(kind, task, generation, payee)
         elif state is IntentState.VOID:
-            give_back(self._tx, task or "", generation or 0, at=self._tx.now)
+            return_charge(self._tx, task or "", generation or 0, at=self._tx.now)
         elif state is IntentState.PARKED and kind == IntentKind.CREATE:
             self._funding_failed(task, generation, outcome.note)
 
@@ -420,4 +420,6 @@ class _EntryWriter:
             return
         row.reason, row.detail = Reason.FUNDING_FAILED.value, detail
         row.lease_until = row.wake_at = None
-        self._tx.move(row, Move.UNFUND, Status.FAILED, Actor.LEDGER, reason=Reason.FUNDING_FAILED, detail=detail)
+        self._tx.transition(
+            row, Transition.UNFUND, Status.FAILED, Actor.LEDGER, reason=Reason.FUNDING_FAILED, detail=detail
+        )

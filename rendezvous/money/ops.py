@@ -165,7 +165,7 @@ class Sender(Value, frozen=True, kw_only=True):
     stopped: str | None = None
 
 
-class Book(Value, frozen=True, kw_only=True):
+class Backlog(Value, frozen=True, kw_only=True):
     """A sender's outstanding work: tracked transactions in nonce order, and signable intents from oldest to newest."""
 
     sender: Sender
@@ -322,7 +322,7 @@ class Buried(Value, frozen=True, kw_only=True):
 Entry = Signed | Replaced | Filled | Sent | Mined | Reorged | Finalized | Deferred | Foreign | Stopped | Buried
 
 
-class Record(Operation[tuple[bool, ...] | SenderHeld], frozen=True, kw_only=True):
+class WriteJournal(Operation[tuple[bool, ...] | SenderHeld], frozen=True, kw_only=True):
     """Write journal entries and renew the sender's claim. Returns one bool per entry, or ``SenderHeld``.
 
     False means that the entry was skipped because the current state was not the expected one.
@@ -389,4 +389,4 @@ class AdoptVoucher(Operation[bool], frozen=True, kw_only=True):
     tasks_root: bytes
 
 
-MoneyOp = ClaimSender | Record | ResumeSender | RetryParked | AddIntent | SeeChannels | AdoptVoucher
+MoneyOp = ClaimSender | WriteJournal | ResumeSender | RetryParked | AddIntent | SeeChannels | AdoptVoucher

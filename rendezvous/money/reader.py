@@ -13,7 +13,7 @@ from rendezvous.ledger.models.admin_ops import AllowanceView
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.money.channels import ADOPTED, ChannelRow, padded
 from rendezvous.money.journal import SENDER_BY_ADDRESS, sender_of
-from rendezvous.money.ops import Attempt, Book, Intent, IntentKind, IntentState, Sender, Transaction, TxState
+from rendezvous.money.ops import Attempt, Backlog, Intent, IntentKind, IntentState, Sender, Transaction, TxState
 from swarm.model import Address, Cid, TaskId, Wei
 from swarm.wire import MAX_VOUCHER_TASKS
 
@@ -24,11 +24,11 @@ T = TypeVar("T")
 P = ParamSpec("P")
 
 #: Intents per query. This is more than all in-flight transactions can hold.
-INTENTS_MOST: Final = 5_000
+MAX_INTENTS: Final = 5_000
 #: Transactions per intent query. Each holds at most 500 intents.
-NONCES_MOST: Final = 10
+MAX_NONCES: Final = 10
 #: Channels per page.
-CHANNELS_MOST: Final = 1_000
+MAX_CHANNELS: Final = 1_000
 
 _CHANNELS: Final = """
     SELECT payer, payee, accepted, owed_wei, tasks_root, target_wei, fundings, locked_wei, settled_wei, exit_at,
@@ -39,7 +39,7 @@ _CHANNELS: Final = """
 
 
 @attrs.frozen
-class Walked:
+class TransactionStatus:
     """A transaction's block and finality, as needed by the audit."""
 
     nonce: int
@@ -104,7 +104,7 @@ class MoneyReader:
         row = self._database.row(SENDER_BY_ADDRESS, address=address)
         return None if row is None else sender_of(row)
 
-    def book(self, sender: Address, *, now: float) -> Book | None:
+    def backlog(self, sender: Address, *, now: float) -> Backlog | None:
         """Return a sender's outstanding work at ledger time ``now``, or None if the sender is unknown.
 
         A settlement is included only once its funding is final. The queries do not share a snapshot, which is safe
@@ -123,11 +123,11 @@ class MoneyReader:
                     WHERE funding.slot = 'create' AND funding.key = intents.key AND funding.state = 'done'))
             ORDER BY n LIMIT :limit
         """
-        queued = self._database.rows(sql, sender=sender, now=now, limit=INTENTS_MOST)
+        queued = self._database.rows(sql, sender=sender, now=now, limit=MAX_INTENTS)
         parked = self._database.row(
             "SELECT count(*) AS intents FROM intents WHERE state = 'parked' AND sender = :sender", sender=sender
         )
-        return Book(
+        return Backlog(
             sender=sender_row,
             transactions=self._watched_transactions(sender),
             queued=tuple(map(_intent, queued)),
@@ -216,10 +216,10 @@ class MoneyReader:
                 delays, not_before, note
             FROM intents WHERE sender = :sender AND n > :after ORDER BY n LIMIT :limit
         """
-        rows = self._database.rows(sql, sender=sender, after=after, limit=INTENTS_MOST)
+        rows = self._database.rows(sql, sender=sender, after=after, limit=MAX_INTENTS)
         return list(map(_intent, rows))
 
-    def sent_transactions(self, sender: Address) -> dict[str, Walked]:
+    def sent_transactions(self, sender: Address) -> dict[str, TransactionStatus]:
         """Return the transaction of every attempt signed with a key, by attempt hash."""
         sql = """
             SELECT hash, attempts.nonce, state IN ('final', 'buried') AS final, mined_number
@@ -228,19 +228,19 @@ class MoneyReader:
             WHERE attempts.sender = :sender
         """
         rows = self._database.rows(sql, sender=sender)
-        return {row.hash: Walked(row.nonce, bool(row.final), row.mined_number) for row in rows}
+        return {row.hash: TransactionStatus(row.nonce, bool(row.final), row.mined_number) for row in rows}
 
     def carried_intents(self, sender: Address, nonces: Sequence[int]) -> list[Intent]:
-        """Return the intents of up to ``NONCES_MOST`` transactions."""
+        """Return the intents of up to ``MAX_NONCES`` transactions."""
         sql = """
             SELECT n, kind, key, sender, amount_wei, state, created_at, task, generation, payee, output, nonce, tries,
                 delays, not_before, note
             FROM intents WHERE sender = :sender AND nonce IN (SELECT value FROM json_each(:nonces))
         """
-        rows = self._database.rows(sql, sender=sender, nonces=list(nonces[:NONCES_MOST]))
+        rows = self._database.rows(sql, sender=sender, nonces=list(nonces[:MAX_NONCES]))
         return list(map(_intent, rows))
 
-    def silent_intents(self, sender: Address, *, after: int) -> list[Intent]:
+    def unconfirmed_intents(self, sender: Address, *, after: int) -> list[Intent]:
         """Return a page of task intents that have no transaction, or whose transaction is not final."""
         sql = """
             SELECT n, kind, key, sender, amount_wei, state, created_at, task, generation, payee, output, nonce, tries,
@@ -249,7 +249,7 @@ class MoneyReader:
             WHERE n > :after AND sender = :sender AND (nonce IS NULL OR state = 'signed') AND task IS NOT NULL
             ORDER BY n LIMIT :limit
         """
-        return list(map(_intent, self._database.rows(sql, sender=sender, after=after, limit=INTENTS_MOST)))
+        return list(map(_intent, self._database.rows(sql, sender=sender, after=after, limit=MAX_INTENTS)))
 
     # ── channels and their vouchers ───────────────────────────────────────────────────────────────────────────────
 
@@ -268,7 +268,7 @@ class MoneyReader:
 
         With ``unseen``, only those awaiting a refresh from the chain.
         """
-        rows = self._database.rows(_CHANNELS, payer=payer, after=after, unseen=int(unseen), limit=CHANNELS_MOST)
+        rows = self._database.rows(_CHANNELS, payer=payer, after=after, unseen=int(unseen), limit=MAX_CHANNELS)
         return list(map(ChannelRow.of, rows))
 
     def all_channels(self, payer: Address) -> list[ChannelRow]:
@@ -363,5 +363,5 @@ def read_sender(select: _Select, address: Address) -> Sender | None:
 
 def read_channels(select: _Select, payer: Address, *, after: Address = "", unseen: bool = False) -> list[ChannelRow]:
     """See ``MoneyReader.channels``."""
-    values = {"payer": payer, "after": after, "unseen": int(unseen), "limit": CHANNELS_MOST}
+    values = {"payer": payer, "after": after, "unseen": int(unseen), "limit": MAX_CHANNELS}
     return list(map(ChannelRow.of, select(sa.text(_CHANNELS).bindparams(**values))))

@@ -20,11 +20,11 @@ from swarm.model import Refusal, RefusalCode
 #: A profile is ready after this many accepted tasks.
 MATURE_AFTER: Final = 10
 #: The minimum interval between the tasks of a maturing profile.
-MATURING_PACE_S: Final = 60.0
+MATURING_INTERVAL_S: Final = 60.0
 #: A profile is retired after this many challenges.
 RETIRED_AFTER: Final = 3
 #: A session that has had no grant for this long may restart on another worker.
-SESSION_KEPT_S: Final = 3_600.0
+SESSION_IDLE_S: Final = 3_600.0
 
 
 class ContextKind(enum.StrEnum):
@@ -76,7 +76,7 @@ def state_of(context: Context | None) -> ProfileState:
     return ProfileState.READY if context.accepted >= MATURE_AFTER else ProfileState.MATURING
 
 
-def challenged(context: Context) -> Context:
+def add_challenge(context: Context) -> Context:
     """Return the context with one more challenge counted."""
     return attrs.evolve(context, challenges=context.challenges + 1)
 
@@ -97,12 +97,12 @@ def check_profile(name: str, context: Context | None, worker: int, *, now: float
         )
     if context.worker != worker:
         return Refusal(RefusalCode.PROFILE, f"profile {name} is permanently bound to another worker")
-    remaining_s = context.used_at + MATURING_PACE_S - now
+    remaining_s = context.used_at + MATURING_INTERVAL_S - now
     if state is ProfileState.MATURING and remaining_s > 0:
         return Refusal(
             RefusalCode.PROFILE_MATURING,
             f"profile {name} is maturing ({context.accepted} of {MATURE_AFTER} tasks accepted) and is "
-            f"limited to one task every {MATURING_PACE_S:.0f} s; next task in {remaining_s:.0f} s",
+            f"limited to one task every {MATURING_INTERVAL_S:.0f} s; next task in {remaining_s:.0f} s",
             retry_after_s=remaining_s,
             details={"profile": name, "accepted": context.accepted},
         )
@@ -111,9 +111,9 @@ def check_profile(name: str, context: Context | None, worker: int, *, now: float
 
 def check_session(name: str, context: Context | None, worker: int, *, now: float) -> Refusal | None:
     """Reject a session that is in use on another worker. ``context`` is None until the session's first task."""
-    if context is None or context.worker == worker or now - context.used_at >= SESSION_KEPT_S:
+    if context is None or context.worker == worker or now - context.used_at >= SESSION_IDLE_S:
         return None
-    remaining_s = context.used_at + SESSION_KEPT_S - now
+    remaining_s = context.used_at + SESSION_IDLE_S - now
     return Refusal(
         RefusalCode.SESSION_ELSEWHERE,
         f"session {name} is bound to another worker while it is in use",

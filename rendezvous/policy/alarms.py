@@ -13,11 +13,11 @@ import attrs
 #: The length of the sliding window.
 WINDOW_S: Final = 600.0
 #: A success rate based on fewer outcomes is not meaningful.
-OUTCOMES_LEAST: Final = 20
+MIN_OUTCOMES: Final = 20
 #: A success rate alert ends when the rate exceeds the threshold by this margin.
-SUCCESS_ROOM: Final = 0.1
+SUCCESS_MARGIN: Final = 0.1
 #: A count or age alert ends when the value falls below this fraction of the threshold.
-END_SHARE: Final = 0.8
+RECOVERY_FRACTION: Final = 0.8
 
 
 @attrs.frozen(kw_only=True)
@@ -54,18 +54,18 @@ class Counts:
         return self.done / self.total if self.total else 1.0
 
 
-def check_success(counts: Counts, rules: AlarmRules, *, lasts: bool) -> bool:
+def check_success(counts: Counts, rules: AlarmRules, *, is_active: bool) -> bool:
     """Return whether a worker's success rate is too low. The bar is higher while the alert is active."""
-    if not rules.success or counts.total < (OUTCOMES_LEAST // 2 if lasts else OUTCOMES_LEAST):
+    if not rules.success or counts.total < (MIN_OUTCOMES // 2 if is_active else MIN_OUTCOMES):
         return False
-    return counts.share < rules.success + (SUCCESS_ROOM if lasts else 0.0)
+    return counts.share < rules.success + (SUCCESS_MARGIN if is_active else 0.0)
 
 
-def check_count(count: float, threshold: float, *, lasts: bool) -> bool:
+def check_count(count: float, threshold: float, *, is_active: bool) -> bool:
     """Return whether a count or duration has reached its threshold. A threshold of 0 disables the check."""
-    return threshold > 0 and count >= threshold * (END_SHARE if lasts else 1.0)
+    return threshold > 0 and count >= threshold * (RECOVERY_FRACTION if is_active else 1.0)
 
 
-def check_queue_age(age_s: float | None, rules: AlarmRules, *, lasts: bool) -> bool:
+def check_queue_age(age_s: float | None, rules: AlarmRules, *, is_active: bool) -> bool:
     """Return whether the oldest ready task has waited too long. ``age_s`` is None if no task is ready."""
-    return age_s is not None and check_count(age_s, rules.queue_age_s, lasts=lasts)
+    return age_s is not None and check_count(age_s, rules.queue_age_s, is_active=is_active)

@@ -12,18 +12,18 @@ from swarm.model import Refusal, RefusalCode
 
 NEWCOMER_BUDGET: Final = 16
 #: A poll cannot list more leases than this, so a larger budget would have no effect.
-MOST: Final = 512
-FEWEST: Final = 1
+MAX_BUDGET: Final = 512
+MIN_BUDGET: Final = 1
 
 
-def grown(budget: int, accepted: int) -> int:
+def grow_budget(budget: int, accepted: int) -> int:
     """Return the new budget, given the number of tasks accepted since it last changed."""
-    return min(2 * budget, MOST) if accepted >= budget else budget
+    return min(2 * budget, MAX_BUDGET) if accepted >= budget else budget
 
 
-def shrunk(budget: int) -> int:
+def shrink_budget(budget: int) -> int:
     """Return the new budget after leases expired."""
-    return max(budget // 2, FEWEST)
+    return max(budget // 2, MIN_BUDGET)
 
 
 def check_budget(held: int, budget: int | None) -> Refusal | None:

@@ -10,16 +10,16 @@ from __future__ import annotations
 
 from typing import Final
 
-from rendezvous.policy.budget import MOST
+from rendezvous.policy.budget import MAX_BUDGET
 from swarm.model import Wei
 
 #: The number of tasks to prefund if claim budgets are disabled.
-AHEAD_WITHOUT_BUDGET: Final = 16
+DEFAULT_PREFUNDED_TASKS: Final = 16
 #: Collateral may reach this multiple of a worker's earnings, up to the value of the largest claim budget. This is the
 #: smallest factor that covers a worker's first 200 tasks with two deposits. Each further deposit costs 10,000 gas.
-TIMES_EARNED: Final = 20
+EARNINGS_MULTIPLE: Final = 20
 #: A channel is topped up when less than 1/n of the prefunded tasks remain.
-REFILL_BELOW_ONE_IN: Final = 2
+REFILL_DIVISOR: Final = 2
 
 
 def collateral_target_wei(*, owed_wei: Wei, held_wei: Wei, budget: int, reward_wei: Wei, live: int) -> Wei | None:
@@ -35,7 +35,7 @@ def collateral_target_wei(*, owed_wei: Wei, held_wei: Wei, budget: int, reward_w
     Returns:
         The new total, or None if the channel needs no top-up.
     """
-    if held_wei >= owed_wei + min(budget, live) * reward_wei // REFILL_BELOW_ONE_IN:
+    if held_wei >= owed_wei + min(budget, live) * reward_wei // REFILL_DIVISOR:
         return None
-    earned_wei = min(TIMES_EARNED * owed_wei, MOST * reward_wei)
+    earned_wei = min(EARNINGS_MULTIPLE * owed_wei, MAX_BUDGET * reward_wei)
     return owed_wei + min(max(budget * reward_wei, earned_wei), live * reward_wei)

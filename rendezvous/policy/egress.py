@@ -47,7 +47,7 @@ def prefix_of(address: str | None) -> str | None:
     return str(ipaddress.ip_network((parsed, bits), strict=False))
 
 
-def differs(one: str | None, other: str | None) -> bool:
+def are_different_networks(one: str | None, other: str | None) -> bool:
     """Return whether both prefixes are known and different."""
     return one is not None and other is not None and one != other
 
@@ -64,7 +64,7 @@ def check_egress(flag: Flag | None, host: str, prefix: str | None, *, now: float
     )
 
 
-def check_apart(host: str, prefix: str | None, *, crowded: bool) -> Refusal | None:
+def check_anti_affinity(host: str, prefix: str | None, *, crowded: bool) -> Refusal | None:
     """Reject a worker if the host has an anti-affinity rule and its network is already busy there (``crowded``)."""
     if not crowded:
         return None

@@ -13,10 +13,10 @@ import msgspec
 
 from rendezvous.policy.affinity import Context, check_profile, check_session, session_of
 from rendezvous.policy.budget import check_budget
-from rendezvous.policy.egress import Flag, check_apart, check_egress
+from rendezvous.policy.egress import Flag, check_anti_affinity, check_egress
 from rendezvous.policy.hours import Hours, check_hours
 from rendezvous.policy.pauses import Pauses, check_paused
-from rendezvous.policy.quarantine import CLEAN, Record, check_careful, check_record, check_troubled
+from rendezvous.policy.quarantine import CLEAN, HostRecord, check_record, check_requeued, check_widely_blocked
 from rendezvous.policy.rate_limit import Bucket, check_host, check_swarm
 from rendezvous.policy.retry import PASSED_OVER_S
 from rendezvous.policy.slow_hosts import check_slow
@@ -39,7 +39,7 @@ class WorkerFacts(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
 
 @attrs.frozen(kw_only=True)
-class Demand:
+class Requirements:
     """The conditions that a worker must meet to run a group of tasks.
 
     Args:
@@ -49,7 +49,7 @@ class Demand:
         owner: the requester if the tasks use a session, otherwise None.
         passed_over: workers that recently lost these tasks.
         suspect: the tasks may have crashed their workers (see ``retry.is_suspect``).
-        careful: the tasks were requeued from a quarantined worker (see ``check_careful``).
+        from_quarantine: the tasks were requeued from a quarantined worker (see ``check_requeued``).
         parked: the tasks belong to paused jobs, and were set aside so that they do not block other tasks.
     """
 
@@ -59,7 +59,7 @@ class Demand:
     owner: str | None = None
     passed_over: frozenset[int] = frozenset()
     suspect: bool = False
-    careful: bool = False
+    from_quarantine: bool = False
     parked: bool = False
 
     @property
@@ -90,7 +90,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True, gc=False):  # built p
         record: its strikes and quarantines on the host.
         flag: the exclusion of its network from the host, if any.
         troubled: the number of hosts that it is currently excluded from.
-        crowded: see ``check_apart``.
+        crowded: see ``check_anti_affinity``.
         proven: at least one of its results has been accepted.
         held: the number of tasks that it holds.
         budget: its claim budget, or None if unlimited.
@@ -101,7 +101,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True, gc=False):  # built p
 
     number: int
     facts: WorkerFacts
-    record: Record = CLEAN
+    record: HostRecord = CLEAN
     flag: Flag | None = None
     troubled: int = 0
     crowded: bool = False
@@ -114,7 +114,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True, gc=False):  # built p
 
 
 @attrs.frozen(kw_only=True)
-class Rules:
+class OperatorRules:
     """Swarm-wide rules set by the operator.
 
     Args:
@@ -128,14 +128,14 @@ class Rules:
     hours: Mapping[str, Hours] = attrs.field(factory=dict)
 
 
-def check_demand(demand: Demand, facts: WorkerFacts) -> Refusal | None:
+def check_requirements(requirements: Requirements, facts: WorkerFacts) -> Refusal | None:
     """Reject a worker that does not support the task's kind or does not meet its requirements."""
-    if demand.kind not in facts.kinds:
-        return Refusal(RefusalCode.KIND_UNSUPPORTED, f"this worker does not support tasks of kind {demand.kind}")
-    profile = demand.requires.profile
+    if requirements.kind not in facts.kinds:
+        return Refusal(RefusalCode.KIND_UNSUPPORTED, f"this worker does not support tasks of kind {requirements.kind}")
+    profile = requirements.requires.profile
     if profile is not None and f"profile:{profile}" not in facts.labels:
         return Refusal(RefusalCode.PROFILE, f"the task requires profile {profile}, which this worker does not have")
-    missing = _find_unmet(demand.requires, facts)
+    missing = _find_unmet(requirements.requires, facts)
     if missing is not None:
         return Refusal(RefusalCode.REQUIRES_UNMET, f"the task requires {missing}, which this worker does not have")
     return None
@@ -154,21 +154,21 @@ def _find_unmet(requires: Requires, facts: WorkerFacts) -> str | None:
     return None
 
 
-def check_contexts(demand: Demand, contexts: Contexts, worker: int, *, now: float) -> Refusal | None:
+def check_contexts(requirements: Requirements, contexts: Contexts, worker: int, *, now: float) -> Refusal | None:
     """Reject a worker that may not use the task's profile or session right now."""
-    profile, session = demand.requires.profile, demand.requires.session
+    profile, session = requirements.requires.profile, requirements.requires.session
     refusal = None if profile is None else check_profile(profile, contexts.profile, worker, now=now)
     if refusal is None and session is not None:
         refusal = check_session(session, contexts.session, worker, now=now)
     return refusal
 
 
-def check_passed_over(demand: Demand, worker: int, *, another: bool) -> Refusal | None:
+def check_passed_over(requirements: Requirements, worker: int, *, has_other_worker: bool) -> Refusal | None:
     """Reject a worker that recently lost the task, if another live worker could run it instead.
 
     A task that was requeued from quarantine does not go back to the same worker even if there is no other.
     """
-    if worker not in demand.passed_over or not (another or demand.careful):
+    if worker not in requirements.passed_over or not (has_other_worker or requirements.from_quarantine):
         return None
     return Refusal(
         RefusalCode.PASSED_OVER,
@@ -177,9 +177,9 @@ def check_passed_over(demand: Demand, worker: int, *, another: bool) -> Refusal 
     )
 
 
-def check_suspect(demand: Demand, *, holds_suspect: bool) -> Refusal | None:
+def check_suspect(requirements: Requirements, *, holds_suspect: bool) -> Refusal | None:
     """Allow a worker only one task at a time that is suspected of crashing workers."""
-    if not (demand.suspect and holds_suspect):
+    if not (requirements.suspect and holds_suspect):
         return None
     return Refusal(
         RefusalCode.SUSPECT_HELD,
@@ -189,16 +189,16 @@ def check_suspect(demand: Demand, *, holds_suspect: bool) -> Refusal | None:
 
 
 def decide(
-    demand: Demand,
+    requirements: Requirements,
     host: str,
     bucket: Bucket,
     candidate: Candidate,
     *,
-    rules: Rules,
+    rules: OperatorRules,
     job: JobId | None,
     contexts: Contexts | None = None,
-    another: bool,
-    cleaner: bool = False,
+    has_other_worker: bool,
+    has_cleaner_worker: bool = False,
     slow: bool = False,
     swarm: Bucket | None = None,
     now: float,
@@ -206,15 +206,15 @@ def decide(
     """Return the first reason why a worker may not have a task now, or None if it may.
 
     Args:
-        demand: the task's requirements.
+        requirements: the task's requirements.
         host: the task's host.
         bucket: the host's rate limit.
         candidate: the worker and its status on the host.
         rules: the operator's rules.
         job: the task's job.
         contexts: the state of the task's profile and session.
-        another: a live worker that is not passed over could run the task.
-        cleaner: another eligible worker has a clean record on the host.
+        has_other_worker: a live worker that is not passed over could run the task.
+        has_cleaner_worker: another eligible worker has a clean record on the host.
         slow: the host is slow (see ``slow_hosts``).
         swarm: the swarm-wide rate limit, if any.
         now: the ledger time in seconds.
@@ -222,22 +222,22 @@ def decide(
     facts, prefix = candidate.facts, candidate.facts.prefix
     return (
         check_paused(rules.pauses, host=host, job=job)
-        or check_demand(demand, facts)
-        or check_approved(demand.kind, facts.versions, rules.approved)
+        or check_requirements(requirements, facts)
+        or check_approved(requirements.kind, facts.versions, rules.approved)
         or check_hours(facts.region, rules.hours, now=now)
-        or (None if contexts is None else check_contexts(demand, contexts, candidate.number, now=now))
+        or (None if contexts is None else check_contexts(requirements, contexts, candidate.number, now=now))
         or check_budget(candidate.held, candidate.budget)
-        or check_troubled(candidate.troubled)
+        or check_widely_blocked(candidate.troubled)
         or check_egress(candidate.flag, host, prefix, now=now)
         or check_record(candidate.record, host, now=now)
-        or check_apart(host, prefix, crowded=candidate.crowded)
+        or check_anti_affinity(host, prefix, crowded=candidate.crowded)
         or (
-            check_careful(candidate.record, proven=candidate.proven, cleaner=cleaner, now=now)
-            if demand.careful
+            check_requeued(candidate.record, proven=candidate.proven, has_cleaner_worker=has_cleaner_worker, now=now)
+            if requirements.from_quarantine
             else None
         )
-        or check_passed_over(demand, candidate.number, another=another)
-        or check_suspect(demand, holds_suspect=candidate.holds_suspect)
+        or check_passed_over(requirements, candidate.number, has_other_worker=has_other_worker)
+        or check_suspect(requirements, holds_suspect=candidate.holds_suspect)
         or (
             check_slow(
                 host,

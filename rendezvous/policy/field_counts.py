@@ -7,17 +7,17 @@ from typing import Any, Final
 
 import msgspec
 
-from rendezvous.policy.fields import EMPTY, Drop, find_drop, kind_of, letter_of, shortened
+from rendezvous.policy.fields import EMPTY, Drop, find_drop, trim_series, type_letter, url_pattern
 
 __all__ = ["Example", "FieldCount", "FieldCounts", "Recheck", "page_letter"]
 
 #: The limit per job, across all URL patterns and fields. A typical site has about 20 patterns.
-MOST_SERIES: Final = 600
+MAX_SERIES: Final = 600
 #: A single page could have lost the field by coincidence.
 PAGES_RECHECKED: Final = 2
 #: The number of recent URLs stored per pattern.
-LAST_PAGES: Final = 3
-EXAMPLE_CHARACTERS: Final = 80
+MAX_RECENT_URLS: Final = 3
+MAX_EXAMPLE_CHARS: Final = 80
 
 
 class Example(msgspec.Struct, frozen=True):
@@ -38,7 +38,7 @@ class FieldCount(msgspec.Struct):
 
 def page_letter(rows: Sequence[Mapping[str, Any]], name: str) -> str:
     """Return a field's most common type letter on a page. It is ``EMPTY`` only if no row has the field."""
-    return _dominant_type([letter_of(row.get(name)) for row in rows])
+    return _dominant_type([type_letter(row.get(name)) for row in rows])
 
 
 def _dominant_type(letters: Sequence[str]) -> str:
@@ -100,22 +100,22 @@ class FieldCounts(msgspec.Struct, omit_defaults=True):
         """
         self.pages += 1
         letters = {name: self._count(name, url, rows) for name in names}
-        pattern = kind_of(url)
-        if pattern not in self.series and (len(self.series) + 1) * len(letters) > MOST_SERIES:
+        pattern = url_pattern(url)
+        if pattern not in self.series and (len(self.series) + 1) * len(letters) > MAX_SERIES:
             return
         series = self.series.setdefault(pattern, {})
         for name, letter in letters.items():
             if name not in dropped:
-                series[name] = shortened(series.get(name, "") + letter)
+                series[name] = trim_series(series.get(name, "") + letter)
             if letter != EMPTY:
                 recent_tasks = self.had.setdefault(pattern, {})
                 recent_tasks[f"{letter} {name}"] = [*recent_tasks.get(f"{letter} {name}", ()), task][-PAGES_RECHECKED:]
-        self.latest[pattern] = [*self.latest.get(pattern, ()), url][-LAST_PAGES:]
+        self.latest[pattern] = [*self.latest.get(pattern, ()), url][-MAX_RECENT_URLS:]
 
     def _count(self, name: str, url: str, rows: Sequence[Mapping[str, Any]]) -> str:
         """Count a field's types in a page's rows, and return the page's type letter."""
         count = self.fields.setdefault(name, FieldCount())
-        letters = [letter_of(row.get(name)) for row in rows]
+        letters = [type_letter(row.get(name)) for row in rows]
         for letter in letters:
             count.rows[letter] = count.rows.get(letter, 0) + 1
         dominant = _dominant_type(letters)
@@ -123,9 +123,9 @@ class FieldCounts(msgspec.Struct, omit_defaults=True):
             return EMPTY
         value = rows[letters.index(dominant)][name]
         text = value if isinstance(value, str) else msgspec.json.encode(value).decode()
-        text = " ".join(text[: 10 * EXAMPLE_CHARACTERS].split())
+        text = " ".join(text[: 10 * MAX_EXAMPLE_CHARS].split())
         printable = "".join(char for char in text if char.isprintable())  # untrusted text that is shown in terminals
-        count.examples[dominant] = Example(printable[:EXAMPLE_CHARACTERS], url[:1_000])
+        count.examples[dominant] = Example(printable[:MAX_EXAMPLE_CHARS], url[:1_000])
         return dominant
 
     def drops(self, before: FieldCounts | None, kinds: Iterable[str]) -> Iterator[tuple[str, str, Drop]]:
@@ -157,12 +157,12 @@ class FieldCounts(msgspec.Struct, omit_defaults=True):
                     pages=len(current),
                     found_before=len(previous),
                     pages_before=len(previous),
-                    gives=EMPTY,
+                    new_letter=EMPTY,
                     is_sure=True,
                 )
         return None
 
-    def knows(self, name: str, kind: str) -> bool:
+    def has_series(self, name: str, kind: str) -> bool:
         """Return whether there is a series for this field and URL pattern."""
         return bool(self.series.get(kind, {}).get(name))
 
@@ -186,4 +186,4 @@ class FieldCounts(msgspec.Struct, omit_defaults=True):
         for other, series in previous.items():
             if name in series:
                 self.series.setdefault(other, {})[name] = series[name]
-        self.series[kind][name] = shortened(previous.get(kind, {}).get(name, "") + good)
+        self.series[kind][name] = trim_series(previous.get(kind, {}).get(name, "") + good)

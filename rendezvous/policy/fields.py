@@ -19,26 +19,26 @@ from typing import Any, Final
 
 import attrs
 
-__all__ = ["EMPTY", "TYPES", "Drop", "find_drop", "kind_of", "letter_of", "shortened"]
+__all__ = ["EMPTY", "TYPES", "Drop", "find_drop", "trim_series", "type_letter", "url_pattern"]
 
 EMPTY: Final = "-"
 #: The meaning of each letter in a series.
 TYPES: Final = {EMPTY: "nothing", "n": "number", "t": "text", "d": "date", "u": "URL", "l": "list", "o": "object"}
 
 #: The window sizes, in pages, that are tested at the end of a series. A shorter gap may be a brief site outage.
-STRETCHES: Final = (10, 14, 20, 28, 40, 56, 80, 112, 160, 224)
+WINDOW_SIZES: Final = (10, 14, 20, 28, 40, 56, 80, 112, 160, 224)
 #: Without a previous run, a drop is certain only after this many pages. A listing typically links to between 12 and 48
 #: items of the same category.
 FIRST_RUN_PAGES: Final = 40
 FIRST_RUN_SHARE: Final = 0.8
 #: The number of preceding pages that a window is compared with. With more, gradual drift would look like a break.
-COMPARED: Final = 100
+BASELINE_PAGES: Final = 100
 #: A field has not dropped if it retains more than this fraction of its previous frequency.
-KEPT: Final = 0.5
+DROP_RATIO: Final = 0.5
 #: The significance level. It is tiny because a job has hundreds of series, and each is tested hundreds of times.
-CHANCE: Final = 1e-7
+SIGNIFICANCE: Final = 1e-7
 #: The maximum length of a series. It retains the last pages and the first, which show how a crawl of the site starts.
-SERIES_PAGES: Final = 600
+MAX_SERIES_LENGTH: Final = 600
 
 _DATE: Final = re.compile(r"\d{4}-\d\d?-\d\d?(?:\D.*)?|\d{1,2}([./-])\d{1,2}\1\d{2,4}", re.DOTALL)
 #: A number with an optional currency or unit, such as ``CHF 1'299.50``, ``kr 95`` or ``4,5 kg``, but not ``Tea 145``.
@@ -49,7 +49,7 @@ _ITEM_SLUG: Final = re.compile(r".*\d.*|.{25,}|(?:[^_-]+[_-]){3,}.*")
 _WORD: Final = re.compile(r"[a-zA-Z_/]{1,20}")
 
 
-def letter_of(value: Any) -> str:
+def type_letter(value: Any) -> str:
     """Return the type letter of a value (a key of ``TYPES``)."""
     if value is None or value in ([], {}):
         return EMPTY
@@ -64,7 +64,7 @@ def letter_of(value: Any) -> str:
     return "l" if isinstance(value, list) else "o"
 
 
-def kind_of(url: str) -> str:
+def url_pattern(url: str) -> str:
     """Return a pattern that the URLs of similar pages share, such as ``shop.example/products/*``."""
     head, _, query = url.partition("?")
     _, _, host, *parts = head.split("/")
@@ -101,7 +101,7 @@ class Drop:
         pages: the size of the window.
         found_before: the number of preceding pages that had that type.
         pages_before: the number of preceding pages compared.
-        gives: the most common type in the window.
+        new_letter: the most common type in the window.
         is_sure: False if a different category of page with similar URLs could also explain it.
     """
 
@@ -110,7 +110,7 @@ class Drop:
     pages: int
     found_before: int
     pages_before: int
-    gives: str
+    new_letter: str
     is_sure: bool
 
 
@@ -128,7 +128,7 @@ def find_drop(before: str, now: str, *, is_other_selector: bool = False) -> Drop
     window = _find_sparse_window(before, now)
     if window is None:  # the field is present, so check whether its type changed
         before, now = "" if is_other_selector else before.replace(EMPTY, ""), now.replace(EMPTY, "")
-        dominant = _most_common(before or now[: -STRETCHES[0]] or now)
+        dominant = _most_common(before or now[: -WINDOW_SIZES[0]] or now)
         if (before + now).count(dominant) == len(before + now):
             return None
         mask_other_types = str.maketrans(dict.fromkeys(TYPES.keys() - {dominant}, EMPTY))
@@ -142,7 +142,7 @@ def find_drop(before: str, now: str, *, is_other_selector: bool = False) -> Drop
         pages=pages,
         found_before=found_before,
         pages_before=pages_before,
-        gives=_most_common(now[-pages:]),
+        new_letter=_most_common(now[-pages:]),
         is_sure=is_sure,
     )
 
@@ -159,19 +159,19 @@ def _find_sparse_window(before: str, now: str) -> tuple[int, int, int, int, bool
         ``(found, pages, found_before, pages_before, is_sure)`` as in ``Drop``, or None.
     """
     combined, tentative = before + now, None
-    sizes = [pages for pages in STRETCHES if pages < len(now)]
-    if before and STRETCHES[0] <= len(now) <= STRETCHES[-1]:
+    sizes = [pages for pages in WINDOW_SIZES if pages < len(now)]
+    if before and WINDOW_SIZES[0] <= len(now) <= WINDOW_SIZES[-1]:
         sizes.append(len(now))  # a shorter window would be compared with this run's first broken pages
     for pages in sizes:
         start = len(combined) - pages
-        if start < STRETCHES[0]:
+        if start < WINDOW_SIZES[0]:
             break
-        pages_before = min(start, COMPARED)
+        pages_before = min(start, BASELINE_PAGES)
         found = pages - combined.count(EMPTY, start)
         found_before = pages_before - combined.count(EMPTY, start - pages_before, start)
-        if found * pages_before > KEPT * found_before * pages:
+        if found * pages_before > DROP_RATIO * found_before * pages:
             continue
-        if _p_value(found, pages, found_before, pages_before) > CHANCE:
+        if _p_value(found, pages, found_before, pages_before) > SIGNIFICANCE:
             continue
         part = pages // 3
         cumulative = [0, *accumulate(letter != EMPTY for letter in combined[:start])]
@@ -194,9 +194,9 @@ def _p_value(found: int, pages: int, found_before: int, pages_before: int) -> fl
     return sum(tail) / combinations
 
 
-def shortened(series: str) -> str:
+def trim_series(series: str) -> str:
     """Limit the length of a series by removing pages from the middle."""
-    if len(series) <= SERIES_PAGES:
+    if len(series) <= MAX_SERIES_LENGTH:
         return series
-    half = SERIES_PAGES // 2
+    half = MAX_SERIES_LENGTH // 2
     return series[:half] + series[-half:]

@@ -36,13 +36,13 @@ class Hours:
     closes_min: int
 
 
-def parse_hours(given: str) -> tuple[str, Hours]:
+def parse_hours(text: str) -> tuple[str, Hours]:
     """Parse ``REGION=ZONE,HH:MM-HH:MM``, where the zone is a name or an offset such as +02:00.
 
     Raises:
         ValueError: the format is invalid or the zone is unknown. The message describes the expected value.
     """
-    match = _HOURS_FORMAT.fullmatch(given.strip())
+    match = _HOURS_FORMAT.fullmatch(text.strip())
     if match is None:
         raise ValueError("a region, time zone and time range, such as eu=Europe/Berlin,08:00-22:00")
     opens_min, closes_min = int(match[3]) * 60 + int(match[4]), int(match[5]) * 60 + int(match[6])

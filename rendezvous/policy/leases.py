@@ -9,15 +9,15 @@ import math
 from collections.abc import Mapping
 from typing import Final
 
-SHORTEST_LEASE_S: Final = 15.0
-LONGEST_LEASE_S: Final = 900.0
+MIN_LEASE_S: Final = 15.0
+MAX_LEASE_S: Final = 900.0
 #: Used until there are enough samples.
 FIRST_LEASE_S: Final = 60.0
 P95_FACTOR: Final = 3.0
 #: The 95th percentile is meaningless with fewer than 20 samples.
-SAMPLES_NEEDED: Final = 20
+MIN_SAMPLES: Final = 20
 #: Above this many samples, a kind's counts are halved so that its lease adapts when a site slows down.
-SAMPLES_KEPT: Final = 10_000
+MAX_SAMPLES: Final = 10_000
 #: The minimum remaining lease after the root stalls. A worker backs off for up to 30 s before it reconnects and renews.
 REARM_S: Final = 60.0
 #: The same minimum after a restore. The root's URL may have changed, and workers need time to learn it from peers.
@@ -56,6 +56,6 @@ def lease_s(counts: Mapping[int, int], *, first_s: float = FIRST_LEASE_S) -> flo
         first_s: the duration to use until there are enough samples.
     """
     percentile_s = p95_s(counts)
-    if percentile_s is None or sum(counts.values()) < SAMPLES_NEEDED:
+    if percentile_s is None or sum(counts.values()) < MIN_SAMPLES:
         return first_s
-    return min(max(P95_FACTOR * percentile_s, SHORTEST_LEASE_S), LONGEST_LEASE_S)
+    return min(max(P95_FACTOR * percentile_s, MIN_LEASE_S), MAX_LEASE_S)

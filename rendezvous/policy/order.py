@@ -17,7 +17,7 @@ from typing import Final
 AGEING_S: Final = 600.0
 TIER_SHARES: Final[Mapping[str, float]] = {"interactive": 70.0, "bulk": 30.0}
 #: The limit on tracked tiers that have no configured share. Any requester can invent new tier names.
-UNNAMED_MOST: Final = 1_000
+MAX_UNLISTED_TIERS: Final = 1_000
 
 
 def rank(priority: int, created_at: float) -> float:
@@ -65,6 +65,6 @@ class Shares:
         """Record a grant for a tier."""
         current = max(self._passes.get(tier, 0.0), self._virtual_time)
         self._virtual_time = current
-        if tier not in self._passes and len(self._passes) >= len(self._shares) + UNNAMED_MOST:
+        if tier not in self._passes and len(self._passes) >= len(self._shares) + MAX_UNLISTED_TIERS:
             self._passes = {name: value for name, value in self._passes.items() if name in self._shares}
         self._passes[tier] = current + 1.0 / self._share(tier)

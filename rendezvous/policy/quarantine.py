@@ -13,27 +13,27 @@ from typing import Final
 
 import attrs
 
-from rendezvous.policy.egress import differs
+from rendezvous.policy.egress import are_different_networks
 from rendezvous.policy.retry import COOL_OFF_S, RETRY_AFTER_CAP_S
 from swarm.backoff import backoff_delay
 from swarm.model import Refusal, RefusalCode
 
 #: A worker is quarantined after this many strikes within the window.
-QUARANTINE_AFTER: Final = 3
+MAX_STRIKES: Final = 3
 WINDOW_S: Final = 1_800.0
 #: The length of a first quarantine. It doubles with each further one, up to a day.
 QUARANTINE_S: Final = 1_800.0
-LONGEST_QUARANTINE_S: Final = 86_400.0
+MAX_QUARANTINE_S: Final = 86_400.0
 #: If this many hosts block a worker at once, the problem is probably the worker.
-TROUBLED_HOSTS: Final = 100
+MAX_BLOCKING_HOSTS: Final = 100
 #: Restrictions on tasks requeued from quarantine expire, so that a fleet of new workers is not stuck forever.
-CAREFUL_S: Final = 3_600.0
+REQUEUE_RESTRICTION_S: Final = 3_600.0
 #: ``Retry-After: 0`` must not cause a tight loop.
 MIN_WAIT_S: Final = 1.0
 
 
 @attrs.frozen(kw_only=True)
-class Record:
+class HostRecord:
     """A worker's strikes and quarantines on one host. The attribute names match the ``records`` table.
 
     Args:
@@ -71,10 +71,10 @@ class Record:
 
 
 #: The record of a worker that the host has never blocked.
-CLEAN: Final = Record()
+CLEAN: Final = HostRecord()
 
 
-def holding(records: Mapping[int, Record], host: int, *, everywhere: int | None, now: float) -> Record:
+def effective_record(records: Mapping[int, HostRecord], host: int, *, everywhere: int | None, now: float) -> HostRecord:
     """Return the record that applies to a worker on a host. A swarm-wide quarantine takes precedence.
 
     Args:
@@ -87,17 +87,17 @@ def holding(records: Mapping[int, Record], host: int, *, everywhere: int | None,
     return overall if overall.is_quarantined(now) else records.get(host, CLEAN)
 
 
-def reported(
-    record: Record,
+def record_block(
+    record: HostRecord,
     *,
     why: str,
     retry_after_s: float | None,
     prefix: str | None,
     granted_at: float,
-    careful: bool,
+    from_quarantine: bool,
     now: float,
     is_retry: bool = False,
-) -> Record:
+) -> HostRecord:
     """Update a record with a report that the host blocked or rate-limited the worker.
 
     Args:
@@ -107,7 +107,7 @@ def reported(
             as long as it has lasted so far, which doubles the delay each time.
         prefix: the worker's network.
         granted_at: when the task was granted. A request in flight at the previous strike is not another strike.
-        careful: the task came from another worker's quarantine.
+        from_quarantine: the task came from another worker's quarantine.
         now: the ledger time in seconds.
         is_retry: the task was blocked before, so it is not new evidence about the site.
     """
@@ -126,26 +126,26 @@ def reported(
         held_why=why,
         prefix=prefix,
         reports=strikes,
-        careful=record.careful or careful,
+        careful=record.careful or from_quarantine,
     )
 
 
-def has_recovered(record: Record, *, granted_at: float) -> bool:
+def has_recovered(record: HostRecord, *, granted_at: float) -> bool:
     """Check whether a successful task clears the strikes: it must have been granted after the first of them."""
     return bool(record.reports) and granted_at > record.reports[0]
 
 
-def is_due(record: Record, *, now: float) -> bool:
+def should_quarantine(record: HostRecord, *, now: float) -> bool:
     """Return whether a worker that is not yet quarantined has reached the strike limit."""
-    return not record.is_quarantined(now) and len(record.reports) >= QUARANTINE_AFTER
+    return not record.is_quarantined(now) and len(record.reports) >= MAX_STRIKES
 
 
 def quarantine_s(quarantines: int) -> float:
     """Return the length of an automatic quarantine, given the number of previous quarantines."""
-    return backoff_delay(QUARANTINE_S, LONGEST_QUARANTINE_S, retries=quarantines)
+    return backoff_delay(QUARANTINE_S, MAX_QUARANTINE_S, retries=quarantines)
 
 
-def agreed_until(mine: Record, others: Iterable[Record], *, now: float) -> float | None:
+def confirmed_until(record: HostRecord, others: Iterable[HostRecord], *, now: float) -> float | None:
     """Return the end of a host-wide hold, or None unless a worker in another network confirms the block.
 
     The hold ends as soon as either this worker or all the confirming workers have cooled off. ``others`` are the other
@@ -154,11 +154,13 @@ def agreed_until(mine: Record, others: Iterable[Record], *, now: float) -> float
     confirmations = [
         other.held_until
         for other in others
-        if other.held_until is not None and other.held_until > now and differs(other.prefix, mine.prefix)
+        if other.held_until is not None
+        and other.held_until > now
+        and are_different_networks(other.prefix, record.prefix)
     ]
-    if not confirmations or mine.held_until is None:
+    if not confirmations or record.held_until is None:
         return None
-    return min(mine.held_until, max(confirmations))
+    return min(record.held_until, max(confirmations))
 
 
 def share_left(workers: int) -> float:
@@ -170,7 +172,7 @@ def share_left(workers: int) -> float:
     return (workers - 1) / workers if workers > 1 else 1.0
 
 
-def check_record(record: Record, host: str, *, now: float) -> Refusal | None:
+def check_record(record: HostRecord, host: str, *, now: float) -> Refusal | None:
     """Reject a worker that is quarantined or cooling off on this host."""
     if record.is_quarantined(now):
         remaining_s = (record.quarantined_until or now) - now
@@ -192,9 +194,9 @@ def check_record(record: Record, host: str, *, now: float) -> Refusal | None:
     return None
 
 
-def check_troubled(hosts: int) -> Refusal | None:
+def check_widely_blocked(hosts: int) -> Refusal | None:
     """Reject a worker that is cooling off or quarantined on too many hosts at once."""
-    if hosts < TROUBLED_HOSTS:
+    if hosts < MAX_BLOCKING_HOSTS:
         return None
     return Refusal(
         RefusalCode.QUARANTINED,
@@ -204,13 +206,13 @@ def check_troubled(hosts: int) -> Refusal | None:
     )
 
 
-def check_careful(record: Record, *, proven: bool, cleaner: bool, now: float) -> Refusal | None:
+def check_requeued(record: HostRecord, *, proven: bool, has_cleaner_worker: bool, now: float) -> Refusal | None:
     """Keep a task that was requeued from quarantine away from new workers and from workers with strikes.
 
     Args:
         record: the worker's record on the host.
         proven: at least one of the worker's results has been accepted.
-        cleaner: another eligible live worker has a clean record on the host.
+        has_cleaner_worker: another eligible live worker has a clean record on the host.
         now: the ledger time in seconds.
     """
     if not proven:
@@ -218,7 +220,7 @@ def check_careful(record: Record, *, proven: bool, cleaner: bool, now: float) ->
             RefusalCode.NEWCOMER,
             "the task was requeued from a quarantined worker, and this worker has no accepted results yet",
         )
-    if cleaner and not record.is_clean(now):
+    if has_cleaner_worker and not record.is_clean(now):
         return Refusal(
             RefusalCode.PASSED_OVER,
             "the task was requeued from a quarantined worker; workers with a clean record on its host are preferred",
@@ -226,7 +228,7 @@ def check_careful(record: Record, *, proven: bool, cleaner: bool, now: float) ->
     return None
 
 
-def quarantined(record: Record, *, for_s: float, by: str | None, why: str, now: float) -> Record:
+def start_quarantine(record: HostRecord, *, for_s: float, by: str | None, why: str, now: float) -> HostRecord:
     """Return the record with a new quarantine and no strikes. ``by`` is None for an automatic quarantine."""
     return attrs.evolve(
         record,
@@ -239,7 +241,7 @@ def quarantined(record: Record, *, for_s: float, by: str | None, why: str, now: 
     )
 
 
-def lifted(record: Record) -> Record:
+def clear_quarantine(record: HostRecord) -> HostRecord:
     """Return the record without its quarantine and cool-off. The count of past quarantines is kept."""
     return attrs.evolve(
         record, held_until=None, held_why=None, quarantined_until=None, quarantined_by=None, quarantined_why=None

@@ -63,7 +63,7 @@ class Bucket:
         return self.rate_per_s <= 0 or math.isinf(self.rate_per_s)
 
 
-def pace(bucket: Bucket, *, now: float) -> float:
+def effective_rate(bucket: Bucket, *, now: float) -> float:
     """Return the refill rate per second, including any temporary slowdown."""
     return bucket.rate_per_s * (bucket.share if now < bucket.share_until else 1.0)
 
@@ -79,10 +79,13 @@ def tokens_now(bucket: Bucket, *, now: float) -> float:
     if bucket.unlimited:
         return math.inf
     elapsed_s = now - bucket.refilled_at
-    return refill(bucket.tokens, elapsed_s=elapsed_s, rate_per_s=pace(bucket, now=now), burst=bucket.burst) + _ROUNDING
+    return (
+        refill(bucket.tokens, elapsed_s=elapsed_s, rate_per_s=effective_rate(bucket, now=now), burst=bucket.burst)
+        + _ROUNDING
+    )
 
 
-def refilled(bucket: Bucket, *, taken: int, now: float) -> Bucket:
+def take_tokens(bucket: Bucket, *, taken: int, now: float) -> Bucket:
     """Return the bucket refilled up to ``now``, less ``taken`` tokens. A negative ``taken`` returns tokens."""
     if bucket.unlimited:
         return bucket
@@ -95,9 +98,9 @@ def _refill_time(bucket: Bucket, *, now: float) -> float:
     return max(bucket.refilled_at, now)
 
 
-def begun_and_finished(bucket: Bucket, *, begun: int, finished: int, now: float) -> Bucket:
+def update_in_flight(bucket: Bucket, *, started: int, finished: int, now: float) -> Bucket:
     """Update the grants in flight for a host with a crawl delay. A finished grant starts the delay."""
-    unfinished = max(0, (bucket.unfinished or 0) + begun - finished)
+    unfinished = max(0, (bucket.unfinished or 0) + started - finished)
     if not finished:
         return attrs.evolve(bucket, unfinished=unfinished)
     return attrs.evolve(bucket, tokens=0.0, refilled_at=_refill_time(bucket, now=now), unfinished=unfinished)
@@ -107,7 +110,7 @@ def slow_down(bucket: Bucket, *, wait_s: float, now: float) -> Bucket:
     """Lower a host's rate after a rate-limit response that requested a delay of ``wait_s``."""
     if bucket.unlimited:
         return bucket
-    current = pace(bucket, now=now)
+    current = effective_rate(bucket, now=now)
     lowered = min(current, max(current * SLOWDOWN, MIN_SLOWED_RATE_PER_S))
     return attrs.evolve(
         bucket,
@@ -139,7 +142,7 @@ def opens_at(bucket: Bucket, *, now: float) -> float | None:
         times.append(bucket.held_until)
     tokens = tokens_now(bucket, now=now)
     if tokens < 1.0:
-        times.append(_refill_time(bucket, now=now) + (1.0 - tokens) / pace(bucket, now=now))
+        times.append(_refill_time(bucket, now=now) + (1.0 - tokens) / effective_rate(bucket, now=now))
     return max(times, default=None)
 
 
@@ -162,7 +165,7 @@ def check_host(host: str, bucket: Bucket, *, now: float) -> Refusal | None:
             f"requests to {host} are on hold for {next_at - now:.0f} s: {bucket.held_why}",
             retry_after_s=next_at - now,
         )
-    rate_per_s = pace(bucket, now=now)
+    rate_per_s = effective_rate(bucket, now=now)
     limit = f"{rate_per_s:g} request{'' if rate_per_s == 1 else 's'} per second"
     return Refusal(
         RefusalCode.HOST_PACED,

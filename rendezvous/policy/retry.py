@@ -13,7 +13,7 @@ from typing import Final
 
 import attrs
 
-from rendezvous.policy.leases import LONGEST_LEASE_S
+from rendezvous.policy.leases import MAX_LEASE_S
 from swarm.backoff import backoff_delay
 from swarm.model import Reason, Refusal, RefusalCode, is_retryable
 
@@ -31,7 +31,7 @@ RETRY_AFTER_CAP_S: Final = 3600.0
 #: The minimum delay after a block without ``Retry-After``.
 COOL_OFF_S: Final = 60.0
 #: Failures to connect to the site at all.
-OUT_OF_REACH: Final = frozenset({Reason.DNS, Reason.CONNECT})
+UNREACHABLE_REASONS: Final = frozenset({Reason.DNS, Reason.CONNECT})
 #: Other workers are preferred for up to this long after a worker loses a task.
 PASSED_OVER_S: Final = 600.0
 #: This many worker restarts are not blamed on a task, because machines also reboot for unrelated reasons.
@@ -65,7 +65,7 @@ def _base_delay_s(failures: int, rules: RetryRules) -> float:
 def retry_delay_s(
     reason: str,
     *,
-    said_retryable: bool | None,
+    retry_hint: bool | None,
     attempts: int,
     max_attempts: int,
     rules: RetryRules,
@@ -77,7 +77,7 @@ def retry_delay_s(
 
     Args:
         reason: a ``Reason``, or an executor's custom reason.
-        said_retryable: the executor's retry flag for a custom reason.
+        retry_hint: the executor's retry flag for a custom reason.
         attempts: the number of attempts used, including this one.
         max_attempts: the task's attempt limit.
         rules: the retry settings.
@@ -87,7 +87,7 @@ def retry_delay_s(
     """
     if is_first_page:
         rules = attrs.evolve(rules, backoff_s=min(rules.backoff_s, FIRST_PAGE_BACKOFF_S))
-    retryable = is_retryable(reason, said_retryable) or reason in rules.extra_retryable
+    retryable = is_retryable(reason, retry_hint) or reason in rules.extra_retryable
     if not retryable or attempts >= max_attempts:
         return None
     delay_s = backoff_s(attempts, rules=rules, rng=rng)
@@ -122,7 +122,7 @@ def is_suspect(*, losses: int, restarts: int, attempts: int, max_attempts: int) 
 
 def longest_hold_s(max_run_s: float) -> float:
     """Return the longest time that one grant can last: renewals until ``max_run_s``, plus one more lease."""
-    return max_run_s + LONGEST_LEASE_S
+    return max_run_s + MAX_LEASE_S
 
 
 @functools.lru_cache(maxsize=64)  # most tasks in a submission have the same settings

@@ -13,7 +13,7 @@ from typing import Final
 
 import attrs
 
-from rendezvous.policy.fields import kind_of
+from rendezvous.policy.fields import url_pattern
 
 __all__: list[str] = []
 
@@ -173,7 +173,7 @@ def _group_by_pattern(pages: Iterable[Page]) -> dict[str, list[Page]]:
 
 def _pattern(url: str) -> str:
     """Return the URL pattern. Top-level pages such as ``/about`` and ``/account`` are unrelated to each other."""
-    pattern = kind_of(url)
+    pattern = url_pattern(url)
     return url if pattern.partition("/")[2] in ("*", "*/") else pattern
 
 

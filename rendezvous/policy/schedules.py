@@ -17,10 +17,10 @@ import attrs
 from swarm.errors import MalformedInput
 from swarm.protocol.schedules import AfterDowntime, Overlap
 
-__all__ = ["WORDS", "Step", "Timing", "due_after", "next_step"]
+__all__ = ["CRON_ALIASES", "Step", "Timing", "due_after", "next_step"]
 
 #: The standard cron shorthands.
-WORDS: Final = {
+CRON_ALIASES: Final = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
     "@weekly": "0 0 * * 0",
@@ -36,7 +36,7 @@ class Timing:
     """The timing settings of a schedule.
 
     Args:
-        cron: a five-field cron expression, or a key of ``WORDS``.
+        cron: a five-field cron expression, or a key of ``CRON_ALIASES``.
         timezone: a time zone name, such as ``Europe/Berlin``.
         after_downtime: the policy for runs that were missed while no root was running.
         overlap: the policy for a run that is due before the previous run has finished.
@@ -75,11 +75,11 @@ def _iter_due_times(timing: Timing, moment: float) -> Iterator[float]:
 
     from cronsim import CronSim, CronSimError
 
-    expression = WORDS.get(timing.cron.strip().lower(), timing.cron)
+    expression = CRON_ALIASES.get(timing.cron.strip().lower(), timing.cron)
     if len(expression.split()) != 5:
         raise MalformedInput(
             f"invalid cron expression {timing.cron!r}: expected five fields (minute, hour, day of month, "
-            f"month, day of week), such as '0 6 * * 1' for Mondays at 06:00, or one of {', '.join(WORDS)}"
+            f"month, day of week), such as '0 6 * * 1' for Mondays at 06:00, or one of {', '.join(CRON_ALIASES)}"
         )
     try:
         zone = ZoneInfo(timing.timezone)
@@ -91,21 +91,23 @@ def _iter_due_times(timing: Timing, moment: float) -> Iterator[float]:
         raise MalformedInput(f"invalid cron expression {timing.cron!r}: {str(exc).lower()}") from exc
 
 
-def next_step(timing: Timing, due_at: float, *, waited: bool, last_goes: bool, now: float) -> tuple[Step, float | None]:
+def next_step(
+    timing: Timing, due_at: float, *, waited: bool, is_running: bool, now: float
+) -> tuple[Step, float | None]:
     """Return the action for a due run, and the schedule's next due time.
 
     Args:
         timing: the schedule's timing settings.
         due_at: the Unix time at which the run was due.
         waited: an earlier check postponed the run.
-        last_goes: the previous run has not finished.
+        is_running: the previous run has not finished.
         now: the ledger time in Unix seconds.
     """
     missed = now - due_at > LATE_S and not waited
     catches_up = timing.after_downtime is AfterDowntime.ALL
     if missed and timing.after_downtime is AfterDowntime.SKIP:
         return Step.SKIP_MISSED, due_after(timing, now)
-    if last_goes and timing.overlap is not Overlap.ALLOW:
+    if is_running and timing.overlap is not Overlap.ALLOW:
         # Catch-up runs start one after another and are never skipped.
         if timing.overlap is Overlap.WAIT or (catches_up and (missed or waited)):
             return Step.WAIT, due_at

@@ -26,12 +26,12 @@ from swarm.model import Cid
 from swarm.storage.blocks import ABANDONED_AFTER_S, BlockStore
 from swarm.wire import MAX_MANIFEST_BYTES
 
-__all__ = ["collect", "collect_from", "kept_contents", "unneeded"]
+__all__ = ["collect", "collect_from", "referenced_roots", "unneeded"]
 
 log = structlog.get_logger()
 
 #: Result CIDs to read from the ledger per batch.
-RESULTS_AT_ONCE: Final = 1_000
+RESULTS_PER_PAGE: Final = 1_000
 
 
 async def collect(settings: RootSettings, directory: RootDirectory, *, min_age_s: float) -> tuple[int, int]:
@@ -49,10 +49,10 @@ async def unneeded(cids: Collection[Cid], blocks: BlockStore, reader: LedgerRead
     """Return the blocks in ``cids`` that no result references.
 
     Raises:
-        ConfigurationError: See ``kept_contents``.
+        ConfigurationError: See ``referenced_roots``.
         LedgerUnavailable: The ledger is unreadable or has an older schema.
     """
-    roots = await kept_contents(reader, DirectoryStore(blocks, inline=_inline(reader)))
+    roots = await referenced_roots(reader, DirectoryStore(blocks, inline=_inline(reader)))
     return set(cids) - blocks.reach(roots)
 
 
@@ -74,16 +74,16 @@ async def collect_from(
         min_age_s: Keep blocks that are younger than this.
 
     Raises:
-        ConfigurationError: See ``kept_contents``.
+        ConfigurationError: See ``referenced_roots``.
         LedgerUnavailable: The ledger is unreadable.
     """
     started = time.monotonic()
-    roots = await kept_contents(reader, store)
+    roots = await referenced_roots(reader, store)
     # Blocks stored during the ledger scan may belong to results that the scan missed.
     return await store.collect(roots, min_age_s=min_age_s + time.monotonic() - started)
 
 
-async def kept_contents(reader: LedgerReader, store: RootStore) -> set[Cid]:
+async def referenced_roots(reader: LedgerReader, store: RootStore) -> set[Cid]:
     """Return the root CIDs of all content that the ledger's results reference.
 
     Raises:
@@ -91,7 +91,7 @@ async def kept_contents(reader: LedgerReader, store: RootStore) -> set[Cid]:
     """
     roots: set[Cid] = set()
     results = reader.result_cids()
-    while page := await asyncio.to_thread(lambda: list(itertools.islice(results, RESULTS_AT_ONCE))):
+    while page := await asyncio.to_thread(lambda: list(itertools.islice(results, RESULTS_PER_PAGE))):
         for cid in page:
             if cid not in roots:
                 roots.add(cid)
@@ -100,7 +100,7 @@ async def kept_contents(reader: LedgerReader, store: RootStore) -> set[Cid]:
 
 
 async def _manifest_references(cid: Cid, store: RootStore) -> list[Cid]:
-    body = await store.read(cid, MAX_MANIFEST_BYTES, was_here=True)
+    body = await store.read(cid, MAX_MANIFEST_BYTES, recover=True)
     try:
         manifest = decode_manifest(body) if body is not None else None
     except MalformedInput:
@@ -109,4 +109,4 @@ async def _manifest_references(cid: Cid, store: RootStore) -> list[Cid]:
         raise ConfigurationError(
             f"cannot read the result {cid}, so nothing was deleted", hint="restore the block from a backup"
         )
-    return [ref.cid for ref in manifest.named()]
+    return [ref.cid for ref in manifest.content_refs()]

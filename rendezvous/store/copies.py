@@ -22,27 +22,27 @@ from rendezvous.store import RootStore
 from swarm.backoff import backoff
 from swarm.content.cid import verify_block
 from swarm.errors import ConfigurationError, ContentMismatch, MalformedInput, SwarmError
-from swarm.model import Cid, Move
+from swarm.model import Cid, Transition
 from swarm.protocol.identity import read_private, write_private
 
-__all__ = ["copy_manifests", "waking"]
+__all__ = ["copy_manifests", "wake_on_completion"]
 
 log = structlog.get_logger()
 
 #: Events per window. Each has at most one manifest of up to 4 KiB.
 WINDOW_EVENTS: Final = 500
 #: Manifests per batch, and the pause after each. Throttling keeps the event loop free for polls.
-PAUSE_AFTER: Final = 32
+BATCH_SIZE: Final = 32
 PAUSE_S: Final = 0.2
 #: Polling interval, to catch tasks completed by other roots.
-LOOK_S: Final = 30.0
+POLL_INTERVAL_S: Final = 30.0
 FIRST_RETRY_S: Final = 1.0
-LAST_RETRY_S: Final = 60.0
+MAX_RETRY_S: Final = 60.0
 #: Events to rewind at startup, because roots that share a ledger commit out of order.
-GO_BACK_EVENTS: Final = 2_000
+REWIND_EVENTS: Final = 2_000
 
 
-class Place(msgspec.Struct, frozen=True):
+class Checkpoint(msgspec.Struct, frozen=True):
     """The last event copied, and the target Kubo. Copying restarts from the beginning if the target changes."""
 
     kubo: str
@@ -50,11 +50,11 @@ class Place(msgspec.Struct, frozen=True):
 
 
 @contextlib.contextmanager
-def waking(ledger: Ledger, woken: asyncio.Event) -> Iterator[None]:
+def wake_on_completion(ledger: Ledger, woken: asyncio.Event) -> Iterator[None]:
     """Set the event whenever a task completes, until the context exits."""
 
     def listen(events: Sequence[LedgerEvent]) -> None:
-        if any(event.move is Move.COMPLETE for event in events):
+        if any(event.move is Transition.COMPLETE for event in events):
             woken.set()
 
     unsubscribe = ledger.subscribe(listen)
@@ -65,7 +65,13 @@ def waking(ledger: Ledger, woken: asyncio.Event) -> Iterator[None]:
 
 
 async def copy_manifests(
-    ledger: Ledger, store: RootStore, woken: asyncio.Event, *, file: Path, kubo: str, look_s: float = LOOK_S
+    ledger: Ledger,
+    store: RootStore,
+    woken: asyncio.Event,
+    *,
+    file: Path,
+    kubo: str,
+    poll_interval_s: float = POLL_INTERVAL_S,
 ) -> None:
     """Copy inline manifests to the store until cancelled, resuming from the checkpoint.
 
@@ -75,7 +81,7 @@ async def copy_manifests(
         woken: An event that is set when there may be new manifests.
         file: The checkpoint file.
         kubo: The destination's peer ID or address.
-        look_s: The polling interval.
+        poll_interval_s: The polling interval.
     """
     position = _read_checkpoint(file, kubo)
     retry = _Retry()
@@ -86,13 +92,13 @@ async def copy_manifests(
             position = min(position, last)  # a ledger restored from a backup has fewer events
             while position < last:
                 position = await _copy_window(ledger, store, position, min(position + WINDOW_EVENTS, last))
-                await asyncio.to_thread(_write_checkpoint, file, Place(kubo, position))
+                await asyncio.to_thread(_write_checkpoint, file, Checkpoint(kubo, position))
         except SwarmError as exc:  # Kubo or the database is down or full; polls are not affected
             await retry.wait(exc)
             continue
         retry.reset()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(look_s):
+            async with asyncio.timeout(poll_interval_s):
                 await woken.wait()
 
 
@@ -100,7 +106,7 @@ class _Retry:
     """A backoff that logs only the start and the end of an outage."""
 
     def __init__(self) -> None:
-        self._delays = backoff(FIRST_RETRY_S, LAST_RETRY_S)
+        self._delays = backoff(FIRST_RETRY_S, MAX_RETRY_S)
         self._is_down = False
 
     async def wait(self, fault: SwarmError) -> None:
@@ -112,14 +118,14 @@ class _Retry:
     def reset(self) -> None:
         if self._is_down:
             log.info("manifest_copies_resumed")
-        self._delays, self._is_down = backoff(FIRST_RETRY_S, LAST_RETRY_S), False
+        self._delays, self._is_down = backoff(FIRST_RETRY_S, MAX_RETRY_S), False
 
 
 async def _copy_window(ledger: Ledger, store: RootStore, after: int, up_to: int) -> int:
     """Copy the manifests of events in the range (after, up_to], and return ``up_to``."""
     manifests = await ledger.read(lambda reader: reader.inline_manifests(after, up_to))
-    for start in range(0, len(manifests), PAUSE_AFTER):
-        await _copy(store, manifests[start : start + PAUSE_AFTER])
+    for start in range(0, len(manifests), BATCH_SIZE):
+        await _copy(store, manifests[start : start + BATCH_SIZE])
         await asyncio.sleep(PAUSE_S)
     return up_to
 
@@ -141,14 +147,14 @@ def _read_checkpoint(file: Path, kubo: str) -> int:
     """Return the event to resume after, or 0 if the checkpoint is missing, corrupt or for another Kubo."""
     try:
         body = read_private(file)
-        checkpoint = msgspec.json.decode(body, type=Place) if body is not None else None
+        checkpoint = msgspec.json.decode(body, type=Checkpoint) if body is not None else None
     except (ConfigurationError, msgspec.MsgspecError) as exc:
         log.warning("copies_begin_anew", reason=f"{file}: {exc}")
         checkpoint = None
-    return max(0, checkpoint.event - GO_BACK_EVENTS) if checkpoint is not None and checkpoint.kubo == kubo else 0
+    return max(0, checkpoint.event - REWIND_EVENTS) if checkpoint is not None and checkpoint.kubo == kubo else 0
 
 
-def _write_checkpoint(file: Path, checkpoint: Place) -> None:
+def _write_checkpoint(file: Path, checkpoint: Checkpoint) -> None:
     try:
         write_private(file, msgspec.json.encode(checkpoint) + b"\n")
     except OSError as exc:  # for example a full disk; the next start just rewinds further

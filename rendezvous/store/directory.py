@@ -9,13 +9,13 @@ from typing import Final
 from rendezvous.store.port import Content, Inline, RootStore, nothing_inline
 from swarm.content.cid import is_raw
 from swarm.model import Cid
-from swarm.storage.blocks import ABANDONED_AFTER_S, BlockStore, Room
+from swarm.storage.blocks import ABANDONED_AFTER_S, BlockStore, Capacity
 
 __all__ = ["DirectoryStore"]
 
 #: Skip the existence check for blocks stored this recently, because it costs half as much as the write. Garbage
 #: collection keeps such blocks because of their age.
-JUST_PUT_S: Final = 30.0
+RECENT_WRITE_S: Final = 30.0
 
 
 class DirectoryStore(RootStore):
@@ -29,8 +29,8 @@ class DirectoryStore(RootStore):
         #: The size and cache expiry of recently stored raw blocks, oldest first.
         self._recent: dict[Cid, tuple[int, float]] = {}
 
-    async def room(self) -> Room:
-        return await asyncio.to_thread(self._blocks.room)
+    async def capacity(self) -> Capacity:
+        return await asyncio.to_thread(self._blocks.capacity)
 
     async def delete(self, cid: Cid) -> bool:
         self._recent.pop(cid, None)
@@ -49,7 +49,7 @@ class DirectoryStore(RootStore):
         for cid, data in blocks:
             if is_raw(cid):
                 recent.pop(cid, None)
-                recent[cid] = len(data), now + JUST_PUT_S
+                recent[cid] = len(data), now + RECENT_WRITE_S
 
     async def _get(self, cids: Collection[Cid]) -> dict[Cid, bytes]:
         return await asyncio.to_thread(self._blocks.get_many, cids)
@@ -59,6 +59,6 @@ class DirectoryStore(RootStore):
         uncached = []
         for cid, declared_bytes in contents:
             size_bytes, expires_at = self._recent.get(cid, (None, now))
-            if declared_bytes not in (None, size_bytes) or not 0 < expires_at - now <= JUST_PUT_S:
+            if declared_bytes not in (None, size_bytes) or not 0 < expires_at - now <= RECENT_WRITE_S:
                 uncached.append((cid, declared_bytes))
         return await asyncio.to_thread(self._blocks.missing_of, uncached) if uncached else []

@@ -22,7 +22,7 @@ from swarm.content.walk import MissingWalk
 from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable, PeerError, StoreFull
 from swarm.model import Cid
 from swarm.net.error_text import reason_of
-from swarm.storage.blocks import ABANDONED_AFTER_S, Room, check_block
+from swarm.storage.blocks import ABANDONED_AFTER_S, Capacity, check_block
 from swarm.storage.kubo_rpc import (
     IMPORT_OPTIONS,
     import_batches,
@@ -39,21 +39,21 @@ log = structlog.get_logger()
 #: Timeout per call. Kubo normally responds in milliseconds.
 KUBO_TIMEOUT_S: Final = 30.0
 #: Timeout for the health check.
-ABSENT_S: Final = 5.0
+HEALTH_TIMEOUT_S: Final = 5.0
 #: Our pins are named with this prefix and the Unix time of the write. Other pins are never touched.
 PIN_NAME: Final = "task-swarm/"
 OUR_PIN: Final = re.compile(re.escape(PIN_NAME) + r"([0-9]{1,15}(?:\.[0-9]{1,6})?)")
 #: Kubo's major and minor version.
 VERSION: Final = re.compile(r"(\d{1,6})\.(\d{1,6})\b")
 #: The first version with named pins, which are needed to tell our pins from others.
-NAMES_PINS: Final = (0, 26)
-LEAST_KUBO: Final = "{}.{}".format(*NAMES_PINS)
+NAMED_PINS_VERSION: Final = (0, 26)
+MIN_KUBO_VERSION: Final = "{}.{}".format(*NAMED_PINS_VERSION)
 #: The first version that returns the name of a single pin. Older ones need a slower full listing.
-NAMES_ONE_PIN: Final = (0, 38)
+SINGLE_PIN_NAME_VERSION: Final = (0, 38)
 #: Blocks per ``dag/import``. The URL of the following ``pin/add`` lists them all.
-TOGETHER: Final = 100
+MAX_IMPORT_BLOCKS: Final = 100
 #: A ``pin/ls`` line is about 150 bytes, and an error a few hundred.
-MAX_ANSWER_BYTES: Final = 64 * 1024
+MAX_RESPONSE_BYTES: Final = 64 * 1024
 
 
 class _Disk(msgspec.Struct):
@@ -128,30 +128,32 @@ class KuboStore(RootStore):
         self._url = url
         self._address = address
         self._clock = clock
-        self._version: tuple[int, int] = NAMES_ONE_PIN
+        self._version: tuple[int, int] = SINGLE_PIN_NAME_VERSION
 
     async def check(self) -> None:
         """Detect Kubo's version, or raise ``IpfsUnreachable``."""
         version = str(self._decode(await self._call("version")).get("Version"))
         if (match := VERSION.match(version)) is not None:
             self._version = int(match.group(1)), int(match.group(2))
-        if self._version < NAMES_PINS:
-            log.warning("kubo_too_old", version=version, least=LEAST_KUBO, effect="garbage collection is disabled")
+        if self._version < NAMED_PINS_VERSION:
+            log.warning(
+                "kubo_too_old", version=version, least=MIN_KUBO_VERSION, effect="garbage collection is disabled"
+            )
 
-    async def absence(self) -> str | None:
+    async def unreachable_reason(self) -> str | None:
         try:
-            async with asyncio.timeout(ABSENT_S):
+            async with asyncio.timeout(HEALTH_TIMEOUT_S):
                 await self._call("version")
         except IpfsUnreachable as exc:
             return str(exc)
         except TimeoutError:
-            return f"{self._address}: no response within {ABSENT_S:g} s"
+            return f"{self._address}: no response within {HEALTH_TIMEOUT_S:g} s"
         return None
 
     async def _put(self, blocks: Collection[tuple[Cid, bytes]]) -> None:
         for cid, data in blocks:
             check_block(cid, data)
-        for batch in import_batches(blocks, max_blocks=TOGETHER):
+        for batch in import_batches(blocks, max_blocks=MAX_IMPORT_BLOCKS):
             await self._import(batch)
 
     async def _import(self, blocks: Sequence[tuple[Cid, bytes]]) -> None:
@@ -190,7 +192,7 @@ class KuboStore(RootStore):
             missing |= dict.fromkeys(walk.missing)
         return [*missing]
 
-    async def room(self) -> Room | None:
+    async def capacity(self) -> Capacity | None:
         """Return the capacity of the disk that holds Kubo's repository, if known."""
         try:
             disk = msgspec.convert(self._decode(await self._call("diag/sys")).get("diskinfo"), _Disk)
@@ -198,7 +200,7 @@ class KuboStore(RootStore):
                 self._decode(await self._call("repo/stat", {"size-only": "true"})), _Repository
             )
             free_bytes = min(disk.free_space, disk.total_space)
-            return Room(size_bytes=repository.RepoSize + free_bytes, free_bytes=free_bytes)
+            return Capacity(size_bytes=repository.RepoSize + free_bytes, free_bytes=free_bytes)
         except (IpfsUnreachable, StoreFull, msgspec.ValidationError):  # Kubo is down, or forbids these calls
             return None
 
@@ -230,10 +232,10 @@ class KuboStore(RootStore):
         Raises:
             ConfigurationError: This Kubo version has no named pins.
         """
-        if self._version < NAMES_PINS:
+        if self._version < NAMED_PINS_VERSION:
             raise ConfigurationError(
                 f"Kubo at {self._address} does not support named pins, so the root's blocks cannot be identified",
-                hint=f"update it to {LEAST_KUBO} or later; nothing was deleted",
+                hint=f"update it to {MIN_KUBO_VERSION} or later; nothing was deleted",
             )
         put_before = self._clock() - min_age_s
         pins = await self._pins()
@@ -264,7 +266,7 @@ class KuboStore(RootStore):
             if walk.needs_bytes:
                 walk.feed(await self.get(cid))
             else:
-                walk.found(await self._size(cid))
+                walk.feed_size(await self._size(cid))
 
     async def _pin(self, cids: Sequence[Cid]) -> bool:
         """Pin blocks with the current time. Return False if one is missing; the others may then be unpinned too."""
@@ -291,7 +293,7 @@ class KuboStore(RootStore):
 
     async def _is_pin_unchanged(self, cid: Cid, put_at: float) -> bool:
         """Return True if our pin on the block still has the timestamp ``put_at``."""
-        if self._version < NAMES_ONE_PIN:
+        if self._version < SINGLE_PIN_NAME_VERSION:
             pins = await self._pins(name=_pin_name(put_at))
         else:
             pins = await self._pins(arg=cid)
@@ -316,7 +318,7 @@ class KuboStore(RootStore):
             raise IpfsUnreachable(self._address, reason_of(exc)) from exc
         return pins
 
-    async def _query_block(self, command: str, cid: Cid, *, max_bytes: int = MAX_ANSWER_BYTES) -> bytes | None:
+    async def _query_block(self, command: str, cid: Cid, *, max_bytes: int = MAX_RESPONSE_BYTES) -> bytes | None:
         """Run a command on a local block. Return None if Kubo does not have the block."""
         parse_cid(cid)
         try:
@@ -343,7 +345,7 @@ class KuboStore(RootStore):
         options: Mapping[str, str | Sequence[str]],
         *,
         form: aiohttp.FormData | None = None,
-        max_bytes: int = MAX_ANSWER_BYTES,
+        max_bytes: int = MAX_RESPONSE_BYTES,
     ) -> bytes:
         """Make one RPC call. Raise ``_KuboError`` on an error response."""
         try:

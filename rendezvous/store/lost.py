@@ -23,10 +23,10 @@ __all__ = ["LostBlocks"]
 log = structlog.get_logger()
 
 #: Maximum concurrent searches. Each one holds up an API request.
-AT_ONCE: Final = 4
+MAX_CONCURRENT_SEARCHES: Final = 4
 #: Lifetime and size of the cache of blocks that no peer had.
-NOWHERE_FOR_S: Final = 10.0
-MAX_NOWHERE: Final = 10_000
+MISS_TTL_S: Final = 10.0
+MAX_MISSES: Final = 10_000
 
 
 class LostBlocks:
@@ -48,8 +48,8 @@ class LostBlocks:
         self._store = store
         self._find = find
         self._clock = clock
-        self._search_slots = asyncio.Semaphore(AT_ONCE)
-        self._misses: FIFOCache[Cid, float] = FIFOCache(MAX_NOWHERE)
+        self._search_slots = asyncio.Semaphore(MAX_CONCURRENT_SEARCHES)
+        self._misses: FIFOCache[Cid, float] = FIFOCache(MAX_MISSES)
 
     async def recover(self, cids: Collection[Cid]) -> Mapping[Cid, bytes]:
         """Return the blocks that could be recovered, and store them again if there is space."""
@@ -66,7 +66,7 @@ class LostBlocks:
 
     def _record_misses(self, cids: Collection[Cid]) -> None:
         for cid in cids:
-            self._misses[cid] = self._clock() + NOWHERE_FOR_S
+            self._misses[cid] = self._clock() + MISS_TTL_S
         if cids:
             log.warning("blocks_lost", blocks=len(cids), such_as=next(iter(cids)), reason="no connected peer has them")
 

@@ -14,7 +14,7 @@ from typing import ClassVar
 from swarm.content.walk import FileWalk
 from swarm.errors import StoreFull
 from swarm.model import Cid
-from swarm.storage.blocks import ABANDONED_AFTER_S, Room
+from swarm.storage.blocks import ABANDONED_AFTER_S, Capacity
 
 __all__ = ["Content", "Inline", "RootStore", "nothing_inline"]
 
@@ -64,7 +64,7 @@ class RootStore(ABC):
         """Return the reason that writes are failing, or None if the last write had enough space."""
         return "the store is full" if self._is_full else None
 
-    async def absence(self) -> str | None:
+    async def unreachable_reason(self) -> str | None:
         """Return the reason that the store is unreachable, or None if it responds."""
         return None
 
@@ -72,26 +72,26 @@ class RootStore(ABC):
         """Store one block. See ``put_many``."""
         await self.put_many([(cid, data)])
 
-    async def get_many(self, cids: Collection[Cid], *, were_here: bool = False) -> dict[Cid, bytes]:
+    async def get_many(self, cids: Collection[Cid], *, recover: bool = False) -> dict[Cid, bytes]:
         """Return the requested blocks that are available.
 
         Args:
             cids: The blocks to read.
-            were_here: Try to recover missing blocks from peers, which is slow. Set this if a result references them.
+            recover: Try to recover missing blocks from peers, which is slow. Set this if a result references them.
         """
         blocks = await self._inline(cids)
         remaining = [cid for cid in cids if cid not in blocks]
         if remaining:
             blocks = {**blocks, **await self._get(remaining)}
-        if were_here and (lost := [cid for cid in remaining if cid not in blocks]):
+        if recover and (lost := [cid for cid in remaining if cid not in blocks]):
             blocks = {**blocks, **await self.recover(lost)}
         return dict(blocks)
 
-    async def get(self, cid: Cid, *, was_here: bool = False) -> bytes | None:
+    async def get(self, cid: Cid, *, recover: bool = False) -> bytes | None:
         """Return one block, or None if it is missing. See ``get_many``."""
-        return (await self.get_many([cid], were_here=was_here)).get(cid)
+        return (await self.get_many([cid], recover=recover)).get(cid)
 
-    async def read(self, cid: Cid, max_bytes: int, *, was_here: bool = False) -> bytes | None:
+    async def read(self, cid: Cid, max_bytes: int, *, recover: bool = False) -> bytes | None:
         """Read a file by its root CID. Return None if any block is missing. See ``get_many`` for recovery.
 
         Raises:
@@ -101,7 +101,7 @@ class RootStore(ABC):
         walk = FileWalk(cid, max_bytes=max_bytes)
         parts = []
         while (next_cid := walk.wanted) is not None:
-            block = await self.get(next_cid, was_here=was_here)
+            block = await self.get(next_cid, recover=recover)
             if block is None:
                 return None
             parts.append(walk.feed(block))
@@ -124,7 +124,7 @@ class RootStore(ABC):
         """Return the libp2p peer IDs, other than the root's, under which this store fetches blocks."""
         return ()
 
-    async def room(self) -> Room | None:
+    async def capacity(self) -> Capacity | None:
         """Return the store's capacity, or None if it is unknown."""
         return None
 

@@ -18,7 +18,7 @@ from dramatiq import Message
 from dramatiq.brokers.redis import RedisBroker
 from figures import Figures, cpu_s
 
-from tests.acceptance.harness import Running, Scene, until
+from tests.acceptance.harness import ChildProcess, Scene, until
 from tests.free_port import free_port
 
 #: More threads are no faster because of the GIL.
@@ -31,7 +31,7 @@ PERSISTENCE = {"aof": ("--appendonly", "yes", "--appendfsync", "always"), "none"
 class Dramatiq:
     """A Redis server. Each measurement starts new workers, because they report latencies on exit."""
 
-    def __init__(self, scene: Scene, name: str, port: int, server: Running) -> None:
+    def __init__(self, scene: Scene, name: str, port: int, server: ChildProcess) -> None:
         self._scene = scene
         self._name = name
         self._server = server

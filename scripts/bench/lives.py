@@ -51,20 +51,20 @@ def submission(*tasks: PreparedTask) -> Submit:
     return Submit(owner="owner", job=str(uuid_utils.uuid7()), job_named=False, name=None, tasks=tasks)
 
 
-def turn(worker: WorkerRef, **fields: Any) -> TakeTurn:
+def poll(worker: WorkerRef, **fields: Any) -> TakeTurn:
     return TakeTurn(worker=worker, boot="boot-boot", facts=NOOP, partial=True, **fields)
 
 
-def completing_turn(worker: WorkerRef, granted: tuple[Granted, ...]) -> TakeTurn:
+def completing_poll(worker: WorkerRef, granted: tuple[Granted, ...]) -> TakeTurn:
     done = tuple(DoneItem(task=grant.task.id, fence=grant.fence, cid=CID, size_bytes=100) for grant in granted)
-    return turn(worker, done=done)
+    return poll(worker, done=done)
 
 
 def worker(number: int) -> WorkerRef:
     return WorkerRef(f"0x{number:040d}", "instance")
 
 
-class Spent:
+class Timings:
     """Wall and CPU time of named steps."""
 
     def __init__(self) -> None:
@@ -88,19 +88,19 @@ class Spent:
         return f"{tasks / self.wall_s():7.0f} tasks/s   {each}   {self.cpu_s() / tasks * 1e6:6.1f} µs CPU per task"
 
 
-def live(core: LedgerCore, *, callers: int, size: int, rounds: int) -> Spent:
+def measure_core(core: LedgerCore, *, callers: int, size: int, rounds: int) -> Timings:
     """Run task life cycles through the core, with one transaction per step for all callers."""
-    spent = Spent()
+    spent = Timings()
 
     def apply(step: str, ops: list[Any]) -> list[Any]:
         with spent.measure(step):
-            return core.apply(ops, now=time.time()).answers
+            return core.apply(ops, now=time.time()).results
 
     for _ in range(rounds):
         submitted = [submission(*(new_task() for _ in range(size))) for _ in range(callers)]
         apply("submit", submitted)
-        granted = apply("grant", [turn(worker(caller), want=size) for caller in range(callers)])
-        ops = [completing_turn(worker(caller), result.granted) for caller, result in enumerate(granted)]
+        granted = apply("grant", [poll(worker(caller), want=size) for caller in range(callers)])
+        ops = [completing_poll(worker(caller), result.granted) for caller, result in enumerate(granted)]
         ended = apply("complete", ops)
         assert sum(len(result.ended) for result in ended) == callers * size
     return spent

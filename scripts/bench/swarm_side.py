@@ -38,7 +38,7 @@ class Swarm:
         sent = asyncio.run(self._drive(tasks, sizes, submitters))
         after = self._cpu_s()
         started_at = min(sent.values())
-        finished = {task["id"]: task["finished_at"] for job in sent.jobs for task in self.root.door.tasks_of(job)}
+        finished = {task["id"]: task["finished_at"] for job in sent.jobs for task in self.root.api.tasks_of(job)}
         return Figures(
             tasks=len(sent),
             took_s=max(finished[task] for task in sent) - started_at,
@@ -59,7 +59,7 @@ class Swarm:
         sent = SendTimes()
         batches = _chunks(tasks, sizes)
         connector = aiohttp.TCPConnector(limit=submitters + 1)
-        async with aiohttp.ClientSession(self.root.door_url, headers=headers, connector=connector) as session:
+        async with aiohttp.ClientSession(self.root.url, headers=headers, connector=connector) as session:
             job = (await _submit(session, 1, sent, None))[0]
             sent.clear()
 
@@ -81,7 +81,7 @@ class Swarm:
             Latencies to the grant, latencies to the start of execution, and grant counts by delivery method.
         """
         granted_s, via, all_sent_at = [], dict[str, int](), dict[str, float]()
-        api = self.root.door
+        api = self.root.api
         for _ in range(tasks):
             sent_at = time.time()
             task = api.submit([noop()])["tasks"][0]["id"]

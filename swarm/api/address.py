@@ -7,10 +7,10 @@ from urllib.parse import urlsplit
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.urls.canonical import canonical, with_scheme
 
-__all__ = ["door_address", "key_line"]
+__all__ = ["normalize_root_url", "parse_api_key"]
 
 
-def door_address(text: str) -> str:
+def normalize_root_url(text: str) -> str:
     """Return a root's URL in canonical form: HTTP or HTTPS, a host, an optional path and no trailing slash.
 
     HTTP clients disagree on how to parse backslashes and user names. Normalising first ensures that the URL that is
@@ -36,7 +36,7 @@ def door_address(text: str) -> str:
     return f"{parts.scheme}://{parts.netloc}{parts.path.rstrip('/')}"
 
 
-def key_line(text: str) -> str:
+def parse_api_key(text: str) -> str:
     """Return an API key without surrounding whitespace.
 
     Raises:

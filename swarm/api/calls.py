@@ -11,16 +11,16 @@ from typing import Final
 import httpx
 import trio
 
-from swarm.api.http import data_of, refused_by, unreachable
-from swarm.errors import DoorUnreachable
+from swarm.api.http import decode_data, parse_error_response, unreachable
+from swarm.errors import ApiUnreachable
 from swarm.net.error_text import is_untrusted
 from swarm.web.environment import find_proxy
-from swarm.wire import MAX_TURN_BYTES
+from swarm.wire import MAX_POLL_BYTES
 
-__all__ = ["CALL_S", "call", "data_of"]
+__all__ = ["REQUEST_TIMEOUT_S", "call", "decode_data"]
 
-CALL_S: Final = 10.0
-MAX_RESPONSE_BYTES: Final = MAX_TURN_BYTES
+REQUEST_TIMEOUT_S: Final = 10.0
+MAX_RESPONSE_BYTES: Final = MAX_POLL_BYTES
 
 
 async def call(
@@ -31,7 +31,7 @@ async def call(
     api_key: str | None,
     params: dict[str, str] | None = None,
     body: bytes | None = None,
-    timeout_s: float = CALL_S,
+    timeout_s: float = REQUEST_TIMEOUT_S,
 ) -> bytes:
     """Send a request and return the body of a successful response.
 
@@ -53,10 +53,10 @@ async def call(
         raise unreachable(url, exc, hint=tls_hint or _proxy_hint(url)) from exc
     if response.is_success:
         return content
-    error = refused_by(response.status_code, content)
+    error = parse_error_response(response.status_code, content)
     if error is not None:
         raise error
-    raise DoorUnreachable(
+    raise ApiUnreachable(
         url, f"received HTTP {response.status_code} from a server that is not a swarm root", hint=_proxy_hint(url)
     )
 
@@ -71,6 +71,6 @@ async def _read_body(response: httpx.Response, url: str) -> bytes:
     async for part in response.aiter_bytes():
         length += len(part)
         if length > MAX_RESPONSE_BYTES:
-            raise DoorUnreachable(url, f"the response exceeds {MAX_RESPONSE_BYTES} bytes")
+            raise ApiUnreachable(url, f"the response exceeds {MAX_RESPONSE_BYTES} bytes")
         parts.append(part)
     return b"".join(parts)

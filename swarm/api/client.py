@@ -19,16 +19,16 @@ import httpx
 import structlog
 import trio
 
-from swarm.api.calls import CALL_S, call
-from swarm.api.enrolment import DoorMember, FindDoors, find_nowhere
+from swarm.api.calls import REQUEST_TIMEOUT_S, call
+from swarm.api.enrolment import ApiMember, FindRootUrls, find_nowhere
 from swarm.api.proxy import ProxyTransport
 from swarm.api.session import NoWebSocket, Push, Session, run_session
-from swarm.errors import DoorRefused, DoorUnreachable, UntrustedSettings
-from swarm.model import TURNS_AWAY, Address, Cid
+from swarm.errors import ApiError, ApiUnreachable, UntrustedSettings
+from swarm.model import FATAL_REFUSALS, Address, Cid
 from swarm.net.certificates import trust_certificates
-from swarm.process.exception_groups import the_one_fault
+from swarm.process.exception_groups import single_exception
 from swarm.protocol.identity import Identity
-from swarm.protocol.poll import Nudge, Turn, TurnAnswer, TurnRefused
+from swarm.protocol.poll import PollRejected, PollRequest, PollResponse, WakeUpPush
 from swarm.protocol.signing import JoinLink
 from swarm.web.environment import find_proxy, list_proxy_variables
 from swarm.wire import (
@@ -42,27 +42,27 @@ from swarm.wire import (
     encode,
 )
 
-__all__ = ["DoorClient", "open_door"]
+__all__ = ["ApiClient", "open_api_client"]
 
 log = structlog.get_logger()
 
 #: The root may have to fetch robots.txt first.
-ROBOTS_S: Final = 30.0
+ROBOTS_TIMEOUT_S: Final = 30.0
 #: The backoff is reset after a session that lasted this long or completed a poll, so that workers reconnect quickly to
 #: a root that restarts repeatedly.
-GOOD_SESSION_S: Final = 5.0
+STABLE_SESSION_S: Final = 5.0
 #: If WebSockets are blocked, the worker polls over HTTP for this long before trying a session again.
-PLAIN_FOR_S: Final = 60.0
+HTTP_FALLBACK_S: Final = 60.0
 #: The minimum interval between checks of an announced URL. Roots announce themselves every ten seconds.
-FOLLOW_EVERY_S: Final = 5.0
+FOLLOW_INTERVAL_S: Final = 5.0
 #: Larger uploads bypass the session, where they would delay pings and cancellations.
 MAX_SENT_BYTES: Final = 1024 * 1024
 #: A WebSocket close normally takes milliseconds, or ``session.CLOSE_TIMEOUT_S`` if the root is frozen.
-GOODBYE_S: Final = 2.5
+SHUTDOWN_TIMEOUT_S: Final = 2.5
 
 
-class DoorClient(DoorMember):
-    """A worker's connection to the root. Create it with ``open_door``.
+class ApiClient(ApiMember):
+    """A worker's connection to the root. Create it with ``open_api_client``.
 
     Attributes:
         pushes: Messages pushed by the root, plus a wake-up whenever a session opens. They are dropped if the channel is
@@ -81,7 +81,7 @@ class DoorClient(DoorMember):
         http: httpx.AsyncClient,
         tls: ssl.SSLContext,
         rng: random.Random,
-        find: FindDoors = find_nowhere,
+        find: FindRootUrls = find_nowhere,
     ) -> None:
         super().__init__(link, identity, hello, directory=directory, payout=payout, http=http, rng=rng, find=find)
         self.sessions = 0
@@ -107,7 +107,7 @@ class DoorClient(DoorMember):
         return self._session is not None or self._polls_over_http
 
     @property
-    def saying_goodbye(self) -> bool:
+    def is_closing(self) -> bool:
         """True while an open session is being closed."""
         return self._closing and self._session is not None
 
@@ -115,7 +115,7 @@ class DoorClient(DoorMember):
         """Wait until a root has accepted the API key and the client can poll."""
         await self._opened.wait()
 
-    async def turn(self, turn: Turn) -> TurnAnswer | TurnRefused:
+    async def poll(self, request: PollRequest) -> PollResponse | PollRejected:
         """Send a poll and return its response. Only one poll may be in flight.
 
         Raises:
@@ -125,15 +125,15 @@ class DoorClient(DoorMember):
         if self._session is not None and self._session.ending.is_set():
             self._on_session_closed("the session is being closed")
         if not self._opened.is_set():  # avoid a checkpoint, which would let all other tasks run first
-            with trio.move_on_after(CALL_S):
+            with trio.move_on_after(REQUEST_TIMEOUT_S):
                 await self._opened.wait()
         if self._session is not None:
-            response = await self._session.exchange(turn)
+            response = await self._session.exchange(request)
             self._poll_succeeded = True
             return response
         if self._polls_over_http:
-            return await self._poll_over_http(turn)
-        raise DoorUnreachable(self.url, self._last_error)
+            return await self._poll_over_http(request)
+        raise ApiUnreachable(self.url, self._last_error)
 
     async def send_blocks(self, read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_bytes: int) -> bool:
         """Send the blocks of the next poll's results over the session, which saves an HTTP request.
@@ -146,21 +146,21 @@ class DoorClient(DoorMember):
             False if the caller must upload the blocks instead.
         """
         session = self._session
-        if session is None or not session.takes_blocks or trio.current_time() < self._send_blocks_after:
+        if session is None or not session.accepts_blocks or trio.current_time() < self._send_blocks_after:
             return False
         if size_bytes > MAX_SENT_BYTES:
             return False
         blocks = await trio.to_thread.run_sync(read)
         return not blocks or await session.send_blocks(blocks)
 
-    async def _poll_over_http(self, request: Turn) -> TurnAnswer | TurnRefused:
+    async def _poll_over_http(self, request: PollRequest) -> PollResponse | PollRejected:
         try:
             body = await call(self._http, "POST", f"{self.url}/v1/turns", api_key=self.api_key, body=encode(request))
-        except DoorRefused as exc:
-            if exc.code in TURNS_AWAY:
+        except ApiError as exc:
+            if exc.code in FATAL_REFUSALS:
                 raise
-            return TurnRefused(n=request.n, error=_error_body(exc))
-        return self._decode(body, TurnAnswer)
+            return PollRejected(n=request.n, error=_error_body(exc))
+        return self._decode(body, PollResponse)
 
     async def robots(self, origin: str) -> RobotsAnswer:
         """Return an origin's robots.txt rules for the swarm's user agent.
@@ -175,7 +175,7 @@ class DoorClient(DoorMember):
             f"{self.url}/v1/robots",
             api_key=self.api_key,
             params={"origin": origin},
-            timeout_s=ROBOTS_S,
+            timeout_s=ROBOTS_TIMEOUT_S,
         )
         return self._decode(body, RobotsAnswer)
 
@@ -183,7 +183,7 @@ class DoorClient(DoorMember):
         """Get an origin's rules like ``robots``, fetched through a job's proxy."""
         request = encode(ProxiedRobotsRequest(origin=origin, proxy=proxy))
         body = await call(
-            self._http, "POST", f"{self.url}/v1/robots", api_key=self.api_key, body=request, timeout_s=ROBOTS_S
+            self._http, "POST", f"{self.url}/v1/robots", api_key=self.api_key, body=request, timeout_s=ROBOTS_TIMEOUT_S
         )
         return self._decode(body, RobotsAnswer)
 
@@ -196,7 +196,7 @@ class DoorClient(DoorMember):
         """
         await call(self._http, "POST", f"{self.url}/v1/tasks/{task}/cookies", api_key=self.api_key, body=encode(update))
 
-    async def tell_signing_key(self, key: SigningKey) -> None:
+    async def publish_signing_key(self, key: SigningKey) -> None:
         """Ask the root to publish the public key that verifies this worker's requests to sites.
 
         Raises:
@@ -205,7 +205,7 @@ class DoorClient(DoorMember):
         """
         await call(self._http, "PUT", f"{self.url}/v1/signing-key", api_key=self.api_key, body=encode(key))
 
-    def hear(self, announcement: Announcement) -> None:
+    def on_announcement(self, announcement: Announcement) -> None:
         """Check a gossiped root URL if there is no session or the announcement has a newer term."""
         is_newer_term = announcement.term > self.settings.swarm.term
         if announcement.door is not None and (is_newer_term or self._session is None):
@@ -221,7 +221,7 @@ class DoorClient(DoorMember):
             try:
                 if url is not None:
                     await self._fetch_settings_from(url)
-            except (DoorUnreachable, UntrustedSettings) as exc:
+            except (ApiUnreachable, UntrustedSettings) as exc:
                 log.info("told_door_unusable", url=url, reason=str(exc))
             else:
                 # Respect the root's retry delay, unless another root has replaced it.
@@ -230,11 +230,11 @@ class DoorClient(DoorMember):
                     self._root_verified = trio.Event()
             if self._session is not None and self.settings.swarm.term > term:
                 self._session.ending.set()
-            await trio.sleep(FOLLOW_EVERY_S)
+            await trio.sleep(FOLLOW_INTERVAL_S)
 
     # Session management
 
-    async def keep_session(self) -> None:
+    async def maintain_session(self) -> None:
         """Keep a session open with any reachable root until ``close`` is called.
 
         Raises:
@@ -254,23 +254,23 @@ class DoorClient(DoorMember):
                 await run_session(url, self.api_key, tls=self._tls, push=self._on_push, opened=self._on_session_opened)
             except NoWebSocket as exc:
                 self._on_session_closed(exc.reason)
-                with contextlib.suppress(DoorUnreachable):
+                with contextlib.suppress(ApiUnreachable):
                     await self._fall_back_to_http(url)
-            except DoorUnreachable as exc:
+            except ApiUnreachable as exc:
                 self._on_session_closed(exc.reason)
-            except DoorRefused as exc:
+            except ApiError as exc:
                 self._on_session_closed(str(exc))
                 await self._handle_rejection(exc)
             if self._closing:
                 return
-            if self._poll_succeeded or trio.current_time() - started_at > GOOD_SESSION_S:
+            if self._poll_succeeded or trio.current_time() - started_at > STABLE_SESSION_S:
                 delays = self._retry_delays()
             with trio.move_on_at(max(trio.current_time() + next(delays), self._retry_at)):
                 await self._root_verified.wait()
             previous_urls = self._signed_urls()
             try:
-                await self.learn_settings()
-            except DoorUnreachable:
+                await self.fetch_settings()
+            except ApiUnreachable:
                 self._settings_are_stale = True
             if self._signed_urls() != previous_urls or not self._is_trusted(url):
                 urls = iter(self._trusted_urls())
@@ -287,7 +287,7 @@ class DoorClient(DoorMember):
             self._announced_url = session.url
             self._url_announced.set()
         self._opened.set()
-        self._on_push(Nudge())  # poll now, because a restarted root does not know this worker yet
+        self._on_push(WakeUpPush())  # poll now, because a restarted root does not know this worker yet
         log.info("session_opened", url=session.url)
 
     def _on_session_closed(self, reason: str) -> None:
@@ -295,9 +295,9 @@ class DoorClient(DoorMember):
         self._last_error = reason
         if self._session is not None:
             if not self._closing:
-                log.warning("session_lost", url=self.url, reason=str(self._session.fault()))
-            if self._session.owes_blocks:
-                self._send_blocks_after = trio.current_time() + PLAIN_FOR_S
+                log.warning("session_lost", url=self.url, reason=str(self._session.close_error()))
+            if self._session.has_unconfirmed_blocks:
+                self._send_blocks_after = trio.current_time() + HTTP_FALLBACK_S
             self._session = None
             self._opened = trio.Event()
 
@@ -309,25 +309,25 @@ class DoorClient(DoorMember):
         self._polls_over_http = self._key_is_fresh = True
         self.sessions += 1
         self._opened.set()
-        await trio.sleep(PLAIN_FOR_S)
+        await trio.sleep(HTTP_FALLBACK_S)
 
     def _on_push(self, push: Push) -> None:
         with contextlib.suppress(trio.WouldBlock):
             self._push_sender.send_nowait(push)
 
     def close(self) -> None:
-        """Start closing the session. ``open_door`` waits for the close to finish."""
+        """Start closing the session. ``open_api_client`` waits for the close to finish."""
         self._closing = True
         if self._session is not None:
             self._session.ending.set()
 
 
-def _error_body(exc: DoorRefused) -> ErrorBody:
+def _error_body(exc: ApiError) -> ErrorBody:
     return ErrorBody(code=exc.code, message=str(exc), retry_after_s=exc.retry_after_s, details=exc.details or None)
 
 
 @contextlib.asynccontextmanager
-async def open_door(
+async def open_api_client(
     link: JoinLink,
     identity: Identity,
     hello: Hello,
@@ -336,9 +336,9 @@ async def open_door(
     payout: Address | None = None,
     tls: ssl.SSLContext | None = None,
     rng: random.Random | None = None,
-    find: FindDoors = find_nowhere,
-    on_join: Callable[[DoorClient], None] | None = None,
-) -> AsyncIterator[DoorClient]:
+    find: FindRootUrls = find_nowhere,
+    on_join: Callable[[ApiClient], None] | None = None,
+) -> AsyncIterator[ApiClient]:
     """Join a swarm and maintain a session with its root.
 
     Leaving the context closes the WebSocket, which typically takes 3 ms and at most 2 s.
@@ -365,7 +365,7 @@ async def open_door(
             "proxy_variables_found", names=variables, used_for_root=bool(find_proxy(link.url)), used_for_sites=False
         )
     async with httpx.AsyncClient(transport=ProxyTransport(context), timeout=None) as http:  # noqa: S113 -- fail_after
-        api = DoorClient(
+        api = ApiClient(
             link,
             identity,
             hello,
@@ -385,7 +385,7 @@ async def open_door(
 
                 async def run() -> None:
                     try:
-                        await api.keep_session()
+                        await api.maintain_session()
                     finally:
                         stopped.set()
 
@@ -395,11 +395,11 @@ async def open_door(
                     yield api
                 finally:
                     api.close()
-                with trio.move_on_after(GOODBYE_S if api.saying_goodbye else 0):
+                with trio.move_on_after(SHUTDOWN_TIMEOUT_S if api.is_closing else 0):
                     await stopped.wait()
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as exc:
-            error = the_one_fault(exc)
+            error = single_exception(exc)
             if error is None:
                 raise
             raise error from None

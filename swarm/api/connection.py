@@ -8,9 +8,9 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from swarm.api.http import DoorHttp, data_of
+from swarm.api.http import ApiHttp, decode_data
 from swarm.backoff import backoff
-from swarm.errors import DoorRefused, DoorUnreachable
+from swarm.errors import ApiError, ApiUnreachable
 from swarm.wire import decode
 
 #: HTTP statuses with which an older root responds to an endpoint that it does not have.
@@ -36,7 +36,7 @@ class Connection:
 
     def __init__(
         self,
-        http: DoorHttp,
+        http: ApiHttp,
         *,
         patience_s: float,
         sleep: Callable[[float], None],
@@ -64,7 +64,7 @@ class Connection:
         headers: dict[str, str] | None = None,
     ) -> T:
         """Send a request and decode the response's ``data`` field."""
-        return data_of(self.send(method, path, params=params, body=body, headers=headers), response_type)
+        return decode_data(self.send(method, path, params=params, body=body, headers=headers), response_type)
 
     def paginate(self, path: str, item_type: type[T], params: Mapping[str, str] | None = None) -> Iterator[T]:
         """Yield every item of a list endpoint, fetching pages lazily."""
@@ -88,14 +88,14 @@ class Connection:
         deadline = self._clock() + self._patience_s
         delays = backoff(INITIAL_RETRY_DELAY_S, MAX_RETRY_DELAY_S)
         while True:
-            error: DoorRefused | DoorUnreachable
+            error: ApiError | ApiUnreachable
             try:
                 body = self._http.send(method, path, **options)
-            except DoorUnreachable as exc:
+            except ApiUnreachable as exc:
                 if not self._has_responded:
                     raise
                 error, delay_s = exc, next(delays)
-            except DoorRefused as exc:
+            except ApiError as exc:
                 self._has_responded = True
                 if exc.status not in RETRY_STATUSES:
                     raise

@@ -17,7 +17,7 @@ from swarm.api.results import MAX_CONTENT_BYTES, Result, result_of
 from swarm.content.car import CarReader
 from swarm.content.manifest import UrlOutcome, decode_manifest
 from swarm.content.walk import FileWalk
-from swarm.errors import ContentMismatch, DoorRefused, MalformedInput
+from swarm.errors import ApiError, ContentMismatch, MalformedInput
 from swarm.model import Cid, TaskId
 from swarm.wire import ResultView, encode
 
@@ -101,7 +101,7 @@ class ContentReader:
         for result, outcome, cid in stored:
             try:
                 body, problem = self.read(cid, blocks=blocks), None
-            except (ContentMismatch, MalformedInput, DoorRefused) as exc:
+            except (ContentMismatch, MalformedInput, ApiError) as exc:
                 body, problem = b"", str(exc)
             pages.append(Page(result=result, outcome=outcome, body=body, problem=problem))
         return pages
@@ -114,7 +114,7 @@ class ContentReader:
         car = CarReader()
         try:
             blocks.update(car.feed(self._connection.send("POST", "/v1/contents", body=encode({"cids": cids}))))
-        except DoorRefused as exc:
+        except ApiError as exc:
             self._supports_batches = exc.status not in UNSUPPORTED_STATUSES
         except MalformedInput:
             self._supports_batches = False

@@ -10,13 +10,13 @@ from typing import Final
 
 import structlog
 
-from swarm.api.address import key_line
+from swarm.api.address import parse_api_key
 from swarm.errors import ConfigurationError, MalformedInput, UntrustedSettings
 from swarm.protocol.identity import write_private
 from swarm.protocol.signing import MAX_SETTINGS_BYTES, verify_settings
-from swarm.wire import Answer, Settings, decode, encode
+from swarm.wire import Response, Settings, decode, encode
 
-__all__ = ["Membership", "keep_membership", "keep_settings", "read_membership", "read_settings"]
+__all__ = ["Membership", "read_membership", "read_settings", "save_membership", "save_settings"]
 
 log = structlog.get_logger()
 
@@ -25,7 +25,7 @@ SETTINGS_FILE: Final = "settings.json"
 MAX_MEMBERSHIP_BYTES: Final = 4_096
 
 
-class Membership(Answer, frozen=True):
+class Membership(Response, frozen=True):
     """A worker's enrolment in one swarm.
 
     Attributes:
@@ -53,7 +53,7 @@ def read_membership(directory: Path) -> Membership | None:
     try:
         membership = decode(path.read_bytes()[: MAX_MEMBERSHIP_BYTES + 1], Membership, max_bytes=MAX_MEMBERSHIP_BYTES)
         if membership.api_key is not None:
-            key_line(membership.api_key)
+            parse_api_key(membership.api_key)
         return membership
     except FileNotFoundError:
         return None
@@ -66,7 +66,7 @@ def read_membership(directory: Path) -> Membership | None:
     return None
 
 
-def keep_membership(directory: Path, membership: Membership) -> None:
+def save_membership(directory: Path, membership: Membership) -> None:
     """Replace the saved membership.
 
     Raises:
@@ -89,7 +89,7 @@ def read_settings(directory: Path, *, key_id: str) -> tuple[Settings, str] | Non
         return None
 
 
-def keep_settings(directory: Path, body: bytes) -> None:
+def save_settings(directory: Path, body: bytes) -> None:
     """Cache a settings response, in case the root is down at the next start. Failures are only logged."""
     try:
         write_private(directory / SETTINGS_FILE, body)

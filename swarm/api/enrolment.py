@@ -25,37 +25,37 @@ import structlog
 import trio
 
 from swarm.api.calls import call
-from swarm.api.credentials import Membership, keep_membership, keep_settings, read_membership, read_settings
-from swarm.api.http import data_of
-from swarm.errors import DoorRefused, DoorUnreachable, MalformedInput, UntrustedSettings
-from swarm.model import TURNS_AWAY, Address, RefusalCode
+from swarm.api.credentials import Membership, read_membership, read_settings, save_membership, save_settings
+from swarm.api.http import decode_data
+from swarm.errors import ApiError, ApiUnreachable, MalformedInput, UntrustedSettings
+from swarm.model import FATAL_REFUSALS, Address, RefusalCode
 from swarm.protocol.identity import Identity
 from swarm.protocol.signing import JoinLink, enrolment_digest, sign_enrolment, verify_settings
 from swarm.urls.canonical import is_same
 from swarm.wire import Enrolled, Enrolment, Hello, Settings, encode
 
-__all__ = ["DoorMember", "FindDoors", "find_nowhere"]
+__all__ = ["ApiMember", "FindRootUrls", "find_nowhere"]
 
 log = structlog.get_logger()
 
 T = TypeVar("T")
 #: A function that looks up a swarm's root URLs by its key ID.
-FindDoors = Callable[[str], Awaitable[tuple[str, ...]]]
+FindRootUrls = Callable[[str], Awaitable[tuple[str, ...]]]
 
 #: The time for which a new worker retries; an enrolled worker starts even if the root is down. An attempt in progress
 #: may run past this limit, because a root is slow when many workers join at once.
-START_S: Final = 10.0
+JOIN_TIMEOUT_S: Final = 10.0
 #: With a busy root, a single attempt can use up all of that time.
-LEAST_ATTEMPTS: Final = 2
+MIN_JOIN_ATTEMPTS: Final = 2
 #: The backoff has a low cap for the first minute, because a root restarts within seconds and a lease may last only 15
 #: s. Jitter shortens each delay by up to half.
-FIRST_WAIT_S: Final = 0.4
-SHORT_WAIT_S: Final = 2.0
-SHORT_FOR_S: Final = 60.0
-LAST_WAIT_S: Final = 15.0
+INITIAL_DELAY_S: Final = 0.4
+EARLY_MAX_DELAY_S: Final = 2.0
+EARLY_PERIOD_S: Final = 60.0
+MAX_DELAY_S: Final = 15.0
 #: The cap on a retry delay that the root requests.
-LONGEST_WAIT_S: Final = 300.0
-ENROL_TRIES: Final = 3
+MAX_RETRY_AFTER_S: Final = 300.0
+MAX_ENROL_ATTEMPTS: Final = 3
 
 _STALE_CHALLENGE_CODES: Final = frozenset({RefusalCode.CHALLENGE_EXPIRED, RefusalCode.CHALLENGE_USED})
 #: Errors that mean the API key is invalid for every endpoint.
@@ -67,7 +67,7 @@ async def find_nowhere(_: str) -> tuple[str, ...]:
     return ()
 
 
-class DoorMember:
+class ApiMember:
     """The base of the worker's API client, responsible for settings and the API key.
 
     See ``open_door`` for the arguments. ``http`` should have no timeout of its own. ``find`` is used only if the worker
@@ -94,7 +94,7 @@ class DoorMember:
         payout: Address,
         http: httpx.AsyncClient,
         rng: random.Random,
-        find: FindDoors = find_nowhere,
+        find: FindRootUrls = find_nowhere,
     ) -> None:
         self.url = link.url
         self._link = link
@@ -142,7 +142,7 @@ class DoorMember:
         membership = read_membership(self._directory)
         return membership.key_id if membership is not None else None
 
-    async def learn_settings(self) -> str:
+    async def fetch_settings(self) -> str:
         """Fetch and verify the settings from the first root that responds.
 
         Returns:
@@ -152,12 +152,12 @@ class DoorMember:
             DoorUnreachable: No root responded.
             UntrustedSettings: Every URL responded, but none with settings signed by the trusted key.
         """
-        unreachable: DoorUnreachable | None = None
+        unreachable: ApiUnreachable | None = None
         untrusted: UntrustedSettings | None = None
         for url in self._candidate_urls():
             try:
                 await self._fetch_settings_from(url)
-            except DoorUnreachable as exc:
+            except ApiUnreachable as exc:
                 unreachable = unreachable or exc
             except UntrustedSettings as exc:
                 log.warning("door_untrusted", url=url, reason=str(exc))
@@ -174,11 +174,11 @@ class DoorMember:
             body = await call(self._http, "GET", f"{url}/settings", api_key=None)
             trusted = self._trusted_key()
             settings, key_id = verify_settings(body, key_id=trusted)
-        except (DoorRefused, MalformedInput) as exc:
-            raise DoorUnreachable(url, f"the server did not respond like a swarm root: {exc}") from exc
+        except (ApiError, MalformedInput) as exc:
+            raise ApiUnreachable(url, f"the server did not respond like a swarm root: {exc}") from exc
         term = self._latest_term(settings, key_id)
         if settings.swarm.term < term:
-            raise DoorUnreachable(url, "this is an outdated copy of the root, which has been restored elsewhere")
+            raise ApiUnreachable(url, "this is an outdated copy of the root, which has been restored elsewhere")
         if trusted is None:
             log.warning(
                 "root_trusted_on_first_use",
@@ -191,7 +191,7 @@ class DoorMember:
             await self._drop_old_issuer(url)
         if self._is_trusted(url):
             self.url = url
-        await trio.to_thread.run_sync(keep_settings, self._directory, body)
+        await trio.to_thread.run_sync(save_settings, self._directory, body)
 
     def _latest_term(self, settings: Settings, key_id: str) -> int:
         """Return the latest known term of this swarm, or 0."""
@@ -209,9 +209,9 @@ class DoorMember:
         if member is not None and member.key_id == self.key_id:
             log.info("root_restored_elsewhere", url=url)
             updated = msgspec.structs.replace(member, url=self._issuer_url)
-            await trio.to_thread.run_sync(keep_membership, self._directory, updated)
+            await trio.to_thread.run_sync(save_membership, self._directory, updated)
 
-    def recall_settings(self) -> bool:
+    def load_saved_settings(self) -> bool:
         """Load the saved settings if the worker is enrolled in the link's swarm. Return whether they are usable."""
         member = read_membership(self._directory)
         if member is None or member.api_key is None or self._payout_address(member) != self._payout:
@@ -257,14 +257,14 @@ class DoorMember:
             log.warning(
                 "door_not_named", url=url, instead="enrolling there, because the saved key belongs to other URLs"
             )
-        for attempt in range(ENROL_TRIES):
+        for attempt in range(MAX_ENROL_ATTEMPTS):
             try:
                 enrolled = await self._enrol(url)
                 break
-            except DoorRefused as exc:
-                if exc.code not in _STALE_CHALLENGE_CODES or attempt == ENROL_TRIES - 1:
+            except ApiError as exc:
+                if exc.code not in _STALE_CHALLENGE_CODES or attempt == MAX_ENROL_ATTEMPTS - 1:
                     raise
-                await self.learn_settings()
+                await self.fetch_settings()
         self.api_key, self._key_is_fresh = enrolled.api_key, True
         self.url = self._issuer_url = url
         membership = Membership(
@@ -274,7 +274,7 @@ class DoorMember:
             payout=self._payout,
             url=url,
         )
-        await trio.to_thread.run_sync(keep_membership, self._directory, membership)
+        await trio.to_thread.run_sync(save_membership, self._directory, membership)
         log.info("worker_enrolled", worker=enrolled.address, payout=enrolled.payout, network=membership.network_id)
 
     async def _reach_trusted_url(self, url: str) -> bool:
@@ -282,7 +282,7 @@ class DoorMember:
         if self._is_trusted(url):
             return True
         for candidate in self._trusted_urls():
-            with contextlib.suppress(DoorUnreachable, UntrustedSettings):
+            with contextlib.suppress(ApiUnreachable, UntrustedSettings):
                 await self._fetch_settings_from(candidate)
                 if self._is_trusted(candidate):
                     return True
@@ -324,15 +324,15 @@ class DoorMember:
             UntrustedSettings: The settings are not signed by the trusted key.
         """
         delays = self._retry_delays()
-        deadline = trio.current_time() + START_S
-        log.info("joining_began", url=self.url, tries_for_s=START_S)
+        deadline = trio.current_time() + JOIN_TIMEOUT_S
+        log.info("joining_began", url=self.url, tries_for_s=JOIN_TIMEOUT_S)
         for attempt in itertools.count(1):
             delay_s = next(delays)
             try:
-                await self.enrol_if_needed(await self.learn_settings())
+                await self.enrol_if_needed(await self.fetch_settings())
                 return
-            except DoorUnreachable as exc:
-                if self.recall_settings():
+            except ApiUnreachable as exc:
+                if self.load_saved_settings():
                     log.warning("door_unreachable", url=exc.address, reason=exc.reason)
                     return
                 if exc.hint is not None:
@@ -342,20 +342,20 @@ class DoorMember:
                     log.warning("door_unreachable", url=exc.address, reason=exc.reason)
                     if await self._discover_root():
                         continue
-            except DoorRefused as exc:
+            except ApiError as exc:
                 if exc.retry_after_s is None:
                     raise
                 self._last_error = str(exc)
                 delay_s += exc.retry_after_s
-            if attempt >= LEAST_ATTEMPTS and trio.current_time() + delay_s > deadline:
-                raise DoorUnreachable(self.url, self._last_error, hint="check the link and that the root is running")
+            if attempt >= MIN_JOIN_ATTEMPTS and trio.current_time() + delay_s > deadline:
+                raise ApiUnreachable(self.url, self._last_error, hint="check the link and that the root is running")
             await trio.sleep(delay_s)
 
     async def _discover_root(self) -> bool:
         """Look up the root by its key ID, and return whether it responds at a trusted URL."""
         key_id = self._trusted_key()
         for url in await self._find(key_id) if key_id is not None else ():
-            with contextlib.suppress(DoorUnreachable, UntrustedSettings):
+            with contextlib.suppress(ApiUnreachable, UntrustedSettings):
                 await self._fetch_settings_from(url)
                 if self._is_trusted(url):
                     log.info("root_found_elsewhere", url=url)
@@ -376,39 +376,39 @@ class DoorMember:
         """
         try:
             await call(self._http, "GET", f"{self.url}/v1/robots", api_key=self.api_key)
-        except DoorRefused as exc:  # an error about the missing origin means that the key was accepted
+        except ApiError as exc:  # an error about the missing origin means that the key was accepted
             if exc.code in _INVALID_KEY_CODES:
                 return await self._handle_rejection(exc)
             if exc.retry_after_s is not None or exc.status >= httpx.codes.INTERNAL_SERVER_ERROR:
-                raise DoorUnreachable(self.url, str(exc)) from exc
+                raise ApiUnreachable(self.url, str(exc)) from exc
         return True
 
-    async def settle_key(self) -> None:
+    async def ensure_valid_key(self) -> None:
         """Replace the API key if the root rejects it. If the root is down, the key is assumed to be valid.
 
         Raises:
             DoorRefused: The root rejected this worker.
-            DoorUnreachable: The root rejected the key and issued no new one within ``START_S``.
+            DoorUnreachable: The root rejected the key and issued no new one within ``JOIN_TIMEOUT_S``.
         """
         delays = self._retry_delays()
-        deadline = trio.current_time() + START_S
+        deadline = trio.current_time() + JOIN_TIMEOUT_S
         was_refused = False
         while True:
             try:
                 if await self.check_key():
                     return
                 was_refused = True
-            except DoorUnreachable as exc:
+            except ApiUnreachable as exc:
                 if not was_refused:
                     return
                 self._last_error = exc.reason
             retry_at = max(trio.current_time() + next(delays), self._retry_at)
             if retry_at > deadline:
                 message = f"the root rejected this worker's key and did not issue a new one: {self._last_error}"
-                raise DoorUnreachable(self.url, message, hint="try again later")
+                raise ApiUnreachable(self.url, message, hint="try again later")
             await trio.sleep_until(retry_at)
 
-    async def _handle_rejection(self, error: DoorRefused) -> bool:
+    async def _handle_rejection(self, error: ApiError) -> bool:
         """Enrol again if the key is unknown or was revoked before this start, and return whether there is a new key.
 
         Other permanent rejections are raised, and temporary ones set the retry time.
@@ -417,20 +417,20 @@ class DoorMember:
         if error.code == RefusalCode.UNAUTHORIZED or was_revoked_before:
             log.warning("key_not_taken", url=self.url, reason=str(error), instead="enrolling again")
             return await self._enrol_again(error)
-        if error.code in TURNS_AWAY:
+        if error.code in FATAL_REFUSALS:
             raise error
         self._schedule_retry(error)
         return False
 
-    async def _enrol_again(self, cause: DoorRefused) -> bool:
+    async def _enrol_again(self, cause: ApiError) -> bool:
         """Request a new key for the same identity. If a revoked worker is rejected, raise the revocation."""
         try:
-            await self.learn_settings()
+            await self.fetch_settings()
             await self.enrol_if_needed(self.url, again=True)
-        except DoorUnreachable as exc:
+        except ApiUnreachable as exc:
             self._last_error = exc.reason
             return False
-        except DoorRefused as exc:
+        except ApiError as exc:
             if exc.retry_after_s is not None:
                 self._last_error = str(exc)
                 self._schedule_retry(exc)
@@ -438,22 +438,22 @@ class DoorMember:
             if cause.code != RefusalCode.KEY_REVOKED or exc.code == RefusalCode.KEY_REVOKED:
                 raise
             message = f"{cause}; enrolling again also failed: {exc}"
-            raise DoorRefused(cause.code, message, status=cause.status, details=cause.details) from exc
+            raise ApiError(cause.code, message, status=cause.status, details=cause.details) from exc
         return True
 
-    def _schedule_retry(self, error: DoorRefused) -> None:
-        self._retry_at = trio.current_time() + min(error.retry_after_s or FIRST_WAIT_S, LONGEST_WAIT_S)
+    def _schedule_retry(self, error: ApiError) -> None:
+        self._retry_at = trio.current_time() + min(error.retry_after_s or INITIAL_DELAY_S, MAX_RETRY_AFTER_S)
 
     def _decode(self, body: bytes, response_type: type[T]) -> T:
         """Decode a response's data, treating a malformed response as no response."""
         try:
-            return data_of(body, response_type)
+            return decode_data(body, response_type)
         except MalformedInput as exc:
-            raise DoorUnreachable(self.url, f"invalid response: {exc}") from exc
+            raise ApiUnreachable(self.url, f"invalid response: {exc}") from exc
 
     def _retry_delays(self) -> Iterator[float]:
-        wait_s, waited_s = FIRST_WAIT_S, 0.0
+        wait_s, waited_s = INITIAL_DELAY_S, 0.0
         while True:
             yield wait_s * self._rng.uniform(0.5, 1.0)
             waited_s += wait_s
-            wait_s = min(wait_s * 2, SHORT_WAIT_S if waited_s < SHORT_FOR_S else LAST_WAIT_S)
+            wait_s = min(wait_s * 2, EARLY_MAX_DELAY_S if waited_s < EARLY_PERIOD_S else MAX_DELAY_S)

@@ -12,32 +12,32 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
-from swarm.errors import ClosedError, DoorRefused, DoorUnreachable, MalformedInput
+from swarm.errors import ApiError, ApiUnreachable, ClosedError, MalformedInput
 from swarm.net.certificates import plain_hint, speaks_plain_http, trust_certificates
 from swarm.net.error_text import reason_of
 from swarm.urls.canonical import is_this_machine
-from swarm.wire import MAX_TURN_BYTES, Answer, ErrorBody, decode
+from swarm.wire import MAX_POLL_BYTES, ErrorBody, Response, decode
 
 if TYPE_CHECKING:  # httpx is slow to import, so a local crawl imports it while its root starts
     import httpx
 
-__all__ = ["NOT_A_DOOR", "DoorHttp", "data_of", "refused_by", "unreachable"]
+__all__ = ["NOT_A_ROOT", "ApiHttp", "decode_data", "parse_error_response", "unreachable"]
 
 #: The error code for an HTTP error that did not come from a root.
-NOT_A_DOOR: Final = "not_a_door"
+NOT_A_ROOT: Final = "not_a_door"
 
 T = TypeVar("T")
 
 
-class _Data(Answer, frozen=True):
+class _Data(Response, frozen=True):
     data: msgspec.Raw
 
 
-class _Error(Answer, frozen=True):
+class _Error(Response, frozen=True):
     error: ErrorBody
 
 
-def data_of(body: bytes, shape: type[T]) -> T:
+def decode_data(body: bytes, shape: type[T]) -> T:
     """Decode the ``data`` field of a successful response.
 
     Raises:
@@ -50,23 +50,21 @@ def data_of(body: bytes, shape: type[T]) -> T:
     return decode(data, shape)
 
 
-def refused_by(status: int, body: bytes | None) -> DoorRefused | None:
+def parse_error_response(status: int, body: bytes | None) -> ApiError | None:
     """Parse an error response. Return None if it is not in the root's error format."""
     try:
-        error = decode(body or b"", _Error, max_bytes=MAX_TURN_BYTES).error
+        error = decode(body or b"", _Error, max_bytes=MAX_POLL_BYTES).error
     except MalformedInput:
         return None
-    return DoorRefused(
-        error.code, error.message, status=status, retry_after_s=error.retry_after_s, details=error.details
-    )
+    return ApiError(error.code, error.message, status=status, retry_after_s=error.retry_after_s, details=error.details)
 
 
-def unreachable(url: str, fault: BaseException, *, hint: str | None = None) -> DoorUnreachable:
-    """Convert a network error to ``DoorUnreachable``, with a hint."""
-    return DoorUnreachable(url, reason_of(fault), hint=plain_hint(url) if speaks_plain_http(fault) else hint)
+def unreachable(url: str, error: BaseException, *, hint: str | None = None) -> ApiUnreachable:
+    """Convert a network error to ``ApiUnreachable``, with a hint."""
+    return ApiUnreachable(url, reason_of(error), hint=plain_hint(url) if speaks_plain_http(error) else hint)
 
 
-class DoorHttp:
+class ApiHttp:
     """A thread-safe HTTP client for one root and one API key. Use it as a context manager, or call ``close``.
 
     Args:
@@ -77,7 +75,7 @@ class DoorHttp:
         transport: A custom httpx transport.
         hint: The hint to attach to connection errors.
         ca_file: Additional CA certificates to trust.
-        hear: Called with the headers of each successful response.
+        on_headers: Called with the headers of each successful response.
     """
 
     def __init__(
@@ -90,7 +88,7 @@ class DoorHttp:
         transport: httpx.BaseTransport | None = None,
         hint: str | None = "check the URL and that the root is running",
         ca_file: Path | None = None,
-        hear: Callable[[Mapping[str, str]], None] = lambda _: None,
+        on_headers: Callable[[Mapping[str, str]], None] = lambda _: None,
     ) -> None:
         import httpx
 
@@ -98,7 +96,7 @@ class DoorHttp:
         parsed = httpx.URL(self.url)
         is_local = is_this_machine(parsed.host)
         self._hint = hint
-        self._on_headers = hear
+        self._on_headers = on_headers
         self._http = httpx.Client(
             base_url=self.url,
             headers={} if key is None else {"Authorization": f"Bearer {key}"},
@@ -109,7 +107,7 @@ class DoorHttp:
             trust_env=proxies and not is_local,
         )
 
-    def __enter__(self) -> DoorHttp:
+    def __enter__(self) -> ApiHttp:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -129,7 +127,7 @@ class DoorHttp:
 
         Raises:
             DoorUnreachable: No response arrived.
-            DoorRefused: The response is an error. Its code is ``NOT_A_DOOR`` if it did not come from a root.
+            DoorRefused: The response is an error. Its code is ``NOT_A_ROOT`` if it did not come from a root.
             ClosedError: The client is closed.
         """
         with self.stream(method, path, body=body, **options) as response:
@@ -154,8 +152,8 @@ class DoorHttp:
             raise unreachable(self.url, exc, hint=self._hint) from exc
 
 
-def _response_error(response: httpx.Response) -> DoorRefused:
+def _response_error(response: httpx.Response) -> ApiError:
     status = response.status_code
-    return refused_by(status, response.read()) or DoorRefused(
-        NOT_A_DOOR, f"{response.url} returned HTTP {status} and is not a swarm root", status=status
+    return parse_error_response(status, response.read()) or ApiError(
+        NOT_A_ROOT, f"{response.url} returned HTTP {status} and is not a swarm root", status=status
     )

@@ -9,8 +9,8 @@ import attrs
 import orjson
 
 from swarm.content.manifest import Manifest, decode_manifest
-from swarm.errors import ContentMismatch, DoorRefused, PeerError
-from swarm.extract.row_schema import BROKEN
+from swarm.errors import ApiError, ContentMismatch, PeerError
+from swarm.extract.row_schema import SCHEMA_VIOLATION
 from swarm.model import DISCARDED, Cid, Status, TaskId
 from swarm.wire import MAX_MANIFEST_BYTES, ResultView
 
@@ -79,8 +79,10 @@ def result_of(view: ResultView, content: Callable[[Cid, int], bytes] | None) -> 
         record_cids = [outcome.records.cid for outcome in manifest.outcomes if outcome.records]
         contents = [content(cid, MAX_CONTENT_BYTES) for cid in record_cids]
         records = [orjson.loads(line) for content in contents for line in content.splitlines() if line]
-    except (PeerError, DoorRefused, ValueError) as exc:
+    except (PeerError, ApiError, ValueError) as exc:
         return attrs.evolve(result, problem=str(exc))
-    broken = tuple(record for record in records if record.get("_reason") == BROKEN)
-    valid = tuple(record for record in records if record.get("_reason") != BROKEN) if broken else tuple(records)
+    broken = tuple(record for record in records if record.get("_reason") == SCHEMA_VIOLATION)
+    valid = (
+        tuple(record for record in records if record.get("_reason") != SCHEMA_VIOLATION) if broken else tuple(records)
+    )
     return attrs.evolve(result, manifest=manifest, records=valid, broken=broken)

@@ -9,7 +9,7 @@ from typing import Any
 from urllib.parse import quote
 
 from swarm.api.connection import Connection
-from swarm.api.submissions import chunks, of_new_job
+from swarm.api.submissions import chunks, new_job_fields
 from swarm.errors import MalformedInput
 from swarm.model import JobId, Settle
 from swarm.protocol.schedules import MAX_PARTS, SCHEDULE_NAME, AfterDowntime, Overlap, RunView, ScheduleView
@@ -150,7 +150,7 @@ def _build_submissions(
     acceptance: AcceptedBy | None = None,
 ) -> list[dict[str, Any]]:
     """Split a run into submissions. The first one creates the job."""
-    job_fields = of_new_job(
+    job_fields = new_job_fields(
         name=job_name, budget_wei=budget_wei, settle=settle, crawl=crawl, on_drop=on_drop, acceptance=acceptance
     )
     common = {} if request is None else {"request": request}

@@ -21,10 +21,10 @@ import trio
 import trio_websocket
 from trio_websocket import ConnectionClosed, ConnectionRejected, WebSocketConnection
 
-from swarm.api.http import refused_by
+from swarm.api.http import parse_error_response
 from swarm.api.proxy import request_tunnel
 from swarm.content.car import CAR_TYPE, encode_car
-from swarm.errors import DoorRefused, DoorUnreachable, MalformedInput
+from swarm.errors import ApiError, ApiUnreachable, MalformedInput
 from swarm.model import Cid, RefusalCode
 from swarm.net.error_text import reason_of
 from swarm.protocol.poll import (
@@ -32,31 +32,31 @@ from swarm.protocol.poll import (
     CancelPush,
     Frame,
     GrantPush,
-    Nudge,
     PausePush,
-    Turn,
-    TurnAnswer,
-    TurnRefused,
+    PollRejected,
+    PollRequest,
+    PollResponse,
+    WakeUpPush,
 )
 from swarm.web.environment import find_proxy
 from swarm.web.own_request import proxy_of
-from swarm.wire import MAX_TURN_BYTES, decode, encode
+from swarm.wire import MAX_POLL_BYTES, decode, encode
 
-__all__ = ["Push", "Session", "refused_by", "run_session"]
+__all__ = ["Push", "Session", "parse_error_response", "run_session"]
 
 log = structlog.get_logger()
 
-Push = Nudge | CancelPush | PausePush | GrantPush
+Push = WakeUpPush | CancelPush | PausePush | GrantPush
 
-CONNECT_S: Final = 10.0
-HANDSHAKE_S: Final = 10.0
+CONNECT_TIMEOUT_S: Final = 10.0
+HANDSHAKE_TIMEOUT_S: Final = 10.0
 #: A response slower than the shortest lease counts as lost. The poll is then resent with the same number.
-ANSWER_S: Final = 15.0
-PING_EVERY_S: Final = 5.0
-PONG_S: Final = 5.0
-CLOSE_S: Final = 2.0
+RESPONSE_TIMEOUT_S: Final = 15.0
+PING_INTERVAL_S: Final = 5.0
+PONG_TIMEOUT_S: Final = 5.0
+CLOSE_TIMEOUT_S: Final = 2.0
 #: A response can hold 256 tasks of 64 KiB each, which exceeds the size limit for a request.
-MAX_FRAME_BYTES: Final = 4 * MAX_TURN_BYTES
+MAX_FRAME_BYTES: Final = 4 * MAX_POLL_BYTES
 #: The library's default of one stops pongs as soon as three messages are unread.
 QUEUED_MESSAGES: Final = 64
 
@@ -74,17 +74,17 @@ class Session:
         self._socket = socket
         self._push = push
         #: True if the root accepts blocks over this session.
-        self.takes_blocks = (b"accept", CAR_TYPE.encode()) in socket.handshake_headers
+        self.accepts_blocks = (b"accept", CAR_TYPE.encode()) in socket.handshake_headers
         #: True if blocks were sent since the last poll response.
-        self.owes_blocks = False
+        self.has_unconfirmed_blocks = False
         #: Held while a poll is in flight or blocks are being sent.
         self._lock = trio.Lock()
-        self._response_sender, self._responses = trio.open_memory_channel[TurnAnswer | TurnRefused](QUEUED_MESSAGES)
+        self._response_sender, self._responses = trio.open_memory_channel[PollResponse | PollRejected](QUEUED_MESSAGES)
         self._close_reason = "the session was closed"
         self._close_code: int | None = None
         self._revocation_reason = ""
 
-    async def exchange(self, turn: Turn) -> TurnAnswer | TurnRefused:
+    async def exchange(self, request: PollRequest) -> PollResponse | PollRejected:
         """Send a poll and wait for its response.
 
         Raises:
@@ -93,17 +93,17 @@ class Session:
         """
         async with self._locked():
             try:
-                with trio.fail_after(ANSWER_S):
-                    await self._socket.send_message(encode(turn))
+                with trio.fail_after(RESPONSE_TIMEOUT_S):
+                    await self._socket.send_message(encode(request))
                     while True:
                         response = await self._responses.receive()
-                        if response.n == turn.n or (response.n == 0 and isinstance(response, TurnRefused)):
-                            self.owes_blocks = False
+                        if response.n == request.n or (response.n == 0 and isinstance(response, PollRejected)):
+                            self.has_unconfirmed_blocks = False
                             return response
             except (trio.TooSlowError, trio.EndOfChannel, ConnectionClosed) as exc:
                 self._close_reason = "the poll timed out" if isinstance(exc, trio.TooSlowError) else self._close_reason
                 self.ending.set()
-                raise self.fault() from exc
+                raise self.close_error() from exc
 
     async def send_blocks(self, blocks: Sequence[tuple[Cid, bytes]]) -> bool:
         """Send the blocks of the next poll's results. The root stores them before it reads that poll.
@@ -114,9 +114,9 @@ class Session:
             False if the session has ended.
         """
         async with self._locked():
-            self.owes_blocks = True
+            self.has_unconfirmed_blocks = True
             try:
-                with trio.fail_after(ANSWER_S):
+                with trio.fail_after(RESPONSE_TIMEOUT_S):
                     await self._socket.send_message(b"".join(encode_car(blocks)))
             except (trio.TooSlowError, ConnectionClosed):
                 self.ending.set()
@@ -135,12 +135,12 @@ class Session:
         finally:
             self._lock.release()
 
-    def fault(self) -> DoorUnreachable | DoorRefused:
+    def close_error(self) -> ApiUnreachable | ApiError:
         """Return the error that ended the session."""
         if self._close_code == CLOSE_REVOKED:
             suffix = f": {self._revocation_reason}" if self._revocation_reason else ""
-            return DoorRefused(RefusalCode.KEY_REVOKED, f"the operator revoked this worker's key{suffix}", status=401)
-        return DoorUnreachable(self.url, self._close_reason)
+            return ApiError(RefusalCode.KEY_REVOKED, f"the operator revoked this worker's key{suffix}", status=401)
+        return ApiUnreachable(self.url, self._close_reason)
 
     async def read(self) -> None:
         """Dispatch incoming frames until the socket closes."""
@@ -148,7 +148,7 @@ class Session:
             try:
                 while True:
                     frame = decode(await self._socket.get_message(), Frame, max_bytes=MAX_FRAME_BYTES)  # type: ignore[arg-type,var-annotated]
-                    if isinstance(frame, (TurnAnswer, TurnRefused)):
+                    if isinstance(frame, (PollResponse, PollRejected)):
                         self._response_sender.send_nowait(frame)
                     else:
                         self._push(frame)
@@ -162,15 +162,15 @@ class Session:
             finally:
                 self.ending.set()
 
-    async def beat(self) -> None:
+    async def send_pings(self) -> None:
         """Send pings to detect a frozen root or a half-open connection within ten seconds."""
         try:
             while True:
-                await trio.sleep(PING_EVERY_S)
-                with trio.fail_after(PONG_S):
+                await trio.sleep(PING_INTERVAL_S)
+                with trio.fail_after(PONG_TIMEOUT_S):
                     await self._socket.ping()
         except trio.TooSlowError:
-            self._close_reason = f"the root did not respond to a ping within {PONG_S:g} s"
+            self._close_reason = f"the root did not respond to a ping within {PONG_TIMEOUT_S:g} s"
         except ConnectionClosed:
             pass
         finally:
@@ -204,7 +204,7 @@ async def run_session(
     stream = await _connect(url, parts, tls)
     try:
         async with trio.open_nursery() as nursery:
-            with trio.fail_after(HANDSHAKE_S):
+            with trio.fail_after(HANDSHAKE_TIMEOUT_S):
                 socket = await trio_websocket.wrap_client_stream(
                     nursery,
                     stream,
@@ -217,10 +217,10 @@ async def run_session(
                 )
             session = Session(url, socket, push)
             nursery.start_soon(session.read)
-            nursery.start_soon(session.beat)
+            nursery.start_soon(session.send_pings)
             opened(session)
             await session.ending.wait()
-            with trio.move_on_after(CLOSE_S):
+            with trio.move_on_after(CLOSE_TIMEOUT_S):
                 await socket.aclose()
             nursery.cancel_scope.cancel()
     except BaseExceptionGroup as exc:
@@ -230,7 +230,7 @@ async def run_session(
         raise error from exc
     finally:
         await trio.aclose_forcefully(stream)
-    raise session.fault()
+    raise session.close_error()
 
 
 async def _connect(url: str, parts: SplitResult, tls: ssl.SSLContext) -> trio.SocketStream | trio.SSLStream:
@@ -238,7 +238,7 @@ async def _connect(url: str, parts: SplitResult, tls: ssl.SSLContext) -> trio.So
     proxy = proxy_of(proxy_url) if (proxy_url := find_proxy(url)) else None
     stream: trio.SocketStream | trio.SSLStream | None = None
     try:
-        with trio.fail_after(CONNECT_S):
+        with trio.fail_after(CONNECT_TIMEOUT_S):
             tcp = stream = await trio.open_tcp_stream(*((proxy.host, proxy.port) if proxy else (host, port)))
             if proxy is not None and not await request_tunnel(tcp, proxy, host, port):
                 await trio.aclose_forcefully(tcp)
@@ -250,10 +250,10 @@ async def _connect(url: str, parts: SplitResult, tls: ssl.SSLContext) -> trio.So
     except (OSError, trio.TooSlowError, trio.BrokenResourceError, UnicodeError) as exc:
         if stream is not None:
             await trio.aclose_forcefully(stream)
-        raise DoorUnreachable(url, reason_of(exc)) from exc
+        raise ApiUnreachable(url, reason_of(exc)) from exc
 
 
-def _translate_error(url: str, group: BaseExceptionGroup[BaseException]) -> DoorUnreachable | DoorRefused | None:
+def _translate_error(url: str, group: BaseExceptionGroup[BaseException]) -> ApiUnreachable | ApiError | None:
     """Convert a group of connection errors to one API error. Return None if it contains any other exception."""
     expected, rest = group.split(
         (ConnectionRejected, ConnectionClosed, trio.TooSlowError, trio_websocket.HandshakeError)
@@ -264,12 +264,12 @@ def _translate_error(url: str, group: BaseExceptionGroup[BaseException]) -> Door
     while isinstance(first, BaseExceptionGroup):
         first = first.exceptions[0]
     if isinstance(first, ConnectionRejected):
-        error = refused_by(first.status_code, first.body)
+        error = parse_error_response(first.status_code, first.body)
         if error is not None:
             return error
         return NoWebSocket(url, f"the WebSocket handshake failed with HTTP {first.status_code}")
-    return DoorUnreachable(url, reason_of(first))
+    return ApiUnreachable(url, reason_of(first))
 
 
-class NoWebSocket(DoorUnreachable):
+class NoWebSocket(ApiUnreachable):
     """A proxy or other intermediary blocks WebSockets."""

@@ -20,13 +20,13 @@ from swarm.wire import (
     encode,
 )
 
-__all__ = ["chunks", "of_new_job"]
+__all__ = ["chunks", "new_job_fields"]
 
 #: Space reserved for the rest of the request: the job ID, the name and JSON syntax.
 ENVELOPE_BYTES: Final = 1024
 
 
-def of_new_job(
+def new_job_fields(
     *,
     name: str | None,
     budget_wei: int | None,

@@ -18,16 +18,16 @@ import click
 
 from swarm.cli.help import COMMAND_SECTIONS
 from swarm.errors import (
+    ApiError,
+    ApiUnreachable,
     BadRun,
     ConfigurationError,
-    DoorRefused,
-    DoorUnreachable,
     MalformedInput,
     SwarmError,
     UnreachableError,
 )
 from swarm.model import RefusalCode
-from swarm.process.command_line import EXIT_INTERRUPTED, EXIT_USAGE, Command, SectionedGroup, complain
+from swarm.process.command_line import EXIT_INTERRUPTED, EXIT_USAGE, Command, SectionedGroup, print_error
 from swarm.process.command_line import run as run_program
 
 if TYPE_CHECKING:
@@ -39,20 +39,20 @@ __all__ = [
     "LazyGroup",
     "acceptance_option",
     "as_json",
-    "complain",
     "connect",
-    "explained",
+    "expect_job",
+    "expect_task",
+    "explain_not_found",
     "is_logged_in",
     "job_argument",
     "latest_job",
-    "named_job",
-    "named_task",
+    "print_error",
     "run",
 ]
 
 #: The root rejected the request, or some of the requested data is unavailable.
 EXIT_REFUSED: Final = 1
-EXIT_NO_DOOR: Final = 3
+EXIT_UNREACHABLE: Final = 3
 #: The job finished, but some of its tasks have no result.
 EXIT_TASKS_FAILED: Final = 4
 #: The API key is unknown or revoked.
@@ -63,7 +63,7 @@ EXIT_FIELD_DROPPED: Final = 6
 #: A job or task ID.
 _ID: Final = re.compile("[0-9a-f-]{36}")
 
-KEY_REFUSALS: Final = frozenset({"unauthorized", "key_revoked"})
+INVALID_KEY_CODES: Final = frozenset({"unauthorized", "key_revoked"})
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
@@ -112,7 +112,7 @@ def run(command: click.Command, arguments: Sequence[str] | None = None, *, progr
 
     def explain(error: SwarmError) -> tuple[str | None, int]:
         hint = error.hint or _default_hint(error)
-        if isinstance(error, DoorUnreachable) and program == "swarm" and _uses_saved_login():
+        if isinstance(error, ApiUnreachable) and program == "swarm" and _uses_saved_login():
             hint = f"{hint or ''}\nto crawl locally instead of through this root, run: swarm logout"
         return hint, _exit_code(error)
 
@@ -120,8 +120,8 @@ def run(command: click.Command, arguments: Sequence[str] | None = None, *, progr
 
 
 def _default_hint(error: SwarmError) -> str | None:
-    if isinstance(error, DoorRefused):
-        if error.code in KEY_REFUSALS:
+    if isinstance(error, ApiError):
+        if error.code in INVALID_KEY_CODES:
             return "ask the operator for an API key, then run: swarm login URL"
         if error.retry_after_s:
             return f"try again in {error.retry_after_s:.0f} s"
@@ -135,8 +135,8 @@ def _exit_code(error: SwarmError) -> int:
     if isinstance(error, BadRun):
         return EXIT_FIELD_DROPPED
     if isinstance(error, UnreachableError):
-        return EXIT_NO_DOOR
-    if isinstance(error, DoorRefused) and error.code in KEY_REFUSALS:
+        return EXIT_UNREACHABLE
+    if isinstance(error, ApiError) and error.code in INVALID_KEY_CODES:
         return EXIT_KEY
     if isinstance(error, (ConfigurationError, MalformedInput)):
         return EXIT_USAGE
@@ -167,9 +167,9 @@ def connect() -> Client:
     from swarm.profile import read_profile
 
     if not is_logged_in():
-        from swarm.local import LocalSettings, is_there, open_local
+        from swarm.local import LocalSettings, local_swarm_exists, open_local
 
-        if is_there(os.environ):
+        if local_swarm_exists(os.environ):
             return open_local(LocalSettings(), os.environ)
     profile = read_profile(os.environ)
     return Client(profile.url, profile.key)
@@ -192,7 +192,7 @@ def _last_run(client: Client, name: str) -> str:
     """Return the job of a schedule's last run, or ``name`` unchanged if it is not a schedule."""
     try:
         view = client.schedule(name)
-    except DoorRefused:
+    except ApiError:
         return name
     if view.job is None:
         raise ConfigurationError(f"{name} has not run yet", hint=f"start it now with: swarm schedule run {name}")
@@ -200,40 +200,40 @@ def _last_run(client: Client, name: str) -> str:
 
 
 @contextlib.contextmanager
-def explained(look: Callable[[DoorRefused], SwarmError]) -> Iterator[None]:
+def explain_not_found(diagnose: Callable[[ApiError], SwarmError]) -> Iterator[None]:
     """Replace a "not found" error with the more helpful one that a callback returns.
 
     The callback may query the root. If that query is rejected too, the original error is raised.
     """
     try:
         yield
-    except DoorRefused as exc:
+    except ApiError as exc:
         if exc.code != RefusalCode.NOT_FOUND:
             raise
         try:
-            error = look(exc)
-        except DoorRefused:
+            error = diagnose(exc)
+        except ApiError:
             raise exc from None
         raise error from exc
 
 
-def named_job(client: Client, id_: str) -> contextlib.AbstractContextManager[None]:
+def expect_job(client: Client, id_: str) -> contextlib.AbstractContextManager[None]:
     """Return a context that explains a "not found" error if ``id_`` is a task instead of a job."""
 
-    def diagnose(_: DoorRefused) -> SwarmError:
+    def diagnose(_: ApiError) -> SwarmError:
         return SwarmError(f"{id_} is a task in job {client.task(id_).job}", hint=f"view it with: swarm show {id_}")
 
-    return explained(diagnose)
+    return explain_not_found(diagnose)
 
 
-def named_task(client: Client, id_: str) -> contextlib.AbstractContextManager[None]:
+def expect_task(client: Client, id_: str) -> contextlib.AbstractContextManager[None]:
     """Return a context that explains a "not found" error if ``id_`` is a job instead of a task."""
 
-    def diagnose(_: DoorRefused) -> SwarmError:
+    def diagnose(_: ApiError) -> SwarmError:
         client.job(id_)
         return SwarmError(f"{id_} is a job, not a task", hint=f"list its tasks with: swarm ls {id_}")
 
-    return explained(diagnose)
+    return explain_not_found(diagnose)
 
 
 job_argument = click.argument("job", required=False)

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from swarm.cli.base import Command, as_json, connect
-from swarm.errors import DoorRefused
+from swarm.errors import ApiError
 
 
 @click.command(cls=Command, examples=[("cancel a job", "swarm cancel JOB"), ("cancel one task", "swarm cancel TASK")])
@@ -39,15 +39,15 @@ def _apply_to_job_or_task(
     """Treat the ID as a job ID first, then as a task ID."""
     try:
         return job_action(id_)
-    except DoorRefused as exc:
+    except ApiError as exc:
         if exc.status != 404:
             raise
     try:
         return task_action(id_)
-    except DoorRefused as exc:
+    except ApiError as exc:
         if exc.status != 404:
             raise
-        raise DoorRefused(exc.code, f"you have no job or task with ID {id_}", status=exc.status) from exc
+        raise ApiError(exc.code, f"you have no job or task with ID {id_}", status=exc.status) from exc
 
 
 def _print_response(response: dict[str, Any], verb: str, as_json: bool) -> None:

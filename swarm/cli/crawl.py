@@ -21,8 +21,8 @@ from swarm.cli.base import (
     EXIT_TASKS_FAILED,
     Command,
     acceptance_option,
-    complain,
     is_logged_in,
+    print_error,
 )
 from swarm.cli.crawl_rules import DEFAULTS, check_globs, check_rule_limits, rules_options
 from swarm.cli.fields import on_drop_option, print_warnings
@@ -37,7 +37,7 @@ from swarm.cli.results import write_rows
 from swarm.errors import BadRun, ConfigurationError, JobPaused, MalformedInput
 
 if TYPE_CHECKING:
-    from swarm.cli.crawl_summary import Tally
+    from swarm.cli.crawl_summary import CrawlStats
     from swarm.wire import AcceptedBy, CrawlRules, OnDrop, RequestOptions
 
 DEFAULT_MAX_TIME: Final = "7d"
@@ -126,14 +126,14 @@ def crawl(
     If you are not logged in to a swarm, the crawl runs locally. Press Ctrl-C to pause it, and rerun the command to
     resume. If you are logged in, the operator controls the settings under "Local crawls".
     """
-    from swarm.cli.crawl_summary import Tally, check_strict, print_summary
+    from swarm.cli.crawl_summary import CrawlStats, check_strict, print_summary
     from swarm.cli.output import number_of
     from swarm.cli.submission_recorder import active_recorder
     from swarm.cli.watch import progress_shown, show_progress
-    from swarm.crawling import begin
+    from swarm.crawling import start_crawl
     from swarm.outputs import save
-    from swarm.outputs.outfile import tidy_when_told_to_end
-    from swarm.resume import Begun, rules_key
+    from swarm.outputs.outfile import clean_up_on_signals
+    from swarm.resume import ResumeFile, rules_key
     from swarm.wire import encode
 
     spec = task_spec(extract, each, require, None, schema) | (
@@ -145,13 +145,13 @@ def crawl(
         recorder.refuse(output=output, format=output_format, no_ids=no_ids, strict=strict)
     target = target_of(output, output_format, table, no_ids=no_ids)
     check_one_site(request, crawl_rules.start)
-    resume_file = Begun.of(
+    resume_file = ResumeFile.of(
         (rules_key(crawl_rules), repr(spec), *([] if request is None else [encode(request)])), os.environ
     )
     job_options: dict[str, Any] = {"request": request, "on_drop": on_drop, "acceptance": acceptance}
     with open_swarm(local_settings) as client:
         if recorder is not None:
-            begin(
+            start_crawl(
                 recorder,
                 crawl_rules,
                 spec,
@@ -162,47 +162,47 @@ def crawl(
             return 0
         job = resume_file.job(client)
         if job is None:
-            job = begin(client, crawl_rules, spec, name=name, max_time_s=max_time_s, **job_options)
-            resume_file.keep(job)
+            job = start_crawl(client, crawl_rules, spec, name=name, max_time_s=max_time_s, **job_options)
+            resume_file.save(job)
         else:
             click.echo("resuming the crawl", err=True)
-        started, tally = time.monotonic(), Tally(no_ids=no_ids)
-        output_existed = target is not None and target.is_there
+        started, stats = time.monotonic(), CrawlStats(no_ids=no_ids)
+        output_existed = target is not None and target.has_content
         rejection, chosen = None, "no-ids" * no_ids
         try:
             to_terminal = target is None and sys.stdout.isatty()
             if to_terminal and output_format not in (None, "jsonl"):
                 show_progress(client, job)  # this format is printed only after the crawl has finished
             # A progress bar is redundant while rows stream to the terminal.
-            with contextlib.nullcontext() if to_terminal else progress_shown(client, job), tidy_when_told_to_end():
+            with contextlib.nullcontext() if to_terminal else progress_shown(client, job), clean_up_on_signals():
                 if target is None:
-                    written = write_rows(tally.rows(client.results(job, follow=True)), output_format or "jsonl", None)
+                    written = write_rows(stats.rows(client.results(job, follow=True)), output_format or "jsonl", None)
                 else:
-                    written = save(client, job, target, rows=tally.rows_in, chosen=chosen, each=tally.note)
+                    written = save(client, job, target, rows=stats.rows_in, chosen=chosen, each=stats.record)
         except KeyboardInterrupt:
             done = client.job(job).counts.get("completed", 0)
             state, action = ("the crawl is still running", "reattach") if is_logged_in() else ("paused", "resume")
             click.echo(f"\n{state} after {number_of(done, 'page')}; rerun this command to {action}", err=True)
             return EXIT_INTERRUPTED
         except JobPaused as exc:
-            complain(str(exc), f"{exc.hint}\nthen rerun this command to resume")
+            print_error(str(exc), f"{exc.hint}\nthen rerun this command to resume")
             return EXIT_FIELD_DROPPED
         except BadRun as exc:
             rejection, written = exc, 0
-        resume_file.forget()
+        resume_file.delete()
         destination = " written" if rejection else f" in {target.name}" if target else ""
-        pages = f"{number_of(tally.pages, 'page')} in {time.monotonic() - started:.0f} s"
-        click.echo(f"{number_of(written, target.holds if target else 'row')}{destination}, from {pages}", err=True)
+        pages = f"{number_of(stats.pages, 'page')} in {time.monotonic() - started:.0f} s"
+        click.echo(f"{number_of(written, target.item_noun if target else 'row')}{destination}, from {pages}", err=True)
         warnings = client.warnings(job)
         is_bad = any(warning.is_bad_run for warning in warnings)
         if not is_bad:
-            _print_changes(tally, written=written)
+            _print_changes(stats, written=written)
         view = client.job(job)
-        print_summary(client, view, tally, has_fields=bool(extract))
-        if target and output_existed and tally.failed and not (tally.pages or tally.discarded):
+        print_summary(client, view, stats, has_fields=bool(extract))
+        if target and output_existed and stats.failed and not (stats.pages or stats.discarded):
             click.echo(f"{target.name} was left unchanged", err=True)
         has_nofollow = view.crawl is not None and "nofollow" in view.crawl.left_out  # the likelier cause
-        if extract and not written and tally.pages and not (tally.broken or is_bad or has_nofollow):
+        if extract and not written and stats.pages and not (stats.broken or is_bad or has_nofollow):
             limit = f" on pages that match --extract-from {shlex.join(extract_from)}" if extract_from else ""
             click.echo(
                 f"no selector matched{limit}; debug it with: swarm try {crawl_rules.start[0]} -e "
@@ -212,21 +212,21 @@ def crawl(
         print_warnings(warnings)
         if rejection and target:
             report_kept_output(rejection, job, target, output_format=output_format, chosen=chosen)
-    if tally.problems or (tally.failed and not tally.pages):
+    if stats.problems or (stats.failed and not stats.pages):
         return EXIT_REFUSED
     if warnings or rejection:
         return EXIT_FIELD_DROPPED
-    return EXIT_TASKS_FAILED if strict and not check_strict(view, tally) else 0
+    return EXIT_TASKS_FAILED if strict and not check_strict(view, stats) else 0
 
 
-def _print_changes(tally: Tally, *, written: int) -> None:
+def _print_changes(stats: CrawlStats, *, written: int) -> None:
     from swarm.cli.output import number_of
 
     # After a resume the counts are incomplete, because rows that were already written are not read again.
-    if written and tally.changes.total() == written:
-        click.echo(", ".join(f"{count} {change}" for change, count in tally.changes.most_common()), err=True)
-    if tally.assumed:
-        pages = number_of(tally.assumed, "page")
+    if written and stats.changes.total() == written:
+        click.echo(", ".join(f"{count} {change}" for change, count in stats.changes.most_common()), err=True)
+    if stats.assumed:
+        pages = number_of(stats.assumed, "page")
         click.echo(
             f"{pages} not fetched: unchanged according to the sitemap's lastmod; omit --since to fetch every page",
             err=True,
@@ -234,7 +234,7 @@ def _print_changes(tally: Tally, *, written: int) -> None:
 
 
 def _build_rules(urls: Iterable[str], rules: Mapping[str, Any]) -> CrawlRules:
-    from swarm.crawling import starts_of
+    from swarm.crawling import normalize_start_urls
     from swarm.wire import CrawlRules
 
     if files := [url for url in urls if is_file(url) and Path(url).is_file()]:
@@ -243,7 +243,7 @@ def _build_rules(urls: Iterable[str], rules: Mapping[str, Any]) -> CrawlRules:
             hint=f"to fetch the URLs in it, run: swarm submit {files[0]}",
         )
     try:
-        start = starts_of(urls)
+        start = normalize_start_urls(urls)
     except MalformedInput as exc:
         raise ConfigurationError(str(exc), hint="example: https://example.com/") from exc
     check_limit("URL", start, CrawlRules, "start")

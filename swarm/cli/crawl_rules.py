@@ -7,7 +7,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from swarm.cli.base import Command, connect, job_argument, latest_job, named_job
+from swarm.cli.base import Command, connect, expect_job, job_argument, latest_job
 from swarm.cli.options.limits import check_limit
 from swarm.errors import ConfigurationError
 
@@ -130,7 +130,7 @@ def change(job: str | None, **options: Any) -> None:
     check_rule_limits(changes)
     with connect() as client:
         job = latest_job(client, job)
-        with named_job(client, job):
+        with expect_job(client, job):
             crawl = client.job(job).crawl
         if crawl is None:
             raise ConfigurationError(f"{job} is not a crawl", hint="list your jobs with: swarm ls")

@@ -12,17 +12,17 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from swarm.api.results import MAX_CONTENT_BYTES
-from swarm.cli.options.extraction import fitting, say_broken
+from swarm.cli.options.extraction import report_invalid_rows, valid_rows
 from swarm.cli.options.output import without_ids
 from swarm.cli.output import failure_text, number_of
 from swarm.cli.results import rows_of
 from swarm.content.manifest import decode_manifest
-from swarm.content.outlinks import Found
+from swarm.content.outlinks import Outlinks
 from swarm.errors import SwarmError
 from swarm.model import DISCARDED, DUPLICATE, OUT_OF_SCOPE, Cid, Reason
 from swarm.urls.skips import GUESSES, Skip, explain
 from swarm.urls.suggestions import CrawledPage, group_by_pattern, suggest_options
-from swarm.wire import AGAIN, decode
+from swarm.wire import RECHECK_KEY, decode
 
 if TYPE_CHECKING:
     from swarm.client import Client, Result
@@ -40,7 +40,7 @@ _DISCARDED: Final = {
 }
 
 
-class Tally:
+class CrawlStats:
     """Counts of a crawl's results, collected while its rows are written."""
 
     def __init__(self, *, no_ids: bool) -> None:
@@ -60,23 +60,23 @@ class Tally:
     def rows(self, results: Iterable[Result]) -> Iterator[dict[str, Any]]:
         """Count results and yield their rows."""
         for result in results:
-            self.note(result)
+            self.record(result)
             if result.manifest is not None:
                 yield from self.rows_in(result)
 
     def rows_in(self, result: Result) -> Iterator[dict[str, Any]]:
         """Yield the rows of one result."""
-        for row in without_ids(fitting(rows_of(result), self.broken), self._no_ids):
+        for row in without_ids(valid_rows(rows_of(result), self.broken), self._no_ids):
             if "_change" in row:
                 self.changes[row["_change"]] += 1
             yield row
 
-    def note(self, result: Result) -> None:
+    def record(self, result: Result) -> None:
         """Count one result."""
         self.failed.pop(result.task, None)  # the task was retried manually
         if result.problem is not None:
             self.problems.append(f"{result.urls[0]}: {result.problem}")
-        elif AGAIN in result.meta:
+        elif RECHECK_KEY in result.meta:
             return  # a recheck of a page that has been counted
         elif result.cid is None:
             self.failed[result.task] = result
@@ -97,25 +97,25 @@ class Tally:
         self.examples.setdefault(reason, url)
 
 
-def print_summary(client: Client, job: JobView, tally: Tally, *, has_fields: bool) -> None:
+def print_summary(client: Client, job: JobView, stats: CrawlStats, *, has_fields: bool) -> None:
     """Print where the rows came from, what was skipped and why, and options for a better crawl."""
-    for problem in tally.problems:
+    for problem in stats.problems:
         click.echo(f"error: {problem}", err=True)
-    say_broken(tally.broken, f"; list them with: swarm results {job.id} --failed")
+    report_invalid_rows(stats.broken, f"; list them with: swarm results {job.id} --failed")
     pages: dict[str, CrawledPage] = {}
-    if has_fields and len(tally.manifests) <= MAX_ANALYSED_PAGES:
+    if has_fields and len(stats.manifests) <= MAX_ANALYSED_PAGES:
         with contextlib.suppress(SwarmError):  # the rows are written; the analysis is only advice
-            pages = _load_link_graph(client, tally.manifests)
-    lines = [*_describe_rows(pages), *_describe_failures(tally), *_describe_discarded(tally)]
+            pages = _load_link_graph(client, stats.manifests)
+    lines = [*_describe_rows(pages), *_describe_failures(stats), *_describe_discarded(stats)]
     if job.crawl is not None:
-        lines += [*_describe_skips(job.crawl), *_suggest(job.crawl, pages, tally)]
+        lines += [*_describe_skips(job.crawl), *_suggest(job.crawl, pages, stats)]
     lines.append(f"Run 'swarm why URL' to see what happened to a URL, or 'swarm results {job.id}' to print the rows.")
     click.echo("\n".join(lines), err=True)
 
 
-def check_strict(job: JobView, tally: Tally) -> bool:
+def check_strict(job: JobView, stats: CrawlStats) -> bool:
     """Return whether a crawl passes ``--strict``; if not, print why."""
-    failed = sum(result.reason != Reason.ROBOTS for result in tally.failed.values())
+    failed = sum(result.reason != Reason.ROBOTS for result in stats.failed.values())
     guessed = sum(count for reason, count in job.crawl.left_out.items() if reason in GUESSES) if job.crawl else 0
     if failed or guessed:
         click.echo(
@@ -134,7 +134,7 @@ def _load_link_graph(client: Client, manifests: Mapping[Cid, bool]) -> dict[str,
     ]
     pages = {}
     for (outcome, _, is_kept), body in zip(outcomes, client.contents([cid for _, cid, _ in outcomes]), strict=True):
-        outlinks = decode(body, Found, max_bytes=MAX_CONTENT_BYTES)
+        outlinks = decode(body, Outlinks, max_bytes=MAX_CONTENT_BYTES)
         count = outcome.record_count or 0 if outlinks.rows and is_kept else 0
         pages[outcome.url] = CrawledPage(
             links=tuple(map(sys.intern, (*outlinks.links, *outlinks.sitemaps, *outlinks.originals))),
@@ -166,9 +166,9 @@ def _describe_rows(pages: Mapping[str, CrawledPage]) -> Iterator[str]:
     yield from (f"{count:>8}  {text}" for count, text in table)
 
 
-def _describe_failures(tally: Tally) -> Iterator[str]:
+def _describe_failures(stats: CrawlStats) -> Iterator[str]:
     failures: dict[str, list[Result]] = {}
-    for result in tally.failed.values():
+    for result in stats.failed.values():
         failures.setdefault(result.reason or result.status, []).append(result)
     for reason, results in sorted(failures.items()):
         pages, url = number_of(len(results), "page"), results[0].urls[0]
@@ -178,11 +178,11 @@ def _describe_failures(tally: Tally) -> Iterator[str]:
             yield f"{pages} failed: {failure_text(reason, url, results[0].detail)}"
 
 
-def _describe_discarded(tally: Tally) -> Iterator[str]:
-    for reason, count in tally.discarded.most_common():
+def _describe_discarded(stats: CrawlStats) -> Iterator[str]:
+    for reason, count in stats.discarded.most_common():
         noun, description = _DISCARDED[reason]
         yield f"{number_of(count, noun)} {description}"
-        yield f"    such as {tally.examples[reason]}"
+        yield f"    such as {stats.examples[reason]}"
 
 
 def _describe_skips(crawl: CrawlView) -> Iterator[str]:
@@ -196,9 +196,9 @@ def _describe_skips(crawl: CrawlView) -> Iterator[str]:
             yield f"    such as {crawl.examples[reason]}"
 
 
-def _suggest(crawl: CrawlView, pages: Mapping[str, CrawledPage], tally: Tally) -> Iterator[str]:
+def _suggest(crawl: CrawlView, pages: Mapping[str, CrawledPage], stats: CrawlStats) -> Iterator[str]:
     # Sites mostly use nofollow for edit forms and sort orders. It is worth overriding if it ended the crawl early.
-    results = sum(bool(page.rows) for page in pages.values()) if pages else tally.pages
+    results = sum(bool(page.rows) for page in pages.values()) if pages else stats.pages
     if Skip.NOFOLLOW in crawl.left_out and results < _FEW_PAGES:
         yield "Suggested options: --follow-nofollow"
     elif suggestion := suggest_options(pages, crawl.rules):

@@ -45,9 +45,9 @@ def doctor(url: str | None, data: Path | None, as_json: bool) -> int:
     Checks the root that you are logged in to, your account and jobs, and any root or worker on this machine. Exits with
     code 1 if a check fails. Warnings (!) do not affect the exit code.
     """
-    from swarm.api.address import door_address
+    from swarm.api.address import normalize_root_url
     from swarm.cli.output import print_json_lines
-    from swarm.doctor.finding import Verdict, of_fault, warning
+    from swarm.doctor.finding import Verdict, from_error, warning
     from swarm.doctor.plan import plan
     from swarm.errors import ConfigurationError
     from swarm.profile import profile_path, read_profile
@@ -58,12 +58,12 @@ def doctor(url: str | None, data: Path | None, as_json: bool) -> int:
             profile = read_profile(os.environ)
             login = (profile.url, profile.key)
         except ConfigurationError as exc:
-            findings.append(of_fault("login", exc))
+            findings.append(from_error("login", exc))
         path = profile_path(os.environ)
         if path.exists() and path.stat().st_mode & 0o077:
             findings.append(warning("login", f"other users can read your API key in {path}", f"chmod 600 {path}"))
     with _spinner("looking for local roots and workers"):  # may ask peers whether a stopped root has moved
-        checks = plan(door_address(url) if url else None, data, login, os.environ)
+        checks = plan(normalize_root_url(url) if url else None, data, login, os.environ)
     if not (checks or findings):
         findings.append(
             warning(
@@ -125,12 +125,12 @@ def _run_checks(checks: Mapping[str, Check]) -> Iterator[Finding]:
 
 def _run_check(check: Check) -> list[Finding]:
     """Collect a check's findings. An unhandled error becomes the last finding."""
-    from swarm.doctor.finding import of_fault
+    from swarm.doctor.finding import from_error
     from swarm.errors import SwarmError
 
     findings: list[Finding] = []
     try:
         findings.extend(check())
     except SwarmError as exc:
-        findings.append(of_fault("fault", exc, "rerun swarm doctor; if the error persists, see the root's log"))
+        findings.append(from_error("fault", exc, "rerun swarm doctor; if the error persists, see the root's log"))
     return findings

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarm.cli.base import Command, as_json, connect, job_argument, latest_job, named_job
+from swarm.cli.base import Command, as_json, connect, expect_job, job_argument, latest_job
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from swarm.client import Client
     from swarm.wire import FieldWarning
 
-__all__ = ["fields", "on_drop_option", "say_warnings", "warning_lines"]
+__all__ = ["fields", "on_drop_option", "report_warnings", "warning_lines"]
 
 on_drop_option = click.option(
     "--on-drop",
@@ -49,7 +49,7 @@ def fields(job: str | None, accept: tuple[str, ...], as_json: bool) -> None:
 
     with connect() as client:
         job = latest_job(client, job)
-        with named_job(client, job):
+        with expect_job(client, job):
             view = client.end_warnings(job, accept, "accepted") if accept else client.fields(job)
     if as_json:
         print_json(view)
@@ -85,7 +85,7 @@ def print_warnings(warnings: Iterable[FieldWarning]) -> None:
         click.echo(line, err=True)
 
 
-def say_warnings(client: Client, job: str) -> bool:
+def report_warnings(client: Client, job: str) -> bool:
     """Print a finished job's warnings, and return whether there are any."""
     warnings = client.warnings(job)
     print_warnings(warnings)

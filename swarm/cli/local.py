@@ -17,7 +17,7 @@ from swarm.errors import ConfigurationError
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__ = ["as_typed", "local_options", "open_swarm"]
+__all__ = ["format_options", "local_options", "open_swarm"]
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
@@ -63,18 +63,18 @@ def local_options(command: Decorated) -> Callable[..., Any]:
     return decorated
 
 
-def open_swarm(own: Mapping[str, Any]) -> Client:
+def open_swarm(local_settings: Mapping[str, Any]) -> Client:
     """Connect to the configured root, or start a local swarm with one worker.
 
     Raises:
         ConfigurationError: Local crawl options were given while logged in.
     """
     if is_logged_in():
-        if own:
+        if local_settings:
             from swarm.profile import read_profile
 
-            command, flags = click.get_current_context().command_path, ", ".join(map(_flag, own))
-            verb, noun = ("applies", "this setting") if len(own) == 1 else ("apply", "these settings")
+            command, flags = click.get_current_context().command_path, ", ".join(map(_flag, local_settings))
+            verb, noun = ("applies", "this setting") if len(local_settings) == 1 else ("apply", "these settings")
             raise ConfigurationError(
                 f"{flags} {verb} only to local crawls",
                 hint=f"you are logged in to {read_profile(os.environ).url}, whose operator controls {noun}\n"
@@ -83,18 +83,20 @@ def open_swarm(own: Mapping[str, Any]) -> Client:
         return connect()
     from swarm.local import LocalSettings, open_local
 
-    client = open_local(LocalSettings(workers=1, **own), os.environ)
-    if "share" in own:
-        options = as_typed({name: own[name] for name in ("allow_private", "contact") if name in own})
+    client = open_local(LocalSettings(workers=1, **local_settings), os.environ)
+    if "share" in local_settings:
+        options = format_options(
+            {name: local_settings[name] for name in ("allow_private", "contact") if name in local_settings}
+        )
         click.echo(f"to add another machine, run: swarm-worker '{client.join_link}'{options}", err=True)
     return client
 
 
-def as_typed(own: Mapping[str, Any]) -> str:
+def format_options(local_settings: Mapping[str, Any]) -> str:
     """Format local crawl settings as command-line options, each with a leading space."""
     switches = {True: "on", False: "off"}
     text = ""
-    for setting, value in own.items():
+    for setting, value in local_settings.items():
         text += f" {_flag(setting)}"
         if setting != "share":
             text += f" {switches[value] if isinstance(value, bool) else shlex.quote(str(value))}"

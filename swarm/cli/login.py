@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from swarm.api.address import door_address, key_line
+from swarm.api.address import normalize_root_url, parse_api_key
 from swarm.cli.base import Command
 from swarm.errors import ConfigurationError
 
@@ -32,7 +32,7 @@ def login(url: str, key_file: str | None) -> None:
     from swarm.client import Client
     from swarm.profile import Profile, is_plain, write_profile
 
-    url = door_address(url)
+    url = normalize_root_url(url)
     key = _read_key(key_file, url)
     with Client(url, key) as client:
         next(client.tasks(), None)  # raises if the root rejects the key
@@ -76,7 +76,7 @@ def _read_key(key_file: str | None, url: str) -> str:
         raise ConfigurationError(
             "cannot prompt for the API key without a terminal", hint="use --key-file - to read it from stdin"
         )
-    return key_line(key)
+    return parse_api_key(key)
 
 
 def _check_environment(url: str) -> None:

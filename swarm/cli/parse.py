@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any
 import click
 import orjson
 
-from swarm.cli.base import EXIT_REFUSED, Command, complain, connect, job_argument, latest_job, named_job
+from swarm.cli.base import EXIT_REFUSED, Command, connect, expect_job, job_argument, latest_job, print_error
 from swarm.cli.help import OPTION_SECTIONS
-from swarm.cli.options.extraction import extraction_options, fitting, say_broken, task_spec
+from swarm.cli.options.extraction import extraction_options, report_invalid_rows, task_spec, valid_rows
 from swarm.cli.options.output import output_options, target_of, without_ids
 from swarm.cli.results import write_rows
 from swarm.errors import ConfigurationError
@@ -63,24 +63,24 @@ def parse(
     """
     from swarm.cli.output import number_of
     from swarm.outputs.guard import check_empty_run, check_verdict
-    from swarm.outputs.outfile import tidy_when_told_to_end
+    from swarm.outputs.outfile import clean_up_on_signals
     from swarm.outputs.output import open_output
-    from swarm.outputs.target import PAGES
+    from swarm.outputs.target import ARCHIVE_FORMATS
     from swarm.wire import ACCESS_LOST
 
     if not extract:
         raise ConfigurationError("--extract is required", hint="example: --extract title=h1::text")
     spec = task_spec(extract, each, require, None, schema, here=True)
     target = target_of(output, output_format, table, no_ids=no_ids)
-    if target is not None and target.shape in PAGES:
+    if target is not None and target.format in ARCHIVE_FORMATS:
         raise ConfigurationError(
             f"{target.name}: this format stores pages, not extracted fields", hint="use swarm results to write it"
         )
     errors: list[str] = []
     broken: list[str] = []
-    with connect() as client, tidy_when_told_to_end():
+    with connect() as client, clean_up_on_signals():
         job = latest_job(client, job)
-        with named_job(client, job):
+        with expect_job(client, job):
             client.job(job)
         warnings = client.warnings(job)
         repairs = _RepairTracker(warnings, spec["extract"])
@@ -88,7 +88,9 @@ def parse(
             parsed = repairs.watch(_parse_job(client, job, spec, errors))
             rows = (row for _, task_rows, _ in parsed for row in task_rows)
             written = write_rows(
-                without_ids(fitting(rows, broken), no_ids), target.shape if target else output_format or "jsonl", output
+                without_ids(valid_rows(rows, broken), no_ids),
+                target.format if target else output_format or "jsonl",
+                output,
             )
         else:
             run = f"{job}+{hashlib.sha256(orjson.dumps(spec, option=orjson.OPT_SORT_KEYS)).hexdigest()[:16]}"
@@ -98,7 +100,7 @@ def parse(
                 for task, task_rows, emptied in repairs.watch(
                     _parse_job(client, job, spec, errors, known=writer.known)
                 ):
-                    valid = [*without_ids(fitting(task_rows, broken), no_ids)]
+                    valid = [*without_ids(valid_rows(task_rows, broken), no_ids)]
                     writer.add(task, valid, is_final=bool(valid), emptied=emptied)
                     has_data, pages = has_data or bool(valid), pages + 1
                 if writer.has_previous:
@@ -112,13 +114,13 @@ def parse(
     click.echo(f"{number_of(written, 'row')}{f' in {target.name}' if target else ''}", err=True)
     if not (written or broken or errors):
         click.echo(f"no selector matched in job {job}; to select another job, run: swarm parse JOB", err=True)
-    say_broken(broken)
+    report_invalid_rows(broken)
     for field in repairs.done:
         click.echo(f"{field} was found again, so its warning is cleared", err=True)
     if repairs.done:
         click.echo(f"only this output was repaired: swarm results {job} still returns the original rows", err=True)
     for error in errors:
-        complain(error)
+        print_error(error)
     return EXIT_REFUSED if errors else 0
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from swarm.cli.base import Command, as_json, connect
-from swarm.cli.options.sources import Reading, encoding_option, open_urls, sheet_option, url_column_option
+from swarm.cli.options.sources import InputOptions, encoding_option, open_urls, sheet_option, url_column_option
 
 
 @click.command(
@@ -44,7 +44,9 @@ def quote(
     from swarm.eth.gas import path_a_gas
 
     reward_wei = parse_wei(reward)
-    with open_urls(sources, Reading(url_column=url_column, columns="none", sheet=sheet, encoding=encoding)) as urls:
+    with open_urls(
+        sources, InputOptions(url_column=url_column, columns="none", sheet=sheet, encoding=encoding)
+    ) as urls:
         tasks = len(urls)
     with connect() as client:
         account = client.account()

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarm.cli.base import Command, complain, connect, explained, named_job, named_task
-from swarm.errors import ConfigurationError, DoorRefused, SwarmError
+from swarm.cli.base import Command, connect, expect_job, expect_task, explain_not_found, print_error
+from swarm.errors import ApiError, ConfigurationError, SwarmError
 from swarm.model import RefusalCode, Status
 from swarm.outputs.outfile import check_outfile, open_outfile
 
@@ -55,11 +55,11 @@ def receipt(task: str | None, job: str | None, output: Path | None) -> None:
             _write_all(client, job, output)
             return
 
-        def diagnose(error: DoorRefused) -> SwarmError:
+        def diagnose(error: ApiError) -> SwarmError:
             client.task(task)  # the task exists, so the default hint about listing tasks would not help
             return SwarmError(str(error), hint=f"check its status with: swarm show {task}")
 
-        with named_task(client, task), explained(diagnose):
+        with expect_task(client, task), explain_not_found(diagnose):
             signed_receipt = client.receipt(task)
     if output is None:
         print_json(signed_receipt)
@@ -74,7 +74,7 @@ def receipt(task: str | None, job: str | None, output: Path | None) -> None:
 def _write_all(client: Client, job: str, output: Path | None) -> None:
     import msgspec
 
-    with named_job(client, job):
+    with expect_job(client, job):
         completed = client.job(job).counts.get(Status.COMPLETED, 0)
     missing = 0
     with contextlib.ExitStack() as stack:
@@ -85,7 +85,7 @@ def _write_all(client: Client, job: str, output: Path | None) -> None:
         ):
             try:
                 file.write(msgspec.json.encode(client.receipt(view.id)) + b"\n")
-            except DoorRefused as exc:
+            except ApiError as exc:
                 if exc.code != RefusalCode.NOT_FOUND:
                     raise
                 missing += 1
@@ -127,7 +127,7 @@ def verify(file: str, signer: str | None, manifest: Path | None) -> int:
     from swarm.errors import ContentMismatch
     from swarm.eth.amounts import show_wei
     from swarm.eth.vouchers import chain_task_id
-    from swarm.protocol.receipts import read_receipt, receipt_fault
+    from swarm.protocol.receipts import check_receipt, read_receipt
 
     body = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
     lines = body.splitlines()
@@ -136,7 +136,7 @@ def verify(file: str, signer: str | None, manifest: Path | None) -> int:
             raise ConfigurationError("--manifest requires a single receipt, but the input has several")
         return _verify_all(lines, signer)
     signed_receipt = read_receipt(body)
-    error = receipt_fault(signed_receipt, signer=signer)
+    error = check_receipt(signed_receipt, signer=signer)
     completion, acceptance = signed_receipt.completion, signed_receipt.acceptance
     if error is None and manifest is not None:
         try:
@@ -144,7 +144,7 @@ def verify(file: str, signer: str | None, manifest: Path | None) -> int:
         except ContentMismatch as exc:
             error = f"{manifest} does not match the result: {exc}"
     if error is not None:
-        complain(f"invalid receipt: {error}")
+        print_error(f"invalid receipt: {error}")
         return EXIT_INVALID
     pairs: list[tuple[str, object]] = [("task", completion.task), ("result", completion.result)]
     pairs += [("worker", completion.worker), ("paid to", completion.payout), ("accepted by", acceptance.signer)]
@@ -167,7 +167,7 @@ def _verify_all(lines: list[bytes], signer: str | None) -> int:
     from swarm.cli.output import print_table
     from swarm.errors import MalformedInput
     from swarm.eth.amounts import show_wei
-    from swarm.protocol.receipts import accepted_work, read_receipt, receipt_fault
+    from swarm.protocol.receipts import accepted_work, check_receipt, read_receipt
 
     def day(at: int) -> str:
         return f"{datetime.fromtimestamp(min(at, MAX_TIMESTAMP), UTC):%Y-%m-%d}"
@@ -176,14 +176,14 @@ def _verify_all(lines: list[bytes], signer: str | None) -> int:
     for number, line in enumerate(lines, 1):
         try:
             receipts.append(read_receipt(line))
-            error = receipt_fault(receipts[-1], signer=signer)
+            error = check_receipt(receipts[-1], signer=signer)
         except MalformedInput as exc:
             error = str(exc)
         if error is not None:
-            complain(f"invalid receipt on line {number}: {error}")
+            print_error(f"invalid receipt on line {number}: {error}")
             return EXIT_INVALID
     if signer is None and len(signers := {item.acceptance.signer for item in receipts}) > 1:
-        complain(f"the receipts have several signers ({', '.join(sorted(signers))}); choose one with --signer")
+        print_error(f"the receipts have several signers ({', '.join(sorted(signers))}); choose one with --signer")
         return EXIT_INVALID
     rows = [
         (worker, work.results, show_wei(work.reward_wei), day(work.first_at), day(work.last_at))

@@ -22,18 +22,18 @@ from swarm.cli.base import (
     EXIT_REFUSED,
     Command,
     connect,
+    expect_job,
     job_argument,
     latest_job,
-    named_job,
 )
-from swarm.cli.fields import print_warnings, say_warnings
+from swarm.cli.fields import print_warnings, report_warnings
 from swarm.cli.help import OPTION_SECTIONS
-from swarm.cli.options.extraction import fitting, say_broken
+from swarm.cli.options.extraction import report_invalid_rows, valid_rows
 from swarm.cli.options.output import output_options, target_of, without_ids
-from swarm.errors import BadRun, ConfigurationError, DoorRefused, DoorUnreachable, PeerError
+from swarm.errors import ApiError, ApiUnreachable, BadRun, ConfigurationError, PeerError
 from swarm.model import DISCARDED
 from swarm.outputs.formats import write_rows
-from swarm.outputs.outfile import open_outfile, tidy_when_told_to_end
+from swarm.outputs.outfile import clean_up_on_signals, open_outfile
 from swarm.outputs.rows import URL_FIELDS, rows_of
 from swarm.outputs.target import DATABASES
 
@@ -109,7 +109,7 @@ def results(
         raise ConfigurationError("--accept applies to one run and cannot be used with --follow")
     flags = {"accept": accept, "failed": failed, "changed": changed, "no_ids": no_ids, "by_url": by_url}
     target = None if follow else target_of(output, output_format, table, no_ids=no_ids)
-    with connect() as client, tidy_when_told_to_end():
+    with connect() as client, clean_up_on_signals():
         if not follow:
             return _write_job(client, latest_job(client, job), target, output_format, bodies, **flags)
         if job is None or output is None:
@@ -133,7 +133,7 @@ def _follow(client: Client, schedule: str, write: Callable[[str, str], int]) -> 
                 if run.job is not None and write(run.job.id, day) == EXIT_INTERRUPTED:
                     return EXIT_INTERRUPTED
                 written_at = run.at
-        except DoorUnreachable as exc:
+        except ApiUnreachable as exc:
             if not written_at:
                 raise
             click.echo(f"{exc}; retrying", err=True)
@@ -169,7 +169,7 @@ def _write_job(
     from swarm.cli.output import number_of
     from swarm.model import TERMINAL, Status
 
-    with named_job(client, job):
+    with expect_job(client, job):
         view = client.job(job)
     if accept:
         accept_run(client, job)
@@ -181,14 +181,14 @@ def _write_job(
         try:
             written = _save(client, view, target, collector, force=accept)
         except BadRun as exc:
-            say_warnings(client, job)
+            report_warnings(client, job)
             report_kept_output(exc, job, target, output_format=output_format, chosen=collector.chosen)
             return collector.report_problems() or EXIT_FIELD_DROPPED
         if written is None:
             return EXIT_INTERRUPTED
         if accept and not view.done:  # the verdict came while we waited
             accept_run(client, job)
-        click.echo(f"{number_of(written, target.holds)} in {target.name}", err=True)
+        click.echo(f"{number_of(written, target.item_noun)} in {target.name}", err=True)
         view = client.job(job)
     if client.has_recovered:
         click.echo("the root had lost some results and recovered them from workers", err=True)
@@ -199,7 +199,7 @@ def _write_job(
     failed_count = view.counts.get(Status.FAILED, 0)
     if failed_count and not failed:
         click.echo(f"{number_of(failed_count, 'task')} failed; add --failed to see why", err=True)
-    say_broken(collector.broken, "; add --failed to list them")
+    report_invalid_rows(collector.broken, "; add --failed to list them")
     if open_tasks := view.total - sum(view.counts.get(status, 0) for status in TERMINAL):
         click.echo(
             f"{open_tasks} of {view.total} tasks are unfinished; follow progress with: swarm watch {job}", err=True
@@ -223,7 +223,7 @@ def _save(client: Client, view: JobView, target: Target, collector: _ResultColle
                 step()
 
             return write(each=on_result)
-    is_database = target.shape in DATABASES
+    is_database = target.format in DATABASES
     when = "as rows arrive, or at the end if it has earlier rows" if is_database else "when the job finishes"
     click.echo(f"{target.name} will be written {when}; Ctrl-C stops waiting but does not cancel the job", err=True)
     try:
@@ -285,7 +285,7 @@ class _ResultCollector:
         rows = rows_of(result)
         if self._changed:
             rows = (row for row in rows if row.get("_change") != "unchanged")
-        return without_ids(rows if self._failed else fitting(rows, self.broken), self._no_ids)
+        return without_ids(rows if self._failed else valid_rows(rows, self.broken), self._no_ids)
 
     def report_problems(self) -> int:
         """Print the results that could not be read, and return the exit code."""
@@ -301,7 +301,7 @@ class _ResultCollector:
         if self._save is not None and result.cid is not None and result.reason not in DISCARDED:
             try:
                 self._save(result)
-            except (PeerError, DoorRefused) as exc:  # an unreachable root or a full disk aborts the export instead
+            except (PeerError, ApiError) as exc:  # an unreachable root or a full disk aborts the export instead
                 self.problems.append(f"task {result.task} ({result.urls[0]}): cannot save the body: {exc}")
         outcomes = result.manifest.outcomes if result.manifest else ()
         self.empty_urls += [outcome.url for outcome in outcomes if outcome.record_count == 0 and outcome.reason is None]

@@ -15,8 +15,8 @@ import click
 from swarm.cli.base import Command, LazyGroup, as_json, connect, is_logged_in
 from swarm.cli.submission_recorder import SubmissionRecorder, run_recorded
 from swarm.errors import ConfigurationError
-from swarm.protocol.schedules import LEFT_OUT, AfterDowntime, Overlap
-from swarm.wire import REQUEST
+from swarm.protocol.schedules import SKIP_DESCRIPTIONS, AfterDowntime, Overlap
+from swarm.wire import REQUEST_DIGEST_KEY
 
 if TYPE_CHECKING:
     from swarm.protocol.schedules import RunView, ScheduleView
@@ -183,7 +183,7 @@ def show_(name: str, as_json: bool) -> None:
     pairs += [("next run", _format_next_run(view)), ("after downtime", view.after_downtime), ("overlap", view.overlap)]
     if view.submission is not None:
         first, crawl = view.submission.tasks[0], view.submission.crawl
-        spec = {name: value for name, value in first.spec.items() if name != REQUEST}
+        spec = {name: value for name, value in first.spec.items() if name != REQUEST_DIGEST_KEY}
         pairs += [("kind", first.kind), ("urls", " ".join(crawl.start if crawl else first.urls)), ("spec", spec)]
     print_pairs(pairs)
     click.echo()
@@ -309,5 +309,5 @@ def _format_outcome(run: RunView) -> str:
     from swarm.cli.output import broken_text, counts_text
 
     if run.job is None:
-        return LEFT_OUT.get(run.reason or "", f"did not start: {run.detail or run.reason}")
+        return SKIP_DESCRIPTIONS.get(run.reason or "", f"did not start: {run.detail or run.reason}")
     return counts_text(run.job) + ("" if run.job.done else ", still running") + broken_text(run.job)

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarm.cli.base import Command, as_json, connect, latest_job, named_job, named_task
-from swarm.errors import ConfigurationError, DoorRefused
+from swarm.cli.base import Command, as_json, connect, expect_job, expect_task, latest_job
+from swarm.errors import ApiError, ConfigurationError
 from swarm.model import Status
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ def ls(job: str | None, status: str | None, limit: int, everything: bool, as_jso
         if job is not None:
             if not job.strip():
                 raise ConfigurationError("JOB is empty", hint="list your jobs with: swarm ls")
-            with named_job(client, job):
+            with expect_job(client, job):
                 client.job(job)
         tasks = itertools.islice(client.tasks(job=job, status=Status(status) if status else None), count)
         if as_json:
@@ -93,7 +93,7 @@ def show(id_: str | None, as_json: bool) -> None:
         id_ = latest_job(client, id_)
         try:
             job = client.job(id_)
-        except DoorRefused as exc:
+        except ApiError as exc:
             if exc.status != 404:
                 raise
             _show_task(client, id_, as_json)
@@ -165,7 +165,7 @@ def why(task: str, as_json: bool) -> None:
             click.echo(view.message)
             click.echo(f"crawl: {view.job}" + (f"; swarm show {view.task}" if view.task else ""), err=True)
         return
-    with connect() as client, named_task(client, task):
+    with connect() as client, expect_task(client, task):
         response = client.why(task)
     if as_json:
         print_json(response)

@@ -25,17 +25,17 @@ class SubmissionRecorder:
 
     Args:
         name: The schedule's name.
-        keep: Called with the tasks and the job's options.
+        save: Called with the tasks and the job's options.
     """
 
     name: str
-    keep: Callable[..., object]
+    save: Callable[..., object]
 
     def submit(self, tasks: Iterable[NewTask], *, name: str | None = None, **job_options: Any) -> Receipt:
         """Record the tasks and return an empty receipt."""
         from swarm.client import Receipt
 
-        self.keep(tasks, job_name=name, **job_options)
+        self.save(tasks, job_name=name, **job_options)
         return Receipt(job="", created=0, duplicates=0)
 
     def refuse(self, **options: object) -> None:

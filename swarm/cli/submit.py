@@ -22,7 +22,7 @@ from swarm.cli.options.limits import check_limit
 from swarm.cli.options.requests import check_one_site, request_options
 from swarm.cli.options.sources import (
     STDIN,
-    Reading,
+    InputOptions,
     Urls,
     columns_option,
     encoding_option,
@@ -31,7 +31,7 @@ from swarm.cli.options.sources import (
     sheet_option,
     url_column_option,
 )
-from swarm.errors import ConfigurationError, DoorRefused, SwarmError
+from swarm.errors import ApiError, ConfigurationError, SwarmError
 
 if TYPE_CHECKING:
     from swarm.wire import AcceptedBy, AccountView, OnDrop, RequestOptions
@@ -172,13 +172,13 @@ def submit(
         "tier": tier,
         "requires": Requires(labels=(*label, *(labels_of(full_spec) if extract else ()))),
     }
-    input_options = Reading(
+    input_options = InputOptions(
         url_column=url_column,
         columns=columns,
         sheet=sheet,
         encoding=encoding,
-        taken=full_spec.get("extract", ()) if task_kind == "scrape" else URL_FIELDS,
-        room_bytes=MAX_META_BYTES - len(encode({**metadata, COLUMNS_KEY: []})),
+        reserved_names=full_spec.get("extract", ()) if task_kind == "scrape" else URL_FIELDS,
+        max_columns_bytes=MAX_META_BYTES - len(encode({**metadata, COLUMNS_KEY: []})),
     )
     with open_urls(sources, input_options) as urls, open_swarm(local_settings) as client:
         total = len(urls)
@@ -207,13 +207,13 @@ def submit(
                 check_paid(account)
                 _check_allowance(account, reward_wei * total)
             except SwarmError:
-                token.forget()
+                token.delete()
                 raise
         progress = _Progress(total)
         name = (name or _default_name(sources, urls) or "")[:64] or None
         receipt = client.submit(tasks, name=name, token=token.value, **job_options, on_progress=progress)
         progress.end()
-        token.forget()
+        token.delete()
         repeated = urls.listed - total
         for warning in receipt.warnings:
             click.echo(f"warning: {warning}", err=True)
@@ -229,7 +229,7 @@ def submit(
             return 0
         from swarm.cli.watch import watch_job
 
-        return watch_job(client, receipt.job, local_settings, all_matter=wait)
+        return watch_job(client, receipt.job, local_settings, strict=wait)
 
 
 def _default_name(sources: tuple[str, ...], urls: Urls) -> str | None:
@@ -291,9 +291,9 @@ def _parse_amounts(reward: str | None, budget: str | None, *, tasks: int) -> tup
 
 
 def check_paid(account: AccountView) -> None:
-    """Raise ``DoorRefused``, as the root would, if the swarm does not support payments."""
+    """Raise ``ApiError``, as the root would, if the swarm does not support payments."""
     if account.ethereum is None:
-        raise DoorRefused(
+        raise ApiError(
             "unpaid_swarm",
             "this swarm has no payment contract; submit without --reward",
         )
@@ -306,7 +306,7 @@ def _check_allowance(account: AccountView, total_wei: int) -> None:
     if account.allowance_wei is not None:
         left_wei = max(0, int(account.allowance_wei) - int(account.spent_wei or 0))
         if total_wei > left_wei:
-            raise DoorRefused(
+            raise ApiError(
                 "allowance_exceeded",
                 f"the rewards total {show_wei(total_wei)}, but your allowance has {show_wei(left_wei)} "
                 "left; submit fewer tasks, lower --reward, or ask the operator for more",
@@ -337,7 +337,7 @@ class Token:
         base = Path(environment.get("XDG_STATE_HOME") or "~/.local/state").expanduser()
         return cls(base / "swarm" / "submissions" / digest.hexdigest()[:32])
 
-    def forget(self) -> None:
+    def delete(self) -> None:
         """Delete the token, so that rerunning the command creates a new job."""
         self.path.unlink(missing_ok=True)
 

@@ -15,13 +15,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarm.cli.base import EXIT_REFUSED, Command, complain, is_logged_in
+from swarm.cli.base import EXIT_REFUSED, Command, is_logged_in, print_error
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import site_ca_option
-from swarm.cli.options.extraction import extraction_options, fitting, say_broken, task_spec
+from swarm.cli.options.extraction import extraction_options, report_invalid_rows, task_spec, valid_rows
 from swarm.cli.options.requests import check_one_site, request_options
 from swarm.cli.options.sources import (
-    Reading,
+    InputOptions,
     columns_option,
     encoding_option,
     is_file,
@@ -111,12 +111,12 @@ def try_pages(
     from swarm.web.own_request import PLAIN
 
     spec = task_spec(extract, each, require, None, schema, here=True)
-    input_options = Reading(
+    input_options = InputOptions(
         url_column=url_column,
         columns=columns,
         sheet=sheet,
         encoding=encoding,
-        taken=spec.get("extract", ()) or URL_FIELDS,
+        reserved_names=spec.get("extract", ()) or URL_FIELDS,
     )
     with open_urls(sources, input_options) as urls:
         total, sample = len(urls), list(islice(urls, pages))
@@ -124,12 +124,12 @@ def try_pages(
     limits = FetchSettings(allow_private=allow_private, contact=contact, site_ca_file=site_ca_file)
     rows, failures = trio.run(partial(_try_all, sample, spec, limits, request or PLAIN))
     broken: list[str] = []
-    rows = [*fitting(rows, broken)]
+    rows = [*valid_rows(rows, broken)]
     if output_format or not sys.stdout.isatty():
         write_rows(rows, output_format or "jsonl", None)
     else:
         _print_rows(rows)
-    say_broken(broken)
+    report_invalid_rows(broken)
     if total > len(sample):
         click.echo(f"fetched {len(sample)} of {total} URLs; use --pages to fetch more", err=True)
     if extract and sys.stderr.isatty() and not failures:
@@ -154,7 +154,7 @@ async def _try_all(
 
     from swarm.cli.output import ADVICE
     from swarm.executors.parser import open_parser
-    from swarm.outputs.columns import beside
+    from swarm.outputs.columns import merge_columns
     from swarm.web.cookies import Cookies
     from swarm.web.direct import open_direct_fetcher
 
@@ -169,12 +169,14 @@ async def _try_all(
                 records = await _try_one(url, spec, partial(fetcher.get, options=request, cookies=jar), parser)
             except TaskFailed as exc:
                 failures += 1
-                complain(f"{url}: {exc}", ADVICE.get(exc.reason))
+                print_error(f"{url}: {exc}", ADVICE.get(exc.reason))
             except TaskDeferred as exc:
                 failures += 1
-                complain(f"{url}: {exc.detail}", f"a worker would retry in {exc.retry_after_s:.0f} s")
+                print_error(f"{url}: {exc.detail}", f"a worker would retry in {exc.retry_after_s:.0f} s")
             else:
-                rows += [beside({"_url": url, **row}, columns) for row in records for columns in input_rows or ({},)]
+                rows += [
+                    merge_columns({"_url": url, **row}, columns) for row in records for columns in input_rows or ({},)
+                ]
     return rows, failures
 
 
@@ -184,7 +186,7 @@ async def _try_one(
     """Return a page's records, and print selector diagnostics to stderr."""
     from swarm.executors.each_url import check_status
     from swarm.extract.encodings import decode
-    from swarm.extract.fields import JSON, MARKDOWN, data_of, selector_of
+    from swarm.extract.fields import JSON, MARKDOWN, selector_of, source_of
     from swarm.extract.page_data import is_pdf
     from swarm.extract.parse import is_found
 
@@ -215,7 +217,7 @@ async def _try_one(
         if records and not any(is_found(record[name]) for record in records):
             click.echo(f"{url}: no match for {name}={selector}", err=True)
             part = selector_of(selector)
-            if (source := data_of(selector)) == MARKDOWN:
+            if (source := source_of(selector)) == MARKDOWN:
                 await _print_unfiltered_match(capture, parser, f"{MARKDOWN}:", each=each)
             elif source:
                 await _print_keys(capture, parser, source, each=each)
@@ -226,14 +228,14 @@ async def _try_one(
 
 async def _warn_of_row_traps(capture: Capture, parser: Parser, fields: Mapping[str, str], each: str) -> None:
     """Warn about fields that have a value, but probably from the wrong element."""
-    from swarm.extract.fields import data_of, selector_of
+    from swarm.extract.fields import selector_of, source_of
     from swarm.extract.hints import list_row_traps
     from swarm.extract.selectors import MAX_SELECTOR_CHARACTERS
 
     probes = {
         f"field {name} {warning}": probe
         for name, field in fields.items()
-        if not data_of(field)
+        if not source_of(field)
         for probe, warning in list_row_traps(selector_of(field))
         if len(probe) <= MAX_SELECTOR_CHARACTERS
     }
@@ -244,9 +246,9 @@ async def _warn_of_row_traps(capture: Capture, parser: Parser, fields: Mapping[s
 
 
 def _warn_if_javascript(url: str, page: str) -> None:
-    from swarm.extract.hints import is_made_by_scripts
+    from swarm.extract.hints import needs_javascript
 
-    if is_made_by_scripts(page):
+    if needs_javascript(page):
         click.echo(f"{url}: the content is rendered by JavaScript, which workers do not run", err=True)
         if "application/ld+json" in page:
             click.echo("  the page has JSON-LD data; try --jsonld", err=True)

@@ -18,8 +18,8 @@ from swarm.errors import ConfigurationError, MalformedInput
 from swarm.eth.calldata import redeem_data
 from swarm.eth.vouchers import Escrow, Voucher, voucher_signer
 from swarm.wire import AddressText, WeiText
-from swarm.worker.payments.voucher_checks import KeptVoucher
-from swarm.worker.payments.voucher_store import VOUCHERS_FILE, NotedAccount, NotedVoucher, read_book
+from swarm.worker.payments.voucher_checks import VerifiedVoucher
+from swarm.worker.payments.voucher_store import VOUCHERS_FILE, StoredAccount, StoredVoucher, read_voucher_store
 
 __all__ = ["last_vouchers", "print_vouchers", "read_vouchers"]
 
@@ -42,13 +42,13 @@ class ExportedVoucher(msgspec.Struct, frozen=True, kw_only=True):
     call: str = ""
 
 
-def print_vouchers(vouchers: Iterable[NotedVoucher]) -> None:
+def print_vouchers(vouchers: Iterable[StoredVoucher]) -> None:
     """Print vouchers as JSON."""
-    exported = [_export(stored.kept) for stored in vouchers]
+    exported = [_export(stored.verified) for stored in vouchers]
     click.echo(msgspec.json.format(msgspec.json.encode(exported), indent=2).decode())
 
 
-def _export(signed: KeptVoucher) -> ExportedVoucher:
+def _export(signed: VerifiedVoucher) -> ExportedVoucher:
     return ExportedVoucher(
         chain_id=signed.escrow.chain_id,
         contract=signed.escrow.address,
@@ -62,14 +62,16 @@ def _export(signed: KeptVoucher) -> ExportedVoucher:
     )
 
 
-def read_vouchers(source: Path) -> list[tuple[NotedAccount, NotedVoucher]]:
+def read_vouchers(source: Path) -> list[tuple[StoredAccount, StoredVoucher]]:
     """Read vouchers from a worker's data directory, an exported file, or stdin (``-``).
 
     Raises:
         ConfigurationError: The source is unreadable or contains an invalid voucher.
     """
     if source.is_dir():
-        return [(account, stored) for account, stored in read_book(source / VOUCHERS_FILE) if stored is not None]
+        return [
+            (account, stored) for account, stored in read_voucher_store(source / VOUCHERS_FILE) if stored is not None
+        ]
     return [_import(exported, source) for exported in _parse(source)]
 
 
@@ -86,7 +88,7 @@ def _parse(source: Path) -> list[ExportedVoucher]:
         ) from exc
 
 
-def _import(exported: ExportedVoucher, source: Path) -> tuple[NotedAccount, NotedVoucher]:
+def _import(exported: ExportedVoucher, source: Path) -> tuple[StoredAccount, StoredVoucher]:
     escrow = Escrow(chain_id=exported.chain_id, address=exported.contract)
     voucher = Voucher(
         requester=exported.requester,
@@ -103,15 +105,19 @@ def _import(exported: ExportedVoucher, source: Path) -> tuple[NotedAccount, Note
         raise ConfigurationError(
             f"the voucher of {voucher.worker} in {source} is not signed by its payer", hint="export it again"
         )
-    signed = KeptVoucher(escrow=escrow, voucher=voucher, signature=signature, tasks=0)  # exports omit the task count
-    account = NotedAccount(escrow=escrow, payer=voucher.requester, payee=voucher.worker, rpc=None)
-    return account, NotedVoucher(kept=signed)
+    signed = VerifiedVoucher(
+        escrow=escrow, voucher=voucher, signature=signature, tasks=0
+    )  # exports omit the task count
+    account = StoredAccount(escrow=escrow, payer=voucher.requester, payee=voucher.worker, rpc=None)
+    return account, StoredVoucher(verified=signed)
 
 
-def last_vouchers(vouchers: Iterable[NotedVoucher]) -> dict[Escrow, list[KeptVoucher]]:
+def last_vouchers(vouchers: Iterable[StoredVoucher]) -> dict[Escrow, list[VerifiedVoucher]]:
     """Return each channel's latest voucher, grouped by contract. Amounts are cumulative, so it covers the others."""
-    last = {entry.channel: entry.kept for entry in sorted(vouchers, key=lambda entry: entry.kept.cumulative_wei)}
-    by_contract: dict[Escrow, list[KeptVoucher]] = {}
+    last = {
+        entry.channel: entry.verified for entry in sorted(vouchers, key=lambda entry: entry.verified.cumulative_wei)
+    }
+    by_contract: dict[Escrow, list[VerifiedVoucher]] = {}
     for signed in last.values():
         by_contract.setdefault(signed.escrow, []).append(signed)
     return by_contract

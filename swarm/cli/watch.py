@@ -21,17 +21,17 @@ from swarm.cli.base import (
     EXIT_TASKS_FAILED,
     Command,
     as_json,
-    complain,
+    expect_job,
     is_logged_in,
     job_argument,
     latest_job,
-    named_job,
+    print_error,
 )
-from swarm.cli.fields import say_warnings
+from swarm.cli.fields import report_warnings
 from swarm.cli.help import OPTION_SECTIONS
-from swarm.cli.local import as_typed, local_options, open_swarm
+from swarm.cli.local import format_options, local_options, open_swarm
 from swarm.cli.output import counts_text, failure_text, number_of
-from swarm.errors import DoorRefused, JobPaused, SwarmError
+from swarm.errors import ApiError, JobPaused, SwarmError
 from swarm.forecast import Forecast, Sample
 from swarm.model import TERMINAL, RefusalCode, Status, TaskId
 
@@ -44,14 +44,14 @@ if TYPE_CHECKING:
 #: The time without progress after which the cause is queried. It doubles after each query.
 STALLED_AFTER_S: Final = 5.0
 #: The interval at which the terminal display checks which hosts the job is waiting for.
-HELD_EVERY_S: Final = 3.0
+HOST_CHECK_INTERVAL_S: Final = 3.0
 #: Limits on the number of tasks to inspect and of hosts to report.
-LOOKED_AT: Final = 200
-HELD_SITES: Final = 3
-LOOK_S: Final = 1.0
+MAX_INSPECTED_TASKS: Final = 200
+MAX_REPORTED_HOSTS: Final = 3
+POLL_INTERVAL_S: Final = 1.0
 #: Piped output gets the first few updates immediately, then one per interval.
 FIRST_LINES: Final = 5
-LINE_EVERY_S: Final = 10.0
+LINE_INTERVAL_S: Final = 10.0
 
 
 @click.command(
@@ -76,7 +76,7 @@ def watch(job: str | None, local_settings: Mapping[str, Any], as_json: bool) -> 
     """
     with open_swarm(local_settings) as client:
         job = latest_job(client, job)
-        with named_job(client, job):
+        with expect_job(client, job):
             if as_json:
                 from swarm.cli.output import print_json_lines
 
@@ -86,11 +86,11 @@ def watch(job: str | None, local_settings: Mapping[str, Any], as_json: bool) -> 
 
 
 def watch_job(
-    client: Client, job: str, own: Mapping[str, Any] = MappingProxyType({}), *, all_matter: bool = False
+    client: Client, job: str, local_settings: Mapping[str, Any] = MappingProxyType({}), *, strict: bool = False
 ) -> int:
     """Show a job's progress and summary on stderr, and return the exit code. Ctrl-C does not cancel the job.
 
-    ``local_settings`` are repeated in the hint on how to resume. If ``all_matter`` is set, failed or cancelled tasks
+    ``local_settings`` are repeated in the hint on how to resume. If ``strict`` is set, failed or cancelled tasks
     and field warnings make the exit code non-zero.
     """
     started = time.monotonic()
@@ -98,20 +98,20 @@ def watch_job(
         view = show_progress(client, job)
     except KeyboardInterrupt:
         state, action = ("the job is still running", "reattach") if is_logged_in() else ("paused", "resume")
-        click.echo(f"\n{state}\nto {action}: swarm watch {job}{as_typed(own)}", err=True)
+        click.echo(f"\n{state}\nto {action}: swarm watch {job}{format_options(local_settings)}", err=True)
         click.echo(f"to cancel: swarm cancel {job}", err=True)
         return EXIT_INTERRUPTED
     except JobPaused as exc:
-        complain(str(exc), exc.hint)
+        print_error(str(exc), exc.hint)
         return EXIT_FIELD_DROPPED
     click.echo(f"done in {time.monotonic() - started:.1f} s: {counts_text(view)}", err=True)
     _report_failures(client, view)
     if view.counts.get(Status.COMPLETED, 0):
         click.echo(f"to print the results: swarm results {job}", err=True)
-    has_dropped = say_warnings(client, job)
-    if all_matter and view.counts.get(Status.COMPLETED, 0) < view.total:
+    has_dropped = report_warnings(client, job)
+    if strict and view.counts.get(Status.COMPLETED, 0) < view.total:
         return EXIT_TASKS_FAILED
-    return EXIT_FIELD_DROPPED if all_matter and has_dropped else 0
+    return EXIT_FIELD_DROPPED if strict and has_dropped else 0
 
 
 def _report_failures(client: Client, view: JobView) -> None:
@@ -119,7 +119,7 @@ def _report_failures(client: Client, view: JobView) -> None:
     if not (failed := view.counts.get(Status.FAILED, 0)):
         return
     examples: dict[str, str] = {}  # by reason
-    for task in islice(client.tasks(job=view.id, status=Status.FAILED), LOOKED_AT):
+    for task in islice(client.tasks(job=view.id, status=Status.FAILED), MAX_INSPECTED_TASKS):
         reason = task.reason or task.status
         examples.setdefault(reason, failure_text(reason, task.urls[0] if task.urls else task.id, task.detail))
     for example in examples.values():
@@ -153,7 +153,7 @@ def progress_shown(client: Client, job: str) -> Iterator[None]:
             with contextlib.suppress(SwarmError):  # the main thread gets the same error
                 while not stop.is_set():
                     display.update(client.job(job))
-                    stop.wait(LOOK_S)
+                    stop.wait(POLL_INTERVAL_S)
 
         thread = threading.Thread(target=poll, name="progress", daemon=True)
         thread.start()
@@ -161,7 +161,7 @@ def progress_shown(client: Client, job: str) -> Iterator[None]:
             yield
         finally:
             stop.set()
-            thread.join(LOOK_S)  # do not wait for an unresponsive root
+            thread.join(POLL_INTERVAL_S)  # do not wait for an unresponsive root
 
 
 def _open_display(client: Client, job: str) -> _LiveDisplay | _LogDisplay:
@@ -172,7 +172,7 @@ def _open_display(client: Client, job: str) -> _LiveDisplay | _LogDisplay:
 def _forecast(client: Client, job: str) -> Forecast:
     """Create a forecast from the job's history."""
     now = time.monotonic()
-    with contextlib.suppress(DoorRefused):  # an older root
+    with contextlib.suppress(ApiError):  # an older root
         samples = client.progress(job).samples[:-1]  # the last sample is current, and the display adds its own
         return Forecast(Sample(now - sample.ago_s, sample.ended, sample.total) for sample in samples)
     return Forecast()
@@ -199,11 +199,11 @@ class _LogDisplay:
     def update(self, view: JobView) -> None:
         """Print the job's progress. If it has stalled, print each cause once."""
         now = time.monotonic()
-        self._forecast.see(now, ended=_count_finished(view), total=view.total)
+        self._forecast.add_sample(now, ended=_count_finished(view), total=view.total)
         text = counts_text(view)
         if text != self._last and (view.done or now >= self._next_at):
             self._last, self._written = text, self._written + 1
-            self._next_at = now + (LINE_EVERY_S if self._written >= FIRST_LINES else 0.0)
+            self._next_at = now + (LINE_INTERVAL_S if self._written >= FIRST_LINES else 0.0)
             click.echo("; ".join(filter(None, (text, "" if view.done else str(self._forecast)))), err=True)
         for warning in view.warnings:
             if warning.message not in self._reported:
@@ -215,11 +215,11 @@ class _LogDisplay:
         elif now >= self._stalled_at and not view.done:
             self._pause_s *= 2
             self._stalled_at = now + self._pause_s
-            for site in held_sites(self._client, self._job, self._forecast):
-                kind = re.sub(r"\S*[0-9./]\S*", "", site.why)  # without times, ids, hosts and URLs
+            for site in find_waiting_hosts(self._client, self._job, self._forecast):
+                kind = re.sub(r"\S*[0-9./]\S*", "", site.reason)  # without times, ids, hosts and URLs
                 if kind not in self._reported:
                     self._reported.add(kind)
-                    click.echo(f"waiting: {site.why}; for details: swarm why {site.task}", err=True)
+                    click.echo(f"waiting: {site.reason}; for details: swarm why {site.task}", err=True)
 
 
 class _LiveDisplay:
@@ -235,7 +235,7 @@ class _LiveDisplay:
         self._counts: dict[str, int] = {}
         self._shown_reasons: list[str] = []
         self._latest_reasons: list[str] = []
-        self._next_check_at = time.monotonic() + HELD_EVERY_S
+        self._next_check_at = time.monotonic() + HOST_CHECK_INTERVAL_S
         console = Console(stderr=True, highlight=False)
         self._live = Live(console=console, get_renderable=self._render, transient=True, redirect_stdout=False)
 
@@ -249,14 +249,17 @@ class _LiveDisplay:
     def update(self, view: JobView) -> None:
         """Update the progress, and periodically check which hosts the job is waiting for."""
         now = time.monotonic()
-        self._forecast.see(now, ended=_count_finished(view), total=view.total)
+        self._forecast.add_sample(now, ended=_count_finished(view), total=view.total)
         self._view = view
         if now >= self._next_check_at and not view.done:
-            self._next_check_at = now + HELD_EVERY_S
-            sites = held_sites(self._client, self._job, self._forecast)
+            self._next_check_at = now + HOST_CHECK_INTERVAL_S
+            sites = find_waiting_hosts(self._client, self._job, self._forecast)
             is_stalled = view.counts == self._counts and not view.counts.get(Status.ACTIVE)
             self._counts = dict(view.counts)
-            before, self._latest_reasons = self._latest_reasons, [one.why for one in sites if one.is_held or is_stalled]
+            before, self._latest_reasons = (
+                self._latest_reasons,
+                [one.reason for one in sites if one.is_held or is_stalled],
+            )
             self._shown_reasons = (
                 self._latest_reasons or before
             )  # avoid flicker when a rate-limited host is briefly free
@@ -294,34 +297,36 @@ def _count_finished(view: JobView) -> int:
     return sum(view.counts.get(status, 0) for status in TERMINAL)
 
 
-class Site(NamedTuple):
+class WaitingHost(NamedTuple):
     """A host with waiting tasks: an example task, the reason, and whether it is blocked for every worker."""
 
     task: TaskId
-    why: str
+    reason: str
     is_held: bool
 
 
-def held_sites(client: Client, job: str, forecast: Forecast) -> list[Site]:
+def find_waiting_hosts(client: Client, job: str, forecast: Forecast) -> list[WaitingHost]:
     """Return the first few hosts that a job is waiting for, and update the forecast with the longest wait."""
     first_tasks: dict[str, TaskId] = {}
     try:
         waits = client.progress(job).sites
-    except DoorRefused:  # an older root
+    except ApiError:  # an older root
         for status in (Status.PENDING, Status.WAITING):
-            for task in islice(client.tasks(job=job, status=status), LOOKED_AT):
+            for task in islice(client.tasks(job=job, status=status), MAX_INSPECTED_TASKS):
                 first_tasks.setdefault(task.host, task.id)
     else:
         first_tasks = {site.host: site.task for site in waits}
         forecast.slowest_s = max((site.lasts_s for site in waits), default=0.0)
     sites = []
-    for host, id_ in islice(first_tasks.items(), HELD_SITES):
-        with contextlib.suppress(DoorRefused):  # the task no longer exists
+    for host, id_ in islice(first_tasks.items(), MAX_REPORTED_HOSTS):
+        with contextlib.suppress(ApiError):  # the task no longer exists
             response = client.why(id_)
             reason = _wait_reason(response)
             refusals = [worker.get("refusal") for worker in response.get("workers") or ()]
             is_held = response.get("status") in (Status.PENDING, Status.WAITING) and None not in refusals
-            sites.append(Site(id_, reason if len(first_tasks) == 1 or host in reason else f"{host}: {reason}", is_held))
+            sites.append(
+                WaitingHost(id_, reason if len(first_tasks) == 1 or host in reason else f"{host}: {reason}", is_held)
+            )
     return sites
 
 

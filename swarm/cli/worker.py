@@ -13,7 +13,7 @@ from typing import Any, Final
 import click
 
 from swarm import __version__
-from swarm.errors import DirectoryLocked, DoorRefused, SwarmError, UnreachableError
+from swarm.errors import ApiError, DirectoryLocked, SwarmError, UnreachableError
 from swarm.model import RefusalCode
 from swarm.process.command_line import Command, HelpSections, run, setting_option
 from swarm.settings import declared, load
@@ -107,24 +107,24 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     elif discover:
         from swarm.cli.worker_link import choose_swarm
 
-        link = choose_swarm(say=click.echo)
+        link = choose_swarm(echo=click.echo)
         if link is None:
             return
     elif link is None:
         from swarm.cli.worker_link import last_swarm
 
-        settings, link = last_swarm(settings, say=click.echo)
+        settings, link = last_swarm(settings, echo=click.echo)
     start(settings, link, say=click.echo)
 
 
-def exit_code(fault: SwarmError) -> int:
-    if isinstance(fault, DirectoryLocked):
+def exit_code(error: SwarmError) -> int:
+    if isinstance(error, DirectoryLocked):
         return EXIT_LOCKED
-    if isinstance(fault, UnreachableError):
+    if isinstance(error, UnreachableError):
         return EXIT_UNREACHABLE
-    if isinstance(fault, DoorRefused):
+    if isinstance(error, ApiError):
         codes = {RefusalCode.VERSION_UNSUPPORTED: EXIT_VERSION, RefusalCode.KEY_REVOKED: EXIT_REVOKED}
-        return codes.get(RefusalCode(fault.code), EXIT_USAGE) if fault.code in set(RefusalCode) else EXIT_USAGE
+        return codes.get(RefusalCode(error.code), EXIT_USAGE) if error.code in set(RefusalCode) else EXIT_USAGE
     return EXIT_USAGE
 
 

@@ -20,7 +20,7 @@ __all__ = ["choose_swarm", "last_swarm"]
 LISTEN_S: Final = 3.0
 
 
-def last_swarm(settings: WorkerSettings, *, say: Callable[[str], None]) -> tuple[WorkerSettings, str]:
+def last_swarm(settings: WorkerSettings, *, echo: Callable[[str], None]) -> tuple[WorkerSettings, str]:
     """Return the settings with the saved payout address, and the link of the swarm that the worker last joined.
 
     Raises:
@@ -35,24 +35,24 @@ def last_swarm(settings: WorkerSettings, *, say: Callable[[str], None]) -> tuple
         )
     saved = read_settings(directory, key_id=member.key_id)
     name = f"{saved[0].swarm.name} at {member.url}" if saved is not None else member.url
-    say(f"Rejoining {name}, saved in {directory}. Pass a LINK or --discover to join another swarm.")
+    echo(f"Rejoining {name}, saved in {directory}. Pass a LINK or --discover to join another swarm.")
     # The payout address is bound at enrolment. With a different one, the worker would need a new invite.
     return attrs.evolve(settings, payout=settings.payout or member.payout), format_join_link(
         JoinLink(url=member.url, key_id=member.key_id)
     )
 
 
-def choose_swarm(*, say: Callable[[str], None]) -> str | None:
+def choose_swarm(*, echo: Callable[[str], None]) -> str | None:
     """List the swarms on the local network and prompt for one. Return its link, or None without a terminal.
 
     Raises:
         UnreachableError: No swarm was found.
     """
-    from swarm.peer.advertised import hear_swarms
+    from swarm.peer.advertised import discover_swarms
 
     click.echo(f"listening on the local network for {LISTEN_S:g} s …", err=True)
     try:
-        swarms = hear_swarms(wait_s=LISTEN_S)
+        swarms = discover_swarms(wait_s=LISTEN_S)
     except OSError as exc:
         raise UnreachableError("the local network", f"multicast is unavailable: {exc.strerror}") from exc
     if not swarms:
@@ -62,7 +62,7 @@ def choose_swarm(*, say: Callable[[str], None]) -> str | None:
     is_interactive = sys.stdin.isatty() and sys.stdout.isatty()
     for number, swarm in enumerate(swarms, 1):
         note = "  (invite required: ask the operator for a link)" if swarm.by_invite else ""
-        say(f"{f'{number:>3}  ' if is_interactive else ''}{format_join_link(swarm.link)}  {swarm.name}{note}")
+        echo(f"{f'{number:>3}  ' if is_interactive else ''}{format_join_link(swarm.link)}  {swarm.name}{note}")
     if not is_interactive:
         return None
     choice: int = click.prompt("Swarm to join", type=click.IntRange(1, len(swarms)), default=1)

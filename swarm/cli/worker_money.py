@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from swarm.eth.chain_reader import ChainReader
     from swarm.eth.vouchers import Channel, Escrow, Voucher
     from swarm.model import Address, Wei
-    from swarm.worker.payments.voucher_checks import KeptVoucher
-    from swarm.worker.payments.voucher_store import NotedAccount, NotedVoucher
+    from swarm.worker.payments.voucher_checks import VerifiedVoucher
+    from swarm.worker.payments.voucher_store import StoredAccount, StoredVoucher
 
 __all__ = ["redeem", "release", "wallet"]
 
@@ -110,7 +110,7 @@ def wallet(as_json: bool, **options: Any) -> None:
     else:
         with open_chain_reader(url) as node:
             report |= {
-                "node": node.shown,
+                "node": node.display_url,
                 "node_is": node_source,
                 "ether_wei": node.ether(report.get("payout", address)),
             }
@@ -125,15 +125,15 @@ def wallet(as_json: bool, **options: Any) -> None:
 
 
 def _describe_channel(
-    account: NotedAccount, stored: NotedVoucher | None, channel: Channel | None, credit_wei: int | None
+    account: StoredAccount, stored: StoredVoucher | None, channel: Channel | None, credit_wei: int | None
 ) -> dict[str, Any]:
-    earned_wei = 0 if stored is None else stored.kept.cumulative_wei
+    earned_wei = 0 if stored is None else stored.verified.cumulative_wei
     summary: dict[str, Any] = {
         "contract": account.escrow.address,
         "chain_id": account.escrow.chain_id,
         "payer": account.payer,
         "earned_wei": earned_wei,
-        "tasks": 0 if stored is None else stored.kept.tasks,
+        "tasks": 0 if stored is None else stored.verified.tasks,
     }
     if channel is not None:
         summary |= {
@@ -239,7 +239,7 @@ def redeem(
         )
     key = read_eth_key(directory) if key_file is None else _gas_key(key_file)
     with open_chain_reader(url) as node:
-        click.echo(f"using {node.shown} ({node_source})", err=True)
+        click.echo(f"using {node.display_url} ({node_source})", err=True)
         for escrow, batch in vouchers.items():
             node.check_chain(escrow.chain_id)
             for start in range(0, len(batch), MAX_VOUCHERS_PER_TRANSACTION):
@@ -247,7 +247,7 @@ def redeem(
 
 
 def _redeem(
-    node: ChainReader, escrow: Escrow, vouchers: Sequence[KeptVoucher], key: bytes, confirm_payment: Confirm
+    node: ChainReader, escrow: Escrow, vouchers: Sequence[VerifiedVoucher], key: bytes, confirm_payment: Confirm
 ) -> None:
     """Redeem one contract's vouchers in a single transaction, skipping those with nothing due."""
     from eth_account import Account as EthAccount
@@ -310,7 +310,7 @@ def release(yes: bool, max_gas_cost: str | None, **options: Any) -> None:
     if url is None:
         raise ConfigurationError("no Ethereum node is configured", hint="pass --rpc, such as http://127.0.0.1:8545")
     with open_chain_reader(url) as node:
-        click.echo(f"using {node.shown} ({node_source})", err=True)
+        click.echo(f"using {node.display_url} ({node_source})", err=True)
         for account, stored in accounts:
             node.check_chain(account.escrow.chain_id)
             contract = account.escrow.address
@@ -323,7 +323,7 @@ def release(yes: bool, max_gas_cost: str | None, **options: Any) -> None:
                     f"the channel belongs to the payout address {account.payee}",
                     hint=f"from that address's wallet, call release({account.payer}) on {contract}",
                 )
-            due_wei = 0 if stored is None else channel.due_wei(stored.kept.cumulative_wei)
+            due_wei = 0 if stored is None else channel.due_wei(stored.verified.cumulative_wei)
             if due_wei:
                 raise ConfigurationError(
                     f"{show_wei(due_wei)} is earned but not yet redeemed", hint="run swarm-worker redeem first"
@@ -386,15 +386,15 @@ def _load_settings(options: Mapping[str, Any]) -> WorkerSettings:
     return load(WorkerSettings, options, os.environ, other_prefixes=(ROOT_PREFIX,))
 
 
-def _read_accounts(directory: Path) -> list[tuple[NotedAccount, NotedVoucher | None]]:
+def _read_accounts(directory: Path) -> list[tuple[StoredAccount, StoredVoucher | None]]:
     """Return the worker's account with each payer, and its latest voucher."""
-    from swarm.worker.payments.voucher_store import VOUCHERS_FILE, read_book
+    from swarm.worker.payments.voucher_store import VOUCHERS_FILE, read_voucher_store
 
-    return read_book(directory / VOUCHERS_FILE)
+    return read_voucher_store(directory / VOUCHERS_FILE)
 
 
 def _choose_node(
-    settings: WorkerSettings, accounts: Sequence[tuple[NotedAccount, NotedVoucher | None]]
+    settings: WorkerSettings, accounts: Sequence[tuple[StoredAccount, StoredVoucher | None]]
 ) -> tuple[str | None, str]:
     """Return the URL of the Ethereum node to use, and where it was configured."""
     if settings.rpc is not None:

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-from swarm.content.manifest import SiteAnswer
+from swarm.content.manifest import ResponseHead
 from swarm.wire import RequestOptions
 
 __all__: list[str] = []
@@ -94,6 +94,6 @@ def has_credentials(request: RequestOptions | None) -> bool:
     return request is not None and (bool(request.cookies) or not all(map(_HARMLESS_HEADER.fullmatch, request.headers)))
 
 
-def is_moved(responses: Sequence[SiteAnswer]) -> bool:
+def is_moved(responses: Sequence[ResponseHead]) -> bool:
     """Check whether a chain of responses has only permanent redirects, which a login prompt would not use."""
     return len(responses) > 1 and all(_PERMANENT_REDIRECT.match(response.head) for response in responses[:-1])

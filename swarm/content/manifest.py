@@ -2,7 +2,7 @@
 
 A manifest lists the task, the worker, the requester's ``meta`` and the outcome for each URL, with the CIDs of the
 stored content. It is encoded as canonical JSON, so equal manifests have equal CIDs. It never contains cookies or other
-secrets: ``UrlOutcome.headers`` is limited to ``KEPT_HEADERS``, and raw response heads omit ``SECRET_HEADERS``.
+secrets: ``UrlOutcome.headers`` is limited to ``STORED_HEADERS``, and raw response heads omit ``SECRET_HEADERS``.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ from swarm.errors import MalformedInput
 from swarm.wire import (
     MAX_MANIFEST_BYTES,
     AddressText,
-    Answer,
     CidText,
     Count,
+    DetailText,
     Label,
     ReasonText,
+    Response,
     Seconds,
-    Sentence,
     TaskIdText,
     Url,
     decode,
 )
 
 #: The response headers that are copied to ``UrlOutcome.headers``.
-KEPT_HEADERS: Final = frozenset(
+STORED_HEADERS: Final = frozenset(
     {"content-type", "content-language", "last-modified", "etag", "date", "location", "retry-after", "server"}
 )
 #: Response headers that are never stored.
@@ -43,21 +43,21 @@ Change = Literal["new", "changed", "unchanged", "gone"]
 _CHANGES: Final = (None, *get_args(Change))
 
 
-class ContentRef(Answer, frozen=True):
+class ContentRef(Response, frozen=True):
     """A reference to stored content: its root CID and its size before chunking."""
 
     cid: CidText
     size_bytes: Count
 
 
-class SiteAnswer(Answer, frozen=True):
+class ResponseHead(Response, frozen=True):
     """A response's status line and headers as received, without ``SECRET_HEADERS``."""
 
     url: Url
     head: Annotated[str, Meta(max_length=MAX_HEADS_CHARS)]
 
 
-class UrlOutcome(Answer, frozen=True):
+class UrlOutcome(Response, frozen=True):
     """The outcome for one URL. ``reason`` is None on success."""
 
     url: Url
@@ -74,9 +74,9 @@ class UrlOutcome(Answer, frozen=True):
     #: The CIDs that were reused from a previous result instead of being fetched again.
     taken_over: Annotated[tuple[CidText, ...], Meta(max_length=16)] = ()
     #: The response heads of the redirect chain, in order. Empty in results of older versions.
-    answers: Annotated[tuple[SiteAnswer, ...], Meta(max_length=100)] = ()
+    answers: Annotated[tuple[ResponseHead, ...], Meta(max_length=100)] = ()
     reason: ReasonText | None = None
-    detail: Sentence = ""
+    detail: DetailText = ""
     took_s: Seconds = 0.0
     #: The page was not fetched. It is assumed to be unchanged because of its ``lastmod`` in a sitemap.
     is_assumed: bool = False
@@ -99,7 +99,7 @@ class UrlOutcome(Answer, frozen=True):
                     msgspec.structs.force_setattr(self, source, default)
 
 
-class Manifest(Answer, frozen=True, kw_only=True):
+class Manifest(Response, frozen=True, kw_only=True):
     """The result of one task."""
 
     v: Annotated[int, Meta(ge=1, le=1_000)] = 1
@@ -110,7 +110,7 @@ class Manifest(Answer, frozen=True, kw_only=True):
     outcomes: Annotated[tuple[UrlOutcome, ...], Meta(max_length=100)] = ()
     versions: Annotated[dict[Label, Label], Meta(max_length=16)] = {}
 
-    def named(self) -> tuple[ContentRef, ...]:
+    def content_refs(self) -> tuple[ContentRef, ...]:
         """Return all content references, in order and without duplicates."""
         refs = [
             ref
@@ -120,10 +120,10 @@ class Manifest(Answer, frozen=True, kw_only=True):
         ]
         return tuple(dict.fromkeys(refs))
 
-    def brought(self) -> tuple[ContentRef, ...]:
+    def new_content_refs(self) -> tuple[ContentRef, ...]:
         """Return the content references that were not reused from a previous result."""
         reused = {cid for outcome in self.outcomes for cid in outcome.taken_over}
-        return tuple(ref for ref in self.named() if ref.cid not in reused)
+        return tuple(ref for ref in self.content_refs() if ref.cid not in reused)
 
     @property
     def change(self) -> Change | None:
@@ -131,9 +131,9 @@ class Manifest(Answer, frozen=True, kw_only=True):
         return next((outcome.change for outcome in self.outcomes if outcome.change is not None), None)
 
     @property
-    def has_news(self) -> bool:
+    def is_payable(self) -> bool:
         """False if the page is unchanged or gone and no new content was stored. Such results are not paid."""
-        return bool(self.brought()) or self.change not in ("unchanged", "gone")
+        return bool(self.new_content_refs()) or self.change not in ("unchanged", "gone")
 
 
 def encode_manifest(manifest: Manifest) -> bytes:

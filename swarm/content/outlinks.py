@@ -6,9 +6,9 @@ from typing import Annotated, Final
 
 from msgspec import Meta, field
 
-from swarm.wire import Answer, Count, Url
+from swarm.wire import Count, Response, Url
 
-__all__ = ["MAX_LINKS", "MAX_NAMES", "Found"]
+__all__ = ["MAX_LINKS", "MAX_NAMES", "Outlinks"]
 
 #: The sitemap protocol's limit.
 MAX_LINKS: Final = 50_000
@@ -20,7 +20,7 @@ _Urls = Annotated[tuple[Url, ...], Meta(max_length=MAX_LINKS)]
 _Digest = Annotated[str, Meta(max_length=64)]
 
 
-class Fingerprint(Answer, frozen=True, kw_only=True):
+class Fingerprint(Response, frozen=True, kw_only=True):
     """The evidence from which the root decides whether a page is new."""
 
     #: Digest of the words and images, without numbers. All empty pages of a calendar share it.
@@ -29,7 +29,7 @@ class Fingerprint(Answer, frozen=True, kw_only=True):
     outline: _Digest = ""
     #: The target of ``rel=canonical``.
     canonical: Url | None = None
-    #: One digest per row. Empty if there are too many; ``Found.rows`` then stands for all.
+    #: One digest per row. Empty if there are too many; ``Outlinks.rows`` then stands for all.
     rows: Annotated[tuple[_Digest, ...], Meta(max_length=MAX_ROW_DIGESTS)] = ()
     #: The rows contain a date, a page number or the page's path, which an endless site can generate.
     echoes_url: bool = False
@@ -38,7 +38,7 @@ class Fingerprint(Answer, frozen=True, kw_only=True):
     is_file: bool = False
 
 
-class Found(Answer, frozen=True, kw_only=True):
+class Outlinks(Response, frozen=True, kw_only=True):
     """The links and identity of one response."""
 
     #: Links without ``nofollow``, stripped of session and tracking parameters.

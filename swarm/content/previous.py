@@ -9,9 +9,9 @@ from urllib.parse import urlsplit
 import msgspec
 
 from swarm.content.manifest import Change, ContentRef, UrlOutcome
-from swarm.wire import Answer
+from swarm.wire import Response
 
-__all__ = ["GONE_STATUS", "Earlier"]
+__all__ = ["GONE_STATUS", "PreviousPage"]
 
 #: HTTP statuses of a removed page.
 GONE_STATUS: Final = frozenset({404, 410})
@@ -19,7 +19,7 @@ GONE_STATUS: Final = frozenset({404, 410})
 _CONDITIONS: Final[Mapping[str, str]] = {"etag": "If-None-Match", "last-modified": "If-Modified-Since"}
 
 
-class Earlier(Answer, frozen=True, kw_only=True):
+class PreviousPage(Response, frozen=True, kw_only=True):
     """A page's state in the previous crawl.
 
     Args:
@@ -86,7 +86,7 @@ class Earlier(Answer, frozen=True, kw_only=True):
             taken_over=(records.cid,) if records else (),
         )
 
-    def is_elsewhere(self, outcome: UrlOutcome) -> bool:
+    def redirects_elsewhere(self, outcome: UrlOutcome) -> bool:
         """Return whether the URL now redirects to different content, as a removed product may to its category."""
         previous = self.outcome
         if (

@@ -183,7 +183,7 @@ class MissingWalk:
             if children is not None:
                 pending += [(child, link_count * count) for child, link_count in children.items()]
 
-    def found(self, size_bytes: int | None) -> None:
+    def feed_size(self, size_bytes: int | None) -> None:
         """Process the size of the ``wanted`` block, or None if the store lacks it.
 
         If the size differs from the declared one, the block's bytes are requested next. That distinguishes a damaged

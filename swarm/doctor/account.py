@@ -7,11 +7,11 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from swarm.client import Client
-from swarm.doctor.connectivity import ANSWER_S
-from swarm.doctor.finding import LOW_DISK_BYTES, Finding, of_fault, ok, warning, wrong
-from swarm.errors import DoorRefused, DoorUnreachable
+from swarm.doctor.connectivity import REQUEST_TIMEOUT_S
+from swarm.doctor.finding import LOW_DISK_BYTES, Finding, from_error, ok, warning, wrong
+from swarm.errors import ApiError, ApiUnreachable
 from swarm.model import Role, Status
-from swarm.protocol.schedules import LEFT_OUT
+from swarm.protocol.schedules import SKIP_DESCRIPTIONS
 
 if TYPE_CHECKING:
     from swarm.wire import AccountView, JobView
@@ -23,13 +23,13 @@ MAX_RECENT_JOBS: Final = 20
 
 def check_account(url: str, key: str) -> Iterator[Finding]:
     """Check a swarm with a requester's or operator's key."""
-    with Client(url, key, timeout_s=ANSWER_S, patience_s=0) as client:
+    with Client(url, key, timeout_s=REQUEST_TIMEOUT_S, patience_s=0) as client:
         try:
             account = client.account()
-        except DoorUnreachable:
+        except ApiUnreachable:
             return  # reported by the connectivity check
-        except DoorRefused as exc:
-            yield of_fault("key", exc, f"ask the operator for an API key, then run: swarm login {url}")
+        except ApiError as exc:
+            yield from_error("key", exc, f"ask the operator for an API key, then run: swarm login {url}")
             return
         yield ok("key", f"valid; owner {account.owner}, role {account.role}")
         yield from _check_funds(account)
@@ -85,7 +85,7 @@ def _check_schedules(client: Client) -> Iterator[Finding]:
     """Report schedules whose last run failed to start."""
     for view in client.schedules():
         run = view.last_run
-        if run is not None and run.reason is not None and run.reason not in LEFT_OUT:
+        if run is not None and run.reason is not None and run.reason not in SKIP_DESCRIPTIONS:
             message = f"{view.name} failed to start: {run.detail or run.reason}"
             yield wrong("schedule", message, f"fix the cause, then run: swarm schedule run {view.name}")
 

@@ -19,10 +19,10 @@ from urllib.parse import urlsplit
 import httpx
 
 from swarm import __version__
-from swarm.api.http import DoorHttp
-from swarm.doctor.finding import Finding, of_fault, ok, warning, wrong
+from swarm.api.http import ApiHttp
+from swarm.doctor.finding import Finding, from_error, ok, warning, wrong
 from swarm.durations import age
-from swarm.errors import DoorRefused, DoorUnreachable, MalformedInput, SwarmError, UntrustedSettings
+from swarm.errors import ApiError, ApiUnreachable, MalformedInput, SwarmError, UntrustedSettings
 from swarm.eth.amounts import show_wei
 from swarm.eth.chain_reader import open_chain_reader
 from swarm.model import RefusalCode
@@ -32,9 +32,9 @@ from swarm.storage.ipfs import rpc_url
 from swarm.urls.canonical import is_same, is_this_machine
 from swarm.wire import EthereumSettings, PeerSettings, Settings
 
-__all__ = ["ANSWER_S", "check_door"]
+__all__ = ["REQUEST_TIMEOUT_S", "check_connectivity"]
 
-ANSWER_S: Final = 5.0
+REQUEST_TIMEOUT_S: Final = 5.0
 CONNECT_TIMEOUT_S: Final = 2.0
 #: Signed requests and certificates tolerate at least this much clock difference.
 MAX_CLOCK_SKEW_S: Final = 30.0
@@ -46,7 +46,7 @@ MAX_ENDPOINTS: Final = 4
 _READ_LOG: Final = "see the root's log, and the ledger options in swarm-root run --help"
 
 
-def check_door(
+def check_connectivity(
     url: str, *, key_id: str | None = None, proxies: bool = True, ca_file: Path | None = None
 ) -> Iterator[Finding]:
     """Check a root without an API key.
@@ -57,20 +57,20 @@ def check_door(
         proxies: Use the environment's proxy settings.
         ca_file: Additional CA certificates to trust.
     """
-    with DoorHttp(url, None, timeout_s=ANSWER_S, proxies=proxies, ca_file=ca_file) as api:
+    with ApiHttp(url, None, timeout_s=REQUEST_TIMEOUT_S, proxies=proxies, ca_file=ca_file) as api:
         started_at = time.monotonic()
         try:
             with api.stream("GET", "/settings") as response:
                 expires_at = _certificate_expiry(response)
                 settings, _ = verify_settings(response.read(), key_id=key_id)
-        except DoorUnreachable as exc:
+        except ApiUnreachable as exc:
             yield _diagnose_unreachable(url, exc)
             return
-        except (DoorRefused, MalformedInput) as exc:
+        except (ApiError, MalformedInput) as exc:
             yield wrong("door", f"{url} is not a swarm root: {exc}", "check the URL")
             return
         except UntrustedSettings as exc:
-            yield of_fault("door", exc)
+            yield from_error("door", exc)
             return
         took_ms = 1000 * (time.monotonic() - started_at)
         yield ok("door", f"{url} responded in {took_ms:.0f} ms (swarm {settings.swarm.name})")
@@ -88,7 +88,7 @@ def check_door(
         yield _check_chain(settings.ethereum, settings.ethereum.rpc)
 
 
-def _diagnose_unreachable(url: str, error: DoorUnreachable) -> Finding:
+def _diagnose_unreachable(url: str, error: ApiUnreachable) -> Finding:
     """Determine whether DNS, TLS or the connection failed."""
     host = urlsplit(url).hostname or ""
     try:
@@ -147,20 +147,20 @@ def _check_admission(url: str, settings: Settings) -> Iterator[Finding]:
         )
 
 
-def _check_ready(api: DoorHttp) -> Iterator[Finding]:
+def _check_ready(api: ApiHttp) -> Iterator[Finding]:
     """Check readiness, and compare clocks using the response's ``Date``, which is never cached."""
     try:
         with api.stream("GET", "/readyz") as response:
             date = response.headers.get("Date")
         yield ok("ledger", "the root is ready")
-    except DoorRefused as exc:
+    except ApiError as exc:
         if exc.code == RefusalCode.SHUTTING_DOWN:
             yield wrong("ledger", str(exc), "wait for the root to restart")
         else:
             yield wrong("ledger", f"the root is not ready: {exc}", _READ_LOG)
         return
-    except DoorUnreachable as exc:
-        yield of_fault("ledger", exc)
+    except ApiUnreachable as exc:
+        yield from_error("ledger", exc)
         return
     if date is not None:
         yield _check_clock(date)
@@ -181,7 +181,7 @@ def _check_clock(date: str) -> Finding:
 def _check_public_url(url: str, settings: Settings, ca_file: Path | None) -> Finding:
     """Check that another URL in the swarm's settings is reachable, as it must be for workers."""
     try:
-        with DoorHttp(url, None, timeout_s=ANSWER_S, ca_file=ca_file) as api:
+        with ApiHttp(url, None, timeout_s=REQUEST_TIMEOUT_S, ca_file=ca_file) as api:
             remote, _ = verify_settings(api.send("GET", "/settings"), key_id=None)
     except SwarmError as exc:
         return wrong(
@@ -229,4 +229,4 @@ def _check_chain(ethereum: EthereumSettings, rpc: str) -> Finding:
             "chain", f"{ethereum.payer} has no ether for gas", "the operator must fund it; see swarm-root wallet"
         )
     money = f"; {show_wei(left_wei)} for gas" if left_wei is not None else ""
-    return ok("chain", f"{node.shown} is on chain {ethereum.chain_id}{money}")
+    return ok("chain", f"{node.display_url} is on chain {ethereum.chain_id}{money}")

@@ -14,14 +14,14 @@ import attrs
 from msgspec import Meta
 
 from swarm.api.credentials import read_membership
-from swarm.api.http import DoorHttp, data_of
-from swarm.doctor.connectivity import ANSWER_S
-from swarm.doctor.eligibility import Standing, check_standing
-from swarm.doctor.finding import LOW_DISK_BYTES, Finding, of_fault, ok, warning, wrong
-from swarm.errors import ConfigurationError, DoorRefused, DoorUnreachable, MalformedInput
+from swarm.api.http import ApiHttp, decode_data
+from swarm.doctor.connectivity import REQUEST_TIMEOUT_S
+from swarm.doctor.eligibility import WorkerDiagnostics, check_diagnostics
+from swarm.doctor.finding import LOW_DISK_BYTES, Finding, from_error, ok, warning, wrong
+from swarm.errors import ApiError, ApiUnreachable, ConfigurationError, MalformedInput
 from swarm.model import TERMINAL
 from swarm.protocol.identity import is_locked, read_address, read_private
-from swarm.wire import Answer, decode
+from swarm.wire import Response, decode
 
 __all__ = ["Home", "check_root", "check_worker", "find_home"]
 
@@ -34,7 +34,7 @@ _DISCOVERY_METHODS: Final = {"dht": "by the DHT", "mdns": "by mDNS"}
 _OTHER_METHOD: Final = "in other ways"
 
 
-class _RootFile(Answer, frozen=True):
+class _RootFile(Response, frozen=True):
     """The relevant part of ``swarm.json``."""
 
     url: Annotated[str, Meta(max_length=2048)] | None = None
@@ -128,18 +128,18 @@ def check_worker(home: Home) -> Iterator[Finding]:
         return
     diagnostics = None
     try:
-        with DoorHttp(home.url, home.key, timeout_s=ANSWER_S, ca_file=home.ca_file) as api:
-            diagnostics = data_of(api.send("GET", "/v1/standing"), Standing)
-    except DoorUnreachable:
+        with ApiHttp(home.url, home.key, timeout_s=REQUEST_TIMEOUT_S, ca_file=home.ca_file) as api:
+            diagnostics = decode_data(api.send("GET", "/v1/standing"), WorkerDiagnostics)
+    except ApiUnreachable:
         return  # reported by the connectivity check
-    except DoorRefused as exc:  # other errors mean an older root that accepted the key but lacks this endpoint
+    except ApiError as exc:  # other errors mean an older root that accepted the key but lacks this endpoint
         if exc.status in {401, 403}:
             address = read_address(home.path)
-            yield of_fault("key", exc, f"the operator can readmit it with: swarm-root admit {address}")
+            yield from_error("key", exc, f"the operator can readmit it with: swarm-root admit {address}")
             return
     yield ok("key", f"{home.url} accepts this worker's key")
     if is_running and diagnostics is not None:
-        yield from check_standing(diagnostics)
+        yield from check_diagnostics(diagnostics)
 
 
 def _check_ledger(file: Path) -> Iterator[Finding]:
@@ -162,7 +162,7 @@ def _check_peers(path: Path) -> Iterator[Finding]:
     try:
         from swarm.peer.known import KnownPeers  # raises if the installed libp2p version is unsupported
     except ConfigurationError as exc:
-        yield of_fault("libp2p", exc)
+        yield from_error("libp2p", exc)
         return
     known = list(KnownPeers(path / "peers.json"))
     if known:
@@ -184,7 +184,7 @@ def _check_files(path: Path, keys: tuple[str, ...]) -> Iterator[Finding]:
         try:
             read_private(path / name)
         except ConfigurationError as exc:
-            yield of_fault("files", exc, f"make {path / name} owned by the user who runs the program")
+            yield from_error("files", exc, f"make {path / name} owned by the user who runs the program")
     free = shutil.disk_usage(path).free
     message = f"{free / 1000**3:.1f} GB free for {path}"
     yield (

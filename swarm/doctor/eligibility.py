@@ -9,20 +9,20 @@ from msgspec import Meta
 
 from swarm.doctor.finding import Finding, ok, warning, wrong
 from swarm.durations import age
-from swarm.wire import Answer, ErrorBody
+from swarm.wire import ErrorBody, Response
 
-__all__ = ["Standing", "check_standing"]
+__all__ = ["WorkerDiagnostics", "check_diagnostics"]
 
 #: A worker takes a while to start its peer, and the root announces itself only every 10 s.
 STARTUP_GRACE_S: Final = 60.0
 
 
-class _Stats(Answer, frozen=True):
+class _Stats(Response, frozen=True):
     uptime_s: float = 0.0
     peers: int = 0
 
 
-class _Worker(Answer, frozen=True):
+class _Worker(Response, frozen=True):
     """A subset of an item of ``GET /v1/workers``."""
 
     status: str
@@ -35,7 +35,7 @@ class _Worker(Answer, frozen=True):
     stats: _Stats = _Stats()
 
 
-class Standing(Answer, frozen=True):
+class WorkerDiagnostics(Response, frozen=True):
     """The response to ``GET /v1/standing``."""
 
     worker: _Worker
@@ -45,9 +45,9 @@ class Standing(Answer, frozen=True):
     addrs: tuple[str, ...] = ()
 
 
-def check_standing(standing: Standing) -> Iterator[Finding]:
+def check_diagnostics(diagnostics: WorkerDiagnostics) -> Iterator[Finding]:
     """Check the root's diagnostics for a running worker."""
-    worker = standing.worker
+    worker = diagnostics.worker
     if worker.last_seen_s is None:
         yield warning("session", "the root has not seen this worker yet", "retry in a minute, then check its log")
         return
@@ -64,34 +64,34 @@ def check_standing(standing: Standing) -> Iterator[Finding]:
             "if its log has websocket_does_not_pass, enable WebSocket upgrades in the proxy in front of "
             "the root; otherwise its session is with another root",
         )
-    yield _check_gossip(standing)
-    yield _check_work(standing)
+    yield _check_gossip(diagnostics)
+    yield _check_work(diagnostics)
 
 
-def _check_gossip(standing: Standing) -> Finding:
-    worker = standing.worker
+def _check_gossip(diagnostics: WorkerDiagnostics) -> Finding:
+    worker = diagnostics.worker
     if worker.gossip:
         return ok("gossip", f"received recently; {worker.stats.peers} peers")
     if worker.stats.uptime_s < STARTUP_GRACE_S:
         return ok("gossip", "none yet; the worker has just started")
-    if not standing.addrs:
+    if not diagnostics.addrs:
         return ok("gossip", "off; tasks come only from the API")
     message = f"none received from {worker.stats.peers} peers; tasks come only from the API"
     return warning("gossip", message, "allow this machine to connect to the root's --p2p-listen port")
 
 
-def _check_work(standing: Standing) -> Finding:
-    worker = standing.worker
+def _check_work(diagnostics: WorkerDiagnostics) -> Finding:
+    worker = diagnostics.worker
     if worker.active:
         return ok("work", f"{worker.active} tasks running in {worker.slots} slots")
     if not worker.free:
         return warning("work", "the worker is not accepting tasks", "see the idle events in its log")
-    if not standing.next_tasks:
+    if not diagnostics.next_tasks:
         return ok("work", "no task is ready")
-    if standing.may_have:
+    if diagnostics.may_have:
         return ok("work", "a task is about to be assigned")
-    reasons = "; ".join(refusal.message for refusal in standing.refusals)
-    message = f"this worker is not eligible for the next tasks ({standing.next_tasks}): {reasons}"
+    reasons = "; ".join(refusal.message for refusal in diagnostics.refusals)
+    message = f"this worker is not eligible for the next tasks ({diagnostics.next_tasks}): {reasons}"
     return warning(
         "work", message, "add any missing --label or plugin; other causes are temporary or set by the operator"
     )

@@ -9,7 +9,7 @@ import attrs
 
 from swarm.errors import SwarmError
 
-__all__ = ["LOW_DISK_BYTES", "Finding", "Verdict", "of_fault", "ok", "warning", "wrong"]
+__all__ = ["LOW_DISK_BYTES", "Finding", "Verdict", "from_error", "ok", "warning", "wrong"]
 
 
 #: A root's ledger or a worker's stored pages would soon fill less free space than this.
@@ -44,18 +44,18 @@ class Finding:
     next_step: str | None = None
 
 
-def ok(check: str, says: str) -> Finding:
-    return Finding(check, Verdict.OK, says)
+def ok(check: str, message: str) -> Finding:
+    return Finding(check, Verdict.OK, message)
 
 
-def warning(check: str, says: str, next_step: str) -> Finding:
-    return Finding(check, Verdict.WARNING, says, next_step)
+def warning(check: str, message: str, next_step: str) -> Finding:
+    return Finding(check, Verdict.WARNING, message, next_step)
 
 
-def wrong(check: str, says: str, next_step: str | None) -> Finding:
-    return Finding(check, Verdict.WRONG, says, next_step)
+def wrong(check: str, message: str, next_step: str | None) -> Finding:
+    return Finding(check, Verdict.WRONG, message, next_step)
 
 
-def of_fault(check: str, fault: SwarmError, next_step: str | None = None) -> Finding:
+def from_error(check: str, error: SwarmError, next_step: str | None = None) -> Finding:
     """Convert an error to a failed check. The error's own hint takes precedence over ``next_step``."""
-    return wrong(check, str(fault), fault.hint or next_step)
+    return wrong(check, str(error), error.hint or next_step)

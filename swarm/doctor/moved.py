@@ -43,12 +43,12 @@ def _search(seed: bytes, peers_file: Path, url: str) -> tuple[str, int] | None:
 
     import trio
 
-    from swarm.logs import quieten_libraries, write_unless_done
+    from swarm.logs import configure_fallback, quieten_libraries
     from swarm.peer.root_search import search_root
     from swarm.protocol.signing import peer_id_from_seed
     from swarm.worker.p2p import listen_by_default
 
-    write_unless_done("error")  # keep log lines out of the findings
+    configure_fallback("error")  # keep log lines out of the findings
     quieten_libraries()
     with tempfile.TemporaryDirectory() as scratch:  # never write to the directory being checked
         copy = Path(shutil.copy(peers_file, scratch))

@@ -11,7 +11,7 @@ from typing import Any, Final
 import attrs
 
 from swarm.doctor.account import check_account
-from swarm.doctor.connectivity import check_door
+from swarm.doctor.connectivity import check_connectivity
 from swarm.doctor.directory import Home, check_root, check_worker, find_home
 from swarm.doctor.finding import Finding, wrong
 from swarm.doctor.moved import successor_of
@@ -84,7 +84,7 @@ def plan(
             f"you are logged in to {saved_login[0]}, but the root has moved to {login[0]}; your key is still valid"
         )
         checks["the login"] = lambda: [wrong("login", message, f"swarm login {login[0]}")]
-    checks |= {root_url: partial(check_door, root_url, **options) for root_url, options in roots.items()}
+    checks |= {root_url: partial(check_connectivity, root_url, **options) for root_url, options in roots.items()}
     for root_url, key in keys:
         checks.setdefault(f"the key for {root_url}", partial(check_account, root_url, key))
     for home in homes:

@@ -16,7 +16,7 @@ import attrs
 import httpx
 import orjson
 
-from swarm.errors import ConfigurationError, RpcSaid, RpcUnreachable
+from swarm.errors import ConfigurationError, RpcError, RpcUnreachable
 from swarm.eth.abi import WORD_BYTES
 from swarm.eth.calldata import balance_call, channel_call, exit_delay_call, selector
 from swarm.eth.confirmations import await_receipt
@@ -37,15 +37,15 @@ __all__ = [
     "ChainReader",
     "Channel",
     "Redemption",
+    "display_node_url",
     "open_chain_reader",
-    "shown_node",
 ]
 
 #: Timeout per network operation.
 TIMEOUT_S: Final = 10.0
 #: Deadline for a complete response, in case the node sends it slowly.
-WHOLE_ANSWER_S: Final = 20.0
-MAX_ANSWER_BYTES: Final = 1024 * 1024
+RESPONSE_DEADLINE_S: Final = 20.0
+MAX_RESPONSE_BYTES: Final = 1024 * 1024
 #: The gas limit as a percentage of the estimate. Unused gas costs nothing.
 GAS_MARGIN_PERCENT: Final = 120
 #: Lets the base fee double before the transaction is underpriced.
@@ -83,7 +83,7 @@ class Redemption:
     balance_wei: Wei
 
 
-def shown_node(url: str) -> str:
+def display_node_url(url: str) -> str:
     """Return a node's redacted URL for display. Raise ``ConfigurationError`` if the URL is invalid."""
     try:
         return redact_url(url)
@@ -106,10 +106,10 @@ class ChainReader:
         self._url: Final = url
         self._http: Final = http
         self._sleep: Final = sleep
-        self.shown: Final = shown_node(url)
+        self.display_url: Final = display_node_url(url)
 
     def __repr__(self) -> str:
-        return f"<ChainReader {self.shown}>"
+        return f"<ChainReader {self.display_url}>"
 
     def call(self, method: str, *params: Any) -> Any:
         """Make one call, without retries, and return its result.
@@ -120,21 +120,25 @@ class ChainReader:
         """
         body = orjson.dumps(build_request(1, method, params))
         headers = {"Content-Type": "application/json", "Accept-Encoding": "identity"}
-        deadline = time.monotonic() + WHOLE_ANSWER_S
+        deadline = time.monotonic() + RESPONSE_DEADLINE_S
         try:
             with self._http.stream("POST", self._url, content=body, headers=headers) as response:
                 raw = b""
                 for part in response.iter_raw():
                     raw += part
                     if time.monotonic() > deadline:
-                        raise RpcUnreachable(self.shown, f"the response took more than {WHOLE_ANSWER_S:.0f} s")
-                    if len(raw) > MAX_ANSWER_BYTES:
-                        raise RpcUnreachable(self.shown, f"invalid response: more than {MAX_ANSWER_BYTES} bytes")
+                        raise RpcUnreachable(
+                            self.display_url, f"the response took more than {RESPONSE_DEADLINE_S:.0f} s"
+                        )
+                    if len(raw) > MAX_RESPONSE_BYTES:
+                        raise RpcUnreachable(
+                            self.display_url, f"invalid response: more than {MAX_RESPONSE_BYTES} bytes"
+                        )
         except (httpx.HTTPError, httpx.InvalidURL) as exc:
-            raise RpcUnreachable(self.shown, reason_of(exc)) from exc
-        with response_errors(self.shown):
+            raise RpcUnreachable(self.display_url, reason_of(exc)) from exc
+        with response_errors(self.display_url):
             result = result_of(decode_body(raw, status=response.status_code))
-        if isinstance(result, RpcSaid):
+        if isinstance(result, RpcError):
             raise result
         return result
 
@@ -149,7 +153,7 @@ class ChainReader:
         actual_id = self.number("eth_chainId")
         if actual_id != chain_id:
             raise ConfigurationError(
-                f"the node at {self.shown} is on chain {actual_id}, not {chain_id}",
+                f"the node at {self.display_url} is on chain {actual_id}, not {chain_id}",
                 hint="set --rpc to a node on the intended chain; nothing was sent",
             )
 
@@ -161,7 +165,7 @@ class ChainReader:
         """Return a channel's latest state. Raise ``ConfigurationError`` if the contract does not exist."""
         words = self._call_view(contract, channel_call(payer, payee), count=3)
         if max(words[:2]) > MAX_WEI or words[2] > MAX_TIME_S:
-            raise RpcUnreachable(self.shown, "invalid response: channel values are out of range")
+            raise RpcUnreachable(self.display_url, "invalid response: channel values are out of range")
         return Channel(locked_wei=words[0], settled_wei=words[1], exit_at=words[2])
 
     def credit(self, contract: Address, account: Address) -> Wei:
@@ -172,27 +176,27 @@ class ChainReader:
         """Return the time for which vouchers stay redeemable after the payer starts an exit."""
         (delay_s,) = self._call_view(contract, exit_delay_call(), count=1)
         if delay_s > MAX_TIME_S:
-            raise RpcUnreachable(self.shown, "invalid response: the exit delay is out of range")
+            raise RpcUnreachable(self.display_url, "invalid response: the exit delay is out of range")
         return delay_s
 
     def _call_view(self, contract: Address, data: bytes, *, count: int) -> list[int]:
         result = self.call("eth_call", {"to": contract, "data": "0x" + data.hex()}, "latest")
         if result == "0x":
             raise ConfigurationError(
-                f"there is no contract at {contract} according to {self.shown}",
+                f"there is no contract at {contract} according to {self.display_url}",
                 hint="set --rpc to a node on the contract's chain",
             )
         try:
             raw = bytes.fromhex(result[2:]) if isinstance(result, str) else b""
         except ValueError as exc:
-            raise RpcUnreachable(self.shown, "invalid response: the return data is not hexadecimal") from exc
+            raise RpcUnreachable(self.display_url, "invalid response: the return data is not hexadecimal") from exc
         if len(raw) != count * WORD_BYTES:
-            raise RpcUnreachable(self.shown, "invalid response: the return data has the wrong length")
+            raise RpcUnreachable(self.display_url, "invalid response: the return data has the wrong length")
         return [int.from_bytes(raw[offset : offset + WORD_BYTES]) for offset in range(0, len(raw), WORD_BYTES)]
 
     def _parse_quantity(self, result: Any) -> int:
         if not isinstance(result, str) or _QUANTITY.fullmatch(result) is None:
-            raise RpcUnreachable(self.shown, "invalid response: expected a 256-bit number")
+            raise RpcUnreachable(self.display_url, "invalid response: expected a 256-bit number")
         return int(result, 16)
 
     # ── transactions ──────────────────────────────────────────────────────────────────────────────────────────────
@@ -208,7 +212,7 @@ class ChainReader:
         try:
             self.call("eth_call", request, "latest")
             estimate = self.number("eth_estimateGas", request)
-        except RpcSaid as exc:
+        except RpcError as exc:
             if not is_execution_error(exc):
                 raise
             raise ConfigurationError(
@@ -233,7 +237,7 @@ class ChainReader:
         base_fee_wei = self._parse_quantity(block.get("baseFeePerGas")) if isinstance(block, dict) else 0
         try:
             return base_fee_wei, self.number("eth_maxPriorityFeePerGas")
-        except RpcSaid as exc:
+        except RpcError as exc:
             if not is_unknown_method(exc):
                 raise
             return base_fee_wei, 0
@@ -277,7 +281,7 @@ class ChainReader:
             sleep=self._sleep,
         )
         if not isinstance(receipt, dict):
-            raise RpcUnreachable(self.shown, f"invalid response: malformed receipt for {tx_hash}")
+            raise RpcUnreachable(self.display_url, f"invalid response: malformed receipt for {tx_hash}")
         if self._parse_quantity(receipt.get("status")) != 1:
             raise ConfigurationError(
                 f"the transaction {tx_hash} failed on the chain",
@@ -286,7 +290,7 @@ class ChainReader:
         return tx_hash
 
 
-def _explain_revert(exc: RpcSaid) -> str:
+def _explain_revert(exc: RpcError) -> str:
     messages = (text for signature, text in _REVERT_MESSAGES.items() if exc.data[:4] == selector(signature))
     return next(messages, exc.message)
 

@@ -7,38 +7,40 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from swarm.backoff import backoff_delay
-from swarm.errors import ConfigurationError, RpcSaid, RpcUnreachable
+from swarm.errors import ConfigurationError, RpcError, RpcUnreachable
 
 __all__ = ["await_receipt"]
 
-MINED_S: Final = 300.0
+RECEIPT_TIMEOUT_S: Final = 300.0
 #: The polling interval, and its upper limit when backing off after errors.
-LOOK_EVERY_S: Final = 1.0
-LOOK_SELDOM_S: Final = 30.0
+POLL_INTERVAL_S: Final = 1.0
+MAX_POLL_INTERVAL_S: Final = 30.0
 
 
-def await_receipt(look: Callable[[], Any], what: str, *, hint: str, sleep: Callable[[float], None] = time.sleep) -> Any:
+def await_receipt(
+    fetch: Callable[[], Any], description: str, *, hint: str, sleep: Callable[[float], None] = time.sleep
+) -> Any:
     """Wait until a transaction is mined and return its receipt.
 
     Args:
-        look: A callback that returns the receipt, or None if there is none yet.
-        what: A description of the transaction, for the timeout error.
+        fetch: A callback that returns the receipt, or None if there is none yet.
+        description: A description of the transaction, for the timeout error.
         hint: The hint for the timeout error.
         sleep: The function used to wait.
 
     Raises:
         ConfigurationError: No receipt was available in time.
     """
-    deadline = time.monotonic() + MINED_S
+    deadline = time.monotonic() + RECEIPT_TIMEOUT_S
     failures, last_error = 0, ""
     while time.monotonic() < deadline:
         try:
-            receipt = look()
-        except (RpcSaid, RpcUnreachable) as exc:
+            receipt = fetch()
+        except (RpcError, RpcUnreachable) as exc:
             failures, last_error = failures + 1, f" ({exc})"
         else:
             if receipt is not None:
                 return receipt
             failures, last_error = 0, ""
-        sleep(backoff_delay(LOOK_EVERY_S, LOOK_SELDOM_S, retries=failures))
-    raise ConfigurationError(f"{what} was not confirmed within {MINED_S:.0f} s{last_error}", hint=hint)
+        sleep(backoff_delay(POLL_INTERVAL_S, MAX_POLL_INTERVAL_S, retries=failures))
+    raise ConfigurationError(f"{description} was not confirmed within {RECEIPT_TIMEOUT_S:.0f} s{last_error}", hint=hint)

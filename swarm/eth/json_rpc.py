@@ -15,21 +15,21 @@ from urllib.parse import urlsplit
 
 import orjson
 
-from swarm.errors import RpcSaid, RpcUnreachable
+from swarm.errors import RpcError, RpcUnreachable
 from swarm.model import Wei
 
 __all__ = [
-    "NoAnswer",
+    "InvalidResponse",
     "decode_body",
-    "is_crowded",
     "is_execution_error",
+    "is_rate_limited",
     "is_unknown_method",
     "least_tip_wei",
     "result_of",
 ]
 
 #: Error messages from a node are truncated to this length.
-MAX_WORDS: Final = 300
+MAX_MESSAGE_CHARS: Final = 300
 #: Larger error codes are treated as invalid.
 MAX_CODE: Final = 2**31
 #: JSON-RPC's "method not found".
@@ -59,7 +59,7 @@ _UNKNOWN_METHOD: Final = re.compile(
 _MIN_TIP: Final = re.compile(r"(?:minimum needed|tip needed|pool gas tip cap) \(?(\d{1,30})")
 
 
-class NoAnswer(ValueError):
+class InvalidResponse(ValueError):
     """The response is not valid JSON-RPC."""
 
 
@@ -76,10 +76,10 @@ def build_request(request_id: int, method: str, params: Sequence[Any]) -> dict[s
 
 @contextmanager
 def response_errors(node: str) -> Iterator[None]:
-    """Convert ``NoAnswer`` to ``RpcUnreachable``. ``node`` is the node's redacted URL."""
+    """Convert ``InvalidResponse`` to ``RpcUnreachable``. ``node`` is the node's redacted URL."""
     try:
         yield
-    except NoAnswer as exc:
+    except InvalidResponse as exc:
         raise RpcUnreachable(node, f"invalid response: {exc}") from exc
 
 
@@ -92,56 +92,56 @@ def decode_body(raw: bytes, *, status: int) -> Any:
     try:
         return orjson.loads(raw)
     except orjson.JSONDecodeError as exc:
-        raise NoAnswer(f"HTTP {status} with a non-JSON body") from exc
+        raise InvalidResponse(f"HTTP {status} with a non-JSON body") from exc
 
 
-def result_of(answer: Any) -> Any:
-    """Return a response's result, or its error as an ``RpcSaid`` value.
+def result_of(response: Any) -> Any:
+    """Return a response's result, or its error as an ``RpcError`` value.
 
     Raises:
         NoAnswer: The response has neither.
     """
-    if not isinstance(answer, dict):
-        raise NoAnswer("not a JSON object")
-    error = answer.get("error")
+    if not isinstance(response, dict):
+        raise InvalidResponse("not a JSON object")
+    error = response.get("error")
     if error is not None:
         return _parse_error(error)  # takes precedence if there is also a result (Nethermind)
-    if "result" not in answer:
-        raise NoAnswer("neither a result nor an error")
-    return answer["result"]
+    if "result" not in response:
+        raise InvalidResponse("neither a result nor an error")
+    return response["result"]
 
 
-def is_execution_error(fault: RpcSaid) -> bool:
+def is_execution_error(error: RpcError) -> bool:
     """Return True if the call itself failed, as opposed to the node failing to evaluate it."""
-    return bool(fault.data) or (not is_crowded(fault) and _EXECUTION.search(fault.message) is not None)
+    return bool(error.data) or (not is_rate_limited(error) and _EXECUTION.search(error.message) is not None)
 
 
-def is_crowded(fault: RpcSaid) -> bool:
+def is_rate_limited(error: RpcError) -> bool:
     """Return True if the node is rate limiting us, in which case a smaller request would not help."""
-    return fault.code == TOO_MANY_REQUESTS or _RATE_LIMITED.search(fault.message) is not None
+    return error.code == TOO_MANY_REQUESTS or _RATE_LIMITED.search(error.message) is not None
 
 
-def is_unknown_method(fault: RpcSaid) -> bool:
-    return fault.code == METHOD_NOT_FOUND or _UNKNOWN_METHOD.search(fault.message) is not None
+def is_unknown_method(error: RpcError) -> bool:
+    return error.code == METHOD_NOT_FOUND or _UNKNOWN_METHOD.search(error.message) is not None
 
 
-def least_tip_wei(fault: RpcSaid) -> Wei | None:
+def least_tip_wei(error: RpcError) -> Wei | None:
     """Return the mempool's minimum tip, if the error states one."""
-    match = _MIN_TIP.search(fault.message)
+    match = _MIN_TIP.search(error.message)
     return int(match.group(1)) if match is not None else None
 
 
-def _parse_error(error: Any) -> RpcSaid:
+def _parse_error(error: Any) -> RpcError:
     if not isinstance(error, dict):
-        return RpcSaid(0, _sanitize(error))
+        return RpcError(0, _sanitize(error))
     code = error.get("code")
     code = code if isinstance(code, int) and abs(code) <= MAX_CODE else 0
-    return RpcSaid(code, _sanitize(error.get("message")), _revert_data(error))
+    return RpcError(code, _sanitize(error.get("message")), _revert_data(error))
 
 
 def _sanitize(message: Any) -> str:
     """Truncate a node's message and make it safe to print."""
-    text = str(message or "unknown error")[:MAX_WORDS]
+    text = str(message or "unknown error")[:MAX_MESSAGE_CHARS]
     return "".join(char if char.isprintable() else " " for char in text)
 
 

@@ -17,8 +17,8 @@ import msgspec
 from msgspec import Meta
 
 from swarm.content.manifest import UrlOutcome
-from swarm.content.outlinks import MAX_LINKS, Fingerprint, Found
-from swarm.content.previous import GONE_STATUS, Earlier
+from swarm.content.outlinks import MAX_LINKS, Fingerprint, Outlinks
+from swarm.content.previous import GONE_STATUS, PreviousPage
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.each_url import MAX_DETAIL_CHARS, check_status, each_url, outcome_of
 from swarm.executors.login import check_login, flag_login_form
@@ -26,10 +26,10 @@ from swarm.executors.parser import Parser, open_parser
 from swarm.executors.scrape import FieldName, ScrapeSpec, Selector, check_fields
 from swarm.executors.sitemaps import add_sitemaps, resolve_all
 from swarm.executors.spec import read_spec
-from swarm.extract.fields import JSON, data_of
-from swarm.extract.required import say_missing
+from swarm.extract.fields import JSON, source_of
+from swarm.extract.required import describe_missing
 from swarm.model import Reason, is_retryable
-from swarm.urls.scope import folded, matches
+from swarm.urls.scope import clean_url, matches
 from swarm.wire import Count, Glob, TaskBody
 
 NOT_MODIFIED: Final = 304
@@ -41,7 +41,7 @@ _MARKUP_TYPE: Final = re.compile(r"html|\bxml\b|gzip")
 _TEXT_EXPORTS: Final = frozenset({"text/calendar", "text/css", "text/csv", "text/tab-separated-values", "text/vcard"})
 #: The failure reason of a sitemap whose response is something else.
 _BAD_SITEMAP: Final = "bad_sitemap"
-_FILE: Final = msgspec.json.encode(Found(fingerprint=Fingerprint(is_file=True)))
+_FILE: Final = msgspec.json.encode(Outlinks(fingerprint=Fingerprint(is_file=True)))
 
 
 class CrawlSpec(ScrapeSpec, frozen=True):
@@ -85,7 +85,7 @@ class Crawl:
     async def run(self, task: TaskBody, tools: Tools) -> Execution:
         """Fetch the task's URLs and store their bodies, records and links."""
         spec = self.read(task.spec)
-        previous = None if task.earlier is None else msgspec.convert(task.earlier, Earlier)
+        previous = None if task.earlier is None else msgspec.convert(task.earlier, PreviousPage)
         if previous is not None and previous.is_unmodified:
             return Execution(outcomes=(msgspec.structs.replace(previous.unchanged(task.urls[0]), is_assumed=True),))
         # A start page is fetched unconditionally, so that its sitemaps are read again.
@@ -114,11 +114,11 @@ class Crawl:
                 outcome = flag_login_form(await _parse_and_store(capture, spec, tools, reader), capture, task.request)
                 if previous is None:
                     return outcome
-                is_gone = previous.is_elsewhere(outcome) or (spec.depth > 0 and previous.is_renamed(outcome))
+                is_gone = previous.redirects_elsewhere(outcome) or (spec.depth > 0 and previous.is_renamed(outcome))
                 gone = previous.gone(capture.url, capture.status) if is_gone else None
                 if gone is None:
                     return previous.compared(outcome)
-                target = Found(links=(folded(capture.final_url),))  # crawled as a separate page
+                target = Outlinks(links=(clean_url(capture.final_url),))  # crawled as a separate page
                 links = await tools.store(msgspec.json.encode(target))
                 return msgspec.structs.replace(gone, final_url=capture.final_url, links=links)
 
@@ -143,13 +143,13 @@ async def _parse_and_store(capture: Capture, spec: CrawlSpec, tools: Tools, pars
     selectors = spec.extract if is_wanted and not spec.is_sitemap else {}
     link_options = {"url": capture.final_url, "is_sitemap": spec.is_sitemap}
     parsed = await parser.extract(capture, selectors, each=spec.each, links=link_options, schema=spec.schema)
-    outlinks = _add_next_page(msgspec.json.decode(parsed.links, type=Found), capture)
+    outlinks = _add_next_page(msgspec.json.decode(parsed.links, type=Outlinks), capture)
     if spec.is_sitemap and outlinks.names:
         raise TaskFailed(_BAD_SITEMAP, "the response is neither XML nor a list of URLs", retryable=False)
     if spec.sitemaps:
         outlinks = await add_sitemaps(outlinks, capture.final_url, tools, parser)
     is_source = is_wanted and bool(outlinks.names)  # sitemaps and feeds have no names
-    missing = say_missing(spec.require, parsed.found) if is_source else ""
+    missing = describe_missing(spec.require, parsed.found) if is_source else ""
     contents, count = {"body": capture.body}, None
     if is_source and parsed.found and not missing:
         contents["records"], count = parsed.records, parsed.count
@@ -160,7 +160,7 @@ async def _parse_and_store(capture: Capture, spec: CrawlSpec, tools: Tools, pars
     return outcome_of(capture, record_count=count, detail=missing[:MAX_DETAIL_CHARS], **refs)
 
 
-def _add_next_page(outlinks: Found, capture: Capture) -> Found:
+def _add_next_page(outlinks: Outlinks, capture: Capture) -> Outlinks:
     """Add the next page of a JSON API, from the ``Link`` header."""
     if not _is_json(capture) or not (match := _NEXT_LINK_HEADER.search(capture.answers[-1].head)):
         return outlinks
@@ -168,7 +168,7 @@ def _add_next_page(outlinks: Found, capture: Capture) -> Found:
     return msgspec.structs.replace(outlinks, links=tuple(dict.fromkeys(links)))
 
 
-def _without_rows(outlinks: Found, capture: Capture) -> Found:
+def _without_rows(outlinks: Outlinks, capture: Capture) -> Outlinks:
     """Clear the digests of rejected rows, so that they don't count as progress."""
     is_page = "html" in capture.headers.get("content-type", "html").lower() or _is_json(capture)
     is_file = not (is_page or outlinks.links or outlinks.nofollow or outlinks.sitemaps)
@@ -204,4 +204,4 @@ def _is_json(capture: Capture) -> bool:
 
 def _wants_json(spec: CrawlSpec) -> bool:
     """Return whether any field reads JSON responses. Other selectors would match HTML inside JSON strings."""
-    return any(data_of(field) == JSON for field in (spec.each or "", *spec.extract.values()))
+    return any(source_of(field) == JSON for field in (spec.each or "", *spec.extract.values()))

@@ -25,13 +25,13 @@ MAX_DETAIL_CHARS: Final = 500
 ResponseHandler = Callable[[Capture], Awaitable[UrlOutcome]]
 
 
-async def each_url(task: TaskBody, tools: Tools, keep: ResponseHandler) -> Execution:
+async def each_url(task: TaskBody, tools: Tools, process: ResponseHandler) -> Execution:
     """Fetch each URL of a task and collect the outcomes.
 
     Args:
         task: The task.
         tools: Provides ``fetch``.
-        keep: Turns a response into an outcome, or raises ``TaskFailed``.
+        process: Turns a response into an outcome, or raises ``TaskFailed``.
 
     Raises:
         TaskFailed: All URLs failed. This is the first error.
@@ -47,7 +47,7 @@ async def each_url(task: TaskBody, tools: Tools, keep: ResponseHandler) -> Execu
         capture: Capture | None = None
         try:
             capture = await tools.fetch(url)
-            outcomes.append(await keep(capture))
+            outcomes.append(await process(capture))
         except TaskFailed as exc:
             first_error = first_error or exc
             blocked = exc if exc.reason == Reason.BLOCKED else None

@@ -95,7 +95,7 @@ def _validate_records(records: list[dict[str, Any]], schema: Mapping[str, Any]) 
     """Return the records, annotated with any schema errors, and the number of valid ones."""
     from swarm.extract.row_schema import read_schema
 
-    validate = read_schema(schema).judged
+    validate = read_schema(schema).validate
     validated = [validate(record) for record in records]
     return validated, sum("_reason" not in record for record in validated)
 
@@ -103,9 +103,9 @@ def _validate_records(records: list[dict[str, Any]], schema: Mapping[str, Any]) 
 def _extract_links(page: HtmlPage | XmlPage, text: str, records: bytes, link_options: Mapping[str, Any]) -> bytes:
     import msgspec
 
-    from swarm.extract.links import find
+    from swarm.extract.links import extract_links
 
-    return msgspec.json.encode(find(page, text, records, **link_options))
+    return msgspec.json.encode(extract_links(page, text, records, **link_options))
 
 
 def _set_limits() -> None:

@@ -20,7 +20,7 @@ from swarm.executors.login import check_login
 from swarm.executors.parser import open_parser
 from swarm.executors.spec import HttpStatus, Spec, read_spec
 from swarm.extract.parse import check_selectors
-from swarm.extract.required import say_missing
+from swarm.extract.required import describe_missing
 from swarm.extract.row_schema import read_schema
 from swarm.model import Reason
 from swarm.wire import TaskBody
@@ -97,7 +97,7 @@ class Scrape:
                 if task.request is not None:
                     check_login(capture, task.request)
                 parsed = await extract(capture, spec.extract, each=spec.each, schema=spec.schema)
-                if missing := say_missing(spec.require, parsed.found):
+                if missing := describe_missing(spec.require, parsed.found):
                     raise TaskFailed(Reason.SELECTOR_MISSING, missing)
                 body, records = await tools.store_all(capture.body, parsed.records)
                 return outcome_of(capture, body=body, records=records, record_count=parsed.count)

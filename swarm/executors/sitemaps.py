@@ -11,14 +11,14 @@ import anyio.to_thread
 import msgspec
 from msgspec.structs import replace
 
-from swarm.content.outlinks import MAX_LINKS, Found
+from swarm.content.outlinks import MAX_LINKS, Outlinks
 from swarm.errors import MalformedInput
 from swarm.executors.base import TaskDeferred, TaskFailed, Tools
 from swarm.executors.each_url import check_status
 from swarm.executors.parser import Parser
 from swarm.executors.scrape import DEFAULT_OK_STATUS
 from swarm.model import Reason
-from swarm.urls.canonical import canonical, joined
+from swarm.urls.canonical import canonical, join_url
 from swarm.urls.skips import DEFAULT_SITEMAP
 from swarm.web.robots import ROBOTS_PATH, decode_robots, find_sitemaps
 
@@ -26,7 +26,7 @@ from swarm.web.robots import ROBOTS_PATH, decode_robots, find_sitemaps
 _ABSENT: Final = frozenset({Reason.HTTP_4XX, Reason.FORBIDDEN, Reason.ROBOTS})
 
 
-async def add_sitemaps(outlinks: Found, url: str, tools: Tools, parser: Parser) -> Found:
+async def add_sitemaps(outlinks: Outlinks, url: str, tools: Tools, parser: Parser) -> Outlinks:
     """Add the sitemaps that robots.txt names to a page's links, or else the contents of ``/sitemap.xml``.
 
     Most sites have no ``/sitemap.xml``, so it is fetched here instead of in a task that would fail. If it may exist but
@@ -34,7 +34,7 @@ async def add_sitemaps(outlinks: Found, url: str, tools: Tools, parser: Parser) 
     """
     if listed := resolve_all(url, await _list_sitemaps(url, tools)):
         return _with_tasks(outlinks, listed)
-    default = canonical(joined(url, "/sitemap.xml"))
+    default = canonical(join_url(url, "/sitemap.xml"))
     checked = replace(outlinks, problems={**outlinks.problems, default: DEFAULT_SITEMAP})
     try:
         capture = await (tools.download(default, is_sitemap=True) if tools.download else tools.fetch(default))
@@ -42,7 +42,7 @@ async def add_sitemaps(outlinks: Found, url: str, tools: Tools, parser: Parser) 
         parsed = await parser.extract(capture, {}, links={"url": default, "is_sitemap": True})
     except (TaskFailed, TaskDeferred) as exc:
         return checked if exc.reason in _ABSENT else _with_tasks(outlinks, [default])
-    sitemap = msgspec.json.decode(parsed.links, type=Found)
+    sitemap = msgspec.json.decode(parsed.links, type=Outlinks)
     if sitemap.names and "xml" not in capture.headers.get("content-type", ""):  # an error page with status 200
         return checked
     links = dict.fromkeys(outlinks.links, 0) | dict(zip_longest(sitemap.links, sitemap.modified, fillvalue=0))
@@ -62,7 +62,7 @@ async def _list_sitemaps(url: str, tools: Tools) -> Iterable[str]:
     sitemaps = await tools.sitemaps(url) if tools.sitemaps is not None else ()
     if ROBOTS_PATH in sitemaps:
         with contextlib.suppress(TaskFailed, TaskDeferred):
-            capture = await tools.fetch(joined(url, ROBOTS_PATH))
+            capture = await tools.fetch(join_url(url, ROBOTS_PATH))
             check_status(capture, DEFAULT_OK_STATUS)
             complete = await anyio.to_thread.run_sync(find_sitemaps, decode_robots(capture.body + b"\n"))
             if len(complete) < MAX_LINKS:
@@ -70,7 +70,7 @@ async def _list_sitemaps(url: str, tools: Tools) -> Iterable[str]:
     return sitemaps
 
 
-def _with_tasks(outlinks: Found, sitemaps: Iterable[str]) -> Found:
+def _with_tasks(outlinks: Outlinks, sitemaps: Iterable[str]) -> Outlinks:
     return replace(outlinks, sitemaps=(*outlinks.sitemaps, *sitemaps))
 
 
@@ -79,5 +79,5 @@ def resolve_all(base: str, references: Iterable[str]) -> tuple[str, ...]:
     urls = []
     for reference in references:
         with contextlib.suppress(MalformedInput):
-            urls.append(canonical(joined(base, reference)))
+            urls.append(canonical(join_url(base, reference)))
     return tuple(urls)

@@ -39,12 +39,12 @@ __all__ = [
     "MARKDOWN",
     "VALUES",
     "Field",
-    "check_here",
-    "data_of",
+    "check_dependencies",
     "has_markdown",
     "labels_of",
     "read_field",
     "selector_of",
+    "source_of",
     "wants_markdown",
 ]
 
@@ -99,7 +99,7 @@ class Field:
     steps: tuple[Step, ...] = ()
     gives_json: bool = False
 
-    def part_of(self, value: Any) -> Any:
+    def apply_steps(self, value: Any) -> Any:
         """Apply the filters to a value."""
         for step in self.steps:
             if value is None:
@@ -115,7 +115,7 @@ def read_field(name: str, text: str, *, in_row: bool = False, in_xml: bool = Fal
     Raises:
         MalformedInput: The expression is invalid. The message names the field.
     """
-    from swarm.extract.selectors import MAX_SELECTOR_CHARACTERS, read_selector, unreadable
+    from swarm.extract.selectors import MAX_SELECTOR_CHARACTERS, read_selector, selector_error
 
     if len(text) > MAX_SELECTOR_CHARACTERS:
         raise MalformedInput(f"selector {name!r} has more than {MAX_SELECTOR_CHARACTERS} characters")
@@ -130,7 +130,7 @@ def read_field(name: str, text: str, *, in_row: bool = False, in_xml: bool = Fal
                 raise ValueError("markdown: takes no argument; use regex: to extract part of the text")
             steps.insert(0, _compile_jmespath(first))
     except (ValueError, re.error, OverflowError, RecursionError) as exc:  # jmespath's errors are ValueErrors
-        raise unreadable(name, text, exc) from exc
+        raise selector_error(name, text, exc) from exc
     last = rest[-1][0] if rest else source
     return Field(
         selector=selector,
@@ -140,7 +140,7 @@ def read_field(name: str, text: str, *, in_row: bool = False, in_xml: bool = Fal
     )
 
 
-def data_of(text: str) -> str:
+def source_of(text: str) -> str:
     """Return the data source of a field expression, or "" if it starts with a selector."""
     match = _SOURCE.match(text)
     return match[1] if match else ""
@@ -153,13 +153,13 @@ def selector_of(text: str) -> str:
 
 def wants_markdown(fields: Iterable[str]) -> bool:
     """Return whether any of the fields needs the ``markdown`` extra."""
-    return any(data_of(text) == MARKDOWN for text in fields)
+    return any(source_of(text) == MARKDOWN for text in fields)
 
 
 def labels_of(spec: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the worker labels that a task's spec requires. Older workers support only plain selectors."""
     fields = [spec.get("each") or "", *spec.get("extract", {}).values()]
-    is_plain = all(selector_of(text) == text and not data_of(text) for text in fields)
+    is_plain = all(selector_of(text) == text and not source_of(text) for text in fields)
     keywords = {keyword for text in fields for keyword, _ in _split(text)}
     needed = {
         FIELDS: not is_plain or bool(spec.get("schema")),
@@ -182,7 +182,7 @@ def has_markdown() -> bool:
     return all(importlib.util.find_spec(name) for name in ("trafilatura", "html_to_markdown"))
 
 
-def check_here(fields: Iterable[str]) -> None:
+def check_dependencies(fields: Iterable[str]) -> None:
     """Check that the optional packages that these fields need are installed.
 
     Raises:

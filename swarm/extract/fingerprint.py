@@ -12,7 +12,7 @@ from itertools import pairwise
 from typing import Final
 from urllib.parse import unquote
 
-from swarm.content.outlinks import MAX_ROW_DIGESTS, Fingerprint, Found
+from swarm.content.outlinks import MAX_ROW_DIGESTS, Fingerprint, Outlinks
 from swarm.extract.html_tree import HtmlPage
 
 _MARKUP: Final = re.compile(
@@ -37,7 +37,7 @@ _POSITION: Final = re.compile(r"\bpage \d|\b(?:1[5-9]|2\d)\d\d\b")
 
 def fingerprint(
     page: HtmlPage, source: str, records: bytes, *, url: str, canonical: str | None, noindex: bool
-) -> Found:
+) -> Outlinks:
     """Compute all digests of a page; the result has no links.
 
     Args:
@@ -59,7 +59,7 @@ def fingerprint(
     has_outline = bool(rows and page.elements("h1, h2, h3"))
     outline = [node.text() for node in page.elements("title, h1, h2, h3")] if has_outline else [visible, images]
     echoes_url = len(lines) == 1 and (f"/{target}" in rows.lower() or bool(_POSITION.search(rows.lower())))
-    return Found(
+    return Outlinks(
         # Without rows the stored page is the result, so only identical sources are merged.
         names=(url, f"text {_digest(_RENDER_TIME.sub('', visible), images, rows) if rows else _digest(source)}"),
         text=_digest(template, str(sorted(_own_numbers(text, target))), "" if echoes_url else rows),

@@ -10,7 +10,7 @@ import re
 from collections.abc import Collection, Iterator
 from typing import Final
 
-__all__ = ["MAX_CANDIDATES", "is_made_by_scripts", "near_selectors"]
+__all__ = ["MAX_CANDIDATES", "near_selectors", "needs_javascript"]
 
 #: Per selector. Each candidate costs a search of the page.
 MAX_CANDIDATES: Final = 12
@@ -56,7 +56,7 @@ def list_row_traps(selector: str) -> Iterator[tuple[str, str]]:
         )
 
 
-def is_made_by_scripts(page: str) -> bool:
+def needs_javascript(page: str) -> bool:
     """Return whether a page has scripts but almost no text of its own."""
     hidden, has_scripts, characters = "", False, 0
     for piece in page.split("<"):

@@ -14,17 +14,17 @@ from urllib.parse import quote
 
 from msgspec.structs import replace
 
-from swarm.content.outlinks import MAX_LINKS, MAX_PROBLEMS, Found
+from swarm.content.outlinks import MAX_LINKS, MAX_PROBLEMS, Outlinks
 from swarm.errors import MalformedInput
 from swarm.extract.actions import is_action_label
 from swarm.extract.fingerprint import fingerprint
 from swarm.extract.html_tree import HtmlPage
 from swarm.extract.xml_tree import XmlPage
-from swarm.urls.canonical import canonical, joined
+from swarm.urls.canonical import canonical, join_url
 from swarm.urls.scope import strip_visitor_parameters
 from swarm.urls.skips import Skip
 
-__all__ = ["find"]
+__all__ = ["extract_links"]
 
 _LINKS: Final = "a[href], area[href], iframe[src], frame[src], link[href]"
 _FEED_TYPE: Final = re.compile(r"(?:application|text)/(?:(?:rss|atom|rdf)\+)?xml\s*(?:;|$)", re.IGNORECASE)
@@ -45,7 +45,7 @@ class _Reference(NamedTuple):
     is_sitemap: bool = False
 
 
-def find(
+def extract_links(
     page: HtmlPage | XmlPage,
     text: str,
     records: bytes,
@@ -53,7 +53,7 @@ def find(
     url: str,
     is_sitemap: bool = False,
     encoding: Callable[[], str] = lambda: "utf-8",
-) -> Found:
+) -> Outlinks:
     """Extract the links and the fingerprint of a response.
 
     Args:
@@ -65,10 +65,10 @@ def find(
         encoding: Returns the Python name of the page's encoding.
     """
     if isinstance(page, XmlPage):
-        outlinks = Found(problems={url: Skip.INCOMPLETE} if page.is_truncated else {})
+        outlinks = Outlinks(problems={url: Skip.INCOMPLETE} if page.is_truncated else {})
         return _add_links(outlinks, _xml_references(page), url=url, base=url)
     if is_sitemap and (lines := _URL_LINE.findall(text)):
-        return _add_links(Found(), map(_Reference, lines), url=url, base=url)
+        return _add_links(Outlinks(), map(_Reference, lines), url=url, base=url)
     directives = {
         word
         for meta in page.elements('meta[name="robots" i][content]')
@@ -84,7 +84,7 @@ def find(
     return _add_links(outlinks, references, url=url, base=base)
 
 
-def _add_links(outlinks: Found, references: Iterable[_Reference], *, url: str, base: str) -> Found:
+def _add_links(outlinks: Outlinks, references: Iterable[_Reference], *, url: str, base: str) -> Outlinks:
     """Resolve references and sort them into the fields of ``outlinks``."""
     links: dict[str, int] = {}
     lists: dict[str, dict[str, None]] = {name: {} for name in ("sitemaps", "nofollow", "originals", "feeds", "actions")}
@@ -125,7 +125,7 @@ def _add_links(outlinks: Found, references: Iterable[_Reference], *, url: str, b
 
 def _resolve(base: str, href: str | None) -> str | None:
     try:
-        return canonical(joined(base, href or ""))
+        return canonical(join_url(base, href or ""))
     except MalformedInput:
         return None
 

@@ -115,11 +115,11 @@ class PageData:
                 yield script.text(deep=True)
 
 
-def next_pages(answer: Any, *, within: int = MAX_NEXT_DEPTH) -> Iterator[str]:
+def next_pages(data: Any, *, within: int = MAX_NEXT_DEPTH) -> Iterator[str]:
     """Yield the next-page URLs of a JSON response. Items of lists are not searched."""
-    if not isinstance(answer, dict) or not within:
+    if not isinstance(data, dict) or not within:
         return
-    for name, value in answer.items():
+    for name, value in data.items():
         if "".join(filter(str.isalpha, name.lower())) in _NEXT:
             url = value.get("href") if isinstance(value, dict) else value
             if isinstance(url, str) and url.startswith(("http://", "https://", "/", "?")):  # else it is a token
@@ -161,9 +161,9 @@ def _parse_json(text: str) -> tuple[Any, bool]:
     return values[0] if len(values) == 1 else values or None, reader.is_truncated
 
 
-def absolute(address: str, base_url: str) -> str:
+def absolute(url: str, base_url: str) -> str:
     """Resolve a URL against a base URL."""
     try:
-        return urljoin(base_url, address)
+        return urljoin(base_url, url)
     except ValueError:  # an invalid URL, such as http://[
-        return address
+        return url

@@ -114,7 +114,7 @@ def records_of(
     for context in contexts:
         record: ExtractedRecord = {}
         for name, field in fields.items():
-            value = field.part_of(_select_value(field, name, context, data, is_json_row=is_json_row))
+            value = field.apply_steps(_select_value(field, name, context, data, is_json_row=is_json_row))
             if isinstance(value, str):
                 characters += len(value)
             elif value is not None:
@@ -130,7 +130,7 @@ def _select_rows(page: HtmlPage | XmlPage, data: PageData, row: Field, fields: M
     """Return the elements or JSON items that ``each`` matches. A JSON value other than a list is one row."""
     if not row.gives_json and row.selector is not None:
         return page.rows(row.selector, [field.selector for field in fields.values() if field.selector is not None])
-    value = row.part_of(_select_value(row, "each", page, data, is_json_row=False))
+    value = row.apply_steps(_select_value(row, "each", page, data, is_json_row=False))
     if isinstance(value, list):
         return value
     return [] if value is None else [value]
@@ -146,7 +146,7 @@ def _select_value(field: Field, name: str, context: Any, data: PageData, *, is_j
     value: str | None = context.first(field.selector, name)
     if value is not None:
         value = value.strip()
-        if field.selector.is_address:
+        if field.selector.is_url:
             value = absolute(value, data.base_url)
     return value
 

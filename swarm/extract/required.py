@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Container, Iterable
 from typing import Final
 
-__all__ = ["missing_in", "say_missing"]
+__all__ = ["describe_missing", "missing_in"]
 
 _PREFIX: Final = "nothing found for "
 
 
-def say_missing(required: Iterable[str], found: Container[str]) -> str:
+def describe_missing(required: Iterable[str], found: Container[str]) -> str:
     """Return the detail text, or "" if no field is missing."""
     missing = [name for name in required if name not in found]
     return _PREFIX + ", ".join(missing) if missing else ""

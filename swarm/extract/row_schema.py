@@ -15,10 +15,10 @@ import orjson
 
 from swarm.errors import MalformedInput
 
-__all__ = ["BROKEN", "RowSchema", "read_schema"]
+__all__ = ["SCHEMA_VIOLATION", "RowSchema", "read_schema"]
 
 #: The ``_reason`` of a record that violates the schema. Its ``_detail`` lists the errors.
-BROKEN: Final = "schema"
+SCHEMA_VIOLATION: Final = "schema"
 MAX_SCHEMA_BYTES: Final = 16 * 1024
 #: Per record.
 MAX_REPORTED_ERRORS: Final = 3
@@ -44,7 +44,7 @@ class RowSchema:
         required = schema.get("required")
         self._required = frozenset(required if isinstance(required, list) else ())
 
-    def judged(self, record: Mapping[str, Any]) -> dict[str, Any]:
+    def validate(self, record: Mapping[str, Any]) -> dict[str, Any]:
         """Return a record with its numbers converted, plus ``_reason`` and ``_detail`` if it is invalid."""
         row = dict(record)
         for name in self._numeric_fields:
@@ -58,7 +58,9 @@ class RowSchema:
             errors.append(f"{path}: {error.message}" if path else error.message)
             if len(errors) == MAX_REPORTED_ERRORS:
                 break
-        return row | {"_reason": BROKEN, "_detail": "; ".join(errors)[:MAX_DETAIL_CHARACTERS]} if errors else row
+        return (
+            row | {"_reason": SCHEMA_VIOLATION, "_detail": "; ".join(errors)[:MAX_DETAIL_CHARACTERS]} if errors else row
+        )
 
 
 def read_schema(schema: Mapping[str, Any]) -> RowSchema:

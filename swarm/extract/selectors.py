@@ -20,7 +20,7 @@ from selectolax.lexbor import LexborHTMLParser, SelectolaxError
 
 from swarm.errors import MalformedInput
 
-__all__ = ["ALL_TEXT", "ROW", "TEXT", "Selector", "read_selector", "unreadable"]
+__all__ = ["ALL_TEXT", "ROW", "TEXT", "Selector", "read_selector", "selector_error"]
 
 MAX_SELECTOR_CHARACTERS: Final = 2_000
 _XPATH_START: Final = re.compile(r"[/(@]|\.\.?(/|$)|[a-z-]+\(")
@@ -78,7 +78,7 @@ class Selector:
     is_extended: bool = False
 
     @property
-    def is_address(self) -> bool:
+    def is_url(self) -> bool:
         """True if the selector returns a URL, which may be relative."""
         return self.attribute in ("href", "src")
 
@@ -103,7 +103,7 @@ def read_selector(name: str, text: str, *, in_row: bool = False) -> Selector:
     try:
         return _read(text, in_row)
     except (cssselect.SelectorError, ValueError, RecursionError) as exc:
-        raise unreadable(name, text, exc) from exc
+        raise selector_error(name, text, exc) from exc
 
 
 @functools.lru_cache(maxsize=1_000)
@@ -256,6 +256,6 @@ def _make_relative(xpath: str) -> str:
     return "".join(parts)
 
 
-def unreadable(name: str, text: str, fault: Exception) -> MalformedInput:
+def selector_error(name: str, text: str, exc: Exception) -> MalformedInput:
     """Build the error for an invalid selector."""
-    return MalformedInput(f"selector {name!r} ({text[:200]}) is invalid: {fault}")
+    return MalformedInput(f"selector {name!r} ({text[:200]}) is invalid: {exc}")

@@ -8,7 +8,7 @@ from typing import Final
 from parsel import Selector as Node
 
 from swarm.extract.errors import ExtractionError
-from swarm.extract.selectors import Selector, unreadable
+from swarm.extract.selectors import Selector, selector_error
 
 __all__ = ["NOT_XML", "check_xpath", "first_of", "nodes_of"]
 
@@ -34,7 +34,7 @@ def nodes_of(part: Node, xpath: str, selector: Selector, name: str) -> list[Node
     try:
         return part.xpath(xpath, namespaces={prefix: f"unbound:{prefix}" for prefix in unbound})
     except (ValueError, RecursionError) as exc:
-        raise unreadable(name, selector.text, exc) from exc
+        raise selector_error(name, selector.text, exc) from exc
 
 
 def first_of(part: Node, xpath: str, selector: Selector, name: str) -> str | None:

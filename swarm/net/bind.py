@@ -8,7 +8,7 @@ import attrs
 
 from swarm.urls.canonical import is_this_machine
 
-__all__ = ["Bind", "is_here_alone", "parse_bind"]
+__all__ = ["Bind", "is_loopback_only", "parse_bind"]
 
 
 @attrs.frozen(kw_only=True)
@@ -37,7 +37,7 @@ class Bind:
         return f"{'https' if tls else 'http'}://{url_host}:{self.port}"
 
 
-def is_here_alone(addresses: Iterable[str]) -> bool:
+def is_loopback_only(addresses: Iterable[str]) -> bool:
     """Return whether all these multiaddrs are loopback addresses."""
     hosts = [f"{address}//".split("/")[2] for address in addresses]
     return all(map(is_this_machine, hosts))

@@ -18,9 +18,9 @@ PLAIN: Final = "the server uses plain HTTP, not HTTPS"
 NOT_TLS: Final = frozenset({"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"})
 
 
-def speaks_plain_http(fault: BaseException) -> bool:
+def speaks_plain_http(exc: BaseException) -> bool:
     """Return whether a connection failed because the server does not use TLS."""
-    cause: BaseException | None = fault
+    cause: BaseException | None = exc
     while cause is not None:  # httpx wraps httpcore wraps ssl
         if isinstance(cause, ssl.SSLError):
             return cause.reason in NOT_TLS

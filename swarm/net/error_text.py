@@ -13,15 +13,15 @@ from swarm.net.certificates import PLAIN, speaks_plain_http
 __all__ = ["is_untrusted", "reason_of"]
 
 
-def reason_of(fault: BaseException) -> str:
+def reason_of(exc: BaseException) -> str:
     """Describe the underlying cause of a connection error.
 
     HTTP clients wrap errors several times and add noise such as object addresses. Users recognize the original message
     from the system call, the resolver or TLS.
     """
-    if speaks_plain_http(fault):
+    if speaks_plain_http(exc):
         return PLAIN
-    for cause in _causes(fault):
+    for cause in _causes(exc):
         if isinstance(cause, ssl.SSLCertVerificationError):
             return f"the certificate is not trusted: {cause.verify_message}"
         if isinstance(cause, TimeoutError) or type(cause).__name__ == "TooSlowError":  # not a TimeoutError in trio
@@ -33,12 +33,12 @@ def reason_of(fault: BaseException) -> str:
                 return os.strerror(cause.errno)
             if cause.strerror:
                 return cause.strerror
-    return str(fault) or type(fault).__name__
+    return str(exc) or type(exc).__name__
 
 
-def is_untrusted(fault: BaseException) -> bool:
+def is_untrusted(exc: BaseException) -> bool:
     """Return whether a connection failed certificate verification."""
-    return any(isinstance(cause, ssl.SSLCertVerificationError) for cause in _causes(fault))
+    return any(isinstance(cause, ssl.SSLCertVerificationError) for cause in _causes(exc))
 
 
 def _causes(exc: BaseException) -> Iterator[BaseException]:

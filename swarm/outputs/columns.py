@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from swarm.errors import ConfigurationError
 
-__all__ = ["COLUMNS_KEY", "beside", "columns_of", "free_names", "with_columns"]
+__all__ = ["COLUMNS_KEY", "columns_of", "free_names", "merge_columns", "with_columns"]
 
 COLUMNS_KEY: Final = "_rows"
 #: The prefix for a column whose name is already in use.
@@ -53,7 +53,7 @@ def free_names(names: Iterable[str], taken: Collection[str]) -> dict[str, str]:
     return free
 
 
-def beside(row: dict[str, Any], columns: Mapping[str, str]) -> dict[str, Any]:
+def merge_columns(row: dict[str, Any], columns: Mapping[str, str]) -> dict[str, Any]:
     """Insert extra columns into a row, between the metadata fields and the extracted ones."""
     names = free_names(columns, row.keys())
     metadata = {name: value for name, value in row.items() if name.startswith("_")}

@@ -31,7 +31,7 @@ def open_table(target: Target, run: str) -> Iterator[Table]:
         ConfigurationError, SwarmError: The database is invalid or unreachable.
     """
     database: Database
-    if target.shape == "sqlite":
+    if target.format == "sqlite":
         from swarm.outputs.sqlite import Sqlite
 
         database = Sqlite(target)

@@ -34,9 +34,9 @@ class Format:
     encoding: str | None = "utf-8"
 
 
-def write_rows(rows: Iterable[Row], shape: str, output: str | None) -> int:
+def write_rows(rows: Iterable[Row], output_format: str, output: str | None) -> int:
     """Write rows atomically to a file, or to stdout if ``output`` is None, and return their number."""
-    writer = FORMATS[shape]
+    writer = FORMATS[output_format]
     if output is not None:
         mode, encoding = ("wb", "") if writer.encoding is None else ("w", writer.encoding)
         with open_outfile(output, mode, encoding=encoding) as file:

@@ -31,5 +31,5 @@ def check_verdict(target: Target, warnings: Iterable[FieldWarning]) -> None:
 
 def check_empty_run(target: Target, *, pages: int) -> None:
     """Raise ``BadRun`` if a run that extracted nothing from its pages must not be written."""
-    if target.shape not in DATABASES or pages > MAX_EMPTIED_PAGES:
+    if target.format not in DATABASES or pages > MAX_EMPTIED_PAGES:
         raise BadRun(f"{target.name} was not changed because this run extracted nothing")

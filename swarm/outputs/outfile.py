@@ -20,7 +20,7 @@ from typing import IO, Any, Final, NoReturn
 
 from swarm.errors import ConfigurationError, SwarmError
 
-__all__ = ["check_outfile", "open_outfile", "tidy_when_told_to_end", "told"]
+__all__ = ["check_outfile", "clean_up_on_signals", "open_outfile", "translate_write_errors"]
 
 WRITE_BITS: Final = stat.S_IWUSR | stat.S_IWGRP | stat.S_IWOTH
 #: The mode of a new file, before the umask.
@@ -74,7 +74,7 @@ def open_outfile(name: str, mode: str = "w", *, encoding: str = "utf-8", private
     text = {} if "b" in mode else {"encoding": encoding, "newline": ""}
     existing = _stat(name)
     if existing and not stat.S_ISREG(existing.st_mode):
-        with told(name), open(name, mode, **text) as file:  # type: ignore[call-overload]
+        with translate_write_errors(name), open(name, mode, **text) as file:  # type: ignore[call-overload]
             yield file
         return
     path = os.path.realpath(name)
@@ -85,7 +85,7 @@ def open_outfile(name: str, mode: str = "w", *, encoding: str = "utf-8", private
         descriptor = os.open(temporary_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, first_mode)
     try:
         with (
-            told(name, hint="the partial file was removed"),
+            translate_write_errors(name, hint="the partial file was removed"),
             open(descriptor, mode, **text) as file,  # type: ignore[call-overload]
         ):
             yield file
@@ -100,7 +100,7 @@ def open_outfile(name: str, mode: str = "w", *, encoding: str = "utf-8", private
 
 
 @contextlib.contextmanager
-def tidy_when_told_to_end() -> Iterator[None]:
+def clean_up_on_signals() -> Iterator[None]:
     """Turn SIGTERM and SIGHUP into ``SystemExit``, so that partial files are removed."""
 
     def exit_on_signal(number: int, _: FrameType | None) -> NoReturn:
@@ -144,7 +144,7 @@ def _with_filename(name: str) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def told(name: str, *, hint: str | None = None) -> Iterator[None]:
+def translate_write_errors(name: str, *, hint: str | None = None) -> Iterator[None]:
     """Convert write errors, which lack a file name, to ``SwarmError``. A broken pipe is passed through."""
     try:
         yield

@@ -18,9 +18,9 @@ import orjson
 from swarm.errors import SwarmError
 from swarm.model import TaskId
 from swarm.outputs.formats import FORMATS
-from swarm.outputs.outfile import open_outfile, told
+from swarm.outputs.outfile import open_outfile, translate_write_errors
 from swarm.outputs.spool import Spool, spool_directory
-from swarm.outputs.target import DATABASES, PAGES, Target
+from swarm.outputs.target import ARCHIVE_FORMATS, DATABASES, Target
 
 if TYPE_CHECKING:
     from swarm.outputs.database import Table
@@ -59,7 +59,7 @@ class Output(Protocol):
 @contextlib.contextmanager
 def open_output(target: Target, run: str) -> Iterator[Output]:
     """Open an output. ``run`` identifies the job and its options; reopening the same run resumes it."""
-    if target.shape in DATABASES:
+    if target.format in DATABASES:
         from swarm.outputs.database import open_table
 
         with open_table(target, run) as table:
@@ -84,11 +84,11 @@ class _StagedTable:
         self.known = table.known | self._spool.known
 
     def add(self, task: TaskId, found: Sequence[Any], *, is_final: bool = True, emptied: Sequence[str] = ()) -> None:
-        with told(self._name):
+        with translate_write_errors(self._name):
             self._spool.add(task, orjson.dumps([task, found, emptied]), is_final=is_final)
 
     def flush(self) -> None:
-        with told(self._name):
+        with translate_write_errors(self._name):
             self._spool.flush()
 
     def finish(self) -> int:
@@ -96,7 +96,7 @@ class _StagedTable:
         for task, rows, emptied in map(orjson.loads, self._spool):
             self._table.add(task, rows, emptied=emptied)
         written = self._table.finish()
-        self._spool.forget()
+        self._spool.delete()
         return written
 
     def close(self) -> None:
@@ -108,29 +108,31 @@ class _File:
 
     def __init__(self, target: Target, run: str) -> None:
         self._target = target
-        self._encode, self._write = _archive_codec(target) if target.shape in PAGES else _row_codec(target.shape)
+        self._encode, self._write = (
+            _archive_codec(target) if target.format in ARCHIVE_FORMATS else _row_codec(target.format)
+        )
         self._bucket: Bucket | None = None
         if target.is_object:
             from swarm.outputs.s3 import Bucket
 
             self._bucket = Bucket(target)
-        location = target.place if target.is_object else os.path.realpath(target.place)
+        location = target.location if target.is_object else os.path.realpath(target.location)
         self._directory = spool_directory(os.environ)
-        self._spool = Spool(self._directory, (run, location, target.shape))
+        self._spool = Spool(self._directory, (run, location, target.format))
         self.known = self._spool.known
-        self._encoding = None if target.shape in PAGES else FORMATS[target.shape].encoding
+        self._encoding = None if target.format in ARCHIVE_FORMATS else FORMATS[target.format].encoding
 
     @property
     def has_previous(self) -> bool:
         if self._bucket is not None:
             size_bytes = self._bucket.read_size()
         else:
-            size_bytes = os.path.getsize(self._target.place) if self._target.is_there else 0
+            size_bytes = os.path.getsize(self._target.location) if self._target.has_content else 0
         return size_bytes is None or size_bytes > self._measure_empty()
 
     def _measure_empty(self) -> int:
         """Return the size of a file without rows, which may still have a header."""
-        if self._target.shape in PAGES:
+        if self._target.format in ARCHIVE_FORMATS:
             return 0
         buffer = io.BytesIO()
         with buffer if self._encoding is None else io.TextIOWrapper(buffer, self._encoding, newline="") as file:
@@ -151,7 +153,7 @@ class _File:
         mode, encoding = ("wb", "") if self._encoding is None else ("w", self._encoding)
         with self._open(mode, encoding) as file:
             written = self._write(self._spool, file)
-        self._spool.forget()
+        self._spool.delete()
         return written
 
     def close(self) -> None:
@@ -160,17 +162,17 @@ class _File:
     def _open(self, mode: str, encoding: str) -> contextlib.AbstractContextManager[IO[Any]]:
         if self._bucket is not None:
             return self._bucket.open(mode, encoding, self._directory)
-        return open_outfile(self._target.place, mode, encoding=encoding)
+        return open_outfile(self._target.location, mode, encoding=encoding)
 
     @contextlib.contextmanager
     def _discard_on_error(self) -> Iterator[None]:
         """Delete the spool if a write fails, to free the disk space."""
         try:
             hint = f"its temporary data in {self._directory} was removed; set XDG_STATE_HOME to use another directory"
-            with told(self._target.name, hint=hint):
+            with translate_write_errors(self._target.name, hint=hint):
                 yield
         except SwarmError:
-            self._spool.forget()
+            self._spool.delete()
             raise
 
 
@@ -178,12 +180,12 @@ class _File:
 _Codec = tuple[Callable[[Sequence[Any]], bytes], Callable[[Iterable[bytes], IO[Any]], int]]
 
 
-def _row_codec(shape: str) -> _Codec:
+def _row_codec(output_format: str) -> _Codec:
     def encode(rows: Sequence[Any]) -> bytes:
         return b"".join(orjson.dumps(row, option=orjson.OPT_APPEND_NEWLINE) for row in rows)
 
     def write(entries: Iterable[bytes], file: IO[Any]) -> int:
-        return FORMATS[shape].write(_Rows(entries), file)
+        return FORMATS[output_format].write(_Rows(entries), file)
 
     return encode, write
 
@@ -201,7 +203,7 @@ class _Rows:
 def _archive_codec(target: Target) -> _Codec:
     from swarm.outputs.warc import records_of, write_wacz, write_warc
 
-    if target.shape == "wacz":
+    if target.format == "wacz":
         return records_of, write_wacz
-    packed = not target.place.endswith(".warc")
+    packed = not target.location.endswith(".warc")
     return partial(records_of, packed=packed), partial(write_warc, packed=packed)

@@ -44,7 +44,7 @@ class Postgres(Database):
         self._index = quote_identifier(_shorten_identifier(f"{last}__url"))
         try:
             self._conninfo = {"connect_timeout": CONNECT_TIMEOUT_S, "application_name": "task-swarm"}
-            self._conninfo |= conninfo_to_dict(target.place)
+            self._conninfo |= conninfo_to_dict(target.location)
         except psycopg.ProgrammingError:  # its message would reveal the password
             raise ConfigurationError(
                 f"{self._name} is not a valid database URL",

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from swarm.outputs.columns import beside, columns_of
+from swarm.outputs.columns import columns_of, merge_columns
 
 if TYPE_CHECKING:
     from swarm.api.results import Result
@@ -26,7 +26,7 @@ def rows_of(result: Result) -> Iterator[dict[str, Any]]:
     input_rows, meta = columns_of(result.meta)
     for row in _result_rows(result, meta):
         for columns in input_rows or ({},):
-            yield beside(row, columns)
+            yield merge_columns(row, columns)
 
 
 def _result_rows(result: Result, meta: dict[str, Any]) -> Iterator[dict[str, Any]]:

@@ -28,7 +28,7 @@ class Bucket:
         from botocore.exceptions import BotoCoreError, ClientError
 
         self._name = target.name
-        self._bucket, _, self._key = target.place.removeprefix("s3://").partition("/")
+        self._bucket, _, self._key = target.location.removeprefix("s3://").partition("/")
         self._error_types = (BotoCoreError, ClientError, boto3.exceptions.Boto3Error)
         with self._translate_errors():
             session = boto3.session.Session()

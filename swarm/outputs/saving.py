@@ -13,8 +13,8 @@ from swarm.outputs.formats import write_rows
 from swarm.outputs.guard import check_empty_run, check_verdict, has_values
 from swarm.outputs.output import open_output
 from swarm.outputs.rows import rows_of
-from swarm.outputs.target import DATABASES, PAGES, TABLE, Target, read_target
-from swarm.wire import AGAIN
+from swarm.outputs.target import ARCHIVE_FORMATS, DATABASES, TABLE, Target, read_target
+from swarm.wire import RECHECK_KEY
 
 if TYPE_CHECKING:
     from swarm.client import Client, Page, Result
@@ -73,9 +73,9 @@ def save(
     """
     target = output if isinstance(output, Target) else read_target(output, table=table)
     if target.is_stream:
-        return write_rows(_stream_rows(client, job, each, rows), target.shape, target.place)
+        return write_rows(_stream_rows(client, job, each, rows), target.format, target.location)
 
-    load = partial(_with_pages, client) if target.shape in PAGES else partial(_with_rows, rows)
+    load = partial(_with_pages, client) if target.format in ARCHIVE_FORMATS else partial(_with_rows, rows)
     with open_output(target, f"{job}+{chosen}" if chosen else job) as writer:
         has_data, pages = bool(writer.known), 0
         for batch in client.results_together(job, known=writer.known):
@@ -83,11 +83,11 @@ def save(
                 each(result)
                 pages += result.status != Status.FAILED
                 if result.problem is None and result.task not in writer.known:
-                    is_extracted = result.records and target.shape not in PAGES
+                    is_extracted = result.records and target.format not in ARCHIVE_FORMATS
                     has_data = has_data or (has_values(result.records) if is_extracted else bool(items))
                     # Nothing is final before there is data, so a known task proves that the run is not empty.
                     is_final = has_data and bool(items) and result.manifest is not None
-                    emptied = _list_emptied_urls(result) if target.shape in DATABASES else ()
+                    emptied = _list_emptied_urls(result) if target.format in DATABASES else ()
                     if items or emptied:
                         writer.add(result.task, items, is_final=is_final, emptied=emptied)
             writer.flush()
@@ -103,7 +103,7 @@ def save(
 def _list_emptied_urls(result: Result) -> Sequence[str]:
     """Return the URLs that were read successfully and have no rows of their own."""
     if result.reason in DISCARDED:
-        return () if AGAIN in result.meta else result.urls
+        return () if RECHECK_KEY in result.meta else result.urls
     outcomes = result.manifest.outcomes if result.manifest else ()
     return [outcome.url for outcome in outcomes if outcome.reason is None and outcome.record_count == 0]
 

@@ -92,7 +92,7 @@ class Spool:
         with contextlib.suppress(OSError):  # entries that do not fit on the disk are downloaded again
             self._file.close()
 
-    def forget(self) -> None:
+    def delete(self) -> None:
         """Close and delete the file."""
         if self._path is not None:
             self._path.unlink(missing_ok=True)

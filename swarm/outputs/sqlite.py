@@ -34,7 +34,7 @@ class Sqlite(Database):
         self._index = quote_identifier(f"{target.table}__url")
         # The connection is used by several threads, but never concurrently.
         self._connection = sqlite3.connect(
-            target.place, timeout=BUSY_TIMEOUT_S, isolation_level=None, check_same_thread=False
+            target.location, timeout=BUSY_TIMEOUT_S, isolation_level=None, check_same_thread=False
         )
 
     def columns(self) -> list[str]:

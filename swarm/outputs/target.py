@@ -16,14 +16,14 @@ from swarm.extras import install_hint
 from swarm.outputs.formats import FORMATS
 from swarm.outputs.outfile import check_outfile
 
-__all__ = ["DATABASES", "PAGES", "SHAPES", "TABLE", "Target", "read_target"]
+__all__ = ["ARCHIVE_FORMATS", "DATABASES", "FORMAT_NAMES", "TABLE", "Target", "read_target"]
 
 #: Formats that store whole pages instead of rows.
-PAGES: Final = ("warc", "wacz")
+ARCHIVE_FORMATS: Final = ("warc", "wacz")
 #: Formats that are updated in place, keeping unrelated rows.
 DATABASES: Final = ("sqlite", "postgresql")
 #: The choices of ``--format``.
-SHAPES: Final = (*FORMATS, "sqlite", *PAGES)
+FORMAT_NAMES: Final = (*FORMATS, "sqlite", *ARCHIVE_FORMATS)
 #: The default table name.
 TABLE: Final = "pages"
 #: File extensions that differ from their format's name.
@@ -44,42 +44,42 @@ class Target:
     """A destination for rows or pages.
 
     Args:
-        place: A file name or URL, which may contain a password.
+        location: A file name or URL, which may contain a password.
         name: The same without the password, for messages.
-        shape: The file format or database type.
+        format: The file format or database type.
         table: The table name, for a database.
     """
 
-    place: str = attrs.field(repr=False)
+    location: str = attrs.field(repr=False)
     name: str
-    shape: str
+    format: str
     table: str = TABLE
 
     @property
     def is_stream(self) -> bool:
         """True for a pipe or device, which is written directly and cannot be resumed."""
         try:
-            return self.shape in FORMATS and not stat.S_ISREG(os.stat(self.place).st_mode)
+            return self.format in FORMATS and not stat.S_ISREG(os.stat(self.location).st_mode)
         except OSError:
             return False
 
     @property
-    def is_there(self) -> bool:
+    def has_content(self) -> bool:
         """True for an existing file that is not empty."""
-        return self.shape not in DATABASES and Path(self.place).is_file() and os.path.getsize(self.place) > 0
+        return self.format not in DATABASES and Path(self.location).is_file() and os.path.getsize(self.location) > 0
 
     @property
-    def holds(self) -> str:
+    def item_noun(self) -> str:
         """The noun for the target's items in messages."""
-        return "page" if self.shape in PAGES else "row"
+        return "page" if self.format in ARCHIVE_FORMATS else "row"
 
     @property
     def is_object(self) -> bool:
         """True for an S3 object."""
-        return self.place.startswith("s3://")
+        return self.location.startswith("s3://")
 
 
-def read_target(output: str, shape: str | None = None, *, table: str = TABLE) -> Target:
+def read_target(output: str, output_format: str | None = None, *, table: str = TABLE) -> Target:
     """Parse and validate a file name, ``postgresql://…`` or ``s3://BUCKET/KEY``.
 
     Unless a format is given, the extension selects it.
@@ -89,10 +89,10 @@ def read_target(output: str, shape: str | None = None, *, table: str = TABLE) ->
     """
     scheme = output.partition("://")[0] if "://" in output else ""
     if scheme in ("postgresql", "postgres"):
-        if shape is not None:
-            raise ConfigurationError(f"--format {shape} cannot be used with a database URL")
+        if output_format is not None:
+            raise ConfigurationError(f"--format {output_format} cannot be used with a database URL")
         _check_library("postgresql")
-        return Target(place=output, name=_without_password(output), shape="postgresql", table=table)
+        return Target(location=output, name=_without_password(output), format="postgresql", table=table)
     extension = os.path.splitext(output)[1].lower()
     if extension in UNSUPPORTED_EXTENSIONS:
         name = os.path.splitext(output)[0]
@@ -100,8 +100,8 @@ def read_target(output: str, shape: str | None = None, *, table: str = TABLE) ->
             f"{output}: {extension} files are not supported",
             hint=f"use -f excel -o {name}.csv for Excel, or -o {name}.csv for other programs",
         )
-    shape = shape or _detect_format(output)
-    _check_library(shape)
+    output_format = output_format or _detect_format(output)
+    _check_library(output_format)
     if scheme == "s3":
         _check_library(scheme)
         parts = urlsplit(output)
@@ -110,7 +110,7 @@ def read_target(output: str, shape: str | None = None, *, table: str = TABLE) ->
                 "invalid S3 URL: expected s3://BUCKET/KEY",
                 hint="credentials are read from AWS_ACCESS_KEY_ID and related variables, or from ~/.aws",
             )
-        if shape == "sqlite":
+        if output_format == "sqlite":
             raise ConfigurationError(f"{output}: SQLite output to S3 is not supported", hint="use a .parquet file")
     elif scheme and not os.path.exists(f"{scheme}:"):
         raise ConfigurationError(
@@ -118,14 +118,14 @@ def read_target(output: str, shape: str | None = None, *, table: str = TABLE) ->
         )
     else:
         check_outfile(output)
-    return Target(place=output, name=output, shape=shape, table=table)
+    return Target(location=output, name=output, format=output_format, table=table)
 
 
-def _check_library(shape: str) -> None:
-    library, extra = LIBRARIES.get(shape, ("", ""))
+def _check_library(output_format: str) -> None:
+    library, extra = LIBRARIES.get(output_format, ("", ""))
     if library and find_spec(library) is None:
         raise ConfigurationError(
-            f"{shape} output requires {library}, which is not installed",
+            f"{output_format} output requires {library}, which is not installed",
             hint=install_hint("psycopg[binary]" if extra == "postgres" else library),
         )
 
@@ -133,8 +133,10 @@ def _check_library(shape: str) -> None:
 def _detect_format(output: str) -> str:
     """Return the format for a file name's extension."""
     lowered = output.lower()
-    extensions = EXTENSIONS | {f".{shape}": shape for shape in SHAPES}
-    return next((shape for extension, shape in extensions.items() if lowered.endswith(extension)), "jsonl")
+    extensions = EXTENSIONS | {f".{output_format}": output_format for output_format in FORMAT_NAMES}
+    return next(
+        (output_format for extension, output_format in extensions.items() if lowered.endswith(extension)), "jsonl"
+    )
 
 
 def _without_password(url: str) -> str:

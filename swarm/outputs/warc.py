@@ -255,10 +255,10 @@ def _index_line(entry: IndexEntry, offset: int) -> bytes:
         "offset": str(offset),
         "filename": _ARCHIVE,
     }
-    return f"{key_of(entry.url)} {re.sub(r'[^0-9]', '', entry.captured_at)} ".encode() + orjson.dumps(fields) + b"\n"
+    return f"{surt_key(entry.url)} {re.sub(r'[^0-9]', '', entry.captured_at)} ".encode() + orjson.dumps(fields) + b"\n"
 
 
-def key_of(url: str) -> str:
+def surt_key(url: str) -> str:
     """Return a URL's index key in the Internet Archive's SURT form, such as ``example,shop)/tea?a=1&b=2``."""
     parts = urlsplit(url)
     host = re.sub(r"^www\d*\.", "", parts.hostname or "")

@@ -23,7 +23,7 @@ from swarm.peer.config import Advertised
 from swarm.protocol.signing import JoinLink, parse_join_link
 from swarm.urls.canonical import is_this_machine
 
-__all__ = ["Heard", "hear_swarms", "heard_of", "service_of"]
+__all__ = ["DiscoveredSwarm", "discover_swarms", "parse_service", "service_of"]
 
 SERVICE: Final = "_task-swarm._tcp.local."
 #: The most roots to list, and the timeout for resolving each.
@@ -35,7 +35,7 @@ MAX_NAME_BYTES: Final = 250
 
 
 @attrs.frozen(kw_only=True)
-class Heard:
+class DiscoveredSwarm:
     """A swarm discovered on the local network."""
 
     name: str
@@ -43,21 +43,26 @@ class Heard:
     by_invite: bool
 
 
-def service_of(door: Advertised, peer_id: str, ips: Sequence[str]) -> ServiceInfo:
+def service_of(advertisement: Advertised, peer_id: str, ips: Sequence[str]) -> ServiceInfo:
     """Build a root's DNS-SD service. It is named after the peer ID, so names never conflict."""
-    name = door.name.encode()[:MAX_NAME_BYTES]
-    properties = {"name": name, "key": door.key_id, "url": door.url, "admission": "invite" * door.by_invite}
+    name = advertisement.name.encode()[:MAX_NAME_BYTES]
+    properties = {
+        "name": name,
+        "key": advertisement.key_id,
+        "url": advertisement.url,
+        "admission": "invite" * advertisement.by_invite,
+    }
     return ServiceInfo(
         SERVICE,
         f"{peer_id}.{SERVICE}",
         parsed_addresses=list(ips),
-        port=door.port,
+        port=advertisement.port,
         properties={key: value for key, value in properties.items() if value},
         server=f"{peer_id}.local.",
     )
 
 
-def heard_of(service: ServiceInfo) -> Heard | None:
+def parse_service(service: ServiceInfo) -> DiscoveredSwarm | None:
     """Parse an advertisement. Return None if it is invalid or cannot be joined from this machine."""
     properties = {
         key.decode(errors="replace"): (value or b"").decode(errors="replace")
@@ -77,10 +82,10 @@ def heard_of(service: ServiceInfo) -> Heard | None:
     if is_this_machine(urlsplit(link.url).hostname or "") and not all(ip.is_loopback for ip in addresses):
         return None  # another machine's loopback
     name = "".join(char if char.isprintable() else " " for char in properties.get("name", ""))[:MAX_NAME_CHARS]
-    return Heard(name=name or link.key_id, link=link, by_invite=properties.get("admission") == "invite")
+    return DiscoveredSwarm(name=name or link.key_id, link=link, by_invite=properties.get("admission") == "invite")
 
 
-def hear_swarms(*, wait_s: float) -> list[Heard]:
+def discover_swarms(*, wait_s: float) -> list[DiscoveredSwarm]:
     """Browse all interfaces for ``wait_s`` seconds, and return one entry per distinct join link.
 
     Raises:
@@ -92,7 +97,7 @@ def hear_swarms(*, wait_s: float) -> list[Heard]:
         if state_change is ServiceStateChange.Added:
             names.put(name)
 
-    swarms: dict[JoinLink, Heard] = {}
+    swarms: dict[JoinLink, DiscoveredSwarm] = {}
     deadline = time.monotonic() + wait_s
     with contextlib.closing(Zeroconf()) as zeroconf:
         ServiceBrowser(zeroconf, SERVICE, handlers=[on_change])
@@ -102,7 +107,7 @@ def hear_swarms(*, wait_s: float) -> list[Heard]:
             except queue.Empty:
                 break
             service = zeroconf.get_service_info(SERVICE, name, int(RESOLVE_TIMEOUT_S * 1000))
-            swarm = heard_of(service) if service is not None else None
+            swarm = parse_service(service) if service is not None else None
             if swarm is not None:
                 swarms.setdefault(swarm.link, swarm)
     return list(swarms.values())

@@ -29,7 +29,7 @@ from swarm.content.walk import FileWalk
 from swarm.errors import MalformedInput, UnreachableError
 from swarm.model import Cid
 from swarm.peer.addresses import parse_peer_id
-from swarm.peer.block_server import MAX_WANTS_PER_PEER, PROTOCOLS, WRITE_S, BlockServer, GetBlock, leave
+from swarm.peer.block_server import MAX_WANTS_PER_PEER, PROTOCOLS, WRITE_TIMEOUT_S, BlockServer, GetBlock, close_stream
 
 __all__ = ["Bitswap", "GetBlock"]
 
@@ -46,7 +46,7 @@ MAX_STREAMS_PER_PEER: Final = 16
 #: The number of blocks in flight per file (16 MB), so that the sender never waits for the next want.
 PREFETCH_BLOCKS: Final = 16
 #: A block may still arrive this long after its request was abandoned, without penalty for the sender.
-LATE_BLOCK_GRACE_S: Final = WRITE_S
+LATE_BLOCK_GRACE_S: Final = WRITE_TIMEOUT_S
 
 
 @attrs.define(eq=False)
@@ -118,7 +118,7 @@ class Bitswap:
                 message = Message()
                 message.ParseFromString(await read_varint_prefixed_bytes_limited(stream, limit))
                 self._handle_blocks(peer, message)
-                self._server.take(peer, message.wantlist)
+                self._server.handle_wantlist(peer, message.wantlist)
         except (StreamError, IncompleteReadError):
             return  # end of stream
         finally:
@@ -301,7 +301,7 @@ class _Session:
         for cid in [*self.requests]:
             self.discard(cid)
         if self._stream is not None:
-            await leave(self._stream, abruptly=False)
+            await close_stream(self._stream, abruptly=False)
 
 
 def _is_cid(data: bytes) -> bool:

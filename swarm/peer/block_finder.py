@@ -28,11 +28,11 @@ MAX_RECENT_SOURCES: Final = 16
 MAX_CONCURRENT_QUERIES: Final = 16
 MAX_CONCURRENT_LOOKUPS: Final = 8
 #: The pause in DHT lookups after they found nothing. Connected peers are still queried.
-IN_VAIN_S: Final = 30.0
+LOOKUP_PAUSE_S: Final = 30.0
 #: A live peer responds within milliseconds.
 QUERY_TIMEOUT_S: Final = 5.0
 #: If a peer does not send a block within this time, the next source is tried.
-SEND_S: Final = 10.0
+FETCH_TIMEOUT_S: Final = 10.0
 
 
 class Finder:
@@ -74,7 +74,7 @@ class Finder:
                     await self._look_up(search)
                 finally:
                     if len(search.found) == found_before:
-                        self._next_lookup_at = trio.current_time() + IN_VAIN_S
+                        self._next_lookup_at = trio.current_time() + LOOKUP_PAUSE_S
         for peer in search.sources:
             self._recent_sources[peer] = None
         return search.found
@@ -134,7 +134,7 @@ class _Search:
                 return
             self._in_flight |= missing
             try:
-                self._add_blocks(peer, await self._bitswap.fetch_blocks(peer, missing, timeout_s=SEND_S))
+                self._add_blocks(peer, await self._bitswap.fetch_blocks(peer, missing, timeout_s=FETCH_TIMEOUT_S))
             finally:
                 self._in_flight -= missing
 

@@ -26,7 +26,7 @@ from swarm.errors import MalformedInput
 from swarm.logs import LineBudget
 from swarm.model import Cid
 
-__all__ = ["PROTOCOLS", "BlockServer", "GetBlock", "leave"]
+__all__ = ["PROTOCOLS", "BlockServer", "GetBlock", "close_stream"]
 
 log = structlog.get_logger(__name__)
 
@@ -40,13 +40,13 @@ MAX_WANTS: Final = 16 * MAX_WANTS_PER_PEER
 MAX_BLOCKS_IN_FLIGHT: Final = 32
 MAX_PEERS_SERVED: Final = 128
 #: The share of those peers that may be unauthorised, and only receive DONT_HAVE.
-MAX_UNKNOWN_ANSWERED: Final = 32
+MAX_UNAUTHORISED_PEERS: Final = 32
 #: A block up to this size is sent in response to WANT_HAVE. This saves a round trip (20 of 40 ms), and duplicates from
 #: several peers are cheap.
-SENT_UNASKED_BYTES: Final = 64 * 1024
+MAX_EAGER_BLOCK_BYTES: Final = 64 * 1024
 MAX_PRESENCES_PER_MESSAGE: Final = 256
 #: The timeout for sending a block: 2 MiB at 35 kB/s. yamux detects a fully stalled reader within 5 s.
-WRITE_S: Final = 60.0
+WRITE_TIMEOUT_S: Final = 60.0
 #: The response stream is closed after this long without wants.
 IDLE_TIMEOUT_S: Final = 30.0
 CLOSE_TIMEOUT_S: Final = 1.0
@@ -103,7 +103,7 @@ class BlockServer:
             async for peer, queue in self._to_serve:
                 nursery.start_soon(self._serve, peer, queue)
 
-    def take(self, peer: ID, wanted: Any) -> None:
+    def handle_wantlist(self, peer: ID, wanted: Any) -> None:
         """Apply the additions and cancellations in a peer's ``Message.Wantlist``."""
         queue = self._queues.get(peer)
         if queue is not None and wanted.full:
@@ -149,7 +149,7 @@ class BlockServer:
             return False
         if self._may_have(str(peer)):
             return True
-        return sum(not self._may_have(str(other)) for other in self._queues) < MAX_UNKNOWN_ANSWERED
+        return sum(not self._may_have(str(other)) for other in self._queues) < MAX_UNAUTHORISED_PEERS
 
     async def _serve(self, peer: ID, queue: _PeerQueue) -> None:
         """Serve a peer until it is idle, reading the next block while the current one is sent."""
@@ -172,7 +172,7 @@ class BlockServer:
             for _ in range(queue.in_flight):
                 self._in_flight.release()
             if stream is not None:
-                await leave(stream, abruptly=not finished)
+                await close_stream(stream, abruptly=not finished)
 
     def _remove_queue(self, peer: ID, queue: _PeerQueue) -> None:
         if self._queues.get(peer) is queue:
@@ -215,7 +215,7 @@ class BlockServer:
             await self._in_flight.acquire()
             queue.in_flight += 1
             block = await self._get(cid)
-            if block is not None and not (want.presence_only and len(block) > SENT_UNASKED_BYTES):
+            if block is not None and not (want.presence_only and len(block) > MAX_EAGER_BLOCK_BYTES):
                 response.payload.add(prefix=cid_bytes(cid)[:-32], data=block)
                 return
             queue.in_flight -= 1
@@ -230,7 +230,7 @@ class BlockServer:
         frame = encode_varint_prefixed(message.SerializeToString())
         if stream is not None:
             try:
-                with trio.fail_after(WRITE_S):
+                with trio.fail_after(WRITE_TIMEOUT_S):
                     await stream.write(frame)
             except trio.TooSlowError:
                 raise
@@ -240,17 +240,17 @@ class BlockServer:
                 log.debug("bitswap_stream_stale", peer=str(peer), fault=repr(exc))
             else:
                 return stream
-        with trio.fail_after(WRITE_S):
+        with trio.fail_after(WRITE_TIMEOUT_S):
             stream = await self._host.new_stream(peer, list(PROTOCOLS))
             try:
                 await stream.write(frame)
             except BaseException:  # the caller does not have this stream yet
-                await leave(stream, abruptly=True)
+                await close_stream(stream, abruptly=True)
                 raise
         return stream
 
 
-async def leave(stream: INetStream, *, abruptly: bool) -> None:
+async def close_stream(stream: INetStream, *, abruptly: bool) -> None:
     """Close a stream. Reset it only after a failure, because a reset discards data in flight."""
     with trio.CancelScope(shield=True), trio.move_on_after(CLOSE_TIMEOUT_S):
         try:

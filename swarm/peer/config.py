@@ -53,7 +53,7 @@ class PeerConfig:
         dht_interval_s: the interval of the discovery loop while it is still finding peers.
         provide_interval_s: the interval between content advertisements in the DHT.
         mdns: use mDNS for discovery.
-        door: the root's mDNS advertisement, or None on a worker.
+        advertisement: the root's mDNS advertisement, or None on a worker.
         psk: the 32-byte pre-shared key of a private network.
         known_peers: the file that stores recently seen peers.
         serve_to: the peer IDs that may fetch blocks in addition to the roots, or "any". A ``psk`` allows all peers.
@@ -70,7 +70,7 @@ class PeerConfig:
     #: An advertisement costs about 40 ms of CPU, and servers accept ten per peer in ten seconds.
     provide_interval_s: float = 5.0
     mdns: bool = False
-    door: Advertised | None = None
+    advertisement: Advertised | None = None
     psk: bytes | None = attrs.field(default=None, repr=False)
     known_peers: Path | None = None
     serve_to: frozenset[str] | Literal["any"] = frozenset()

@@ -32,14 +32,14 @@ __all__ = ["Dialer"]
 log = structlog.get_logger(__name__)
 
 #: Stop dialling at this many peers. GossipSub's mesh needs 6, and 16 works well in a swarm of 200.
-ENOUGH_PEERS: Final = 16
+TARGET_PEERS: Final = 16
 ROOT_BACKOFF_S: Final = 1.0
 #: Kept low because dialling a closed port is cheap, and a worker without a root receives no gossip.
 ROOT_BACKOFF_MAX_S: Final = 10.0
 PEER_BACKOFF_S: Final = 10.0
 PEER_BACKOFF_MAX_S: Final = 1800.0
 #: The most unreachable peers to track. The oldest failure is evicted first.
-MAX_REMEMBERED: Final = 4096
+MAX_TRACKED_PEERS: Final = 4096
 MAX_ADDRESSES: Final = 8
 #: The lifetime of an address in libp2p's peer store.
 ADDRESS_TTL_S: Final = 600
@@ -83,7 +83,7 @@ class Dialer(INotifee):
         self._reputation = reputation
         self._known = known
         self._rng = rng
-        self._failures: FIFOCache[str, _Failures] = FIFOCache(MAX_REMEMBERED)
+        self._failures: FIFOCache[str, _Failures] = FIFOCache(MAX_TRACKED_PEERS)
         self._roots: dict[str, list[Multiaddr]] = {}
         for address in bootstrap:
             self._add_root(address)
@@ -144,7 +144,7 @@ class Dialer(INotifee):
 
     def misbehaved(self, peer_id: str, what: str, points: float = MALFORMED) -> None:
         """Penalise a peer, and disconnect it if that gets it blocked."""
-        if self._reputation.note(peer_id, points, now=trio.current_time()):
+        if self._reputation.penalise(peer_id, points, now=trio.current_time()):
             held_back = self._blocked_log_budget.take()
             if held_back is not None:
                 log.warning("peer_blocked", peer=peer_id, what=what, held_back=held_back)
@@ -174,7 +174,7 @@ class Dialer(INotifee):
     async def listen_close(self, network: INetwork, multiaddr: Multiaddr) -> None:
         pass
 
-    def hurry(self) -> None:
+    def redial_roots(self) -> None:
         """Redial disconnected roots now, skipping the backoff."""
         self._redial_requested.set()
         self._redial_requested = trio.Event()
@@ -219,7 +219,7 @@ class Dialer(INotifee):
         if peer_id == self._own_id:
             return False
         peer = parse_peer_id(peer_id)
-        self.note(host, peer_id, addresses)
+        self.add_addresses(host, peer_id, addresses)
         try:
             await host.get_network().dial_peer(peer)
         except SwarmException as exc:
@@ -227,7 +227,7 @@ class Dialer(INotifee):
             return False
         return True
 
-    def note(self, host: BasicHost, peer_id: str, addresses: Sequence[Multiaddr]) -> None:
+    def add_addresses(self, host: BasicHost, peer_id: str, addresses: Sequence[Multiaddr]) -> None:
         """Add addresses to the peer store temporarily. The dial policy is applied later, when dialling."""
         if addresses:
             host.get_peerstore().add_addrs(parse_peer_id(peer_id), list(addresses)[:MAX_ADDRESSES], ADDRESS_TTL_S)
@@ -236,9 +236,9 @@ class Dialer(INotifee):
         if peer_id == self._own_id or peer_id in self._dialling or self.is_blocked(peer_id):
             return False
         connections = host.get_network().connections
-        return len(connections) < ENOUGH_PEERS and not connections.get(parse_peer_id(peer_id))
+        return len(connections) < TARGET_PEERS and not connections.get(parse_peer_id(peer_id))
 
-    async def consider(
+    async def dial_discovered(
         self, host: BasicHost, found: Sequence[tuple[str, Sequence[Multiaddr]]], *, found_by: str
     ) -> int:
         """Concurrently dial discovered peers, unless they are connected, in backoff or not needed.
@@ -275,14 +275,14 @@ class Dialer(INotifee):
                 nursery.start_soon(connect, peer_id, addresses)
         return new_peers
 
-    async def meet_neighbour(self, host: BasicHost, addresses: Sequence[str]) -> None:
+    async def dial_mdns_peer(self, host: BasicHost, addresses: Sequence[str]) -> None:
         """Dial one peer discovered by mDNS. Its addresses may be private."""
         peer_id = parse_address(addresses[0]).peer_id
         parsed = [candidate for address in addresses if (candidate := parse_address(address)).peer_id == peer_id]
         for address in parsed:
             self._rule.vouch(address.transport)
         if peer_id is not None:
-            await self.consider(
+            await self.dial_discovered(
                 host, [(peer_id, [Multiaddr(address.transport) for address in parsed])], found_by="mdns"
             )
 
@@ -321,7 +321,7 @@ class Dialer(INotifee):
                 for transport in transports:
                     self._rule.vouch(transport)
             peers.append((peer.id, [Multiaddr(transport) for transport in transports]))
-        await self.consider(host, peers, found_by="known")
+        await self.dial_discovered(host, peers, found_by="known")
 
     async def _drop_blocked(self, host: BasicHost) -> None:
         while True:

@@ -30,7 +30,7 @@ from swarm.peer.addresses import Multiaddr, parse_peer_id
 from swarm.peer.dialer import Dialer
 from swarm.peer.patches.dht import MAX_CLOSER, HardenedDht, speaks_dht
 from swarm.peer.provided import Provided
-from swarm.peer.root_record import Doors, Found, key_of_root, latest_of
+from swarm.peer.root_record import RootLocation, RootRecord, key_of_root, latest_of
 
 __all__ = ["Interval", "Rendezvous", "key_of_digest", "key_of_tag"]
 
@@ -110,7 +110,7 @@ class Rendezvous:
         dialer: dials the discovered peers.
         tag: the swarm's rendezvous tag.
         interval_s: the interval between rounds while new peers are being found.
-        doors: returns the root record to publish, or None on a worker.
+        root_record: returns the root record to publish, or None on a worker.
 
     Attributes:
         successor: the location of the root that has replaced this one, if any.
@@ -124,7 +124,7 @@ class Rendezvous:
         *,
         tag: str,
         interval_s: float,
-        doors: Callable[[], Doors | None] = lambda: None,
+        root_record: Callable[[], RootRecord | None] = lambda: None,
     ) -> None:
         self._host = host
         self._dht = dht
@@ -135,9 +135,9 @@ class Rendezvous:
         self._provided_to: frozenset[INetConn] = frozenset()
         self._last_error = ""
         self._without_dht: set[ID] = set()
-        self._root_record = doors
-        self.successor: Found | None = None
-        self._published_record: Doors | None = None
+        self._root_record = root_record
+        self.successor: RootLocation | None = None
+        self._published_record: RootRecord | None = None
         self._published_at = -PROVIDE_INTERVAL_S
 
     async def run(self) -> None:
@@ -157,7 +157,7 @@ class Rendezvous:
     async def _round(self) -> None:
         await self._advertise_tag()
         peers = await self._find(self._key, is_thorough=self._interval.is_thorough)
-        new_peers = await self._dialer.consider(self._host, peers, found_by="dht")
+        new_peers = await self._dialer.dial_discovered(self._host, peers, found_by="dht")
         self._interval.round_done(met=new_peers)
         if new_peers:
             await self._advertise_tag()
@@ -176,7 +176,7 @@ class Rendezvous:
             await self._dht.put_value(key_of_root(own.key_id), own.record())
         self._published_record, self._published_at = own, now
 
-    async def find_root(self, key_id: str) -> Found | None:
+    async def find_root(self, key_id: str) -> RootLocation | None:
         """Look up the location of the root with this key. Return None if there is no valid record."""
         await self._add_servers()
         key = key_of_root(key_id).encode()
@@ -213,7 +213,7 @@ class Rendezvous:
             if await self._dht.provide(self._key):
                 self._provided_at, self._provided_to = now, connected
         elif new := connected - self._provided_to:
-            notified = await self._dht.tell(
+            notified = await self._dht.provide_to(
                 bytes.fromhex(self._key), {connection.muxed_conn.peer_id for connection in new}
             )
             self._provided_to = connected - {conn for conn in new if conn.muxed_conn.peer_id not in notified}
@@ -309,17 +309,17 @@ class Rendezvous:
         while True:
             connected = self._servers()
             if not connected & notified:  # every server that had the records has left or reconnected
-                provided.say_all_again()
+                provided.mark_all_due()
             notified = connected
-            for removed in provided.take_forgotten():
-                self._dht.forget(bytes.fromhex(key_of_digest(parse_cid(removed).digest)))
+            for removed in provided.pop_removed():
+                self._dht.stop_providing(bytes.fromhex(key_of_digest(parse_cid(removed).digest)))
             cid = provided.next_due(now=trio.current_time()) if connected else None
             if cid is None:
                 with trio.move_on_after(self._interval.base_s):
                     await provided.changed()
                 continue
             if not await has(cid):
-                provided.forget(cid)
+                provided.remove(cid)
                 continue
             published = False
             with trio.move_on_after(ROUND_TIMEOUT_S):
@@ -327,5 +327,5 @@ class Rendezvous:
                     published = await self.provide(parse_cid(cid).digest)
                 except Exception as exc:  # noqa: BLE001 - supervision boundary: libp2p can raise anything
                     log.debug("provide_failed", cid=cid, fault=repr(exc))
-            provided.said(cid, published, now=trio.current_time())
+            provided.mark_advertised(cid, published, now=trio.current_time())
             await trio.sleep(interval_s if published else max(interval_s, self._interval.base_s))

@@ -22,12 +22,12 @@ from swarm.errors import MalformedInput
 from swarm.peer.addresses import parse_peer_id
 from swarm.wire import MAX_GOSSIP_BYTES, Announcement, decode
 
-__all__ = ["HEARD_CAPACITY", "Gossip", "ReplayWindow"]
+__all__ = ["CHANNEL_CAPACITY", "Gossip", "ReplayWindow"]
 
 log = structlog.get_logger(__name__)
 
 #: The buffer size: 13 s of announcements at 20 per second. Older offers are useless.
-HEARD_CAPACITY: Final = 256
+CHANNEL_CAPACITY: Final = 256
 #: The maximum reordering distance: 50 s at a root's highest rate, longer than any path through the mesh takes.
 WINDOW: Final = 1024
 
@@ -71,7 +71,7 @@ class Gossip:
         roots: the peer IDs whose messages are accepted.
 
     Attributes:
-        heard: the announcements, in order.
+        announcements: the announcements, in order.
         gaps: the number of sequence gaps, including new epochs and dropped entries. An increase is a reason to poll.
         refused: the number of messages that failed validation.
     """
@@ -82,8 +82,8 @@ class Gossip:
         self._roots: dict[bytes, str] = {}
         self._windows: dict[str, ReplayWindow] = {}
         self._newest: dict[str, tuple[int, int, int]] = {}
-        self._send, self.heard = trio.open_memory_channel[Announcement](HEARD_CAPACITY)
-        self._oldest = self.heard.clone()
+        self._send, self.announcements = trio.open_memory_channel[Announcement](CHANNEL_CAPACITY)
+        self._oldest = self.announcements.clone()
         self.gaps = 0
         self.refused = 0
         self.set_roots(roots)

@@ -28,7 +28,7 @@ MAX_KNOWN: Final = 256
 MAX_ADDRESSES: Final = 8
 MAX_FILE_BYTES: Final = 1024 * 1024
 #: Older entries have probably left or moved, and would be dialled in vain at every start.
-FORGOTTEN_AFTER_DAYS: Final = 30
+MAX_AGE_DAYS: Final = 30
 DAY_S: Final = 86_400
 
 
@@ -76,7 +76,7 @@ class KnownPeers:
             return
         today = self._today()
         for peer in peers[-MAX_KNOWN:]:
-            if peer.met_on is None or today - peer.met_on <= FORGOTTEN_AFTER_DAYS:
+            if peer.met_on is None or today - peer.met_on <= MAX_AGE_DAYS:
                 self._peers[peer.id] = msgspec.structs.replace(
                     peer, met_on=today if peer.met_on is None else peer.met_on
                 )

@@ -92,7 +92,7 @@ async def run_mdns(
     found: trio.MemorySendChannel[tuple[str, ...]],
     *,
     scope: str,
-    door: Advertised | None = None,
+    advertisement: Advertised | None = None,
 ) -> None:
     """Announce this peer and report the swarm's other peers until cancelled.
 
@@ -103,7 +103,7 @@ async def run_mdns(
         addresses: the local addresses, including ``/p2p/ID``. Loopback is announced only if there are no others.
         found: receives the addresses of each peer that appears or changes. It is closed on exit.
         scope: the swarm's ``scope_of`` value. Peers that do not announce it are ignored.
-        door: the root's advertisement, for workers that are looking for a swarm to join.
+        advertisement: the root's advertisement, for workers that are looking for a swarm to join.
     """
     token = trio.lowlevel.current_trio_token()
     send_name, names = trio.open_memory_channel[str](MAX_WAITING)
@@ -125,7 +125,7 @@ async def run_mdns(
             async with trio.open_nursery() as nursery:
                 for _ in range(MAX_CONCURRENT_RESOLVES):
                     nursery.start_soon(_resolve, zeroconf, names.clone(), found, peer_id, scope)
-                await _in_thread(functools.partial(_register, zeroconf, peer_id, usable, scope, door))
+                await _in_thread(functools.partial(_register, zeroconf, peer_id, usable, scope, advertisement))
                 log.info("mdns_announced", addresses=usable)
         finally:
             with trio.CancelScope(shield=True), trio.move_on_after(CLOSE_TIMEOUT_S):
@@ -149,7 +149,9 @@ def _is_loopback(address: str) -> bool:
     return ip is not None and ip.is_loopback
 
 
-def _register(zeroconf: Zeroconf, peer_id: str, addresses: Sequence[str], scope: str, door: Advertised | None) -> None:
+def _register(
+    zeroconf: Zeroconf, peer_id: str, addresses: Sequence[str], scope: str, advertisement: Advertised | None
+) -> None:
     parsed = [parse_address(address) for address in addresses]
     ips = [str(address.ip) for address in parsed if address.ip is not None]
     service = ServiceInfo(
@@ -160,7 +162,7 @@ def _register(zeroconf: Zeroconf, peer_id: str, addresses: Sequence[str], scope:
         properties=encode_txt(addresses, scope=scope),
         server=f"{peer_id}.local.",
     )
-    for info in (service,) if door is None else (service, service_of(door, peer_id, ips)):
+    for info in (service,) if advertisement is None else (service, service_of(advertisement, peer_id, ips)):
         try:
             # Peer IDs are unique, so skip the 1.7 s probe for name conflicts.
             zeroconf.register_service(info, cooperating_responders=True)

@@ -38,8 +38,8 @@ from swarm.peer.patches.host import build_host, hang_up
 from swarm.peer.patches.pubsub import HardenedGossipSub, HardenedPubsub, build_pubsub
 from swarm.peer.provided import Provided
 from swarm.peer.reputation import UNWANTED, Reputation
-from swarm.peer.root_record import Doors, Found, key_of_root
-from swarm.process.exception_groups import faults_in, the_one_fault
+from swarm.peer.root_record import RootLocation, RootRecord, key_of_root
+from swarm.process.exception_groups import leaf_exceptions, single_exception
 from swarm.wire import MAX_GOSSIP_BYTES, Announcement
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ __all__ = ["Peer", "PeerConfig", "open_peer"]
 log = structlog.get_logger(__name__)
 
 #: The time budget for closing connections, listeners and services.
-LEAVE_S: Final = 6.0
+SHUTDOWN_BUDGET_S: Final = 6.0
 #: The backoff for restarting a crashed node.
 RESTART_S: Final = 1.0
 RESTART_MAX_S: Final = 60.0
@@ -84,7 +84,7 @@ class Peer:
 
     Attributes:
         id: the local peer ID, in base58.
-        heard: the roots' announcements, in order. The oldest are dropped if the channel is full.
+        announcements: the roots' announcements, in order. The oldest are dropped if the channel is full.
     """
 
     def __init__(self, config: PeerConfig) -> None:
@@ -102,8 +102,8 @@ class Peer:
         self._stop = trio.Event()
         self._get_block: GetBlock = _no_blocks
         self._provided = Provided()
-        self._root_record: Doors | None = None
-        self.heard: trio.MemoryReceiveChannel[Announcement] = self._gossip.heard
+        self._root_record: RootRecord | None = None
+        self.announcements: trio.MemoryReceiveChannel[Announcement] = self._gossip.announcements
 
     # State
 
@@ -228,19 +228,19 @@ class Peer:
             return ()
         providers = await node.rendezvous.providers(parse_cid(cid).digest)
         for peer_id, addresses in providers:
-            node.dialer.note(node.host, peer_id, addresses)
+            node.dialer.add_addresses(node.host, peer_id, addresses)
         return tuple(peer_id for peer_id, _ in providers)
 
-    def tell_doors(self, doors: Doors) -> None:
+    def publish_root_record(self, record: RootRecord) -> None:
         """Start publishing the root's URLs in the DHT. This requires the swarm's private key."""
-        self._root_record = doors
+        self._root_record = record
 
     @property
-    def successor(self) -> Found | None:
+    def successor(self) -> RootLocation | None:
         """The location of a more recently restored root, if one was found in the DHT."""
         return self._node.rendezvous.successor if self._node is not None and self._node.rendezvous is not None else None
 
-    async def find_root(self, key_id: str, *, timeout_s: float) -> Found | None:
+    async def find_root(self, key_id: str, *, timeout_s: float) -> RootLocation | None:
         """Look up the location of the root with this key, retrying until the timeout."""
         with trio.move_on_after(timeout_s):
             while True:
@@ -269,7 +269,7 @@ class Peer:
     def redial(self) -> None:
         """Redial disconnected roots now, for example because their API is responding again."""
         if self._node is not None:
-            self._node.dialer.hurry()
+            self._node.dialer.redial_roots()
 
     def _alive(self) -> _Node:
         if self._node is None:
@@ -293,7 +293,7 @@ class Peer:
                 except* Exception as group:  # supervision boundary: libp2p can raise anything
                     if not self._started.is_set():
                         raise
-                    log.error("peer_node_died", faults=[repr(exc) for exc in faults_in(group)])
+                    log.error("peer_node_died", faults=[repr(exc) for exc in leaf_exceptions(group)])
                 if self._stop.is_set():
                     return
                 if trio.current_time() - started_at > RESTART_MAX_S:
@@ -312,7 +312,7 @@ class Peer:
         bitswap = Bitswap(host, may_have=self._may_fetch, get=self._read_block, misbehaved=dialer.misbehaved)
         is_server = not is_behind_nat(self._listen, self._config.bootstrap)
         pinned_keys = frozenset(key_of_root(root).encode() for root in self._config.roots)
-        dht = build_dht(host, is_server=is_server, kept=pinned_keys) if self._config.dht else None
+        dht = build_dht(host, is_server=is_server, pinned_keys=pinned_keys) if self._config.dht else None
         async with contextlib.AsyncExitStack() as stack:
             await stack.enter_async_context(host.run(self._listen))
             bound = host.get_transport_addrs()
@@ -331,7 +331,7 @@ class Peer:
                     dialer,
                     tag=config.rendezvous_tag,
                     interval_s=config.dht_interval_s,
-                    doors=lambda: self._root_record,
+                    root_record=lambda: self._root_record,
                 )
             await pubsub.wait_until_ready()
             subscription = await pubsub.subscribe(self._config.topic)
@@ -351,7 +351,7 @@ class Peer:
                     nursery.start_soon(bitswap.run)
                     if rendezvous is not None:
                         nursery.start_soon(rendezvous.run)
-                        self._provided.say_all_again()  # a new node has advertised nothing yet
+                        self._provided.mark_all_due()  # a new node has advertised nothing yet
                         nursery.start_soon(
                             functools.partial(
                                 rendezvous.keep_provided,
@@ -381,12 +381,12 @@ class Peer:
         self, host: BasicHost, dialer: Dialer, found: trio.MemoryReceiveChannel[tuple[str, ...]]
     ) -> None:
         async for addresses in found:
-            await dialer.meet_neighbour(host, addresses)
+            await dialer.dial_mdns_peer(host, addresses)
 
     async def _announce(self, found: trio.MemorySendChannel[tuple[str, ...]]) -> None:
         try:
             scope = scope_of(self._config.rendezvous_tag)
-            await run_mdns(self.id, self.addrs, found, scope=scope, door=self._config.door)
+            await run_mdns(self.id, self.addrs, found, scope=scope, advertisement=self._config.advertisement)
         except OSError as exc:  # without multicast, the DHT and the roots still work
             log.warning("mdns_unavailable", reason=str(exc))
 
@@ -424,7 +424,7 @@ async def open_peer(config: PeerConfig) -> AsyncIterator[Peer]:
                 peer.close()
     except BaseExceptionGroup as group:
         # The nursery is an implementation detail, so unwrap a single exception.
-        error = the_one_fault(group)
+        error = single_exception(group)
         if error is None:
             raise
         raise error from None

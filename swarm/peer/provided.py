@@ -13,12 +13,12 @@ import trio
 
 from swarm.model import Cid
 
-__all__ = ["AGAIN_S", "MAX_KEPT", "Provided"]
+__all__ = ["MAX_PROVIDED", "REFRESH_INTERVAL_S", "Provided"]
 
 #: At one CID every five seconds, a full pass takes 22 minutes and ends before the first refresh is due.
-MAX_KEPT: Final = 256
+MAX_PROVIDED: Final = 256
 #: Well within ``patches.dht.PROVIDER_TTL_S``, which is 30 minutes. Kubo retains records for longer.
-AGAIN_S: Final = 1500.0
+REFRESH_INTERVAL_S: Final = 1500.0
 
 
 class Provided:
@@ -38,19 +38,19 @@ class Provided:
         """Start advertising a CID, evicting the oldest one if the set is full."""
         self._advertised_at.setdefault(cid, None)
         self._advertised_at.move_to_end(cid)
-        if len(self._advertised_at) > MAX_KEPT:
-            self.forget(next(iter(self._advertised_at)))
+        if len(self._advertised_at) > MAX_PROVIDED:
+            self.remove(next(iter(self._advertised_at)))
         self._changed.set()
         self._changed = trio.Event()
 
-    def forget(self, cid: Cid) -> None:
+    def remove(self, cid: Cid) -> None:
         """Stop advertising a CID."""
         self._advertised_at.pop(cid, None)
         if cid in self._attempted:
             self._attempted.discard(cid)
             self._removed.append(cid)
 
-    def take_forgotten(self) -> list[Cid]:
+    def pop_removed(self) -> list[Cid]:
         """Return the previously advertised CIDs that have been removed since the last call."""
         removed, self._removed = self._removed, []
         return removed
@@ -58,20 +58,20 @@ class Provided:
     def next_due(self, *, now: float) -> Cid | None:
         """Return the next CID to advertise, or None if none is due."""
         due = [(timestamp, cid) for cid, timestamp in self._advertised_at.items() if timestamp is not None]
-        if due and (oldest := min(due))[0] + AGAIN_S <= now:
+        if due and (oldest := min(due))[0] + REFRESH_INTERVAL_S <= now:
             return oldest[1]
         return next((cid for cid in reversed(self._advertised_at) if self._advertised_at[cid] is None), None)
 
-    def said(self, cid: Cid, was_heard: bool, *, now: float) -> None:
+    def mark_advertised(self, cid: Cid, received: bool, *, now: float) -> None:
         """Record an advertisement. If no server received it, the CID remains due."""
         if cid not in self._advertised_at:  # removed in the meantime
             self._removed.append(cid)
             return
         self._attempted.add(cid)
-        if was_heard:
+        if received:
             self._advertised_at[cid] = now
 
-    def say_all_again(self) -> None:
+    def mark_all_due(self) -> None:
         """Mark every CID as not yet advertised."""
         for cid in self._advertised_at:
             self._advertised_at[cid] = None

@@ -8,13 +8,13 @@ from libp2p.peer.id import ID
 
 from swarm.net.token_bucket import TokenBuckets
 
-__all__ = ["Pace"]
+__all__ = ["PeerRateLimiter"]
 
 #: The least recently active peer is evicted first, which resets its bucket.
-MAX_COUNTED: Final = 4096
+MAX_TRACKED_PEERS: Final = 4096
 
 
-class Pace:
+class PeerRateLimiter:
     """One token bucket per peer.
 
     Args:
@@ -25,7 +25,7 @@ class Pace:
     def __init__(self, per_s: float, *, burst: float) -> None:
         self._per_s = per_s
         self._burst = burst
-        self._buckets = TokenBuckets(MAX_COUNTED)
+        self._buckets = TokenBuckets(MAX_TRACKED_PEERS)
 
     def __len__(self) -> int:
         return len(self._buckets)

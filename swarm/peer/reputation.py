@@ -24,7 +24,7 @@ LIMIT: Final = 100.0
 FADE_PER_S: Final = 1.0
 BLOCK_S: Final = 600.0
 #: Bounded because peer IDs cost nothing to create.
-MAX_REMEMBERED: Final = 4096
+MAX_TRACKED_PEERS: Final = 4096
 
 
 @attrs.define
@@ -39,9 +39,9 @@ class Reputation:
 
     def __init__(self, exempt: frozenset[str] = frozenset()) -> None:
         self.exempt = exempt
-        self._scores: FIFOCache[str, _Score] = FIFOCache(MAX_REMEMBERED)
+        self._scores: FIFOCache[str, _Score] = FIFOCache(MAX_TRACKED_PEERS)
 
-    def note(self, peer_id: str, points: float, *, now: float) -> bool:
+    def penalise(self, peer_id: str, points: float, *, now: float) -> bool:
         """Penalise a peer.
 
         Args:

@@ -23,23 +23,23 @@ from libp2p.records.utils import InvalidRecordType
 from msgspec import Meta
 
 from swarm.protocol.signing import peer_id_from_seed, sign
-from swarm.wire import MAX_DOOR_CHARS
+from swarm.wire import MAX_ROOT_URL_CHARS
 
-__all__ = ["Doors", "Found", "key_of_root", "latest_of"]
+__all__ = ["RootLocation", "RootRecord", "key_of_root", "latest_of"]
 
 log = structlog.get_logger(__name__)
 
 #: A root republishes its record every five minutes.
 VALID_FOR_S: Final = 2 * 86_400
-MAX_DOORS: Final = 8
+MAX_URLS: Final = 8
 #: An IPNS value must be a path. This one refers to empty content.
 NO_CONTENT: Final = b"/ipfs/bafkqaaa"
-DOORS: Final = "_doors"
+URLS_FIELD: Final = "_doors"
 #: The term and the low half of the sequence number are both Unix times, which fit in 32 bits until 2106.
 TERM_SHIFT: Final = 32
 
 _RootUrls = Annotated[
-    tuple[Annotated[str, Meta(max_length=MAX_DOOR_CHARS)], ...], Meta(min_length=1, max_length=MAX_DOORS)
+    tuple[Annotated[str, Meta(max_length=MAX_ROOT_URL_CHARS)], ...], Meta(min_length=1, max_length=MAX_URLS)
 ]
 
 
@@ -49,7 +49,7 @@ def key_of_root(key_id: str) -> str:
 
 
 @attrs.frozen
-class Doors:
+class RootRecord:
     """The data that a root needs to publish its record.
 
     Args:
@@ -76,7 +76,7 @@ class Doors:
                 "Sequence": self.term << TERM_SHIFT | int(now),
                 "Validity": format_time_rfc3339(datetime.fromtimestamp(now + VALID_FOR_S, UTC)).encode(),
                 "ValidityType": 0,
-                DOORS: self.urls[:MAX_DOORS],
+                URLS_FIELD: self.urls[:MAX_URLS],
             },
             canonical=True,
         )
@@ -84,7 +84,7 @@ class Doors:
 
 
 @attrs.frozen
-class Found:
+class RootLocation:
     """The contents of a verified root record.
 
     Args:
@@ -96,7 +96,7 @@ class Found:
     term: int
 
 
-def latest_of(key_id: str, records: Iterable[bytes]) -> Found | None:
+def latest_of(key_id: str, records: Iterable[bytes]) -> RootLocation | None:
     """Parse the newest unexpired record signed by this key, or return None if there is none."""
     key, validator = key_of_root(key_id), IPNSValidator()
     valid = []
@@ -104,7 +104,7 @@ def latest_of(key_id: str, records: Iterable[bytes]) -> Found | None:
         try:
             validator.validate(key, record)
             data = cbor2.loads(IpnsEntry.FromString(record).data)
-            location = Found(msgspec.convert(data.get(DOORS), _RootUrls), data["Sequence"] >> TERM_SHIFT)
+            location = RootLocation(msgspec.convert(data.get(URLS_FIELD), _RootUrls), data["Sequence"] >> TERM_SHIFT)
         except (InvalidRecordType, msgspec.ValidationError, ValueError) as exc:  # 0.8.1 parses dates unverified
             log.debug("root_record_ignored", key_id=key_id, reason=str(exc))
         else:

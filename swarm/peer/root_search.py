@@ -7,7 +7,7 @@ from typing import Final
 
 from swarm.peer.config import PeerConfig
 from swarm.peer.node import open_peer
-from swarm.peer.root_record import Found
+from swarm.peer.root_record import RootLocation
 
 __all__ = ["search_root"]
 
@@ -23,7 +23,7 @@ async def search_root(
     known_peers: Path,
     psk: bytes | None = None,
     timeout_s: float = SEARCH_TIMEOUT_S,
-) -> Found | None:
+) -> RootLocation | None:
     """Start a temporary peer and look up a root in the DHT. Return None if it is not found.
 
     Args:

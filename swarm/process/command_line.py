@@ -18,7 +18,7 @@ from swarm.errors import SwarmError
 if TYPE_CHECKING:
     from swarm.settings import Declared
 
-__all__ = ["EXIT_USAGE", "Command", "complain", "run", "setting_option"]
+__all__ = ["EXIT_USAGE", "Command", "print_error", "run", "setting_option"]
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 #: Section title → the names of its commands or parameters, in display order.
@@ -99,16 +99,16 @@ def _write_sections(
                 formatter.write_dl(section_rows)
 
 
-def setting_option(one: Declared) -> Callable[[Decorated], Decorated]:
+def setting_option(setting: Declared) -> Callable[[Decorated], Decorated]:
     """Create the click option for a setting, with its default and environment variable in the help."""
-    default = f"default: {one.shown_default}; " if one.shown_default else ""
+    default = f"default: {setting.shown_default}; " if setting.shown_default else ""
     return click.option(
-        f"--{one.option}",
-        one.field,
-        metavar="|".join(one.choices) if one.choices else one.option.rpartition("-")[2].upper(),
-        multiple=one.many,
-        hidden=one.hidden,
-        help=f"{one.help}  [{default}{one.variable}]",
+        f"--{setting.option}",
+        setting.field,
+        metavar="|".join(setting.choices) if setting.choices else setting.option.rpartition("-")[2].upper(),
+        multiple=setting.many,
+        hidden=setting.hidden,
+        help=f"{setting.help}  [{default}{setting.variable}]",
     )
 
 
@@ -139,7 +139,7 @@ def run(
         return EXIT_USAGE
     except click.ClickException as exc:
         context = getattr(exc, "ctx", None)
-        complain(
+        print_error(
             _format_usage_error(exc, context),
             f"see {context.command_path if context else program} --help for examples",
         )
@@ -150,23 +150,23 @@ def run(
         return EXIT_OUTPUT
     except OSError as exc:
         if exc.filename is not None:
-            complain(f"{exc.filename}: {exc.strerror}")
+            print_error(f"{exc.filename}: {exc.strerror}")
             return EXIT_USAGE
         if exc.errno not in DISK_ERRNOS:
             raise
-        complain(f"cannot write the output: {exc.strerror}")
+        print_error(f"cannot write the output: {exc.strerror}")
         _drop_stdout()
         return EXIT_OUTPUT
     except SwarmError as exc:
         hint, code = explain(exc)
-        complain(str(exc), hint)
+        print_error(str(exc), hint)
         return code
     return code if isinstance(code, int) else 0
 
 
-def complain(what: str, hint: str | None = None) -> None:
+def print_error(message: str, hint: str | None = None) -> None:
     """Print an error and an optional hint to stderr."""
-    click.echo(f"error: {what}", err=True)
+    click.echo(f"error: {message}", err=True)
     for line in (hint or "").splitlines():
         click.echo(f"       {line}", err=True)
 

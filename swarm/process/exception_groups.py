@@ -4,26 +4,26 @@ from __future__ import annotations
 
 import trio
 
-__all__ = ["faults_in", "the_one_fault"]
+__all__ = ["leaf_exceptions", "single_exception"]
 
 
-def faults_in(group: BaseExceptionGroup[BaseException]) -> list[BaseException]:
+def leaf_exceptions(group: BaseExceptionGroup[BaseException]) -> list[BaseException]:
     """Return the exceptions in a nested group, in order and without cancellations."""
     errors: list[BaseException] = []
     for exc in group.exceptions:
         if isinstance(exc, BaseExceptionGroup):
-            errors += faults_in(exc)
+            errors += leaf_exceptions(exc)
         elif not isinstance(exc, trio.Cancelled):
             errors.append(exc)
     return errors
 
 
-def the_one_fault(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
+def single_exception(group: BaseExceptionGroup[BaseException]) -> BaseException | None:
     """Return a group's only distinct exception, so that callers can catch it by type. Otherwise return None.
 
     Several tasks can raise the same error. For example, a revoked worker is rejected both in its session and in a
     pending poll.
     """
-    errors = faults_in(group)
+    errors = leaf_exceptions(group)
     distinct = {(type(exc), str(exc)) for exc in errors}
     return errors[0] if len(distinct) == 1 else None

@@ -6,10 +6,10 @@ import os
 import socket
 from contextlib import suppress
 
-__all__ = ["tell_ready"]
+__all__ = ["notify_ready"]
 
 
-def tell_ready() -> None:
+def notify_ready() -> None:
     """Send ``READY=1`` to ``NOTIFY_SOCKET``, if it is set. See sd_notify(3)."""
     address = os.environ.get("NOTIFY_SOCKET")
     if not address:

@@ -15,16 +15,16 @@ from swarm.wire import (
     MAX_SLOTS,
     MAX_VOUCHER_TASKS,
     AddressText,
-    Answer,
     CidText,
     Count,
+    DetailText,
     ErrorBody,
     Fence,
     Hello,
     ReasonText,
     Request,
+    Response,
     Seconds,
-    Sentence,
     SignatureText,
     TaskBody,
     TaskIdText,
@@ -64,7 +64,7 @@ class Failed(Request, frozen=True):
     task: TaskIdText
     fence: Fence
     reason: ReasonText
-    detail: Sentence = ""
+    detail: DetailText = ""
     retryable: bool | None = None
     retry_after_s: Seconds | None = None
     ran_s: Seconds = 0.0
@@ -99,7 +99,7 @@ class Stats(Request, frozen=True):
     blocks_bytes: Count = 0
 
 
-class VoucherTask(Answer, frozen=True, kw_only=True):
+class VoucherTask(Response, frozen=True, kw_only=True):
     """A task that a voucher pays for."""
 
     task: TaskIdText
@@ -108,7 +108,7 @@ class VoucherTask(Answer, frozen=True, kw_only=True):
     reward_wei: WeiText
 
 
-class SignedVoucher(Answer, frozen=True, kw_only=True):
+class SignedVoucher(Response, frozen=True, kw_only=True):
     """A signed statement of the cumulative amount owed to a payee. Anyone can submit it to the contract."""
 
     chain_id: Annotated[int, Meta(ge=1, le=MAX_INT)]
@@ -125,7 +125,7 @@ class SignedVoucher(Answer, frozen=True, kw_only=True):
     tasks: Annotated[tuple[VoucherTask, ...], Meta(max_length=MAX_VOUCHER_TASKS)] = ()
 
 
-class Turn(Request, frozen=True):
+class PollRequest(Request, frozen=True):
     """A worker's poll, which reports results, renews leases and requests tasks."""
 
     boot: Annotated[str, Meta(min_length=8, max_length=64)]
@@ -149,7 +149,7 @@ class Turn(Request, frozen=True):
     voucher: SignedVoucher | None = None
 
 
-class Outcome(Answer, frozen=True):
+class Outcome(Response, frozen=True):
     """The task's new status, or the error, for one entry of ``done``, ``failed`` or ``released``."""
 
     task: str
@@ -158,7 +158,7 @@ class Outcome(Answer, frozen=True):
     error: ErrorBody | None = None
 
 
-class Grant(Answer, frozen=True):
+class Grant(Response, frozen=True):
     """A task and its lease. ``lease_s`` counts from the time the worker sent its poll."""
 
     task: TaskBody
@@ -169,7 +169,7 @@ class Grant(Answer, frozen=True):
     robots: str | None = None
 
 
-class Renewed(Answer, frozen=True):
+class Renewed(Response, frozen=True):
     """A renewed lease. ``lease_s`` counts from the time the worker sent its poll."""
 
     task: str
@@ -177,7 +177,7 @@ class Renewed(Answer, frozen=True):
     lease_s: Seconds
 
 
-class TurnAnswer(Answer, frozen=True, tag="turn", tag_field="frame"):
+class PollResponse(Response, frozen=True, tag="turn", tag_field="frame"):
     """The root's response to a poll."""
 
     n: Count
@@ -199,32 +199,32 @@ class TurnAnswer(Answer, frozen=True, tag="turn", tag_field="frame"):
     outdated: bool = False
 
 
-class TurnRefused(Answer, frozen=True, tag="refused", tag_field="frame"):
+class PollRejected(Response, frozen=True, tag="refused", tag_field="frame"):
     """The rejection of a whole poll in a session. Over HTTP, the usual error response is used instead."""
 
     n: Count
     error: ErrorBody
 
 
-class Nudge(Answer, frozen=True, tag="nudge", tag_field="frame"):
+class WakeUpPush(Response, frozen=True, tag="nudge", tag_field="frame"):
     """A wake-up that tells the worker to poll for these tasks."""
 
     tasks: tuple[str, ...] = ()
 
 
-class CancelPush(Answer, frozen=True, tag="cancel", tag_field="frame"):
+class CancelPush(Response, frozen=True, tag="cancel", tag_field="frame"):
     """A notice that tasks were cancelled."""
 
     tasks: tuple[str, ...]
 
 
-class PausePush(Answer, frozen=True, tag="pause", tag_field="frame"):
+class PausePush(Response, frozen=True, tag="pause", tag_field="frame"):
     """A notice that the swarm was paused or, if there is no reason, resumed."""
 
     reason: str | None = None
 
 
-class GrantPush(Answer, frozen=True, tag="grants", tag_field="frame"):
+class GrantPush(Response, frozen=True, tag="grants", tag_field="frame"):
     """Tasks that the root assigned without a poll.
 
     The leases start ``after_s`` seconds after the worker first sent poll ``n`` of ``boot``. The worker measures this on
@@ -237,4 +237,4 @@ class GrantPush(Answer, frozen=True, tag="grants", tag_field="frame"):
     grants: tuple[Grant, ...]
 
 
-Frame = TurnAnswer | TurnRefused | Nudge | CancelPush | PausePush | GrantPush
+Frame = PollResponse | PollRejected | WakeUpPush | CancelPush | PausePush | GrantPush

@@ -35,10 +35,10 @@ __all__ = [
     "accept_by_swarm_key",
     "acceptance_digest",
     "accepted_work",
+    "check_completion",
+    "check_receipt",
     "completion_digest",
-    "completion_fault",
     "read_receipt",
-    "receipt_fault",
     "sign_completion",
 ]
 
@@ -157,7 +157,7 @@ def read_receipt(body: bytes) -> Receipt:
     return decode(body, Receipt, max_bytes=MAX_RECEIPT_BYTES)
 
 
-def completion_fault(completion: Completion) -> str | None:
+def check_completion(completion: Completion) -> str | None:
     """Verify a completion's signature. Return an error message, or None if it is valid."""
     try:
         digest = completion_digest(completion)
@@ -171,7 +171,7 @@ def completion_fault(completion: Completion) -> str | None:
     return None
 
 
-def receipt_fault(receipt: Receipt, *, signer: str | None = None) -> str | None:
+def check_receipt(receipt: Receipt, *, signer: str | None = None) -> str | None:
     """Verify a receipt.
 
     Args:
@@ -184,7 +184,7 @@ def receipt_fault(receipt: Receipt, *, signer: str | None = None) -> str | None:
     completion, acceptance = receipt.completion, receipt.acceptance
     if receipt.v != 1:
         return f"unsupported receipt version {receipt.v}; expected version 1"
-    error = completion_fault(completion)
+    error = check_completion(completion)
     if error is not None:
         return error
     if signer is not None and acceptance.signer != signer:

@@ -7,12 +7,12 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
-from swarm.wire import Answer, JobView, NameText, Request, Submission
+from swarm.wire import JobView, NameText, Request, Response, Submission
 
 __all__ = [
-    "LEFT_OUT",
     "MAX_PARTS",
     "SCHEDULE_NAME",
+    "SKIP_DESCRIPTIONS",
     "AfterDowntime",
     "NewSchedule",
     "Overlap",
@@ -23,7 +23,7 @@ __all__ = [
 ]
 
 #: Descriptions of the ``RunView.reason`` values that are not errors.
-LEFT_OUT: Final = {
+SKIP_DESCRIPTIONS: Final = {
     "overlap": "skipped: the previous run was still in progress",
     "missed": "missed: no root was running",
 }
@@ -85,7 +85,7 @@ class SchedulePart(Request, frozen=True):
     submission: Submission
 
 
-class RunView(Answer, frozen=True):
+class RunView(Response, frozen=True):
     """A scheduled run and its outcome. Times are Unix timestamps from the ledger's clock."""
 
     due_at: float
@@ -97,7 +97,7 @@ class RunView(Answer, frozen=True):
     detail: str | None = None
 
 
-class ScheduleView(Answer, frozen=True):
+class ScheduleView(Response, frozen=True):
     """A schedule with its next and most recent runs."""
 
     id: str

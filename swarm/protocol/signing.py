@@ -28,8 +28,8 @@ __all__ = [
     "MAX_SETTINGS_BYTES",
     "JoinLink",
     "address_of",
+    "check_enrolment",
     "enrolment_digest",
-    "enrolment_fault",
     "format_join_link",
     "is_address",
     "parse_join_link",
@@ -228,7 +228,7 @@ def recover(digest: bytes, signature: str) -> str | None:
     return _address_of(public_key)
 
 
-def enrolment_fault(enrolment: Enrolment, *, network_id: str, root_peer: str) -> str | None:
+def check_enrolment(enrolment: Enrolment, *, network_id: str, root_peer: str) -> str | None:
     """Verify both signatures of an enrolment. Return an error message, or None if they are valid."""
     try:
         digest = enrolment_digest(

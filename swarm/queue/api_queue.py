@@ -25,25 +25,25 @@ import msgspec
 import trio
 
 import swarm
-from swarm.api.enrolment import DoorMember
-from swarm.api.http import NOT_A_DOOR, DoorHttp, data_of
+from swarm.api.enrolment import ApiMember
+from swarm.api.http import NOT_A_ROOT, ApiHttp, decode_data
 from swarm.client import Client
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
-from swarm.errors import ConfigurationError, DoorRefused, DoorUnreachable
-from swarm.logs import write_unless_done
+from swarm.errors import ApiError, ApiUnreachable, ConfigurationError
+from swarm.logs import configure_fallback
 from swarm.model import Address, Refusal, RefusalCode, Status, TaskId
 from swarm.net.certificates import trust_certificates
 from swarm.protocol.identity import Identity, open_identity
-from swarm.protocol.poll import Grant, Held, Turn, TurnAnswer
+from swarm.protocol.poll import Grant, Held, PollRequest, PollResponse
 from swarm.protocol.signing import JoinLink, parse_join_link
 from swarm.queue.messages import parse_lines
-from swarm.queue.port import ClosedByBlock, Delivery, Gate, QueueStats, as_task, export_line, lost
+from swarm.queue.port import ClosingMixin, Delivery, Gate, QueueStats, as_task, export_line, lost
 from swarm.wire import MAX_INLINE_MANIFEST_BYTES, Hello, JobView, NewTask, TaskView, encode
 from swarm.worker.leasing.lease_table import MAX_HELD
 from swarm.worker.leasing.reports import STALE
 
-__all__ = ["DoorQueue", "open_door_queue"]
+__all__ = ["ApiQueue", "open_api_queue"]
 
 TIMEOUT_S: Final = 30.0
 #: Error codes that mean the delivery was lost. Any other error is raised.
@@ -57,7 +57,7 @@ class _Consumer:
     must expire unless it is extended, and ``ack`` must return the root's decision.
     """
 
-    def __init__(self, http: DoorHttp, address: Address, hello: Hello) -> None:
+    def __init__(self, http: ApiHttp, address: Address, hello: Hello) -> None:
         self._address: Final = address
         self._hello: Final = hello
         self._http: Final = http
@@ -126,15 +126,15 @@ class _Consumer:
                 del self._leases[delivery.id]
         return response if isinstance(response, Refusal) else None
 
-    def _poll(self, *, want: int = 0, renew: TaskId | None = None) -> TurnAnswer:
+    def _poll(self, *, want: int = 0, renew: TaskId | None = None) -> PollResponse:
         """Poll the root, listing every held lease so that the root leaves them in place."""
         self._poll_number += 1
         held = tuple(Held(task=task, fence=lease.fence, renew=task == renew) for task, lease in self._leases.items())
-        request = Turn(boot=self._boot, n=self._poll_number, free=want, want=want, held=held, hello=self._hello)
+        request = PollRequest(boot=self._boot, n=self._poll_number, free=want, want=want, held=held, hello=self._hello)
         body = self._post("/v1/turns", encode(request))
         if isinstance(body, Refusal):
-            return TurnAnswer(n=self._poll_number)
-        response = data_of(body, TurnAnswer)
+            return PollResponse(n=self._poll_number)
+        response = decode_data(body, PollResponse)
         for task, lease in list(self._leases.items()):
             if lease.fence in response.lost or task in response.cancelled:
                 del self._leases[task]
@@ -149,16 +149,16 @@ class _Consumer:
         """
         try:
             return self._http.send("POST", path, body=body)
-        except DoorRefused as exc:
-            if exc.code == NOT_A_DOOR:
-                raise DoorUnreachable(self._http.url, str(exc)) from exc
+        except ApiError as exc:
+            if exc.code == NOT_A_ROOT:
+                raise ApiUnreachable(self._http.url, str(exc)) from exc
             if exc.code not in _LOST:
                 raise
             return Refusal(RefusalCode(exc.code), str(exc))
 
 
-class DoorQueue(ClosedByBlock):
-    """A ``Queue`` backed by a root. Create one with ``open_door_queue``.
+class ApiQueue(ClosingMixin):
+    """A ``Queue`` backed by a root. Create one with ``open_api_queue``.
 
     It holds its connections, and the lock on the worker directory, until it is closed.
     """
@@ -294,9 +294,9 @@ def _to_new_task(view: TaskView) -> NewTask:
     )
 
 
-def open_door_queue(
+def open_api_queue(
     location: str, *, key: str | None, worker: Path | None, kinds: Sequence[str], name: str | None = None
-) -> DoorQueue:
+) -> ApiQueue:
     """Open a queue backed by a root.
 
     Enrolment runs its own trio loop, so do not call this from a thread that is running one.
@@ -314,7 +314,7 @@ def open_door_queue(
         DoorRefused: the swarm does not admit this worker.
         MalformedInput: the location is not a valid URL or join link.
     """
-    write_unless_done("warning")
+    configure_fallback("warning")
     link = parse_join_link(location)
     if key is None and worker is None:
         raise ConfigurationError(
@@ -326,10 +326,10 @@ def open_door_queue(
             identity = resources.enter_context(open_identity(worker))
             hello = Hello(version=swarm.__version__, kinds=dict.fromkeys(kinds, "1"))
             url, api_key = trio.run(partial(_join, link, identity, hello, worker))
-            http = DoorHttp(url, api_key, timeout_s=TIMEOUT_S, proxies=False, hint=None)
+            http = ApiHttp(url, api_key, timeout_s=TIMEOUT_S, proxies=False, hint=None)
             consumer = _Consumer(http, identity.address, hello)
         client = Client(link.url, key) if key is not None else None
-        queue = DoorQueue(client, consumer, url=link.url, name=name)
+        queue = ApiQueue(client, consumer, url=link.url, name=name)
         queue.keep(resources)
     return queue
 
@@ -338,7 +338,7 @@ async def _join(link: JoinLink, identity: Identity, hello: Hello, directory: Pat
     """Enrol if necessary, and return the root's URL and the worker's API key."""
     tls = trust_certificates()
     async with httpx.AsyncClient(verify=tls, trust_env=False, timeout=None) as http:  # noqa: S113 -- trio deadlines
-        member = DoorMember(
+        member = ApiMember(
             link,
             identity,
             hello,
@@ -348,5 +348,5 @@ async def _join(link: JoinLink, identity: Identity, hello: Hello, directory: Pat
             rng=random.Random(),  # noqa: S311 -- only used for jitter
         )
         await member.join()
-        await member.settle_key()
+        await member.ensure_valid_key()
         return member.url, member.api_key

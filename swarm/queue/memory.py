@@ -18,7 +18,7 @@ from swarm.queue.messages import parse_lines
 from swarm.queue.port import (
     MAX_DELIVERIES,
     VISIBLE_S,
-    ClosedByBlock,
+    ClosingMixin,
     Delivery,
     Gate,
     QueueStats,
@@ -55,7 +55,7 @@ class _Entry:
     visible_until: float = NEVER
 
 
-class MemoryQueue(ClosedByBlock):
+class MemoryQueue(ClosingMixin):
     """A ``Queue`` held in memory.
 
     Args:

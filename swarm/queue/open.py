@@ -56,9 +56,9 @@ def open_queue(
     if scheme == "memory":
         return MemoryQueue()
     if scheme in {"http", "https"}:
-        from swarm.queue.api_queue import open_door_queue
+        from swarm.queue.api_queue import open_api_queue
 
-        return open_door_queue(location, key=key, worker=worker, kinds=kinds)
+        return open_api_queue(location, key=key, worker=worker, kinds=kinds)
     if scheme not in {"redis", "rediss", "unix"}:
         raise ConfigurationError(
             f"unknown queue scheme {scheme[:20]!r}", hint="use memory:, redis://HOST/DB?queue=NAME or the root's URL"

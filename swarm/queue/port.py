@@ -26,7 +26,7 @@ from swarm.wire import NewTask, encode
 __all__ = [
     "MAX_DELIVERIES",
     "VISIBLE_S",
-    "ClosedByBlock",
+    "ClosingMixin",
     "Delivery",
     "Gate",
     "Queue",
@@ -88,7 +88,7 @@ class Queue(Protocol):
     """A task queue with at-least-once delivery.
 
     After ``close``, all other methods raise ``QueueClosed``. If the server does not respond, they raise
-    ``QueueUnreachable`` or ``DoorUnreachable``. A queue never falls back to another backend.
+    ``QueueUnreachable`` or ``ApiUnreachable``. A queue never falls back to another backend.
     """
 
     def push(self, task: NewTask | str, *, task_id: TaskId | None = None) -> TaskId:
@@ -173,7 +173,7 @@ class Queue(Protocol):
         """Close the queue."""
 
 
-class ClosedByBlock(abc.ABC):
+class ClosingMixin(abc.ABC):
     """A mixin that calls ``close`` at the end of a ``with`` block."""
 
     @abc.abstractmethod
@@ -241,7 +241,7 @@ class Gate:
         if self._closed.is_set():
             raise QueueClosed(f"the queue {self._name} was closed")
 
-    def until(self, look: Callable[[], T | None], wait_s: float) -> T | None:
+    def until(self, poll: Callable[[], T | None], wait_s: float) -> T | None:
         """Poll at least once, until there is a result or ``wait_s`` has passed.
 
         Raises:
@@ -251,7 +251,7 @@ class Gate:
         delays = backoff(POLL_DELAY_S, MAX_POLL_DELAY_S)
         while True:
             self.check()
-            result = look()
+            result = poll()
             remaining_s = deadline - self._clock()
             if result is not None or remaining_s <= 0:
                 return result

@@ -20,13 +20,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
-from swarm.queue.port import ClosedByBlock
-from swarm.queue.redis_link import CallsInTime, RedisUrl, connect, faults_of, read_redis_url
+from swarm.queue.port import ClosingMixin
+from swarm.queue.redis_link import RedisUrl, TimeoutExecutor, connect, read_redis_url, translate_errors
 
 if TYPE_CHECKING:
     from redis.commands.core import Script
 
-__all__ = ["DEFAULT_PREFIX", "Ask", "Given", "RedisPace", "open_pace"]
+__all__ = ["DEFAULT_PREFIX", "RedisRateLimiter", "TokenGrant", "TokenRequest", "open_rate_limiter"]
 
 DEFAULT_PREFIX: Final = "swarm:pace"
 #: The query parameters allowed in the URL.
@@ -65,7 +65,7 @@ return replies
 
 
 @attrs.frozen(kw_only=True)
-class Ask:
+class TokenRequest:
     """A request for tokens from one host's bucket.
 
     Args:
@@ -82,7 +82,7 @@ class Ask:
 
 
 @attrs.frozen(kw_only=True)
-class Given:
+class TokenGrant:
     """The result of a token request.
 
     Args:
@@ -96,7 +96,7 @@ class Given:
     at: float
 
 
-class RedisPace(ClosedByBlock):
+class RedisRateLimiter(ClosingMixin):
     """A per-host rate limiter backed by Redis. Use it as a context manager, or call ``close``.
 
     Args:
@@ -109,7 +109,7 @@ class RedisPace(ClosedByBlock):
         self.where: Final = where
         self._prefix: Final = prefix
         self._redis: Final = connect(where, timeout_s=timeout_s)
-        self._calls: Final = CallsInTime(self._redis, where, limit_s=timeout_s, at_once=MAX_CONCURRENT_CALLS)
+        self._calls: Final = TimeoutExecutor(self._redis, where, limit_s=timeout_s, at_once=MAX_CONCURRENT_CALLS)
         self._script: Final[Script] = self._redis.register_script(_TAKE)
 
     def close(self) -> None:
@@ -118,25 +118,25 @@ class RedisPace(ClosedByBlock):
 
     def check(self) -> None:
         """Raise ``QueueUnreachable`` if Redis does not respond or rejects the credentials."""
-        with faults_of(self.where):
+        with translate_errors(self.where):
             self._calls.run(self._redis.ping)
 
-    def take(self, asks: Sequence[Ask]) -> list[Given]:
+    def take(self, requests: Sequence[TokenRequest]) -> list[TokenGrant]:
         """Take the available tokens for several hosts in one round trip, without waiting.
 
         Raises:
             QueueUnreachable: Redis sent no valid response. The tokens may or may not have been taken.
             ClosedError: the limiter is closed.
         """
-        if not asks:
+        if not requests:
             return []
         arguments: list[Any] = []
-        for request in asks:
+        for request in requests:
             arguments += [request.wanted, repr(float(request.rate_per_s)), repr(float(max(1.0, request.burst)))]
-        with faults_of(self.where):
-            keys = [f"{self._prefix}:{request.host}" for request in asks]
+        with translate_errors(self.where):
+            keys = [f"{self._prefix}:{request.host}" for request in requests]
             replies = self._calls.run(lambda: self._script(keys=keys, args=arguments))
-            return [_parse_reply(request, *reply) for request, reply in zip(asks, replies, strict=True)]
+            return [_parse_reply(request, *reply) for request, reply in zip(requests, replies, strict=True)]
 
     def wait(
         self,
@@ -159,15 +159,15 @@ class RedisPace(ClosedByBlock):
             ClosedError: the limiter was closed before or during the call.
         """
         while True:
-            (grant,) = self.take([Ask(host=host, wanted=1, rate_per_s=rate_per_s, burst=burst)])
+            (grant,) = self.take([TokenRequest(host=host, wanted=1, rate_per_s=rate_per_s, burst=burst)])
             if grant.taken:
                 return
             sleep((1.0 - grant.left) / rate_per_s)
 
 
-def _parse_reply(request: Ask, taken: Any, left: Any, at: Any) -> Given:
+def _parse_reply(request: TokenRequest, taken: Any, left: Any, at: Any) -> TokenGrant:
     """Parse the script's reply for one bucket. Raise ``ValueError`` if the numbers are impossible."""
-    grant = Given(taken=int(taken), left=float(left), at=float(at))
+    grant = TokenGrant(taken=int(taken), left=float(left), at=float(at))
     if not (
         0 <= grant.taken <= request.wanted and 0.0 <= grant.left <= max(1.0, request.burst) + 1e-6 and grant.at >= 0.0
     ):
@@ -175,7 +175,7 @@ def _parse_reply(request: Ask, taken: Any, left: Any, at: Any) -> Given:
     return grant
 
 
-def open_pace(location: str, *, timeout_s: float = TIMEOUT_S) -> RedisPace:
+def open_rate_limiter(location: str, *, timeout_s: float = TIMEOUT_S) -> RedisRateLimiter:
     """Open a shared rate limiter and check the connection.
 
     Args:
@@ -187,7 +187,7 @@ def open_pace(location: str, *, timeout_s: float = TIMEOUT_S) -> RedisPace:
         QueueUnreachable: Redis did not respond.
     """
     where = read_redis_url(location, known=OPTIONS)
-    limiter = RedisPace(where, prefix=where.options.get("prefix") or DEFAULT_PREFIX, timeout_s=timeout_s)
+    limiter = RedisRateLimiter(where, prefix=where.options.get("prefix") or DEFAULT_PREFIX, timeout_s=timeout_s)
     try:
         limiter.check()
     except BaseException:

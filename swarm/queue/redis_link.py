@@ -21,7 +21,7 @@ from swarm.settings import nearest
 if TYPE_CHECKING:
     from redis import Redis
 
-__all__ = ["CallsInTime", "RedisUrl", "connect", "faults_of", "read_redis_url"]
+__all__ = ["RedisUrl", "TimeoutExecutor", "connect", "read_redis_url", "translate_errors"]
 
 SCHEMES: Final = frozenset({"redis", "rediss", "unix"})
 #: A round trip takes 0.1 ms locally, and 0.2 s across a continent.
@@ -104,7 +104,7 @@ def connect(where: RedisUrl, *, timeout_s: float = TIMEOUT_S) -> Redis:
     return client
 
 
-class CallsInTime:
+class TimeoutExecutor:
     """A thread pool that enforces a total timeout on Redis calls.
 
     Socket timeouts restart with every byte and do not cover DNS lookups, so each call runs in another thread. On a
@@ -157,7 +157,7 @@ class CallsInTime:
 
 
 @contextlib.contextmanager
-def faults_of(where: RedisUrl) -> Iterator[None]:
+def translate_errors(where: RedisUrl) -> Iterator[None]:
     """Translate redis-py's exceptions into this project's.
 
     Raises:

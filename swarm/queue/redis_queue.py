@@ -27,7 +27,7 @@ from swarm.queue.messages import DEFAULT_KIND, parse_lines, parse_message
 from swarm.queue.port import (
     MAX_DELIVERIES,
     VISIBLE_S,
-    ClosedByBlock,
+    ClosingMixin,
     Delivery,
     Gate,
     QueueStats,
@@ -36,7 +36,7 @@ from swarm.queue.port import (
     lost,
     new_id,
 )
-from swarm.queue.redis_link import CallsInTime, RedisUrl, connect, faults_of
+from swarm.queue.redis_link import RedisUrl, TimeoutExecutor, connect, translate_errors
 from swarm.wire import NewTask, encode
 
 if TYPE_CHECKING:
@@ -90,7 +90,7 @@ class DeadLetter:
     at: float
 
 
-class RedisQueue(ClosedByBlock):
+class RedisQueue(ClosingMixin):
     """A ``Queue`` backed by Redis. Use it as a context manager, or call ``close``.
 
     Args:
@@ -126,7 +126,7 @@ class RedisQueue(ClosedByBlock):
         self._common_args: Final = (max_deliveries, int(visible_s * 1000))
         self._keys: Final = [name, *(f"{{{name}}}:{key}" for key in redis_scripts.KEYS)]
         self._redis: Final = connect(where)
-        self._calls: Final = CallsInTime(self._redis, where, limit_s=call_s, at_once=MAX_CONCURRENT_CALLS)
+        self._calls: Final = TimeoutExecutor(self._redis, where, limit_s=call_s, at_once=MAX_CONCURRENT_CALLS)
         self._gate: Final = Gate(f"{name} at {where.shown}", release=self._calls.close)
         self._scripts: Final[dict[str, Script]] = {}
         #: The number of tasks with corrupt metadata reported to this consumer. They have become dead letters.
@@ -140,7 +140,7 @@ class RedisQueue(ClosedByBlock):
         self._run(redis_scripts.STATS)
 
     def _run(self, script: str, *arguments: Any) -> Any:
-        with self._gate.call(), faults_of(self.where):
+        with self._gate.call(), translate_errors(self.where):
             registered = self._scripts.get(script)
             if registered is None:
                 registered = self._scripts[script] = self._redis.register_script(script)
@@ -163,7 +163,7 @@ class RedisQueue(ClosedByBlock):
         for task_id, task in tasks:
             dedupe = ("", 0) if task.dedupe is None else (task.dedupe.key, int(task.dedupe.ttl_s * 1000))
             arguments += [task_id, encode(task), 9 - task.priority, *dedupe]
-        with faults_of(self.where):
+        with translate_errors(self.where):
             return [stored_id.decode() for stored_id in self._run(redis_scripts.PUSH, *arguments)]
 
     # Pop
@@ -189,10 +189,10 @@ class RedisQueue(ClosedByBlock):
                 token=raw[0].token,
             )
 
-    def take_raw(self, most: int) -> list[RawDelivery]:
+    def take_raw(self, limit: int) -> list[RawDelivery]:
         """Pop a batch of messages without parsing them or waiting."""
-        reply = self._run(redis_scripts.POP, most, uuid.uuid4().hex, self._front)
-        with faults_of(self.where):
+        reply = self._run(redis_scripts.POP, limit, uuid.uuid4().hex, self._front)
+        with translate_errors(self.where):
             damaged, taken = reply
             if int(damaged) > 0:
                 log.error("messages_damaged", queue=self.name, messages=int(damaged), reason=DAMAGED)
@@ -234,7 +234,7 @@ class RedisQueue(ClosedByBlock):
         return self._settle(redis_scripts.EXTEND, delivery)
 
     def _settle(self, script: str, delivery: Delivery | RawDelivery, *arguments: str) -> Refusal | None:
-        with faults_of(self.where):
+        with translate_errors(self.where):
             (settled,) = self._run(script, *arguments, delivery.id, delivery.token)
         return None if settled else lost(delivery.id)
 
@@ -248,20 +248,20 @@ class RedisQueue(ClosedByBlock):
 
     def stats(self) -> QueueStats:
         """Return the task counts. Messages in the inbox count as pending."""
-        with faults_of(self.where):
+        with translate_errors(self.where):
             arrived, fresh, retrying, in_flight, dead, done = map(int, self._run(redis_scripts.STATS))
         return QueueStats(pending=arrived + fresh + retrying, in_flight=in_flight, done=done, dead=dead)
 
-    def dead(self, most: int = 100) -> list[DeadLetter]:
+    def dead(self, limit: int = 100) -> list[DeadLetter]:
         """Return the newest dead letters."""
-        with self._gate.call(), faults_of(self.where):
-            rows: Any = self._calls.run(lambda: self._redis.lrange(self._key("dead"), 0, most - 1))
+        with self._gate.call(), translate_errors(self.where):
+            rows: Any = self._calls.run(lambda: self._redis.lrange(self._key("dead"), 0, limit - 1))
         return [_parse_dead_letter(row) for row in rows]
 
-    def revive(self, most: int = 100) -> int:
+    def revive(self, limit: int = 100) -> int:
         """Requeue the oldest dead letters, and return the number requeued."""
-        with faults_of(self.where):
-            return int(self._run(redis_scripts.REVIVE, most))
+        with translate_errors(self.where):
+            return int(self._run(redis_scripts.REVIVE, limit))
 
     def _key(self, name: str) -> str:
         return f"{{{self.name}}}:{name}"
@@ -273,17 +273,17 @@ class RedisQueue(ClosedByBlock):
 
     def _export(self) -> Iterator[bytes]:
         for bucket in ("fresh", "retry"):
-            with self._gate.call(), faults_of(self.where):
+            with self._gate.call(), translate_errors(self.where):
                 ids: Any = self._calls.run(partial(self._redis.zrange, self._key(bucket), 0, -1))
             for page in _batches(ids):
-                with self._gate.call(), faults_of(self.where):
+                with self._gate.call(), translate_errors(self.where):
                     messages: Any = self._calls.run(partial(self._redis.hmget, self._key("tasks"), page))
                 yield from _export_lines(zip(page, messages, strict=True), self.kind)
         yield from _export_lines(((None, message) for message in self._inbox()), self.kind)
 
     def _inbox(self) -> Sequence[bytes]:
         """Return the unprocessed messages from other programs, in delivery order."""
-        with self._gate.call(), faults_of(self.where):
+        with self._gate.call(), translate_errors(self.where):
             key_type: Any = self._calls.run(lambda: self._redis.type(self.name))
             messages: Any = []
             if key_type == b"list":

@@ -39,7 +39,7 @@ ABANDONED_AFTER_S: Final = 3600.0
 #: Minimum interval between recounts at the size limit. Another process may have deleted blocks.
 REMEASURE_AFTER_S: Final = 60.0
 #: Errors for a full disk, an exceeded quota and a file size limit.
-FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
+DISK_FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 #: Blocks up to this size go into SQLite. For larger ones, a separate file is about as fast.
 SMALL_BYTES: Final = 256 * 1024
 SMALL_FILE: Final = "small.sqlite"
@@ -48,7 +48,7 @@ MAX_READ_BYTES: Final = 1024 * 1024 * 1024
 
 
 @attrs.frozen(kw_only=True)
-class Room:
+class Capacity:
     """The total and free space available for blocks."""
 
     size_bytes: int
@@ -113,7 +113,7 @@ class BlockStore:
                 try:
                     self._write_atomically(path, data)
                 except OSError as exc:
-                    if exc.errno in FULL:
+                    if exc.errno in DISK_FULL_ERRNOS:
                         raise StoreFull(str(self._directory)) from exc
                     raise
 
@@ -210,13 +210,13 @@ class BlockStore:
         with self._changed:
             return self._count()
 
-    def room(self) -> Room:
+    def capacity(self) -> Capacity:
         """Return the capacity, taking both the size limit and the free disk space into account."""
         disk = shutil.disk_usage(self._directory)
         if self._max_bytes is None:
-            return Room(size_bytes=disk.total, free_bytes=disk.free)
+            return Capacity(size_bytes=disk.total, free_bytes=disk.free)
         left_bytes = max(0, self._max_bytes - self.total_bytes())
-        return Room(size_bytes=self._max_bytes, free_bytes=min(left_bytes, disk.free))
+        return Capacity(size_bytes=self._max_bytes, free_bytes=min(left_bytes, disk.free))
 
     def collect(self, keep: Iterable[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
         """Delete unreferenced blocks, and return their count and total bytes.
@@ -309,7 +309,7 @@ class BlockStore:
             if walk.needs_bytes:
                 walk.feed(self.get(next_cid))
             else:
-                walk.found(size_bytes)
+                walk.feed_size(size_bytes)
 
     # ── the disk ──────────────────────────────────────────────────────────────────────────────────────────────────
 

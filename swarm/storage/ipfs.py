@@ -38,9 +38,9 @@ CODEC_NAMES: Final = {Codec.RAW: "raw", Codec.DAG_PB: "dag-pb"}
 #: Upload chunk size. The default of 4 KiB reduces throughput by a third.
 CHUNK_BYTES: Final = 256 * 1024
 #: Statuses for an unknown or forbidden command.
-NO_SUCH_CALL: Final = frozenset({403, 404, 405})
+UNSUPPORTED_STATUSES: Final = frozenset({403, 404, 405})
 #: The status returned by a root that requires a multipart body.
-NO_FORM: Final = 400
+MULTIPART_REQUIRED: Final = 400
 
 
 class IpfsUploader:
@@ -52,13 +52,13 @@ class IpfsUploader:
         multiaddr: The endpoint, such as ``/dns4/root.example/tcp/443/https``.
         api_key: A bearer token, or None if the endpoint needs none.
         timeout_s: The timeout per network operation.
-        is_door: True if the endpoint is a root, which accepts CAR bodies without multipart encoding.
+        is_root: True if the endpoint is a root, which accepts CAR bodies without multipart encoding.
 
     Raises:
         ConfigurationError: The multiaddr is invalid.
     """
 
-    def __init__(self, multiaddr: str, *, api_key: str | None, timeout_s: float = 30.0, is_door: bool = False) -> None:
+    def __init__(self, multiaddr: str, *, api_key: str | None, timeout_s: float = 30.0, is_root: bool = False) -> None:
         import ipfshttpclient
 
         self.address = multiaddr
@@ -66,7 +66,7 @@ class IpfsUploader:
         #: Roots before 0.2 have no ``dag/import``, and a Kubo operator may forbid it.
         self._supports_import = True
         #: Kubo and older roots require a multipart body.
-        self._use_multipart = not is_door
+        self._use_multipart = not is_root
         # Build the multipart body by hand. ``dag.imprt`` uses a new boundary per request and adds a file name, which
         # takes aiohttp 2 ms to parse.
         self._boundary = secrets.token_hex(16)
@@ -131,9 +131,9 @@ class IpfsUploader:
                 )
             except ipfshttpclient.exceptions.StatusError as exc:
                 status = getattr(getattr(exc.original, "response", None), "status_code", None)
-                if status in NO_SUCH_CALL:
+                if status in UNSUPPORTED_STATUSES:
                     return False
-                if status != NO_FORM or self._use_multipart:
+                if status != MULTIPART_REQUIRED or self._use_multipart:
                     raise
                 self._use_multipart = True
                 return self._import(blocks)

@@ -31,9 +31,9 @@ PAGE_BYTES: Final = 16 * 1024
 #: Long enough for another process to finish garbage collection.
 BUSY_TIMEOUT_S: Final = 30.0
 #: Rows per query in a full scan.
-ROWS_AT_ONCE: Final = 1_000
+SCAN_ROWS: Final = 1_000
 
-MEND: Final = (
+REPAIR_HINT: Final = (
     "restore the file from a backup, or stop the process and move the file away; a root then recovers the "
     "blocks that workers still have"
 )
@@ -89,7 +89,7 @@ class SmallBlocks:
             self._stamp_writer = _connect(path, synchronous="NORMAL") if sync else self._writer
             self._reader = _connect(path, synchronous="NORMAL")
         except sqlite3.Error as exc:
-            raise ConfigurationError(f"cannot use the block database {path}: {exc}", hint=MEND) from exc
+            raise ConfigurationError(f"cannot use the block database {path}: {exc}", hint=REPAIR_HINT) from exc
         self._write_lock = threading.Lock()
         self._read_lock = threading.Lock()
 
@@ -135,7 +135,7 @@ class SmallBlocks:
         """Yield all CIDs, oldest first. Blocks added or deleted concurrently may be omitted."""
         after = 0
         try:
-            while rows := self._read(_NEXT, after, ROWS_AT_ONCE):
+            while rows := self._read(_NEXT, after, SCAN_ROWS):
                 after = rows[-1][0]
                 yield from (cid for _, cid in rows)
         except sqlite3.DatabaseError as exc:
@@ -162,7 +162,7 @@ class SmallBlocks:
             if len(cids) > 1:
                 return [row for cid in cids for row in self._read_rows(statement, [cid])]
             self.damaged.add(cids[0])
-            log.warning("block_damaged", cid=cids[0], file=str(self._path), reason=str(exc), todo=MEND)
+            log.warning("block_damaged", cid=cids[0], file=str(self._path), reason=str(exc), todo=REPAIR_HINT)
             return []
 
     def _read(self, statement: str, *values: object) -> list[Any]:
@@ -180,7 +180,7 @@ class SmallBlocks:
             raise self._corruption_error(exc) from exc
 
     def _corruption_error(self, exc: sqlite3.DatabaseError) -> ConfigurationError:
-        return ConfigurationError(f"the block database {self._path} is damaged: {exc}", hint=MEND)
+        return ConfigurationError(f"the block database {self._path} is damaged: {exc}", hint=REPAIR_HINT)
 
 
 def _is_corruption(exc: sqlite3.DatabaseError) -> bool:

@@ -10,10 +10,10 @@ from typing import Any, Literal
 
 from swarm.errors import StoreFull
 
-__all__ = ["Written", "open_file", "write"]
+__all__ = ["Statement", "open_file", "write"]
 
 #: A statement and the parameter rows to execute it with.
-Written = tuple[str, Sequence[tuple[Any, ...]]]
+Statement = tuple[str, Sequence[tuple[Any, ...]]]
 
 
 def connect(
@@ -47,7 +47,7 @@ def connect(
 
 
 def open_file(
-    path: Path, *, schema: str, version: int, synchronous: Literal["NORMAL", "FULL"], fold: bool = True
+    path: Path, *, schema: str, version: int, synchronous: Literal["NORMAL", "FULL"], autocheckpoint: bool = True
 ) -> sqlite3.Connection:
     """Open a WAL database with ``connect``, creating it with owner-only permissions.
 
@@ -55,17 +55,18 @@ def open_file(
         path: The database file. Symbolic links are rejected.
         schema: See ``connect``.
         version: See ``connect``.
-        synchronous: ``FULL`` if commits must survive power loss, ``NORMAL`` if surviving a process crash is enough.
-        fold: Let SQLite checkpoint the WAL automatically, which delays an occasional commit.
+        synchronous: ``DISK_FULL_ERRNOS`` if commits must survive power loss, ``NORMAL`` if surviving a process crash is
+            enough.
+        autocheckpoint: Let SQLite checkpoint the WAL automatically, which delays an occasional commit.
     """
     os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600))
     pragmas = ["journal_mode=WAL", f"synchronous={synchronous}"]
-    if not fold:
+    if not autocheckpoint:
         pragmas.append("wal_autocheckpoint=0")
     return connect(path, schema=schema, version=version, pragmas=pragmas)
 
 
-def write(connection: sqlite3.Connection, path: Path, batch: Iterable[Written]) -> None:
+def write(connection: sqlite3.Connection, path: Path, batch: Iterable[Statement]) -> None:
     """Write a batch in one blocking transaction.
 
     Raises:

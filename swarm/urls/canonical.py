@@ -17,7 +17,7 @@ import idna
 
 from swarm.errors import MalformedInput
 
-__all__ = ["MAX_URL_CHARACTERS", "canonical", "host_of", "is_same", "is_this_machine", "joined", "with_scheme"]
+__all__ = ["MAX_URL_CHARACTERS", "canonical", "host_of", "is_same", "is_this_machine", "join_url", "with_scheme"]
 
 #: The length limit of ``swarm.wire.Url``.
 MAX_URL_CHARACTERS: Final = 4096
@@ -89,7 +89,7 @@ def canonical(url: str) -> str:
     return text
 
 
-def joined(base: str, reference: str) -> str:
+def join_url(base: str, reference: str) -> str:
     """Resolve a link or redirect against ``base`` according to the WHATWG URL Standard.
 
     Credentials are removed, because browsers send them only after an authentication challenge.

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Any, Final, TextIO
 
 from swarm.errors import ConfigurationError
-from swarm.urls.lists import SAMPLE_LINES, Fault, Listed, Unlisted, UrlList, urls_in_row
+from swarm.urls.lists import SAMPLE_LINES, InvalidLine, ListedUrl, SkippedRow, UrlList, urls_in_row
 from swarm.urls.tables import Table, find_url_column
 
 __all__: list[str] = []
@@ -74,7 +74,7 @@ def _reject_envelope(row: dict[str, Any]) -> None:
             raise ConfigurationError(f"the JSON is a single object with URLs nested under {key[:80]!r}", hint=hint)
 
 
-def _read_entries(file: TextIO, table: Table | None) -> Iterator[Listed | Fault | Unlisted]:
+def _read_entries(file: TextIO, table: Table | None) -> Iterator[ListedUrl | InvalidLine | SkippedRow]:
     for line, record in _Records(file):
         row = _as_row(record)
         urls = row.pop(table.names[table.url], None) if table and row else record

@@ -1,7 +1,7 @@
 """Parsing of user-supplied URL lists: one URL per line, or a table with a URL column. No I/O.
 
 Quotes, brackets, commas and comments around a URL are removed, and a line may contain several URLs. Ambiguous input is
-never resolved silently: it yields a ``Fault``, or a ``Listed`` that records the assumption.
+never resolved silently: it yields a ``InvalidLine``, or a ``ListedUrl`` that records the assumption.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from swarm.errors import MalformedInput
 from swarm.urls.canonical import canonical, with_scheme
 from swarm.urls.plain_text import UNREADABLE
 from swarm.urls.tables import (
-    BEGINS,
     HOST_FIRST,
     INVISIBLE,
+    URL_START,
     Table,
     commas_in_urls,
     find_table,
@@ -32,13 +32,13 @@ __all__ = [
     "NO_SCHEME",
     "SPACES",
     "WORDS",
-    "Assumed",
-    "Fault",
-    "Listed",
-    "Unlisted",
+    "Assumption",
+    "InvalidLine",
+    "ListedUrl",
+    "SkippedRow",
     "UrlList",
-    "meant_url",
     "read_list",
+    "suggest_url",
 ]
 
 #: The number of lines used to detect the format.
@@ -77,19 +77,19 @@ CONCATENATED_URL: Final = re.compile(r"(?<=[\w)])(?<!%[0-9A-F][0-9A-F])https?://
 
 
 @attrs.frozen(kw_only=True)
-class Assumed:
+class Assumption:
     """An assumption made to interpret an irregular URL."""
 
     what: str
 
 
-NO_SCHEME: Final = Assumed(what="without a scheme")
-SPACES: Final = Assumed(what="containing spaces")
-WORDS: Final = Assumed(what="with trailing text that was ignored")
+NO_SCHEME: Final = Assumption(what="without a scheme")
+SPACES: Final = Assumption(what="containing spaces")
+WORDS: Final = Assumption(what="with trailing text that was ignored")
 
 
 @attrs.frozen(kw_only=True)
-class Listed:
+class ListedUrl:
     """A URL read from a list.
 
     Args:
@@ -102,11 +102,11 @@ class Listed:
     line: int
     url: str
     columns: dict[str, str] = attrs.field(factory=dict)
-    assumed: Assumed | None = None
+    assumed: Assumption | None = None
 
 
 @attrs.frozen(kw_only=True)
-class Fault:
+class InvalidLine:
     """An invalid or ambiguous line."""
 
     line: int
@@ -116,7 +116,7 @@ class Fault:
 
 
 @attrs.frozen(kw_only=True)
-class Unlisted:
+class SkippedRow:
     """A table row that has data but no URL, or is commented out."""
 
     line: int
@@ -135,7 +135,7 @@ class UrlList:
 
     table: Table | None
     has_commas: bool = False
-    entries: Iterator[Listed | Fault | Unlisted]
+    entries: Iterator[ListedUrl | InvalidLine | SkippedRow]
 
 
 def read_list(lines: Iterable[str], *, url_column: str | None = None, delimiter: str | None = None) -> UrlList:
@@ -161,7 +161,7 @@ def read_list(lines: Iterable[str], *, url_column: str | None = None, delimiter:
 # ── plain lists  ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _read_lines(lines: Iterator[tuple[int, str]]) -> Iterator[Listed | Fault | Unlisted]:
+def _read_lines(lines: Iterator[tuple[int, str]]) -> Iterator[ListedUrl | InvalidLine | SkippedRow]:
     has_started = False
     for number, line in lines:
         text = line.strip()
@@ -174,7 +174,7 @@ def _read_lines(lines: Iterator[tuple[int, str]]) -> Iterator[Listed | Fault | U
         yield from urls_in(text, number, {})
 
 
-def urls_in(text: str, line: int, columns: dict[str, str]) -> Iterator[Listed | Fault]:
+def urls_in(text: str, line: int, columns: dict[str, str]) -> Iterator[ListedUrl | InvalidLine]:
     """Yield the URLs in a line or cell, usually one."""
     if BARE_URL.fullmatch(text) and text.find("://", 8) < 0:
         yield _build_entry(text, text, line, columns)
@@ -185,7 +185,7 @@ def urls_in(text: str, line: int, columns: dict[str, str]) -> Iterator[Listed | 
     text = BULLET.sub("", COMMENT.sub("", text), count=1)
     pieces = URL_SEPARATOR.split(text)
     if len(pieces) > 1 and _may_be_single_url(text):
-        yield Fault(
+        yield InvalidLine(
             line=line,
             text=text,
             why="cannot tell if this is one URL or several",
@@ -193,10 +193,10 @@ def urls_in(text: str, line: int, columns: dict[str, str]) -> Iterator[Listed | 
         )
         return
     for piece in pieces:
-        candidate = TRAILING_TEXT.sub("", piece.strip()) if BEGINS.match(piece.strip()) else piece
+        candidate = TRAILING_TEXT.sub("", piece.strip()) if URL_START.match(piece.strip()) else piece
         if bare := _unwrap(candidate):
             entry = _parse_entry(bare, text, line, columns)
-            if candidate != piece.strip() and isinstance(entry, Listed):
+            if candidate != piece.strip() and isinstance(entry, ListedUrl):
                 entry = attrs.evolve(entry, assumed=WORDS)
             yield entry
 
@@ -204,7 +204,7 @@ def urls_in(text: str, line: int, columns: dict[str, str]) -> Iterator[Listed | 
 def _may_be_single_url(text: str) -> bool:
     """Return whether the commas may separate query values, as in ``?urls=https://a,https://b``."""
     query = text.partition("?")[2]
-    first = BEGINS.search(query)
+    first = URL_START.search(query)
     return (
         first is not None
         and query[: first.start()].endswith("=")
@@ -229,27 +229,27 @@ def _clean(text: str) -> str:
     return _unwrap(INVISIBLE.sub("", text))
 
 
-def _parse_entry(url: str, text: str, line: int, columns: dict[str, str]) -> Listed | Fault:
+def _parse_entry(url: str, text: str, line: int, columns: dict[str, str]) -> ListedUrl | InvalidLine:
     assumed = None
-    if not BEGINS.match(url) or url[:4].lower() == "www.":
+    if not URL_START.match(url) or url[:4].lower() == "www.":
         if not HOST_FIRST.fullmatch(url) or re.search(r"\s", url):
-            suggestion = meant_url(url)
+            suggestion = suggest_url(url)
             hint = f"did you mean {suggestion}?" if suggestion else "start a line with # to skip it"
             if text.startswith(("{", "[{", '["', "```json")):
                 hint = "a JSON list cannot have comments or a code fence around it"
-            return Fault(line=line, text=text, why="not an absolute URL (https://host/path)", hint=hint)
+            return InvalidLine(line=line, text=text, why="not an absolute URL (https://host/path)", hint=hint)
         if is_file_name(url):
             hint = f"use the full URL, such as https://example.com/{url[:200]}"
-            return Fault(line=line, text=text, why="this is a file name, not a host name", hint=hint)
+            return InvalidLine(line=line, text=text, why="this is a file name, not a host name", hint=hint)
         url, assumed = f"https://{url}", NO_SCHEME
     elif any(map(str.isspace, url)):
         assumed = SPACES
     if UNREADABLE in url:
-        return Fault(line=line, text=text, why="some characters cannot be decoded", hint="set --encoding NAME")
+        return InvalidLine(line=line, text=text, why="some characters cannot be decoded", hint="set --encoding NAME")
     if TWO_SCHEMES.match(url):
-        return Fault(line=line, text=text, why="the scheme is repeated")
+        return InvalidLine(line=line, text=text, why="the scheme is repeated")
     if second := CONCATENATED_URL.search(url):
-        return Fault(
+        return InvalidLine(
             line=line,
             text=text,
             why="two URLs without a line break between them",
@@ -258,7 +258,7 @@ def _parse_entry(url: str, text: str, line: int, columns: dict[str, str]) -> Lis
     return _build_entry(url, text, line, columns, assumed)
 
 
-def meant_url(text: str) -> str | None:
+def suggest_url(text: str) -> str | None:
     """Return the intended URL for a typo or a Markdown link, or None if there is no obvious one."""
     if link := MARKDOWN_LINK.search(text):
         return link.group(1)
@@ -274,18 +274,18 @@ def meant_url(text: str) -> str | None:
 
 
 def _build_entry(
-    url: str, text: str, line: int, columns: dict[str, str], assumed: Assumed | None = None
-) -> Listed | Fault:
+    url: str, text: str, line: int, columns: dict[str, str], assumed: Assumption | None = None
+) -> ListedUrl | InvalidLine:
     try:
-        return Listed(line=line, url=canonical(url), columns=columns, assumed=assumed)
+        return ListedUrl(line=line, url=canonical(url), columns=columns, assumed=assumed)
     except MalformedInput as exc:
-        return Fault(line=line, text=text, why=str(exc))
+        return InvalidLine(line=line, text=text, why=str(exc))
 
 
 # ── tables  ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _read_rows(lines: Iterator[tuple[int, str]], table: Table) -> Iterator[Listed | Fault | Unlisted]:
+def _read_rows(lines: Iterator[tuple[int, str]], table: Table) -> Iterator[ListedUrl | InvalidLine | SkippedRow]:
     data_lines = (line for number, line in lines if number >= table.first_line)
     reader = csv.reader(data_lines, delimiter=table.delimiter, skipinitialspace=table.spaced, strict=True)
     width = len(table.names)
@@ -297,13 +297,13 @@ def _read_rows(lines: Iterator[tuple[int, str]], table: Table) -> Iterator[Liste
         except StopIteration:
             return
         except csv.Error as exc:
-            yield Fault(line=line, text="", why=f"invalid quoting ({exc})", hint='inside quotes, write " as ""')
+            yield InvalidLine(line=line, text="", why=f"invalid quoting ({exc})", hint='inside quotes, write " as ""')
             return
         if table.has_comments and cells and cells[0].lstrip().startswith("#"):
-            yield Unlisted(line=line, is_comment=True)
+            yield SkippedRow(line=line, is_comment=True)
             continue
         if len(cells) > width and any(map(str.strip, cells[width:])):
-            yield Fault(
+            yield InvalidLine(
                 line=line,
                 text=table.delimiter.join(cells),
                 why=f"{len(cells)} cells, but the table has {width} columns",
@@ -320,10 +320,10 @@ def _read_rows(lines: Iterator[tuple[int, str]], table: Table) -> Iterator[Liste
         yield from urls_in_row(cells[table.url], line, columns)
 
 
-def urls_in_row(cell: str, line: int, columns: dict[str, str]) -> Iterator[Listed | Fault | Unlisted]:
+def urls_in_row(cell: str, line: int, columns: dict[str, str]) -> Iterator[ListedUrl | InvalidLine | SkippedRow]:
     """Read the URL cell of a row, and report the row if the cell is empty or a placeholder."""
     url = cell.strip()
     if not BARE_URL.match(url) and (url.startswith("#") or _clean(url).lower() in MISSING):
-        yield Unlisted(line=line)
+        yield SkippedRow(line=line)
     else:
         yield from urls_in(url, line, columns)

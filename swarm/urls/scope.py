@@ -15,7 +15,7 @@ from swarm.urls.canonical import canonical
 from swarm.urls.skips import Skip
 from swarm.wire import CrawlRules
 
-__all__ = ["Scope", "family_of", "folded", "is_variant", "pattern_of"]
+__all__ = ["Scope", "clean_url", "family_of", "is_variant", "pattern_of"]
 
 #: Parameters that record where a visitor came from.
 _TRACKING: Final = re.compile(
@@ -43,7 +43,7 @@ _SAFE: Final = "%/:?#[]@!$&'()*+,;=~"
 _DIGITS: Final = re.compile(r"\d+")
 
 
-def folded(url: str) -> str:
+def clean_url(url: str) -> str:
     """Canonicalise a URL and strip its session and tracking parameters.
 
     Raises:
@@ -112,7 +112,7 @@ class Scope:
     """
 
     def __init__(self, rules: CrawlRules, reached: Iterable[str] = ()) -> None:
-        starts, targets = [folded(url) for url in rules.start], [folded(url) for url in reached]
+        starts, targets = [clean_url(url) for url in rules.start], [clean_url(url) for url in reached]
         self._rules = rules
         self._starts = frozenset((*starts, *targets))
         self._hosts = frozenset(_host(url) for url in self._starts)

@@ -14,7 +14,16 @@ import attrs
 
 from swarm.errors import ConfigurationError
 
-__all__ = ["BEGINS", "HOST_FIRST", "INVISIBLE", "Table", "commas_in_urls", "find_table", "is_file_name", "is_url_name"]
+__all__ = [
+    "HOST_FIRST",
+    "INVISIBLE",
+    "URL_START",
+    "Table",
+    "commas_in_urls",
+    "find_table",
+    "is_file_name",
+    "is_url_name",
+]
 
 DELIMITERS: Final = "\t;,"
 DELIMITER_NAMES: Final = {"\t": "a tab", ";": "a semicolon", ",": "a comma"}
@@ -23,7 +32,7 @@ URL_NAMES: Final = (
     *("url", "urls", "address", "link", "links", "href", "loc", "uri", "page url", "page", "pages", "top pages"),
     *("landing page", "website", "web site", "site", "webpage", "homepage", "domain"),
 )
-BEGINS: Final = re.compile(r"[a-z][a-z0-9+.-]*://|www\.", re.IGNORECASE)
+URL_START: Final = re.compile(r"[a-z][a-z0-9+.-]*://|www\.", re.IGNORECASE)
 #: A host name with a path, without a scheme.
 HOST_FIRST: Final = re.compile(r"(?:[\w-]+\.)+[^\W\d_]{2,}(?::[0-9]+)?(?:[/?#].*)?", re.DOTALL)
 #: File names that resemble host names. .zip, .md and .sh are omitted because they are top-level domains.
@@ -106,7 +115,7 @@ def commas_in_urls(sample: Sequence[str]) -> bool:
     for delimiter in ",;":
         rows = _CandidateLayout(sample, delimiter, skipped=0, forced=False).rows
         if len(rows) > 1 and len({len(row.cells) for row in rows}) == 1 and len(rows[0].cells) > 1:
-            return all(row.cells[-1] and not BEGINS.match(row.cells[-1]) for row in rows)
+            return all(row.cells[-1] and not URL_START.match(row.cells[-1]) for row in rows)
     return False
 
 
@@ -259,7 +268,7 @@ def _is_spaced(lines: Sequence[str], delimiter: str) -> bool:
 
 
 def _is_url(cell: str) -> bool:
-    return BEGINS.match(cell.lstrip("\"'<(")) is not None and len(cell.split()) == 1
+    return URL_START.match(cell.lstrip("\"'<(")) is not None and len(cell.split()) == 1
 
 
 def _is_host_first(cell: str) -> bool:

@@ -20,7 +20,7 @@ from openpyxl.utils import coordinate_to_tuple
 from openpyxl.xml.constants import MAX_ROW, REL_NS, SHEET_MAIN_NS
 
 from swarm.errors import ConfigurationError
-from swarm.urls.tables import BEGINS
+from swarm.urls.tables import URL_START
 
 __all__: list[str] = []
 
@@ -97,9 +97,9 @@ def _convert(archive: zipfile.ZipFile, worksheet: Any) -> Sheet:
         row = [_format_cell(cell) for cell in cells]
         without_value += [(number, cell.column) for cell in cells if cell.data_type == "e"]
         if links:
-            shows_url = any(map(BEGINS.match, row))
+            shows_url = any(map(URL_START.match, row))
             for column, text in enumerate(row, 1):
-                is_shortened = BEGINS.match(text) and ("..." in text or "…" in text)
+                is_shortened = URL_START.match(text) and ("..." in text or "…" in text)
                 if (number, column) in links and (is_shortened or not shows_url):
                     row[column - 1] = links[number, column]
                     linked.append((number, column))

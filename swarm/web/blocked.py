@@ -99,10 +99,10 @@ def retry_after(headers: Mapping[str, str], *, now: float) -> float | None:
         )
     except (ValueError, OverflowError):
         return None
-    return heeded(wait_s)
+    return clamp_retry_after(wait_s)
 
 
-def heeded(wait_s: float) -> float | None:
+def clamp_retry_after(wait_s: float) -> float | None:
     """Clamp a requested delay to the allowed range. Return None if it is not finite."""
     return min(max(wait_s, 0.0), MAX_RETRY_AFTER_S) if math.isfinite(wait_s) else None
 

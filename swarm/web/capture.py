@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import attrs
 
 if TYPE_CHECKING:
-    from swarm.content.manifest import SiteAnswer
+    from swarm.content.manifest import ResponseHead
 
 
 class TaskFailed(Exception):
@@ -34,7 +34,7 @@ class TaskFailed(Exception):
         self.retry_after_s = retry_after_s
 
 
-class OutOfReach(TaskFailed):
+class HostUnreachable(TaskFailed):
     """No connection could be made to the host, for example because it is unknown, down or forbidden."""
 
 
@@ -63,7 +63,7 @@ class Capture:
         url: The requested URL.
         final_url: The URL after redirects.
         status: The HTTP status.
-        headers: The headers listed in ``KEPT_HEADERS``, with lowercase names.
+        headers: The headers listed in ``STORED_HEADERS``, with lowercase names.
         body: The decompressed body.
         charset: The Python codec name for the charset of the Content-Type header.
         took_s: The time from the first request to the last byte.
@@ -77,4 +77,4 @@ class Capture:
     body: bytes
     charset: str | None
     took_s: float
-    answers: tuple[SiteAnswer, ...] = ()
+    answers: tuple[ResponseHead, ...] = ()

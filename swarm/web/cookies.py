@@ -41,12 +41,12 @@ class Cookies:
             self._jar.set_cookie(_from_wire(cookie))
         self._saved = self._snapshot()
 
-    def learn(self, url: str, set_cookies: Sequence[str]) -> None:
+    def extract(self, url: str, set_cookies: Sequence[str]) -> None:
         """Apply the ``Set-Cookie`` headers of a response from ``url``."""
         if set_cookies:
             self._jar.extract_cookies(_Response(set_cookies[:MAX_COOKIES]), Request(url))  # type: ignore[arg-type]  # noqa: S310
 
-    def of(self, url: str) -> list[str]:
+    def headers_for(self, url: str) -> list[str]:
         """Return the ``Cookie`` header for a request, or an empty list if no cookie applies."""
         if not self._jar:
             return []

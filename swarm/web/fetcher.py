@@ -21,8 +21,8 @@ import anyio.to_thread
 import attrs
 import trio
 
-from swarm.content.manifest import KEPT_HEADERS, MAX_HEADS_CHARS, SiteAnswer
-from swarm.errors import DoorRefused, DoorUnreachable
+from swarm.content.manifest import MAX_HEADS_CHARS, STORED_HEADERS, ResponseHead
+from swarm.errors import ApiError, ApiUnreachable
 from swarm.extract.encodings import charset_of
 from swarm.model import AGENT, Address, Reason, RefusalCode
 from swarm.urls.canonical import host_of
@@ -31,9 +31,9 @@ from swarm.web.blocked import raise_if_blocked
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.web.cookies import Cookies
 from swarm.web.guard import Guard, Resolve, resolve_name
-from swarm.web.own_request import PLAIN, OwnRequest, proxy_of
+from swarm.web.own_request import PLAIN, RequestBuilder, proxy_of
 from swarm.web.refresh import refresh_of
-from swarm.web.robots import LONG_RULES_CHARS, Rules
+from swarm.web.robots import LONG_RULES_CHARS, RobotsRules
 from swarm.web.robots_file import fetch_robots, read_rules
 from swarm.web.signature import RequestSigner
 from swarm.web.transfer import Caps, Hop, canonical_or_refused, get_once, origin_of, resolve_route
@@ -44,11 +44,11 @@ ROBOTS_TIMEOUT_S: Final = 30.0
 #: The retry delay if the root does not suggest one.
 ROBOTS_RETRY_S: Final = 15.0
 #: Failure reason: robots.txt could not be fetched, for example for a redirect target.
-ROBOTS_UNREAD: Final = RefusalCode.ROBOTS_UNAVAILABLE.value
+ROBOTS_UNAVAILABLE: Final = RefusalCode.ROBOTS_UNAVAILABLE.value
 #: The size of the rules cache. A crawl rarely has more active origins.
 MAX_ORIGINS: Final = 1_000
 #: Limits the data that a site can put into a manifest through headers.
-MAX_KEPT_HEADER_CHARS: Final = 1_024
+MAX_STORED_HEADER_CHARS: Final = 1_024
 
 #: How long rules that the worker downloaded itself are used before it tries the root again.
 _OWN_RULES_FRESH_S: Final = 600.0
@@ -59,7 +59,7 @@ _ORIGIN_FAILURES: Final = frozenset({Reason.DNS, Reason.CONNECT, Reason.TLS, Rea
 
 _NO_CONDITIONS: Final[Mapping[str, Mapping[str, str]]] = {}
 
-AskRobots = Callable[[str], Awaitable[RobotsAnswer]]
+RobotsQuery = Callable[[str], Awaitable[RobotsAnswer]]
 _ProxiedRobots = Callable[[str, str], Awaitable[RobotsAnswer]]
 
 
@@ -92,7 +92,7 @@ class FetchSettings:
 async def open_fetcher(
     settings: FetchSettings,
     *,
-    robots: AskRobots,
+    robots: RobotsQuery,
     worker: Address,
     resolve: Resolve = resolve_name,
     tls: ssl.SSLContext | None = None,
@@ -104,7 +104,7 @@ async def open_fetcher(
 
     Args:
         settings: The fetch limits.
-        robots: Queries the root for an origin's rules. Raises ``DoorRefused`` or ``DoorUnreachable``.
+        robots: Queries the root for an origin's rules. Raises ``ApiError`` or ``ApiUnreachable``.
         worker: The worker's address. Its prefix is sent in the User-Agent.
         resolve: The DNS resolver.
         tls: The TLS context. The default trusts certifi's CAs, regardless of the environment.
@@ -131,7 +131,7 @@ class _OriginState:
 
     lock: trio.Lock = attrs.field(factory=trio.Lock)
     users: int = 0
-    rules: Rules | None = None
+    rules: RobotsRules | None = None
     crawl_delay_s: float = 0.0
     fresh_until: float = 0.0
     next_request_at: float = 0.0
@@ -144,7 +144,7 @@ class Fetcher:
         self,
         settings: FetchSettings,
         *,
-        robots: AskRobots,
+        robots: RobotsQuery,
         agent: str,
         guard: Guard,
         tls: ssl.SSLContext,
@@ -162,7 +162,7 @@ class Fetcher:
         self._signer = signer
         self._origins: OrderedDict[tuple[str, str | None], _OriginState] = OrderedDict()
 
-    def learn(self, url: str, rules: str, *, fresh_s: float) -> None:
+    def cache_robots(self, url: str, rules: str, *, fresh_s: float) -> None:
         """Cache the robots.txt rules from a grant, which saves a request to the root.
 
         Args:
@@ -174,7 +174,7 @@ class Fetcher:
             origin = self._get_origin(origin_of(canonical_or_refused(url)), None)
             parsed = origin.rules
             if parsed is None or parsed.text != rules:  # every grant repeats them, and parsing takes 0.4 ms
-                parsed = Rules(rules)
+                parsed = RobotsRules(rules)
             self._cache_rules(origin, parsed, None, fresh_s)
 
     async def get(
@@ -210,22 +210,22 @@ class Fetcher:
         settings = _extend_for_sitemap(self._settings) if is_sitemap else self._settings
         caps = Caps(max_bytes=settings.max_bytes, max_decompressed_bytes=settings.max_decompressed_bytes)
         cookies = cookies or Cookies()
-        responses: list[SiteAnswer] = []
+        responses: list[ResponseHead] = []
         started_at = trio.current_time()
         next_url = canonical_or_refused(url)
-        builder = OwnRequest(options, next_url, cookies)
+        builder = RequestBuilder(options, next_url, cookies)
         with trio.move_on_after(settings.timeout_s) as timeout:
             for _ in range(settings.max_redirects + 1):
                 try:
-                    request = builder.of(next_url, conditions.get(next_url, {}))
+                    request = builder.build(next_url, conditions.get(next_url, {}))
                     send_request = partial(get_once, caps=caps, cookies=cookies, sent=request, skip_body=skip_body)
                     hop = await self._fetch_hop(next_url, send_request, timeout, options.proxy)
                 except TaskDeferred as exc:
                     if not exc.site_held or host_of(next_url) == host_of(url):
                         raise
                     # The root paused only the redirect's host, so it would grant a deferred task again immediately.
-                    raise TaskFailed(ROBOTS_UNREAD, exc.detail, retryable=True) from exc
-                responses.append(SiteAnswer(url=hop.url, head=hop.head))
+                    raise TaskFailed(ROBOTS_UNAVAILABLE, exc.detail, retryable=True) from exc
+                responses.append(ResponseHead(url=hop.url, head=hop.head))
                 target = hop.location or self._refresh_target(hop)
                 if target is None:
                     return self._build_capture(url, hop, responses, took_s=trio.current_time() - started_at)
@@ -267,7 +267,7 @@ class Fetcher:
         except (TaskFailed, TaskDeferred):
             return ()
 
-    async def _get_rules(self, name: str, origin: _OriginState, proxy: str | None) -> Rules:
+    async def _get_rules(self, name: str, origin: _OriginState, proxy: str | None) -> RobotsRules:
         """Return an origin's rules. Concurrent callers share one request to the root."""
         if origin.rules is not None and trio.current_time() < origin.fresh_until:
             return origin.rules
@@ -277,7 +277,11 @@ class Fetcher:
                     self._load_proxied_rules(name, proxy) if proxy else self._query_root(name, self._robots)
                 )
                 is_long = len(response.rules) > LONG_RULES_CHARS
-                rules = await anyio.to_thread.run_sync(Rules, response.rules) if is_long else Rules(response.rules)
+                rules = (
+                    await anyio.to_thread.run_sync(RobotsRules, response.rules)
+                    if is_long
+                    else RobotsRules(response.rules)
+                )
                 self._cache_rules(origin, rules, response.crawl_delay_s, response.fresh_s)
                 return rules
             return origin.rules
@@ -306,15 +310,15 @@ class Fetcher:
             return RobotsAnswer(origin=name, rules=await read_rules(name, download), fresh_s=_OWN_RULES_FRESH_S)
         except TaskDeferred as exc:
             # The root has not paused the host, so it would grant a deferred task again immediately.
-            raise TaskFailed(ROBOTS_UNREAD, f"through the proxy, {exc.detail}", retryable=True) from exc
+            raise TaskFailed(ROBOTS_UNAVAILABLE, f"through the proxy, {exc.detail}", retryable=True) from exc
 
-    async def _query_root(self, name: str, query: AskRobots) -> RobotsAnswer:
+    async def _query_root(self, name: str, query: RobotsQuery) -> RobotsAnswer:
         try:
             with trio.fail_after(ROBOTS_TIMEOUT_S):
                 return await _query_within_rate_limit(query, name)
-        except DoorRefused as exc:
+        except ApiError as exc:
             if exc.details.get("final") is True:
-                raise TaskFailed(ROBOTS_UNREAD, str(exc), retryable=False) from exc
+                raise TaskFailed(ROBOTS_UNAVAILABLE, str(exc), retryable=False) from exc
             reason = exc.details.get("reason")
             if isinstance(reason, str) and reason in _ORIGIN_FAILURES:
                 # The origin is unreachable, so the page would fail too. Count the attempt.
@@ -325,12 +329,14 @@ class Fetcher:
                 site_held=exc.details.get("held") is True,
                 reason=reason if isinstance(reason, str) else "",
             ) from exc
-        except (DoorUnreachable, trio.TooSlowError) as exc:
+        except (ApiUnreachable, trio.TooSlowError) as exc:
             raise TaskDeferred(
                 f"cannot get robots.txt of {name} from the root: {exc}", retry_after_s=ROBOTS_RETRY_S
             ) from exc
 
-    def _cache_rules(self, origin: _OriginState, rules: Rules, crawl_delay_s: float | None, fresh_s: float) -> None:
+    def _cache_rules(
+        self, origin: _OriginState, rules: RobotsRules, crawl_delay_s: float | None, fresh_s: float
+    ) -> None:
         origin.rules = rules
         origin.crawl_delay_s = crawl_delay_s or rules.crawl_delay_s or 0.0
         origin.fresh_until = trio.current_time() + fresh_s
@@ -366,13 +372,13 @@ class Fetcher:
         raise_if_blocked(hop.url, hop.status, hop.headers, hop.body, now=self._clock())
         return refresh_of(hop)
 
-    def _build_capture(self, url: str, hop: Hop, responses: Sequence[SiteAnswer], *, took_s: float) -> Capture:
+    def _build_capture(self, url: str, hop: Hop, responses: Sequence[ResponseHead], *, took_s: float) -> Capture:
         return Capture(
             url=url,
             final_url=hop.url,
             status=hop.status,
             headers={
-                name: value[:MAX_KEPT_HEADER_CHARS] for name, value in hop.headers.items() if name in KEPT_HEADERS
+                name: value[:MAX_STORED_HEADER_CHARS] for name, value in hop.headers.items() if name in STORED_HEADERS
             },
             body=hop.body,
             charset=charset_of(hop.headers.get("content-type", "")),
@@ -389,18 +395,18 @@ def _extend_for_sitemap(settings: FetchSettings) -> FetchSettings:
     return attrs.evolve(settings, max_bytes=_MAX_SITEMAP_BYTES, timeout_s=timeout_s)
 
 
-async def _query_within_rate_limit(query: AskRobots, origin: str) -> RobotsAnswer:
+async def _query_within_rate_limit(query: RobotsQuery, origin: str) -> RobotsAnswer:
     """Wait out the root's rate limit on redirect targets. Deferring the task would pause the whole worker."""
     while True:
         try:
             return await query(origin)
-        except DoorRefused as exc:
+        except ApiError as exc:
             if exc.code != RefusalCode.RATE_LIMITED or not exc.retry_after_s:
                 raise
             await trio.sleep(exc.retry_after_s)
 
 
-def _trim_heads(responses: Sequence[SiteAnswer]) -> tuple[SiteAnswer, ...]:
+def _trim_heads(responses: Sequence[ResponseHead]) -> tuple[ResponseHead, ...]:
     """Drop the longest headers until the response heads fit in a manifest."""
     excess = sum(len(response.head) for response in responses) - MAX_HEADS_CHARS
     if excess <= 0:
@@ -414,7 +420,7 @@ def _trim_heads(responses: Sequence[SiteAnswer]) -> tuple[SiteAnswer, ...]:
         if excess <= 0:
             break
     return tuple(
-        SiteAnswer(
+        ResponseHead(
             url=response.url, head="\r\n".join(line for line in response.head.split("\r\n") if line not in dropped)
         )
         for response in responses

@@ -25,7 +25,7 @@ from anyio.abc import SocketStream
 from swarm.errors import ConfigurationError
 from swarm.model import Reason
 from swarm.net.error_text import reason_of
-from swarm.web.capture import OutOfReach, TaskFailed
+from swarm.web.capture import HostUnreachable, TaskFailed
 
 #: The time before the next address is tried, for example if a host's IPv6 is broken.
 ATTEMPT_S: Final = 4.0
@@ -166,16 +166,16 @@ class Guard:
         try:
             addresses = tuple(await self.resolve(host, port))
         except (OSError, UnicodeError) as exc:
-            raise OutOfReach(Reason.DNS, f"{host}: {reason_of(exc)}") from exc
+            raise HostUnreachable(Reason.DNS, f"{host}: {reason_of(exc)}") from exc
         if not addresses:
-            raise OutOfReach(Reason.DNS, f"{host} has no address")
+            raise HostUnreachable(Reason.DNS, f"{host} has no address")
         for address in addresses:
             category = why_refused(address)
             if category is None or self._is_allowed(address):
                 continue
             if not self.allow_private or category.startswith(METADATA):
                 prefix = "" if str(address) == host else f"{address}, "
-                raise OutOfReach(Reason.ADDRESS_REFUSED, f"{host} is {prefix}a {category} address")
+                raise HostUnreachable(Reason.ADDRESS_REFUSED, f"{host} is {prefix}a {category} address")
         return addresses
 
     def _is_allowed(self, address: str) -> bool:
@@ -208,7 +208,7 @@ async def dial(addresses: Sequence[str], port: int, *, timeout_s: float) -> Sock
         OutOfReach: With reason ``connect``, if the last address refused the connection.
         TaskFailed: With reason ``timeout``.
     """
-    failure: TaskFailed = OutOfReach(Reason.CONNECT, "no address")
+    failure: TaskFailed = HostUnreachable(Reason.CONNECT, "no address")
     with anyio.move_on_after(timeout_s):
         for attempt, address in enumerate(addresses, start=1):
             is_last = attempt == len(addresses)
@@ -218,6 +218,6 @@ async def dial(addresses: Sequence[str], port: int, *, timeout_s: float) -> Sock
             except TimeoutError:
                 failure = TaskFailed(Reason.TIMEOUT, f"{address} port {port} took more than {ATTEMPT_S:.0f} s")
             except OSError as exc:
-                failure = OutOfReach(Reason.CONNECT, f"{address} port {port}: {reason_of(exc)}")
+                failure = HostUnreachable(Reason.CONNECT, f"{address} port {port}: {reason_of(exc)}")
         raise failure
     raise TaskFailed(Reason.TIMEOUT, f"no connection to port {port} within {timeout_s:.0f} s")

@@ -25,7 +25,7 @@ _LENGTH: Final = b"content-length"
 _TRANSFER: Final = b"transfer-encoding"
 
 
-def mended(head: bytes) -> bytes:
+def repair_head(head: bytes) -> bytes:
     """Repair a response head, given with its final blank line. Data that is not HTTP is returned unchanged."""
     if _is_well_formed(head):
         return head

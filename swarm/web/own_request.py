@@ -19,10 +19,10 @@ from swarm.model import Reason
 from swarm.urls.canonical import canonical
 from swarm.web.capture import TaskFailed
 from swarm.web.cookies import Cookies
-from swarm.web.transfer import Hop, Proxy, Sent
+from swarm.web.transfer import Hop, Proxy, RequestParts
 from swarm.wire import RequestOptions
 
-__all__ = ["PLAIN", "OwnRequest", "check_options", "proxy_of", "read_options"]
+__all__ = ["PLAIN", "RequestBuilder", "check_options", "proxy_of", "read_options"]
 
 #: The options of a plain GET.
 PLAIN: Final = RequestOptions()
@@ -77,14 +77,14 @@ def check_options(options: RequestOptions) -> None:
         proxy_of(options.proxy)
 
 
-def read_options(asked: Mapping[str, Any]) -> RequestOptions:
+def read_options(values: Mapping[str, Any]) -> RequestOptions:
     """Convert a mapping to validated request options.
 
     Raises:
         MalformedInput: An option is invalid or not allowed.
     """
     try:
-        options = msgspec.convert(asked, RequestOptions)
+        options = msgspec.convert(values, RequestOptions)
     except msgspec.ValidationError as exc:
         raise MalformedInput(str(exc)) from exc
     check_options(options)
@@ -116,7 +116,7 @@ def proxy_of(url: str) -> Proxy:
     return Proxy(host=host, port=port, authorization=authorization)
 
 
-class OwnRequest:
+class RequestBuilder:
     """A builder for the requests of one redirect chain.
 
     Args:
@@ -131,7 +131,7 @@ class OwnRequest:
         self._cookies = cookies
         self._method, self._body = options.method, options.body
 
-    def of(self, url: str, headers: Mapping[str, str]) -> Sent:
+    def build(self, url: str, headers: Mapping[str, str]) -> RequestParts:
         """Build the request for the next hop.
 
         Args:
@@ -139,15 +139,17 @@ class OwnRequest:
             headers: Additional headers from the fetcher.
         """
         if self._options is PLAIN or not any(_is_same_site(site, url) for site in self._sites):
-            return Sent(headers=headers)
-        jar_names = {pair.partition("=")[0] for cookies in self._cookies.of(url) for pair in cookies.split("; ")}
+            return RequestParts(headers=headers)
+        jar_names = {
+            pair.partition("=")[0] for cookies in self._cookies.headers_for(url) for pair in cookies.split("; ")
+        }
         job_cookies = [f"{name}={value}" for name, value in self._options.cookies.items() if name not in jar_names]
         merged = {**self._options.headers, **headers}
         if not self._body:
             merged = {name: value for name, value in merged.items() if name.lower() != "content-type"}
         elif not any(name.lower() == "content-type" for name in merged):
             merged["Content-Type"] = "application/json" if self._body.lstrip()[:1] in (b"{", b"[") else _FORM
-        return Sent(method=self._method, headers=merged, cookies=tuple(job_cookies), body=self._body)
+        return RequestParts(method=self._method, headers=merged, cookies=tuple(job_cookies), body=self._body)
 
     def follow(self, hop: Hop, target: str) -> None:
         """Update the method and body for a redirect.

@@ -12,7 +12,7 @@ from w3lib.html import get_base_url, get_meta_refresh
 
 from swarm.model import Reason
 from swarm.web.capture import TaskFailed
-from swarm.web.transfer import Hop, redirected
+from swarm.web.transfer import Hop, resolve_redirect
 
 #: A page that is shown this briefly is not meant to be read.
 MAX_DELAY_S: Final = 1.0
@@ -42,7 +42,7 @@ def refresh_of(hop: Hop) -> str | None:
         raise TaskFailed(Reason.BAD_REDIRECT, f"{hop.url[:200]} redirects to an invalid URL: {exc}") from exc
     if delay_s is None or not target or delay_s > MAX_DELAY_S:
         return None
-    url = redirected(_base_url(page, hop.url), target)
+    url = resolve_redirect(_base_url(page, hop.url), target)
     return url if url != hop.url else None
 
 

@@ -1,7 +1,7 @@
 """Parsing of robots.txt (RFC 9309). No I/O.
 
-``cut`` reduces a file to the group that applies to our user agent, which the root then sends to workers. ``Rules``
-matches URLs against it using Protego.
+``reduce_robots`` reduces a file to the group that applies to our user agent, which the root then sends to workers.
+``RobotsRules`` matches URLs against it using Protego.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ _ESCAPED_QUESTION_MARK: Final = re.compile("%3F", re.IGNORECASE)
 _BYTE_ORDER_MARK: Final = "\ufeff" + (codecs.BOM_UTF8 + codecs.BOM_UTF16).decode("ascii", "surrogateescape")
 
 
-class Rules:
+class RobotsRules:
     """An origin's robots.txt rules for our user agent.
 
     Args:
@@ -71,7 +71,7 @@ class Rules:
         return None if delay_s is None else min(float(delay_s), MAX_CRAWL_DELAY_S)
 
 
-def cut(text: str) -> str:
+def reduce_robots(text: str) -> str:
     """Reduce a robots.txt to its sitemaps and the group for our user agent, or else the ``*`` group.
 
     Groups for the same agent are merged (RFC 9309 §2.2.1). An empty group for our agent still overrides ``*``.
@@ -87,7 +87,7 @@ def cut(text: str) -> str:
 
 def extract_rules(body: bytes) -> str:
     """Decode and reduce a downloaded robots.txt, which may have been truncated at the size limit."""
-    return cut(decode_robots(body)) + (f"Sitemap: {ROBOTS_PATH}\n" if len(body) >= MAX_ROBOTS_BYTES else "")
+    return reduce_robots(decode_robots(body)) + (f"Sitemap: {ROBOTS_PATH}\n" if len(body) >= MAX_ROBOTS_BYTES else "")
 
 
 def find_sitemaps(text: str) -> list[str]:

@@ -11,7 +11,7 @@ import anyio
 
 from swarm.model import Reason
 from swarm.web.blocked import retry_after
-from swarm.web.capture import OutOfReach, TaskDeferred, TaskFailed
+from swarm.web.capture import HostUnreachable, TaskDeferred, TaskFailed
 from swarm.web.guard import Guard
 from swarm.web.own_request import proxy_of
 from swarm.web.robots import MAX_ROBOTS_BYTES, extract_rules
@@ -81,7 +81,7 @@ async def fetch_robots(
                     )
                 except TaskFailed as exc:
                     # A site that sent a redirect or accepted the connection is itself reachable.
-                    if exc.reason in _CONNECTION_FAILURES and (redirects or not isinstance(exc, OutOfReach)):
+                    if exc.reason in _CONNECTION_FAILURES and (redirects or not isinstance(exc, HostUnreachable)):
                         raise TaskFailed(UNREACHABLE, exc.detail) from exc
                     raise
                 if hop.location is None:

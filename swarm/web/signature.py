@@ -25,9 +25,9 @@ __all__ = ["HEADERS", "RequestSigner", "base64url", "is_proven", "proof_of", "si
 #: The signature headers, in lowercase. A job cannot override them.
 HEADERS: Final = frozenset({"signature", "signature-input", "signature-agent"})
 #: A signature is used for one request. Its lifetime only allows for clock skew.
-REQUEST_S: Final = 300
+SIGNATURE_LIFETIME_S: Final = 300
 #: The lifetime of a key's directory proof. Workers renew it daily.
-PROOF_S: Final = 7 * 86_400
+PROOF_LIFETIME_S: Final = 7 * 86_400
 _LABEL: Final = "sig1"
 _REQUEST_TAG: Final = "web-bot-auth"
 _DIRECTORY_TAG: Final = "http-message-signatures-directory"
@@ -71,7 +71,9 @@ class RequestSigner:
         quoted_agent = f'"{self.agent}"'
         is_member = self._form == "dictionary"
         covered = {'"@authority"': authority, '"signature-agent"' + f';key="{_LABEL}"' * is_member: quoted_agent}
-        params, signature = self._sign(covered, _REQUEST_TAG, created=int(self._clock()), lifetime_s=REQUEST_S)
+        params, signature = self._sign(
+            covered, _REQUEST_TAG, created=int(self._clock()), lifetime_s=SIGNATURE_LIFETIME_S
+        )
         return [
             ("Signature-Agent", f"{_LABEL}={quoted_agent}" if is_member else quoted_agent),
             ("Signature-Input", f"{_LABEL}={params}"),
@@ -82,9 +84,9 @@ class RequestSigner:
         """Return the public key, with a signature that authorizes its listing in the domain's directory."""
         created = int(self._clock())
         _, signature = self._sign(
-            _directory_components(self.agent), _DIRECTORY_TAG, created=created, lifetime_s=PROOF_S
+            _directory_components(self.agent), _DIRECTORY_TAG, created=created, lifetime_s=PROOF_LIFETIME_S
         )
-        return SigningKey(key=self.public_key, created=created, expires=created + PROOF_S, signature=signature)
+        return SigningKey(key=self.public_key, created=created, expires=created + PROOF_LIFETIME_S, signature=signature)
 
     def sign_directory(self, body: bytes) -> tuple[str, str, str]:
         """Sign the directory as it is served.
@@ -94,7 +96,7 @@ class RequestSigner:
         """
         digest = f"sha-256={_byte_sequence(hashlib.sha256(body).digest())}"
         covered = {**_directory_components(self.agent), '"content-digest"': digest}
-        params, signature = self._sign(covered, _DIRECTORY_TAG, created=int(self._clock()), lifetime_s=PROOF_S)
+        params, signature = self._sign(covered, _DIRECTORY_TAG, created=int(self._clock()), lifetime_s=PROOF_LIFETIME_S)
         return digest, params, _byte_sequence(signature)
 
     def _sign(self, covered: Mapping[str, str], tag: str, *, created: int, lifetime_s: int) -> tuple[str, bytes]:

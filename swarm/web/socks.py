@@ -8,7 +8,7 @@ from typing import Final
 from anyio.abc import ByteStream
 
 from swarm.model import Reason
-from swarm.web.capture import OutOfReach
+from swarm.web.capture import HostUnreachable
 
 __all__ = ["connect_by"]
 
@@ -43,16 +43,18 @@ async def connect_by(stream: ByteStream, address: str, port: int, *, user: str, 
     method = _LOGIN if user else _NO_LOGIN
     await stream.send(bytes((_VERSION, 1, method)))
     if await _read_exactly(stream, 2) != bytes((_VERSION, method)):
-        raise OutOfReach(Reason.CONNECT, "the proxy does not support SOCKS5 or requires different authentication")
+        raise HostUnreachable(Reason.CONNECT, "the proxy does not support SOCKS5 or requires different authentication")
     if user:
         credentials = [text.encode() for text in (user, password)]
         await stream.send(b"\1" + b"".join(bytes((len(text),)) + text for text in credentials))
         if (await _read_exactly(stream, 2))[1]:
-            raise OutOfReach(Reason.CONNECT, "the proxy rejected the user name and password")
+            raise HostUnreachable(Reason.CONNECT, "the proxy rejected the user name and password")
     await stream.send(bytes((_VERSION, _CONNECT, 0)) + _encode_address(address) + port.to_bytes(2))
     _, reply, _, kind = await _read_exactly(stream, 4)
     if reply:
-        raise OutOfReach(Reason.CONNECT, f"the proxy could not connect: {_REPLY_ERRORS.get(reply, 'general failure')}")
+        raise HostUnreachable(
+            Reason.CONNECT, f"the proxy could not connect: {_REPLY_ERRORS.get(reply, 'general failure')}"
+        )
     # Discard the bound address and port.
     await _read_exactly(
         stream, ((await _read_exactly(stream, 1))[0] if kind == _NAME else _ADDRESS_BYTES.get(kind, 0)) + 2

@@ -25,12 +25,12 @@ from swarm.content.manifest import SECRET_HEADERS
 from swarm.errors import MalformedInput
 from swarm.model import Reason
 from swarm.net.certificates import speaks_plain_http
-from swarm.urls.canonical import canonical, joined
-from swarm.web.capture import OutOfReach, TaskFailed
+from swarm.urls.canonical import canonical, join_url
+from swarm.web.capture import HostUnreachable, TaskFailed
 from swarm.web.chunked import HEADERS_TOO_LARGE, ChunkedDecoder
 from swarm.web.cookies import Cookies
 from swarm.web.guard import Guard, dial
-from swarm.web.head import END_OF_HEAD, mended
+from swarm.web.head import END_OF_HEAD, repair_head
 from swarm.web.inflate import ACCEPT_ENCODING, Inflater
 from swarm.web.signature import HEADERS, RequestSigner
 from swarm.web.socks import connect_by
@@ -76,7 +76,7 @@ class Hop:
 
 
 @attrs.frozen(kw_only=True)
-class Sent:
+class RequestParts:
     """The parts of a request that are added to the standard headers."""
 
     method: str = "GET"
@@ -175,7 +175,7 @@ async def resolve_route(guard: Guard, url: str, proxy: Proxy | None) -> tuple[Se
     try:
         with anyio.move_on_after(_PROXIED_LOOKUP_S):
             return await guard.vet(host, port), proxy
-    except OutOfReach as exc:
+    except HostUnreachable as exc:
         if exc.reason != Reason.DNS:
             raise
     return (host,), proxy
@@ -189,12 +189,12 @@ def _blame_proxy() -> Iterator[None]:
         raise type(exc)(exc.reason, f"cannot reach the proxy: {exc.detail}") from exc
 
 
-def _proxy_error(status: int) -> OutOfReach:
+def _proxy_error(status: int) -> HostUnreachable:
     hint = "; check the user and password in --proxy" if status == _PROXY_AUTHENTICATION_REQUIRED else ""
-    return OutOfReach(Reason.CONNECT, f"the proxy returned HTTP {status}{hint}")
+    return HostUnreachable(Reason.CONNECT, f"the proxy returned HTTP {status}{hint}")
 
 
-GET: Final = Sent()
+GET: Final = RequestParts()
 
 
 async def get_once(
@@ -206,7 +206,7 @@ async def get_once(
     caps: Caps,
     body_of: Container[int] = _ANY_STATUS,
     cookies: Cookies | None = None,
-    sent: Sent = GET,
+    sent: RequestParts = GET,
     proxy: Proxy | None = None,
     signer: RequestSigner | None = None,
     skip_body: Callable[[str], bool] | None = None,
@@ -273,7 +273,7 @@ async def _handshake(stream: ByteStream, host: str, tls: ssl.SSLContext) -> Byte
     except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
         raise  # the connection dropped, so a retry may succeed
     except (ssl.SSLError, ValueError) as exc:
-        raise OutOfReach(Reason.TLS, f"{host}: {_describe_tls_error(exc)}") from exc
+        raise HostUnreachable(Reason.TLS, f"{host}: {_describe_tls_error(exc)}") from exc
 
 
 def _describe_tls_error(exc: Exception) -> str:
@@ -323,7 +323,7 @@ async def _exchange(
     *,
     body_of: Container[int],
     cookies: Cookies,
-    sent: Sent,
+    sent: RequestParts,
     proxy: Proxy | None,
     signer: RequestSigner | None,
     skip_body: Callable[[str], bool] | None,
@@ -331,7 +331,7 @@ async def _exchange(
     parts = urlsplit(url)
     http = h11.Connection(h11.CLIENT, max_incomplete_event_size=MAX_HEADER_BYTES)
     path = (parts.path or "/") + (f"?{parts.query}" if "?" in url else "")
-    all_cookies = (*cookies.of(url), *sent.cookies)
+    all_cookies = (*cookies.headers_for(url), *sent.cookies)
     fields = [
         ("Host", parts.netloc),
         ("User-Agent", user_agent),
@@ -354,7 +354,7 @@ async def _exchange(
     if proxy is not None and response.status_code == _PROXY_AUTHENTICATION_REQUIRED:
         raise _proxy_error(response.status_code)
     headers = _decode_headers(response)
-    cookies.learn(url, [value.decode("latin-1") for name, value in response.headers if name == b"set-cookie"])
+    cookies.extract(url, [value.decode("latin-1") for name, value in response.headers if name == b"set-cookie"])
     location = _redirect_target(url, response)
     has_body = location is None and response.status_code in body_of and response.status_code not in _WITHOUT_BODY
     if has_body and skip_body is not None and response.status_code < 300:
@@ -378,7 +378,7 @@ async def _read_head(stream: ByteStream, http: h11.Connection, caps: Caps) -> h1
             except anyio.EndOfStream as exc:
                 raise h11.RemoteProtocolError("the connection closed before the end of the headers") from exc
             continue
-        http.receive_data(mended(buffer[: end.end()]))
+        http.receive_data(repair_head(buffer[: end.end()]))
         buffer = buffer[end.end() :]
         event = http.next_event()
         if isinstance(event, h11.Response):
@@ -465,7 +465,7 @@ def _redirect_target(url: str, response: h11.Response) -> str | None:
         return None
     if len(locations) > 1:
         raise TaskFailed(Reason.BAD_REDIRECT, f"{url[:200]} sent {len(locations)} different Location headers")
-    return redirected(url, _decode_location(locations.pop()))
+    return resolve_redirect(url, _decode_location(locations.pop()))
 
 
 def _decode_location(location: bytes) -> str:
@@ -476,14 +476,14 @@ def _decode_location(location: bytes) -> str:
         return _NON_ASCII.sub(lambda byte: b"%%%02X" % byte[0][0], location).decode("ascii")
 
 
-def redirected(url: str, reference: str) -> str:
+def resolve_redirect(url: str, reference: str) -> str:
     """Resolve a redirect from ``url`` to a canonical URL.
 
     Raises:
         TaskFailed: With reason ``bad_redirect``, if the target is not a valid HTTP URL.
     """
     try:
-        return canonical(joined(url, reference))
+        return canonical(join_url(url, reference))
     except MalformedInput as exc:
         raise TaskFailed(Reason.BAD_REDIRECT, f"{url[:200]} redirects to {reference[:200]!r}: {exc}") from exc
 

@@ -15,13 +15,13 @@ MAX_INLINE_MANIFEST_BYTES: Final = 4 * 1024
 MAX_MANIFEST_BYTES: Final = 1024 * 1024
 MAX_CONTENTS_PER_CALL: Final = 1_000
 #: A header on block responses, set if lost blocks were recovered from workers.
-RECOVERED: Final = "Swarm-Recovered"
-MAX_TURN_BYTES: Final = 4 * 1024 * 1024
+RECOVERED_HEADER: Final = "Swarm-Recovered"
+MAX_POLL_BYTES: Final = 4 * 1024 * 1024
 #: On a py-libp2p stream, a gossip message over 64 KiB gets interleaved with other messages.
 MAX_GOSSIP_BYTES: Final = 60_000
 MAX_OFFERS_PER_MESSAGE: Final = 100
 #: A longer root URL is omitted from gossip.
-MAX_DOOR_CHARS: Final = 200
+MAX_ROOT_URL_CHARS: Final = 200
 MAX_CLOSED_PER_MESSAGE: Final = 1_000
 MAX_SLOTS: Final = 256
 #: Per worker.
@@ -50,7 +50,7 @@ Label = Annotated[str, Meta(min_length=1, max_length=64)]
 Url = Annotated[str, Meta(min_length=1, max_length=4096, extra_json_schema={"format": "uri"})]
 #: ``*`` matches any sequence of characters.
 Glob = Annotated[str, Meta(min_length=1, max_length=1_000)]
-Sentence = Annotated[str, Meta(max_length=500)]
+DetailText = Annotated[str, Meta(max_length=500)]
 Count = Annotated[int, Meta(ge=0, le=MAX_INT)]
 Fence = Annotated[int, Meta(ge=1, le=MAX_INT)]
 Seconds = Annotated[float, Meta(ge=0, le=31_536_000)]
@@ -63,18 +63,18 @@ class Request(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defa
     """Base class for messages sent to the root. Unknown fields are rejected."""
 
 
-class Answer(msgspec.Struct, frozen=True, omit_defaults=True):
+class Response(msgspec.Struct, frozen=True, omit_defaults=True):
     """Base class for messages sent by the root. Unknown fields are ignored."""
 
 
-class Page(Answer, frozen=True):
+class Page(Response, frozen=True):
     """One page of a list. ``next`` is the cursor for the following page and is absent on the last."""
 
     items: tuple[Any, ...]
     next: str | None = None
 
 
-class ErrorBody(Answer, frozen=True):
+class ErrorBody(Response, frozen=True):
     """An API error: a stable code, a message, and optionally a retry delay and machine-readable details."""
 
     code: str

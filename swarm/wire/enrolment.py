@@ -11,7 +11,6 @@ from swarm.wire.base import (
     MAX_LABELS,
     MAX_SLOTS,
     AddressText,
-    Answer,
     Count,
     KindText,
     Label,
@@ -19,12 +18,13 @@ from swarm.wire.base import (
     NameText,
     PeerIdText,
     Request,
+    Response,
     SignatureText,
 )
 from swarm.wire.payments import EthereumSettings
 
 
-class PeerSettings(Answer, frozen=True):
+class PeerSettings(Response, frozen=True):
     """Connection details of the root's libp2p peer."""
 
     id: str
@@ -36,7 +36,7 @@ class PeerSettings(Answer, frozen=True):
     closed: bool = False
 
 
-class DhtSettings(Answer, frozen=True):
+class DhtSettings(Response, frozen=True):
     """The interval, in seconds, at which a worker looks up providers of the rendezvous tag."""
 
     interval_s: Annotated[float, Meta(gt=0, le=86_400)] = 10.0
@@ -47,7 +47,7 @@ class DhtSettings(Answer, frozen=True):
 SignatureAgentForm = Literal["dictionary", "string"]
 
 
-class SwarmSettings(Answer, frozen=True):
+class SwarmSettings(Response, frozen=True):
     """The swarm's identity, root URLs (``doors``) and limits."""
 
     name: str
@@ -68,7 +68,7 @@ class SwarmSettings(Answer, frozen=True):
     term: Count = 0
 
 
-class Settings(Answer, frozen=True):
+class Settings(Response, frozen=True):
     """The ``data`` of ``GET /settings``: everything a worker needs besides the root's URL."""
 
     peer: PeerSettings | None
@@ -77,14 +77,14 @@ class Settings(Answer, frozen=True):
     challenge: str
 
 
-class Signature(Answer, frozen=True):
+class Signature(Response, frozen=True):
     """The swarm key's signature over the exact bytes of ``data``."""
 
     key: str
     value: bytes
 
 
-class SignedSettings(Answer, frozen=True):
+class SignedSettings(Response, frozen=True):
     """The response of ``GET /settings``. ``data`` is kept raw because the signature covers its exact bytes."""
 
     data: msgspec.Raw
@@ -117,7 +117,7 @@ class Enrolment(Request, frozen=True):
     hello: Hello | None = None
 
 
-class Enrolled(Answer, frozen=True):
+class Enrolled(Response, frozen=True):
     """A worker's API key, which is returned only once, and the identity it is bound to."""
 
     api_key: str

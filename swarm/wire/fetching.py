@@ -6,7 +6,7 @@ from typing import Annotated, Final, Literal
 
 from msgspec import Meta
 
-from swarm.wire.base import Answer, Count, Fence, Request, Seconds, Url
+from swarm.wire.base import Count, Fence, Request, Response, Seconds, Url
 
 #: Chrome's limit per domain.
 MAX_COOKIES: Final = 180
@@ -16,7 +16,7 @@ MAX_COOKIE_AGE_S: Final = 365 * 86_400
 _CookieText = Annotated[str, Meta(max_length=4_096, pattern=r"^[\t\x20-\x3a\x3c-\x7e\x80-\xff]*$(?!\n)")]
 
 
-class Cookie(Answer, frozen=True, kw_only=True):
+class Cookie(Response, frozen=True, kw_only=True):
     """A cookie that a site set."""
 
     name: Annotated[str, Meta(max_length=256, pattern=r"^[\x20-\x3a\x3c-\x7e\x80-\xff]+$(?!\n)")]
@@ -81,7 +81,7 @@ class ProxiedRobotsRequest(Request, frozen=True):
         return f"ProxiedRobotsRequest({self.origin!r}, …)"
 
 
-class RobotsAnswer(Answer, frozen=True):
+class RobotsAnswer(Response, frozen=True):
     """An origin's robots.txt rules. ``rules`` is a robots.txt reduced to the group that applies to the swarm."""
 
     origin: str

@@ -9,12 +9,12 @@ from msgspec import Meta
 from swarm.wire.base import (
     DEFAULT_TIER,
     MAX_CLOSED_PER_MESSAGE,
-    MAX_DOOR_CHARS,
     MAX_OFFERS_PER_MESSAGE,
-    Answer,
+    MAX_ROOT_URL_CHARS,
     Count,
     KindText,
     PeerIdText,
+    Response,
     TaskIdText,
     TierText,
     WeiText,
@@ -22,7 +22,7 @@ from swarm.wire.base import (
 from swarm.wire.tasks import Requires
 
 
-class Offer(Answer, frozen=True):
+class Offer(Response, frozen=True):
     """An advertisement for a task that can be claimed soon. The full task is sent with the grant."""
 
     id: TaskIdText
@@ -34,7 +34,7 @@ class Offer(Answer, frozen=True):
     requires: Requires = Requires()
 
 
-class Announcement(Answer, frozen=True):
+class Announcement(Response, frozen=True):
     """A root's gossip message. ``(term, epoch, seq)`` strictly increases, so stale messages can be detected."""
 
     v: Annotated[int, Meta(ge=1, le=1_000)]
@@ -46,5 +46,5 @@ class Announcement(Answer, frozen=True):
     live_workers: Count = 0
     spread_s: Annotated[float, Meta(ge=0, le=600)] = 0.0
     #: The root's URL, for workers that have lost contact with it, and the term of its ledger.
-    door: Annotated[str, Meta(max_length=MAX_DOOR_CHARS)] | None = None
+    door: Annotated[str, Meta(max_length=MAX_ROOT_URL_CHARS)] | None = None
     term: Count = 0

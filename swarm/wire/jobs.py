@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Final
 
 from swarm.model import Settle
-from swarm.wire.base import Answer
+from swarm.wire.base import Response
 from swarm.wire.tasks import AcceptedBy, CrawlRules
 
 
-class CrawlView(Answer, frozen=True):
+class CrawlView(Response, frozen=True):
     """A crawl's rules, and the number of links it skipped for each reason."""
 
     rules: CrawlRules
@@ -20,7 +20,7 @@ class CrawlView(Answer, frozen=True):
     examples: dict[str, str] = {}
 
 
-class AddressView(Answer, frozen=True):
+class AddressView(Response, frozen=True):
     """The status of one URL in a crawl."""
 
     url: str
@@ -38,7 +38,7 @@ ROWS_LOST: Final = "_rows"
 RUN_WARNINGS: Final = (ACCESS_LOST, ROWS_LOST)
 
 
-class FieldWarning(Answer, frozen=True, kw_only=True):
+class FieldWarning(Response, frozen=True, kw_only=True):
     """A warning that a field stopped returning its usual values. ``since`` is a Unix timestamp."""
 
     field: str
@@ -70,7 +70,7 @@ class FieldWarning(Answer, frozen=True, kw_only=True):
         return f"fix the selector and run {self.hint} to fetch the pages again (failed pages are not stored)"
 
 
-class JobView(Answer, frozen=True):
+class JobView(Response, frozen=True):
     """A job with its task counts by status. ``done`` is true once all tasks have finished."""
 
     id: str
@@ -86,7 +86,7 @@ class JobView(Answer, frozen=True):
     acceptance: AcceptedBy = "trust"
 
 
-class FieldSeen(Answer, frozen=True):
+class FieldSeen(Response, frozen=True):
     """Statistics for one field in one run."""
 
     #: The number of rows examined. Fast jobs are sampled.
@@ -108,7 +108,7 @@ class FieldSeen(Answer, frozen=True):
         return ", ".join(name for name in self.types if name != "nothing")
 
 
-class FieldView(Answer, frozen=True):
+class FieldView(Response, frozen=True):
     """Statistics for one field in this run and, if there is one, in the last good run."""
 
     name: str
@@ -116,7 +116,7 @@ class FieldView(Answer, frozen=True):
     before: FieldSeen | None = None
 
 
-class FieldsView(Answer, frozen=True):
+class FieldsView(Response, frozen=True):
     """Statistics for all fields of a job."""
 
     job: str
@@ -128,7 +128,7 @@ class FieldsView(Answer, frozen=True):
     warnings: tuple[FieldWarning, ...] = ()
 
 
-class JobSample(Answer, frozen=True):
+class JobSample(Response, frozen=True):
     """A job's finished, total and failed task counts ``ago_s`` seconds ago."""
 
     ago_s: float
@@ -137,7 +137,7 @@ class JobSample(Answer, frozen=True):
     failed: int = 0
 
 
-class SiteWait(Answer, frozen=True):
+class SiteWait(Response, frozen=True):
     """A job's backlog on one host: the task count, an example task and the minimum time needed."""
 
     host: str
@@ -146,7 +146,7 @@ class SiteWait(Answer, frozen=True):
     lasts_s: float
 
 
-class JobProgress(Answer, frozen=True):
+class JobProgress(Response, frozen=True):
     """A job's throughput and estimated time remaining."""
 
     id: str

@@ -9,11 +9,11 @@ from msgspec import Meta
 from swarm.wire.base import (
     MAX_INT,
     AddressText,
-    Answer,
     CidText,
     Count,
     Fence,
     NameText,
+    Response,
     SignatureText,
     TaskIdText,
     WeiText,
@@ -23,7 +23,7 @@ from swarm.wire.base import (
 UNSIGNED: Final = "0x" + "00" * 65
 
 
-class EthereumSettings(Answer, frozen=True):
+class EthereumSettings(Response, frozen=True):
     """The chain, contract and payer of a paid swarm."""
 
     network: str
@@ -35,7 +35,7 @@ class EthereumSettings(Answer, frozen=True):
     rpc: str | None = None
 
 
-class AccountView(Answer, frozen=True):
+class AccountView(Response, frozen=True):
     """The caller's reward allowance and the current base fee. ``ethereum`` is absent in an unpaid swarm."""
 
     owner: str
@@ -48,7 +48,7 @@ class AccountView(Answer, frozen=True):
     base_fee_wei: WeiText | None = None
 
 
-class Completion(Answer, frozen=True, kw_only=True):
+class Completion(Response, frozen=True, kw_only=True):
     """A worker's statement, signed with its Ethereum key, that it produced a result for a task under a lease."""
 
     #: The swarm's ``network_id``.
@@ -62,14 +62,14 @@ class Completion(Answer, frozen=True, kw_only=True):
     signature: SignatureText = UNSIGNED
 
 
-class PaidBy(Answer, frozen=True, kw_only=True):
+class PaidBy(Response, frozen=True, kw_only=True):
     """The chain and contract that pay the reward."""
 
     chain_id: Annotated[int, Meta(ge=1, le=MAX_INT)]
     contract: AddressText
 
 
-class Acceptance(Answer, frozen=True, kw_only=True):
+class Acceptance(Response, frozen=True, kw_only=True):
     """A root's signed statement that it accepted a completion for a given reward.
 
     A paid swarm signs with the payer's key, whose address is public on the chain. An unpaid swarm signs with the swarm
@@ -86,7 +86,7 @@ class Acceptance(Answer, frozen=True, kw_only=True):
     ethereum: PaidBy | None = None
 
 
-class Receipt(Answer, frozen=True, kw_only=True):
+class Receipt(Response, frozen=True, kw_only=True):
     """Proof that a task was completed and accepted. Both parties sign it, and anyone can verify it offline."""
 
     #: The format version, currently 1.

@@ -12,13 +12,13 @@ from swarm.wire.base import (
     MAX_INT,
     MAX_REQUIRED_LABELS,
     MAX_TASKS_PER_SUBMISSION,
-    Answer,
     Count,
     Glob,
     KindText,
     Label,
     NameText,
     Request,
+    Response,
     Seconds,
     TaskIdText,
     TierText,
@@ -88,13 +88,13 @@ class CrawlRules(Request, frozen=True):
 
 
 #: A key in a task's ``spec``: the digest of its request options, so that tasks with different options are distinct.
-REQUEST: Final = "_request"
+REQUEST_DIGEST_KEY: Final = "_request"
 #: A key in the ``meta`` of a recheck task: the ID of the task that already fetched the page.
-AGAIN: Final = "_again"
+RECHECK_KEY: Final = "_again"
 #: The label of workers that support ``RequestOptions``.
-REQUESTS: Final = "requests"
+REQUESTS_LABEL: Final = "requests"
 #: The label of workers that support ``extract_from`` and report ``nofollow`` and rewritten links.
-CRAWL_OPTIONS: Final = "crawl-options"
+CRAWL_OPTIONS_LABEL: Final = "crawl-options"
 
 OnDrop = Literal["warn", "pause"]
 #: Results are either trusted or spot-checked before acceptance (``rendezvous.policy.spot_checks``).
@@ -121,14 +121,14 @@ class Submission(Request, frozen=True):
     acceptance: AcceptedBy | None = None
 
 
-class SubmittedTask(Answer, frozen=True):
+class SubmittedTask(Response, frozen=True):
     """The outcome for one submitted task: it was created, or it is a duplicate of task ``id``."""
 
     id: str
     status: Literal["created", "duplicate"]
 
 
-class Submitted(Answer, frozen=True):
+class Submitted(Response, frozen=True):
     """The response to a submission. Tasks are listed in the order they were submitted."""
 
     job: str
@@ -136,7 +136,7 @@ class Submitted(Answer, frozen=True):
     warnings: tuple[str, ...] = ()
 
 
-class TaskBody(Answer, frozen=True):
+class TaskBody(Response, frozen=True):
     """A task as a worker receives it in a grant."""
 
     id: str
@@ -158,7 +158,7 @@ class TaskBody(Answer, frozen=True):
     cookies: tuple[Cookie, ...] | None = None
 
 
-class TaskView(Answer, frozen=True):
+class TaskView(Response, frozen=True):
     """A task as shown to its owner and to operators. Times are Unix timestamps from the ledger's clock."""
 
     id: str
@@ -195,7 +195,7 @@ class TaskView(Answer, frozen=True):
     refunded: float | None = None
 
 
-class ResultView(Answer, frozen=True):
+class ResultView(Response, frozen=True):
     """A finished task, with the CID of its result or the reason it has none."""
 
     task: str
@@ -208,7 +208,7 @@ class ResultView(Answer, frozen=True):
     finished_at: float | None = None
 
 
-class EventView(Answer, frozen=True):
+class EventView(Response, frozen=True):
     """An event in a task's history. ``id`` is its position in this root's event stream."""
 
     id: int

@@ -11,7 +11,7 @@ from typing import Final
 
 import trio
 
-from swarm.errors import DoorRefused, DoorUnreachable
+from swarm.errors import ApiError, ApiUnreachable
 from swarm.protocol.poll import Grant
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.web.cookies import Cookies
@@ -54,9 +54,9 @@ async def _save_with_retries(save: SaveCookies, task: str, update: CookieUpdate)
         while True:
             try:
                 return await save(task, update)
-            except (DoorRefused, DoorUnreachable) as exc:
+            except (ApiError, ApiUnreachable) as exc:
                 error = str(exc)
-                if isinstance(exc, DoorRefused) and exc.status < 500 and exc.retry_after_s is None:
+                if isinstance(exc, ApiError) and exc.status < 500 and exc.retry_after_s is None:
                     raise TaskFailed("cookies_rejected", error, retryable=True) from exc
             await trio.sleep(_RETRY_S)
     raise TaskDeferred(f"cannot save the site's cookies at the root: {error}", retry_after_s=_RETRY_S)

@@ -17,13 +17,13 @@ import trio
 from swarm.backoff import backoff
 from swarm.model import Status, TaskId
 from swarm.protocol.poll import Done, Failed, Grant, SignedVoucher, Stats
-from swarm.worker.leasing.effects import Effect, Promised, Settled, Shelved, Start, Stop, StopReason, Verdict
+from swarm.worker.leasing.effects import Effect, Settled, Shelved, Start, Stop, StopReason, Verdict, VouchersReceived
 from swarm.worker.leasing.executions import Executions
-from swarm.worker.leasing.state_machine import Turns
+from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.outbox.journal import Journal
 from swarm.worker.outbox.upload import Hooks, Uploads
 from swarm.worker.payments.earnings import Earnings
-from swarm.worker.results import Broken, Deferred, Executed
+from swarm.worker.results import Deferred, Executed, Failure
 from swarm.worker.selfcheck import NETWORK_REASONS, REACHED_REASONS, SelfCheck
 from swarm.worker.wake import Wake
 
@@ -86,7 +86,7 @@ class Dispatch:
 
     def __init__(
         self,
-        turns: Turns,
+        machine: StateMachine,
         executions: Executions,
         journal: Journal,
         grants: trio.MemorySendChannel[Grant],
@@ -101,8 +101,8 @@ class Dispatch:
         #: None if the swarm does not pay with vouchers.
         self.earnings: Earnings | None = None
         #: Returns ``earnings``, opening it first if the swarm has enabled payments since startup.
-        self.earn: Callable[[], Awaitable[Earnings | None]]
-        self._machine = turns
+        self.get_earnings: Callable[[], Awaitable[Earnings | None]]
+        self._machine = machine
         self.executions = executions
         self._journal = journal
         self._grants = grants
@@ -127,15 +127,15 @@ class Dispatch:
                 self.executions.stop(effect.fence, effect.why)
             elif isinstance(effect, Settled):
                 self._settle(effect)
-            elif isinstance(effect, Promised):
+            elif isinstance(effect, VouchersReceived):
                 self._nursery.start_soon(self._accept_vouchers, effect.vouchers)
             else:
                 self._shelve(effect)
-        self._wake.poke()
-        self._leased.poke()
+        self._wake.notify()
+        self._leased.notify()
 
     async def _accept_vouchers(self, vouchers: Iterable[SignedVoucher]) -> None:
-        if (earnings := await self.earn()) is not None:
+        if (earnings := await self.get_earnings()) is not None:
             await earnings.take(vouchers)
 
     def _start(self, grant: Grant) -> None:
@@ -148,7 +148,7 @@ class Dispatch:
         try:
             self._grants.send_nowait(grant)
         except trio.WouldBlock:  # the channel is full of grants that were stopped before they started
-            self.apply(self._machine.give_back(grant.fence, self._clock(), StopReason.NOT_STARTED))
+            self.apply(self._machine.release(grant.fence, self._clock(), StopReason.NOT_STARTED))
 
     def _settle(self, settled: Settled) -> None:
         entry = settled.entry
@@ -166,7 +166,7 @@ class Dispatch:
             if isinstance(entry, Done) and settled.status != Status.COMPLETED:
                 self._counters.tasks_done += 1  # the root decides later whose result is used
                 log.info("result_compared_first", **context, result=entry.cid)  # a spot check is pending
-            elif isinstance(entry, Done) and self.uploads.was_taken_before(entry.task):
+            elif isinstance(entry, Done) and self.uploads.is_resubmitted(entry.task):
                 log.info("result_taken_again", **context, result=entry.cid)
             elif isinstance(entry, Done):
                 self._counters.tasks_done += 1
@@ -186,14 +186,14 @@ class Dispatch:
 
     async def _shelve_and_reclaim(self, entry: Done) -> None:
         await self.uploads.shelve(entry)
-        self._machine.nudge((entry.task,), self._clock())  # the task may still be unassigned
-        self._wake.poke()
+        self._machine.wake_up((entry.task,), self._clock())  # the task may still be unassigned
+        self._wake.notify()
 
-    def see_restored(self) -> None:
+    def resubmit_if_restored(self) -> None:
         """Resubmit accepted results if the root has since been restored from a backup."""
         if accepted := self.uploads.reclaim():
             log.info("root_restored", results_said_again=len(accepted))
-            self._nursery.start_soon(self.uploads.hand_in_again, accepted)
+            self._nursery.start_soon(self.uploads.resubmit, accepted)
 
     def _shelve(self, shelved: Shelved) -> None:
         log.info("result_kept", task_id=shelved.entry.task, fence=shelved.entry.fence, why="the lease has ended")
@@ -207,42 +207,42 @@ class Dispatch:
             uploading=self._uploading,
             report=self._report,
             adopt=self._adopt,
-            holds=self._restore_lease,
-            give_back=self._defer,
+            restore_lease=self._restore_lease,
+            defer=self._defer,
             abandon=self._abandon,
             hold=self._machine.hold,
             resume=self._resume,
-            judge=self._handle_network_failure,
+            handle_local_failure=self._handle_network_failure,
             succeeded=self._succeeded,
         )
 
     def free_slot(self, fence: int) -> None:
         """Request another task for a slot whose failure is not ready to be reported yet."""
         if self._machine.executed(fence) and self._machine.uploading(fence):
-            self._machine.nudge()
-            self._wake.poke()
+            self._machine.wake_up()
+            self._wake.notify()
 
     def _uploading(self, fence: int) -> None:
         """Free a slot. The poll that reports the result refills it, and is sent early if few slots are busy."""
         if self._machine.uploading(fence) and self._machine.working <= min(self._machine.slots // 2, BUSY_SLOTS):
-            self.uploads.hurry()
-            self._wake.poke()
+            self.uploads.flush()
+            self._wake.notify()
 
     def _report(self, report: Done | Failed) -> bool:
         queued = self._machine.report(report, self._clock())
-        self._wake.poke()
+        self._wake.notify()
         return queued
 
     def _adopt(self, report: Done | Failed) -> None:
         self._machine.adopt(report, self._clock())
-        self._wake.poke()
+        self._wake.notify()
 
     def _restore_lease(self, task: TaskId, fence: int) -> None:
-        self._machine.holds(task, fence, self._clock())
+        self._machine.restore_lease(task, fence, self._clock())
 
     def _resume(self, reason: str) -> None:
         if self._machine.resume(reason):
-            self._wake.poke()
+            self._wake.notify()
 
     def _defer(self, deferred: Deferred) -> None:
         """Release a deferred task, and back off so that it is not granted again immediately.
@@ -252,7 +252,7 @@ class Dispatch:
         now = self._clock()
         if deferred.site_held:
             log.info("task_deferred", why=deferred.detail, site_held_s=round(deferred.retry_after_s, 3))
-            self.apply(self._machine.give_back(deferred.grant.fence, now))
+            self.apply(self._machine.release(deferred.grant.fence, now))
             return
         if now - self._deferred_at > DEFERRED_RESET_S:
             self._deferred_delays = backoff(DEFERRED_WAIT_S, DEFERRED_WAIT_MAX_S)
@@ -261,10 +261,10 @@ class Dispatch:
         self._deferred_at = now
         self._machine.hold(HOLD_NO_SPACE if deferred.disk_full else HOLD_DEFERRED, until=now + wait_s)
         log.info("task_deferred", why=deferred.detail, wait_s=round(wait_s, 3))
-        self.apply(self._machine.give_back(deferred.grant.fence, now))
+        self.apply(self._machine.release(deferred.grant.fence, now))
 
     def _abandon(self, fence: int) -> None:
-        self.apply(self._machine.give_back(fence, self._clock()))
+        self.apply(self._machine.release(fence, self._clock()))
 
     def _succeeded(self, executed: Executed) -> None:
         self._counters.items += sum(outcome.record_count or 0 for outcome in executed.manifest.outcomes)
@@ -277,10 +277,10 @@ class Dispatch:
             log.info("self_check_passed")
             self._suspected_until = -math.inf
             self._machine.resume(HOLD_SELF_CHECK)
-            self._machine.ask_limit = None
-            self._machine.nudge()
+            self._machine.task_limit = None
+            self._machine.wake_up()
 
-    def _handle_network_failure(self, failure: Broken) -> bool:
+    def _handle_network_failure(self, failure: Failure) -> bool:
         """Release a task that failed because the network is down, and back off. Return False for other failures."""
         if not failure.network_down:
             if failure.reason in REACHED_REASONS | NETWORK_REASONS:
@@ -292,8 +292,8 @@ class Dispatch:
         if now >= self._suspected_until and (wait_s := self._check.failed_at(host, failure.reason)) is not None:
             log.warning("own_network_suspected", hosts=self._check.failed, reason=failure.reason, wait_s=wait_s)
             self._suspected_until = now + wait_s
-            self._machine.ask_limit = 1
+            self._machine.task_limit = 1
             self._machine.hold(HOLD_SELF_CHECK, until=self._suspected_until)
-        self.apply(self._machine.give_back(failure.grant.fence, now))
+        self.apply(self._machine.release(failure.grant.fence, now))
         self.apply(self._machine.release_unfinished(now))
         return True

@@ -19,10 +19,10 @@ from swarm.executors.base import Execution, Executor, TaskDeferred, TaskFailed, 
 from swarm.logs import working_on
 from swarm.model import Address, Reason, TaskId
 from swarm.protocol.poll import Grant
-from swarm.web.blocked import heeded
+from swarm.web.blocked import clamp_retry_after
 from swarm.wire import REASON_PATTERN
 from swarm.worker.leasing.executions import Executions
-from swarm.worker.results import Broken, Deferred, Executed, Result
+from swarm.worker.results import Deferred, Executed, Failure, Result
 
 log = structlog.get_logger()
 
@@ -77,10 +77,10 @@ async def run_grant(
     task = grant.task
     started_at = clock()
 
-    def failure(reason: str, detail: str, **fields: object) -> Broken:
+    def failure(reason: str, detail: str, **fields: object) -> Failure:
         if re.fullmatch(REASON_PATTERN, reason) is None:  # an invalid code would make the root reject the poll
             reason, detail = Reason.EXECUTOR_ERROR, f"invalid failure reason {reason!r}: {detail}"
-        return Broken(grant=grant, reason=reason, detail=clean(detail), ran_s=clock() - started_at, **fields)  # type: ignore[arg-type]
+        return Failure(grant=grant, reason=reason, detail=clean(detail), ran_s=clock() - started_at, **fields)  # type: ignore[arg-type]
 
     executor = executors.get(task.kind)
     if executor is None:
@@ -90,7 +90,7 @@ async def run_grant(
         with executions.scope(grant.fence, limit_s=task.max_run_s) as running:
             execution = await executor.run(task, grant_tools)
     except TaskFailed as exc:
-        wait_s = None if exc.retry_after_s is None else heeded(exc.retry_after_s)
+        wait_s = None if exc.retry_after_s is None else clamp_retry_after(exc.retry_after_s)
         return failure(exc.reason, exc.detail, retryable=exc.retryable, retry_after_s=wait_s)
     except TaskDeferred as deferred:
         return Deferred(

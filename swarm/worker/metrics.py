@@ -19,7 +19,7 @@ from swarm.model import Via
 from swarm.net.bind import Bind
 from swarm.protocol.poll import Stats
 
-__all__ = ["METRICS", "Heard", "serve_metrics"]
+__all__ = ["METRICS", "GossipStats", "serve_metrics"]
 
 log = structlog.get_logger()
 
@@ -36,8 +36,8 @@ METRICS: Final = {
 }
 
 
-#: The metric name and help text for each field of ``Heard``.
-HEARD_METRICS: Final = {
+#: The metric name and help text for each field of ``GossipStats``.
+GOSSIP_METRICS: Final = {
     "announcements": ("swarm_worker_announcements_total", "Task announcements received by gossip."),
     "missed": ("swarm_worker_announcements_missed_total", "Gaps of one or more missed announcements."),
     "refused": (
@@ -48,7 +48,7 @@ HEARD_METRICS: Final = {
 
 
 @attrs.frozen(kw_only=True)
-class Heard:
+class GossipStats:
     """Counts of announcements, and of grants by how they were obtained."""
 
     grants: Mapping[str, int] = attrs.field(factory=dict)
@@ -58,13 +58,15 @@ class Heard:
 
 
 @contextmanager
-def serve_metrics(bind: Bind, stats: Callable[[], Stats], heard: Callable[[], Heard] = Heard) -> Iterator[str]:
+def serve_metrics(
+    bind: Bind, stats: Callable[[], Stats], gossip_stats: Callable[[], GossipStats] = GossipStats
+) -> Iterator[str]:
     """Serve ``/metrics`` for the duration of the context, and yield its URL.
 
     Args:
         bind: the listen address. Port 0 picks a free port.
         stats: returns the worker's counters. Called from other threads.
-        heard: returns the gossip counters. Called from other threads.
+        gossip_stats: returns the gossip counters. Called from other threads.
 
     Raises:
         ConfigurationError: the address cannot be bound.
@@ -82,8 +84,8 @@ def serve_metrics(bind: Bind, stats: Callable[[], Stats], heard: Callable[[], He
             for field, (name, kind, text) in METRICS.items():
                 family = CounterMetricFamily if kind == "counter" else GaugeMetricFamily
                 yield family(name, text, value=getattr(snapshot, field))
-            gossip = heard()
-            for field, (name, text) in HEARD_METRICS.items():
+            gossip = gossip_stats()
+            for field, (name, text) in GOSSIP_METRICS.items():
                 yield CounterMetricFamily(name, text, value=getattr(gossip, field))
             grants = CounterMetricFamily("swarm_worker_grants_total", "Tasks granted to this worker.", labels=["via"])
             for via in Via:

@@ -14,13 +14,13 @@ from typing import Final
 
 import trio
 
-from swarm.errors import DoorRefused, DoorUnreachable
+from swarm.errors import ApiError, ApiUnreachable
 from swarm.web.capture import TaskFailed
 from swarm.web.guard import Guard
 from swarm.web.own_request import proxy_of
 from swarm.web.transfer import host_and_port, origin_of
 from swarm.wire import TaskBody
-from swarm.worker.selfcheck import UNRELATED_HOSTS, relation
+from swarm.worker.selfcheck import UNRELATED_HOSTS, host_group
 
 #: A failure waits this long for another task to succeed, which saves the probe. This also limits the rate of probes.
 GRACE_S: Final = 0.5
@@ -84,7 +84,7 @@ class NetworkCheck:
     async def is_down(self, task: TaskBody) -> bool:
         """Check whether the worker's own network explains a connection failure that has just happened."""
         if self._robots is not None and _proxy_url(task) is None:
-            with trio.move_on_after(PROBE_TIMEOUT_S), contextlib.suppress(DoorRefused, DoorUnreachable):
+            with trio.move_on_after(PROBE_TIMEOUT_S), contextlib.suppress(ApiError, ApiUnreachable):
                 await self._robots(origin_of(task.urls[0]))
                 self._remember(task)
         if not self._known:
@@ -103,7 +103,7 @@ class NetworkCheck:
         else:  # the site must never see a direct connection
             proxy = proxy_of(proxy_url)
             host, port = proxy.host, proxy.port
-        group = relation(host)
+        group = host_group(host)
         self._known.pop(group, None)
         self._known[group] = (host, port)
         if len(self._known) > UNRELATED_HOSTS:

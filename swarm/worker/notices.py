@@ -8,24 +8,24 @@ from typing import Final
 import structlog
 import trio
 
-from swarm.api.client import DoorClient
+from swarm.api.client import ApiClient
 from swarm.protocol.identity import Identity
 from swarm.wire import Settings
-from swarm.worker.leasing.state_machine import Turns
+from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.settings import WorkerSettings
 
 log = structlog.get_logger()
 
 #: The interval at which an idle worker logs the reason.
-IDLE_EVERY_S: Final = 60.0
+IDLE_LOG_INTERVAL_S: Final = 60.0
 
 
 async def print_joined(
-    door: DoorClient, settings: WorkerSettings, identity: Identity, *, link_url: str, say: Callable[[str], None]
+    api: ApiClient, settings: WorkerSettings, identity: Identity, *, link_url: str, say: Callable[[str], None]
 ) -> None:
     """Print the startup summary once the worker has joined, possibly at a different URL than the link's."""
-    await door.wait_joined()
-    for line in start_lines(settings, identity, door.settings, url=door.url, link_url=link_url):
+    await api.wait_joined()
+    for line in start_lines(settings, identity, api.settings, url=api.url, link_url=link_url):
         say(line)
 
 
@@ -61,20 +61,20 @@ def _size(size_bytes: int) -> str:
     return f"{value:g} TB"
 
 
-async def log_idle(turns: Turns, connected: Callable[[], bool], *, clock: Callable[[], float]) -> None:
+async def log_idle(machine: StateMachine, connected: Callable[[], bool], *, clock: Callable[[], float]) -> None:
     """Log the reason once per minute while the worker is idle, until cancelled."""
     while True:
-        await trio.sleep(IDLE_EVERY_S)
-        if not turns.working:
+        await trio.sleep(IDLE_LOG_INTERVAL_S)
+        if not machine.working:
             is_connected = connected()
             todo = {} if is_connected else {"todo": "wait for the root to return, or run `swarm doctor`"}
-            log.info("idle", reason=why_idle(turns, connected=is_connected, now=clock()), **todo)
+            log.info("idle", reason=why_idle(machine, connected=is_connected, now=clock()), **todo)
 
 
-def why_idle(turns: Turns, *, connected: bool, now: float) -> str:
+def why_idle(machine: StateMachine, *, connected: bool, now: float) -> str:
     if not connected:
         return "the root is not responding"
-    reason = turns.holding(now)
+    reason = machine.throttle_reason(now)
     if reason is not None:
         return reason
     return "there is no task for this worker"

@@ -23,7 +23,7 @@ import trio
 from swarm.errors import ClosedError, ConfigurationError, MalformedInput
 from swarm.logs import quieten_libraries
 from swarm.model import Cid
-from swarm.net.bind import is_here_alone
+from swarm.net.bind import is_loopback_only
 from swarm.protocol.identity import Identity
 from swarm.wire import Announcement, PeerSettings, Settings
 from swarm.worker.listen import listen
@@ -44,7 +44,7 @@ REDIAL_INTERVAL_S: Final = 2.0
 MAX_PENDING_CIDS: Final = 256
 
 
-class Part:
+class PeerHandle:
     """A handle to the worker's peer that is usable before the peer has started.
 
     Attributes:
@@ -79,13 +79,13 @@ class Part:
         """Ask the peer to disconnect and stop."""
         self._leaving.set()
 
-    async def take(
+    async def run(
         self,
         config: PeerConfig,
         storage: Storage,
         *,
         root: Callable[[], PeerSettings | None],
-        heard: Callable[[Announcement], None],
+        on_announcement: Callable[[Announcement], None],
         opened: Callable[[Peer], None],
     ) -> None:
         """Run the peer until it is asked to stop, and close its connections.
@@ -94,7 +94,7 @@ class Part:
             config: the peer's configuration.
             storage: the blocks to serve.
             root: returns the root's current addresses, which may differ from those in ``config``.
-            heard: called with each announcement.
+            on_announcement: called with each announcement.
             opened: called with the peer once it is listening.
 
         Raises:
@@ -113,7 +113,7 @@ class Part:
             opened(peer)
             gc.freeze()  # scanning libp2p's permanent objects would add 75 ms to each collection
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(listen, peer.heard, heard)
+                nursery.start_soon(listen, peer.announcements, on_announcement)
                 nursery.start_soon(_redial_moved_root, peer, root, frozenset(config.bootstrap))
                 await self._leaving.wait()
                 nursery.cancel_scope.cancel()
@@ -142,7 +142,7 @@ def addresses_of(root: PeerSettings) -> tuple[str, ...]:
 
 
 async def peer_config(
-    settings: WorkerSettings, identity: Identity, swarm: Settings, *, door_url: str
+    settings: WorkerSettings, identity: Identity, swarm: Settings, *, root_url: str
 ) -> PeerConfig | None:
     """Build the peer's configuration. Return None if the root has no peer, or requires a missing pre-shared key."""
     if swarm.peer is None:
@@ -153,7 +153,7 @@ async def peer_config(
         return None
     # The import takes half a second, so it runs in a thread while polling continues.
     node: Any = await trio.to_thread.run_sync(importlib.import_module, "swarm.peer.node")
-    addresses = settings.listen or listen_by_default(door_url)
+    addresses = settings.listen or listen_by_default(root_url)
     config: PeerConfig = node.PeerConfig(
         seed=identity.peer_seed,
         topic=swarm.peer.topic,
@@ -163,7 +163,7 @@ async def peer_config(
         bootstrap=addresses_of(swarm.peer),
         dht=settings.dht,
         dht_interval_s=swarm.swarm.dht.interval_s,
-        mdns=settings.mdns and not is_here_alone(addresses),
+        mdns=settings.mdns and not is_loopback_only(addresses),
         psk=_read_psk(settings.psk),
         known_peers=identity.directory / KNOWN_PEERS_FILE,
         serve_to="any" if "any" in settings.serve_to else frozenset(settings.serve_to) | frozenset(swarm.swarm.stores),
@@ -171,14 +171,16 @@ async def peer_config(
     return config
 
 
-async def find_doors(settings: WorkerSettings, identity: Identity, key_id: str, *, door_url: str) -> tuple[str, ...]:
+async def find_root_urls(
+    settings: WorkerSettings, identity: Identity, key_id: str, *, root_url: str
+) -> tuple[str, ...]:
     """Look up a moved root in the DHT, through recently seen peers.
 
     Args:
         settings: the worker's settings.
         identity: the identity whose data directory lists the known peers.
         key_id: the ID of the swarm's key.
-        door_url: the root's previous URL.
+        root_url: the root's previous URL.
 
     Returns:
         The URLs that the root last published, or an empty tuple if none were found.
@@ -192,7 +194,7 @@ async def find_doors(settings: WorkerSettings, identity: Identity, key_id: str, 
     record = await search.search_root(
         key_id,
         seed=identity.peer_seed,
-        listen=settings.listen or listen_by_default(door_url),
+        listen=settings.listen or listen_by_default(root_url),
         known_peers=known,
         psk=_read_psk(settings.psk),
     )
@@ -219,9 +221,9 @@ def check_peer_options(settings: WorkerSettings) -> None:
             )
 
 
-def listen_by_default(door_url: str) -> tuple[str, ...]:
+def listen_by_default(root_url: str) -> tuple[str, ...]:
     """Return the default listen addresses: loopback if the root is on loopback, otherwise all interfaces."""
-    host = urlsplit(door_url).hostname or ""
+    host = urlsplit(root_url).hostname or ""
     try:
         loopback = ipaddress.ip_address(host).is_loopback
     except ValueError:

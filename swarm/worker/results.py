@@ -18,7 +18,7 @@ class Executed:
 
 
 @attrs.frozen(kw_only=True)
-class Broken:
+class Failure:
     """A failed execution. The fields match ``swarm.protocol.poll.Failed``."""
 
     grant: Grant
@@ -44,4 +44,4 @@ class Deferred:
     site_held: bool = False
 
 
-Result = Executed | Broken | Deferred
+Result = Executed | Failure | Deferred

@@ -23,7 +23,7 @@ import structlog
 import trio
 
 import swarm
-from swarm.api.client import DoorClient, open_door
+from swarm.api.client import ApiClient, open_api_client
 from swarm.errors import ConfigurationError
 from swarm.executors.base import Capture, Executor
 from swarm.executors.parser import Parser, open_parser
@@ -32,28 +32,28 @@ from swarm.extract.fields import FIELDS, MARKDOWN, SELECTORS, VALUES, has_markdo
 from swarm.model import Cid
 from swarm.net.certificates import trust_certificates
 from swarm.protocol.identity import Identity
-from swarm.protocol.poll import CancelPush, CompletionProof, Grant, GrantPush, Nudge, PausePush, Stats
+from swarm.protocol.poll import CancelPush, CompletionProof, Grant, GrantPush, PausePush, Stats, WakeUpPush
 from swarm.protocol.signing import JoinLink
 from swarm.storage.blocks import BlockStore
 from swarm.web.guard import Guard
-from swarm.wire import CRAWL_OPTIONS, MAX_LABELS, REQUESTS, Announcement, Hello, Settings
+from swarm.wire import CRAWL_OPTIONS_LABEL, MAX_LABELS, REQUESTS_LABEL, Announcement, Hello, Settings
 from swarm.worker.cookies import SaveCookies
 from swarm.worker.dispatch import Counters, Dispatch
 from swarm.worker.execute import execute
 from swarm.worker.leasing.effects import Effect
 from swarm.worker.leasing.executions import Executions, boottime
-from swarm.worker.leasing.poll import SaysTurns, take_pushes, talk, watch
-from swarm.worker.leasing.shutdown import leave
-from swarm.worker.leasing.state_machine import Turns
-from swarm.worker.metrics import Heard, serve_metrics
+from swarm.worker.leasing.poll import PollClient, expire_leases, handle_pushes, poll_loop
+from swarm.worker.leasing.shutdown import drain_on_stop
+from swarm.worker.leasing.state_machine import StateMachine
+from swarm.worker.metrics import GossipStats, serve_metrics
 from swarm.worker.network_check import NetworkCheck, probe_host
 from swarm.worker.notices import log_idle, print_joined
 from swarm.worker.outbox.block_sender import PutBlocks, SendBlocks, upload_all
 from swarm.worker.outbox.ipfs_address import ipfs_address
 from swarm.worker.outbox.journal import Journal, open_journal
 from swarm.worker.outbox.storage import Storage
-from swarm.worker.outbox.upload import Uploads, owed_roots
-from swarm.worker.p2p import Part, find_doors, peer_config
+from swarm.worker.outbox.upload import Uploads, referenced_cids
+from swarm.worker.p2p import PeerHandle, find_root_urls, peer_config
 from swarm.worker.payments.channel_watch import watch_channel
 from swarm.worker.payments.earnings import Earnings, open_earnings
 from swarm.worker.payments.sign import prove
@@ -61,7 +61,7 @@ from swarm.worker.payments.voucher_store import VOUCHERS_FILE
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.signing_key import keep_published
 from swarm.worker.site_check import SiteCheck
-from swarm.worker.tools import fetcher_for, learn_rules, tools_for
+from swarm.worker.tools import cache_robots_rules, fetcher_for, tools_for
 from swarm.worker.triage import Triage
 from swarm.worker.wake import Wake
 
@@ -86,14 +86,14 @@ JOURNAL_FILE: Final = "journal.db"
 BLOCKS_DIRECTORY: Final = "blocks"
 
 
-class Door(SaysTurns, Protocol):
-    """The part of ``swarm.api.client.DoorClient`` that a worker uses."""
+class WorkerApi(PollClient, Protocol):
+    """The part of ``swarm.api.client.ApiClient`` that a worker uses."""
 
     url: str
     settings: Settings
     #: The ID of the key that signed the settings.
     key_id: str
-    pushes: trio.MemoryReceiveChannel[Nudge | CancelPush | PausePush | GrantPush]
+    pushes: trio.MemoryReceiveChannel[WakeUpPush | CancelPush | PausePush | GrantPush]
 
     @property
     def connected(self) -> bool:
@@ -102,7 +102,7 @@ class Door(SaysTurns, Protocol):
 
 
 @attrs.frozen(kw_only=True)
-class Means:
+class Resources:
     """The worker's dependencies, opened by ``run`` or supplied by a test.
 
     Args:
@@ -112,13 +112,13 @@ class Means:
         open_uploader: creates an uploader for the IPFS API.
         send_blocks: sends small results over the root's session.
         sitemaps: returns the sitemaps listed in the robots.txt of a URL's site.
-        hear: called with each announcement, which includes the roots' URLs.
+        on_announcement: called with each announcement, which includes the roots' URLs.
         save_cookies: updates the cookie jar of a task's job.
         network: checks the worker's own network after a connection failure.
     """
 
     identity: Identity
-    door: Door
+    api: WorkerApi
     journal: Journal
     blocks: BlockStore
     executors: Executors
@@ -129,7 +129,7 @@ class Means:
     rng: random.Random
     send_blocks: SendBlocks = upload_all
     sitemaps: Callable[[str], Awaitable[tuple[str, ...]]] | None = None
-    hear: Callable[[Announcement], None] = lambda _: None
+    on_announcement: Callable[[Announcement], None] = lambda _: None
     network: NetworkCheck = attrs.field(factory=lambda: NetworkCheck(partial(probe_host, Guard())))
     save_cookies: SaveCookies | None = None
 
@@ -169,7 +169,7 @@ async def run(
     blocks = BlockStore(identity.directory / BLOCKS_DIRECTORY, max_bytes=settings.max_disk_bytes, sync=False)
     async with (
         open_journal(identity.directory / JOURNAL_FILE, clock=time.time) as journal,
-        open_door(
+        open_api_client(
             link,
             identity,
             hello,
@@ -177,30 +177,30 @@ async def run(
             payout=settings.payout,
             tls=tls,
             rng=rng,
-            find=partial(find_doors, settings, identity, door_url=link.url),
-        ) as door,
-        fetcher_for(settings, identity, door) as fetcher,
+            find=partial(find_root_urls, settings, identity, root_url=link.url),
+        ) as api,
+        fetcher_for(settings, identity, api) as fetcher,
         open_parser() as parser,
         trio.open_nursery() as notices,
     ):
-        notices.start_soon(partial(print_joined, door, settings, identity, link_url=link.url, say=say))
-        notices.start_soon(keep_published, identity, door)
-        means = Means(
+        notices.start_soon(partial(print_joined, api, settings, identity, link_url=link.url, say=say))
+        notices.start_soon(keep_published, identity, api)
+        means = Resources(
             identity=identity,
-            door=door,
+            api=api,
             journal=journal,
             blocks=blocks,
             executors=kinds,
             fetch=fetcher.get,
-            learn=partial(learn_rules, fetcher),
+            learn=partial(cache_robots_rules, fetcher),
             sitemaps=fetcher.sitemaps,
             parser=parser,
-            open_uploader=lambda: _open_uploader(door),
-            send_blocks=partial(_send_blocks, door),
+            open_uploader=lambda: _open_uploader(api),
+            send_blocks=partial(_send_blocks, api),
             rng=rng,
-            hear=door.hear,
-            save_cookies=door.save_cookies,
-            network=NetworkCheck(partial(probe_host, Guard(allow_private=settings.allow_private)), door.robots),
+            on_announcement=api.on_announcement,
+            save_cookies=api.save_cookies,
+            network=NetworkCheck(partial(probe_host, Guard(allow_private=settings.allow_private)), api.robots),
         )
         await work(settings, means, stops=stops, say=say, started=started)
         notices.cancel_scope.cancel()  # these may still be waiting for a root
@@ -217,8 +217,8 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
             FIELDS,
             SELECTORS,
             VALUES,
-            REQUESTS,
-            CRAWL_OPTIONS,
+            REQUESTS_LABEL,
+            CRAWL_OPTIONS_LABEL,
             *((MARKDOWN,) if has_markdown() else ()),
         )[:MAX_LABELS],
         region=settings.region,
@@ -228,7 +228,7 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
 
 async def work(
     settings: WorkerSettings,
-    means: Means,
+    means: Resources,
     *,
     stops: trio.MemoryReceiveChannel[None],
     say: Callable[[str], None] = lambda _: None,
@@ -236,11 +236,11 @@ async def work(
     clock: Callable[[], float] = boottime,
 ) -> None:
     """Process tasks until stopped. ``clock`` is the lease clock; see ``run`` for the other arguments."""
-    identity, door, journal = means.identity, means.door, means.journal
-    storage = Storage(means.blocks, owed=lambda: owed_roots(journal))
-    counters, wake, leased, p2p, executions = Counters(clock), Wake(), Wake(), Part(), Executions()
+    identity, api, journal = means.identity, means.api, means.journal
+    storage = Storage(means.blocks, owed=lambda: referenced_cids(journal))
+    counters, wake, leased, p2p, executions = Counters(clock), Wake(), Wake(), PeerHandle(), Executions()
     hello = hello_of(settings, identity, means.executors)
-    turns = Turns(
+    machine = StateMachine(
         boot=uuid.uuid4().hex,
         hello=hello,
         instance=identity.instance,
@@ -254,19 +254,19 @@ async def work(
     def trust(is_paying: bool, *, why: str = HOLD_UNPAID) -> None:
         """Stop or resume requesting tasks, depending on whether payments are in order."""
         if is_paying:
-            turns.resume(why)
-            wake.poke()
+            machine.resume(why)
+            wake.notify()
         else:
-            turns.hold(why)
+            machine.hold(why)
 
     def open_current_earnings() -> AbstractAsyncContextManager[Earnings | None]:
         return open_earnings(
-            door.settings.ethereum,
+            api.settings.ethereum,
             identity.directory / VOUCHERS_FILE,
             address=identity.address,
             payout=settings.payout,
-            door_url=door.url,
-            seen=turns.took_voucher,
+            root_url=api.url,
+            seen=machine.acknowledge_voucher,
             max_unpaid=settings.max_unpaid,
             trust=trust,
         )
@@ -278,7 +278,7 @@ async def work(
         trio.open_nursery() as nursery,
     ):
         dispatch = Dispatch(
-            turns, executions, journal, send_grant, counters, wake=wake, leased=leased, clock=clock, nursery=disk
+            machine, executions, journal, send_grant, counters, wake=wake, leased=leased, clock=clock, nursery=disk
         )
         dispatch.earnings = earnings
         payments_enabled, open_lock = trio.Event(), trio.Lock()
@@ -287,7 +287,7 @@ async def work(
 
         async def earn() -> Earnings | None:
             """Return the earnings, opening them if the root has enabled payments since startup."""
-            if dispatch.earnings is None and door.settings.ethereum is not None:
+            if dispatch.earnings is None and api.settings.ethereum is not None:
                 async with open_lock:
                     if dispatch.earnings is None:
                         dispatch.earnings = await stack.enter_async_context(open_current_earnings())
@@ -297,17 +297,17 @@ async def work(
         async def watch_payments() -> None:
             await payments_enabled.wait()
             current = dispatch.earnings
-            node = settings.rpc or (current.told_rpc if current is not None else None)
+            node = settings.rpc or (current.swarm_rpc if current is not None else None)
             if current is not None and node is not None:
                 covered = partial(trust, why=HOLD_UNCOVERED)
                 await watch_channel(node, current.account, lambda: current.last, key=identity.eth_key, trust=covered)
 
-        dispatch.earn = earn
+        dispatch.get_earnings = earn
 
         async def sign_for(grant: Grant, cid: Cid) -> CompletionProof | None:
             if grant.task.voucher_wei is not None and (current := await earn()) is not None:
                 await current.expect(grant, cid)
-            payout, network_id = settings.payout or identity.address, door.settings.swarm.network_id
+            payout, network_id = settings.payout or identity.address, api.settings.swarm.network_id
             return await prove(grant, cid, identity=identity, payout=payout, network_id=network_id)
 
         uploads = dispatch.uploads = Uploads(
@@ -320,51 +320,53 @@ async def work(
             rng=means.rng,
             prove=sign_for,
             provide=p2p.provide,
-            term=lambda: door.settings.swarm.term,
+            term=lambda: api.settings.swarm.term,
             awaits_pay=lambda done: dispatch.earnings is not None and dispatch.earnings.awaits(done),
         )
-        journal.keep_for(door.key_id)
+        journal.bind_to_swarm(api.key_id)
         uploads.recover()
-        dispatch.see_restored()
+        dispatch.resubmit_if_restored()
 
         def heard(announcement: Announcement) -> None:
             counters.announcements += 1
-            means.hear(announcement)
-            turns.announced(announcement, clock())
-            wake.poke()
+            means.on_announcement(announcement)
+            machine.announced(announcement, clock())
+            wake.notify()
 
         def reconnected() -> None:
             uploads.reconnected()
-            dispatch.see_restored()
+            dispatch.resubmit_if_restored()
 
         def opened(peer: Peer) -> None:
-            turns.hello = msgspec.structs.replace(hello, addrs=peer.addrs[:MAX_ADDRS])
-            turns.reconnected()
-            wake.poke()
+            machine.hello = msgspec.structs.replace(hello, addrs=peer.addrs[:MAX_ADDRS])
+            machine.reconnected()
+            wake.notify()
 
         def stats() -> Stats:
             return counters.stats(peers=p2p.peers, blocks_bytes=storage.total_bytes)
 
-        def gossip_stats() -> Heard:
+        def gossip_stats() -> GossipStats:
             missed, refused = (p2p.peer.gaps, p2p.peer.refused) if p2p.peer is not None else (0, 0)
-            return Heard(grants=counters.grants, announcements=counters.announcements, missed=missed, refused=refused)
+            return GossipStats(
+                grants=counters.grants, announcements=counters.announcements, missed=missed, refused=refused
+            )
 
         if settings.metrics_bind is not None:
             stack.enter_context(serve_metrics(settings.metrics_bind, stats, gossip_stats))
 
         def apply(effects: Iterable[Effect]) -> None:
-            p2p.trust(turns.roots)
+            p2p.trust(machine.roots)
             dispatch.apply(effects)
 
         def may_ask(fence: int) -> None:
-            overdue = turns.asks(fence, clock())
+            overdue = machine.check_before_fetch(fence, clock())
             if overdue:
                 apply(overdue)
 
         async def run_peer() -> None:
-            config = await peer_config(settings, identity, door.settings, door_url=door.url)
+            config = await peer_config(settings, identity, api.settings, root_url=api.url)
             if config is not None:
-                await p2p.take(config, storage, root=lambda: door.settings.peer, heard=heard, opened=opened)
+                await p2p.run(config, storage, root=lambda: api.settings.peer, on_announcement=heard, opened=opened)
 
         slot = partial(
             execute,
@@ -377,31 +379,31 @@ async def work(
                 counters,
                 worker=identity.address,
                 max_bytes=settings.max_disk_bytes,
-                may_ask=may_ask,
+                check_lease=may_ask,
                 sitemaps=means.sitemaps,
                 save_cookies=means.save_cookies,
             ),
             versions={"swarm": swarm.__version__},
             executions=executions,
-            begin=turns.started,
+            begin=machine.started,
             clock=clock,
         )
-        triage = Triage(turns, dispatch, means.network, SiteCheck(means.fetch), nursery)
+        triage = Triage(machine, dispatch, means.network, SiteCheck(means.fetch), nursery)
         for _ in range(settings.slots):
             nursery.start_soon(slot, grants.clone(), triage.take)
         nursery.start_soon(uploads.run)
-        nursery.start_soon(partial(take_pushes, door.pushes, turns, apply, wake=wake, clock=clock))
+        nursery.start_soon(partial(handle_pushes, api.pushes, machine, apply, wake=wake, clock=clock))
         nursery.start_soon(
-            partial(talk, turns, door, apply, wake=wake, clock=clock, stats=stats, reconnected=reconnected)
+            partial(poll_loop, machine, api, apply, wake=wake, clock=clock, stats=stats, reconnected=reconnected)
         )
-        nursery.start_soon(partial(watch, turns, apply, leased=leased, clock=clock))
-        nursery.start_soon(partial(log_idle, turns, lambda: door.connected, clock=clock))
+        nursery.start_soon(partial(expire_leases, machine, apply, leased=leased, clock=clock))
+        nursery.start_soon(partial(log_idle, machine, lambda: api.connected, clock=clock))
         if settings.p2p:
             nursery.start_soon(run_peer)
         nursery.start_soon(watch_payments)
 
         started()
-        await leave(stops, turns, apply, wake=wake, clock=clock, grace_s=settings.grace_s, say=say)
+        await drain_on_stop(stops, machine, apply, wake=wake, clock=clock, grace_s=settings.grace_s, say=say)
         p2p.leave()
         nursery.cancel_scope.cancel()
         disk.cancel_scope.deadline = trio.current_time() + FLUSH_TIMEOUT_S
@@ -415,14 +417,14 @@ def _tls_context(ca_file: Path | None) -> ssl.SSLContext:
         raise ConfigurationError(f"--ca-file {ca_file}: {exc}", hint="expected a PEM file of certificates") from exc
 
 
-async def _send_blocks(door: DoorClient, read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_bytes: int) -> bool:
-    _, is_root = ipfs_address(door.settings, door.url)
-    return is_root and await door.send_blocks(read, size_bytes=size_bytes)
+async def _send_blocks(api: ApiClient, read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_bytes: int) -> bool:
+    _, is_root = ipfs_address(api.settings, api.url)
+    return is_root and await api.send_blocks(read, size_bytes=size_bytes)
 
 
-def _open_uploader(door: DoorClient) -> PutBlocks:
+def _open_uploader(api: ApiClient) -> PutBlocks:
     from swarm.storage.ipfs import IpfsUploader
 
-    address, is_root = ipfs_address(door.settings, door.url)
-    api_key = door.api_key if is_root else None
-    return IpfsUploader(address, api_key=api_key, timeout_s=UPLOAD_TIMEOUT_S, is_door=is_root)
+    address, is_root = ipfs_address(api.settings, api.url)
+    api_key = api.api_key if is_root else None
+    return IpfsUploader(address, api_key=api_key, timeout_s=UPLOAD_TIMEOUT_S, is_root=is_root)

@@ -15,7 +15,7 @@ from swarm.model import Reason
 
 UNRELATED_HOSTS: Final = 3
 FIRST_WAIT_S: Final = 30.0
-LAST_WAIT_S: Final = 600.0
+MAX_WAIT_S: Final = 600.0
 
 #: Failures that a local network outage can cause.
 NETWORK_REASONS: Final = frozenset({Reason.DNS, Reason.CONNECT, Reason.TIMEOUT})
@@ -34,7 +34,7 @@ REACHED_REASONS: Final = frozenset(
 )
 
 
-class Standing(enum.Enum):
+class NetworkStatus(enum.Enum):
     """The worker's confidence in its own network."""
 
     GOOD = enum.auto()
@@ -42,7 +42,7 @@ class Standing(enum.Enum):
     SUSPECT = enum.auto()
 
 
-def relation(host: str) -> str:
+def host_group(host: str) -> str:
     """Return a key that groups related hosts: the IP address, or the last two labels of the name."""
     name = host.rpartition(":")[0] if host.count(":") == 1 else host
     name = name.strip("[]").lower().rstrip(".")
@@ -57,9 +57,9 @@ class SelfCheck:
 
     def __init__(self, *, min_hosts: int = UNRELATED_HOSTS) -> None:
         self._min_hosts = min_hosts
-        self.standing = Standing.GOOD
+        self.status = NetworkStatus.GOOD
         self._failed: dict[str, None] = {}
-        self._delays = backoff(FIRST_WAIT_S, LAST_WAIT_S)
+        self._delays = backoff(FIRST_WAIT_S, MAX_WAIT_S)
 
     @property
     def failed(self) -> tuple[str, ...]:
@@ -68,18 +68,18 @@ class SelfCheck:
 
     def succeeded(self) -> bool:
         """Record that a site was reached. Return True if the network was suspect until now."""
-        recovered = self.standing is Standing.SUSPECT
-        self.standing = Standing.GOOD
+        recovered = self.status is NetworkStatus.SUSPECT
+        self.status = NetworkStatus.GOOD
         self._failed.clear()
-        self._delays = backoff(FIRST_WAIT_S, LAST_WAIT_S)
+        self._delays = backoff(FIRST_WAIT_S, MAX_WAIT_S)
         return recovered
 
     def failed_at(self, host: str, reason: str) -> float | None:
         """Record a failure. Return the backoff in seconds if the local network is suspect, otherwise None."""
         if reason not in NETWORK_REASONS:
             return None
-        self._failed[relation(host)] = None
-        if self.standing is Standing.GOOD and len(self._failed) < self._min_hosts:
+        self._failed[host_group(host)] = None
+        if self.status is NetworkStatus.GOOD and len(self._failed) < self._min_hosts:
             return None
-        self.standing = Standing.SUSPECT
+        self.status = NetworkStatus.SUSPECT
         return next(self._delays)

@@ -14,8 +14,8 @@ import trio
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.executors.base import Executor
 from swarm.net.certificates import write_ca_bundle
-from swarm.process.exception_groups import the_one_fault
-from swarm.process.sd_notify import tell_ready
+from swarm.process.exception_groups import single_exception
+from swarm.process.sd_notify import notify_ready
 from swarm.protocol.identity import Identity, open_identity
 from swarm.protocol.signing import JoinLink, is_address, parse_join_link
 from swarm.web.agent import trusted_cas, user_agent
@@ -86,7 +86,7 @@ async def _run(
 
     def started() -> None:
         working.set()
-        tell_ready()
+        notify_ready()
 
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         try:
@@ -95,7 +95,7 @@ async def _run(
                 await run(settings, link, identity, stops=stops, executors=executors, say=say, started=started)
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:
-            error = the_one_fault(group)
+            error = single_exception(group)
             if error is None:
                 raise
             raise error from group

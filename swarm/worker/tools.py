@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import trio
 
-from swarm.api.client import DoorClient
+from swarm.api.client import ApiClient
 from swarm.content.manifest import ContentRef
 from swarm.executors.base import Capture, Conditions, TaskFailed, Tools
 from swarm.executors.parser import Parser
@@ -17,7 +17,7 @@ from swarm.model import Address, Reason
 from swarm.protocol.identity import Identity
 from swarm.protocol.poll import Grant
 from swarm.web.fetcher import Fetcher, FetchSettings, open_fetcher
-from swarm.wire import REQUEST
+from swarm.wire import REQUEST_DIGEST_KEY
 from swarm.worker.cookies import SaveCookies, share_cookies
 from swarm.worker.dispatch import Counters
 from swarm.worker.outbox.storage import Storage
@@ -32,7 +32,7 @@ REQUEST_GONE: Final = "request_gone"
 DECOMPRESSED_PER_BYTE: Final = 4
 
 
-def fetcher_for(settings: WorkerSettings, identity: Identity, door: DoorClient) -> AbstractAsyncContextManager[Fetcher]:
+def fetcher_for(settings: WorkerSettings, identity: Identity, api: ApiClient) -> AbstractAsyncContextManager[Fetcher]:
     """Open a fetcher that applies the worker's limits and gets robots.txt from the root."""
     limits = FetchSettings(
         max_bytes=settings.max_body_bytes,
@@ -44,17 +44,17 @@ def fetcher_for(settings: WorkerSettings, identity: Identity, door: DoorClient) 
     )
     return open_fetcher(
         limits,
-        robots=door.robots,
-        proxied_robots=door.proxied_robots,
+        robots=api.robots,
+        proxied_robots=api.proxied_robots,
         worker=identity.address,
-        signer=partial(request_signer, identity, door),
+        signer=partial(request_signer, identity, api),
     )
 
 
-def learn_rules(fetcher: Fetcher, grant: Grant) -> None:
+def cache_robots_rules(fetcher: Fetcher, grant: Grant) -> None:
     """Cache the robots.txt rules included in a grant, which saves a request to the root."""
     if grant.robots is not None:
-        fetcher.learn(grant.task.urls[0], grant.robots, fresh_s=GRANTED_RULES_FRESH_S)
+        fetcher.cache_robots(grant.task.urls[0], grant.robots, fresh_s=GRANTED_RULES_FRESH_S)
 
 
 def tools_for(
@@ -66,7 +66,7 @@ def tools_for(
     *,
     worker: Address,
     max_bytes: int,
-    may_ask: Callable[[int], None] = lambda _: None,
+    check_lease: Callable[[int], None] = lambda _: None,
     sitemaps: Callable[..., Awaitable[tuple[str, ...]]] | None = None,
     save_cookies: SaveCookies | None = None,
     stop_overdue: Callable[[], None] = lambda: None,
@@ -81,16 +81,16 @@ def tools_for(
         counters: updated for each request.
         worker: the worker's address.
         max_bytes: the storage capacity. Larger content can never fit, so its task fails instead of waiting.
-        may_ask: called with the fence before each request. It stops the execution if the lease has expired, for example
-            during a root outage or system suspend.
-        stop_overdue: the older form of ``may_ask``, called without a fence.
+        check_lease: called with the fence before each request. It stops the execution if the lease has expired, for
+            example during a root outage or system suspend.
+        stop_overdue: the older form of ``check_lease``, called without a fence.
         sitemaps: returns the sitemaps listed in the robots.txt of a URL's site.
         save_cookies: updates the cookie jar of a task's job.
     """
 
     async def fetch(fence: int, url: str, *conditions: Conditions, **kwargs: object) -> Capture:
         stop_overdue()
-        may_ask(fence)
+        check_lease(fence)
         await trio.lowlevel.checkpoint_if_cancelled()
         counters.requests_sent += 1
         try:
@@ -113,7 +113,7 @@ def tools_for(
 
     def build_tools(grant: Grant) -> Tools:
         learn(grant)
-        if REQUEST in grant.task.spec:
+        if REQUEST_DIGEST_KEY in grant.task.spec:
             detail = "the job's headers, cookies and body were deleted when it finished; submit it again"
             raise TaskFailed(REQUEST_GONE, detail, retryable=False)
         options: dict[str, Any] = {} if grant.task.request is None else {"options": grant.task.request}

@@ -9,9 +9,9 @@ import trio
 
 from swarm.model import Reason
 from swarm.worker.dispatch import Dispatch
-from swarm.worker.leasing.state_machine import Turns
+from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.network_check import NetworkCheck
-from swarm.worker.results import Broken, Executed, Result
+from swarm.worker.results import Executed, Failure, Result
 from swarm.worker.selfcheck import NETWORK_REASONS, REACHED_REASONS
 from swarm.worker.site_check import SiteCheck
 
@@ -24,7 +24,7 @@ class Triage:
         nursery: runs network checks, so that they do not occupy a slot.
     """
 
-    turns: Turns
+    machine: StateMachine
     dispatch: Dispatch
     network: NetworkCheck
     sites: SiteCheck
@@ -33,15 +33,15 @@ class Triage:
     async def take(self, result: Result) -> None:
         """Pass a result on, after any check that it needs."""
         task = result.grant.task
-        if not self.turns.has_fetched(result.grant.fence):
+        if not self.machine.has_fetched(result.grant.fence):
             pass  # a check must not contact a site that the worker itself never requested
         elif isinstance(result, Executed):
             self._record_responses(result)
-        elif isinstance(result, Broken) and result.reason in NETWORK_REASONS:
+        elif isinstance(result, Failure) and result.reason in NETWORK_REASONS:
             self.dispatch.free_slot(result.grant.fence)
             self.nursery.start_soon(self._check_network, result)
             return
-        elif isinstance(result, Broken) and result.reason in REACHED_REASONS:
+        elif isinstance(result, Failure) and result.reason in REACHED_REASONS:
             self.network.record_response(task, ran_s=result.ran_s)
             if result.reason == Reason.FORBIDDEN and await self.sites.is_blocked(task):
                 detail = f"{result.detail[:400]}, and the site refuses other pages too"
@@ -56,6 +56,6 @@ class Triage:
             if outcome.status < HTTPStatus.BAD_REQUEST:
                 self.sites.record_page(result.grant.task, outcome.url)
 
-    async def _check_network(self, result: Broken) -> None:
+    async def _check_network(self, result: Failure) -> None:
         is_down = await self.network.is_down(result.grant.task)
         await self.dispatch.uploads.take(attrs.evolve(result, network_down=is_down))

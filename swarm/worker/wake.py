@@ -17,7 +17,7 @@ class Wake:
     def __init__(self) -> None:
         self._event = trio.Event()
 
-    def poke(self) -> None:
+    def notify(self) -> None:
         """Wake all current waiters."""
         self._event.set()
         self._event = trio.Event()
@@ -28,7 +28,7 @@ class Wake:
         with trio.move_on_after(timeout_s):
             await event.wait()
 
-    async def calm(self) -> None:
+    async def debounce(self) -> None:
         """Yield until a scheduler round passes without a notification, for at most ``MAX_ROUNDS`` rounds."""
         for _ in range(MAX_ROUNDS):
             event = self._event

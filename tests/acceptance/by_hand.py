@@ -13,17 +13,17 @@ from eth_account import Account
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
 from swarm.protocol.signing import enrolment_digest, parse_join_link, peer_id_from_seed, sign_enrolment
-from tests.acceptance.harness import Door, Reply
+from tests.acceptance.harness import Reply, RootApi
 
 HELLO = {"version": "0.1.0", "kinds": {"noop": "1"}, "slots": 8}
 
 
-class HandWorker:
+class ScriptedWorker:
     """A worker that runs inside the test and enrols with a join link."""
 
     def __init__(self, link: str) -> None:
         invitation = parse_join_link(link)
-        anonymous = Door(invitation.url, None)
+        anonymous = RootApi(invitation.url, None)
         settings = json.loads(anonymous.call("GET", "/settings").raw)
         eth_key, peer_seed = secrets.token_bytes(32), secrets.token_bytes(32)
         self.address: str = Account.from_key(eth_key).address
@@ -54,24 +54,24 @@ class HandWorker:
             | ({"invite": invitation.invite} if invitation.invite else {}),
         ).ok()
         anonymous.close()
-        self.door = Door(invitation.url, enrolment["api_key"])
+        self.api = RootApi(invitation.url, enrolment["api_key"])
         self._poll_count = 0
 
-    def turn(self, **fields: Any) -> dict[str, Any]:
+    def poll(self, **fields: Any) -> dict[str, Any]:
         """Send one poll and return the response."""
         self._poll_count += 1
         hello = {"hello": HELLO} if self._poll_count == 1 else {}
         body = {"boot": self.boot, "n": self._poll_count, "free": 0} | hello | fields
-        response: dict[str, Any] = self.door.call("POST", "/v1/turns", body).ok()
+        response: dict[str, Any] = self.api.call("POST", "/v1/turns", body).ok()
         return response
 
     def claim(self, task: str) -> Reply:
-        return self.door.call("POST", f"/v1/tasks/{task}/claim", {})
+        return self.api.call("POST", f"/v1/tasks/{task}/claim", {})
 
     def complete(self, task: str, fence: int) -> Reply:
         """Complete a task with an empty result."""
         body = encode_manifest(Manifest(task=task, worker=self.address, kind="noop"))
-        return self.door.call(
+        return self.api.call(
             "POST",
             f"/v1/tasks/{task}/complete",
             {"fence": fence, "cid": raw_cid(body), "manifest": base64.b64encode(body).decode()},

@@ -23,7 +23,7 @@ import httpx
 
 from tests.acceptance.netns import Namespace
 from tests.free_port import free_port
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.preloaded import MAIN, Process, run
 from tests.tied import tied
 
@@ -31,21 +31,21 @@ T = TypeVar("T")
 
 POLL_S = 0.02
 #: The polling interval grows to this fraction of the time waited, which leaves CPU time for the processes under test.
-POLL_SHARE = 0.05
-LONGEST_POLL_S = 0.2
+POLL_FRACTION = 0.05
+MAX_POLL_S = 0.2
 TAIL_LINES = 60
 #: A worker's exit code if it cannot reach the root.
-NO_DOOR_ANSWERED = 3
+EXIT_UNREACHABLE = 3
 
 PROJECT = Path(__file__).parents[2]
 
 
-class NotInTime(AssertionError):
+class WaitTimeout(AssertionError):
     """A condition was not met before the deadline."""
 
 
 def until(
-    probe: Callable[[], T | None], what: str, *, within_s: float = PATIENCE_S, guard: Sequence[Running] = ()
+    probe: Callable[[], T | None], what: str, *, within_s: float = TEST_TIMEOUT_S, guard: Sequence[ChildProcess] = ()
 ) -> T:
     """Poll until ``probe`` returns a truthy value, and return that value.
 
@@ -65,11 +65,11 @@ def until(
             return result
         for process in guard:
             if not process.alive:
-                raise NotInTime(f"{process.name} exited with {process.code} while waiting for: {what}")
+                raise WaitTimeout(f"{process.name} exited with {process.code} while waiting for: {what}")
         waited_s = time.monotonic() - started_at
         if waited_s > within_s:
-            raise NotInTime(f"timed out after {within_s:g} s waiting for: {what} (last: {result!r})")
-        time.sleep(min(max(POLL_S, POLL_SHARE * waited_s), LONGEST_POLL_S))
+            raise WaitTimeout(f"timed out after {within_s:g} s waiting for: {what} (last: {result!r})")
+        time.sleep(min(max(POLL_S, POLL_FRACTION * waited_s), MAX_POLL_S))
 
 
 def command(program: str) -> list[str]:
@@ -77,7 +77,7 @@ def command(program: str) -> list[str]:
     return [sys.executable, "-c", f"import sys; from {MAIN[program]} import main; sys.exit(main())"]
 
 
-class Running:
+class ChildProcess:
     """A child process with captured output.
 
     Args:
@@ -97,7 +97,7 @@ class Running:
         log: Path,
         env: Mapping[str, str] | None = None,
         netns: Namespace | None = None,
-        anew: bool = False,
+        cold_start: bool = False,
     ) -> None:
         self.name = name
         self.log = log
@@ -105,7 +105,7 @@ class Running:
         env = {**os.environ, **(env or {}), "PYTHONPATH": _python_path(env), "PYTHONUNBUFFERED": "1"}
         self._process: subprocess.Popen[bytes] | Process
         with self.log.open("ab") as err, self.out.open("ab") as out:
-            if argv[0] in MAIN and not anew:
+            if argv[0] in MAIN and not cold_start:
                 netns_name = netns.name if netns is not None else None
                 self._process = Process(
                     argv[0], argv[1:], out=out.fileno(), err=err.fileno(), env=env, netns=netns_name
@@ -141,9 +141,9 @@ class Running:
     def kill(self) -> None:
         """Send SIGKILL and wait for the process to exit."""
         self._process.kill()
-        self._process.wait(PATIENCE_S)
+        self._process.wait(TEST_TIMEOUT_S)
 
-    def stop(self, *, within_s: float = PATIENCE_S) -> int:
+    def stop(self, *, within_s: float = TEST_TIMEOUT_S) -> int:
         """Send SIGTERM, then SIGKILL after the timeout. Return the exit code."""
         self.signal(signal.SIGCONT)
         self.signal(signal.SIGTERM)
@@ -208,7 +208,7 @@ class Reply:
         return self.data
 
 
-class Door:
+class RootApi:
     """A synchronous client for the root's API."""
 
     def __init__(self, url: str, key: str | None, *, netns: Namespace | None = None, timeout_s: float = 10.0) -> None:
@@ -266,7 +266,9 @@ class Door:
             if not cursor:
                 return
 
-    def wait_done(self, job: str, *, within_s: float = PATIENCE_S, guard: Sequence[Running] = ()) -> dict[str, Any]:
+    def wait_done(
+        self, job: str, *, within_s: float = TEST_TIMEOUT_S, guard: Sequence[ChildProcess] = ()
+    ) -> dict[str, Any]:
         """Wait for a job to finish, tolerating restarts of the root."""
 
         def done() -> dict[str, Any] | None:
@@ -278,13 +280,13 @@ class Door:
 
         try:
             return until(done, f"job {job} to be done", within_s=within_s, guard=guard)
-        except NotInTime as exc:
+        except WaitTimeout as exc:
             unfinished = [
                 (task["id"], task["status"], task.get("assignee"), self.call("GET", f"/v1/tasks/{task['id']}/why").data)
                 for task in self.tasks_of(job)
                 if task["status"] not in {"completed", "failed", "cancelled"}
             ]
-            raise NotInTime(f"{exc}; {len(unfinished)} left, such as {unfinished[:3]}") from None
+            raise WaitTimeout(f"{exc}; {len(unfinished)} left, such as {unfinished[:3]}") from None
 
 
 _urls = itertools.count(1)
@@ -304,10 +306,10 @@ def noop(*, host: str = "noop.invalid", more: Mapping[str, Any] | None = None, *
 class Scene:
     """A context manager that owns one test's processes and working directory."""
 
-    def __init__(self, directory: Path, *, anew: bool = False) -> None:
+    def __init__(self, directory: Path, *, cold_start: bool = False) -> None:
         self.directory = directory
-        self._cold_start = anew
-        self.running: list[Running] = []
+        self._cold_start = cold_start
+        self.running: list[ChildProcess] = []
         self.closing = contextlib.ExitStack()
 
     def __enter__(self) -> Scene:
@@ -318,14 +320,16 @@ class Scene:
         for process in self.running:
             process.signal(signal.SIGKILL)
         for process in self.running:
-            process.wait(PATIENCE_S)
+            process.wait(TEST_TIMEOUT_S)
         self.closing.close()
 
-    def start(self, name: str, argv: Sequence[str], **kwargs: Any) -> Running:
+    def start(self, name: str, argv: Sequence[str], **kwargs: Any) -> ChildProcess:
         """Start a process that logs to the scene's directory."""
         # A root writes a login profile at start-up. Keep it away from the developer's own profile.
         env = {"SWARM_PROFILE": str(self.directory / "profile.json"), **(kwargs.pop("env", None) or {})}
-        process = Running(name, argv, log=self.directory / f"{name}.log", env=env, anew=self._cold_start, **kwargs)
+        process = ChildProcess(
+            name, argv, log=self.directory / f"{name}.log", env=env, cold_start=self._cold_start, **kwargs
+        )
         self.running.append(process)
         return process
 
@@ -356,14 +360,14 @@ class Scene:
         worker = Worker(self, root, options, name=name, link=link or root.join_link, netns=netns, env=env)
         worker.start()
         if wait:
-            worker.wait_seen()
+            worker.wait_listed()
         return worker
 
     def workers(self, root: Root, *options: str, names: Sequence[str], **kwargs: Any) -> list[Worker]:
         """Start several workers concurrently and wait until the root lists them all."""
         workers = [self.worker(root, *options, name=name, wait=False, **kwargs) for name in names]
         for worker in workers:
-            worker.wait_seen()
+            worker.wait_listed()
         return workers
 
     def site(self, *options: str) -> str:
@@ -401,7 +405,7 @@ class Root:
         self.data = scene.directory / f"{name}-data"
         self.port = port
         self._ready_file = scene.directory / f"{name}.ready"
-        self.process: Running
+        self.process: ChildProcess
 
     def start(self, *options: str) -> None:
         """Start or restart the root with any extra options, and wait until it is ready."""
@@ -418,11 +422,11 @@ class Root:
             netns=self.netns,
         )
         self.ready = until(self._read_ready, f"{self.name} to be ready", guard=[self.process])
-        self.door_url: str = self.ready["door"]
+        self.url: str = self.ready["door"]
         self.join_link: str = self.ready["join_link"]
         self.operator_key = Path(self.ready["operator_key_file"]).read_text().strip()
-        self.door = Door(self.door_url, self.operator_key, netns=self.netns)
-        self.scene.closing.callback(self.door.close)
+        self.api = RootApi(self.url, self.operator_key, netns=self.netns)
+        self.scene.closing.callback(self.api.close)
 
     def _read_ready(self) -> dict[str, Any] | None:
         try:
@@ -457,7 +461,7 @@ class Worker:
         self.netns = netns
         self.env = env
         self.data = scene.directory / f"worker-{name}"
-        self.process: Running
+        self.process: ChildProcess
 
     def argv(self) -> list[str]:
         return ["swarm-worker", self.link, "--data", str(self.data), *_default_mdns_off(self.options)]
@@ -468,24 +472,24 @@ class Worker:
     def kill(self) -> None:
         self.process.kill()
 
-    def wait_seen(self) -> dict[str, Any]:
+    def wait_listed(self) -> dict[str, Any]:
         """Wait until the root lists this worker, and return its entry."""
         return until(self._check_joined, f"the root to list {self.name}")
 
     def _check_joined(self) -> dict[str, Any] | None:
         """Return the worker's entry, if any. Restart the worker if it gave up on an overloaded root."""
-        if self.process.code == NO_DOOR_ANSWERED:
+        if self.process.code == EXIT_UNREACHABLE:
             self.start()
         elif not self.process.alive:
-            raise NotInTime(f"{self.name} exited with {self.process.code} before the root listed it")
+            raise WaitTimeout(f"{self.name} exited with {self.process.code} before the root listed it")
         with contextlib.suppress(httpx.TransportError):
-            return self.seen()
+            return self.listing()
         return None
 
-    def seen(self) -> dict[str, Any] | None:
+    def listing(self) -> dict[str, Any] | None:
         """Return this worker's entry in the root's worker list, if any."""
         address = self.address
-        return next((entry for entry in self.root.door.workers() if entry["address"] == address), None)
+        return next((entry for entry in self.root.api.workers() if entry["address"] == address), None)
 
     @property
     def address(self) -> str | None:

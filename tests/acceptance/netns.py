@@ -13,7 +13,7 @@ import re
 import subprocess
 from collections.abc import Iterator
 
-from tests.tied import run_lives
+from tests.tied import is_process_alive
 
 _CLONE_NEWNET = 0x40000000
 _numbers = itertools.count(1)
@@ -41,11 +41,11 @@ class Namespace:
         """Run a command in the namespace and return its output."""
         return _run(*self.prefix, *argv)
 
-    def drop_tcp_to(self, address: str, *, but: int) -> None:
+    def drop_tcp_to(self, address: str, *, except_port: int) -> None:
         """Drop and count outgoing TCP packets to an address, except for one port."""
         self.run("nft", "add", "table", "inet", "cut")
         self.run("nft", "add chain inet cut out { type filter hook output priority 0; }")
-        self.run("nft", f"add rule inet cut out ip daddr {address} tcp dport != {but} counter drop")
+        self.run("nft", f"add rule inet cut out ip daddr {address} tcp dport != {except_port} counter drop")
 
     def dropped(self) -> int:
         """Return the number of packets that ``drop_tcp_to`` has dropped."""
@@ -101,5 +101,5 @@ def two_machines() -> Iterator[tuple[Namespace, str, Namespace, str]]:
 def _remove_stale_namespaces() -> None:
     for name in os.listdir("/run/netns") if os.path.isdir("/run/netns") else ():
         match = re.fullmatch(r"swarm-\w+-(\d+)-\d+", name)
-        if match and not run_lives(int(match[1])):
+        if match and not is_process_alive(int(match[1])):
             subprocess.run(["ip", "netns", "del", name], capture_output=True, check=False)  # may race with another run

@@ -81,7 +81,7 @@ class Network:
         return host
 
     @contextlib.contextmanager
-    def parted(self, hosts: Iterable[Host]) -> Iterator[None]:
+    def partition(self, hosts: Iterable[Host]) -> Iterator[None]:
         """Partition these hosts from the rest of the network for the duration of the context."""
         self._isolated = frozenset(hosts)
         yield

@@ -57,5 +57,5 @@ class Hold:
     def task(self, host: str = "held.invalid") -> dict[str, Any]:
         return {"kind": "held", "urls": [f"http://{host}/{next(_numbers)}"], "spec": {"until": str(self._release_file)}}
 
-    def let_go(self) -> None:
+    def release(self) -> None:
         self._release_file.touch()

@@ -9,8 +9,8 @@ from typing import Any
 
 import httpx
 
-from tests.acceptance.harness import Door, until
-from tests.patience import PATIENCE_S
+from tests.acceptance.harness import RootApi, until
+from tests.patience import TEST_TIMEOUT_S
 
 
 class Submitter:
@@ -22,7 +22,7 @@ class Submitter:
         batches: The tasks of each submission.
     """
 
-    def __init__(self, job: str, get_api: Callable[[], Door], batches: Sequence[Sequence[dict[str, Any]]]) -> None:
+    def __init__(self, job: str, get_api: Callable[[], RootApi], batches: Sequence[Sequence[dict[str, Any]]]) -> None:
         self._job = job
         self._get_api = get_api
         self._batches = batches
@@ -40,7 +40,7 @@ class Submitter:
     def finish(self) -> None:
         """Allow the remaining submissions and wait for them."""
         self._allowed.release(len(self._batches))
-        self._thread.join(PATIENCE_S)
+        self._thread.join(TEST_TIMEOUT_S)
         assert self._accepted == len(self._batches), (
             f"{self._accepted} of {len(self._batches)} submissions were accepted"
         )

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from tests.acceptance.harness import Scene, Worker, until
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.preloaded import run
-from tests.sites import Asked, open_site, reply
+from tests.sites import ReceivedRequest, open_site, reply
 
 LEASE_S = 4
 PAGES = 12
@@ -22,9 +22,9 @@ PAGES = 12
 def test_pages_in_hand_while_the_root_is_away_are_asked_for_once(scene: Scene) -> None:
     away = threading.Event()
 
-    def page(_: Asked) -> Iterator[bytes]:
+    def page(_: ReceivedRequest) -> Iterator[bytes]:
         """A slow one: it comes when the root has gone."""
-        assert away.wait(PATIENCE_S)
+        assert away.wait(TEST_TIMEOUT_S)
         yield reply(b"<h1>Tea</h1>")
 
     with open_site({f"/{n}": page for n in range(PAGES)}) as site:
@@ -38,7 +38,7 @@ def test_pages_in_hand_while_the_root_is_away_are_asked_for_once(scene: Scene) -
             {"kind": "scrape", "urls": [f"{site.url}/{n}"], "spec": {"extract": {"tea": "h1::text"}}}
             for n in range(PAGES)
         ]
-        job = root.door.submit(tasks)["job"]
+        job = root.api.submit(tasks)["job"]
         until(lambda: len(asked()) == 8, "both workers to ask for what they can")
         root.kill()
         away.set()
@@ -49,9 +49,9 @@ def test_pages_in_hand_while_the_root_is_away_are_asked_for_once(scene: Scene) -
         assert len(asked()) == 8
         root.start()
 
-        assert root.door.wait_done(job)["counts"] == {"completed": PAGES}
+        assert root.api.wait_done(job)["counts"] == {"completed": PAGES}
         assert sorted(asked()) == sorted(f"/{n}" for n in range(PAGES))
-        assert all(task["attempts"] == 1 for task in root.door.tasks_of(job))
+        assert all(task["attempts"] == 1 for task in root.api.tasks_of(job))
         assert alice.process.alive
 
 
@@ -66,8 +66,8 @@ def test_workers_find_a_root_that_was_restored_elsewhere_and_an_old_copy_of_it_e
     """Results that the first root ``taken`` after its backup aren't in the ledger of the second one."""
     away = threading.Event()
 
-    def page(_: Asked) -> Iterator[bytes]:
-        assert away.wait(PATIENCE_S)
+    def page(_: ReceivedRequest) -> Iterator[bytes]:
+        assert away.wait(TEST_TIMEOUT_S)
         yield reply(b"<h1>Tea</h1>")
 
     with open_site({f"/{n}": page for n in range(PAGES)}) as site:
@@ -78,18 +78,18 @@ def test_workers_find_a_root_that_was_restored_elsewhere_and_an_old_copy_of_it_e
             {"kind": "scrape", "urls": [f"{site.url}/{n}"], "spec": {"extract": {"tea": "h1::text"}}}
             for n in range(PAGES)
         ]
-        job = root.door.submit(tasks)["job"]
+        job = root.api.submit(tasks)["job"]
         until(lambda: len(site.paths) == 9, "both workers to ask for what they can, and the root for robots.txt")
         swarm_root("backup", scene.directory / "backup", "--data", root.data)
         if taken:
             away.set()
-            root.door.wait_done(job)
+            root.api.wait_done(job)
         root.kill()
         away.set()
         swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
 
         second = scene.root(*options, name="second")
-        assert second.door.wait_done(job)["counts"] == {"completed": PAGES}
+        assert second.api.wait_done(job)["counts"] == {"completed": PAGES}
         asked = [path for path in site.paths if path != "/robots.txt"]
         assert sorted(asked) == sorted(f"/{n}" for n in range(PAGES))
 
@@ -102,9 +102,9 @@ def test_workers_find_a_root_that_was_restored_elsewhere_and_an_old_copy_of_it_e
 
         bind = f"127.0.0.1:{root.port}"
         old = scene.start("old", ["swarm-root", "run", "--data", str(root.data), "--bind", bind, "--mdns", "off"])
-        assert old.wait(PATIENCE_S) == 2
-        assert second.door.url in old.log.read_text()
-        assert len(second.door.workers()) == 2
+        assert old.wait(TEST_TIMEOUT_S) == 2
+        assert second.api.url in old.log.read_text()
+        assert len(second.api.workers()) == 2
 
 
 @pytest.mark.parametrize("joined", [True, False])
@@ -112,9 +112,9 @@ def test_a_worker_that_was_off_when_the_root_moved_joins_by_its_old_link(scene: 
     """Nothing answers where the link leads. It has ``joined`` this swarm before, or only met a peer of it."""
     root = scene.root()
     alice, bob = scene.workers(root, names=("alice", "bob"))
-    until(lambda: (bob.seen() or {}).get("stats", {}).get("peers") == 2, "bob to have met alice")
+    until(lambda: (bob.listing() or {}).get("stats", {}).get("peers") == 2, "bob to have met alice")
     bob.process.signal(signal.SIGTERM)
-    assert bob.process.wait(PATIENCE_S) == 0
+    assert bob.process.wait(TEST_TIMEOUT_S) == 0
     if not joined:
         for name in ("membership.json", "settings.json"):
             (bob.data / name).unlink()
@@ -124,7 +124,7 @@ def test_a_worker_that_was_off_when_the_root_moved_joins_by_its_old_link(scene: 
     second = scene.root(name="second")
 
     def works(worker: Worker) -> bool:
-        return any(one["address"] == worker.address and one["status"] == "ready" for one in second.door.workers())
+        return any(one["address"] == worker.address and one["status"] == "ready" for one in second.api.workers())
 
     until(lambda: works(alice), "alice to find the root")
     bob.start()
@@ -138,7 +138,7 @@ def test_a_worker_that_was_killed_hands_in_what_its_root_took_after_the_backup(s
         root = scene.root(*options)
         alice = scene.worker(root, "--allow-private", "on", "--p2p", "off", name="alice")
         swarm_root("pause", "--why", "a backup", "--data", root.data)
-        job = root.door.submit(
+        job = root.api.submit(
             [
                 {"kind": "scrape", "urls": [f"{site.url}/{n}"], "spec": {"extract": {"tea": "h1::text"}}}
                 for n in range(PAGES)
@@ -146,7 +146,7 @@ def test_a_worker_that_was_killed_hands_in_what_its_root_took_after_the_backup(s
         )["job"]
         swarm_root("backup", scene.directory / "backup", "--data", root.data)
         swarm_root("resume", "--data", root.data)
-        root.door.wait_done(job)
+        root.api.wait_done(job)
         alice.kill()
         root.kill()
         swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
@@ -155,7 +155,7 @@ def test_a_worker_that_was_killed_hands_in_what_its_root_took_after_the_backup(s
         until(lambda: alice.process.events("root_restored"), "alice to see that her root is another one")
         swarm_root("resume", "--data", second.data)
 
-        assert second.door.wait_done(job)["counts"] == {"completed": PAGES}
+        assert second.api.wait_done(job)["counts"] == {"completed": PAGES}
         assert sorted(path for path in site.paths if path != "/robots.txt") == sorted(f"/{n}" for n in range(PAGES))
 
 
@@ -165,7 +165,7 @@ def test_pages_that_two_workers_compared_are_not_fetched_again_once_the_root_was
         root = scene.root(*options)
         workers = scene.workers(root, "--allow-private", "on", "--p2p", "off", names=("alice", "bob"))
         swarm_root("pause", "--why", "a backup", "--data", root.data)
-        job = root.door.submit(
+        job = root.api.submit(
             [
                 {"kind": "scrape", "urls": [f"{site.url}/{n}"], "spec": {"extract": {"tea": "h1::text"}}}
                 for n in range(PAGES)
@@ -174,7 +174,7 @@ def test_pages_that_two_workers_compared_are_not_fetched_again_once_the_root_was
         )["job"]
         swarm_root("backup", scene.directory / "backup", "--data", root.data)
         swarm_root("resume", "--data", root.data)
-        root.door.wait_done(job)
+        root.api.wait_done(job)
         root.kill()
         swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
         second = scene.root(*options, name="second", port=root.port)
@@ -182,7 +182,7 @@ def test_pages_that_two_workers_compared_are_not_fetched_again_once_the_root_was
             until(lambda: len(worker.process.events("result_kept")) == PAGES, "both to have said what they have")  # noqa: B023 -- called at once
         swarm_root("resume", "--data", second.data)
 
-        assert second.door.wait_done(job)["counts"] == {"completed": PAGES}
+        assert second.api.wait_done(job)["counts"] == {"completed": PAGES}
         assert sorted(path for path in site.paths if path != "/robots.txt") == sorted(
             2 * [f"/{n}" for n in range(PAGES)]
         )

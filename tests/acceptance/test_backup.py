@@ -23,24 +23,24 @@ def test_a_restored_swarm_has_its_results_and_its_workers(scene: Scene) -> None:
         def page(n: int) -> dict[str, object]:
             return {"kind": "scrape", "urls": [f"{site.url}/{n}"], "spec": {"extract": {"tea": "h1::text"}}}
 
-        job = root.door.submit([page(0), page(1)])["job"]
-        root.door.wait_done(job)
+        job = root.api.submit([page(0), page(1)])["job"]
+        root.api.wait_done(job)
         swarm_root("backup", scene.directory / "backup", "--data", root.data)
-        since = root.door.submit([page(2)])["job"]  # forgotten by the restore
-        root.door.wait_done(since)
+        since = root.api.submit([page(2)])["job"]  # forgotten by the restore
+        root.api.wait_done(since)
         root.kill()
         swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
 
         second = scene.root("--p2p", "off", "--allow-private", "on", "--host-rate", "0", name="second")
         assert second.join_link.rpartition(".")[2] == root.join_link.rpartition(".")[2]  # the swarm's key
-        for result in second.door.call("GET", f"/v1/jobs/{job}/results").ok()["items"]:
-            assert second.door.call("GET", f"/v1/content/{result['result']}").status == 200
-        assert second.door.call("GET", f"/v1/jobs/{since}").status == 404
+        for result in second.api.call("GET", f"/v1/jobs/{job}/results").ok()["items"]:
+            assert second.api.call("GET", f"/v1/content/{result['result']}").status == 200
+        assert second.api.call("GET", f"/v1/jobs/{since}").status == 404
 
         address = alice.address
         alice.kill()
         alice.root, alice.link = second, swarm_root("invite", "--data", second.data).strip()
         alice.start()
-        alice.wait_seen()
+        alice.wait_listed()
         assert alice.address == address
-        assert second.door.wait_done(second.door.submit([page(3)])["job"])["counts"] == {"completed": 1}
+        assert second.api.wait_done(second.api.submit([page(3)])["job"])["counts"] == {"completed": 1}

@@ -18,7 +18,7 @@ from swarm.cli.swarm import cli
 from swarm.client import Client
 from swarm.errors import BadRun
 from tests.acceptance.harness import Scene, until
-from tests.command import Said, Swarm
+from tests.command import CommandResult, Swarm
 from tests.sites import Page, open_site, redirect, reply
 
 pytestmark = pytest.mark.xdist_group("bad_runs")
@@ -63,7 +63,7 @@ def account(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str
     with Scene(tmp_path_factory.mktemp("bad_runs")) as scene:
         root = scene.root("--p2p", "off", "--allow-private", "on", "--host-rate", "0", "--newcomer-budget", "0")
         scene.worker(root, "--p2p", "off", "--allow-private", "on", "--slots", "4", name="alice")
-        yield root.door_url, root.operator_key
+        yield root.url, root.operator_key
 
 
 @pytest.fixture
@@ -75,15 +75,15 @@ def swarm(
     monkeypatch.setenv("SWARM_URL", account[0])
     monkeypatch.setenv("SWARM_KEY", account[1])
 
-    def call(*arguments: str) -> Said:
+    def call(*arguments: str) -> CommandResult:
         code = run(cli, arguments, program="swarm")
         captured = capsys.readouterr()
-        return Said(code=code, out=captured.out, err=captured.err)
+        return CommandResult(code=code, out=captured.out, err=captured.err)
 
     return call
 
 
-def count_changes(result: Said) -> Counter[str]:
+def count_changes(result: CommandResult) -> Counter[str]:
     return Counter(row["_change"] for row in result.rows)
 
 

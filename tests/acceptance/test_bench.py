@@ -7,11 +7,11 @@ import subprocess
 import sys
 
 from tests.acceptance.harness import PROJECT
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.tied import tied
 
 #: Half a minute on an idle machine of two cores.
-RUN_S = 3 * PATIENCE_S
+RUN_S = 3 * TEST_TIMEOUT_S
 
 
 def test_bench_puts_the_swarm_beside_dramatiq_in_one_run() -> None:

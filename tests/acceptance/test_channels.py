@@ -30,12 +30,12 @@ def paid(hardhat: Hardhat, tmp_path: Path) -> Iterator[Paid]:
 
 def submit(root: Root, count: int) -> list[str]:
     tasks = [noop(more={"reward_wei": str(REWARD)}) for _ in range(count)]
-    submitted = root.door.call("POST", "/v1/tasks", {"tasks": tasks, "settle": "channel"}).ok()
+    submitted = root.api.call("POST", "/v1/tasks", {"tasks": tasks, "settle": "channel"}).ok()
     return [task["id"] for task in submitted["tasks"]]
 
 
 def all_have(root: Root, tasks: list[str], flag: str) -> bool:
-    return all(root.door.task(task).get(flag) for task in tasks)
+    return all(root.api.task(task).get(flag) for task in tasks)
 
 
 def money(worker: Worker, name: str, *options: str, code: int = 0) -> str:
@@ -67,7 +67,7 @@ def test_what_was_earned_is_paid_out_when_the_root_is_gone_for_good(scene: Scene
     root.start()
     until(lambda: earned_wei(alice) == TASKS * REWARD, "the vouchers", guard=[root.process, alice.process])
     assert all_have(root, tasks, "on_chain")
-    assert not any(root.door.task(task).get("paid") for task in tasks)
+    assert not any(root.api.task(task).get("paid") for task in tasks)
 
     root.kill()
     alice.process.stop()

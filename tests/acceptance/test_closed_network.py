@@ -32,17 +32,17 @@ def test_root_worker_and_kubo_with_the_key_meet_and_others_stay_out(scene: Scene
     alice = scene.worker(root, "--psk", key, name="alice")
     mallory = scene.worker(root, name="mallory")
     (opened,) = until(lambda: alice.process.events("peer_opened"), "alice's peer to open")
-    until(lambda: (alice.seen() or {}).get("gossip"), "alice to hear the root's gossip")
+    until(lambda: (alice.listing() or {}).get("gossip"), "alice to hear the root's gossip")
     make.command("swarm", "connect", opened["addrs"][0])
     with pytest.raises(AssertionError, match="connect"):
         outsider.command("swarm", "connect", opened["addrs"][0])
     until(lambda: mallory.process.events("closed_network"), "mallory to be told what is missing")
-    assert not (mallory.seen() or {}).get("gossip")
+    assert not (mallory.listing() or {}).get("gossip")
 
     mallory.process.stop()
-    job = root.door.submit([noop(size=20_000)])["job"]
-    root.door.wait_done(job)
-    (task,) = root.door.tasks_of(job)
+    job = root.api.submit([noop(size=20_000)])["job"]
+    root.api.wait_done(job)
+    (task,) = root.api.tasks_of(job)
     assert make.command("block", "stat", "--timeout=20s", task["result"])
 
 

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import httpx
 
-from tests.acceptance.harness import PROJECT, Running, Scene, command, until
+from tests.acceptance.harness import PROJECT, ChildProcess, Scene, command, until
 from tests.acceptance.netns import two_machines
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 
 PRODUCTS = 80
 FIELDS = ("-e", "title=h1::text", "-e", "price=.price::text", "--require", "price")
@@ -27,7 +27,7 @@ def _shop(scene: Scene, *more: str, products: int = PRODUCTS) -> tuple[str, Path
     return until(lambda: shop.out.read_text().partition("\n")[0], "the shop's URL", guard=[shop]), log
 
 
-def _crawl(scene: Scene, name: str, url: str, *options: str) -> Running:
+def _crawl(scene: Scene, name: str, url: str, *options: str) -> ChildProcess:
     homes = {f"XDG_{name}_HOME": str(scene.directory / name.lower()) for name in ("CONFIG", "DATA", "STATE")}
     argv = [*command("swarm"), "crawl", url, *FIELDS, "--rate", "0", "--allow-private", "on", *options]
     return scene.start(name, argv, env={**homes, "SWARM_PROFILE": str(scene.directory / "none.json")})
@@ -40,16 +40,16 @@ def test_one_command_gives_each_page_of_a_site_once_through_a_pause(scene: Scene
     first = _crawl(scene, "first", url, "-o", str(table))
     until(lambda: log.exists() and log.read_text().count("/product/") > PRODUCTS // 4, "some pages", guard=[first])
     first.signal(signal.SIGINT)
-    assert first.wait(PATIENCE_S) == 130
+    assert first.wait(TEST_TIMEOUT_S) == 130
     assert "the same command goes on" in first.log.read_text()
     assert not table.exists()
 
     asked = log.read_text().count("/product/")
-    assert _crawl(scene, "other", f"{url}/product/1", "--scope", "page").wait(PATIENCE_S) == 0
+    assert _crawl(scene, "other", f"{url}/product/1", "--scope", "page").wait(TEST_TIMEOUT_S) == 0
     assert log.read_text().count("/product/") <= asked + 1  # what is paused isn't fetched by another command's options
 
     second = _crawl(scene, "second", url, "-o", str(table))
-    assert second.wait(PATIENCE_S) == 0
+    assert second.wait(TEST_TIMEOUT_S) == 0
     said = second.log.read_text()
     assert "going on where it was paused" in said
     with table.open(newline="") as file:
@@ -64,7 +64,7 @@ def test_one_command_gives_each_page_of_a_site_once_through_a_pause(scene: Scene
     env = {**homes, "SWARM_PROFILE": str(scene.directory / "none.json")}
     job = said.partition("swarm results ")[2].partition(" ")[0]
     parsed = scene.start("parse", [*command("swarm"), "parse", job, "-e", "picture=img::attr(src)"], env=env)
-    assert parsed.wait(PATIENCE_S) == 0
+    assert parsed.wait(TEST_TIMEOUT_S) == 0
     assert parsed.out.read_text().count(f'"{url}/img/') == PRODUCTS
     assert Counter(log.read_text().split()) == asked  # from what was stored, without a request
     again = sum(times - 1 for path, times in asked.items() if path not in ("/robots.txt", "/sitemap.xml"))
@@ -80,11 +80,13 @@ def test_a_killed_crawl_waits_for_the_same_command(scene: Scene) -> None:
     until(lambda: log.exists() and log.read_text().count("/product/") > PRODUCTS // 4, "some pages", guard=[first])
     first.kill()
     # its root may take a moment to end
-    until(lambda: _crawl(scene, "other", f"{url}/product/1", "--scope", "page").wait(PATIENCE_S) == 0, "another crawl")
+    until(
+        lambda: _crawl(scene, "other", f"{url}/product/1", "--scope", "page").wait(TEST_TIMEOUT_S) == 0, "another crawl"
+    )
     assert log.read_text().count("/product/") < PRODUCTS
 
     second = _crawl(scene, "second", url, "-o", str(table))
-    assert second.wait(PATIENCE_S) == 0
+    assert second.wait(TEST_TIMEOUT_S) == 0
     with table.open(newline="") as file:
         numbers = sorted(int(row["title"].rsplit(" ", 1)[1]) for row in csv.DictReader(file))
     assert numbers == list(range(1, PRODUCTS + 1))
@@ -96,7 +98,7 @@ def test_the_next_crawl_says_what_has_changed_and_fetches_nothing_else(scene: Sc
     def changes(name: str) -> tuple[dict[str, str], int]:
         table = scene.directory / f"{name}.csv"
         crawled = _crawl(scene, name, url, "--since", "last", "-o", str(table))
-        assert crawled.wait(PATIENCE_S) == 0, crawled.tail()
+        assert crawled.wait(TEST_TIMEOUT_S) == 0, crawled.tail()
         with table.open(newline="") as file:
             found = {row["title"].rsplit(" ", 1)[1]: row["_change"] for row in csv.DictReader(file)}
         told = re.findall(r"(\d+) (new|changed|unchanged|gone)\b", crawled.log.read_text())
@@ -142,7 +144,7 @@ def test_another_machine_helps_by_the_line_that_is_printed(scene: Scene) -> None
         asked = re.compile(rf"^{re.escape(other_address)} .+ 200 ", re.MULTILINE)
         until(lambda: asked.search(site.log.read_text()), "the other machine to fetch a page", guard=[crawl, bob])
         crawl.signal(signal.SIGINT)
-        assert crawl.wait(PATIENCE_S) == 130
+        assert crawl.wait(TEST_TIMEOUT_S) == 130
 
 
 def test_a_list_needs_no_swarm_either(scene: Scene) -> None:
@@ -152,22 +154,22 @@ def test_a_list_needs_no_swarm_either(scene: Scene) -> None:
     urls = [f"{site}/item/{number}" for number in (1, 2, 3)]
 
     made = scene.start("submit", [*command("swarm"), "submit", *urls, "-e", "title=h1::text"], env=env)
-    assert made.wait(PATIENCE_S) == 0
+    assert made.wait(TEST_TIMEOUT_S) == 0
     job = made.out.read_text().strip()
     shown = scene.start("results", [*command("swarm"), "results", job, "--failed"], env=env)
-    assert shown.wait(PATIENCE_S) == 0
+    assert shown.wait(TEST_TIMEOUT_S) == 0
     assert shown.out.read_text().count("address_refused") == 3  # which this machine's are, unless one says otherwise
     assert "--allow-private on lets it" in made.log.read_text()
     options = ["-e", "title=h1::text", "--allow-private", "on", "--rate", "0"]
     again = scene.start("again", [*command("swarm"), "submit", *urls, *options], env=env)
-    assert again.wait(PATIENCE_S) == 0
+    assert again.wait(TEST_TIMEOUT_S) == 0
     assert "3 completed" in again.log.read_text()
     assert "no live worker" not in again.log.read_text()  # the one of the first command has gone
     crawled = scene.start("crawl", [*command("swarm"), "crawl", f"{site}/", "-e", "title=h1::text"], env=env)
-    assert crawled.wait(PATIENCE_S) == 1
+    assert crawled.wait(TEST_TIMEOUT_S) == 1
     assert "--allow-private on" in crawled.log.read_text()
     detached = scene.start("detached", [*command("swarm"), "submit", "--detach", *urls], env=env)
-    assert detached.wait(PATIENCE_S) == 2
+    assert detached.wait(TEST_TIMEOUT_S) == 2
     assert "swarm-root run" in detached.log.read_text()
 
 
@@ -189,7 +191,7 @@ anyio.run(main)
 """
     program = scene.start("program", [sys.executable, "-c", code], env=homes)
 
-    assert program.wait(PATIENCE_S) == 0, program.tail()
+    assert program.wait(TEST_TIMEOUT_S) == 0, program.tail()
     number, price = program.out.read_text().split("\n", 1)
     assert number == str(PRODUCTS)
     assert price.startswith("€")

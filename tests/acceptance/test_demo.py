@@ -12,13 +12,13 @@ from pathlib import Path
 import pytest
 
 from tests.acceptance.harness import PROJECT, until
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.tied import tied
 
 pytestmark = pytest.mark.acceptance
 
 #: Half a minute on an idle machine of two cores.
-DEMO_S = 2 * PATIENCE_S
+DEMO_S = 2 * TEST_TIMEOUT_S
 COUNTED = r"demo ok: 24 tasks, 23 completed, 1 failed, (\d+) by offer, 23 results verified, "
 PAID = COUNTED + r"23 paid, 1 refunded, [\d.]+ s"
 UNPAID = COUNTED + r"[\d.]+ s"
@@ -34,7 +34,7 @@ def _installed() -> None:
 def start(directory: Path, out: Path, *options: str) -> subprocess.Popen[bytes]:
     with out.open("wb") as file:
         return subprocess.Popen(
-            tied([sys.executable, "scripts/demo.py", *options], sent=signal.SIGTERM),
+            tied([sys.executable, "scripts/demo.py", *options], death_signal=signal.SIGTERM),
             cwd=PROJECT,
             env={**os.environ, "TMPDIR": str(directory), "PYTHONUNBUFFERED": "1"},
             stdin=subprocess.DEVNULL,
@@ -82,7 +82,7 @@ def test_a_demo_that_is_stopped_ends_its_own_processes(
 
     demo.send_signal(number)
 
-    assert demo.wait(PATIENCE_S) == 128 + number
+    assert demo.wait(TEST_TIMEOUT_S) == 128 + number
     assert "all processes of the demo have ended" in out.read_text()
     assert left_behind(directory) == []
     assert list(directory.iterdir()) == []
@@ -100,6 +100,6 @@ def test_a_demo_that_stays_says_so_when_it_stops(tmp_path: Path) -> None:
     demo.send_signal(signal.SIGINT)
     until(lambda: "stopping all processes" in out.read_text(), "a word of the demo")
 
-    assert demo.wait(PATIENCE_S) == 0
+    assert demo.wait(TEST_TIMEOUT_S) == 0
     assert list(directory.iterdir()) == []
     assert left_behind(directory) == []

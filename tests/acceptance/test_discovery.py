@@ -47,19 +47,19 @@ def test_offer_reaches_a_worker_without_a_way_to_the_root_through_one_that_lacks
         alices_address = "10.213.0.3"
         here.run("ip", "address", "add", f"{alices_address}/24", "dev", "cable")
         root = scene.root("--host-rate", "0", "--p2p-listen", f"/ip4/{address}/tcp/0", netns=here, host=address)
-        there.drop_tcp_to(address, but=root.port)
+        there.drop_tcp_to(address, except_port=root.port)
         options = ("--mdns", "on")
         listen = (f"/ip4/{alices_address}/tcp/0", f"/ip4/{other_address}/tcp/0")
         alice = scene.worker(root, *options, "--listen", listen[0], name="alice", netns=here)
         bob = scene.worker(
             root, *options, "--listen", listen[1], "--label", "gpu", "--want", "off", name="bob", netns=there
         )
-        until(lambda: (seen := bob.seen()) and seen.get("gossip"), "bob to hear gossip")
+        until(lambda: (seen := bob.listing()) and seen.get("gossip"), "bob to hear gossip")
 
-        submitted = root.door.submit([noop(more={"requires": {"labels": ["gpu"]}}) for _ in range(5)])
-        root.door.wait_done(submitted["job"])
+        submitted = root.api.submit([noop(more={"requires": {"labels": ["gpu"]}}) for _ in range(5)])
+        root.api.wait_done(submitted["job"])
 
-        for task in root.door.tasks_of(submitted["job"]):
+        for task in root.api.tasks_of(submitted["job"]):
             assert (task["status"], task["assignee"], task["via"]) == ("completed", bob.address, "offer")
         assert there.dropped() > 0, "bob never tried the root's peer: the cut proves nothing"
         assert _peers(bob) == 1
@@ -73,16 +73,16 @@ def test_a_closed_network_takes_in_holders_of_its_key_alone(scene: Scene, tmp_pa
     alice = scene.worker(root, "--psk", str(key), name="alice")
     mallory = scene.worker(root, name="mallory")
 
-    until(lambda: (seen := alice.seen()) and seen.get("gossip"), "alice to hear gossip")
-    until(mallory.seen, "mallory to take turns, which need no peer")
+    until(lambda: (seen := alice.listing()) and seen.get("gossip"), "alice to hear gossip")
+    until(mallory.listing, "mallory to take turns, which need no peer")
     assert (_peers(alice), _peers(mallory)) == (1, 0)
-    assert not (mallory.seen() or {}).get("gossip")
+    assert not (mallory.listing() or {}).get("gossip")
 
 
 def _met_by_mdns(one: Worker, other: Worker) -> dict[str, Any] | None:
     """The log line by which either worker says that it met the other by mDNS, None where neither did."""
     for here, there in ((one, other), (other, one)):
-        seen = there.seen()
+        seen = there.listing()
         for event in here.process.events("peer_met"):
             if seen and event["peer"] == seen["peer_id"] and event["found_by"] == "mdns":
                 return event
@@ -90,7 +90,7 @@ def _met_by_mdns(one: Worker, other: Worker) -> dict[str, Any] | None:
 
 
 def _peers(worker: Worker) -> int | None:
-    seen = worker.seen()
+    seen = worker.listing()
     return seen.get("stats", {}).get("peers", 0) if seen else None
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from tests.acceptance.harness import Root, Scene, noop, until
 from tests.kubo import running_kubo
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.preloaded import run
 
 
@@ -45,14 +45,14 @@ def _fill_disk(root: Root) -> None:
 def test_a_swarm_that_is_well_is_called_so_by_each_of_its_people(scene: Scene) -> None:
     assert _doctor(scene)[1]["login"]["next_step"].startswith("swarm login URL")
     root = scene.root("--p2p", "off")
-    job = root.door.submit([noop()])["job"]
+    job = root.api.submit([noop()])["job"]
     code, found = _doctor(scene)
     assert (code, found["workers"]["verdict"]) == (1, "wrong")
     assert "swarm-root invite" in found["workers"]["next_step"]
     assert "no worker" in found["jobs"]["says"]
 
     alice = scene.worker(root, name="alice")
-    root.door.wait_done(job)
+    root.api.wait_done(job)
     for arguments, checks in (
         ((), {"door", "ledger", "clock", "version", "key", "workers", "jobs"}),
         (("--data", str(root.data)), {"door", "key", "workers", "root", "disk"}),
@@ -61,11 +61,11 @@ def test_a_swarm_that_is_well_is_called_so_by_each_of_its_people(scene: Scene) -
         code, found = _doctor(scene, *arguments)
         assert (code, _verdicts(found)) == (0, {"ok"}), found
         assert checks <= set(found)
-    root.door.submit([noop(more={"requires": {"labels": ["gpu"]}})])
+    root.api.submit([noop(more={"requires": {"labels": ["gpu"]}})])
     code, found = _doctor(scene, "--data", str(alice.data))
     assert (code, found["work"]["verdict"]) == (0, "warning")
     assert "gpu" in found["work"]["says"]
-    code, found = _doctor(scene, "--url", root.door_url, login=False)
+    code, found = _doctor(scene, "--url", root.url, login=False)
     assert (code, set(found)) == (0, {"door", "version", "ledger", "clock"})
 
 
@@ -107,9 +107,9 @@ def test_what_is_broken_is_named_with_what_mends_it(scene: Scene) -> None:
 def test_an_old_copy_of_a_root_that_moved_says_where_it_went(scene: Scene) -> None:
     root = scene.root()
     alice = scene.worker(root, name="alice")
-    until(lambda: (alice.seen() or {}).get("stats", {}).get("peers"), "alice to meet the root")
+    until(lambda: (alice.listing() or {}).get("stats", {}).get("peers"), "alice to meet the root")
     root.process.signal(signal.SIGTERM)
-    assert root.process.wait(PATIENCE_S) == 0
+    assert root.process.wait(TEST_TIMEOUT_S) == 0
     for command in (("backup", "--data", root.data), ("restore", "--data", scene.directory / "second-data")):
         done = run("swarm-root", command[0], str(scene.directory / "backup"), *map(str, command[1:]))
         assert done.returncode == 0, done.stderr
@@ -118,9 +118,9 @@ def test_an_old_copy_of_a_root_that_moved_says_where_it_went(scene: Scene) -> No
 
     second = scene.root(name="second")
     alice.root = second
-    until(lambda: (alice.seen() or {}).get("status") == "ready", "alice to find the root")
+    until(lambda: (alice.listing() or {}).get("status") == "ready", "alice to find the root")
     found = until(lambda: _successor(scene, root), "the old directory to say where the root is")
-    assert second.door_url in found["root"]["says"]
+    assert second.url in found["root"]["says"]
     assert "swarm-root run" not in json.dumps(found)
     assert (found["door"]["verdict"], found["key"]["verdict"]) == ("ok", "ok")
 
@@ -128,10 +128,10 @@ def test_an_old_copy_of_a_root_that_moved_says_where_it_went(scene: Scene) -> No
     usual.mkdir(parents=True)
     (usual / "root").symlink_to(root.data)
     # by who logged in before it moved, on the root's own machine
-    login = {"url": root.door_url.replace("127.0.0.1", "127.0.0.2"), "key": (root.data / "operator.key").read_text()}
+    login = {"url": root.url.replace("127.0.0.1", "127.0.0.2"), "key": (root.data / "operator.key").read_text()}
     (scene.directory / "profile.json").write_text(json.dumps(login))
     code, found = _doctor(scene)
-    assert (code, found["login"]["next_step"]) == (1, f"swarm login {second.door_url}")
+    assert (code, found["login"]["next_step"]) == (1, f"swarm login {second.url}")
     assert found["key"]["verdict"] == "ok"
 
 

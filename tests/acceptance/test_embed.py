@@ -12,7 +12,7 @@ def test_the_embedded_worker_of_the_docs_counts_the_words_of_a_site(scene: Scene
     site = scene.site("--pages", "3")
     root = scene.root("--host-rate", "0", "--p2p", "off", "--allow-private", "on")
     urls = [f"{site}/item/{number}" for number in (1, 2, 3)]
-    job = root.door.submit([{"kind": "crawl", "urls": [url]} for url in urls])["job"]
+    job = root.api.submit([{"kind": "crawl", "urls": [url]} for url in urls])["job"]
     example = scene.start(
         "example",
         [
@@ -20,7 +20,7 @@ def test_the_embedded_worker_of_the_docs_counts_the_words_of_a_site(scene: Scene
             *("--data", str(scene.directory / "example-data"), "--allow-private"),
         ],
     )
-    assert root.door.wait_done(job, guard=[example])["counts"] == {"completed": 3}
+    assert root.api.wait_done(job, guard=[example])["counts"] == {"completed": 3}
 
     found = scene.directory / "found.jsonl"
     scene.swarm("results", job, "-o", str(found))
@@ -29,7 +29,7 @@ def test_the_embedded_worker_of_the_docs_counts_the_words_of_a_site(scene: Scene
     assert all(record["words"] > 3 for record in records)
 
     def told() -> bool:
-        (worker,) = root.door.workers()
+        (worker,) = root.api.workers()
         return "crawl" in worker["kinds"] and worker["stats"].get("tasks_done") == 3
 
     until(told, "the worker's heartbeat to tell what it did")

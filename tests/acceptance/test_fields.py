@@ -6,20 +6,20 @@ import csv
 from itertools import count
 from pathlib import Path
 
-from tests.acceptance.harness import Running, Scene, command
-from tests.patience import PATIENCE_S
-from tests.sites import Asked, open_site, reply
+from tests.acceptance.harness import ChildProcess, Scene, command
+from tests.patience import TEST_TIMEOUT_S
+from tests.sites import ReceivedRequest, open_site, reply
 
 PRODUCTS = 240
 #: Products that are asked for before the class of their prices changes.
 OLD_LAYOUT = 110
 
 
-def _swarm(scene: Scene, *arguments: str) -> Running:
+def _swarm(scene: Scene, *arguments: str) -> ChildProcess:
     homes = {f"XDG_{name}_HOME": str(scene.directory / name.lower()) for name in ("CONFIG", "DATA", "STATE")}
     env = {**homes, "SWARM_PROFILE": str(scene.directory / "none.json")}
     run = scene.start(arguments[0], [*command("swarm"), *arguments], env=env)
-    run.wait(PATIENCE_S)
+    run.wait(TEST_TIMEOUT_S)
     return run
 
 
@@ -31,7 +31,7 @@ def _prices(file: Path) -> int:
 def test_a_new_layout_is_told_of_and_its_rows_are_repaired_from_what_was_stored(scene: Scene) -> None:
     served = count()
 
-    def product(asked: Asked) -> bytes:
+    def product(asked: ReceivedRequest) -> bytes:
         name = "price" if next(served) < OLD_LAYOUT else "cost"
         return reply(
             f"<h1>{asked.target}</h1><p class={name}>€ 12.50</p>".encode(), headers={"Content-Type": "text/html"}
@@ -43,7 +43,7 @@ def test_a_new_layout_is_told_of_and_its_rows_are_repaired_from_what_was_stored(
         table, fields = scene.directory / "shop.csv", ("-e", "title=h1::text")
         options = ("--rate", "0", "--allow-private", "on", "-o", str(table))
         crawl = _swarm(scene, "crawl", f"{site.url}/", *fields, "-e", "price=.price::text", *options)
-        asked = len(site.asked)
+        asked = len(site.requests)
 
         assert crawl.code == 6, crawl.tail()
         said = crawl.log.read_text()
@@ -58,4 +58,4 @@ def test_a_new_layout_is_told_of_and_its_rows_are_repaired_from_what_was_stored(
         assert "price is there again: its warning has ended" in parse.log.read_text()
         assert _prices(repaired) == PRODUCTS
         assert "warning" not in _swarm(scene, "fields").log.read_text()
-        assert len(site.asked) == asked
+        assert len(site.requests) == asked

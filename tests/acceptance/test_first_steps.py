@@ -6,7 +6,7 @@ from functools import partial
 
 from tests.acceptance.harness import Scene, Worker, until
 from tests.free_port import free_port
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 
 
 def _shown(worker: Worker) -> list[str] | None:
@@ -25,7 +25,7 @@ def test_a_member_whose_link_leads_elsewhere_names_the_door_that_took_it(scene: 
         alice.link = elsewhere
         alice.start()
         first, second, *_ = until(partial(_shown, alice), "how the worker was started", guard=[alice.process])
-        assert f" at {root.door_url} as {alice.address}" in first
+        assert f" at {root.url} as {alice.address}" in first
         assert elsewhere in second
         assert alice.process.stop() == 0
 
@@ -34,7 +34,7 @@ def test_a_newcomer_says_at_once_which_door_it_tries(scene: Scene) -> None:
     nowhere = f"http://127.0.0.1:{free_port()}"
     argv = ["swarm-worker", nowhere, "--data", str(scene.directory / "alice")]
     alice = scene.start("alice", argv)
-    assert alice.wait(PATIENCE_S) == 3
+    assert alice.wait(TEST_TIMEOUT_S) == 3
     first, second, *_ = alice.events()
     assert (first["event"], first["url"]) == ("joining_began", nowhere)
     assert second["event"] == "door_unreachable"  # and why, long before it gives up
@@ -66,7 +66,7 @@ def test_a_worker_without_a_link_rejoins_its_last_swarm_and_is_paid_where_it_was
     alice.process = scene.start("alice", ["swarm-worker", "--data", str(alice.data), "--p2p", "off"])
     shown = until(partial(_shown, alice), "how the worker was started", guard=[alice.process])
     assert shown[0].startswith("Rejoining ")
-    assert f" at {root.door_url}, the last swarm of {alice.data}; a LINK or --discover chooses another." in shown[0]
-    assert f" at {root.door_url} as {alice.address}" in shown[1]
+    assert f" at {root.url}, the last swarm of {alice.data}; a LINK or --discover chooses another." in shown[0]
+    assert f" at {root.url} as {alice.address}" in shown[1]
     assert f"  payout     {payout}" in shown
     assert alice.process.stop() == 0

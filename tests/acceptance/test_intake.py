@@ -49,7 +49,7 @@ def test_a_root_killed_while_it_drains_a_queue_takes_each_message_once(scene: Sc
             root.kill()
             root.start()
             until(lambda: done(redis) >= pushed, "the rest", guard=[root.process])
-        status = root.door.call("GET", "/v1/status").ok()
+        status = root.api.call("GET", "/v1/status").ok()
         assert sum(status["tasks"].values()) == pushed
         assert redis.client.llen("{pages}:dead") == 0
         assert redis.client.zcard("{pages}:flight") == 0

@@ -8,13 +8,13 @@ import time
 from pathlib import Path
 
 from swarm.model import Reason, Status
-from tests.acceptance.exactly_once import assert_ended_once
+from tests.acceptance.exactly_once import assert_finished_once
 from tests.acceptance.harness import Scene, Worker, noop, until
 from tests.acceptance.plugins import POISON, install
 from tests.acceptance.proxy import Proxy, Verdict
 from tests.acceptance.submitter import Submitter
 from tests.free_port import free_port
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 
 ROOT_KILLS = 10
 SUBMISSIONS_PER_KILL, TASKS_PER_SUBMISSION = 3, 20
@@ -26,16 +26,16 @@ RESTARTS_TO_GIVE_UP = 1 + 3
 def test_workers_killed_mid_task_lose_nothing_and_repeat_no_ending(scene: Scene) -> None:
     root = scene.root("--host-rate", "0")
     workers = scene.workers(root, "--slots", "4", names=("alice", "bob"))
-    job = root.door.submit([noop(sleep_s=0.3) for _ in range(40)])["job"]
+    job = root.api.submit([noop(sleep_s=0.3) for _ in range(40)])["job"]
 
     for victim in (*workers, *workers):
         until(lambda victim=victim: _holds(victim, job), f"{victim.name} to hold a task")
         victim.kill()
         victim.start()
 
-    assert root.door.wait_done(job)["counts"] == {"completed": 40}
-    for task in root.door.tasks_of(job):
-        assert_ended_once(root.door.history(task["id"]))
+    assert root.api.wait_done(job)["counts"] == {"completed": 40}
+    for task in root.api.tasks_of(job):
+        assert_finished_once(root.api.history(task["id"]))
 
 
 def test_worker_killed_mid_upload_sends_its_result_when_it_is_back(scene: Scene) -> None:
@@ -52,16 +52,16 @@ def test_worker_killed_mid_upload_sends_its_result_when_it_is_back(scene: Scene)
         # Named as the public URL, so that the uploads go by the proxy too.
         root = scene.root("--host-rate", "0", "--public-url", f"http://127.0.0.1:{proxy.port}", port=port)
         alice = scene.worker(root, name="alice")
-        task = root.door.submit([noop(size=1_500_000)])["tasks"][0]["id"]  # too large for the session
-        assert uploading.wait(PATIENCE_S), "no upload came by the proxy"
+        task = root.api.submit([noop(size=1_500_000)])["tasks"][0]["id"]  # too large for the session
+        assert uploading.wait(TEST_TIMEOUT_S), "no upload came by the proxy"
         alice.kill()
-        assert root.door.task(task)["status"] == "active"
+        assert root.api.task(task)["status"] == "active"
         alice.start()
-        until(lambda: root.door.task(task)["status"] == "completed", "the result to be recorded")
-        history = root.door.history(task)
-        assert root.door.task(task)["attempts"] == 1
+        until(lambda: root.api.task(task)["status"] == "completed", "the result to be recorded")
+        history = root.api.history(task)
+        assert root.api.task(task)["attempts"] == 1
 
-    assert_ended_once(history)
+    assert_finished_once(history)
 
 
 def test_root_killed_at_ten_random_moments_ends_every_task_exactly_once(scene: Scene) -> None:
@@ -70,10 +70,10 @@ def test_root_killed_at_ten_random_moments_ends_every_task_exactly_once(scene: S
     rng = random.Random(seed)
     root = scene.root("--host-rate", "0")
     scene.workers(root, names=("alice", "bob"))
-    job = root.door.submit([noop()])["job"]
+    job = root.api.submit([noop()])["job"]
     submissions = SUBMISSIONS_PER_KILL * ROOT_KILLS
     batches = [[noop(sleep_s=0.05) for _ in range(TASKS_PER_SUBMISSION)] for _ in range(submissions)]
-    submitter = Submitter(job, lambda: root.door, batches)
+    submitter = Submitter(job, lambda: root.api, batches)
     for _ in range(ROOT_KILLS):
         submitter.allow(SUBMISSIONS_PER_KILL)
         time.sleep(rng.uniform(0.0, 0.5))  # the random moment
@@ -82,11 +82,11 @@ def test_root_killed_at_ten_random_moments_ends_every_task_exactly_once(scene: S
     submitter.finish()
 
     total = 1 + submissions * TASKS_PER_SUBMISSION
-    assert root.door.wait_done(job)["counts"] == {"completed": total}
-    seen = [task["id"] for task in root.door.tasks_of(job)]
+    assert root.api.wait_done(job)["counts"] == {"completed": total}
+    seen = [task["id"] for task in root.api.tasks_of(job)]
     assert len(set(seen)) == len(seen) == total
     for task in seen:
-        assert_ended_once(root.door.history(task))
+        assert_finished_once(root.api.history(task))
 
 
 def test_task_that_kills_its_workers_fails_naming_three_and_its_neighbours_complete(
@@ -97,20 +97,20 @@ def test_task_that_kills_its_workers_fails_naming_three_and_its_neighbours_compl
     victims = scene.workers(root, names=("alice", "bob", "carol"), env=poisoned_env)
     neighbours = [noop(sleep_s=0.5) for _ in range(40)]
     poison = {"kind": "poison", "urls": ["http://poison.invalid/"]}
-    submitted = root.door.submit([*neighbours[:20], poison, *neighbours[20:]])
+    submitted = root.api.submit([*neighbours[:20], poison, *neighbours[20:]])
     poisoned = submitted["tasks"][20]["id"]
 
-    task = until(lambda: _ended(root.door.task(poisoned)), "the task to be given up")
+    task = until(lambda: _ended(root.api.task(poisoned)), "the task to be given up")
     assert (task["status"], task["reason"]) == ("failed", Reason.WORKER_LOST)
     assert len(victims) == WORKERS_KILLED_TO_GIVE_UP
     for victim in victims:
         assert not victim.process.alive
         assert victim.address is not None
         assert victim.address in task["detail"]
-    assert_ended_once(root.door.history(poisoned), how=Status.FAILED)
+    assert_finished_once(root.api.history(poisoned), status=Status.FAILED)
 
     scene.worker(root, name="dave", env=poisoned_env)
-    assert root.door.wait_done(submitted["job"])["counts"] == {"completed": 40, "failed": 1}
+    assert root.api.wait_done(submitted["job"])["counts"] == {"completed": 40, "failed": 1}
 
 
 def test_task_that_kills_workers_that_are_started_again_is_given_up_and_its_neighbours_complete(
@@ -122,7 +122,7 @@ def test_task_that_kills_workers_that_are_started_again_is_given_up_and_its_neig
     poison = {"kind": "poison", "urls": ["http://poison.invalid/"]}
     # long enough to be in hand when the poison beside them kills the worker
     neighbours = [noop(sleep_s=1.0, more={"max_attempts": attempts}) for attempts in (1, 3) for _ in range(12)]
-    submitted = root.door.submit([*neighbours[:6], poison, *neighbours[6:]])
+    submitted = root.api.submit([*neighbours[:6], poison, *neighbours[6:]])
     poisoned = submitted["tasks"][6]["id"]
     deaths = 0
 
@@ -133,23 +133,23 @@ def test_task_that_kills_workers_that_are_started_again_is_given_up_and_its_neig
             if not victim.process.alive:
                 deaths += 1
                 victim.start()
-        return bool(root.door.job(submitted["job"])["done"])
+        return bool(root.api.job(submitted["job"])["done"])
 
-    until(done, "the job to be done in spite of the poison", within_s=3 * PATIENCE_S)
+    until(done, "the job to be done in spite of the poison", within_s=3 * TEST_TIMEOUT_S)
 
-    task = root.door.task(poisoned)
+    task = root.api.task(poisoned)
     assert (task["status"], task["reason"]) == ("failed", Reason.WORKER_LOST)
     assert any(str(victim.address) in task["detail"] for victim in victims)
-    assert root.door.job(submitted["job"])["counts"] == {"completed": 24, "failed": 1}
+    assert root.api.job(submitted["job"])["counts"] == {"completed": 24, "failed": 1}
     assert deaths == RESTARTS_TO_GIVE_UP
-    for each in root.door.tasks_of(submitted["job"]):
+    for each in root.api.tasks_of(submitted["job"]):
         ended = Status.FAILED if each["id"] == poisoned else Status.COMPLETED
-        assert_ended_once(root.door.history(each["id"]), how=ended)
+        assert_finished_once(root.api.history(each["id"]), status=ended)
 
 
 def _holds(worker: Worker, job: str) -> bool:
     """Whether a worker holds a task of a job right now."""
-    door, address = worker.root.door, worker.address
+    door, address = worker.root.api, worker.address
     active = door.call("GET", "/v1/tasks", job=job, status="active", limit=100).ok()["items"]
     return any(task["assignee"] == address for task in active)
 

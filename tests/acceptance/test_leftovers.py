@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from tests.acceptance.harness import PROJECT
-from tests.patience import PATIENCE_S
-from tests.tied import directory_of_this_run, tied
+from tests.patience import TEST_TIMEOUT_S
+from tests.tied import make_run_directory, tied
 
 #: What a run has started when it is killed; it says the pids, each a line, and nothing more.
 RUNS = {
@@ -67,7 +67,7 @@ def say(*pids):
 
 def _has_ended(process: int) -> bool:
     """Wait until the process behind a pidfd has ended, or the deadline passed."""
-    return bool(select.select([process], [], [], PATIENCE_S)[0])
+    return bool(select.select([process], [], [], TEST_TIMEOUT_S)[0])
 
 
 @pytest.mark.parametrize("services", RUNS)
@@ -95,12 +95,12 @@ def test_files_of_a_run_that_was_killed_are_removed_by_the_next(
 ) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     ended = subprocess.Popen(["true"])
-    ended.wait(PATIENCE_S)
+    ended.wait(TEST_TIMEOUT_S)
     killed = tmp_path / f"cluster-{ended.pid}-abc"
     others = tmp_path / f"cluster-{os.getppid()}-abc", tmp_path / "cluster-of-mine", tmp_path / "cluster-1x-abc"
     for directory in (killed, *others):
         (directory / "data").mkdir(parents=True)
 
-    fresh = directory_of_this_run("cluster")
+    fresh = make_run_directory("cluster")
 
     assert set(tmp_path.iterdir()) == {fresh, *others}

@@ -6,10 +6,10 @@ import threading
 
 import pytest
 
-from tests.acceptance.exactly_once import assert_ended_once
+from tests.acceptance.exactly_once import assert_finished_once
 from tests.acceptance.harness import Scene, noop, until
 from tests.acceptance.proxy import Proxy, Verdict
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 
 
 @pytest.mark.parametrize("root_dies", [False, True], ids=["door_remembers", "root_restarts_meanwhile"])
@@ -22,21 +22,21 @@ def test_grant_whose_answer_is_lost_is_sent_again_and_not_counted(scene: Scene, 
         if b'"grants":[{' not in message or lost.is_set():
             return Verdict.FORWARD
         lost.set()
-        passing.wait(PATIENCE_S)
+        passing.wait(TEST_TIMEOUT_S)
         return Verdict.CUT
 
     with Proxy((root.host, root.port), on_message=lose_first_grant) as proxy:
         alice = scene.worker(root, name="alice", link=proxy.link(root.join_link))
-        task = root.door.submit([noop()])["tasks"][0]["id"]
-        assert lost.wait(PATIENCE_S), "no grant came by the proxy"
-        granted = root.door.task(task)
+        task = root.api.submit([noop()])["tasks"][0]["id"]
+        assert lost.wait(TEST_TIMEOUT_S), "no grant came by the proxy"
+        granted = root.api.task(task)
         assert (granted["status"], granted["assignee"]) == ("active", alice.address)
         if root_dies:
             root.kill()
             root.start()
         passing.set()
-        until(lambda: root.door.task(task)["status"] == "completed", "alice to get the grant again")
+        until(lambda: root.api.task(task)["status"] == "completed", "alice to get the grant again")
 
-    completed = root.door.task(task)
+    completed = root.api.task(task)
     assert (completed["attempts"], completed["fence"]) == (1, granted["fence"])
-    assert_ended_once(root.door.history(task))
+    assert_finished_once(root.api.history(task))

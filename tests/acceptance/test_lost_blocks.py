@@ -56,7 +56,7 @@ def crawled(scene: Scene) -> tuple[Root, list[Worker], str]:
     urls = scene.directory / "urls.txt"
     urls.write_text("".join(f"{site}/item/{number}\n" for number in range(1, PAGES + 1)))
     job = scene.swarm("submit", str(urls), "--extract", "title=h1::text").strip()
-    root.door.wait_done(job)
+    root.api.wait_done(job)
     return root, workers, job
 
 

@@ -80,7 +80,7 @@ def has(told: str, name: str, amount: str) -> bool:
 
 
 def settled(root: Root, tasks: list[str]) -> list[dict[str, Any]] | None:
-    views = [root.door.task(task) for task in tasks]
+    views = [root.api.task(task) for task in tasks]
     return views if all(view.get("paid") or view.get("refunded") for view in views) else None
 
 
@@ -121,7 +121,7 @@ def test_a_requester_pays_within_its_allowance_and_the_key_that_pays_is_told_now
     # a requester may spend 0.006 ether
     keys = ("swarm-root", "keys")
     key = programs.run(*keys, "add", "requester", "carol", "--allowance", "0.006eth", "--data", data)
-    carol = {"SWARM_URL": root.door_url, "SWARM_KEY": key}
+    carol = {"SWARM_URL": root.url, "SWARM_KEY": key}
     urls = [f"{site}/item/{number}" for number in range(1, PAGES + 1)] + [f"{site}/missing"]
     quoted = json.loads(programs.run("swarm", "quote", *urls, "--reward", "0.001eth", "--json", **carol))
     assert (quoted["rewards_wei"], quoted["fits"]) == (str(5 * 10**15), True)
@@ -133,14 +133,14 @@ def test_a_requester_pays_within_its_allowance_and_the_key_that_pays_is_told_now
     paid = ("--extract", "title=h1::text", "--reward", "0.001eth", "--budget", "0.005eth", "--detach")
     job = programs.run("swarm", "submit", *urls, *paid, **carol)
 
-    tasks = [task["id"] for task in root.door.tasks_of(job)]
+    tasks = [task["id"] for task in root.api.tasks_of(job)]
     views = until(lambda: settled(root, tasks), "every task to be settled", guard=[root.process])
     assert sorted(view["status"] for view in views) == ["completed"] * PAGES + ["failed"]
     told = programs.run(*keys, "allowance", "carol", "--data", data)
     assert "spent or promised 0.004eth" in told  # the failed one's came back with its refund
 
     # the operator sees the transactions in a browser
-    with httpx.Client(base_url=root.door_url, follow_redirects=True, trust_env=False) as browser:
+    with httpx.Client(base_url=root.url, follow_redirects=True, trust_env=False) as browser:
         browser.post("/login", data={"key": root.operator_key, "to": "/money"})
         shown = browser.get("/money").text
     assert all(said in shown for said in ("1 deposits", "1 withdrawals", "tasks paid", "1 tasks refunded"))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tests.acceptance.exactly_once import assert_ended_once
+from tests.acceptance.exactly_once import assert_finished_once
 from tests.acceptance.harness import Scene, Worker, noop, until
 from tests.acceptance.network import Network
 
@@ -21,18 +21,18 @@ def test_each_task_completes_once_whoever_is_cut_off_or_killed(scene: Scene) -> 
         )
 
         def submit() -> str:
-            job: str = root.door.submit([noop(sleep_s=0.8) for _ in range(TASKS)])["job"]
+            job: str = root.api.submit([noop(sleep_s=0.8) for _ in range(TASKS)])["job"]
             return job
 
         def both_work_at(job: str) -> bool:
-            return {alice.address, bob.address} <= {task.get("assignee") for task in root.door.tasks_of(job)}
+            return {alice.address, bob.address} <= {task.get("assignee") for task in root.api.tasks_of(job)}
 
         until(lambda: all(worker.process.events("session_opened") for worker in (alice, bob)), "both to have sessions")
         jobs = [submit()]
         until(lambda: both_work_at(jobs[0]), "both to have tasks")
         noticed = [_once_more(worker, "session_lost") for worker in (alice, bob)]
         are_back = [_once_more(worker, "session_opened") for worker in (alice, bob)]
-        with network.parted([door]):
+        with network.partition([door]):
             jobs.append(submit())
             until(lambda: all(one() for one in noticed), "both to notice that the root is away")
         until(lambda: all(one() for one in are_back), "both to be back")
@@ -41,14 +41,14 @@ def test_each_task_completes_once_whoever_is_cut_off_or_killed(scene: Scene) -> 
         until(lambda: both_work_at(jobs[2]), "both to have tasks again")
         bob.kill()
         is_back = _once_more(bob, "session_opened")
-        with network.parted([alice.netns]):
+        with network.partition([alice.netns]):
             bob.start()
             until(is_back, "bob to be back while alice is cut off")
 
         for job in jobs:
-            assert root.door.wait_done(job)["counts"] == {"completed": TASKS}
-            for task in root.door.tasks_of(job):
-                assert_ended_once(root.door.history(task["id"]))
+            assert root.api.wait_done(job)["counts"] == {"completed": TASKS}
+            for task in root.api.tasks_of(job):
+                assert_finished_once(root.api.history(task["id"]))
 
 
 def _once_more(worker: Worker, event: str) -> Callable[[], bool]:

@@ -11,7 +11,7 @@ from tests.acceptance.harness import Scene, noop
 from tests.acceptance.test_operator import _root, _submit
 from tests.acceptance.test_two_roots import second_root
 from tests.kubo import Kubo, running_kubo
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.postgres import Postgres
 
 
@@ -30,23 +30,23 @@ def test_what_an_operator_says_at_one_root_holds_at_the_other(scene: Scene, post
 
     # A task that is submitted at one door is pushed by whichever root has the worker.
     job, tasks = _submit(one, *(noop(sleep_s=0.2) for _ in range(40)))
-    assert two.door.wait_done(job)["counts"] == {"completed": 40}
-    seen = [one.door.task(task) for task in tasks]
+    assert two.api.wait_done(job)["counts"] == {"completed": 40}
+    seen = [one.api.task(task) for task in tasks]
     assert {task["via"] for task in seen} == {"assign"}
     assert {task["assignee"] for task in seen} == {alice.address, bob.address}
 
     _root(one, "pause", "--why", "both are to stop")
     job, (task,) = _submit(two, noop())
-    assert "both are to stop" in two.door.call("GET", f"/v1/tasks/{task}/why").ok()["message"]
-    assert two.door.call("GET", "/v1/status").ok()["paused"][0]["who"].startswith("operator")
-    assert two.door.task(task)["status"] == "pending"
+    assert "both are to stop" in two.api.call("GET", f"/v1/tasks/{task}/why").ok()["message"]
+    assert two.api.call("GET", "/v1/status").ok()["paused"][0]["who"].startswith("operator")
+    assert two.api.task(task)["status"] == "pending"
     _root(one, "resume")
-    one.door.wait_done(job)
+    one.api.wait_done(job)
 
     # Bob's session is two's; one revokes it.
     _root(one, "revoke", str(bob.address), "--why", "sends broken results")
-    assert bob.process.wait(PATIENCE_S) == 5
+    assert bob.process.wait(TEST_TIMEOUT_S) == 5
     assert "sends broken results" in bob.process.tail()
     job, (task,) = _submit(two, noop())
-    assert one.door.wait_done(job)["counts"] == {"completed": 1}
-    assert one.door.task(task)["assignee"] == alice.address
+    assert one.api.wait_done(job)["counts"] == {"completed": 1}
+    assert one.api.task(task)["assignee"] == alice.address

@@ -20,7 +20,7 @@ from swarm.eth.calldata import task_call
 from swarm.eth.vouchers import chain_task_id
 from tests.acceptance.harness import Root, Scene, noop, until
 from tests.free_port import free_port
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.chain.hardhat import Chain, Hardhat, fresh_chain, running_hardhat
 
 REWARD = 10**15
@@ -94,19 +94,19 @@ LATER = {"not_before_s": 3}
 
 def settled(root: Root, tasks: list[str]) -> list[dict[str, Any]] | None:
     """The tasks, once each was paid or refunded."""
-    views = [root.door.task(task) for task in tasks]
+    views = [root.api.task(task) for task in tasks]
     return views if all(view.get("paid") or view.get("refunded") for view in views) else None
 
 
 def test_completed_tasks_are_paid_and_failed_ones_refunded(scene: Scene, paid: Paid) -> None:
     root = scene.root(*paid.options)
-    told = root.door.call("GET", "/settings").ok()
+    told = root.api.call("GET", "/settings").ok()
     where = {"network": "hardhat", "chain_id": 31337, "contract": paid.chain.contract}
     assert told["ethereum"] == {**where, "payer": paid.chain.signer.address, "rpc": paid.url}
     alice = scene.worker(root, "--p2p", "off", name="alice")
     before = paid.ether(alice.address)
     reward = {"reward_wei": str(REWARD)}
-    submitted = root.door.submit([*(noop(more=reward) for _ in range(5)), noop(more=reward | LATER, fail="http_4xx")])
+    submitted = root.api.submit([*(noop(more=reward) for _ in range(5)), noop(more=reward | LATER, fail="http_4xx")])
     tasks = [task["id"] for task in submitted["tasks"]]
     views = until(lambda: settled(root, tasks), "every task to be settled", guard=[root.process])
 
@@ -130,7 +130,7 @@ def test_a_root_killed_again_and_again_pays_each_task_once(scene: Scene, paid: P
     before = paid.ether(alice.address)
     tasks: list[str] = []
     for wave in range(5):
-        submitted = root.door.submit([noop(more={"reward_wei": str(REWARD + wave)}) for _ in range(4)])
+        submitted = root.api.submit([noop(more={"reward_wei": str(REWARD + wave)}) for _ in range(4)])
         tasks += [task["id"] for task in submitted["tasks"]]
         # the moments differ: before signing, signed, sent, mined, final
         until(partial(enough_steps, root, wave), f"{wave} steps of transactions", guard=[root.process])
@@ -145,7 +145,7 @@ def test_a_root_killed_again_and_again_pays_each_task_once(scene: Scene, paid: P
 
 def pay_one(root: Root) -> str:
     """A task that is paid."""
-    (task,) = root.door.submit([noop(more={"reward_wei": str(REWARD)})])["tasks"]
+    (task,) = root.api.submit([noop(more={"reward_wei": str(REWARD)})])["tasks"]
     until(lambda: settled(root, [task["id"]]), "the task to be paid", guard=[root.process])
     return str(task["id"])
 
@@ -167,14 +167,14 @@ def test_a_second_root_on_the_ledger_refuses_and_one_with_a_ledger_of_its_own_bu
         "second",
         ["swarm-root", "run", "--data", str(root.data), "--bind", f"127.0.0.1:{free_port()}", *paid.options],
     )
-    assert second.wait(PATIENCE_S) == 6
+    assert second.wait(TEST_TIMEOUT_S) == 6
     assert "is used by another process" in second.tail()
 
     alice = scene.worker(root, "--p2p", "off", name="alice")
     before = paid.ether(alice.address)
     ours = pay_one(root)
     used = nonce(paid)
-    (theirs,) = other.door.submit([noop(more={"reward_wei": str(REWARD)})])["tasks"]
+    (theirs,) = other.api.submit([noop(more={"reward_wei": str(REWARD)})])["tasks"]
     until(lambda: "sender_stopped" in alerts(other), "the other root to stop signing", guard=[other.process])
     assert nonce(paid) == used  # it signed nothing
     assert paid.state(theirs["id"]) is TaskState.NONE
@@ -201,9 +201,9 @@ def test_a_node_that_lost_its_state_is_told_and_nothing_is_paid_on_it(scene: Sce
         assert "nothing is signed or sent" in told["message"]
         assert "bring the chain back" in told["hint"] or "the node lost its state" in told["hint"]
 
-        (later,) = root.door.submit([noop(more={"reward_wei": str(REWARD)})])["tasks"]
+        (later,) = root.api.submit([noop(more={"reward_wei": str(REWARD)})])["tasks"]
         view = until(
-            lambda: found if (found := root.door.task(later["id"]))["status"] == "completed" else None,
+            lambda: found if (found := root.api.task(later["id"]))["status"] == "completed" else None,
             "tasks to go on",
             guard=[root.process],
         )

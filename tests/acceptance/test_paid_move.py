@@ -30,7 +30,7 @@ def test_what_was_paid_after_the_backup_is_not_paid_again_by_the_restored_root(s
     until(lambda: earned_wei(alice) == TASKS * REWARD, "the first vouchers", guard=[root.process])
     swarm_root("pause", "--why", "it moves", "--data", root.data)
     by_voucher = submit(root, TASKS)
-    submitted = root.door.submit([noop(more={"reward_wei": str(REWARD)}) for _ in range(TASKS)])
+    submitted = root.api.submit([noop(more={"reward_wei": str(REWARD)}) for _ in range(TASKS)])
     by_task = [task["id"] for task in submitted["tasks"]]
     swarm_root("backup", scene.directory / "backup", "--data", root.data)
     swarm_root("resume", "--data", root.data)

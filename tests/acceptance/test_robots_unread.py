@@ -7,8 +7,8 @@ import threading
 from functools import partial
 
 from tests.acceptance.harness import Scene, until
-from tests.patience import PATIENCE_S
-from tests.sites import Asked, open_site, reply
+from tests.patience import TEST_TIMEOUT_S
+from tests.sites import ReceivedRequest, open_site, reply
 
 GOOD = 9
 PAGES = 3
@@ -21,8 +21,8 @@ def page(url: str, **more: object) -> dict[str, object]:
 def test_nine_sites_are_done_while_a_tenth_keeps_its_robots_txt_to_itself(scene: Scene) -> None:
     over = threading.Event()
 
-    def silent(_asked: Asked) -> bytes:
-        over.wait(PATIENCE_S)
+    def silent(_asked: ReceivedRequest) -> bytes:
+        over.wait(TEST_TIMEOUT_S)
         return reply(status=503)
 
     with contextlib.ExitStack() as sites:
@@ -33,10 +33,10 @@ def test_nine_sites_are_done_while_a_tenth_keeps_its_robots_txt_to_itself(scene:
         root = scene.root("--p2p", "off", "--allow-private", "on", "--host-rate", "0")
         alice = scene.worker(root, "--p2p", "off", "--allow-private", "on", "--slots", "2", name="alice")
         # The worker's every slot begins with a task of the broken site.
-        held = root.door.submit([page(f"{broken.url}{path}", priority=9) for path in tea])
-        job = root.door.submit([page(f"{site.url}{path}") for site in good for path in tea])["job"]
+        held = root.api.submit([page(f"{broken.url}{path}", priority=9) for path in tea])
+        job = root.api.submit([page(f"{site.url}{path}") for site in good for path in tea])["job"]
 
-        assert root.door.wait_done(job, guard=[alice.process])["counts"] == {"completed": GOOD * PAGES}
+        assert root.api.wait_done(job, guard=[alice.process])["counts"] == {"completed": GOOD * PAGES}
         deferred = [event for event in alice.process.events() if event["event"] == "task_deferred"]
         assert deferred
         assert [event for event in deferred if "wait_s" in event] == [], "it stopped asking for any site's tasks"

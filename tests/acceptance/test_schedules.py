@@ -6,7 +6,7 @@ import csv
 import signal
 
 from tests.acceptance.harness import Scene, until
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 
 
 def test_a_shop_is_crawled_by_itself_and_its_rows_are_had_by_the_name_of_the_schedule(scene: Scene) -> None:
@@ -25,7 +25,7 @@ def test_a_shop_is_crawled_by_itself_and_its_rows_are_had_by_the_name_of_the_sch
     following = scene.start("follow", follow)
     table = until(lambda: next(scene.directory.glob("shop-20*.csv"), None), "the table", guard=[following])
     following.signal(signal.SIGINT)
-    assert following.wait(PATIENCE_S) == 130
+    assert following.wait(TEST_TIMEOUT_S) == 130
 
     with table.open() as file:
         rows = list(csv.DictReader(file))

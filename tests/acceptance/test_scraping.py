@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.acceptance.harness import Scene
-from tests.sites import Asked, Site, open_site, reply
+from tests.sites import ReceivedRequest, Site, open_site, reply
 
 STORY = "It is steamed at once, so that it stays green, and rolled until it looks like needles. " * 3
 TEA = f"""<!doctype html><title>Tea</title><main><h1>Sencha</h1><p>{STORY}</main><a href=/more>More</a>
@@ -51,7 +51,7 @@ def test_a_worker_takes_data_without_selectors(scene: Scene, site: Site) -> None
 
 
 def test_what_requests_carry_reaches_the_site_and_nobody_else(scene: Scene) -> None:
-    def found(asked: Asked) -> bytes:
+    def found(asked: ReceivedRequest) -> bytes:
         who = asked.headers.get("authorization", "nobody")
         return reply(f"<h1>{asked.method} {asked.body.decode()}</h1><p>{len(who)}</p>".encode())
 
@@ -64,9 +64,9 @@ def test_what_requests_carry_reaches_the_site_and_nobody_else(scene: Scene) -> N
     with open_site({"/robots.txt": reply(b""), "/search": found, **pages}) as site:
         scene.swarm("submit", f"{site.url}/search", *own, "-e", "asked=h1::text", "-e", "known=p::text", "--detach")
         (row,) = rows_of(scene)
-        (asked,) = [asked for asked in site.asked if asked.target == "/search"]
+        (asked,) = [asked for asked in site.requests if asked.target == "/search"]
         crawled = scene.swarm("crawl", f"{site.url}/", *own[2:], "-e", "title=h1::text")
-        (inside,) = [asked for asked in site.asked if asked.target == "/club"]
+        (inside,) = [asked for asked in site.requests if asked.target == "/club"]
 
     assert (row["asked"], row["known"]) == ("POST q=s3cret", str(len(secrets[1])))
     assert asked.headers["cookie"] == f"session={secrets[2]}"

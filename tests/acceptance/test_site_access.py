@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from tests.acceptance.harness import Scene
-from tests.sites import Asked, certificate, open_site, redirect, reply
+from tests.sites import ReceivedRequest, certificate, open_site, redirect, reply
 
 LOCAL = ("--p2p", "off", "--allow-private", "on")
 
@@ -23,17 +23,17 @@ def test_robots_txt_is_fetched_through_the_proxy_and_does_not_affect_other_jobs(
         open_site({f"{site.url}/robots.txt": forged}) as proxy,
     ):
         tasks = fetch_tasks(f"{site.url}/a", f"{site.url}/b")
-        root.door.wait_done(root.door.submit(tasks, request={"proxy": proxy.url})["job"], guard=[alice.process])
+        root.api.wait_done(root.api.submit(tasks, request={"proxy": proxy.url})["job"], guard=[alice.process])
         assert proxy.paths == [f"{site.url}/robots.txt", f"{site.url}/b"]
-        assert "root" in proxy.asked[0].headers["user-agent"]
-        assert not site.asked
+        assert "root" in proxy.requests[0].headers["user-agent"]
+        assert not site.requests
 
-        root.door.wait_done(root.door.submit(tasks)["job"], guard=[alice.process])
+        root.api.wait_done(root.api.submit(tasks)["job"], guard=[alice.process])
         assert site.paths == ["/robots.txt", "/a"]
 
 
 def test_workers_share_a_rotated_session_cookie_on_a_site_with_a_private_ca(scene: Scene) -> None:
-    def item(request: Asked) -> bytes:
+    def item(request: ReceivedRequest) -> bytes:
         return reply(request.target.encode()) if "s3cret" in request.headers.get("cookie", "") else redirect("/")
 
     items = {f"/item/{number}": item for number in range(20)}
@@ -46,9 +46,9 @@ def test_workers_share_a_rotated_session_cookie_on_a_site_with_a_private_ca(scen
     def crawl(request: dict[str, Any]) -> list[str | None]:
         with open_site({"/": reply(links, headers={"Set-Cookie": "session=s3cret"}), **items}, tls=tls) as site:
             start = [f"{site.url}/"]
-            job = root.door.submit([{"kind": "crawl-page", "urls": start}], crawl={"start": start}, request=request)
-            root.door.wait_done(job["job"], guard=workers)
-        return [asked.headers.get("cookie") for asked in site.asked if asked.target in items]
+            job = root.api.submit([{"kind": "crawl-page", "urls": start}], crawl={"start": start}, request=request)
+            root.api.wait_done(job["job"], guard=workers)
+        return [asked.headers.get("cookie") for asked in site.requests if asked.target in items]
 
     assert crawl({}) == ["session=s3cret"] * 20
     assert crawl({"cookies": {"session": "old"}}) == ["session=s3cret"] * 20

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.acceptance.exactly_once import assert_ended_once
+from tests.acceptance.exactly_once import assert_finished_once
 from tests.acceptance.harness import Root, Scene, Worker, until
 from tests.acceptance.test_two_roots import second_root
 from tests.kubo import Kubo, running_kubo
@@ -53,9 +53,9 @@ def test_a_crawl_delay_holds_on_two_roots_and_ten_workers_of_which_some_are_kill
     how = ("--slots", "2", "--allow-private", "on", "--p2p", "off")
     workers = [scene.worker((one, two)[number % 2], *how, name=name, wait=False) for number, name in enumerate(NAMES)]
     for worker in workers:
-        worker.wait_seen()
+        worker.wait_listed()
     urls = [f"{site}/item/{number}" for number in range(1, PAGES + 1)]
-    job = one.door.submit([page(url, max_attempts=9) for url in urls])["job"]
+    job = one.api.submit([page(url, max_attempts=9) for url in urls])["job"]
 
     killed: list[Worker] = []
     seen = len(_asked(log))
@@ -70,10 +70,10 @@ def test_a_crawl_delay_holds_on_two_roots_and_ten_workers_of_which_some_are_kill
                 killed.append(holder)
     killed[-1].start()
 
-    assert two.door.wait_done(job)["counts"] == {"completed": PAGES}
-    histories = [one.door.history(task["id"]) for task in one.door.tasks_of(job)]
+    assert two.api.wait_done(job)["counts"] == {"completed": PAGES}
+    histories = [one.api.history(task["id"]) for task in one.api.tasks_of(job)]
     for history in histories:
-        assert_ended_once(history)
+        assert_finished_once(history)
     asked_at = [entry["at"] for entry in _asked(log)]
     gaps_s = [later - earlier for earlier, later in pairwise(asked_at)]
     print(f"{len(asked_at)} requests, {min(gaps_s):.3f} s apart at least")
@@ -106,7 +106,7 @@ def _frozen(scene: Scene) -> Iterator[None]:
 
 def _holder(root: Root, job: str, workers: Sequence[Worker], path: str) -> Worker | None:
     """The live worker that holds the task of a page of the site."""
-    active = root.door.call("GET", "/v1/tasks", job=job, status="active", limit=10).ok()["items"]
+    active = root.api.call("GET", "/v1/tasks", job=job, status="active", limit=10).ok()["items"]
     holding = {task["assignee"] for task in active if task["urls"][0].endswith(path)}
     return next((worker for worker in workers if worker.address in holding and worker.process.alive), None)
 
@@ -122,20 +122,20 @@ def test_an_endless_retry_after_binds_only_the_worker_that_was_told_and_only_for
         "/status/503?retry_after=1e999": "http_5xx",
         "/status/403?retry_after=-1%20soon": "forbidden",
     }
-    job = root.door.submit([page(f"{site}{path}", max_attempts=1) for path in said])["job"]
-    assert root.door.wait_done(job, guard=[alice.process])["counts"] == {"failed": len(said)}
-    found = {task["urls"][0].removeprefix(site): task["reason"] for task in root.door.tasks_of(job)}
+    job = root.api.submit([page(f"{site}{path}", max_attempts=1) for path in said])["job"]
+    assert root.api.wait_done(job, guard=[alice.process])["counts"] == {"failed": len(said)}
+    found = {task["urls"][0].removeprefix(site): task["reason"] for task in root.api.tasks_of(job)}
     assert found == said
     assert not [event for event in alice.process.events() if "malformed" in json.dumps(event)]
 
-    later = root.door.submit([page(f"{site}/item/1")])
+    later = root.api.submit([page(f"{site}/item/1")])
     (why,) = _refusals(root, later["tasks"][0]["id"])
     assert why["code"] == "cooling_off"
     assert 3_000 < why["retry_after_s"] <= 3_600
     scene.worker(root, *how, name="bob")
-    assert root.door.wait_done(later["job"])["counts"] == {"completed": 1}
+    assert root.api.wait_done(later["job"])["counts"] == {"completed": 1}
 
 
 def _refusals(root: Root, task: str) -> list[dict[str, Any]]:
-    why = root.door.call("GET", f"/v1/tasks/{task}/why").ok()
+    why = root.api.call("GET", f"/v1/tasks/{task}/why").ok()
     return [worker["refusal"] for worker in why["workers"]]

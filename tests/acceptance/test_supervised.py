@@ -6,24 +6,24 @@ import socket
 
 import pytest
 
-from swarm.process.sd_notify import tell_ready
+from swarm.process.sd_notify import notify_ready
 from tests.acceptance.harness import Scene
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 
 
 def test_root_and_worker_say_when_they_are_ready(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:
         supervisor.bind(str(scene.directory / "notify"))
-        supervisor.settimeout(PATIENCE_S)
+        supervisor.settimeout(TEST_TIMEOUT_S)
         monkeypatch.setenv("NOTIFY_SOCKET", str(scene.directory / "notify"))
 
         root = scene.root("--p2p", "off")
         assert supervisor.recv(100) == b"READY=1"
-        assert root.door.up()
+        assert root.api.up()
         scene.worker(root, "--p2p", "off", name="alice", wait=False)
         assert supervisor.recv(100) == b"READY=1"
 
 
 def test_a_supervisor_that_is_out_of_reach_is_no_fault(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", "/run/of-the-host/notify")
-    tell_ready()
+    notify_ready()

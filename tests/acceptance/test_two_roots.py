@@ -15,7 +15,7 @@ import pytest
 
 from rendezvous.ledger.db.engine import open_reading_engine
 from rendezvous.ledger.reader import LedgerReader
-from tests.acceptance.exactly_once import assert_ended_once
+from tests.acceptance.exactly_once import assert_finished_once
 from tests.acceptance.harness import Root, Scene, Worker, noop, until
 from tests.acceptance.submitter import Submitter
 from tests.free_port import free_port
@@ -57,27 +57,27 @@ def test_two_roots_are_one_swarm_and_one_of_them_can_go(scene: Scene, postgres: 
     two = second_root(scene, one, *options)
 
     def swarm_of(root: Root) -> dict[str, list[str]]:
-        swarm: dict[str, list[str]] = json.loads(root.door.call("GET", "/settings").raw)["data"]["swarm"]
+        swarm: dict[str, list[str]] = json.loads(root.api.call("GET", "/settings").raw)["data"]["swarm"]
         return swarm
 
     for root in (one, two):
         until(lambda root=root: len(swarm_of(root)["doors"]) == 2, "both doors to be told")
-    assert set(swarm_of(one)["doors"]) == {one.door_url, two.door_url}
+    assert set(swarm_of(one)["doors"]) == {one.url, two.url}
     assert len(set(swarm_of(one)["roots"])) == 2
 
     alice = scene.worker(one, name="alice")
-    known = one.door.submit([noop()])["job"]
-    one.door.wait_done(known)
-    assert "warnings" not in two.door.submit([noop()])  # a worker of the other door runs it
-    until(lambda: alice.address in [each["address"] for each in two.door.workers()], "two to know one's worker")
-    job = two.door.submit([noop() for _ in range(20)])["job"]  # told at one door, done at the other
-    assert one.door.wait_done(job)["counts"] == {"completed": 20}
-    job = one.door.submit([noop(sleep_s=0.2) for _ in range(60)])["job"]
+    known = one.api.submit([noop()])["job"]
+    one.api.wait_done(known)
+    assert "warnings" not in two.api.submit([noop()])  # a worker of the other door runs it
+    until(lambda: alice.address in [each["address"] for each in two.api.workers()], "two to know one's worker")
+    job = two.api.submit([noop() for _ in range(20)])["job"]  # told at one door, done at the other
+    assert one.api.wait_done(job)["counts"] == {"completed": 20}
+    job = one.api.submit([noop(sleep_s=0.2) for _ in range(60)])["job"]
     one.kill()
-    assert two.door.wait_done(job)["counts"] == {"completed": 60}
-    until(lambda: swarm_of(two)["doors"] == [two.door_url], "the dead door to be told no more")
-    later = two.door.submit([noop(more={"not_before_s": 0.5})])["job"]  # somebody reaps
-    assert two.door.wait_done(later)["counts"] == {"completed": 1}
+    assert two.api.wait_done(job)["counts"] == {"completed": 60}
+    until(lambda: swarm_of(two)["doors"] == [two.url], "the dead door to be told no more")
+    later = two.api.submit([noop(more={"not_before_s": 0.5})])["job"]  # somebody reaps
+    assert two.api.wait_done(later)["counts"] == {"completed": 1}
 
 
 def test_a_root_that_may_not_share_the_ledger_says_why_and_ends(scene: Scene, postgres: Postgres, kubo: Kubo) -> None:
@@ -95,7 +95,7 @@ def test_a_root_that_may_not_share_the_ledger_says_why_and_ends(scene: Scene, po
         return done.stderr
 
     private = refused(shared, "--ledger", ledger, "--p2p", "off")
-    assert f"the root at {one.door_url} shares this ledger, and this root would keep its blocks to itself" in private
+    assert f"the root at {one.url} shares this ledger, and this root would keep its blocks to itself" in private
     assert "--ipfs" in private
     strange = refused(stranger, "--ledger", ledger, "--p2p", "off", "--ipfs", kubo.multiaddr)
     assert "belongs to the swarm with the key" in strange
@@ -122,11 +122,11 @@ def test_a_root_the_database_and_workers_killed_at_random_moments_complete_each_
         for number, name in enumerate(WORKERS)
     ]
     for worker in workers:
-        worker.wait_seen()
-    job = one.door.submit([noop()])["job"]
+        worker.wait_listed()
+    job = one.api.submit([noop()])["job"]
     batches = [[noop(sleep_s=0.02) for _ in range(TASKS_PER_SUBMISSION)] for _ in range(SUBMISSIONS)]
     doors = itertools.cycle((one, two))
-    submitter = Submitter(job, lambda: next(doors).door, batches)
+    submitter = Submitter(job, lambda: next(doors).api, batches)
     victims = [rng.choice((one, two)), own_postgres, *rng.sample(workers, 2)]
     rng.shuffle(victims)
     for victim in victims:
@@ -135,11 +135,11 @@ def test_a_root_the_database_and_workers_killed_at_random_moments_complete_each_
         _kill_and_start(victim, down_s=rng.uniform(0.0, 2.0))
     submitter.finish()
 
-    assert one.door.wait_done(job)["counts"] == {"completed": 1 + TOTAL}
+    assert one.api.wait_done(job)["counts"] == {"completed": 1 + TOTAL}
     histories = _histories(ledger)
     assert len(histories) == 1 + TOTAL
     for history in histories.values():
-        assert_ended_once(history)
+        assert_finished_once(history)
 
 
 def _histories(ledger: str) -> dict[str, list[dict[str, Any]]]:

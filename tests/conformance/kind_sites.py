@@ -20,54 +20,56 @@ WORDS: Final = ("steel", "brass", "oak", "linen", "clay", "glass", "wool", "cork
 
 
 @attrs.frozen
-class Answer:
+class Response:
     body: bytes = b""
     status: int = 200
-    kind: str = HTML
+    content_type: str = HTML
     headers: tuple[tuple[str, str], ...] = ()
 
 
-MISSING: Final = Answer(b"<h1>404</h1>", 404)
+MISSING: Final = Response(b"<h1>404</h1>", 404)
 
 
 @attrs.define
-class Site:
+class SiteModel:
     """A synthetic site, with responses keyed by request target.
 
     Args:
-        other: The handler for all other targets.
+        fallback: The handler for all other targets.
         titles: The titles that a crawl must find, once each.
-        most: The number of requests allowed in addition to one per page.
+        max_extra_requests: The number of requests allowed in addition to one per page.
     """
 
-    pages: dict[str, Answer] = attrs.field(factory=dict)
-    other: Callable[[str], Answer] = lambda _: MISSING
+    pages: dict[str, Response] = attrs.field(factory=dict)
+    fallback: Callable[[str], Response] = lambda _: MISSING
     titles: list[str] = attrs.field(factory=list)
-    most: int = 40
+    max_extra_requests: int = 40
 
     def page(
         self, target: str, *links: str, text: str = "", head: str = "", links_as: str = '<a href="{}">x</a>'
     ) -> str:
         """Add a navigation page, which has links but no item."""
         anchors = " ".join(links_as.format(escape(link)) for link in links)
-        self.pages[target] = Answer(f"<html><head>{head}</head><body><p>{text or target}</p>{anchors}</body>".encode())
+        self.pages[target] = Response(
+            f"<html><head>{head}</head><body><p>{text or target}</p>{anchors}</body>".encode()
+        )
         return target
 
-    def thing(self, target: str, *links: str, head: str = "", also: Iterable[str] = ()) -> str:
+    def item(self, target: str, *links: str, head: str = "", also: Iterable[str] = ()) -> str:
         """Add an item page. The targets in ``also`` serve identical copies."""
         number = len(self.titles) + 1
         self.titles.append(f"{WORDS[number % 11]} thing {number}")
         anchors = " ".join(f'<a href="{escape(link)}">x</a>' for link in ("/", *links))
         page = f"<html><head>{head}</head><body>{anchors}<h1>{self.titles[-1]}</h1><p>costs {number}</p></body>"
         for alias in (target, *also):
-            self.pages[alias] = Answer(page.encode())
+            self.pages[alias] = Response(page.encode())
         return target
 
-    def things(self, pattern: str, count: int = 8, *links: str) -> list[str]:
+    def items(self, pattern: str, count: int = 8, *links: str) -> list[str]:
         """Add ``count`` numbered item pages."""
-        return [self.thing(pattern.format(number), *links) for number in range(1, count + 1)]
+        return [self.item(pattern.format(number), *links) for number in range(1, count + 1)]
 
-    def lists(self, pattern: str, things: Sequence[str], by: int = 3, *, step: int = 1, first: int = 1) -> str:
+    def paginate(self, pattern: str, things: Sequence[str], by: int = 3, *, step: int = 1, first: int = 1) -> str:
         """Add a paginated list and return its first page."""
         starts = range(0, len(things), by)
         targets = [pattern.format(first + number * step) for number in range(len(starts))]
@@ -76,19 +78,19 @@ class Site:
         return targets[0]
 
     def redirect(self, target: str, to: str, status: int = 301) -> str:
-        self.pages[target] = Answer(status=status, headers=(("Location", to),))
+        self.pages[target] = Response(status=status, headers=(("Location", to),))
         return target
 
-    def xml(self, target: str, body: str, *, kind: str = XML, packed: bool = False) -> None:
+    def xml(self, target: str, body: str, *, content_type: str = XML, gzipped: bool = False) -> None:
         """Add a sitemap or feed. ``%s`` is replaced with the site's origin."""
         text = f'<?xml version="1.0"?>{body}'.encode()
-        self.pages[target] = Answer(gzip.compress(text, mtime=0) if packed else text, kind=kind)
+        self.pages[target] = Response(gzip.compress(text, mtime=0) if gzipped else text, content_type=content_type)
 
 
-KINDS: Final[dict[str, Callable[[Site], None]]] = {}
+KINDS: Final[dict[str, Callable[[SiteModel], None]]] = {}
 
 
-def kind(fill: Callable[[Site], None]) -> Callable[[Site], None]:
+def kind(fill: Callable[[SiteModel], None]) -> Callable[[SiteModel], None]:
     """Register a site builder under its function name."""
     KINDS[fill.__name__] = fill
     return fill
@@ -100,17 +102,17 @@ def urlset(targets: Iterable[str]) -> str:
 
 
 @attrs.define
-class Served:
+class RunningSite:
     """A running site and its request counts."""
 
-    site: Site
+    site: SiteModel
     origin: str = ""
-    asked: Counter[str] = attrs.field(factory=Counter)
+    requests: Counter[str] = attrs.field(factory=Counter)
 
 
 @contextlib.contextmanager
-def open_sites(sites: Mapping[str, Site]) -> Iterator[dict[str, Served]]:
-    served = {name: Served(site) for name, site in sites.items()}
+def open_sites(sites: Mapping[str, SiteModel]) -> Iterator[dict[str, RunningSite]]:
+    served = {name: RunningSite(site) for name, site in sites.items()}
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever, name="kinds of sites")
     thread.start()
@@ -125,7 +127,7 @@ def open_sites(sites: Mapping[str, Site]) -> Iterator[dict[str, Served]]:
         loop.close()
 
 
-async def _open(served: list[Served]) -> list[asyncio.Server]:
+async def _open(served: list[RunningSite]) -> list[asyncio.Server]:
     servers = []
     for number, site in enumerate(served):
         server = await asyncio.start_server(partial(_handle_request, site), f"127.1.0.{number + 1}", 0)
@@ -134,13 +136,17 @@ async def _open(served: list[Served]) -> list[asyncio.Server]:
     return servers
 
 
-async def _handle_request(served: Served, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _handle_request(served: RunningSite, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     with contextlib.closing(writer), contextlib.suppress(OSError, asyncio.IncompleteReadError):
         target = (await reader.readuntil(b"\r\n\r\n")).split(b" ", 2)[1].decode("latin-1")
-        served.asked[target] += 1
-        response = served.site.pages.get(target) or served.site.other(target)
+        served.requests[target] += 1
+        response = served.site.pages.get(target) or served.site.fallback(target)
         body = response.body.replace(b"%s", served.origin.encode())
-        lines = [f"HTTP/1.1 {response.status} X", f"Content-Type: {response.kind}", f"Content-Length: {len(body)}"]
+        lines = [
+            f"HTTP/1.1 {response.status} X",
+            f"Content-Type: {response.content_type}",
+            f"Content-Length: {len(body)}",
+        ]
         lines += [f"{name}: {value}" for name, value in response.headers]
         writer.write("\r\n".join([*lines, "Connection: close", "", ""]).encode() + body)
         await writer.drain()

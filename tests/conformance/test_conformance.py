@@ -10,10 +10,10 @@ from collections.abc import Iterator, Mapping
 import pytest
 
 from swarm.client import Client, Result
-from tests.acceptance.harness import NotInTime, Scene
+from tests.acceptance.harness import Scene, WaitTimeout
 from tests.conformance.cases import Case, read_cases
 from tests.conformance.raw_site import open_hosts
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("conformance")]
 
@@ -25,16 +25,16 @@ def results(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mapping[str, R
     """What became of each case by its name; of one that hasn't ended in time, why."""
     robots = {case.name: case.robots for case in CASES}
     with open_hosts(robots) as origins, Scene(tmp_path_factory.mktemp("conformance")) as scene:
-        limits = ("--host-rate", "0", "--newcomer-budget", "0", "--first-lease", f"{PATIENCE_S:g}")
+        limits = ("--host-rate", "0", "--newcomer-budget", "0", "--first-lease", f"{TEST_TIMEOUT_S:g}")
         root = scene.root("--p2p", "off", "--allow-private", "on", *limits)
         how = ("--p2p", "off", "--allow-private", "on", "--slots", "16")
         worker = scene.worker(root, *how, name="alice")
-        with Client(root.door_url, root.operator_key) as client:
+        with Client(root.url, root.operator_key) as client:
             job = client.submit([case.task(origins[case.name]) for case in CASES]).job
             late = ""
             try:
-                root.door.wait_done(job, guard=[worker.process])
-            except NotInTime as fault:
+                root.api.wait_done(job, guard=[worker.process])
+            except WaitTimeout as fault:
                 late = str(fault)
             yield dict.fromkeys(robots, late) | {result.meta["case"]: result for result in client.results(job)}
 

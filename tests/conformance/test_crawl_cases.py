@@ -10,28 +10,28 @@ from datetime import UTC, date, datetime, timedelta
 import attrs
 import pytest
 
-from swarm.cli.crawl_summary import Tally, check_strict, print_summary
+from swarm.cli.crawl_summary import CrawlStats, check_strict, print_summary
 from swarm.client import Client
-from swarm.crawling import begin, starts_of
 from swarm.crawling import crawl as crawl_from_python
+from swarm.crawling import normalize_start_urls, start_crawl
 from swarm.wire import CrawlRules, RequestOptions
 from tests.acceptance.harness import Scene, command
-from tests.conformance.kind_sites import MISSING, WORDS, XML, Answer, Served, Site, open_sites, urlset
-from tests.patience import PATIENCE_S
+from tests.conformance.kind_sites import MISSING, WORDS, XML, Response, RunningSite, SiteModel, open_sites, urlset
+from tests.patience import TEST_TIMEOUT_S
 
 pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("crawl-cases")]
 
 
 def html(body, *links):
-    return Answer((body + "".join(f' <a href="{link}">link</a>' for link in links)).encode())
+    return Response((body + "".join(f' <a href="{link}">link</a>' for link in links)).encode())
 
 
 @attrs.frozen
 class Run:
     client: Client
     job: str
-    served: Served
-    tally: Tally
+    served: RunningSite
+    tally: CrawlStats
     rows: list[str]
     summary: str
 
@@ -41,7 +41,7 @@ class Run:
 
     @property
     def requests(self):
-        return self.served.asked.total()
+        return self.served.requests.total()
 
     @property
     def is_complete(self):
@@ -58,16 +58,16 @@ class Run:
 @pytest.fixture(scope="module")
 def swarm(tmp_path_factory):
     with Scene(tmp_path_factory.mktemp("crawl-cases")) as scene:
-        limits = ("--host-rate", "0", "--newcomer-budget", "0", "--first-lease", f"{PATIENCE_S:g}")
+        limits = ("--host-rate", "0", "--newcomer-budget", "0", "--first-lease", f"{TEST_TIMEOUT_S:g}")
         root = scene.root("--p2p", "off", "--allow-private", "on", *limits)
         scene.worker(root, "--p2p", "off", "--allow-private", "on", name="alice")
-        with Client(root.door_url, root.operator_key) as client:
+        with Client(root.url, root.operator_key) as client:
             yield root, client
 
 
 @pytest.fixture
 def site():
-    return Site()
+    return SiteModel()
 
 
 @pytest.fixture
@@ -77,11 +77,11 @@ def crawl(swarm, site, capsys):
         served = sites["site"]
 
         def run(start="/", *, selector="h1::text", spec=(), request=None, **rules):
-            served.asked.clear()
-            rules = CrawlRules(start=starts_of([served.origin + start]), **{"max_pages": 1_000, **rules})
-            job = begin(client, rules, {"extract": {"t": selector}, **dict(spec)}, request=request)
+            served.requests.clear()
+            rules = CrawlRules(start=normalize_start_urls([served.origin + start]), **{"max_pages": 1_000, **rules})
+            job = start_crawl(client, rules, {"extract": {"t": selector}, **dict(spec)}, request=request)
             root.door.wait_done(job)
-            tally = Tally(no_ids=True)
+            tally = CrawlStats(no_ids=True)
             rows = [row["t"] for row in tally.rows(client.results(job))]
             print_summary(client, client.job(job), tally, has_fields=True)
             return Run(client, job, served, tally, rows, capsys.readouterr().err.replace(served.origin, ""))
@@ -93,7 +93,7 @@ def crawl(swarm, site, capsys):
 
 
 def test_a_nofollow_pager_is_reported_and_can_be_followed(site, crawl):
-    items = site.things("/p/{}", 4)
+    items = site.items("/p/{}", 4)
     site.pages["/"] = html('<a rel="next nofollow" href="/list/2">next</a>', *items[:2])
     site.page("/list/2", *items[2:])
 
@@ -109,8 +109,8 @@ def test_a_nofollow_pager_is_reported_and_can_be_followed(site, crawl):
 
 
 def test_following_nofollow_links_still_obeys_robots_txt(site, crawl):
-    site.page("/", *site.things("/p/{}", 3), "/secret", head='<meta name="robots" content="NONE">')
-    site.pages["/robots.txt"] = Answer(b"User-agent: *\nDisallow: /secret", kind="text/plain")
+    site.page("/", *site.items("/p/{}", 3), "/secret", head='<meta name="robots" content="NONE">')
+    site.pages["/robots.txt"] = Response(b"User-agent: *\nDisallow: /secret", content_type="text/plain")
 
     assert "Suggested options: --follow-nofollow" in crawl().summary
     run = crawl(follow_nofollow=True)
@@ -121,7 +121,7 @@ def test_following_nofollow_links_still_obeys_robots_txt(site, crawl):
 
 
 def test_a_nofollow_link_is_fetched_once_another_page_links_to_it(site, crawl):
-    site.pages["/"] = html(f'<a rel=nofollow href="{site.thing("/p")}">x</a>', site.page("/list", "/p"), "http://[x/")
+    site.pages["/"] = html(f'<a rel=nofollow href="{site.item("/p")}">x</a>', site.page("/list", "/p"), "http://[x/")
 
     run = crawl()
 
@@ -130,8 +130,8 @@ def test_a_nofollow_link_is_fetched_once_another_page_links_to_it(site, crawl):
 
 
 def test_extract_from_walks_the_pages_that_include_cuts_off(site, crawl):
-    items = site.things("/p/{}")
-    site.pages["/"] = html("<h1>Shop</h1>", items[0], site.lists("/list/{}", items))
+    items = site.items("/p/{}")
+    site.pages["/"] = html("<h1>Shop</h1>", items[0], site.paginate("/list/{}", items))
 
     summary = crawl(include=("/p/*",)).summary
 
@@ -140,7 +140,7 @@ def test_extract_from_walks_the_pages_that_include_cuts_off(site, crawl):
 
 
 def test_python_callers_are_told_of_failures_and_skips(swarm, site, caplog):
-    site.pages["/"] = html("<h1>Shop</h1><a rel=nofollow href=/more>more</a>", site.thing("/p/1"), "/missing")
+    site.pages["/"] = html("<h1>Shop</h1><a rel=nofollow href=/more>more</a>", site.item("/p/1"), "/missing")
 
     with open_sites({"site": site}) as served:
         rows = list(crawl_from_python(served["site"].origin, t="h1::text", extract_from="/p/*", client=swarm[1]))
@@ -151,21 +151,21 @@ def test_python_callers_are_told_of_failures_and_skips(swarm, site, caplog):
 
 
 def test_the_command_applies_strict_and_parse_keeps_extract_from(swarm, site, tmp_path):
-    site.pages["/"] = html("<h1>Shop</h1>", site.thing("/p/1"), "/missing")
-    env = {"SWARM_URL": swarm[0].door_url, "SWARM_KEY": swarm[0].operator_key, "XDG_STATE_HOME": str(tmp_path)}
+    site.pages["/"] = html("<h1>Shop</h1>", site.item("/p/1"), "/missing")
+    env = {"SWARM_URL": swarm[0].url, "SWARM_KEY": swarm[0].operator_key, "XDG_STATE_HOME": str(tmp_path)}
 
     with open_sites({"site": site}) as served, Scene(tmp_path) as scene:
         strict = ["crawl", served["site"].origin, "--extract-from", "/p/*", "--strict"]
         for arguments, exit_code in ((strict, 4), (["parse"], 0)):
             process = scene.start(arguments[0], [*command("swarm"), *arguments, "-e", "t=h1::text"], env=env)
-            assert process.wait(PATIENCE_S) == exit_code
+            assert process.wait(TEST_TIMEOUT_S) == exit_code
             assert re.findall('"t":"(.*?)"', process.out.read_text()) == site.titles
 
 
 def test_action_links_are_skipped_only_with_credentials(site, crawl):
     actions = ["/m/logout", "/wp-login.php?action=logout&_wpnonce=1a", "/order/3/delete/", "/delete_bill?id=3"]
     titles = ["/how-to-delete-files", "/p/trash-can", "/wiki/Cancel_culture", "/docs/sql-delete.html"]
-    site.pages["/"] = html('<a href="/bye">Log out</a>', *actions, *map(site.thing, titles))
+    site.pages["/"] = html('<a href="/bye">Log out</a>', *actions, *map(site.item, titles))
     login = RequestOptions(cookies={"sid": "1"})
 
     run = crawl(request=login)
@@ -178,8 +178,8 @@ def test_action_links_are_skipped_only_with_credentials(site, crawl):
 
 def test_discontinued_products_and_a_staff_page_do_not_make_a_run_bad(site, crawl):
     site.page("/help/index", site.page("/help/contact", "/help/staff"))
-    site.pages["/help/staff"] = Answer(status=403)
-    site.page("/", "/help/index", *site.things("/p/{}", 20), *(site.redirect(f"/p/{n}", "/") for n in range(21, 27)))
+    site.pages["/help/staff"] = Response(status=403)
+    site.page("/", "/help/index", *site.items("/p/{}", 20), *(site.redirect(f"/p/{n}", "/") for n in range(21, 27)))
 
     run = crawl(request=RequestOptions(cookies={"consent": "yes"}))
 
@@ -189,8 +189,8 @@ def test_discontinued_products_and_a_staff_page_do_not_make_a_run_bad(site, craw
 
 @pytest.mark.parametrize(("header", "is_bad"), [("Accept-Language", False), ("Authorization", True)])
 def test_only_a_crawl_with_credentials_can_have_an_expired_login(site, crawl, header, is_bad):
-    site.page("/", *site.things("/p/{}", 10), *(f"/p/{n}" for n in range(11, 17)))
-    site.other = lambda target: Answer(status=403) if "/p/" in target else MISSING
+    site.page("/", *site.items("/p/{}", 10), *(f"/p/{n}" for n in range(11, 17)))
+    site.other = lambda target: Response(status=403) if "/p/" in target else MISSING
 
     run = crawl(request=RequestOptions(headers={header: "de"}))
 
@@ -198,7 +198,7 @@ def test_only_a_crawl_with_credentials_can_have_an_expired_login(site, crawl, he
 
 
 def test_a_login_box_in_place_of_the_last_items_makes_a_run_bad(site, crawl):
-    site.page("/", *site.things("/p/{}", 10))
+    site.page("/", *site.items("/p/{}", 10))
     options = {"request": RequestOptions(cookies={"sid": "1"}), "since": "last"}
     assert crawl(**options).is_complete
     site.pages["/p/10"] = html(f"<nav><form><input type=password></form></nav><h2>Tracker</h2>{'Not allowed. ' * 200}")
@@ -211,7 +211,7 @@ def test_a_login_box_in_place_of_the_last_items_makes_a_run_bad(site, crawl):
 def test_rules_apply_to_the_target_of_a_redirect(site, crawl):
     site.redirect("/docs", "/docs/")
     redirects = site.redirect("/docs/go", "/blog/2"), site.redirect("/docs/old", "/docs/private/a")
-    site.page("/docs/", site.thing("/docs/a"), "/blog/1", *redirects)
+    site.page("/docs/", site.item("/docs/a"), "/blog/1", *redirects)
     site.other = lambda target: html(f"<h1>{target}</h1>")
 
     run = crawl("/docs", scope="prefix", exclude=("/docs/private/*",))
@@ -222,9 +222,9 @@ def test_rules_apply_to_the_target_of_a_redirect(site, crawl):
 
 
 def test_a_redirect_to_another_host_gives_no_row(site, crawl):
-    other = Site()
+    other = SiteModel()
     with open_sites({"other": other}) as served:
-        site.page("/", site.thing("/p"), site.redirect("/go/1", served["other"].origin + other.thing("/foreign")))
+        site.page("/", site.item("/p"), site.redirect("/go/1", served["other"].origin + other.item("/foreign")))
         run = crawl()
 
     assert run.is_complete
@@ -241,13 +241,13 @@ def folder_listings(site):
         site.page(year, *(f"{month:02}/" for month in range(1, 13)), text="Index")
         for month in range(1, 13):
             site.page(f"{year}{month:02}/", "report.html", text="Index")
-            site.thing(f"{year}{month:02}/report.html")
+            site.item(f"{year}{month:02}/report.html")
 
 
 def frames(site):
     frame = '<iframe src="{}"></iframe>'
     site.page(
-        "/", *(site.page(f"/view/{n}", site.thing(f"/view/{n}/text"), text=" ", links_as=frame) for n in range(40))
+        "/", *(site.page(f"/view/{n}", site.item(f"/view/{n}/text"), text=" ", links_as=frame) for n in range(40))
     )
 
 
@@ -265,36 +265,36 @@ def diary_with_a_gap(site):
         if 10 <= n < 30:
             site.page(day, days[n + 1], text="No events")
         else:
-            site.thing(day, *days[n + 1 : n + 2])
+            site.item(day, *days[n + 1 : n + 2])
 
 
 def ended_offers(site):
     live = {0, 1, 55, 71, 93}
-    offers = [site.thing(f"/p/{n}") if n in live else site.page(f"/p/{n}", text="Offer ended") for n in range(100)]
-    site.page("/", site.lists("/list/{}", offers, by=20))
+    offers = [site.item(f"/p/{n}") if n in live else site.page(f"/p/{n}", text="Offer ended") for n in range(100)]
+    site.page("/", site.paginate("/list/{}", offers, by=20))
 
 
 def repeated_path_segments(site):
-    site.page("/", *map(site.thing, ("/us/new-york/new-york/new-york", "/api/log/log/log/", "/names/a/a/a/aaa.html")))
+    site.page("/", *map(site.item, ("/us/new-york/new-york/new-york", "/api/log/log/log/", "/names/a/a/a/aaa.html")))
 
 
 def identifiers_named_like_sessions(site):
     patterns = ("/talk?session_id={}", "/show?pk_id={}", "/story?sid=202403051200000{}")
-    hashed = [site.thing(f"/doc?sid={hashlib.sha256(word.encode()).hexdigest()}") for word in WORDS]
+    hashed = [site.item(f"/doc?sid={hashlib.sha256(word.encode()).hexdigest()}") for word in WORDS]
     site.page(
         "/",
         *(f"/doc?sid=deleted{n:016}" for n in range(3)),
         *hashed,
-        *(item for pattern in patterns for item in site.things(pattern)),
+        *(item for pattern in patterns for item in site.items(pattern)),
     )
 
 
 def pages_named_like_images(site):
-    site.page("/", *site.things("/wiki/File:Map{}.png"))
+    site.page("/", *site.items("/wiki/File:Map{}.png"))
 
 
 def tabs_with_rows_on_the_last_items(site):
-    tabs = [(site.thing if n >= 35 else site.page)(f"/item.php?id={n}&tab=reviews") for n in range(40)]
+    tabs = [(site.item if n >= 35 else site.page)(f"/item.php?id={n}&tab=reviews") for n in range(40)]
     site.page("/", *(site.page(tab.partition("&")[0], tab) for tab in tabs))
 
 
@@ -302,7 +302,7 @@ def paged_categories(site):
     site.page("/", *(f"/list?cat={n}" for n in range(40)))
     for n in range(40):
         site.page(f"/list?cat={n}", f"/list?cat={n}&page=2")
-        site.page(f"/list?cat={n}&page=2", site.thing(f"/p/{n}"))
+        site.page(f"/list?cat={n}&page=2", site.item(f"/p/{n}"))
 
 
 @pytest.mark.parametrize(
@@ -385,7 +385,7 @@ def endless_path(target):
     ("entry", "respond"), [("/?page=1", endless_pager), ("/cal?t=1700000000", endless_calendar), ("/x/", endless_path)]
 )
 def test_a_trap_ends_after_some_dozens_of_pages_and_is_reported(site, crawl, entry, respond):
-    site.page("/", site.thing("/p"), entry)
+    site.page("/", site.item("/p"), entry)
     site.other = lambda target: respond(target) if target.startswith(entry[:3]) else MISSING
 
     run = crawl()
@@ -398,7 +398,7 @@ def test_a_trap_ends_after_some_dozens_of_pages_and_is_reported(site, crawl, ent
 
 
 def test_a_table_that_passes_its_sort_order_to_its_items_ends(site, crawl):
-    items = site.things("/user/{}", 12)
+    items = site.items("/user/{}", 12)
 
     def respond(target):
         path, _, order = target.partition("?o=")
@@ -418,8 +418,11 @@ def test_a_table_that_passes_its_sort_order_to_its_items_ends(site, crawl):
 def test_feeds_exports_and_images_are_sampled(site, crawl):
     head = '<link rel=alternate type="application/rss+xml" href="feed/">'
     head += '<link rel=alternate type="text/xml+oembed" href=oembed>'
-    site.page("/", *(site.thing(f"/p/{n}/", "data.json", "photo.png", head=head) for n in range(30)))
-    feed, binary = Answer(b"<rss><channel/></rss>", kind=XML), Answer(b"{}", kind="application/octet-stream")
+    site.page("/", *(site.item(f"/p/{n}/", "data.json", "photo.png", head=head) for n in range(30)))
+    feed, binary = (
+        Response(b"<rss><channel/></rss>", content_type=XML),
+        Response(b"{}", content_type="application/octet-stream"),
+    )
     site.other = lambda target: feed if target.endswith("feed/") else binary if "/p/" in target else MISSING
 
     run = crawl()
@@ -430,8 +433,8 @@ def test_feeds_exports_and_images_are_sampled(site, crawl):
 
 
 def test_a_pattern_that_only_returns_files_is_learned(site, crawl):
-    site.page("/", site.lists("/list/{}", [f"/get?id={n}" for n in range(120)], by=5))
-    site.other = lambda target: Answer(b"PK", kind="application/zip") if "/get" in target else MISSING
+    site.page("/", site.paginate("/list/{}", [f"/get?id={n}" for n in range(120)], by=5))
+    site.other = lambda target: Response(b"PK", content_type="application/zip") if "/get" in target else MISSING
 
     assert crawl().skipped["file_type"] > 40
 
@@ -452,7 +455,7 @@ def test_different_pages_with_one_canonical_and_equal_rows_stay_apart(site, craw
 
 
 def test_tracking_parameters_are_stripped_after_a_sample_matches(site, crawl):
-    site.page("/", *(f"{item}?utm_source=home" for item in site.things("/p/{}")))
+    site.page("/", *(f"{item}?utm_source=home" for item in site.items("/p/{}")))
     site.other = lambda target: site.pages.get(target.partition("?")[0], MISSING)
 
     run = crawl()
@@ -465,7 +468,7 @@ def test_tracking_parameters_are_stripped_after_a_sample_matches(site, crawl):
 
 def test_the_suggested_options_remove_repeated_rows_and_noindex_views(site, crawl):
     counter = itertools.count()
-    items = site.things("/p/{}", 10)
+    items = site.items("/p/{}", 10)
     views = ("", "?ref=home", "?ref=top", "?action=edit")
     site.page("/", site.page("/all?view=list", *(item + view for view in views for item in items)))
 
@@ -501,17 +504,17 @@ def test_noindex_pages_of_a_list_are_not_suggested_as_junk(site, crawl):
 )
 def test_a_sitemap_is_read_after_stray_output(site, crawl, start):
     site.page("/")
-    site.pages["/robots.txt"] = Answer(b"Sitemap: /index.xml", kind="text/plain")
+    site.pages["/robots.txt"] = Response(b"Sitemap: /index.xml", content_type="text/plain")
     site.xml("/index.xml", "<sitemapindex><sitemap>%s/map.php</sitemap></sitemapindex>")
-    site.pages["/map.php"] = Answer(f'{start}<?xml version="1.0"?>{urlset([site.thing("/p")])}'.encode())
+    site.pages["/map.php"] = Response(f'{start}<?xml version="1.0"?>{urlset([site.item("/p")])}'.encode())
 
     assert crawl().is_complete
 
 
 def test_a_sitemap_is_retried_and_may_be_larger_than_a_page(site, crawl):
     site.page("/")
-    sitemap = urlset(site.things("/p/{}", 9)).replace("<url>", f"<url><x>{'.' * 2_000_000}</x>")
-    responses = [Answer(sitemap.encode(), kind=XML), Answer(status=502)]
+    sitemap = urlset(site.items("/p/{}", 9)).replace("<url>", f"<url><x>{'.' * 2_000_000}</x>")
+    responses = [Response(sitemap.encode(), content_type=XML), Response(status=502)]
     site.other = lambda target: responses.pop() if target == "/sitemap.xml" else MISSING
 
     assert crawl().is_complete
@@ -519,9 +522,9 @@ def test_a_sitemap_is_retried_and_may_be_larger_than_a_page(site, crawl):
 
 def test_unreadable_and_truncated_sitemaps_are_reported(site, crawl):
     site.page("/")
-    site.pages["/robots.txt"] = Answer(b"Sitemap: /broken.xml\nSitemap: /cut.xml", kind="text/plain")
+    site.pages["/robots.txt"] = Response(b"Sitemap: /broken.xml\nSitemap: /cut.xml", content_type="text/plain")
     site.page("/broken.xml", text="Database error")
-    site.xml("/cut.xml", urlset([site.thing("/p")]).removesuffix("</urlset>"))
+    site.xml("/cut.xml", urlset([site.item("/p")]).removesuffix("</urlset>"))
 
     run = crawl()
 

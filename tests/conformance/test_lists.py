@@ -11,7 +11,7 @@ import pytest
 
 from swarm.cli.base import run
 from swarm.cli.swarm import cli
-from tests.fake_api import KEY, FakeDoor
+from tests.fake_api import KEY, FakeApi
 
 LISTS = Path(__file__).parent / "lists"
 
@@ -46,11 +46,11 @@ CASES = msgspec.toml.decode((LISTS / "cases.toml").read_bytes(), type=dict[str, 
 
 
 @pytest.fixture
-def door(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[FakeDoor]:
+def door(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[FakeApi]:
     """A door that answers, named in the environment; the lists are in the working directory."""
     monkeypatch.chdir(LISTS)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    door = FakeDoor()
+    door = FakeApi()
     with door.served() as url:
         monkeypatch.setenv("SWARM_URL", url)
         monkeypatch.setenv("SWARM_KEY", KEY)
@@ -58,7 +58,7 @@ def door(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[FakeDoor]:
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
-def test_a_list_gives_its_tasks_or_says_why_not(door: FakeDoor, case: Case, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_list_gives_its_tasks_or_says_why_not(door: FakeApi, case: Case, capsys: pytest.CaptureFixture[str]) -> None:
     code = run(cli, ["submit", case.file, *case.arguments], program="swarm")
 
     err = capsys.readouterr().err

@@ -24,9 +24,9 @@ import pytest
 
 from rendezvous.chain import escrow
 from rendezvous.chain.rpc import open_rpc
-from swarm.errors import RpcSaid, RpcUnreachable
+from swarm.errors import RpcError, RpcUnreachable
 from swarm.eth.chain_reader import open_chain_reader
-from swarm.eth.json_rpc import is_crowded, is_execution_error, least_tip_wei
+from swarm.eth.json_rpc import is_execution_error, is_rate_limited, least_tip_wei
 
 ANSWERS: Final = Path(__file__).parent / "rpc"
 
@@ -64,16 +64,16 @@ def meaning(told: Any) -> str:
     """What a client made of an answer, in the words of the cases."""
     if isinstance(told, RpcUnreachable):
         return "nothing"
-    if not isinstance(told, RpcSaid):
+    if not isinstance(told, RpcError):
         return "result"
     if is_execution_error(told):
         return "revert"
-    return "crowded" if is_crowded(told) else "refusal"
+    return "crowded" if is_rate_limited(told) else "refusal"
 
 
 def check(case: Case, told: Any) -> None:
     assert meaning(told) == case.makes, told
-    if isinstance(told, RpcSaid):
+    if isinstance(told, RpcError):
         assert case.words in told.message
         error = escrow.decode_error(told.data)
         assert (error and error.name) == case.error
@@ -123,7 +123,7 @@ async def outcome(asking: Awaitable[Any]) -> Any:
     """What was told, be it a fault."""
     try:
         return await asking
-    except (RpcSaid, RpcUnreachable) as fault:
+    except (RpcError, RpcUnreachable) as fault:
         return fault
 
 
@@ -145,7 +145,7 @@ def test_a_worker_takes_an_answer_for_what_it_is(case: Case) -> None:
     with node_beside(lambda _: raw) as url, open_chain_reader(url) as reader:
         try:
             told = reader.call("eth_getTransactionReceipt", "0x00")
-        except (RpcSaid, RpcUnreachable) as fault:
+        except (RpcError, RpcUnreachable) as fault:
             told = fault
     check(case, told)
 

@@ -17,8 +17,8 @@ import pytest
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from swarm.model import Role
 from swarm.wire import RobotsAnswer
-from tests.patience import PATIENCE_S
-from tests.rendezvous.api_harness import door
+from tests.patience import TEST_TIMEOUT_S
+from tests.rendezvous.api_harness import running_api
 
 HERE: Final = Path(__file__).parent
 
@@ -50,10 +50,10 @@ def served(tmp_path: Path) -> Iterator[Served]:
         stop = asyncio.Event()
         loop = asyncio.get_running_loop()
         stops.append(lambda: loop.call_soon_threadsafe(stop.set))
-        async with door(tmp_path) as stage:
-            object.__setattr__(stage.door, "robots", NoRules())
+        async with running_api(tmp_path) as stage:
+            object.__setattr__(stage.server, "robots", NoRules())
             unlimited = Limits(key_rate_per_s=1e6, key_burst=1e6, address_rate_per_s=1e6, address_burst=1e6)
-            object.__setattr__(stage.door, "limiter", RateLimiter(unlimited, clock=stage.door.clock))
+            object.__setattr__(stage.server, "limiter", RateLimiter(unlimited, clock=stage.server.clock))
             alice, carol = await stage.worker("alice"), await stage.requester("carol")
             await stage.submit(carol, 3)
             keys = {Role.WORKER: alice.key, Role.REQUESTER: carol.key, Role.OPERATOR: stage.operator.key}
@@ -63,10 +63,10 @@ def served(tmp_path: Path) -> Iterator[Served]:
 
     thread = threading.Thread(target=lambda: asyncio.run(main()))
     thread.start()
-    assert ready.wait(PATIENCE_S)
+    assert ready.wait(TEST_TIMEOUT_S)
     yield up[0]
     stops[0]()
-    thread.join(PATIENCE_S)
+    thread.join(TEST_TIMEOUT_S)
 
 
 @pytest.mark.parametrize("subjects", ["tasks,results", "jobs,schedules,queue,health,swarm", "workers,rules"])

@@ -18,7 +18,7 @@ from swarm.queue import Delivery, Queue, QueueStats, open_queue
 from swarm.queue.memory import MemoryQueue
 from swarm.wire import Dedupe, NewTask
 from tests.acceptance.harness import Root, Scene
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.redis_server import RedisServer, running_redis
 
 #: How long a delivery lasts, seconds, in the tests that wait for its end; the door's is its first lease.
@@ -56,7 +56,7 @@ def redis_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServ
 @pytest.fixture(scope="module")
 def patient_root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Root]:
     with Scene(tmp_path_factory.mktemp("door")) as scene:
-        yield scene.root("--p2p", "off", "--host-rate", "0", "--first-lease", f"{PATIENCE_S}s")
+        yield scene.root("--p2p", "off", "--host-rate", "0", "--first-lease", f"{TEST_TIMEOUT_S}s")
 
 
 @pytest.fixture(scope="module")
@@ -68,7 +68,7 @@ def hasty_root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Root]:
 @pytest.fixture
 def visible_s() -> float:
     """How long a delivery lasts; a test that waits for its end says ``SHORT_S``."""
-    return PATIENCE_S
+    return TEST_TIMEOUT_S
 
 
 @pytest.fixture(params=["memory", "redis", "door"])
@@ -98,7 +98,7 @@ def backend(request: pytest.FixtureRequest, tmp_path: Path, visible_s: float) ->
         door: Root = request.getfixturevalue("hasty_root" if visible_s == SHORT_S else "patient_root")
 
         def consumer(name: str) -> Queue:
-            return opening(door.door_url, key=door.operator_key, worker=tmp_path / name, kinds=(kind,))
+            return opening(door.url, key=door.operator_key, worker=tmp_path / name, kinds=(kind,))
 
         yield Backend(queue=consumer("alice"), other=consumer("bob"), kind=kind, open_again=lambda: consumer("carol"))
     for queue in opened:
@@ -110,7 +110,7 @@ def queue(backend: Backend) -> Queue:
     return backend.queue
 
 
-def popped(queue: Queue, wait_s: float = PATIENCE_S) -> Delivery:
+def popped(queue: Queue, wait_s: float = TEST_TIMEOUT_S) -> Delivery:
     delivery = queue.pop(wait_s=wait_s)
     assert delivery is not None, "nothing to pop"
     return delivery
@@ -140,10 +140,10 @@ def test_the_urgent_comes_before_the_old_and_the_old_before_the_new(backend: Bac
 def test_an_empty_queue_has_nothing_and_pop_waits_for_a_push(backend: Backend, queue: Queue) -> None:
     assert queue.pop() is None
     found: list[Delivery | None] = []
-    waiting = threading.Thread(target=lambda: found.append(queue.pop(wait_s=PATIENCE_S)))
+    waiting = threading.Thread(target=lambda: found.append(queue.pop(wait_s=TEST_TIMEOUT_S)))
     waiting.start()
     backend.queue.push(backend.task("awaited"))
-    waiting.join(PATIENCE_S)
+    waiting.join(TEST_TIMEOUT_S)
     assert [backend.path(delivery) for delivery in found] == ["awaited"]
 
 
@@ -250,7 +250,7 @@ def test_a_closed_queue_says_so_and_wakes_who_waits(backend: Backend) -> None:
     def wait() -> None:
         began.set()
         try:
-            queue.pop(wait_s=PATIENCE_S)
+            queue.pop(wait_s=TEST_TIMEOUT_S)
         except QueueClosed as fault:
             ended.append(fault)
 
@@ -258,7 +258,7 @@ def test_a_closed_queue_says_so_and_wakes_who_waits(backend: Backend) -> None:
     waiting.start()
     began.wait()
     queue.close()
-    waiting.join(PATIENCE_S)
+    waiting.join(TEST_TIMEOUT_S)
     assert len(ended) == 1
     calls: list[Callable[[], object]] = [
         lambda: queue.push(backend.task("late")),
@@ -298,7 +298,7 @@ def test_two_consumers_never_get_the_same_task(backend: Backend, queue: Queue) -
     for thread in consumers:
         thread.start()
     for thread in consumers:
-        thread.join(PATIENCE_S)
+        thread.join(TEST_TIMEOUT_S)
     assert sorted(taken) == sorted(ids)
     assert queue.stats().done == 40
 
@@ -320,9 +320,7 @@ def test_a_consumer_that_forgets_its_tasks_has_others_once_their_time_is_up(
 ) -> None:
     monkeypatch.setattr("swarm.queue.api_queue.MAX_HELD", 2)
     kind = f"kind{next(_numbers)}"
-    with open_queue(
-        hasty_root.door_url, key=hasty_root.operator_key, worker=tmp_path / "alice", kinds=(kind,)
-    ) as queue:
+    with open_queue(hasty_root.url, key=hasty_root.operator_key, worker=tmp_path / "alice", kinds=(kind,)) as queue:
         pushed = {queue.push(NewTask(kind=kind, urls=(f"https://site.test/{kind}/{path}",))) for path in range(3)}
         had = {popped(queue).id, popped(queue).id}
         assert queue.pop() is None  # it holds as many as a turn can name

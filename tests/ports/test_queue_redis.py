@@ -18,7 +18,7 @@ from swarm.queue.redis_queue import RedisQueue
 from swarm.wire import Dedupe, NewTask
 from tests.acceptance.harness import PROJECT, until
 from tests.free_port import free_port
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.redis_server import RedisServer, running_redis
 from tests.tied import tied
 
@@ -82,12 +82,12 @@ def test_a_consumer_that_is_killed_loses_nothing(server: RedisServer, name: str)
         assert consumer.stdout is not None
         taken = [consumer.stdout.readline().strip() for _ in range(5)]
         consumer.kill()
-        consumer.wait(PATIENCE_S)
+        consumer.wait(TEST_TIMEOUT_S)
         consumer.stdout.close()
         assert set(taken) <= set(ids)
         done = []
         while len(done) < len(ids):
-            delivery = queue.pop(wait_s=PATIENCE_S)
+            delivery = queue.pop(wait_s=TEST_TIMEOUT_S)
             assert delivery is not None
             assert queue.ack(delivery) is None
             done.append(delivery.id)
@@ -98,7 +98,7 @@ def test_a_consumer_that_is_killed_loses_nothing(server: RedisServer, name: str)
 def test_a_task_that_kills_its_consumers_ends_as_a_dead_letter(server: RedisServer, name: str) -> None:
     with opened(server, name, visible="50ms", deliveries=2) as queue:
         task = queue.push("https://site.test/poison")
-        assert [queue.pop(wait_s=PATIENCE_S) is not None for _ in range(2)] == [True, True]
+        assert [queue.pop(wait_s=TEST_TIMEOUT_S) is not None for _ in range(2)] == [True, True]
         until(lambda: queue.stats().dead or None, "the dead letter")
         (letter,) = queue.dead()
         assert (letter.id, letter.reason, letter.deliveries) == (task, "worker_lost", 2)

@@ -187,7 +187,7 @@ async def test_a_name_that_is_no_cid_is_refused(store: RootStore, name: str) -> 
 
 
 async def test_a_store_says_how_much_room_is_left(store: RootStore) -> None:
-    room = await store.room()
+    room = await store.capacity()
     assert room is not None
     assert 0 < room.free_bytes <= room.size_bytes
 

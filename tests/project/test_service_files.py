@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from rendezvous import cli as root_cli
-from rendezvous.commands.base import VARIABLES
+from rendezvous.commands.base import ENV_PREFIX
 from rendezvous.settings import RootSettings
 from swarm.cli import worker as worker_cli
 from swarm.settings import load
@@ -53,7 +53,7 @@ def test_units_use_valid_settings() -> None:
     root = dict(line.split("=", 1) for line in read_directive("swarm-root.service", "Environment"))
     of_worker = dict(line.split("=", 1) for line in read_directive("swarm-worker.service", "Environment"))
 
-    assert load(RootSettings, {}, root, prefix=VARIABLES).data == Path("/var/lib/task-swarm/root")
+    assert load(RootSettings, {}, root, prefix=ENV_PREFIX).data == Path("/var/lib/task-swarm/root")
     assert load(WorkerSettings, {}, of_worker).data == Path("/var/lib/task-swarm/worker")
 
 
@@ -65,4 +65,4 @@ def test_compose_files_use_valid_settings(variant: str) -> None:
         for name, value in content["services"]["root"]["environment"].items()
     }
 
-    load(RootSettings, {}, environment, prefix=VARIABLES).check()
+    load(RootSettings, {}, environment, prefix=ENV_PREFIX).check()

@@ -16,7 +16,7 @@ from swarm.extract.parse import extract
 from swarm.web.capture import Capture, TaskFailed
 from swarm.web.fetcher import FetchSettings, open_fetcher, trusted_cas
 from swarm.wire import RobotsAnswer
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.tied import tied
 
 ROOT = Path(__file__).parent.parent.parent
@@ -41,7 +41,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningSite]:
         assert process.stdout is not None
         yield RunningSite(process.stdout.readline().strip(), log)
         process.terminate()
-        assert process.wait(timeout=PATIENCE_S) == 0
+        assert process.wait(timeout=TEST_TIMEOUT_S) == 0
 
 
 async def get(url: str, **limits: float) -> Capture:
@@ -50,7 +50,7 @@ async def get(url: str, **limits: float) -> Capture:
 
     settings = FetchSettings(allow_private=True, **limits)  # type: ignore[arg-type]
     async with open_fetcher(settings, robots=no_rules, worker=ALICE, tls=CAS) as fetcher:
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             return await fetcher.get(url)
 
 

@@ -23,13 +23,13 @@ import attrs
 from aiohttp.test_utils import TestServer
 
 from rendezvous.api.http.auth import digest_of, new_key
-from rendezvous.api.http.protocol import DoorRunner
-from rendezvous.api.resources import Door
+from rendezvous.api.http.protocol import ApiRunner
+from rendezvous.api.resources import ApiServer
 from rendezvous.api.routes import ROUTES
 from rendezvous.api.spec.error_codes import refusals
 from rendezvous.directory import open_directory
 from rendezvous.ledger.models.admin_ops import PutKey
-from rendezvous.root import open_door
+from rendezvous.root import open_root
 from rendezvous.settings import RootSettings
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
@@ -37,7 +37,7 @@ from swarm.model import Role
 from swarm.protocol.signing import enrolment_digest, peer_id_from_seed, sign_enrolment
 from swarm.wire import Hello, NewTask, encode
 from tests.empty_ledger import write_empty_ledger
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 
 HELLO = Hello(version="0.1.0", kinds={"noop": "1", "fetch": "1"}, slots=8)
 
@@ -60,7 +60,7 @@ class Reply:
         return str(self.body["error"]["code"])
 
 
-def check_described(method: str, path: str, reply: Reply) -> None:
+def assert_documented(method: str, path: str, reply: Reply) -> None:
     """Assert that an error response uses a code that is documented for its endpoint."""
     if reply.status < 400 or not isinstance(reply.body, dict):
         return
@@ -84,14 +84,14 @@ class Caller:
             request_headers.setdefault("Authorization", f"Bearer {self.key}")
         raw = None if body is None else io.BytesIO(body if isinstance(body, bytes) else encode(body))
         async with (
-            asyncio.timeout(PATIENCE_S),
+            asyncio.timeout(TEST_TIMEOUT_S),
             self.http.request(method, self.url + path, data=raw, headers=request_headers) as response,
         ):
             content = await response.read()
             is_json = response.content_type == "application/json"
             body = json.loads(content) if is_json else content
             reply = Reply(status=response.status, body=body, headers=response.headers)
-            check_described(method, path, reply)
+            assert_documented(method, path, reply)
             return reply
 
     async def get(self, path: str, **headers: str) -> Reply:
@@ -112,16 +112,16 @@ class Worker(Caller):
     boot: str = "boot-0001"
     n: int = 0
 
-    def turn(self, **fields: Any) -> dict[str, Any]:
+    def build_poll(self, **fields: Any) -> dict[str, Any]:
         self.n += 1
         poll = {"boot": self.boot, "n": self.n, "free": 8, **fields}
         if self.n == 1:
             poll.setdefault("hello", HELLO)
         return poll
 
-    async def take(self, **fields: Any) -> Any:
+    async def poll(self, **fields: Any) -> Any:
         """Poll once over HTTP and return the response data."""
-        return (await self.post("/v1/turns", self.turn(**fields))).data
+        return (await self.post("/v1/turns", self.build_poll(**fields))).data
 
     def manifest(self, task: str, **changes: Any) -> bytes:
         return encode_manifest(Manifest(**{"task": task, "worker": self.address, "kind": "noop", **changes}))
@@ -132,10 +132,10 @@ class Worker(Caller):
 
 
 @attrs.define(kw_only=True)
-class Stage:
+class ApiHarness:
     """A running API server and its test clients."""
 
-    door: Door
+    server: ApiServer
     url: str
     http: aiohttp.ClientSession
     operator: Caller
@@ -146,10 +146,10 @@ class Stage:
 
     async def requester(self, name: str) -> Caller:
         key = new_key(Role.REQUESTER)
-        await self.door.ledger.call(PutKey(digest=digest_of(key), role=Role.REQUESTER, owner=name))
+        await self.server.ledger.call(PutKey(digest=digest_of(key), role=Role.REQUESTER, owner=name))
         return Caller(http=self.http, url=self.url, key=key)
 
-    async def asks_and_is_cut(self, call: str, key: str) -> None:
+    async def stall_until_disconnected(self, call: str, key: str) -> None:
         """Request a large response without reading it, and wait for the server to disconnect."""
         host, port = self.url.removeprefix("http://").split(":")
         loop = asyncio.get_running_loop()
@@ -158,7 +158,7 @@ class Stage:
             sock.setblocking(False)
             await loop.sock_connect(sock, (host, int(port)))
             await loop.sock_sendall(sock, f"{call} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {key}\r\n\r\n".encode())
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TEST_TIMEOUT_S):
                 while True:
                     try:
                         sock.send(b"\r")
@@ -176,8 +176,8 @@ class Stage:
             "challenge": challenge, "address": address, "payout": address, "instance": f"instance-{name}", **changes
         }  # fmt: skip
         digest = enrolment_digest(
-            network_id=self.door.site.charter.network_id,
-            root_peer=self.door.site.key_id,
+            network_id=self.server.publisher.charter.network_id,
+            root_peer=self.server.publisher.key_id,
             **{key: signed[key] for key in ("challenge", "address", "payout", "instance")},
         )
         signature, peer_signature = sign_enrolment(eth_key, seed, digest)
@@ -190,7 +190,7 @@ class Stage:
         return str((await self.anyone.get("/settings")).body["data"]["challenge"])
 
     async def worker(self, name: str, **changes: Any) -> Worker:
-        request, eth_key, seed = self.enrolment(name, self.door.site.new_challenge(), **changes)
+        request, eth_key, seed = self.enrolment(name, self.server.publisher.new_challenge(), **changes)
         enrolled = (await self.anyone.post("/v1/enrolments", request)).data
         return Worker(
             http=self.http,
@@ -209,33 +209,33 @@ class Stage:
         return [entry["id"] for entry in response["tasks"]]
 
 
-class Served(TestServer):
+class ApiTestServer(TestServer):
     """A test server that uses the root's own runner."""
 
-    async def _make_runner(self, **kwargs: Any) -> DoorRunner:
-        return DoorRunner(self.app, **kwargs)
+    async def _make_runner(self, **kwargs: Any) -> ApiRunner:
+        return ApiRunner(self.app, **kwargs)
 
 
 @contextlib.asynccontextmanager
-async def door(tmp_path: Path, **settings: Any) -> AsyncIterator[Stage]:
+async def running_api(tmp_path: Path, **settings: Any) -> AsyncIterator[ApiHarness]:
     """Start an API server with peer-to-peer networking disabled."""
     root_settings = RootSettings(data=tmp_path / "root", p2p=False, **settings)
     if root_settings.ledger is None and not root_settings.data.exists():
         with open_directory(root_settings.data, name=root_settings.name):
             write_empty_ledger(root_settings.data / "ledger.sqlite")
     async with contextlib.AsyncExitStack() as stack:
-        opened = await stack.enter_async_context(open_door(root_settings, stop=asyncio.Event()))
-        test_server = Served(opened.app)
+        opened = await stack.enter_async_context(open_root(root_settings, stop=asyncio.Event()))
+        test_server = ApiTestServer(opened.app)
         await stack.enter_async_context(test_server)
         http = await stack.enter_async_context(aiohttp.ClientSession())
         url = str(test_server.make_url("")).rstrip("/")
         operator = Caller(http=http, url=url, key=opened.directory.operator_key())
-        yield Stage(door=opened.door, url=url, http=http, operator=operator)
-        await opened.door.sessions.close_all()
+        yield ApiHarness(server=opened.server, url=url, http=http, operator=operator)
+        await opened.server.sessions.close_all()
 
 
 @contextlib.contextmanager
-def no_room_for(directory: Path) -> Iterator[None]:
+def full_disk(directory: Path) -> Iterator[None]:
     """Simulate a full disk: the ledger's write-ahead log cannot grow, but reads still work."""
     (log,) = directory.rglob("*-wal")
     limits = resource.getrlimit(resource.RLIMIT_FSIZE)

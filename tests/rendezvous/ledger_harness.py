@@ -23,13 +23,13 @@ from rendezvous.ledger.models.ops import (
     LeaseRef,
     LedgerEvent,
     Op,
+    PollResult,
     PreparedTask,
     Replay,
     Submit,
     SubmitResult,
     Sweep,
     TakeTurn,
-    TurnResult,
 )
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.settings import LedgerSettings
@@ -116,15 +116,15 @@ class World:
         self.engine.dispose()
         self.reading.dispose()
 
-    def all(self, *ops: Op) -> list[Any]:
+    def apply_group(self, *ops: Op) -> list[Any]:
         """Apply operations as one group and return their results."""
         group = self.core.apply(ops, now=self.now)
         self.events.extend(group.events)
-        return group.answers
+        return group.results
 
-    def do(self, op: Op) -> Any:
+    def apply(self, op: Op) -> Any:
         """Apply one operation and return its result, raising it if it is an exception."""
-        (result,) = self.all(op)
+        (result,) = self.apply_group(op)
         if isinstance(result, Exception):
             raise result
         return result
@@ -132,53 +132,53 @@ class World:
     def submit(self, *tasks: PreparedTask, owner: str = "owner", **op: Any) -> list[TaskId]:
         """Submit tasks and return their IDs."""
         values = {"owner": owner, "job": str(uuid_utils.uuid7()), "job_named": False, "name": None, **op}
-        result = self.do(Submit(tasks=tasks, **values))
+        result = self.apply(Submit(tasks=tasks, **values))
         assert isinstance(result, SubmitResult), result
         return [task for task, _ in result.tasks]
 
-    def one(self, **changes: Any) -> TaskId:
+    def submit_one(self, **changes: Any) -> TaskId:
         """Submit one task."""
         return self.submit(new_task(**changes))[0]
 
-    def turn(self, worker: WorkerRef, **fields: Any) -> TurnResult:
+    def poll(self, worker: WorkerRef, **fields: Any) -> PollResult:
         values = {"boot": f"boot-of-{worker.instance}", "facts": NOOP, **fields}
-        result = self.do(TakeTurn(worker=worker, **values))
-        assert isinstance(result, TurnResult)
+        result = self.apply(TakeTurn(worker=worker, **values))
+        assert isinstance(result, PollResult)
         return result
 
     def claim(self, worker: WorkerRef, want: int = 1, **fields: Any) -> list[LeaseRef]:
         """Request tasks and return the new leases."""
-        result = self.turn(worker, want=want, **{"partial": True, **fields})
+        result = self.poll(worker, want=want, **{"partial": True, **fields})
         return [LeaseRef(grant.task.id, grant.fence) for grant in result.granted]
 
     def complete(self, worker: WorkerRef, lease: LeaseRef, cid: str = CID, **item: Any) -> Any:
         """Report a result and return the new status or the rejection."""
         done = DoneItem(task=lease.task, fence=lease.fence, cid=cid, size_bytes=10, **item)
-        return self.turn(worker, done=(done,), partial=True).ended[0].outcome
+        return self.poll(worker, done=(done,), partial=True).ended[0].outcome
 
     def fail(self, worker: WorkerRef, lease: LeaseRef, reason: str = "timeout", **item: Any) -> Any:
         """Report a failure and return the new status or the rejection."""
         failed = FailedItem(task=lease.task, fence=lease.fence, reason=reason, **item)
-        return self.turn(worker, failed=(failed,), partial=True).ended[0].outcome
+        return self.poll(worker, failed=(failed,), partial=True).ended[0].outcome
 
     def release(self, worker: WorkerRef, lease: LeaseRef) -> Any:
         """Release a lease and return the new status or the rejection."""
-        return self.turn(worker, released=(lease,), partial=True).ended[0].outcome
+        return self.poll(worker, released=(lease,), partial=True).ended[0].outcome
 
     def cancel(self, *tasks: TaskId, owner: str | None = "owner") -> list[Any]:
         """Cancel tasks and return the new status or the rejection for each."""
-        return [ended.outcome for ended in self.do(Cancel(owner=owner, who=owner or "operator", tasks=tasks))]
+        return [ended.outcome for ended in self.apply(Cancel(owner=owner, who=owner or "operator", tasks=tasks))]
 
     def replay(self, *tasks: TaskId, owner: str | None = "owner") -> list[Any]:
         """Requeue dead letters and return the new status or the rejection for each."""
-        return [ended.outcome for ended in self.do(Replay(owner=owner, who=owner or "operator", tasks=tasks))]
+        return [ended.outcome for ended in self.apply(Replay(owner=owner, who=owner or "operator", tasks=tasks))]
 
     def sweep(self) -> float:
-        due_s = self.do(Sweep())
+        due_s = self.apply(Sweep())
         assert isinstance(due_s, float)
         return due_s
 
-    def later(self, seconds: float) -> None:
+    def advance(self, seconds: float) -> None:
         """Advance the clock and sweep until nothing is due."""
         self.now += seconds
         while self.sweep() == 0.0:
@@ -190,7 +190,7 @@ class World:
         assert view is not None
         return view
 
-    def moves(self, task: TaskId) -> list[str]:
+    def transitions(self, task: TaskId) -> list[str]:
         """Return the names of the transitions in a task's history."""
         return [event.move for event in self.reader.history(task)]
 
@@ -264,7 +264,7 @@ def check_consistency(world: World) -> None:
             assert unfinished == active, f"wrong number of active grants for {host}, which has a crawl delay"
 
 
-def plans_of(world: World, read: Callable[[LedgerReader], Any]) -> list[str]:
+def query_plans(world: World, read: Callable[[LedgerReader], Any]) -> list[str]:
     """Return SQLite's query plan for each statement that ``read`` runs, omitting scans of list parameters."""
     statements: list[str] = []
     with world.reading.connect() as connection:

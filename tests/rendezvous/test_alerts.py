@@ -21,14 +21,22 @@ from structlog.testing import capture_logs
 
 from rendezvous.alerts import Alert, Alerts
 from rendezvous.alerts import watch as watch_module
-from rendezvous.alerts.watch import BLOCKED, LEASES_EXPIRED, LEDGER_AWAY, QUEUE_OLD, STORE_FULL, SUCCESS_LOW, Tally
-from rendezvous.alerts.webhook import MAX_WAITING, Webhook, read_secret
+from rendezvous.alerts.watch import (
+    BLOCKED,
+    LEASES_EXPIRED,
+    LEDGER_UNAVAILABLE,
+    QUEUE_OLD,
+    STORE_FULL,
+    SUCCESS_LOW,
+    Tally,
+)
+from rendezvous.alerts.webhook import MAX_QUEUED, Webhook, read_secret
 from rendezvous.settings import RootSettings
 from rendezvous.wiring import webhook_of
 from swarm.content.cid import raw_cid
 from swarm.errors import ConfigurationError, StoreFull
-from tests.patience import PATIENCE_S
-from tests.rendezvous.api_harness import Stage, Worker, door, no_room_for
+from tests.patience import TEST_TIMEOUT_S
+from tests.rendezvous.api_harness import ApiHarness, Worker, full_disk, running_api
 
 SECRET = b"a secret of the tests"
 
@@ -57,7 +65,7 @@ def test_alerts_of_one_code_are_apart_by_their_subject() -> None:
     alerts, told = _alerts()
     for host in ("a", "b", "c"):
         alerts.begin("blocks", "x", hint="y", subject=host)
-    alerts.keep("blocks", ["b"])
+    alerts.end_all_except("blocks", ["b"])
     assert [alert.subject for alert in alerts.active] == ["b"]
     assert sorted(subject for _, subject, begins in told if not begins) == ["a", "c"]
 
@@ -92,15 +100,15 @@ def test_a_tally_forgets_what_is_older_than_its_window() -> None:
 
 @pytest.fixture(autouse=True)
 def _looks_often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watch_module, "LOOK_S", 0.02)
+    monkeypatch.setattr(watch_module, "CHECK_INTERVAL_S", 0.02)
 
 
-async def _lasting(stage: Stage) -> dict[str, dict[str, Any]]:
+async def _lasting(stage: ApiHarness) -> dict[str, dict[str, Any]]:
     return {alert["code"]: alert for alert in (await stage.operator.get("/v1/alerts")).data["items"]}
 
 
 async def _until(probe: Callable[[], Any]) -> Any:
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TEST_TIMEOUT_S):
         while True:
             found = await probe()
             if found:
@@ -110,17 +118,17 @@ async def _until(probe: Callable[[], Any]) -> Any:
 
 async def _fail(worker: Worker, number: int, reason: str) -> None:
     for _ in range(0, number, 8):
-        grants = (await worker.take(want=8)).get("grants", [])
+        grants = (await worker.poll(want=8)).get("grants", [])
         failed = [{"task": one["task"]["id"], "fence": one["fence"], "reason": reason} for one in grants]
-        await worker.take(free=0, failed=failed)
+        await worker.poll(free=0, failed=failed)
 
 
 async def test_a_worker_whose_success_dips_is_told_of_by_name_and_no_other(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, bob, carol = await stage.worker("alice"), await stage.worker("bob"), await stage.requester("carol")
         await stage.submit(carol, 32)
-        grants = (await bob.take(want=8))["grants"]
-        await bob.take(free=0, done=[bob.done(grant) for grant in grants])
+        grants = (await bob.poll(want=8))["grants"]
+        await bob.poll(free=0, done=[bob.done(grant) for grant in grants])
         await _fail(alice, 24, "http_4xx")
         alert = await _until(lambda: _code(stage, SUCCESS_LOW))
         assert alert["subject"] == alice.address
@@ -131,12 +139,12 @@ async def test_a_worker_whose_success_dips_is_told_of_by_name_and_no_other(tmp_p
         assert 'swarm_alerts{code="worker_success_low"} 1' in (await stage.operator.get("/metrics")).body.decode()
 
 
-async def _code(stage: Stage, code: str) -> dict[str, Any] | None:
+async def _code(stage: ApiHarness, code: str) -> dict[str, Any] | None:
     return (await _lasting(stage)).get(code)
 
 
 async def test_a_site_that_blocks_is_told_of(tmp_path: Path) -> None:
-    async with door(tmp_path, alert_blocks=2, host_rate=0.0) as stage:
+    async with running_api(tmp_path, alert_blocks=2, host_rate=0.0) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         made = [{"kind": "noop", "urls": [f"http://strict.example/{number}"]} for number in range(3)]
         await carol.post("/v1/tasks", {"tasks": made})
@@ -147,9 +155,9 @@ async def test_a_site_that_blocks_is_told_of(tmp_path: Path) -> None:
 
 
 async def test_a_full_store_is_told_of_until_there_is_room(tmp_path: Path) -> None:
-    async with door(tmp_path, max_disk=3_000) as stage:
+    async with running_api(tmp_path, max_disk=3_000) as stage:
         kept, body = os.urandom(1_000), os.urandom(2_500)
-        store = stage.door.store
+        store = stage.server.store
         await store.put(raw_cid(kept), kept)
         with pytest.raises(StoreFull):
             await store.put(raw_cid(body), body)
@@ -161,36 +169,36 @@ async def test_a_full_store_is_told_of_until_there_is_room(tmp_path: Path) -> No
         await _until(lambda: _over(stage, STORE_FULL))
 
 
-async def _over(stage: Stage, code: str) -> bool:
+async def _over(stage: ApiHarness, code: str) -> bool:
     return await _code(stage, code) is None
 
 
 async def test_a_ledger_that_cant_be_written_is_told_of_until_it_can(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
-        with no_room_for(tmp_path):
+    async with running_api(tmp_path) as stage:
+        with full_disk(tmp_path):
             task = {"kind": "noop", "urls": ["http://tea.example/"]}
             assert (await stage.operator.post("/v1/tasks", {"tasks": [task]})).status == 503
-            alert = await _until(lambda: _code(stage, LEDGER_AWAY))
+            alert = await _until(lambda: _code(stage, LEDGER_UNAVAILABLE))
             assert "free space on its disk" in alert["hint"]
-        await _until(lambda: _over(stage, LEDGER_AWAY))
+        await _until(lambda: _over(stage, LEDGER_UNAVAILABLE))
 
 
 async def test_an_old_queue_is_told_of_until_it_is_empty(tmp_path: Path) -> None:
-    async with door(tmp_path, alert_queue_age=0.05) as stage:
+    async with running_api(tmp_path, alert_queue_age=0.05) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         await stage.submit(carol, 1)
         alert = await _until(lambda: _code(stage, QUEUE_OLD))
         assert alert["lasts_s"] >= 0.05  # it began when the task began to wait
-        await alice.take(want=1)
+        await alice.poll(want=1)
 
         await _until(lambda: _over(stage, QUEUE_OLD))
 
 
 async def test_leases_that_run_out_are_told_of(tmp_path: Path) -> None:
-    async with door(tmp_path, alert_expiries=2, first_lease=0.1) as stage:
+    async with running_api(tmp_path, alert_expiries=2, first_lease=0.1) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         await stage.submit(carol, 2)
-        await alice.take(want=2)
+        await alice.poll(want=2)
         alert = await _until(lambda: _code(stage, LEASES_EXPIRED))
         assert alert["message"].startswith("2 leases ran out")
 
@@ -220,7 +228,7 @@ class Receiver:
         return web.Response(status=self.statuses.pop(0) if self.statuses else 204, headers={"Location": "/elsewhere"})
 
     async def tries(self, number: int) -> list[dict[str, Any]]:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TEST_TIMEOUT_S):
             while len(self.got) < number:
                 self.came.clear()
                 await self.came.wait()
@@ -259,8 +267,8 @@ ALERT = Alert(code="disk", message="full", hint="delete something", since=900.0,
 
 async def test_both_ends_of_an_alert_are_posted_signed_and_in_order() -> None:
     async with _receiving() as (receiver, url), _posting(url) as hook:
-        hook.tell(ALERT, True)
-        hook.tell(ALERT, False)
+        hook.enqueue(ALERT, True)
+        hook.enqueue(ALERT, False)
         began, ended = await receiver.tries(2)
     assert (began["state"], ended["state"]) == ("began", "ended")
     assert (began["swarm"], began["network_id"], began["at"]) == ("tests", "net", 1_000.0)
@@ -273,8 +281,8 @@ async def test_both_ends_of_an_alert_are_posted_signed_and_in_order() -> None:
 async def test_a_message_that_fails_is_tried_again_under_the_same_id_and_then_given_up() -> None:
     async with _receiving() as (receiver, url), _posting(url, secret=None) as hook:
         receiver.statuses = [500, 429, 503, 204]
-        hook.tell(ALERT, True)
-        hook.tell(ALERT, False)
+        hook.enqueue(ALERT, True)
+        hook.enqueue(ALERT, False)
         tried = await receiver.tries(4)
     assert [body["state"] for body in tried] == ["began"] * 3 + ["ended"]
     assert len({body["id"] for body in tried}) == 2
@@ -285,21 +293,21 @@ async def test_a_message_that_fails_is_tried_again_under_the_same_id_and_then_gi
 async def test_an_answer_that_trying_again_does_not_change_is_taken_at_its_word(status: int) -> None:
     async with _receiving() as (receiver, url), _posting(url) as hook:
         receiver.statuses = [status]
-        hook.tell(ALERT, True)
-        hook.tell(ALERT, False)
+        hook.enqueue(ALERT, True)
+        hook.enqueue(ALERT, False)
         assert [body["state"] for body in await receiver.tries(2)] == ["began", "ended"]
 
 
 async def test_nobody_there_or_nobody_answering_keeps_nobody_waiting() -> None:
     async with _receiving() as (receiver, url), _posting(url) as hook:
         receiver.held = asyncio.Event()
-        for _ in range(2 * MAX_WAITING):
-            hook.tell(ALERT, True)  # doesn't wait, and is bounded
+        for _ in range(2 * MAX_QUEUED):
+            hook.enqueue(ALERT, True)  # doesn't wait, and is bounded
         await receiver.tries(1)
-        assert len(hook) <= MAX_WAITING
+        assert len(hook) <= MAX_QUEUED
         receiver.held.set()
     async with _posting("http://127.0.0.1:9/hook") as hook:
-        hook.tell(ALERT, True)
+        hook.enqueue(ALERT, True)
 
         async def given_up() -> bool:
             return not len(hook)
@@ -313,13 +321,13 @@ async def test_a_root_posts_to_an_address_of_this_machine_that_its_operator_name
     secret.chmod(0o600)
     async with (
         _receiving() as (receiver, url),
-        door(tmp_path, alert_webhook=url, alert_secret_file=secret, alert_queue_age=0.05) as stage,
+        running_api(tmp_path, alert_webhook=url, alert_secret_file=secret, alert_queue_age=0.05) as stage,
     ):
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         await stage.submit(carol, 1)
         (began,) = await receiver.tries(1)
         assert (began["alert"]["code"], began["state"]) == (QUEUE_OLD, "began")
-        await alice.take(want=1)
+        await alice.poll(want=1)
         assert [body["state"] for body in await receiver.tries(2)] == ["began", "ended"]
 
 

@@ -8,9 +8,9 @@ import attrs
 import pytest
 from uuid_utils import uuid7
 
-from rendezvous.announce import GATHER_S, HEARTBEAT_S, OFFER_TTL_S, WELCOME_S, Announcer, announce
+from rendezvous.announce import HEARTBEAT_S, MIN_INTERVAL_S, NEWCOMER_HEARTBEAT_S, OFFER_TTL_S, Announcer, announce
 from rendezvous.ledger.models.ops import LedgerEvent
-from swarm.model import Actor, Move, Status
+from swarm.model import Actor, Status, Transition
 from swarm.wire import MAX_GOSSIP_BYTES, MAX_OFFERS_PER_MESSAGE, Announcement, Requires, decode
 
 ROOT = "12D3KooW" + "r" * 44
@@ -55,10 +55,29 @@ def event(
     kind: str = "noop",
 ) -> LedgerEvent:
     return LedgerEvent(
-        id=1, task=task or str(uuid7()), seq=1, move=Move.SUBMIT, source=source, to=to, by=Actor.REQUESTER, who="alice",
-        worker=None, fence=None, reason=None, detail=None, at=0.0, submitted_at=0.0, job=str(uuid7()), owner="alice",
-        kind=kind, host="h.example", priority=5, tier="bulk", reward_wei=0, requires=requires,
-    )  # fmt: skip
+        id=1,
+        task=task or str(uuid7()),
+        seq=1,
+        move=Transition.SUBMIT,
+        source=source,
+        to=to,
+        by=Actor.REQUESTER,
+        who="alice",
+        worker=None,
+        fence=None,
+        reason=None,
+        detail=None,
+        at=0.0,
+        submitted_at=0.0,
+        job=str(uuid7()),
+        owner="alice",
+        kind=kind,
+        host="h.example",
+        priority=5,
+        tier="bulk",
+        reward_wei=0,
+        requires=requires,
+    )
 
 
 @pytest.fixture
@@ -83,7 +102,7 @@ def said(announcer: Announcer) -> Announcement:
 def test_a_new_task_is_announced_at_once_when_idle(announcer: Announcer) -> None:
     announcer.message()
     announcer._clock.now += 1  # type: ignore[attr-defined]
-    announcer.take([event("0" * 36)])
+    announcer.handle_events([event("0" * 36)])
 
     assert announcer.due_in_s() == 0
     assert [offer.id for offer in said(announcer).offers] == ["0" * 36]
@@ -91,26 +110,26 @@ def test_a_new_task_is_announced_at_once_when_idle(announcer: Announcer) -> None
 
 def test_what_follows_within_the_gathering_time_waits_for_its_end(announcer: Announcer, clock: Clock) -> None:
     announcer.message()
-    announcer.take([event()])
-    clock.now += GATHER_S / 2
+    announcer.handle_events([event()])
+    clock.now += MIN_INTERVAL_S / 2
 
-    assert announcer.due_in_s() == pytest.approx(GATHER_S / 2)
+    assert announcer.due_in_s() == pytest.approx(MIN_INTERVAL_S / 2)
 
 
 def test_no_more_is_announced_than_twice_the_free_slots(announcer: Announcer) -> None:
-    announcer.take([event() for _ in range(1000)])
+    announcer.handle_events([event() for _ in range(1000)])
     assert len(said(announcer).offers) == 16
 
-    announcer.take([event() for _ in range(10)])
+    announcer.handle_events([event() for _ in range(10)])
     assert said(announcer).offers == ()
 
 
 def test_closing_makes_room_for_more(announcer: Announcer) -> None:
     first = event()
-    announcer.take([first, *(event() for _ in range(15))])
+    announcer.handle_events([first, *(event() for _ in range(15))])
     said(announcer)
-    announcer.take([event(first.task, source=Status.PENDING, to=Status.ACTIVE)])
-    announcer.take([event(), event()])
+    announcer.handle_events([event(first.task, source=Status.PENDING, to=Status.ACTIVE)])
+    announcer.handle_events([event(), event()])
 
     message = said(announcer)
     assert message.closed == (first.task,)
@@ -119,17 +138,17 @@ def test_closing_makes_room_for_more(announcer: Announcer) -> None:
 
 def test_only_what_was_announced_is_closed(announcer: Announcer) -> None:
     events = [event() for _ in range(20)]
-    announcer.take(events)
+    announcer.handle_events(events)
     said(announcer)
-    announcer.take([event(one.task, source=Status.PENDING, to=Status.ACTIVE) for one in events])
+    announcer.handle_events([event(one.task, source=Status.PENDING, to=Status.ACTIVE) for one in events])
 
     assert len(said(announcer).closed) == 16
 
 
 def test_a_task_granted_before_its_offer_left_is_never_mentioned(announcer: Announcer) -> None:
     one = event()
-    announcer.take([one])
-    announcer.take([event(one.task, source=Status.PENDING, to=Status.ACTIVE)])
+    announcer.handle_events([one])
+    announcer.handle_events([event(one.task, source=Status.PENDING, to=Status.ACTIVE)])
 
     message = said(announcer)
     assert message.offers == ()
@@ -138,10 +157,10 @@ def test_a_task_granted_before_its_offer_left_is_never_mentioned(announcer: Anno
 
 def test_a_task_that_comes_back_is_offered_again_and_not_closed(announcer: Announcer) -> None:
     one = event()
-    announcer.take([one])
+    announcer.handle_events([one])
     said(announcer)
-    announcer.take([event(one.task, source=Status.PENDING, to=Status.ACTIVE)])
-    announcer.take([event(one.task, source=Status.ACTIVE, to=Status.PENDING)])
+    announcer.handle_events([event(one.task, source=Status.PENDING, to=Status.ACTIVE)])
+    announcer.handle_events([event(one.task, source=Status.ACTIVE, to=Status.PENDING)])
 
     message = said(announcer)
     assert [offer.id for offer in message.offers] == [one.task]
@@ -149,15 +168,15 @@ def test_a_task_that_comes_back_is_offered_again_and_not_closed(announcer: Annou
 
 
 def test_tasks_that_nobody_here_may_have_are_not_announced(announcer: Announcer) -> None:
-    announcer.take([event(requires=Requires(region="mars"))])
+    announcer.handle_events([event(requires=Requires(region="mars"))])
     assert said(announcer).offers == ()
 
 
 def test_offers_that_nobody_takes_do_not_silence_the_next_ones(announcer: Announcer, clock: Clock) -> None:
-    announcer.take([event() for _ in range(16)])
+    announcer.handle_events([event() for _ in range(16)])
     said(announcer)
     clock.now += OFFER_TTL_S
-    announcer.take([event()])
+    announcer.handle_events([event()])
 
     assert len(said(announcer).offers) == 1
 
@@ -165,8 +184,8 @@ def test_offers_that_nobody_takes_do_not_silence_the_next_ones(announcer: Announ
 def test_a_message_never_holds_more_than_a_hundred_offers_or_60_kb(announcer: Announcer, crowd: Crowd) -> None:
     crowd.slots = 1000
     fat = Requires(labels=tuple(f"{number:02}" + "x" * 60 for number in range(16)))
-    announcer.take([event() for _ in range(150)])
-    announcer.take([event(requires=fat) for _ in range(150)])
+    announcer.handle_events([event() for _ in range(150)])
+    announcer.handle_events([event(requires=fat) for _ in range(150)])
 
     sizes = []
     while announcer._offers:
@@ -201,7 +220,7 @@ async def test_the_loop_sends_when_it_is_woken(crowd: Crowd) -> None:
     sending = asyncio.create_task(announce(announcer, woken, sent.put_nowait))
     async with asyncio.timeout(HEARTBEAT_S / 2):
         assert decode(await sent.get(), Announcement).offers == ()
-        announcer.take([event()])
+        announcer.handle_events([event()])
         woken.set()
         assert len(decode(await sent.get(), Announcement).offers) == 1
     sending.cancel()
@@ -216,10 +235,10 @@ async def test_what_is_taken_at_once_is_not_announced(crowd: Crowd) -> None:
     sending = asyncio.create_task(announce(announcer, woken, sent.put_nowait))
     await sent.get()
     taken, left = event(), event()
-    announcer.take([taken, left])
+    announcer.handle_events([taken, left])
     woken.set()
     await asyncio.sleep(0)
-    announcer.take([event(taken.task, source=Status.PENDING, to=Status.ACTIVE)])
+    announcer.handle_events([event(taken.task, source=Status.PENDING, to=Status.ACTIVE)])
     async with asyncio.timeout(HEARTBEAT_S / 2):
         assert [offer.id for offer in decode(await sent.get(), Announcement).offers] == [left.task]
     sending.cancel()
@@ -233,6 +252,6 @@ def test_a_newcomer_gets_its_first_announcement_within_a_second(clock: Clock) ->
     assert announcer.due_in_s() == HEARTBEAT_S
 
     crowd.newcomer = True
-    assert announcer.due_in_s() == WELCOME_S
-    clock.now += WELCOME_S
+    assert announcer.due_in_s() == NEWCOMER_HEARTBEAT_S
+    clock.now += NEWCOMER_HEARTBEAT_S
     assert announcer.due_in_s() == 0

@@ -61,7 +61,7 @@ def elsewhere(world: World, tmp_path: Path) -> str:
 def test_a_swarm_is_brought_back_with_its_keys_ledger_and_blocks(
     world: World, root: RootDirectory, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    task = world.one()
+    task = world.submit_one()
     world.claim(ALICE)
     place, ledger, new = tmp_path / "backup", located(world), elsewhere(world, tmp_path)
     assert swarm_root("backup", place, data=root.path, ledger=ledger) == 0
@@ -83,7 +83,7 @@ def test_a_swarm_is_brought_back_with_its_keys_ledger_and_blocks(
 
 
 def test_what_the_root_has_lost_stays_in_its_backup(world: World, root: RootDirectory, tmp_path: Path) -> None:
-    task, page = world.one(), b"<h1>Tea</h1>"
+    task, page = world.submit_one(), b"<h1>Tea</h1>"
     outcome = UrlOutcome(url="http://a.example/", body=ContentRef(cid=raw_cid(page), size_bytes=len(page)))
     result = encode_manifest(Manifest(task=task, worker=ALICE.address, kind="noop", outcomes=(outcome,)))
     (lease,) = world.claim(ALICE)
@@ -151,7 +151,7 @@ def test_a_restore_that_was_cut_off_while_it_changed_the_ledger_is_ended_by_the_
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    task = world.one()
+    task = world.submit_one()
     place, new, ledger = tmp_path / "backup", tmp_path / "restored", elsewhere(world, tmp_path)
     assert swarm_root("backup", place, data=root.path, ledger=located(world)) == 0
     with monkeypatch.context() as broken:
@@ -173,7 +173,7 @@ def test_a_ledger_of_another_name_beside_the_keys_is_copied_as_a_ledger_alone(
     root: RootDirectory, tmp_path: Path
 ) -> None:
     world = World(str(root.path / "mine.sqlite"))
-    task = world.one()
+    task = world.submit_one()
     assert swarm_root("backup", tmp_path / "backup", data=root.path, ledger=f"sqlite:///{root.path}/mine.sqlite") == 0
     world.close()
     assert not [*(tmp_path / "backup").glob("mine*")]

@@ -18,8 +18,8 @@ from rendezvous.dashboard.rendering import render
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.wire import FieldSeen, FieldsView, FieldView, FieldWarning, Hello
-from tests.patience import PATIENCE_S
-from tests.rendezvous.api_harness import HELLO, Caller, Stage, Worker, door
+from tests.patience import TEST_TIMEOUT_S
+from tests.rendezvous.api_harness import HELLO, ApiHarness, Caller, Worker, running_api
 
 SCRAPER = msgspec.structs.replace(HELLO, kinds={"scrape": "1"}, slots=100)
 SPEC = {"extract": {"title": "h1::text", "price": ".price::text"}}
@@ -41,7 +41,7 @@ async def _submit(caller: Caller, pages: int, *, first: int = 0, spec: Any = SPE
 
 
 async def _done(
-    stage: Stage,
+    stage: ApiHarness,
     worker: Worker,
     pages: int,
     rows: Sequence[Mapping[str, Any]],
@@ -52,19 +52,19 @@ async def _done(
     """Do so many tasks, each of which finds these rows; how many were there to do."""
     body = b"".join(json.dumps(row).encode() + b"\n" for row in rows)
     records = ContentRef(raw_cid(body), len(body))
-    await stage.door.store.put(records.cid, body)
+    await stage.server.store.put(records.cid, body)
     links = None
     if kind == "crawl-page":
         links = ContentRef(raw_cid(b"{}"), 2)
-        await stage.door.store.put(links.cid, b"{}")
-    grants = (await worker.take(want=pages, free=pages, hello=hello)).get("grants", [])
+        await stage.server.store.put(links.cid, b"{}")
+    grants = (await worker.poll(want=pages, free=pages, hello=hello)).get("grants", [])
     done = []
     for grant in grants:
         (url,) = grant["task"]["urls"]
         assert grant["task"]["kind"] == kind
         outcome = UrlOutcome(url=url, status=200, records=records, record_count=len(rows), links=links)
         done.append(worker.done(grant, kind=kind, outcomes=(outcome,)))
-    await worker.take(free=0, done=done)
+    await worker.poll(free=0, done=done)
     return len(grants)
 
 
@@ -73,7 +73,7 @@ async def _fields(caller: Caller, job: str) -> Any:
 
 
 async def test_a_field_that_breaks_in_the_middle_is_told_of_with_the_pages_and_the_command(tmp_path: Path) -> None:
-    async with door(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
+    async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         job = await _submit(carol, 200)
         await _done(stage, alice, 60, GOOD)
@@ -102,12 +102,12 @@ async def test_a_field_that_breaks_in_the_middle_is_told_of_with_the_pages_and_t
 
 
 async def test_the_next_run_is_compared_with_the_last_good_one_also_after_a_restart(tmp_path: Path) -> None:
-    async with door(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
+    async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         first = await _submit(carol, 60)
         await _done(stage, alice, 60, GOOD)
         await _fields(carol, first)
-    async with door(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
+    async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
         alice, carol = await stage.worker("bob"), await stage.requester("carol")
         second = await _submit(carol, 60)
         await _done(stage, alice, 14, BROKEN)
@@ -132,7 +132,7 @@ async def test_the_next_run_is_compared_with_the_last_good_one_also_after_a_rest
 
 
 async def test_each_run_of_a_small_shop_is_told_of_until_the_field_is_there_again(tmp_path: Path) -> None:
-    async with door(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
+    async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         for rows in (GOOD, BROKEN, BROKEN, BROKEN, GOOD):
             job = await _submit(carol, 38)
@@ -143,7 +143,7 @@ async def test_each_run_of_a_small_shop_is_told_of_until_the_field_is_there_agai
 
 
 async def test_a_price_that_becomes_a_text_is_told_of(tmp_path: Path) -> None:
-    async with door(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
+    async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         job = await _submit(carol, 150)
         await _done(stage, alice, 60, GOOD)
@@ -154,7 +154,7 @@ async def test_a_price_that_becomes_a_text_is_told_of(tmp_path: Path) -> None:
 
 
 async def test_another_selector_may_give_another_type_and_not_nothing(tmp_path: Path) -> None:
-    async with door(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
+    async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         first = await _submit(carol, 60)
         await _done(stage, alice, 60, GOOD)
@@ -165,15 +165,15 @@ async def test_another_selector_may_give_another_type_and_not_nothing(tmp_path: 
 
 
 async def test_pages_that_fail_without_a_required_field_tell_that_it_broke(tmp_path: Path) -> None:
-    async with door(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
+    async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         job = await _submit(carol, 120, spec={**SPEC, "require": ["title", "price"]})
         await _done(stage, alice, 60, GOOD)
         assert "warnings" not in await _fields(carol, job)  # which looks at 100 pages at most
-        grants = (await alice.take(want=45, free=45, hello=SCRAPER))["grants"]
+        grants = (await alice.poll(want=45, free=45, hello=SCRAPER))["grants"]
         fault = {"reason": "selector_missing", "detail": "nothing found for price"}
         failed = [{"task": grant["task"]["id"], "fence": grant["fence"], **fault} for grant in grants]
-        await alice.take(free=0, failed=failed)
+        await alice.poll(free=0, failed=failed)
         found = await _fields(carol, job)
         (warning,) = found["warnings"]
         (alert,) = (await stage.operator.get("/v1/alerts")).data["items"]
@@ -187,7 +187,7 @@ async def test_pages_that_fail_without_a_required_field_tell_that_it_broke(tmp_p
 
 
 async def test_a_field_breaks_beside_one_that_is_required(tmp_path: Path) -> None:
-    async with door(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
+    async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         job = await _submit(carol, 120, spec={**SPEC, "require": ["title"]})
         await _done(stage, alice, 60, GOOD)
@@ -196,7 +196,7 @@ async def test_a_field_breaks_beside_one_that_is_required(tmp_path: Path) -> Non
 
 
 async def test_rows_that_are_gone_altogether_need_another_selector_of_rows(tmp_path: Path) -> None:
-    async with door(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
+    async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         job = await _submit(carol, 120, spec={**SPEC, "each": ".tea"})
         await _done(stage, alice, 60, GOOD * 3)
@@ -208,7 +208,7 @@ async def test_rows_that_are_gone_altogether_need_another_selector_of_rows(tmp_p
 
 
 async def test_a_job_that_is_to_pause_waits_until_somebody_has_looked(tmp_path: Path) -> None:
-    async with door(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
+    async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
         alice, carol, dave = await stage.worker("alice"), await stage.requester("carol"), await stage.requester("dave")
         job = await _submit(carol, 150, on_drop="pause")
         await _done(stage, alice, 60, GOOD)
@@ -241,7 +241,7 @@ def test_a_page_of_the_dashboard_shows_fields_and_what_a_site_wrote_stays_text()
 
 async def test_pages_of_another_sort_are_no_break_as_those_that_had_the_field_still_have_it(tmp_path: Path) -> None:
     both = msgspec.structs.replace(SCRAPER, kinds={"scrape": "1", "crawl-page": "1"})
-    async with door(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
+    async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         done = partial(_done, stage, alice, hello=both)
         job = await _submit(carol, 80)
@@ -251,7 +251,7 @@ async def test_pages_of_another_sort_are_no_break_as_those_that_had_the_field_st
         async def again(rows: Sequence[Mapping[str, Any]]) -> int:
             """Answer what is asked for once more, while the requester waits for what became of the fields."""
             asking = asyncio.create_task(_fields(carol, job))
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TEST_TIMEOUT_S):
                 while not await done(2, rows, kind="crawl-page"):
                     pass
                 found = await asking

@@ -16,11 +16,11 @@ from rendezvous.robots import RobotsCache
 from rendezvous.robots_outages import Outages
 from swarm.model import Refusal, RefusalCode
 from swarm.web.fetcher import trusted_cas
-from swarm.web.robots import MAX_ROBOTS_BYTES, Rules
+from swarm.web.robots import MAX_ROBOTS_BYTES, RobotsRules
 from swarm.wire import RobotsAnswer
 from tests.free_port import free_port
-from tests.patience import PATIENCE_S
-from tests.sites import Asked, Page, Site, head, open_site, redirect, reply
+from tests.patience import TEST_TIMEOUT_S
+from tests.sites import Page, ReceivedRequest, Site, head, open_site, redirect, reply
 
 CAS = trusted_cas()
 DAY_S = 86_400
@@ -43,7 +43,7 @@ def cache(clock: Clock | None = None, **options: Any) -> RobotsCache:
 
 
 async def ask(robots: RobotsCache, origin: str) -> RobotsAnswer | Refusal:
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TEST_TIMEOUT_S):
         return await robots.rules(origin)
 
 
@@ -80,7 +80,7 @@ async def test_a_worker_gets_the_group_of_our_agent_and_its_crawl_delay(site: Si
         crawl_delay_s=2,
     )
     assert site.paths == ["/robots.txt"]
-    assert site.asked[0].headers["user-agent"] == "task-swarm/test (root)"
+    assert site.requests[0].headers["user-agent"] == "task-swarm/test (root)"
 
 
 async def test_the_file_is_fetched_once_a_day(site: Site) -> None:
@@ -90,10 +90,10 @@ async def test_the_file_is_fetched_once_a_day(site: Site) -> None:
     await rules_of(robots, site.url)
     clock.now += DAY_S - 10
     assert (await rules_of(robots, site.url)).fresh_s == 10
-    assert len(site.asked) == 1
+    assert len(site.requests) == 1
     clock.now += 10
     assert (await rules_of(robots, site.url)).fresh_s == DAY_S
-    assert len(site.asked) == 2
+    assert len(site.requests) == 2
 
 
 async def test_many_that_ask_at_once_cause_one_fetch(site: Site) -> None:
@@ -102,21 +102,21 @@ async def test_many_that_ask_at_once_cause_one_fetch(site: Site) -> None:
     answers = await asyncio.gather(*(rules_of(robots, site.url) for _ in range(50)))
 
     assert len({answer.rules for answer in answers}) == 1
-    assert len(site.asked) == 1
+    assert len(site.requests) == 1
 
 
 async def test_one_who_gives_up_leaves_the_fetch_to_the_next(site: Site, pages: dict[str, Page]) -> None:
     began, release = threading.Event(), threading.Event()
 
-    def slow(asked: Asked) -> bytes:
+    def slow(asked: ReceivedRequest) -> bytes:
         began.set()
-        release.wait(PATIENCE_S)
+        release.wait(TEST_TIMEOUT_S)
         return reply(RULES)
 
     pages["/robots.txt"] = slow
     robots = cache()
     first = asyncio.create_task(robots.rules(site.url))
-    await asyncio.to_thread(began.wait, PATIENCE_S)
+    await asyncio.to_thread(began.wait, TEST_TIMEOUT_S)
     second = asyncio.create_task(rules_of(robots, site.url))
     first.cancel()
     release.set()
@@ -226,7 +226,7 @@ async def test_while_it_waits_the_site_is_left_alone(site: Site, pages: dict[str
     await refusal_of(robots, site.url)
     clock.now += 45
     assert (await refusal_of(robots, site.url)).retry_after_s == 15
-    assert len(site.asked) == 1
+    assert len(site.requests) == 1
 
 
 @pytest.mark.parametrize(("asked_s", "waits_s"), [("7200", 7200), ("10", 60), ("1000000000", DAY_S)])
@@ -241,8 +241,8 @@ async def test_a_longer_retry_after_of_the_site_is_honoured_for_a_day_at_most(
 async def test_a_site_that_is_slow_means_wait(site: Site, pages: dict[str, Page]) -> None:
     release = threading.Event()
 
-    def silent(asked: Asked) -> bytes:
-        release.wait(PATIENCE_S)
+    def silent(asked: ReceivedRequest) -> bytes:
+        release.wait(TEST_TIMEOUT_S)
         return reply()
 
     pages["/robots.txt"] = silent
@@ -257,8 +257,8 @@ async def test_who_wants_the_rules_of_a_slow_site_is_told_so_soon_while_it_is_as
 ) -> None:
     release = threading.Event()
 
-    def slow(asked: Asked) -> bytes:
-        release.wait(PATIENCE_S)
+    def slow(asked: ReceivedRequest) -> bytes:
+        release.wait(TEST_TIMEOUT_S)
         return reply(RULES)
 
     pages["/robots.txt"] = slow
@@ -267,11 +267,11 @@ async def test_who_wants_the_rules_of_a_slow_site_is_told_so_soon_while_it_is_as
     assert (refusal.retry_after_s, refusal.details) == (10, {"reason": "timeout"})
 
     release.set()
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TEST_TIMEOUT_S):
         while not isinstance(answer := await robots.rules(site.url), RobotsAnswer):
             pass
     assert answer.crawl_delay_s == 2
-    assert len(site.asked) == 1
+    assert len(site.requests) == 1
 
 
 @pytest.mark.parametrize("before", [RULES, None], ids=["read-before", "never-read"])
@@ -336,7 +336,7 @@ async def test_a_private_origin_is_refused_without_being_asked(site: Site) -> No
     refusal = await refusal_of(cache(allow_private=False), site.url)
 
     assert refusal.details == {"reason": "address_refused"}
-    assert site.asked == []
+    assert site.requests == []
 
 
 async def test_a_redirect_to_a_private_address_is_refused() -> None:
@@ -364,11 +364,11 @@ async def test_redirects_without_end_mean_that_there_are_no_rules(site: Site, pa
     pages["/robots.txt"] = redirect("/robots.txt")
 
     assert (await rules_of(cache(), site.url)).rules == ""
-    assert len(site.asked) == 6
+    assert len(site.requests) == 6
 
 
 async def test_a_huge_file_is_read_up_to_the_cap(site: Site, pages: dict[str, Page]) -> None:
-    def endless(asked: Asked) -> Iterator[bytes]:
+    def endless(asked: ReceivedRequest) -> Iterator[bytes]:
         yield head(200, {"Content-Type": "text/plain"})
         yield b"User-agent: *\nDisallow: /private\n"
         while True:
@@ -378,7 +378,7 @@ async def test_a_huge_file_is_read_up_to_the_cap(site: Site, pages: dict[str, Pa
     answer = await rules_of(cache(), site.url)
 
     assert len(answer.rules) <= MAX_ROBOTS_BYTES + 100
-    assert not Rules(answer.rules).allowed(f"{site.url}/private")
+    assert not RobotsRules(answer.rules).allowed(f"{site.url}/private")
 
 
 async def test_a_declared_length_over_the_cap_is_read_up_to_it_too(site: Site, pages: dict[str, Page]) -> None:
@@ -400,19 +400,19 @@ async def test_the_least_recently_asked_origin_is_forgotten(pages: dict[str, Pag
         for site in (one, two, one, three, one, two):
             await rules_of(robots, site.url)
 
-    assert [len(site.asked) for site in (one, two, three)] == [1, 2, 1]
+    assert [len(site.requests) for site in (one, two, three)] == [1, 2, 1]
 
 
 async def test_rules_at_hand_cost_no_fetch(site: Site) -> None:
     clock = Clock()
     robots = cache(clock)
-    assert robots.at_hand(site.url) is None
+    assert robots.get_cached(site.url) is None
 
     answer = await rules_of(robots, site.url)
-    assert robots.at_hand(site.url) == answer
+    assert robots.get_cached(site.url) == answer
     clock.now += DAY_S
-    assert robots.at_hand(site.url) is None
-    assert len(site.asked) == 1
+    assert robots.get_cached(site.url) is None
+    assert len(site.requests) == 1
 
 
 @pytest.mark.parametrize(
@@ -427,7 +427,7 @@ async def test_other_spellings_of_an_origin_are_one(site: Site) -> None:
     for spelling in (site.url, f"{site.url}/", f"HTTP://127.0.0.1:{site.port}/some/page?x#y"):
         assert (await rules_of(robots, spelling)).origin == site.url
 
-    assert len(site.asked) == 1
+    assert len(site.requests) == 1
 
 
 @settings(
@@ -445,10 +445,10 @@ async def test_a_slow_connection_failure_is_cached_until_the_released_task_retur
     clock = Clock()
 
     async def resolve_slowly(host: str, port: int) -> list[str]:
-        clock.now += PATIENCE_S
+        clock.now += TEST_TIMEOUT_S
         return []
 
-    robots = cache(clock, resolve=resolve_slowly, answer_within_s=PATIENCE_S)
+    robots = cache(clock, resolve=resolve_slowly, answer_within_s=TEST_TIMEOUT_S)
     refusal = await refusal_of(robots, "http://gone.test")
 
     assert (refusal.retry_after_s, refusal.details) == (60, {"reason": "dns"})

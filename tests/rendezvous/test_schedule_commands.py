@@ -9,26 +9,26 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from rendezvous.ledger.jobs.field_stats import KeepFields, KeptWarning
+from rendezvous.ledger.jobs.field_stats import KeepFields, StoredWarning
 from swarm.cli.base import run
 from swarm.cli.swarm import cli
 from swarm.wire import FieldWarning, encode
-from tests.command import Said
-from tests.patience import PATIENCE_S
-from tests.rendezvous.api_harness import Stage, door
+from tests.command import CommandResult
+from tests.patience import TEST_TIMEOUT_S
+from tests.rendezvous.api_harness import ApiHarness, running_api
 
-Commands = Callable[..., Awaitable[Said]]
+Commands = Callable[..., Awaitable[CommandResult]]
 
 
 @pytest_asyncio.fixture
-async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
-    async with door(tmp_path) as opened:
+async def stage(tmp_path: Path) -> AsyncIterator[ApiHarness]:
+    async with running_api(tmp_path) as opened:
         yield opened
 
 
 @pytest.fixture
 def swarm(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    stage: ApiHarness, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> Commands:
     """The command line of somebody who is logged in to the door."""
     monkeypatch.chdir(tmp_path)
@@ -36,24 +36,24 @@ def swarm(
     monkeypatch.setenv("SWARM_URL", stage.url)
     monkeypatch.setenv("SWARM_KEY", stage.operator.key or "")
 
-    async def call(*arguments: str) -> Said:
+    async def call(*arguments: str) -> CommandResult:
         capsys.readouterr()
         code = await asyncio.to_thread(run, cli, arguments, program="swarm")
         said = capsys.readouterr()
-        return Said(code=code, out=said.out, err=said.err)
+        return CommandResult(code=code, out=said.out, err=said.err)
 
     return call
 
 
 @pytest.mark.asyncio
-async def test_a_long_list_is_kept_whole_and_each_run_is_one_job(swarm: Commands, stage: Stage) -> None:
+async def test_a_long_list_is_kept_whole_and_each_run_is_one_job(swarm: Commands, stage: ApiHarness) -> None:
     urls = [f"https://shop.example/{number}" for number in range(1_200)]
     added = await swarm("schedule", "add", "prices", "@daily", "--timezone", "UTC", "submit", *urls)
     assert (added.code, added.out[:16]) == (0, "prices: next run")
     assert " 00:00 UTC" in added.out
 
     job = (await swarm("schedule", "run", "prices")).out.strip()
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TEST_TIMEOUT_S):
         while (view := (await stage.operator.get(f"/v1/jobs/{job}")).data)["total"] < 1_200:
             pass
     assert view["name"] == "prices"
@@ -67,12 +67,12 @@ async def test_a_long_list_is_kept_whole_and_each_run_is_one_job(swarm: Commands
 
 
 @pytest.mark.asyncio
-async def test_the_list_names_the_fields_that_broke_in_the_last_run(swarm: Commands, stage: Stage) -> None:
+async def test_the_list_names_the_fields_that_broke_in_the_last_run(swarm: Commands, stage: ApiHarness) -> None:
     await swarm("schedule", "add", "shop", "0 6 * * 1", "submit", "https://shop.example/1", "-e", "price=.price::text")
     await swarm("schedule", "run", "shop")
     warning = encode(FieldWarning(field="price", message="price is missing", hint="swarm parse")).decode()
-    kept = KeptWarning(job=1, field="price", warning=warning)
-    await stage.door.ledger.call(KeepFields(after=0, through=0, warnings=(kept,)))
+    kept = StoredWarning(job=1, field="price", warning=warning)
+    await stage.server.ledger.call(KeepFields(after=0, through=0, warnings=(kept,)))
 
     assert "1 pending, still going; broken fields: price" in (await swarm("schedule", "list")).out
     assert "1 pending; broken fields: price" in (await swarm("ls")).out

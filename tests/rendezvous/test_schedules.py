@@ -21,8 +21,8 @@ from rendezvous.schedules import Scheduler
 from swarm.model import Role
 from swarm.wire import CrawlRules, NewTask, Submission, encode
 from tests.empty_ledger import write_empty_ledger
-from tests.patience import PATIENCE_S
-from tests.rendezvous.api_harness import Stage, door
+from tests.patience import TEST_TIMEOUT_S
+from tests.rendezvous.api_harness import ApiHarness, running_api
 
 HOUR_S = 3600.0
 PAGE = NewTask(kind="noop", urls=("https://site.test/",))
@@ -30,15 +30,15 @@ HOURLY = {"name": "hourly", "cron": "0 * * * *", "submission": {"tasks": [PAGE]}
 
 
 @pytest_asyncio.fixture
-async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
-    async with door(tmp_path) as opened:
+async def stage(tmp_path: Path) -> AsyncIterator[ApiHarness]:
+    async with running_api(tmp_path) as opened:
         yield opened
 
 
-async def test_a_schedule_is_added_seen_changed_and_removed(stage: Stage) -> None:
+async def test_a_schedule_is_added_seen_changed_and_removed(stage: ApiHarness) -> None:
     carol, dave = await stage.requester("carol"), await stage.requester("dave")
     added = (await carol.post("/v1/schedules", {**HOURLY, "timezone": "Europe/Berlin"})).data
-    assert 0 < added["next_at"] - stage.door.wall() <= HOUR_S
+    assert 0 < added["next_at"] - stage.server.wall() <= HOUR_S
     assert added["submission"]["tasks"][0]["urls"] == ["https://site.test/"]
     assert [one["name"] for one in (await carol.get("/v1/schedules")).data["items"]] == ["hourly"]
     assert (await dave.get("/v1/schedules")).data["items"] == []
@@ -64,14 +64,14 @@ async def test_a_schedule_is_added_seen_changed_and_removed(stage: Stage) -> Non
     ],
 )
 async def test_what_no_run_could_be_made_of_is_refused_at_once(
-    stage: Stage, changes: dict[str, Any], said: str
+    stage: ApiHarness, changes: dict[str, Any], said: str
 ) -> None:
     refused = await stage.operator.post("/v1/schedules", {**HOURLY, **changes})
     assert refused.status == 400
     assert said in refused.body["error"]["message"]
 
 
-async def test_a_run_by_hand_is_a_job_like_others(stage: Stage) -> None:
+async def test_a_run_by_hand_is_a_job_like_others(stage: ApiHarness) -> None:
     carol = await stage.requester("carol")
     await carol.post("/v1/schedules", HOURLY)
     started = (await carol.post("/v1/schedules/hourly/run", Idempotency_Key="once")).data["job"]
@@ -79,26 +79,26 @@ async def test_a_run_by_hand_is_a_job_like_others(stage: Stage) -> None:
     assert (await carol.post("/v1/schedules/hourly/run")).code == "wrong_status"
 
     alice = await stage.worker("alice")
-    (grant,) = (await alice.take(want=1))["grants"]
+    (grant,) = (await alice.poll(want=1))["grants"]
     assert grant["task"]["job"] == started
-    await alice.take(done=[alice.done(grant)])
+    await alice.poll(done=[alice.done(grant)])
     shown = (await carol.get("/v1/schedules/hourly")).data
     assert (shown["job"]["id"], shown["job"]["name"], shown["job"]["done"]) == (started, "hourly", True)
     assert [run["job"]["id"] for run in (await carol.get("/v1/schedules/hourly/runs")).data["items"]] == [started]
 
 
-async def test_a_run_has_all_parts_of_a_long_list(stage: Stage) -> None:
+async def test_a_run_has_all_parts_of_a_long_list(stage: ApiHarness) -> None:
     await stage.operator.post("/v1/schedules", HOURLY)
     for number in (1, 2, 2):
         part = {"number": number, "submission": {"tasks": [{"kind": "noop", "urls": [f"https://site.test/{number}"]}]}}
         assert (await stage.operator.post("/v1/schedules/hourly/parts", part)).status == 200
     job = (await stage.operator.post("/v1/schedules/hourly/run")).data["job"]
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TEST_TIMEOUT_S):
         while (await stage.operator.get(f"/v1/jobs/{job}")).data["total"] < 3:
             pass
 
 
-async def test_secrets_of_requests_are_shown_to_nobody(stage: Stage) -> None:
+async def test_secrets_of_requests_are_shown_to_nobody(stage: ApiHarness) -> None:
     submission = {"tasks": [PAGE], "request": {"headers": {"Authorization": "s3cret"}}}
     added = await stage.operator.post("/v1/schedules", {**HOURLY, "submission": submission})
     assert added.status == 200
@@ -108,13 +108,13 @@ async def test_secrets_of_requests_are_shown_to_nobody(stage: Stage) -> None:
 
 @pytest.mark.parametrize("spec", [{}, {"_request": "of another job"}, {"_request": 5}])
 @pytest.mark.parametrize("more", [{"request": {"headers": {"Accept-Language": "de"}}}, {}])
-async def test_a_run_starts_whatever_its_requests_carry(stage: Stage, more: dict[str, Any], spec: Any) -> None:
+async def test_a_run_starts_whatever_its_requests_carry(stage: ApiHarness, more: dict[str, Any], spec: Any) -> None:
     urls = ["https://site.test/"]
     for kind, crawl in (("noop", {}), ("crawl-page", {"crawl": {"start": urls}})):
         submission = {"tasks": [{"kind": kind, "urls": urls, "spec": spec}], **more, **crawl}
         added = await stage.operator.post("/v1/schedules", {**HOURLY, "name": kind, "submission": submission})
         assert added.status == 200, added.body
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TEST_TIMEOUT_S):
             assert "job" in (await stage.operator.post(f"/v1/schedules/{kind}/run")).data
 
 

@@ -12,27 +12,27 @@ from typing import Any
 
 import pytest
 
-from rendezvous.stored_rows import Place, read_rows, write_rows
+from rendezvous.stored_rows import RowCursor, read_rows, write_rows
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
-from tests.patience import PATIENCE_S
-from tests.rendezvous.api_harness import Stage, Worker, door
+from tests.patience import TEST_TIMEOUT_S
+from tests.rendezvous.api_harness import ApiHarness, Worker, running_api
 
 
-async def found(stage: Stage, worker: Worker, *rows: dict[str, Any], is_lost: bool = False) -> None:
+async def found(stage: ApiHarness, worker: Worker, *rows: dict[str, Any], is_lost: bool = False) -> None:
     """The worker does its next task: the page had these rows; what it stored may be lost later on."""
-    (grant,) = (await worker.take(want=1))["grants"]
+    (grant,) = (await worker.poll(want=1))["grants"]
     body = b"".join(json.dumps(row).encode() + b"\n" for row in rows)
     records = ContentRef(cid=raw_cid(body), size_bytes=len(body))
-    await stage.door.store.put(records.cid, body)
+    await stage.server.store.put(records.cid, body)
     outcome = UrlOutcome(url=grant["task"]["urls"][0], status=200, records=records, record_count=len(rows))
-    (ended,) = (await worker.take(done=[worker.done(grant, outcomes=(outcome,))]))["outcomes"]
+    (ended,) = (await worker.poll(done=[worker.done(grant, outcomes=(outcome,))]))["outcomes"]
     assert ended["status"] == "completed"
     if is_lost:
-        await stage.door.store.delete(records.cid)
+        await stage.server.store.delete(records.cid)
 
 
-async def a_job(stage: Stage, *pages: int, lost: int | None = None) -> str:
+async def a_job(stage: ApiHarness, *pages: int, lost: int | None = None) -> str:
     """A job whose pages had so many rows; those of one are lost."""
     alice, worker = await stage.requester("alice"), await stage.worker("bob")
     tasks = [{"kind": "noop", "urls": [f"http://h{number}.example/"]} for number in range(len(pages) + 1)]
@@ -44,12 +44,12 @@ async def a_job(stage: Stage, *pages: int, lost: int | None = None) -> str:
 
 
 async def test_pages_give_each_row_once_while_the_job_runs(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         job = await a_job(stage, 2, 0, 5, 1)
         names: list[str] = []
-        at: Place | None = None
+        at: RowCursor | None = None
         while True:
-            page = await read_rows(stage.door.ledger, stage.door.store, job, at=at, limit=3)
+            page = await read_rows(stage.server.ledger, stage.server.store, job, at=at, limit=3)
             assert len(page.rows) <= 3
             names += [row["name"] for row in page.rows]
             at = page.next
@@ -60,9 +60,9 @@ async def test_pages_give_each_row_once_while_the_job_runs(tmp_path: Path) -> No
 
 
 async def test_a_result_that_is_lost_is_named_beside_the_others(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         job = await a_job(stage, 1, 1, 1, lost=1)
-        page = await read_rows(stage.door.ledger, stage.door.store, job, at=None, limit=10)
+        page = await read_rows(stage.server.ledger, stage.server.store, job, at=None, limit=10)
 
     assert len(page.rows) == 2
     (problem,) = page.problems
@@ -76,9 +76,9 @@ async def test_all_rows_go_into_a_file(shape: str, tmp_path: Path) -> None:
     async def send(piece: bytes) -> None:
         pieces.append(piece)
 
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         job = await a_job(stage, 2, 3)
-        await write_rows(stage.door.ledger, stage.door.store, job, shape=shape, send=send)
+        await write_rows(stage.server.ledger, stage.server.store, job, shape=shape, send=send)
 
     file = b"".join(pieces)
     if shape == "csv":
@@ -97,10 +97,12 @@ async def test_a_root_that_stops_waits_for_no_slow_reader(tmp_path: Path) -> Non
         is_sending.set()
         await asyncio.Event().wait()
 
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         job = await a_job(stage, 2)
-        writing = asyncio.create_task(write_rows(stage.door.ledger, stage.door.store, job, shape="jsonl", send=send))
-        async with asyncio.timeout(PATIENCE_S):
+        writing = asyncio.create_task(
+            write_rows(stage.server.ledger, stage.server.store, job, shape="jsonl", send=send)
+        )
+        async with asyncio.timeout(TEST_TIMEOUT_S):
             await is_sending.wait()
             writing.cancel()
             while any(thread.name.startswith("download") for thread in threading.enumerate()):  # noqa: ASYNC110
@@ -113,7 +115,7 @@ async def test_a_reader_who_leaves_ends_the_writing(tmp_path: Path) -> None:
     async def send(_piece: bytes) -> None:
         raise ConnectionResetError("gone")
 
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         job = await a_job(stage, 2)
         with pytest.raises(ConnectionResetError):
-            await write_rows(stage.door.ledger, stage.door.store, job, shape="jsonl", send=send)
+            await write_rows(stage.server.ledger, stage.server.store, job, shape="jsonl", send=send)

@@ -11,7 +11,7 @@ import aiohttp
 from aiohttp.test_utils import TestServer
 
 from rendezvous.ledger.models.ops import Cancel, DoneItem, FailedItem, Submit, TakeTurn
-from rendezvous.root import open_door
+from rendezvous.root import open_root
 from rendezvous.settings import RootSettings
 from tests.rendezvous.ledger_harness import ALICE, CID, NOOP, new_task
 
@@ -19,8 +19,8 @@ from tests.rendezvous.ledger_harness import ALICE, CID, NOOP, new_task
 async def live(data: Path) -> None:
     """A root, and what tasks go through in it: done, failed, called off, looked at."""
     settings = RootSettings(data=data, p2p=False, host_rate=0)
-    async with open_door(settings, stop=asyncio.Event()) as opened:
-        ledger = opened.door.ledger
+    async with open_root(settings, stop=asyncio.Event()) as opened:
+        ledger = opened.server.ledger
         tasks = tuple(new_task(max_attempts=1) for _ in range(3))
         await ledger.call(Submit(owner="owner", job="job", job_named=False, name=None, tasks=tasks))
         turn = await ledger.call(TakeTurn(worker=ALICE, boot="boot", facts=NOOP, want=2, partial=True))

@@ -155,19 +155,19 @@ def _first_run(seed: int) -> FieldCounts:
     return counts
 
 
-def watch(seed: int, *, earlier: bool, breaks: str | None = None) -> int | None:
+def pages_until_warning(seed: int, *, has_baseline: bool, breaks: str | None = None) -> int | None:
     """Crawl a site and apply the field guard's rules.
 
     Args:
         seed: determines the site.
-        earlier: a previous run is available as a baseline.
+        has_baseline: a previous run is available as a baseline.
         breaks: a field that disappears after the first third of the products.
 
     Returns:
         The number of pages between the break (or the start) and the first warning, or None if there was no warning.
     """
-    baseline = _first_run(seed) if earlier else None
-    site, counts = FieldSite(seed, run=int(earlier)), FieldCounts()
+    baseline = _first_run(seed) if has_baseline else None
+    site, counts = FieldSite(seed, run=int(has_baseline)), FieldCounts()
     products = broken = 0
     for number, page in enumerate(site.crawl(), start=1):
         products += page.is_product
@@ -178,7 +178,7 @@ def watch(seed: int, *, earlier: bool, breaks: str | None = None) -> int | None:
         if number % PAGES_PER_CHECK:
             continue
         for name, kind, drop in counts.drops(baseline, list(counts.series)):
-            if baseline is not None and baseline.knows(name, kind):
+            if baseline is not None and baseline.has_series(name, kind):
                 if drop.is_sure:
                     return broken if breaks else number
             elif counts.wants_recheck(name):  # simulate a recheck, which confirms only a real break

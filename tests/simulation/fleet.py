@@ -18,17 +18,17 @@ import structlog
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent, Submit
 from rendezvous.ledger.settings import LedgerSettings
-from swarm.model import Move, TaskId
+from swarm.model import TaskId, Transition
 from swarm.wire import Announcement, Hello
 from tests.rendezvous.ledger_harness import START, World, new_task
-from tests.simulation.invariants import Pace, Watch
-from tests.simulation.network import Network, Weather
+from tests.simulation.invariants import InvariantChecker, RateLimitModel
+from tests.simulation.network import Network, NetworkConditions
 from tests.simulation.root import Root
-from tests.simulation.sites import Site, Sites
+from tests.simulation.sites import SimulatedSite, Sites
 from tests.simulation.time import Timeline
 from tests.simulation.worker import Worker
 
-__all__ = ["FOREVER_S", "Diary", "Fleet", "open_fleet"]
+__all__ = ["FOREVER_S", "Fleet", "Recorder", "open_fleet"]
 
 #: Tasks per submission.
 CHUNK: Final = 1_000
@@ -38,28 +38,28 @@ FOREVER_S: Final = 10 * 365 * 86_400.0
 DELAY_S: Final = 0.02
 
 
-class Diary(Watch):
+class Recorder(InvariantChecker):
     """An invariant checker that also records when each task was submitted, first granted and completed."""
 
-    def __init__(self, paces: dict[str, Pace]) -> None:
-        super().__init__(paces)
+    def __init__(self, rate_limits: dict[str, RateLimitModel]) -> None:
+        super().__init__(rate_limits)
         self.submitted_at: Final[dict[TaskId, float]] = {}
         self.granted_at: Final[dict[TaskId, float]] = {}
         self.completed_at: Final[dict[TaskId, float]] = {}
         self.host_of: Final[dict[TaskId, str]] = {}
 
-    def take(self, events: list[LedgerEvent]) -> None:
+    def check_events(self, events: list[LedgerEvent]) -> None:
         for event in events:
             if event.id > self.last_event:
                 at = event.at - START
-                if event.move is Move.SUBMIT:
+                if event.move is Transition.SUBMIT:
                     self.submitted_at[event.task] = at
                     self.host_of[event.task] = event.host
-                elif event.move is Move.GRANT:
+                elif event.move is Transition.GRANT:
                     self.granted_at.setdefault(event.task, at)
-                elif event.move is Move.COMPLETE:
+                elif event.move is Transition.COMPLETE:
                     self.completed_at[event.task] = at
-        super().take(events)
+        super().check_events(events)
 
 
 class Fleet:
@@ -79,7 +79,7 @@ class Fleet:
     def __init__(
         self,
         database: Path,
-        sites: Sequence[Site],
+        sites: Sequence[SimulatedSite],
         settings: LedgerSettings,
         *,
         workers: int,
@@ -91,10 +91,10 @@ class Fleet:
         rng = random.Random(seed)
         self.rng: Final = rng
         self.timeline: Final = Timeline()
-        self._network: Final = Network(self.timeline, rng, Weather(delay_s=DELAY_S))
+        self._network: Final = Network(self.timeline, rng, NetworkConditions(delay_s=DELAY_S))
         self.sites: Final = Sites(self.timeline, rng, list(sites))
         limits = {"rate_per_s": settings.host_rate_per_s, "burst": settings.host_burst}
-        self.diary: Final = Diary({site.name: Pace(**limits) for site in sites})
+        self.recorder: Final = Recorder({site.name: RateLimitModel(**limits) for site in sites})
         self.world: Final = World(database, settings)
         self.workers: Final[dict[WorkerRef, Worker]] = {}
         self.root: Final = Root(
@@ -102,7 +102,7 @@ class Fleet:
             self.timeline,
             rng,
             wall=lambda: START + self.timeline.now,
-            watch=self.diary,
+            checker=self.recorder,
             gossip=self._gossip,
             session=lambda _root, ref: self.workers[ref].session,
         )
@@ -121,7 +121,7 @@ class Fleet:
             timeline=self.timeline,
             network=self._network,
             sites=self.sites,
-            watch=self.diary,
+            checker=self.recorder,
             roots=(self.root,),
             rng=self.rng,
             counts=Counter(),
@@ -132,7 +132,7 @@ class Fleet:
 
     def _gossip(self, announcement: Announcement) -> None:
         for worker in self.workers.values():
-            self._network.carry(worker.name, lambda worker=worker: worker.hear(announcement))
+            self._network.send(worker.name, lambda worker=worker: worker.on_announcement(announcement))
 
     @property
     def now(self) -> float:
@@ -142,7 +142,7 @@ class Fleet:
     @property
     def completed(self) -> int:
         """The number of completed tasks."""
-        return self.diary.moves[Move.COMPLETE.value]
+        return self.recorder.transitions[Transition.COMPLETE.value]
 
     def run(self, seconds: float) -> None:
         """Advance virtual time."""
@@ -157,18 +157,20 @@ class Fleet:
                 for host in hosts[first : first + CHUNK]
             )
             self._jobs += 1
-            self.root.do(Submit(owner="owner", job=f"job-{self._jobs}", job_named=False, name=None, tasks=tasks))
+            self.root.apply(Submit(owner="owner", job=f"job-{self._jobs}", job_named=False, name=None, tasks=tasks))
             submitted += [prepared.id for prepared in tasks]
         return submitted
 
     def waits_s(self, tasks: Sequence[TaskId]) -> list[float]:
         """Return the sorted delays between submission and first grant, omitting tasks that were never granted."""
-        granted = self.diary.granted_at
-        return sorted(granted[task] - self.diary.submitted_at[task] for task in tasks if task in granted)
+        granted = self.recorder.granted_at
+        return sorted(granted[task] - self.recorder.submitted_at[task] for task in tasks if task in granted)
 
 
 @contextmanager
-def open_fleet(database: Path, sites: Sequence[Site], settings: LedgerSettings, **options: Any) -> Iterator[Fleet]:
+def open_fleet(
+    database: Path, sites: Sequence[SimulatedSite], settings: LedgerSettings, **options: Any
+) -> Iterator[Fleet]:
     """Yield a fleet whose workers have joined. Its logs are suppressed, and its ledger is closed on exit."""
     with structlog.testing.capture_logs():
         fleet = Fleet(database, sites, settings, **options)

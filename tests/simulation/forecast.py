@@ -13,7 +13,7 @@ import attrs
 
 from rendezvous.ledger.settings import LedgerSettings
 from tests.simulation.fleet import FOREVER_S, Fleet, open_fleet
-from tests.simulation.sites import Site
+from tests.simulation.sites import SimulatedSite
 
 __all__ = ["Forecast", "Job"]
 
@@ -50,18 +50,18 @@ class Outcome:
         simulated: the number of pages simulated.
         rate_per_s: the throughput in the middle half.
         done_s: the estimated duration of the whole job.
-        asks: claims per task.
-        turns: polls per task.
-        paced_rate_per_s: the maximum throughput that the rate limits allow, or None if unlimited.
+        claims: claims per task.
+        polls: polls per task.
+        hosts_rate_per_s: the maximum throughput that the rate limits allow, or None if unlimited.
         slots_rate_per_s: the maximum throughput that the slots allow.
     """
 
     simulated: int
     rate_per_s: float
     done_s: float
-    asks: float
-    turns: float
-    paced_rate_per_s: float | None
+    claims: float
+    polls: float
+    hosts_rate_per_s: float | None
     slots_rate_per_s: float
 
 
@@ -76,7 +76,7 @@ class Forecast:
     def run(self) -> Outcome:
         job = self._job
         rate = 1 / job.every_s if job.every_s else 0.0
-        sites = [Site(name=f"site-{number}.test", latency_s=job.latency_s) for number in range(job.hosts)]
+        sites = [SimulatedSite(name=f"site-{number}.test", latency_s=job.latency_s) for number in range(job.hosts)]
         settings = LedgerSettings(host_rate_per_s=rate, host_burst=5.0)
         options = {"workers": job.workers, "slots": job.slots, "seed": self._seed}
         with open_fleet(self._database, sites, settings, **options) as fleet:
@@ -96,8 +96,8 @@ class Forecast:
             simulated=simulated,
             rate_per_s=rate,
             done_s=finish_times[-1] - started_at + (job.pages - simulated) / rate,
-            asks=fleet.root.counts["claims"] / simulated,
-            turns=fleet.root.counts["polls"] / simulated,
-            paced_rate_per_s=job.hosts / job.every_s if job.every_s else None,
+            claims=fleet.root.counts["claims"] / simulated,
+            polls=fleet.root.counts["polls"] / simulated,
+            hosts_rate_per_s=job.hosts / job.every_s if job.every_s else None,
             slots_rate_per_s=job.workers * job.slots / job.latency_s,
         )

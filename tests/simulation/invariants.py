@@ -1,7 +1,7 @@
 """Invariants of a simulated swarm, checked against ledger events and site requests.
 
-``Watch`` checks each event as it is committed, so that a violation is reported when it happens. ``check_books`` checks
-the whole ledger at the end.
+``InvariantChecker`` checks each event as it is committed, so that a violation is reported when it happens.
+``check_ledger`` checks the whole ledger at the end.
 """
 
 from __future__ import annotations
@@ -13,24 +13,24 @@ import attrs
 
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent, Submit, SubmitResult
-from rendezvous.policy.affinity import SESSION_KEPT_S
-from swarm.model import TERMINAL, Actor, Cid, Move, Status, TaskId
-from swarm.protocol.poll import Turn, TurnAnswer
+from rendezvous.policy.affinity import SESSION_IDLE_S
+from swarm.model import TERMINAL, Actor, Cid, Status, TaskId, Transition
+from swarm.protocol.poll import PollRequest, PollResponse
 from swarm.wire import Requires
 from tests.rendezvous.ledger_harness import World, check_consistency
 
-__all__ = ["Broken", "Pace", "Watch", "check_books"]
+__all__ = ["InvariantChecker", "InvariantError", "RateLimitModel", "check_ledger"]
 
 #: The tolerance for floating-point errors in times and token counts.
 ROUNDING: Final = 1e-6
 
 
-class Broken(AssertionError):
+class InvariantError(AssertionError):
     """An invariant was violated."""
 
 
 @attrs.define(kw_only=True)
-class Pace:
+class RateLimitModel:
     """An independent model of a host's token bucket. ``delay_s`` is its crawl delay, if any."""
 
     rate_per_s: float
@@ -67,7 +67,7 @@ class Pace:
         """Allow both the old and the new limit while it is unknown which one applies."""
         self.rate_per_s, self.burst = max(self.rate_per_s, rate_per_s), max(self.burst, burst)
 
-    def repace(self, *, rate_per_s: float, burst: float, at: float) -> None:
+    def set_limit(self, *, rate_per_s: float, burst: float, at: float) -> None:
         """Switch to a new limit."""
         self._refill(at)
         self.rate_per_s, self.burst, self.tokens = rate_per_s, burst, min(self.tokens, burst)
@@ -89,19 +89,19 @@ class _TaskState:
     withdrawn: set[int] = attrs.field(factory=set)
 
 
-class Watch:
+class InvariantChecker:
     """A checker for committed events.
 
     Args:
-        paces: the rate limit of each host.
-        whole: the swarm-wide rate limit, if any.
+        rate_limits: the rate limit of each host.
+        swarm_limit: the swarm-wide rate limit, if any.
     """
 
-    def __init__(self, paces: dict[str, Pace], *, whole: Pace | None = None) -> None:
-        self.paces = paces
-        self._swarm_limit: Final = whole or Pace(rate_per_s=0.0, burst=0.0)
+    def __init__(self, rate_limits: dict[str, RateLimitModel], *, swarm_limit: RateLimitModel | None = None) -> None:
+        self.rate_limits = rate_limits
+        self._swarm_limit: Final = swarm_limit or RateLimitModel(rate_per_s=0.0, burst=0.0)
         self.tasks: Final[dict[TaskId, _TaskState]] = {}
-        self.moves: Final[Counter[str]] = Counter()
+        self.transitions: Final[Counter[str]] = Counter()
         self.last_event = 0
         self._last_fence = 0
         #: The results reported for each lease.
@@ -112,7 +112,7 @@ class Watch:
         self.quarantined: Final[dict[tuple[WorkerRef, str], float]] = {}
         #: Pinned versions, hosts with anti-affinity, and each worker's versions and network.
         self.pinned: Final[dict[str, str]] = {}
-        self.apart: Final[set[str]] = set()
+        self.anti_affinity: Final[set[str]] = set()
         self.versions: Final[dict[WorkerRef, dict[str, str]]] = {}
         self.networks: Final[dict[WorkerRef, str]] = {}
         #: The last worker to use each profile and session. Sessions also have the time of that use.
@@ -127,13 +127,13 @@ class Watch:
     def is_done(self) -> bool:
         return not self._unfinished
 
-    def take(self, events: list[LedgerEvent]) -> None:
+    def check_events(self, events: list[LedgerEvent]) -> None:
         """Check newly committed events."""
         for event in events:
             if event.id <= self.last_event:
                 continue
             self.last_event = event.id
-            self.moves[event.move.value] += 1
+            self.transitions[event.move.value] += 1
             self._check_event(event)
 
     def _check_event(self, event: LedgerEvent) -> None:
@@ -141,56 +141,58 @@ class Watch:
         if state is None:
             state = self.tasks[event.task] = _TaskState(status=event.to, requires=event.requires)
         elif event.source is not state.status:
-            raise Broken(f"{event.task} went {event.source} → {event.to}, but its status was {state.status}")
+            raise InvariantError(f"{event.task} went {event.source} → {event.to}, but its status was {state.status}")
         if event.source is Status.ACTIVE and event.to is not Status.ACTIVE:
-            self.paces[event.host].end(event.task, event.at)
-            if event.by is Actor.OPERATOR or event.move in (Move.QUARANTINE, Move.CANCEL):
+            self.rate_limits[event.host].end(event.task, event.at)
+            if event.by is Actor.OPERATOR or event.move in (Transition.QUARANTINE, Transition.CANCEL):
                 state.withdrawn.add(state.fence)
-        if event.move is Move.GRANT:
+        if event.move is Transition.GRANT:
             self._check_grant(event, state)
         state.status = event.to
         if event.to in TERMINAL:
             self._unfinished.pop(event.task, None)
         else:
             self._unfinished[event.task] = None
-        if event.move is Move.COMPLETE:
+        if event.move is Transition.COMPLETE:
             state.completions += 1
             if state.completions > 1:
-                raise Broken(f"{event.task} was completed twice")
+                raise InvariantError(f"{event.task} was completed twice")
             if event.worker != state.worker or event.fence != state.fence:
-                raise Broken(f"{event.task} was completed by {event.worker}, fence {event.fence}: not its assignee")
+                raise InvariantError(
+                    f"{event.task} was completed by {event.worker}, fence {event.fence}: not its assignee"
+                )
 
     def _check_grant(self, event: LedgerEvent, state: _TaskState) -> None:
         assert event.worker is not None
         assert event.fence is not None
         if event.fence <= self._last_fence:
-            raise Broken(f"fence {event.fence} of {event.task} comes after {self._last_fence}")
+            raise InvariantError(f"fence {event.fence} of {event.task} comes after {self._last_fence}")
         self._last_fence = event.fence
         state.fence, state.worker = event.fence, event.worker
         self._check_contexts(event, state)
         self._check_worker(event)
-        error = self.paces[event.host].grant(event.task, event.fence, event.at)
+        error = self.rate_limits[event.host].grant(event.task, event.fence, event.at)
         if error is not None:
-            raise Broken(f"{event.host}: {error}")
+            raise InvariantError(f"{event.host}: {error}")
         error = self._swarm_limit.grant(event.task, event.fence, event.at)
         if error is not None:
-            raise Broken(f"the whole swarm: {error}")
+            raise InvariantError(f"the whole swarm: {error}")
         for pause in (("swarm", ""), ("host", event.host), ("job", event.job)):
             if pause in self.paused:
-                raise Broken(f"{event.task} was granted while {' '.join(pause)} was paused")
+                raise InvariantError(f"{event.task} was granted while {' '.join(pause)} was paused")
         if self.quarantined.get((event.worker, event.host), 0.0) > event.at:
-            raise Broken(f"{event.task} was granted to {event.worker}, which is quarantined on {event.host}")
+            raise InvariantError(f"{event.task} was granted to {event.worker}, which is quarantined on {event.host}")
 
     def _check_contexts(self, event: LedgerEvent, state: _TaskState) -> None:
         """Check that a profile never changes workers, and that a session does so only after being idle."""
         assert event.worker is not None
         profile, session = state.requires.profile, state.requires.session
         if profile is not None and self._profiles.setdefault(profile, event.worker) != event.worker:
-            raise Broken(f"{profile} went from {self._profiles[profile]} to {event.worker}")
+            raise InvariantError(f"{profile} went from {self._profiles[profile]} to {event.worker}")
         if session is not None:
             previous, at = self._sessions.get(session, (event.worker, event.at))
-            if previous != event.worker and event.at < at + SESSION_KEPT_S - ROUNDING:
-                raise Broken(f"{session} went from {previous} to {event.worker} after {event.at - at:.0f} s")
+            if previous != event.worker and event.at < at + SESSION_IDLE_S - ROUNDING:
+                raise InvariantError(f"{session} went from {previous} to {event.worker} after {event.at - at:.0f} s")
             self._sessions[session] = (event.worker, event.at)
 
     def _check_worker(self, event: LedgerEvent) -> None:
@@ -198,14 +200,14 @@ class Watch:
         assert event.worker is not None
         pinned = self.pinned.get(event.kind)
         if pinned is not None and self.versions[event.worker].get(event.kind) != pinned:
-            raise Broken(f"{event.task} was granted to {event.worker}, which doesn't run {event.kind} {pinned}")
-        if event.host not in self.apart:
+            raise InvariantError(f"{event.task} was granted to {event.worker}, which doesn't run {event.kind} {pinned}")
+        if event.host not in self.anti_affinity:
             return
         network = self.networks.get(event.worker)
-        for other in self.paces[event.host].held:
+        for other in self.rate_limits[event.host].held:
             holder = self.tasks[other].worker
             if holder != event.worker and holder is not None and self.networks.get(holder) == network:
-                raise Broken(
+                raise InvariantError(
                     f"{event.task} was granted to {event.worker} while {holder} in the same network holds {other}"
                 )
 
@@ -213,15 +215,15 @@ class Watch:
         """Check that every task in a submission's response exists."""
         missing = [task for task, _ in result.tasks if task not in self.tasks]
         if missing or len(result.tasks) != len(submission.tasks):
-            raise Broken(f"{len(missing)} of {len(submission.tasks)} submitted tasks are missing: {missing}")
+            raise InvariantError(f"{len(missing)} of {len(submission.tasks)} submitted tasks are missing: {missing}")
 
-    def check_outcomes(self, worker: WorkerRef, turn: Turn, response: TurnAnswer) -> None:
+    def check_outcomes(self, worker: WorkerRef, poll: PollRequest, response: PollResponse) -> None:
         """Check that each accepted completion came from the holder of the task's latest lease.
 
         The accepted result may also be reported under an older lease, because a worker reuses a cached result for a new
         lease.
         """
-        for done in turn.done:
+        for done in poll.done:
             self._reported.setdefault((done.task, done.fence), set()).add(done.cid)
         for outcome in response.outcomes:
             state = self.tasks.get(outcome.task)
@@ -231,7 +233,7 @@ class Watch:
                 continue
             accepted = self._reported.get((outcome.task, state.fence), set())
             if state.worker != worker or not accepted & self._reported.get((outcome.task, outcome.fence), set()):
-                raise Broken(
+                raise InvariantError(
                     f"{worker} completed {outcome.task} with fence {outcome.fence}, but {state.worker} "
                     f"holds it with fence {state.fence}"
                 )
@@ -245,10 +247,12 @@ class Watch:
             return
         if fence in state.withdrawn:
             return
-        raise Broken(f"{worker} fetched {task} with fence {fence} after {state.worker} was granted fence {state.fence}")
+        raise InvariantError(
+            f"{worker} fetched {task} with fence {fence} after {state.worker} was granted fence {state.fence}"
+        )
 
 
-def check_books(world: World, watch: Watch) -> None:
+def check_ledger(world: World, watch: InvariantChecker) -> None:
     """Check the ledger's counters, queues, histories and leases, and that no dedupe key completed twice."""
     check_consistency(world)
     with world.reading.connect() as connection:
@@ -260,6 +264,6 @@ def check_books(world: World, watch: Watch) -> None:
     stored: dict[TaskId, str] = dict(tuple(row) for row in rows)
     for task, state in watch.tasks.items():
         if stored.get(task) != state.status.value:
-            raise Broken(f"{task} is {stored.get(task)} in the ledger, but its events say {state.status.value}")
+            raise InvariantError(f"{task} is {stored.get(task)} in the ledger, but its events say {state.status.value}")
     if duplicates:
-        raise Broken(f"{len(duplicates)} dedupe keys were completed more than once")
+        raise InvariantError(f"{len(duplicates)} dedupe keys were completed more than once")

@@ -15,11 +15,11 @@ from typing import Any
 import attrs
 import msgspec
 
-from rendezvous.api.dispatch.spot_checks import beside_others, difference_of, strange
+from rendezvous.api.dispatch.spot_checks import cross_check, describe_difference, find_unexpected_values
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, TakeTurn
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.spot_checks import share_checked, share_fetched
+from rendezvous.policy.spot_checks import check_rate, refetch_rate
 from swarm.extract.mentions import mentions
 from tests.rendezvous.ledger_harness import CID, NOOP, World, new_task
 
@@ -37,14 +37,14 @@ class WorkerStats:
         lies: the tasks whose results it fabricated.
         paid: the number of accepted results.
         paid_lies: the number of accepted results that were fabricated.
-        out_after: the number of tasks after which it got no more work, or None if it still does.
+        banned_after: the number of tasks after which it got no more work, or None if it still does.
     """
 
     tasks: int = 0
     lies: set[str] = attrs.field(factory=set)
     paid: int = 0
     paid_lies: int = 0
-    out_after: int | None = None
+    banned_after: int | None = None
 
 
 @attrs.frozen(kw_only=True)
@@ -90,10 +90,10 @@ class Swarm:
         others = {ref.address for ref in refs}
         world.submit(*(new_task(max_attempts=20) for _ in range(len(refs) * self.tasks)), acceptance="spot-check")
         for ref in refs:
-            world.do(TakeTurn(worker=ref, boot="boot", facts=NOOP))
+            world.apply(TakeTurn(worker=ref, boot="boot", facts=NOOP))
         for _ in range(self.tasks):
             for number, (ref, record) in enumerate(zip(refs, records, strict=True)):
-                if record.out_after is None:
+                if record.banned_after is None:
                     lies = self.lies if number < self.liars else 0.0
                     misread = self.misread if number == self.liars else 0.0
                     self._run_task(world, ref, record, rng, lies=lies, misread=misread, others=others)
@@ -111,9 +111,9 @@ class Swarm:
     ) -> None:
         world.now += 1.0
         poll: dict[str, Any] = {"worker": ref, "boot": "boot", "facts": NOOP}
-        granted = world.do(TakeTurn(**poll, want=1)).granted
+        granted = world.apply(TakeTurn(**poll, want=1)).granted
         if not granted:
-            record.out_after = record.tasks
+            record.banned_after = record.tasks
             return
         (grant,) = granted
         changed = rng.random() if rng.random() < self.changes else 0
@@ -123,18 +123,18 @@ class Swarm:
         if rng.random() < misread:
             rows = [{**page[0], "price": page[0]["stock"]}]
         item = DoneItem(task=grant.task.id, fence=grant.fence, cid=CID, size_bytes=1)
-        streak, checks = world.reader.to_check(ref, [item.task])
+        streak, checks = world.reader.spot_check_tasks(ref, [item.task])
         task, chance = checks[item.task], rng.random()
-        if task.earlier or chance < share_checked(streak):
-            difference = difference_of(rows, rows if self.pages else page)
+        if task.previous or chance < check_rate(streak):
+            difference = describe_difference(rows, rows if self.pages else page)
             if difference:
-                may_be_misread = mentions(" ".join(page[0].values()), strange(rows, page))
+                may_be_misread = mentions(" ".join(page[0].values()), find_unexpected_values(rows, page))
                 item = msgspec.structs.replace(item, refuted=difference, may_be_misread=may_be_misread)
             else:
                 item = msgspec.structs.replace(item, is_right=True)
-                is_first = not task.earlier and chance < share_fetched(streak)
-                item = beside_others(item, task, rows, worker=ref.address, others=others, is_first=is_first)
-        world.do(TakeTurn(**poll, done=(item,)))
+                is_first = not task.previous and chance < refetch_rate(streak)
+                item = cross_check(item, task, rows, worker=ref.address, others=others, is_first=is_first)
+        world.apply(TakeTurn(**poll, done=(item,)))
         record.tasks += 1
         if is_lie:
             record.lies.add(item.task)

@@ -10,11 +10,11 @@ import attrs
 
 from tests.simulation.time import Timeline
 
-__all__ = ["Network", "Weather"]
+__all__ = ["Network", "NetworkConditions"]
 
 
 @attrs.frozen(kw_only=True)
-class Weather:
+class NetworkConditions:
     """The quality of the network.
 
     Args:
@@ -28,28 +28,28 @@ class Weather:
     delay_s: float = 0.002
 
 
-RELIABLE: Final = Weather()
+RELIABLE: Final = NetworkConditions()
 
 
 class Network:
     """The network between the roots and the workers."""
 
-    def __init__(self, timeline: Timeline, rng: random.Random, weather: Weather) -> None:
+    def __init__(self, timeline: Timeline, rng: random.Random, conditions: NetworkConditions) -> None:
         self._timeline = timeline
         self._rng = rng
-        self.weather = weather
+        self.conditions = conditions
         #: The workers that are currently partitioned from the network.
-        self.cut_off: Final[set[str]] = set()
+        self.partitioned: Final[set[str]] = set()
 
     def heal(self) -> None:
         """Deliver all messages from now on."""
-        self.weather = RELIABLE
-        self.cut_off.clear()
+        self.conditions = RELIABLE
+        self.partitioned.clear()
 
-    def carry(self, worker: str, deliver: Callable[[], None]) -> None:
+    def send(self, worker: str, deliver: Callable[[], None]) -> None:
         """Send one message to or from a worker."""
-        rng, weather = self._rng, self.weather
-        if worker in self.cut_off or rng.random() < weather.loss:
+        rng, conditions = self._rng, self.conditions
+        if worker in self.partitioned or rng.random() < conditions.loss:
             return
-        for _ in range(2 if rng.random() < weather.repeat else 1):
-            self._timeline.after(rng.expovariate(1 / weather.delay_s), deliver)
+        for _ in range(2 if rng.random() < conditions.repeat else 1):
+            self._timeline.after(rng.expovariate(1 / conditions.delay_s), deliver)

@@ -18,7 +18,7 @@ import attrs
 from rendezvous.announce import Announcer
 from rendezvous.api.dispatch.event_buffer import EventStream
 from rendezvous.api.dispatch.notify import Notifier
-from rendezvous.api.dispatch.poll import Turns
+from rendezvous.api.dispatch.poll import PollHandler
 from rendezvous.api.dispatch.spot_checks import SpotChecks
 from rendezvous.api.dispatch.waker import RETRY_S, ROUND_S, Assigner, Waker
 from rendezvous.api.http.envelope import error_body, refusal_of
@@ -30,16 +30,16 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent, NoteElsewhere, Op, Probe, Rearm, SeeWorkers, Sweep
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.state.live_workers import LIVE_S
-from rendezvous.wiring import SAVE_S, fits
+from rendezvous.wiring import SAVE_INTERVAL_S, fits
 from swarm.errors import LedgerUnavailable, SwarmError
 from swarm.model import Address, Refusal
-from swarm.protocol.poll import Turn, TurnAnswer, TurnRefused
+from swarm.protocol.poll import PollRejected, PollRequest, PollResponse
 from swarm.wire import Announcement, decode
 from tests.rendezvous.ledger_harness import World
-from tests.simulation.invariants import Watch
+from tests.simulation.invariants import InvariantChecker
 from tests.simulation.time import Timeline
 
-__all__ = ["Asked", "Killed", "Root", "Together"]
+__all__ = ["Cluster", "IncomingPoll", "Killed", "Root"]
 
 NETWORK: Final = "simulated"
 #: The prefix of each root's peer ID. The root's index is appended.
@@ -89,18 +89,18 @@ class _Ledger:
 
 
 @attrs.frozen(kw_only=True)
-class Asked:
+class IncomingPoll:
     """A received poll, with its source IP address and a callback for the response."""
 
     worker: WorkerRef
     payout: Address
     address: str
-    turn: Turn
-    answer: Callable[[TurnAnswer | TurnRefused], None]
+    poll: PollRequest
+    respond: Callable[[PollResponse | PollRejected], None]
 
 
 @attrs.define
-class Together:
+class Cluster:
     """The roots that share a ledger."""
 
     roots: list[Root] = attrs.field(factory=list)
@@ -125,10 +125,10 @@ class Root:
     Args:
         world: the ledger.
         wall: returns the machine's Unix time, which may jump.
-        watch: checks every committed event.
+        checker: checks every committed event.
         gossip: broadcasts an announcement.
         session: returns a worker's session with the current process of this root, or None.
-        together: the cluster to join.
+        cluster: the cluster to join.
         assigns: the root pushes tasks (``--mode assign``).
     """
 
@@ -139,33 +139,33 @@ class Root:
         rng: random.Random,
         *,
         wall: Callable[[], float],
-        watch: Watch,
+        checker: InvariantChecker,
         gossip: Callable[[Announcement], None],
         session: Callable[[Root, WorkerRef], Any],
-        together: Together | None = None,
+        cluster: Cluster | None = None,
         assigns: bool = False,
     ) -> None:
         self.world = world
         self._timeline = timeline
         self._rng = rng
         self._wall = wall
-        self._cluster = together or Together()
+        self._cluster = cluster or Cluster()
         self.peer = f"{PEER}{len(self._cluster.roots)}"
         self._cluster.roots.append(self)
         self._mode_assign = assigns
-        self._checker = watch
+        self._checker = checker
         self._gossip = gossip
         self._session = session
         self.counts: Final[Counter[str]] = Counter()
         #: The CPU time used. This is the only value that the seed does not determine.
-        self.used_s = 0.0
+        self.cpu_s = 0.0
         #: The maximum interval between sweeps.
         self.tick_s = TICK_S
         self.is_up = False
         self.process = 0
         #: Failures to inject into upcoming commits: "kill before", "kill after", "fail before" or "fail after".
-        self.fates: Final[list[str]] = []
-        self._inbox: list[Asked] = []
+        self.commit_failures: Final[list[str]] = []
+        self._inbox: list[IncomingPoll] = []
         self._serving = False
         self._announces_at = self._wakes_at = math.inf
         self._stalled_until = 0.0
@@ -178,7 +178,7 @@ class Root:
         return self._clock()
 
     @property
-    def stands_still(self) -> bool:
+    def is_stalled(self) -> bool:
         return self._timeline.now < self._stalled_until
 
     # Process life cycle
@@ -191,7 +191,7 @@ class Root:
         self.is_up = True
         reader = self.world.reader
         self._clock = LedgerClock(
-            not_before=reader.last_moment(), wall=self._wall(), steady_s=lambda: self._timeline.now
+            not_before=reader.last_timestamp(), wall=self._wall(), steady_s=lambda: self._timeline.now
         )
         self.world.now = self.now
         core: Any = self.world.core
@@ -202,7 +202,7 @@ class Root:
         self._metrics = Metrics()
         ledger: Any = _Ledger(self)
         self._waker = self._new_waker(ledger)
-        self.poll_handler = Turns(
+        self.poll_handler = PollHandler(
             ledger=ledger,
             store=None,  # type: ignore[arg-type]  # results are inline, so the store is unused
             fleet=self.fleet,
@@ -232,7 +232,7 @@ class Root:
         self._announces_at = self._wakes_at = math.inf
         self.in_process(self._tick)()
         self._schedule_announcement()
-        self._timeline.after(SAVE_S, self.in_process(self._sync_workers))
+        self._timeline.after(SAVE_INTERVAL_S, self.in_process(self._sync_workers))
 
     def _new_waker(self, ledger: Any) -> Waker:
         if not self._mode_assign:
@@ -269,7 +269,7 @@ class Root:
         def wrapper() -> None:
             if self.process != process or not self.is_up:
                 return
-            if self.stands_still:
+            if self.is_stalled:
                 self._timeline.at(self._stalled_until, wrapper)
                 return
             started_s = time.process_time()
@@ -277,14 +277,14 @@ class Root:
                 callback()
             except Killed:
                 self.kill()
-            self.used_s += time.process_time() - started_s
+            self.cpu_s += time.process_time() - started_s
 
         return wrapper
 
     # The writer
 
     def _commit_or_fail(self, last_event: int | None) -> None:
-        failure = self.fates.pop() if self.fates else ""
+        failure = self.commit_failures.pop() if self.commit_failures else ""
         self.counts["commits"] += 1
         if failure.endswith("after") or not failure:
             self._commit(last_event)
@@ -294,34 +294,34 @@ class Root:
             self.counts["commits failed"] += 1
             raise LedgerUnavailable("the simulated disk", "injected failure")
 
-    def do(self, *ops: Op) -> list[Any]:
+    def apply(self, *ops: Op) -> list[Any]:
         """Commit a batch of operations and publish its events."""
         self.world.now = self.now
         batch = self.world.core.apply(ops, now=self.now)
         core: Any = self.world.core
-        if core._connection._pooled is None or any(isinstance(result, LedgerUnavailable) for result in batch.answers):
+        if core._connection._pooled is None or any(isinstance(result, LedgerUnavailable) for result in batch.results):
             self._catch_up()  # the batch may have committed despite the error
         if batch.events:
-            self._checker.take(batch.events)
+            self._checker.check_events(batch.events)
             self._cluster.broadcast_commit(self, batch.events[-1].id)
             self._delivery.committed(batch.events, self._handle_events)
-        for result in batch.answers:
+        for result in batch.results:
             if isinstance(result, Exception) and not isinstance(result, LedgerUnavailable):
                 raise result
-        return batch.answers
+        return batch.results
 
     def notify_of_commit(self, last: int) -> None:
         """Learn of another root's events up to ``last``, after a short delay."""
         wait_s = self._rng.expovariate(1 / NOTIFICATION_DELAY_S)
-        self._timeline.after(wait_s, self.in_process(lambda: self._delivery.elsewhere(last)))
+        self._timeline.after(wait_s, self.in_process(lambda: self._delivery.deliver_remote(last)))
 
     def _handle_events(self, events: Sequence[LedgerEvent]) -> None:
         """Handle events committed by any root."""
         if not events:
             return
         self._clock.follow(events[-1].at)
-        self._notifier.take(events)
-        self.announcer.take(events)
+        self._notifier.publish(events)
+        self.announcer.handle_events(events)
         self._schedule_announcement()
 
     def _catch_up(self) -> None:
@@ -333,7 +333,7 @@ class Root:
     def _read_missed_events(self, reader: LedgerReader) -> None:
         last = reader.last_event_id()
         if last > self._checker.last_event:
-            self._checker.take(reader.ledger_events(self._checker.last_event, last, last + 1))
+            self._checker.check_events(reader.ledger_events(self._checker.last_event, last, last + 1))
             self._cluster.broadcast_commit(self, last)
 
     # Background work
@@ -342,28 +342,28 @@ class Root:
         now, due_s = self.now, self.tick_s
         if self._cluster.is_sweeper(self):
             stalled = self._swept_at is None or now - self._swept_at > STALL_S
-            results = self.do(*((Rearm(), Sweep()) if stalled else (Sweep(),)))
+            results = self.apply(*((Rearm(), Sweep()) if stalled else (Sweep(),)))
             if not any(isinstance(result, Exception) for result in results):
                 self._swept_at = now
                 due_s = results[-1]
         else:
             self._swept_at = None
-            self.do(Probe())
+            self.apply(Probe())
         self._timeline.after(max(0.02, min(due_s, self.tick_s)), self.in_process(self._tick))
 
     def _sync_workers(self) -> None:
         """Save the state of this root's workers, and load the workers of other roots."""
         seen = self.fleet.take_unsaved()
-        if seen and isinstance(self.do(SeeWorkers(seen=seen))[0], Exception):
-            self.fleet.put_back(seen)
-        self.fleet.forget_silent()
-        self.poll_handler.forget_silent()
+        if seen and isinstance(self.apply(SeeWorkers(seen=seen))[0], Exception):
+            self.fleet.mark_unsaved(seen)
+        self.fleet.evict_silent()
+        self.poll_handler.evict_stale()
         if len(self._cluster.roots) > 1:
             now = self.now
-            elsewhere = self.fleet.note_elsewhere(self.world.reader.workers(seen_since=now - LIVE_S), now=now)
+            elsewhere = self.fleet.merge_remote(self.world.reader.workers(seen_since=now - LIVE_S), now=now)
             if elsewhere:
-                self.do(NoteElsewhere(workers=elsewhere))
-        self._timeline.after(SAVE_S, self.in_process(self._sync_workers))
+                self.apply(NoteElsewhere(workers=elsewhere))
+        self._timeline.after(SAVE_INTERVAL_S, self.in_process(self._sync_workers))
 
     def _schedule_announcement(self) -> None:
         """Schedule the announcer for its due time, so that new tasks do not wait for the next heartbeat."""
@@ -382,7 +382,7 @@ class Root:
             announcement = decode(self.announcer.message(), Announcement)
             started_s = time.process_time()
             self._gossip(announcement)
-            self.used_s -= time.process_time() - started_s  # exclude the simulated network
+            self.cpu_s -= time.process_time() - started_s  # exclude the simulated network
         self._schedule_announcement()
 
     def _schedule_round(self, wait_s: float = ROUND_S) -> None:
@@ -401,7 +401,7 @@ class Root:
         try:
             while True:
                 op = coroutine.throw(result) if isinstance(result, Exception) else coroutine.send(result)
-                (result,) = self.do(op)
+                (result,) = self.apply(op)
         except StopIteration as stop:
             next_in_s = stop.value
         except SwarmError:
@@ -413,13 +413,13 @@ class Root:
 
     # Polls
 
-    def arrive(self, asked: Asked) -> None:
+    def receive(self, asked: IncomingPoll) -> None:
         """Queue a poll to be served in the next batch."""
         if not self.is_up:
             return
         self._inbox.append(asked)
         self.counts["polls"] += 1
-        self.counts["claims"] += len(asked.turn.offers)
+        self.counts["claims"] += len(asked.poll.offers)
         if not self._serving:
             self._serving = True
             self._timeline.after(SERVICE_S, self.in_process(self._serve))
@@ -434,29 +434,31 @@ class Root:
         if later:
             self._serving = True
             self._timeline.after(SERVICE_S, self.in_process(self._serve))
-        waiting: list[tuple[Asked, Coroutine[Any, Any, TurnAnswer | Refusal], Op]] = []
+        waiting: list[tuple[IncomingPoll, Coroutine[Any, Any, PollResponse | Refusal], Op]] = []
         for asked in ready:
             self._connect(asked)
-            handler = self.poll_handler.take(asked.worker, asked.payout, asked.turn, seen_at=self.now, way="session")
+            handler = self.poll_handler.handle(
+                asked.worker, asked.payout, asked.poll, seen_at=self.now, transport="session"
+            )
             self._resume_handler(asked, handler, None, waiting)
         while waiting:
             batch, waiting = waiting, []
-            results = self.do(*(op for _, _, op in batch))
+            results = self.apply(*(op for _, _, op in batch))
             for (asked, handler, _), result in zip(batch, results, strict=True):
                 self._resume_handler(asked, handler, result, waiting)
 
-    def _connect(self, asked: Asked) -> None:
+    def _connect(self, asked: IncomingPoll) -> None:
         """Attach the polling worker's session."""
-        worker = self.fleet.known(asked.worker, asked.payout)
+        worker = self.fleet.get_or_create(asked.worker, asked.payout)
         worker.session = self._session(self, asked.worker)
-        self.fleet.comes_from(worker, asked.address)
+        self.fleet.record_network(worker, asked.address)
 
     def _resume_handler(
         self,
-        asked: Asked,
-        handler: Coroutine[Any, Any, TurnAnswer | Refusal],
+        asked: IncomingPoll,
+        handler: Coroutine[Any, Any, PollResponse | Refusal],
         result: Any,
-        waiting: list[tuple[Asked, Coroutine[Any, Any, TurnAnswer | Refusal], Op]],
+        waiting: list[tuple[IncomingPoll, Coroutine[Any, Any, PollResponse | Refusal], Op]],
     ) -> None:
         """Run a poll handler until its next ledger operation, or until it returns a response."""
         try:
@@ -470,8 +472,8 @@ class Root:
         else:
             waiting.append((asked, handler, op))
             return
-        if isinstance(response, TurnAnswer):
-            self._checker.check_outcomes(asked.worker, asked.turn, response)
+        if isinstance(response, PollResponse):
+            self._checker.check_outcomes(asked.worker, asked.poll, response)
         if isinstance(response, Refusal):
-            response = TurnRefused(n=asked.turn.n, error=error_body(response))
-        asked.answer(response)
+            response = PollRejected(n=asked.poll.n, error=error_body(response))
+        asked.respond(response)

@@ -15,24 +15,24 @@ import attrs
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.settings import LedgerSettings
-from swarm.model import Move
+from swarm.model import Transition
 from tests.simulation.fleet import open_fleet
-from tests.simulation.sites import Site
+from tests.simulation.sites import SimulatedSite
 
 __all__ = [
-    "Questions",
+    "Contention",
     "Storm",
     "Waits",
-    "count_questions",
-    "honest_work",
-    "live_storm",
-    "most_within",
+    "count_honest_completions",
+    "measure_contention",
+    "measure_tier_waits",
     "new_database",
+    "peak_within",
     "quantile",
-    "wait_in_tiers",
+    "run_storm",
 ]
 
-UNPACED: Final = LedgerSettings(host_rate_per_s=0.0)
+NO_RATE_LIMIT: Final = LedgerSettings(host_rate_per_s=0.0)
 FAILING_HOST: Final = "storm.test"
 
 
@@ -71,7 +71,7 @@ class Waits:
     bulk: int
 
 
-def wait_in_tiers(
+def measure_tier_waits(
     database: Path,
     *,
     bulk: int,
@@ -83,9 +83,9 @@ def wait_in_tiers(
     seed: int = 0,
 ) -> Waits:
     """Submit interactive tasks at random intervals (mean ``every_s``) to a swarm with a backlog of bulk tasks."""
-    sites = [Site(name=f"site-{number}.test", latency_s=0.5) for number in range(hosts)]
+    sites = [SimulatedSite(name=f"site-{number}.test", latency_s=0.5) for number in range(hosts)]
     names = [site.name for site in sites]
-    with open_fleet(database, sites, UNPACED, workers=workers, slots=slots, seed=seed) as fleet:
+    with open_fleet(database, sites, NO_RATE_LIMIT, workers=workers, slots=slots, seed=seed) as fleet:
         fleet.run(20.0)  # let all workers register and subscribe to gossip
         fleet.submit([names[number % hosts] for number in range(bulk)], tier="bulk", priority=9)
         fleet.run(5.0)
@@ -94,7 +94,7 @@ def wait_in_tiers(
         for number in range(interactive):
             tasks += fleet.submit([names[number % hosts]], tier="interactive", priority=5)
             fleet.run(fleet.rng.expovariate(1 / every_s))
-        bulk_done = fleet.completed - done - sum(task in fleet.diary.completed_at for task in tasks)
+        bulk_done = fleet.completed - done - sum(task in fleet.recorder.completed_at for task in tasks)
         fleet.run(10.0)
         waits_s = fleet.waits_s(tasks)
     return Waits(
@@ -117,7 +117,7 @@ class Storm:
         others: the number of tasks completed on the other hosts.
         requests: the number of requests to the failing host.
         retries: the number of retries.
-        most: the peak number of requests to the failing host within ``window_s``.
+        peak: the peak number of requests to the failing host within ``window_s``.
         allowed: the number that its rate limit allows within ``window_s``.
         window_s: the length of the window.
     """
@@ -125,12 +125,12 @@ class Storm:
     others: int
     requests: int
     retries: int
-    most: int
+    peak: int
     allowed: float
     window_s: float
 
 
-def live_storm(
+def run_storm(
     database: Path,
     *,
     broken: bool,
@@ -149,7 +149,7 @@ def live_storm(
     """
     names = [FAILING_HOST, *(f"site-{number}.test" for number in range(others))]
     settings = LedgerSettings(host_rate_per_s=rate_per_s, host_burst=5.0)
-    sites = [Site(name=name, latency_s=0.3) for name in names]
+    sites = [SimulatedSite(name=name, latency_s=0.3) for name in names]
     with open_fleet(database, sites, settings, workers=workers, slots=slots, seed=seed) as fleet:
         if broken:
             fleet.sites.all[FAILING_HOST].broken_until = float("inf")
@@ -157,19 +157,19 @@ def live_storm(
         per_host = int(rate_per_s * seconds * 1.2)
         fleet.submit([name for _ in range(per_host) for name in names], max_attempts=20)
         fleet.run(seconds)
-        request_times = fleet.sites.all[FAILING_HOST].asked_at
-        done = Counter(fleet.diary.host_of[task] for task in fleet.diary.completed_at)
+        request_times = fleet.sites.all[FAILING_HOST].request_times
+        done = Counter(fleet.recorder.host_of[task] for task in fleet.recorder.completed_at)
         return Storm(
             others=sum(done[name] for name in names[1:]),
             requests=len(request_times),
-            retries=fleet.diary.moves[Move.RETRY.value],
-            most=most_within(request_times, window_s),
+            retries=fleet.recorder.transitions[Transition.RETRY.value],
+            peak=peak_within(request_times, window_s),
             allowed=settings.host_burst + rate_per_s * window_s,
             window_s=window_s,
         )
 
 
-def most_within(moments: Sequence[float], window_s: float) -> int:
+def peak_within(moments: Sequence[float], window_s: float) -> int:
     """Return the largest number of sorted timestamps that fall within one window."""
     peak = first = 0
     for last, moment in enumerate(moments):
@@ -182,7 +182,7 @@ def most_within(moments: Sequence[float], window_s: float) -> int:
 # Lying workers
 
 
-def honest_work(
+def count_honest_completions(
     database: Path,
     *,
     liars: int,
@@ -197,7 +197,7 @@ def honest_work(
 
     If ``eternal``, the liars' false block reports include the longest possible ``Retry-After``.
     """
-    sites = [Site(name=f"site-{number}.test", latency_s=3.0) for number in range(hosts)]
+    sites = [SimulatedSite(name=f"site-{number}.test", latency_s=3.0) for number in range(hosts)]
     settings = LedgerSettings(host_rate_per_s=rate_per_s, host_burst=5.0)
     with open_fleet(
         database, sites, settings, workers=workers, slots=4, liars=liars, eternal=eternal, seed=seed
@@ -206,37 +206,37 @@ def honest_work(
         fleet.submit([site.name for _ in range(per_host) for site in sites])
         fleet.run(seconds)
         honest = {worker.ref for worker in fleet.workers.values() if not worker.lies}
-        return sum(fleet.diary.tasks[task].worker in honest for task in fleet.diary.completed_at)
+        return sum(fleet.recorder.tasks[task].worker in honest for task in fleet.recorder.completed_at)
 
 
 # Claim contention
 
 
 @attrs.frozen(kw_only=True)
-class Questions:
+class Contention:
     """Measurements of the contention for tasks.
 
     Args:
-        asks: claims per task.
+        claims: claims per task.
         p50_s: the median time from submission to grant.
         p95_s: the 95th percentile of that time.
         root_ms: the root's CPU time per task, for the ledger, polls and announcements.
     """
 
-    asks: float
+    claims: float
     p50_s: float
     p95_s: float
     root_ms: float
 
 
-def count_questions(
+def measure_contention(
     database: Path, *, tasks: int = 60, workers: int = 200, every_s: float = 2.0, seed: int = 0
-) -> Questions:
+) -> Contention:
     """Submit tasks to idle workers at random intervals, or all at once if ``every_s`` is 0."""
-    sites = [Site(name=f"site-{number}.test", latency_s=0.2) for number in range(20)]
-    with open_fleet(database, sites, UNPACED, workers=workers, slots=8, seed=seed) as fleet:
+    sites = [SimulatedSite(name=f"site-{number}.test", latency_s=0.2) for number in range(20)]
+    with open_fleet(database, sites, NO_RATE_LIMIT, workers=workers, slots=8, seed=seed) as fleet:
         fleet.run(20.0)
-        before, used_s = fleet.root.counts["claims"], fleet.root.used_s
+        before, used_s = fleet.root.counts["claims"], fleet.root.cpu_s
         hosts = [f"site-{number % 20}.test" for number in range(tasks)]
         if every_s:
             submitted = []
@@ -247,11 +247,11 @@ def count_questions(
             submitted = fleet.submit(hosts)
             while fleet.completed < tasks:
                 fleet.run(0.1)
-        used_s = fleet.root.used_s - used_s
+        used_s = fleet.root.cpu_s - used_s
         fleet.run(15.0)
         waits_s = fleet.waits_s(submitted)
-        return Questions(
-            asks=(fleet.root.counts["claims"] - before) / tasks,
+        return Contention(
+            claims=(fleet.root.counts["claims"] - before) / tasks,
             p50_s=quantile(waits_s, 0.5),
             p95_s=quantile(waits_s, 0.95),
             root_ms=used_s / tasks * 1e3,

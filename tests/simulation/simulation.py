@@ -28,13 +28,13 @@ from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.policy.egress import prefix_of
 from swarm.wire import Announcement, Hello
 from tests.rendezvous.ledger_harness import START, World
-from tests.simulation.invariants import Broken, Pace, Watch, check_books
-from tests.simulation.network import Network, Weather
+from tests.simulation.invariants import InvariantChecker, InvariantError, RateLimitModel, check_ledger
+from tests.simulation.network import Network, NetworkConditions
 from tests.simulation.planted import Bug, plant
-from tests.simulation.root import Root, Together
-from tests.simulation.sites import Site, Sites
+from tests.simulation.root import Cluster, Root
+from tests.simulation.sites import SimulatedSite, Sites
 from tests.simulation.time import Timeline
-from tests.simulation.users import PROFILES, USERS, Users
+from tests.simulation.users import PROFILES, USER_ACTIONS, Users
 from tests.simulation.worker import Worker
 
 __all__ = ["Simulation", "Size"]
@@ -80,7 +80,7 @@ class Plan:
     workers: int
     tasks: int
     chaos_s: float
-    weather: Weather
+    conditions: NetworkConditions
     roots: int
     assigns: bool
     operations_per_s: float = 1.0
@@ -107,7 +107,7 @@ class Plan:
             workers=rng.randint(1, 20 if big else 6),
             tasks=rng.randint(20, 300) if big else rng.randint(3, 50),
             chaos_s=rng.uniform(20, 240 if big else 120),
-            weather=Weather(
+            conditions=NetworkConditions(
                 loss=rng.choice((0.0, 0.02, 0.2)), repeat=rng.choice((0.0, 0.1)), delay_s=rng.choice((0.002, 0.05, 1.0))
             ),
             roots=2 if rng.random() < 0.25 else 1,
@@ -128,10 +128,10 @@ class Simulation:
     Args:
         seed: the random seed.
         database: an empty ledger file for this run's exclusive use.
-        tell: receives one line per step, for replays.
+        trace: receives one line per step, for replays.
         bug: a bug to plant in the ledger.
         size: the size of the run. Random by default.
-        look: called periodically during the run.
+        on_progress: called periodically during the run.
     """
 
     def __init__(
@@ -139,19 +139,19 @@ class Simulation:
         seed: int,
         database: Path,
         *,
-        tell: Callable[[str], None] | None = None,
+        trace: Callable[[str], None] | None = None,
         bug: Bug | None = None,
         size: Size | None = None,
-        look: Callable[[Simulation], None] = lambda _: None,
+        on_progress: Callable[[Simulation], None] = lambda _: None,
     ) -> None:
         self._size = size
-        self._on_progress = look
+        self._on_progress = on_progress
         self.rng = rng = random.Random(seed)
-        self._trace = tell
+        self._trace = trace
         self.counts: Counter[str] = Counter()
         self.plan = plan = Plan.generate(rng, size)
         self.timeline = Timeline()
-        self.network = Network(self.timeline, random.Random(rng.random()), plan.weather)
+        self.network = Network(self.timeline, random.Random(rng.random()), plan.conditions)
         rate = rng.choice((0.0, 0.5, 2.0, 20.0))
         swarm_rate = rng.choice((0.0, 0.0, 0.0, 3.0))
         settings = LedgerSettings(
@@ -162,14 +162,14 @@ class Simulation:
             first_lease_s=rng.choice((15.0, 60.0)),
         )
         self.sites = Sites(self.timeline, random.Random(rng.random()), self._new_sites())
-        self.watch = Watch(
+        self.checker = InvariantChecker(
             {
-                name: Pace(rate_per_s=rate, burst=5.0)
+                name: RateLimitModel(rate_per_s=rate, burst=5.0)
                 if site.crawl_delay_s is None
-                else Pace(rate_per_s=1 / site.crawl_delay_s, burst=1.0, delay_s=site.crawl_delay_s)
+                else RateLimitModel(rate_per_s=1 / site.crawl_delay_s, burst=1.0, delay_s=site.crawl_delay_s)
                 for name, site in self.sites.all.items()
             },
-            whole=Pace(rate_per_s=settings.swarm_rate_per_s, burst=SWARM_BURST),
+            swarm_limit=RateLimitModel(rate_per_s=settings.swarm_rate_per_s, burst=SWARM_BURST),
         )
         plant(bug)
         self.workers: dict[WorkerRef, Worker] = {}
@@ -178,7 +178,7 @@ class Simulation:
         #: The virtual time at which the last task finished.
         self.done_s = 0.0
         self.roots: list[Root] = []
-        cluster = Together()
+        cluster = Cluster()
         for number in range(plan.roots):
             world = World(database, settings, engines=_engines(str(database), number))
             world.core._rng.seed(rng.random())
@@ -187,21 +187,21 @@ class Simulation:
                 self.timeline,
                 random.Random(rng.random()),
                 wall=lambda: START + self.timeline.now + self.wall_offset_s,
-                watch=self.watch,
+                checker=self.checker,
                 gossip=self._gossip,
                 session=self._session,
-                together=cluster,
+                cluster=cluster,
                 assigns=plan.assigns,
             )
             self.roots.append(root)
-        self.users = Users(self, most_tasks=plan.tasks)
+        self.users = Users(self, max_tasks=plan.tasks)
         for number in range(plan.workers):
             self._add_worker(number)
 
-    def _new_sites(self) -> list[Site]:
+    def _new_sites(self) -> list[SimulatedSite]:
         rng = self.rng
         return [
-            Site(
+            SimulatedSite(
                 name=f"site-{number}.test",
                 latency_s=rng.choice((0.05, 0.5, 3.0)),
                 crawl_delay_s=rng.choice((1.0, 5.0)) if rng.random() < 0.25 else None,
@@ -216,11 +216,11 @@ class Simulation:
         labels = [*(["big"] if rng.random() < 0.5 or number == 0 else ())]
         labels += [f"profile:{profile}" for profile in PROFILES if rng.random() < 0.5]
         versions = {"noop": "1", "scrape": rng.choice(("1", "1", "2"))}
-        self.watch.versions[ref] = versions
+        self.checker.versions[ref] = versions
         lies = number > 0 and rng.random() < 0.2
         # All liars share one network. Liars in two networks would confirm each other and hold a site for an hour.
         address = f"198.51.100.{number}" if lies else f"192.0.{rng.randrange(3)}.{number + 1}"
-        self.watch.networks[ref] = prefix_of(address) or ""
+        self.checker.networks[ref] = prefix_of(address) or ""
         worker = Worker(
             name=f"worker-{number}",
             ref=ref,
@@ -228,7 +228,7 @@ class Simulation:
             timeline=self.timeline,
             network=self.network,
             sites=self.sites,
-            watch=self.watch,
+            checker=self.checker,
             roots=self.roots,
             rng=random.Random(rng.random()),
             counts=self.counts,
@@ -236,8 +236,8 @@ class Simulation:
             hello=Hello(version="0.1.0", kinds=versions, slots=slots, labels=tuple(labels)),
             lies=lies,
             eternal=rng.random() < 0.5,
-            hears=rng.random() < 0.8,
-            pace=rng.choice((1.0, 1.0, 0.99, 1.01)),
+            receives_gossip=rng.random() < 0.8,
+            clock_rate=rng.choice((1.0, 1.0, 0.99, 1.01)),
             work_s=rng.choice((0.01, 1.0, 10.0)),
         )
         self.workers[ref] = worker
@@ -249,8 +249,8 @@ class Simulation:
 
     def _gossip(self, announcement: Announcement) -> None:
         for worker in self.workers.values():
-            if worker.is_up and worker.hears:
-                self.network.carry(worker.name, lambda worker=worker: worker.hear(announcement))
+            if worker.is_up and worker.receives_gossip:
+                self.network.send(worker.name, lambda worker=worker: worker.on_announcement(announcement))
 
     # Phases
 
@@ -269,26 +269,26 @@ class Simulation:
                         root.world.close()
         for root in self.roots:
             self.counts.update(root.counts)
-        self.counts.update({f"task {transition}": number for transition, number in self.watch.moves.items()})
+        self.counts.update({f"task {transition}": number for transition, number in self.checker.transitions.items()})
 
     def _run(self) -> None:
         for name, site in self.sites.all.items():
             if site.crawl_delay_s is not None:
                 delay_s = site.crawl_delay_s
-                self.roots[0].do(SetHostPace(host=name, rate_per_s=1 / delay_s, burst=1.0, one_at_a_time=True))
+                self.roots[0].apply(SetHostPace(host=name, rate_per_s=1 / delay_s, burst=1.0, one_at_a_time=True))
         self._submit_initial_tasks()
         self._schedule_action()
         self._run_until(self.plan.chaos_s)
         self._heal()
-        self._run_until(self.timeline.now + HEALING_S, unless=lambda: self.watch.is_done)
-        if unfinished := self.watch.unfinished:
-            raise Broken(
+        self._run_until(self.timeline.now + HEALING_S, unless=lambda: self.checker.is_done)
+        if unfinished := self.checker.unfinished:
+            raise InvariantError(
                 f"{len(unfinished)} tasks never finished; "
-                f"the first, {unfinished[0]}, is {self.watch.tasks[unfinished[0]].status}"
+                f"the first, {unfinished[0]}, is {self.checker.tasks[unfinished[0]].status}"
             )
         self.done_s = self.timeline.now
         self.timeline.run_until(self.timeline.now + 30.0)  # deliver the messages that are still in flight
-        check_books(self.roots[0].world, self.watch)
+        check_ledger(self.roots[0].world, self.checker)
 
     def _submit_initial_tasks(self) -> None:
         if self._size is None:
@@ -308,10 +308,10 @@ class Simulation:
     def _act(self) -> None:
         if self.timeline.now > self.plan.chaos_s:
             return
-        names, weights = zip(*USERS, *_CHAOS, strict=True)
+        names, weights = zip(*USER_ACTIONS, *_CHAOS, strict=True)
         name = self.rng.choices(names, weights)[0]
         self._log_step(name)
-        if name in dict(USERS):
+        if name in dict(USER_ACTIONS):
             getattr(self.users, name)()
         else:
             getattr(self, f"_{name}")()
@@ -327,10 +327,10 @@ class Simulation:
         self.sites.heal()
         for root in self.roots:
             root.tick_s = HEALED_TICK_S
-            root.fates.clear()
+            root.commit_failures.clear()
             if not root.is_up:
                 root.start()
-        self.users.relent()
+        self.users.lift_restrictions()
         for worker in self.workers.values():
             if not worker.is_up:
                 worker.start()
@@ -347,11 +347,13 @@ class Simulation:
         if self.rng.random() < 0.3:
             root.kill()
         else:
-            root.fates.append(self.rng.choice(("kill before", "kill after")))
+            root.commit_failures.append(self.rng.choice(("kill before", "kill after")))
         self.timeline.after(self.rng.uniform(0.5, 20), lambda: None if root.is_up else root.start())
 
     def _fail_commit(self) -> None:
-        self._pick_root().fates.extend([self.rng.choice(("fail before", "fail after"))] * self.rng.choice((1, 1, 5)))
+        self._pick_root().commit_failures.extend(
+            [self.rng.choice(("fail before", "fail after"))] * self.rng.choice((1, 1, 5))
+        )
 
     def _stall_root(self) -> None:
         self._pick_root().stall(self.rng.choice((1.0, 6.0, 40.0)))
@@ -371,7 +373,7 @@ class Simulation:
             self._restart_later(worker, 0.0)
 
     def _restart_later(self, worker: Worker, after_s: float) -> None:
-        worker.come_back(after_s + self.rng.uniform(0.5, 60))
+        worker.restart_after(after_s + self.rng.uniform(0.5, 60))
 
     def _worker_leaves(self) -> None:
         worker = self._pick_running_worker()
@@ -387,7 +389,7 @@ class Simulation:
     def _worker_releases(self) -> None:
         worker = self._pick_running_worker()
         if worker is not None:
-            worker.give_back()
+            worker.release_one()
 
     def _worker_sleeps(self) -> None:
         worker = self._pick_running_worker()
@@ -396,11 +398,11 @@ class Simulation:
 
     def _partition_worker(self) -> None:
         name = self.rng.choice([worker.name for worker in self.workers.values()])
-        self.network.cut_off.add(name)
-        self.timeline.after(self.rng.uniform(1, 60), lambda: self.network.cut_off.discard(name))
+        self.network.partitioned.add(name)
+        self.timeline.after(self.rng.uniform(1, 60), lambda: self.network.partitioned.discard(name))
 
     def _disrupt_site(self) -> None:
-        self.sites.trouble()
+        self.sites.disrupt()
 
 
 #: The injected failures and their relative weights.

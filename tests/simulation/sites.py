@@ -9,11 +9,11 @@ import attrs
 
 from tests.simulation.time import Timeline
 
-__all__ = ["Answer", "Site", "Sites"]
+__all__ = ["Response", "SimulatedSite", "Sites"]
 
 
 @attrs.frozen(kw_only=True)
-class Answer:
+class Response:
     """A simulated response: its latency, and the failure reason or None on success."""
 
     after_s: float
@@ -22,7 +22,7 @@ class Answer:
 
 
 @attrs.define(kw_only=True)
-class Site:
+class SimulatedSite:
     """A simulated host.
 
     Args:
@@ -38,30 +38,30 @@ class Site:
     slow_until: float = 0.0
     broken_until: float = 0.0
     bans_until: float = 0.0
-    asked_at: list[float] = attrs.field(factory=list)
+    request_times: list[float] = attrs.field(factory=list)
 
 
 class Sites:
     """The sites in a simulation."""
 
-    def __init__(self, timeline: Timeline, rng: random.Random, sites: list[Site]) -> None:
+    def __init__(self, timeline: Timeline, rng: random.Random, sites: list[SimulatedSite]) -> None:
         self._timeline: Final = timeline
         self._rng: Final = rng
         self.all: Final = {site.name: site for site in sites}
 
-    def ask(self, host: str) -> Answer:
+    def request(self, host: str) -> Response:
         """Simulate one request."""
         site, rng, now = self.all[host], self._rng, self._timeline.now
-        site.asked_at.append(now)
+        site.request_times.append(now)
         after_s = rng.expovariate(1 / site.latency_s) + 0.001
         if now < site.bans_until:
-            return Answer(after_s=after_s, reason="blocked", retry_after_s=rng.choice((None, 5.0, 60.0)))
+            return Response(after_s=after_s, reason="blocked", retry_after_s=rng.choice((None, 5.0, 60.0)))
         if now < site.broken_until:
             fails_after_s = after_s if site.hangs_s is None else site.hangs_s
-            return Answer(after_s=fails_after_s, reason=rng.choice(("http_5xx", "connect", "timeout")))
-        return Answer(after_s=after_s * (20 if now < site.slow_until else 1))
+            return Response(after_s=fails_after_s, reason=rng.choice(("http_5xx", "connect", "timeout")))
+        return Response(after_s=after_s * (20 if now < site.slow_until else 1))
 
-    def trouble(self) -> None:
+    def disrupt(self) -> None:
         """Make a random site slow down, fail or block requests for a while."""
         site, rng = self._rng.choice(list(self.all.values())), self._rng
         until = self._timeline.now + rng.uniform(1, 60)

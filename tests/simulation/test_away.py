@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from rendezvous.ledger.settings import LedgerSettings
-from swarm.model import Move
+from swarm.model import Transition
 from tests.simulation.fleet import Fleet, open_fleet
 from tests.simulation.scenarios import new_database
-from tests.simulation.sites import Site
+from tests.simulation.sites import SimulatedSite
 
 HOUR_S = 3600.0
 #: Longer than the shortest lease: answers come when leases are over, and nobody renews them.
@@ -27,25 +27,25 @@ def finish(fleet: Fleet, tasks: int) -> None:
 def test_a_root_that_is_back_after_an_hour_gets_what_was_in_hand_and_no_page_is_asked_for_twice(
     tmp_path: Path, restarted: bool
 ) -> None:
-    site = Site(name="site.test", latency_s=LATENCY_S)
+    site = SimulatedSite(name="site.test", latency_s=LATENCY_S)
     settings = LedgerSettings(host_rate_per_s=0.0, first_lease_s=15.0)
     with open_fleet(new_database(tmp_path / "ledger.sqlite"), [site], settings, workers=3, slots=8) as fleet:
         tasks = fleet.submit([site.name] * 100)
         fleet.run(10.0)
         done = fleet.completed
         fleet.root.kill()
-        in_hand = len(site.asked_at) - done
+        in_hand = len(site.request_times) - done
         fleet.run(HOUR_S / 2)
         if restarted:
             for worker in fleet.workers.values():
                 worker.kill()
                 worker.start()
         fleet.run(HOUR_S / 2)
-        assert len(site.asked_at) == done + in_hand  # without a root no page is begun
+        assert len(site.request_times) == done + in_hand  # without a root no page is begun
         fleet.root.start()
         fleet.run(5.0)
         assert fleet.completed >= done + in_hand
         finish(fleet, len(tasks))
         assert in_hand > 20
-        assert len(site.asked_at) == len(tasks)
-        assert fleet.diary.moves[Move.EXPIRE_LEASE.value] == 0
+        assert len(site.request_times) == len(tasks)
+        assert fleet.recorder.transitions[Transition.EXPIRE_LEASE.value] == 0

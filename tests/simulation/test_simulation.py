@@ -10,7 +10,7 @@ import pytest
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 from tests.simulation.forecast import Forecast, Job
-from tests.simulation.invariants import Broken
+from tests.simulation.invariants import InvariantError
 from tests.simulation.planted import Bug, plant
 from tests.simulation.simulation import Simulation, Size
 
@@ -38,7 +38,7 @@ def simulate(
 @pytest.mark.parametrize("seed", range(6))
 def test_every_task_ends_once_whatever_happens(seed: int, template: Path, tmp_path: Path) -> None:
     run = simulate(seed, template, tmp_path)
-    assert not run.watch.unfinished
+    assert not run.checker.unfinished
     assert run.counts["commits"]
 
 
@@ -49,14 +49,14 @@ def test_every_task_ends_once_with_two_roots_or_where_tasks_are_pushed(
     run = simulate(seed, template, tmp_path)
     assert (run.plan.roots, run.plan.assigns) == (roots, assigns)
     assert all(root.counts["commits"] for root in run.roots)
-    assert not run.watch.unfinished
+    assert not run.checker.unfinished
 
 
 def test_a_run_is_as_big_as_is_asked_for(template: Path, tmp_path: Path) -> None:
     run = simulate(0, template, tmp_path, size=Size(workers=30, tasks=200))
     assert len(run.workers) == 30
-    assert 150 < len(run.watch.tasks) < 250  # some more where a submission that wasn't answered is said again
-    assert not run.watch.unfinished
+    assert 150 < len(run.checker.tasks) < 250  # some more where a submission that wasn't answered is said again
+    assert not run.checker.unfinished
 
 
 @pytest.mark.parametrize("bug", list(Bug))
@@ -66,7 +66,7 @@ def test_a_planted_bug_is_found_within_100_seeds(bug: Bug, template: Path, tmp_p
             simulate(seed, template, tmp_path, bug)
 
     try:
-        with pytest.raises(Broken):
+        with pytest.raises(InvariantError):
             hunt()
     finally:
         plant(None)
@@ -77,6 +77,6 @@ def test_a_forecast_keeps_to_what_the_hosts_allow(template: Path, tmp_path: Path
     shutil.copy(template, database)
     job = Job(pages=400, hosts=4, every_s=0.5, latency_s=0.2, workers=2, slots=4)
     found = Forecast(job, database).run()
-    assert found.paced_rate_per_s == 8.0
+    assert found.hosts_rate_per_s == 8.0
     assert found.rate_per_s == pytest.approx(8.0, rel=0.1)
     assert found.done_s == pytest.approx(400 / 8, rel=0.2)

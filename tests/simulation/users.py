@@ -30,13 +30,13 @@ from rendezvous.policy.pauses import Scope
 from swarm.model import JobId, Status, TaskId
 from swarm.wire import Requires
 from tests.rendezvous.ledger_harness import START, new_task
-from tests.simulation.invariants import Watch
+from tests.simulation.invariants import InvariantChecker
 from tests.simulation.root import Root
 from tests.simulation.sites import Sites
 from tests.simulation.time import Timeline
-from tests.simulation.worker import DEADLY, Worker
+from tests.simulation.worker import POISON_PATH, Worker
 
-__all__ = ["USERS", "Users"]
+__all__ = ["USER_ACTIONS", "Users"]
 
 OPERATOR: Final = "operator"
 REASON: Final = "a test"
@@ -48,7 +48,7 @@ SESSIONS: Final = 3
 POISON_SHARE: Final = 0.01
 
 #: The user actions and their relative weights.
-USERS: Final = (
+USER_ACTIONS: Final = (
     ("submit", 30),
     ("cancel", 6),
     ("replay", 6),
@@ -73,24 +73,24 @@ class Swarm(Protocol):
     timeline: Timeline
     roots: list[Root]
     sites: Sites
-    watch: Watch
+    checker: InvariantChecker
     workers: dict[WorkerRef, Worker]
 
 
 class Users:
-    """Requesters and operators, who submit at most ``most_tasks`` tasks in total."""
+    """Requesters and operators, who submit at most ``max_tasks`` tasks in total."""
 
-    def __init__(self, swarm: Swarm, *, most_tasks: int) -> None:
+    def __init__(self, swarm: Swarm, *, max_tasks: int) -> None:
         self._swarm: Final = swarm
         self._rng: Final = swarm.rng
-        self._checker: Final = swarm.watch
-        self._max_tasks: Final = most_tasks
+        self._checker: Final = swarm.checker
+        self._max_tasks: Final = max_tasks
         self.jobs: Final[list[JobId]] = []
         self.tasks: Final[list[TaskId]] = []
         #: The undo function of each restriction that may be in force.
         self._undo: Final[dict[tuple[str, ...], Callable[[], bool]]] = {}
 
-    def do(self, *ops: Op) -> list[Any]:
+    def send(self, *ops: Op) -> list[Any]:
         """Send operations to a random root. There are no results if it is down or stalled, or if it fails."""
         return self._call(self._rng.choice(self._swarm.roots), *ops)
 
@@ -99,9 +99,9 @@ class Users:
         results: list[Any] = []
 
         def do() -> None:
-            results.extend(result for result in root.do(*ops) if not isinstance(result, Exception))
+            results.extend(result for result in root.apply(*ops) if not isinstance(result, Exception))
 
-        if root.is_up and not root.stands_still:
+        if root.is_up and not root.is_stalled:
             root.in_process(do)()
         return results
 
@@ -117,7 +117,7 @@ class Users:
             else:
                 self._swarm.timeline.after(RETRY_S, lambda: self._lift(name))
 
-    def relent(self) -> None:
+    def lift_restrictions(self) -> None:
         """Lift all restrictions."""
         for name in sorted(self._undo):
             self._lift(name)
@@ -135,7 +135,7 @@ class Users:
         rng, task = self._rng, self._new_id()
         host = rng.choice(list(self._swarm.sites.all))
         key = f"key-{rng.randrange(20)}" if rng.random() < 0.1 else task
-        path = DEADLY if rng.random() < POISON_SHARE else "/"
+        path = POISON_PATH if rng.random() < POISON_SHARE else "/"
         requires, expires_in_s = Requires(), rng.choice((300.0, 86_400.0, 86_400.0))
         match rng.randrange(20):
             case 0 | 1:
@@ -175,7 +175,7 @@ class Users:
         )
 
     def _send(self, submission: Submit, *, retry: bool) -> None:
-        results = self.do(submission)
+        results = self.send(submission)
         for result in results:
             self.tasks.extend(task for task, created in result.tasks if created)
             self._checker.check_submission(submission, result)
@@ -187,18 +187,18 @@ class Users:
     def cancel(self) -> None:
         """Cancel a task or a job."""
         if self.jobs and self._rng.random() < 0.1:
-            self.do(Cancel(owner="owner", who="owner", job=self._rng.choice(self.jobs)))
+            self.send(Cancel(owner="owner", who="owner", job=self._rng.choice(self.jobs)))
         elif self.tasks:
-            self.do(Cancel(owner="owner", who="owner", tasks=(self._rng.choice(self.tasks),)))
+            self.send(Cancel(owner="owner", who="owner", tasks=(self._rng.choice(self.tasks),)))
 
     def replay(self) -> None:
         """Replay one dead letter, or all of a job's dead letters."""
         if self.jobs and self._rng.random() < 0.1:
-            self.do(Replay(owner="owner", who="owner", job=self._rng.choice(self.jobs)))
+            self.send(Replay(owner="owner", who="owner", job=self._rng.choice(self.jobs)))
             return
         failed = self._tasks_with_status(Status.FAILED)
         if failed:
-            self.do(Replay(owner="owner", who="owner", tasks=(self._rng.choice(failed),)))
+            self.send(Replay(owner="owner", who="owner", tasks=(self._rng.choice(failed),)))
 
     def _tasks_with_status(self, *statuses: Status) -> list[TaskId]:
         return [task for task, state in self._checker.tasks.items() if state.status in statuses]
@@ -218,9 +218,9 @@ class Users:
 
         def undo() -> bool:
             self._checker.paused.discard((scope, name))
-            return bool(self.do(Resume(scope=Scope(scope), name=name, who=OPERATOR)))
+            return bool(self.send(Resume(scope=Scope(scope), name=name, who=OPERATOR)))
 
-        if self.do(Pause(scope=Scope(scope), name=name, who=OPERATOR, why=REASON)):
+        if self.send(Pause(scope=Scope(scope), name=name, who=OPERATOR, why=REASON)):
             self._checker.paused.add((scope, name))
         self._undo_after(("pause", scope, name), undo, self._rng.uniform(1, 30))
 
@@ -235,20 +235,20 @@ class Users:
         if self._checker.quarantined:
             worker, host = self._rng.choice(list(self._checker.quarantined))
             del self._checker.quarantined[worker, host]
-            self.do(LiftQuarantine(worker=worker, host=host, who=OPERATOR))
+            self.send(LiftQuarantine(worker=worker, host=host, who=OPERATOR))
 
     def fail_manually(self) -> None:
         """Fail an attempt of a random unfinished task."""
         open_tasks = self._tasks_with_status(Status.PENDING, Status.WAITING, Status.ACTIVE)
         if open_tasks:
             retry = self._rng.random() < 0.5
-            self.do(FailByHand(tasks=(self._rng.choice(open_tasks),), who=OPERATOR, retry=retry))
+            self.send(FailByHand(tasks=(self._rng.choice(open_tasks),), who=OPERATOR, retry=retry))
 
     def take_back(self) -> None:
         """Withdraw a task from its assignee."""
         held = self._tasks_with_status(Status.ACTIVE)
         if held:
-            self.do(TakeBack(tasks=(self._rng.choice(held),), who=OPERATOR, why=REASON))
+            self.send(TakeBack(tasks=(self._rng.choice(held),), who=OPERATOR, why=REASON))
 
     def remove_worker(self) -> None:
         """Unregister a worker. It registers again with its next poll."""
@@ -264,7 +264,7 @@ class Users:
             return
 
         def undo() -> bool:
-            if not self.do(Admit(owner=owner, who=OPERATOR, why=REASON)):
+            if not self.send(Admit(owner=owner, who=OPERATOR, why=REASON)):
                 return False
             worker.revoked = False
             if not worker.is_up:
@@ -288,9 +288,9 @@ class Users:
 
         def undo() -> bool:
             self._checker.pinned.pop("scrape", None)
-            return bool(self.do(ApproveVersion(name="scrape", version=version, approved=False, who=OPERATOR)))
+            return bool(self.send(ApproveVersion(name="scrape", version=version, approved=False, who=OPERATOR)))
 
-        if self.do(ApproveVersion(name="scrape", version=version, who=OPERATOR)):
+        if self.send(ApproveVersion(name="scrape", version=version, who=OPERATOR)):
             self._checker.pinned["scrape"] = version
         self._undo_after(("pin", "scrape"), undo, self._rng.uniform(1, 60))
 
@@ -301,21 +301,21 @@ class Users:
             return
 
         def undo() -> bool:
-            self._checker.apart.discard(host)
-            return bool(self.do(KeepApart(host=host, apart=False, who=OPERATOR)))
+            self._checker.anti_affinity.discard(host)
+            return bool(self.send(KeepApart(host=host, apart=False, who=OPERATOR)))
 
-        if self.do(KeepApart(host=host, who=OPERATOR)):
-            self._checker.apart.add(host)
+        if self.send(KeepApart(host=host, who=OPERATOR)):
+            self._checker.anti_affinity.add(host)
         self._undo_after(("apart", host), undo, self._rng.uniform(1, 60))
 
     def hold_host(self) -> None:
         """Put a host on hold, as happens when its robots.txt is unavailable."""
-        self.do(HoldHost(host=self._pick_host(), for_s=self._rng.uniform(1, 30), why=REASON))
+        self.send(HoldHost(host=self._pick_host(), for_s=self._rng.uniform(1, 30), why=REASON))
 
     def change_rate_limit(self) -> None:
         """Change a host's rate limit, unless it has a crawl delay."""
         host = self._pick_host()
-        limit = self._checker.paces[host]
+        limit = self._checker.rate_limits[host]
         if limit.delay_s is not None or limit.rate_per_s <= 0 or ("pace", host) in self._undo:
             return
         rate, burst = self._rng.choice((0.5, 2.0, 20.0)), self._rng.choice((1.0, 5.0))
@@ -325,7 +325,7 @@ class Users:
             root = self._rng.choice(self._swarm.roots)
             if not self._call(root, SetHostPace(host=host, rate_per_s=rate, burst=burst)):
                 return False
-            limit.repace(rate_per_s=rate, burst=burst, at=root.world.now)
+            limit.set_limit(rate_per_s=rate, burst=burst, at=root.world.now)
             return True
 
         self._undo["pace", host] = apply

@@ -14,17 +14,17 @@ from rendezvous.ledger.models.base import WorkerRef
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
 from swarm.model import TaskId
-from swarm.protocol.poll import Done, Failed, Grant, GrantPush, Turn, TurnAnswer, TurnRefused
+from swarm.protocol.poll import Done, Failed, Grant, GrantPush, PollRejected, PollRequest, PollResponse
 from swarm.wire import Announcement, Hello, decode, encode
 from swarm.worker.leasing.effects import Effect, Settled, Start, Stop, Verdict
-from swarm.worker.leasing.state_machine import Turns
-from tests.simulation.invariants import Broken, Watch
+from swarm.worker.leasing.state_machine import StateMachine
+from tests.simulation.invariants import InvariantChecker, InvariantError
 from tests.simulation.network import Network
-from tests.simulation.root import Asked, Root
+from tests.simulation.root import IncomingPoll, Root
 from tests.simulation.sites import Sites
 from tests.simulation.time import Timeline
 
-__all__ = ["DEADLY", "Worker"]
+__all__ = ["POISON_PATH", "Worker"]
 
 #: These mirror ``swarm.api.session`` and ``swarm.worker.leasing.poll``.
 RESPONSE_TIMEOUT_S: Final = 15.0
@@ -33,7 +33,7 @@ RECONNECT_DELAY_S: Final = 0.5
 GRACE_S: Final = 8.0
 FINAL_POLL_S: Final = 3.0
 #: A URL that contains this marker crashes the worker, which is then restarted after a random delay.
-DEADLY: Final = "/deadly/"
+POISON_PATH: Final = "/deadly/"
 CRASH_AFTER_S: Final = 0.05
 CRASH_RESTART_S: Final = (0.5, 20.0)
 #: The delay before the owner restarts a worker that has exited.
@@ -80,7 +80,7 @@ class _Session:
             if worker.session is self and worker.is_up and worker.process == process:
                 worker.once_awake(deliver)
 
-        worker.network.carry(worker.name, arrive)
+        worker.network.send(worker.name, arrive)
 
 
 @attrs.define(kw_only=True)
@@ -90,8 +90,8 @@ class Worker:
     Args:
         lies: it reports false blocks, and completes tasks that it no longer holds.
         eternal: its false block reports include the longest possible ``Retry-After``.
-        hears: it receives gossip. Otherwise it relies on wake-ups from the root.
-        pace: the speed of its clock relative to true time.
+        receives_gossip: it receives gossip. Otherwise it relies on wake-ups from the root.
+        clock_rate: the speed of its clock relative to true time.
     """
 
     name: str
@@ -100,15 +100,15 @@ class Worker:
     timeline: Timeline
     network: Network
     sites: Sites
-    watch: Watch
+    checker: InvariantChecker
     roots: Sequence[Root]
     rng: random.Random
     counts: Counter[str]
     hello: Hello
     lies: bool = False
     eternal: bool = True
-    hears: bool = True
-    pace: float = 1.0
+    receives_gossip: bool = True
+    clock_rate: float = 1.0
     #: The mean duration of a no-op task.
     work_s: float = 1.0
     #: Its source IP address.
@@ -122,7 +122,7 @@ class Worker:
     journal: dict[tuple[TaskId, int], Done | Failed] = attrs.field(factory=dict)
     cached_results: dict[TaskId, Done] = attrs.field(factory=dict)
     _past_leases: list[tuple[TaskId, int]] = attrs.field(factory=list)
-    state: Turns = attrs.field(init=False)
+    state: StateMachine = attrs.field(init=False)
     _running: dict[int, Grant] = attrs.field(init=False)
     _queue: list[Grant] = attrs.field(init=False)
     _is_polling: bool = attrs.field(init=False, default=False)
@@ -137,13 +137,13 @@ class Worker:
     @property
     def now(self) -> float:
         """The time on the worker's own clock."""
-        return self.timeline.now * self.pace
+        return self.timeline.now * self.clock_rate
 
     def start(self) -> None:
         """Start or restart the worker."""
         self.process += 1
         self.is_up = True
-        self.state = Turns(
+        self.state = StateMachine(
             boot=f"{self.name}-{self.process}", hello=self.hello, instance=self.ref.instance, now=self.now
         )
         self._running, self._queue = {}, []
@@ -163,7 +163,7 @@ class Worker:
     def _crash(self) -> None:
         """Crash because of a task, and get restarted by a supervisor."""
         self.kill()
-        self.come_back(self.rng.uniform(*CRASH_RESTART_S))
+        self.restart_after(self.rng.uniform(*CRASH_RESTART_S))
 
     def on_rejected(self) -> None:
         """Exit after a permanent rejection. The owner restarts the worker once it is readmitted."""
@@ -171,9 +171,9 @@ class Worker:
         self.session = None
         self.counts["workers rejected"] += 1
         if not self.revoked:
-            self.come_back(MANUAL_RESTART_S)
+            self.restart_after(MANUAL_RESTART_S)
 
-    def come_back(self, seconds: float) -> None:
+    def restart_after(self, seconds: float) -> None:
         """Restart after a delay, if the worker is down at that time."""
         self._restart_at = self.timeline.now + seconds
         self.timeline.at(self._restart_at, lambda: None if self.is_up else self.start())
@@ -193,17 +193,17 @@ class Worker:
     def _exit(self) -> None:
         self.kill()
         if self.timeline.now >= self._restart_at:  # the restart was due before the shutdown finished
-            self.come_back(MANUAL_RESTART_S)
+            self.restart_after(MANUAL_RESTART_S)
 
     def hold(self, seconds: float) -> None:
         """Stop claiming tasks for a while, as a worker does when it suspects a local problem."""
         self.state.hold("a test", until=self.now + seconds)
         self._step()
 
-    def give_back(self) -> None:
+    def release_one(self) -> None:
         """Release a random lease, regardless of its progress."""
         if self.state.leases:
-            self._apply(self.state.give_back(self.rng.choice(self.state.leases).fence, self.now))
+            self._apply(self.state.release(self.rng.choice(self.state.leases).fence, self.now))
             self._step()
 
     def stall(self, seconds: float) -> None:
@@ -226,12 +226,12 @@ class Worker:
         """Schedule a callback that is dropped if the process dies."""
         process = self.process
         self.timeline.after(
-            seconds / self.pace, lambda: self.once_awake(callback) if self.is_current(process) else None
+            seconds / self.clock_rate, lambda: self.once_awake(callback) if self.is_current(process) else None
         )
 
     # Incoming messages
 
-    def hear(self, announcement: Announcement) -> None:
+    def on_announcement(self, announcement: Announcement) -> None:
         """Receive gossip. Like the real peer, ignore announcements that arrive out of order."""
         if self.is_up:
             self.once_awake(lambda: self._handle_announcement(announcement))
@@ -244,7 +244,7 @@ class Worker:
             self._step()
 
     def on_wakeup(self, tasks: tuple[TaskId, ...]) -> None:
-        self.state.nudge(tasks, self.now)
+        self.state.wake_up(tasks, self.now)
         self._step()
 
     def on_cancel(self, tasks: tuple[TaskId, ...]) -> None:
@@ -267,9 +267,9 @@ class Worker:
         if not self._is_polling:
             if self.session is None or not self.session.is_up:
                 self._connect()
-            turn = self.state.take_turn(self.now) if self.session is not None else None
-            if turn is not None:
-                self._send_poll(turn)
+            poll = self.state.next_poll(self.now) if self.session is not None else None
+            if poll is not None:
+                self._send_poll(poll)
         wait_s = self.state.overdue_in_s(self.now)
         if not self._is_polling:
             wait_s = min(wait_s, self.state.wait_s(self.now) if self.session is not None else RECONNECT_DELAY_S)
@@ -290,56 +290,56 @@ class Worker:
         timer_id = self._timer_id
         return lambda: self._step() if self._timer_id == timer_id else None
 
-    def _send_poll(self, turn: Turn) -> None:
+    def _send_poll(self, poll: PollRequest) -> None:
         assert self.session is not None
         self._is_polling = True
         self._poll_id += 1
         process, poll_id = self.process, self._poll_id
 
-        def respond(response: TurnAnswer | TurnRefused) -> None:
-            self.network.carry(
-                self.name, lambda: self.once_awake(lambda: self._on_response(process, poll_id, response))
-            )
+        def respond(response: PollResponse | PollRejected) -> None:
+            self.network.send(self.name, lambda: self.once_awake(lambda: self._on_response(process, poll_id, response)))
 
-        sent = decode(encode(self._forge(turn) if self.lies else turn), Turn)  # catches serialisation errors
-        incoming = Asked(worker=self.ref, payout=self.ref.address, address=self.address, turn=sent, answer=respond)
+        sent = decode(encode(self._forge(poll) if self.lies else poll), PollRequest)  # catches serialisation errors
+        incoming = IncomingPoll(
+            worker=self.ref, payout=self.ref.address, address=self.address, poll=sent, respond=respond
+        )
         root = self.session.root
-        self.network.carry(self.name, lambda: root.arrive(incoming))
+        self.network.send(self.name, lambda: root.receive(incoming))
         self._later(RESPONSE_TIMEOUT_S, lambda: self._on_timeout(poll_id))
 
-    def _forge(self, turn: Turn) -> Turn:
+    def _forge(self, poll: PollRequest) -> PollRequest:
         """Add a completion for one of this worker's former leases to a poll."""
-        in_use = {entry.fence for entry in (*turn.done, *turn.failed, *turn.released)}
+        in_use = {entry.fence for entry in (*poll.done, *poll.failed, *poll.released)}
         in_use |= {lease.fence for lease in self.state.leases}
         past = [lease for lease in self._past_leases if lease[1] not in in_use]
         if not past:
-            return turn
+            return poll
         held = {lease.task for lease in self.state.leases}
         regranted = [lease for lease in past if lease[0] in held]  # prefer an old lease of a task that it holds again
         task, fence = self.rng.choice(regranted or past)
         done = self._build_result(task, fence, "noop")
-        return msgspec.structs.replace(turn, done=(*turn.done, done))
+        return msgspec.structs.replace(poll, done=(*poll.done, done))
 
     def _build_result(self, task: TaskId, fence: int, kind: str) -> Done:
         manifest = Manifest(task=task, worker=self.ref.address, kind=kind, versions={"run": str(fence)})
         body = encode_manifest(manifest)
         return Done(task=task, fence=fence, cid=raw_cid(body), manifest=body, ran_s=1.0)
 
-    def _on_response(self, process: int, poll_id: int, response: TurnAnswer | TurnRefused) -> None:
+    def _on_response(self, process: int, poll_id: int, response: PollResponse | PollRejected) -> None:
         if not self.is_up or self.process != process or self._poll_id != poll_id or not self._is_polling:
             return  # a stale response
         self._is_polling = False
-        if isinstance(response, TurnRefused):
-            self._apply(self.state.refused(response.error, self.now))
+        if isinstance(response, PollRejected):
+            self._apply(self.state.handle_rejection(response.error, self.now))
         else:
-            self._apply(self.state.answered(response, self.now))
+            self._apply(self.state.handle_response(response, self.now))
         self._step()
 
     def _on_timeout(self, poll_id: int) -> None:
         if self._is_polling and self._poll_id == poll_id:
             self._is_polling = False
             self.session = None
-            self.state.unanswered(self.now, wait_s=RECONNECT_DELAY_S)
+            self.state.schedule_resend(self.now, wait_s=RECONNECT_DELAY_S)
             self._step()
 
     def _apply(self, effects: Iterable[Effect]) -> None:
@@ -379,7 +379,7 @@ class Worker:
                 self._running[grant.fence] = grant
                 self._run(grant, 0)
         if len(self._running) > self.slots:
-            raise Broken(f"{self.name} runs {len(self._running)} tasks in {self.slots} slots")
+            raise InvariantError(f"{self.name} runs {len(self._running)} tasks in {self.slots} slots")
 
     def _run(self, grant: Grant, index: int) -> None:
         """Fetch the task's URLs one after another."""
@@ -388,14 +388,16 @@ class Worker:
             wait_s = self.rng.expovariate(1 / self.work_s) if grant.task.kind == "noop" else 0.0
             self._later(wait_s, lambda: self._finish(grant, None, None))
             return
-        self._apply(self.state.asks(grant.fence, self.now))  # like ``swarm.worker.tools`` before each request
+        self._apply(
+            self.state.check_before_fetch(grant.fence, self.now)
+        )  # like ``swarm.worker.tools`` before each request
         if grant.fence not in self._running:
             return
-        self.watch.check_request(grant.task.id, grant.fence, self.ref)
-        if DEADLY in urls[index]:
+        self.checker.check_request(grant.task.id, grant.fence, self.ref)
+        if POISON_PATH in urls[index]:
             self._later(CRASH_AFTER_S, self._crash)
             return
-        response = self.sites.ask(urls[index].split("/")[2])
+        response = self.sites.request(urls[index].split("/")[2])
         if self.lies and self.rng.random() < 0.7:
             self._later(
                 response.after_s, lambda: self._finish(grant, "blocked", MAX_RETRY_AFTER_S if self.eternal else None)

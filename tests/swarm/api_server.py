@@ -17,12 +17,12 @@ from trio_websocket import ConnectionClosed
 from swarm.content.car import CAR_TYPE, is_car, read_car
 from swarm.errors import MalformedInput
 from swarm.model import Cid
-from swarm.protocol.poll import Turn, TurnAnswer, TurnRefused
-from swarm.protocol.signing import JoinLink, enrolment_fault, peer_id_from_seed, sign_settings
+from swarm.protocol.poll import PollRejected, PollRequest, PollResponse
+from swarm.protocol.signing import JoinLink, check_enrolment, peer_id_from_seed, sign_settings
 from swarm.wire import Enrolled, Enrolment, Settings, SwarmSettings, decode, encode
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 
-PollHandler = Callable[[Turn], TurnAnswer | TurnRefused | bytes | None]
+PollHandler = Callable[[PollRequest], PollResponse | PollRejected | bytes | None]
 
 
 class PrefixedStream(trio.abc.HalfCloseableStream):
@@ -52,7 +52,7 @@ class PrefixedStream(trio.abc.HalfCloseableStream):
         await self._stream.aclose()
 
 
-class DoorServer:
+class StubServer:
     """A stub root. Tests control it by changing its attributes while it runs.
 
     Attributes:
@@ -74,25 +74,25 @@ class DoorServer:
     def __init__(self) -> None:
         self.seed = secrets.token_bytes(32)
         self.network_id = "network-one"
-        self.doors: tuple[str, ...] = ()
+        self.root_urls: tuple[str, ...] = ()
         self.signature_agent: str | None = None
-        self.names_itself = True
+        self.lists_itself = True
         self.term = 0
         self.refuse: dict[str, tuple[int, str]] = {}
-        self.says: dict[str, tuple[int, bytes]] = {}
-        self.answer: PollHandler = lambda poll: TurnAnswer(n=poll.n)
+        self.canned_responses: dict[str, tuple[int, bytes]] = {}
+        self.on_poll: PollHandler = lambda poll: PollResponse(n=poll.n)
         self.upgrades = True
-        self.takes_blocks = False
+        self.accepts_blocks = False
         self.blocks: list[tuple[Cid, bytes]] = []
         self.tamper = False
         self.enrolments: list[Enrolment] = []
-        self.faults: list[str | None] = []
+        self.enrolment_errors: list[str | None] = []
         self.keys: set[str] = set()
         self.revoked: set[str] = set()
-        self.asked: list[str] = []
-        self.heard_keys: set[str] = set()
-        self.turns: list[Turn] = []
-        self.posted: list[Turn] = []
+        self.requested_paths: list[str] = []
+        self.received_keys: set[str] = set()
+        self.polls: list[PollRequest] = []
+        self.posted: list[PollRequest] = []
         self.sessions: list[Any] = []
         self.closed: list[int] = []
         self.changed = trio.Event()
@@ -105,12 +105,12 @@ class DoorServer:
     def link(self, *, with_key: bool = True) -> JoinLink:
         return JoinLink(url=self.url, invite="sesame", key_id=self.key_id if with_key else None)
 
-    def tell(self) -> None:
+    def notify(self) -> None:
         self.changed.set()
         self.changed = trio.Event()
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             while not condition():
                 await self.changed.wait()
 
@@ -152,7 +152,7 @@ class DoorServer:
                     + (connection.send(h11.Data(data=payload)) or b"")
                     + (connection.send(h11.EndOfMessage()) or b"")
                 )
-                self.tell()
+                self.notify()
                 connection.start_next_cycle()
             else:
                 return
@@ -160,10 +160,10 @@ class DoorServer:
     def _route(self, request: h11.Request, body: bytes) -> tuple[int, bytes]:
         path = request.target.decode().partition("?")[0]
         key = dict(request.headers).get(b"authorization", b"").decode().removeprefix("Bearer ")
-        self.heard_keys |= {key} - {""}
-        self.asked.append(path)
-        if path in self.says:
-            return self.says[path]
+        self.received_keys |= {key} - {""}
+        self.requested_paths.append(path)
+        if path in self.canned_responses:
+            return self.canned_responses[path]
         if path in self.refuse:
             status, code = self.refuse[path]
             return status, refusal(code)
@@ -174,9 +174,9 @@ class DoorServer:
         if key not in self.keys:
             return 401, refusal(self._rejection_code(key))
         if path == "/v1/turns":
-            poll = decode(body, Turn)
+            poll = decode(body, PollRequest)
             self.posted.append(poll)
-            return 200, encode({"data": TurnAnswer(n=poll.n)})
+            return 200, encode({"data": PollResponse(n=poll.n)})
         if path == "/v1/robots":
             return 200, encode({"data": {"origin": "http://site", "rules": "", "fresh_s": 60.0, "news": True}})
         return 404, b"<html>a proxy's page</html>"
@@ -199,7 +199,7 @@ class DoorServer:
                 rendezvous_tag="tag",
                 admission="invite",
                 roots=(self.key_id,),
-                doors=(self.url, *self.doors) if self.names_itself else self.doors,
+                doors=(self.url, *self.root_urls) if self.lists_itself else self.root_urls,
                 signature_agent=self.signature_agent,
                 term=self.term,
             ),
@@ -210,7 +210,7 @@ class DoorServer:
 
     def _enrol(self, enrolment: Enrolment) -> bytes:
         self.enrolments.append(enrolment)
-        self.faults.append(enrolment_fault(enrolment, network_id=self.network_id, root_peer=self.key_id))
+        self.enrolment_errors.append(check_enrolment(enrolment, network_id=self.network_id, root_peer=self.key_id))
         key = f"key-{len(self.enrolments)}"
         self.keys.add(key)
         enrolled = Enrolled(
@@ -220,36 +220,38 @@ class DoorServer:
 
     async def _serve_session(self, stream: PrefixedStream, head: bytes) -> None:
         key = head.partition(b"Bearer ")[2].partition(b"\r\n")[0].decode()
-        self.heard_keys.add(key)
-        self.asked.append("/v1/session")
-        self.tell()
+        self.received_keys.add(key)
+        self.requested_paths.append("/v1/session")
+        self.notify()
         async with trio.open_nursery() as nursery:
             request = await trio_websocket.wrap_server_stream(nursery, stream)  # type: ignore[arg-type]
-            if {"/v1/session"} & (self.refuse.keys() | self.says.keys()) or key not in self.keys:
+            if {"/v1/session"} & (self.refuse.keys() | self.canned_responses.keys()) or key not in self.keys:
                 status, code = self.refuse.get("/v1/session", (401, self._rejection_code(key)))
-                status, body = self.says.get("/v1/session", (status, refusal(code)))
+                status, body = self.canned_responses.get("/v1/session", (status, refusal(code)))
                 await request.reject(status, body=body)
                 nursery.cancel_scope.cancel()
                 return
-            socket = await request.accept(extra_headers=[(b"Accept", CAR_TYPE.encode())] if self.takes_blocks else None)
+            socket = await request.accept(
+                extra_headers=[(b"Accept", CAR_TYPE.encode())] if self.accepts_blocks else None
+            )
             self.sessions.append(socket)
-            self.tell()
+            self.notify()
             try:
                 while True:
                     message = await socket.get_message()
-                    if self.takes_blocks and is_car(message):  # type: ignore[arg-type]
+                    if self.accepts_blocks and is_car(message):  # type: ignore[arg-type]
                         self.blocks += read_car(message)  # type: ignore[arg-type]
                         continue
-                    poll = decode(message, Turn)
-                    self.turns.append(poll)
-                    payload = self.answer(poll)
-                    self.tell()
+                    poll = decode(message, PollRequest)
+                    self.polls.append(poll)
+                    payload = self.on_poll(poll)
+                    self.notify()
                     if payload is not None:
                         await socket.send_message(payload if isinstance(payload, bytes) else encode(payload))
             except (ConnectionClosed, MalformedInput) as exc:
                 reason = getattr(exc, "reason", None)
                 self.closed.append(reason.code if reason is not None else -1)
-                self.tell()  # the nursery exits with the reader, after the close handshake
+                self.notify()  # the nursery exits with the reader, after the close handshake
 
 
 def refusal(code: str) -> bytes:
@@ -261,8 +263,8 @@ def frame(**fields: Any) -> bytes:
 
 
 @asynccontextmanager
-async def open_door_server(*, tls: ssl.SSLContext | None = None, host: str = "127.0.0.1") -> AsyncIterator[DoorServer]:
-    server = DoorServer()
+async def open_stub_server(*, tls: ssl.SSLContext | None = None, host: str = "127.0.0.1") -> AsyncIterator[StubServer]:
+    server = StubServer()
     (listener,) = await trio.open_tcp_listeners(0, host=host)
     port = listener.socket.getsockname()[1]
     server.url = f"{'http' if tls is None else 'https'}://{host}:{port}"

@@ -9,17 +9,17 @@ import pytest
 
 from swarm.cli.base import run
 from swarm.cli.swarm import cli
-from tests.command import Said, Swarm
-from tests.fake_api import KEY, FakeDoor
+from tests.command import CommandResult, Swarm
+from tests.fake_api import KEY, FakeApi
 
 
 @pytest.fixture
-def door() -> FakeDoor:
-    return FakeDoor()
+def door() -> FakeApi:
+    return FakeApi()
 
 
 @pytest.fixture
-def url(door: FakeDoor, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[str]:
+def url(door: FakeApi, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[str]:
     """Serve the fake API, log in as alice through the environment, and keep all files in ``tmp_path``."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
@@ -33,9 +33,9 @@ def url(door: FakeDoor, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iter
 
 @pytest.fixture
 def swarm(url: str, capsys: pytest.CaptureFixture[str]) -> Swarm:
-    def call(*arguments: str) -> Said:
+    def call(*arguments: str) -> CommandResult:
         code = run(cli, arguments, program="swarm")
         captured = capsys.readouterr()
-        return Said(code=code, out=captured.out, err=captured.err)
+        return CommandResult(code=code, out=captured.out, err=captured.err)
 
     return call

@@ -11,11 +11,11 @@ import pytest
 
 from swarm.client import Client
 from swarm.content.cid import LEAF_BYTES, build
-from swarm.errors import ContentMismatch, DoorRefused, DoorUnreachable, MalformedInput
+from swarm.errors import ApiError, ApiUnreachable, ContentMismatch, MalformedInput
 from swarm.model import Status
 from swarm.wire import MAX_SUBMISSION_BYTES, MAX_TASKS_PER_SUBMISSION, NewTask
-from tests.fake_api import KEY, FakeDoor, task_id
-from tests.patience import PATIENCE_S
+from tests.fake_api import KEY, FakeApi, task_id
+from tests.patience import TEST_TIMEOUT_S
 
 BUSY = (503, {"code": "ledger_unavailable", "message": "the disk is full", "retry_after_s": 7.0})
 
@@ -33,8 +33,8 @@ class Time:
 
 
 @pytest.fixture
-def door() -> FakeDoor:
-    return FakeDoor()
+def door() -> FakeApi:
+    return FakeApi()
 
 
 @pytest.fixture
@@ -43,7 +43,7 @@ def time() -> Time:
 
 
 @pytest.fixture
-def client(door: FakeDoor, time: Time) -> Iterator[Client]:
+def client(door: FakeApi, time: Time) -> Iterator[Client]:
     with Client("http://door", KEY, transport=door.transport(), sleep=time.sleep, clock=lambda: time.now) as opened:
         yield opened
 
@@ -56,7 +56,7 @@ def pages(count: int, *, spec_bytes: int = 0) -> list[NewTask]:
 # ── submit ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_many_tasks_become_one_job_in_chunks_that_the_door_takes(client: Client, door: FakeDoor) -> None:
+def test_many_tasks_become_one_job_in_chunks_that_the_door_takes(client: Client, door: FakeApi) -> None:
     progress: list[int] = []
 
     receipt = client.submit(pages(2_500), name="pages", on_progress=progress.append)
@@ -68,21 +68,21 @@ def test_many_tasks_become_one_job_in_chunks_that_the_door_takes(client: Client,
     assert client.job(receipt.job).name == "pages"
 
 
-def test_big_tasks_are_chunked_by_length(client: Client, door: FakeDoor) -> None:
+def test_big_tasks_are_chunked_by_length(client: Client, door: FakeApi) -> None:
     receipt = client.submit(pages(100, spec_bytes=60_000))
 
     assert len(door.requests) == 100 * 60_000 // MAX_SUBMISSION_BYTES + 1
     assert receipt.created == 100
 
 
-def test_a_task_that_no_door_takes_is_refused_before_it_is_sent(client: Client, door: FakeDoor) -> None:
+def test_a_task_that_no_door_takes_is_refused_before_it_is_sent(client: Client, door: FakeApi) -> None:
     with pytest.raises(MalformedInput, match=r"the task of http://site/0 has .* bytes"):
         client.submit(pages(1, spec_bytes=70_000))
 
     assert door.requests == []
 
 
-def test_a_submission_that_was_cut_off_goes_on_where_it_stopped(client: Client, door: FakeDoor) -> None:
+def test_a_submission_that_was_cut_off_goes_on_where_it_stopped(client: Client, door: FakeApi) -> None:
     class CutOff(Exception):
         pass
 
@@ -118,10 +118,10 @@ def test_a_submission_without_tasks_is_refused(client: Client) -> None:
 # ── a door that falters ───────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_door_that_never_answered_is_not_waited_for(client: Client, door: FakeDoor, time: Time) -> None:
-    door.faults = [httpx.ConnectError("refused")]
+def test_a_door_that_never_answered_is_not_waited_for(client: Client, door: FakeApi, time: Time) -> None:
+    door.errors = [httpx.ConnectError("refused")]
 
-    with pytest.raises(DoorUnreachable) as told:
+    with pytest.raises(ApiUnreachable) as told:
         client.status()
 
     assert told.value.address == "http://door"
@@ -129,9 +129,9 @@ def test_a_door_that_never_answered_is_not_waited_for(client: Client, door: Fake
     assert time.slept == []
 
 
-def test_a_door_that_goes_away_during_a_submission_is_waited_for(client: Client, door: FakeDoor, time: Time) -> None:
+def test_a_door_that_goes_away_during_a_submission_is_waited_for(client: Client, door: FakeApi, time: Time) -> None:
     client.submit(pages(1))
-    door.faults = [httpx.ConnectError("refused"), httpx.ReadTimeout("late"), BUSY]
+    door.errors = [httpx.ConnectError("refused"), httpx.ReadTimeout("late"), BUSY]
 
     receipt = client.submit(pages(2))
 
@@ -139,18 +139,18 @@ def test_a_door_that_goes_away_during_a_submission_is_waited_for(client: Client,
     assert time.slept[-1] >= 7.0
 
 
-def test_patience_with_a_door_ends(client: Client, door: FakeDoor, time: Time) -> None:
+def test_patience_with_a_door_ends(client: Client, door: FakeApi, time: Time) -> None:
     client.submit(pages(1))
-    door.faults = [httpx.ConnectError("refused")] * 1_000
+    door.errors = [httpx.ConnectError("refused")] * 1_000
 
-    with pytest.raises(DoorUnreachable):
+    with pytest.raises(ApiUnreachable):
         client.job("any")
 
     assert 50 < time.now <= 60
 
 
 def test_a_refusal_keeps_its_code_and_sentence(client: Client) -> None:
-    with pytest.raises(DoorRefused) as told:
+    with pytest.raises(ApiError) as told:
         client.task(task_id(99))
 
     assert (told.value.code, told.value.status) == ("not_found", 404)
@@ -159,7 +159,7 @@ def test_a_refusal_keeps_its_code_and_sentence(client: Client) -> None:
 def test_a_server_that_is_no_door_is_told_as_such() -> None:
     transport = httpx.MockTransport(lambda request: httpx.Response(404, html="<h1>nginx</h1>"))
 
-    with Client("http://door", KEY, transport=transport) as client, pytest.raises(DoorRefused) as told:
+    with Client("http://door", KEY, transport=transport) as client, pytest.raises(ApiError) as told:
         client.status()
 
     assert told.value.code == "not_a_door"
@@ -175,7 +175,7 @@ def test_an_answer_without_an_envelope_is_malformed() -> None:
 # ── watch, results ────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_watching_ends_with_the_last_task(client: Client, door: FakeDoor, time: Time) -> None:
+def test_watching_ends_with_the_last_task(client: Client, door: FakeApi, time: Time) -> None:
     job = client.submit(pages(3)).job
     left = list(door.tasks)
     looks: list[str] = []
@@ -185,7 +185,7 @@ def test_watching_ends_with_the_last_task(client: Client, door: FakeDoor, time: 
         if len(looks) > 1 and left:
             door.finish(left.pop(0))
 
-    door.on_look = one_ends_between_looks
+    door.on_job_request = one_ends_between_looks
 
     counts = [view.counts.get("completed", 0) for view in client.watch(job)]
 
@@ -194,8 +194,8 @@ def test_watching_ends_with_the_last_task(client: Client, door: FakeDoor, time: 
 
 
 @pytest.mark.parametrize("gives_many", [True, False], ids=["many at once", "an older door"])
-def test_results_come_in_order_with_records_and_reasons(client: Client, door: FakeDoor, gives_many: bool) -> None:
-    door.gives_many = gives_many
+def test_results_come_in_order_with_records_and_reasons(client: Client, door: FakeApi, gives_many: bool) -> None:
+    door.supports_batches = gives_many
     job = client.submit(pages(50)).job
     for number, task in enumerate(door.tasks):
         if number == 7:
@@ -212,7 +212,7 @@ def test_results_come_in_order_with_records_and_reasons(client: Client, door: Fa
     assert not any(result.problem for result in results)
 
 
-def test_results_page_on_beyond_the_first_page(client: Client, door: FakeDoor) -> None:
+def test_results_page_on_beyond_the_first_page(client: Client, door: FakeApi) -> None:
     job = client.submit(pages(450)).job
     for task in door.tasks:
         door.fail(task, "dns")
@@ -221,7 +221,7 @@ def test_results_page_on_beyond_the_first_page(client: Client, door: FakeDoor) -
     assert len(list(client.tasks(job=job, status=Status.FAILED))) == 450
 
 
-def test_a_door_that_is_lost_ends_the_results_by_the_first_fetch_that_gives_up(door: FakeDoor) -> None:
+def test_a_door_that_is_lost_ends_the_results_by_the_first_fetch_that_gives_up(door: FakeApi) -> None:
     """The other fetches wait for ever here: nobody waits for them, nor for those not begun."""
     time, over = Time(), threading.Event()
     first: set[int] = set()
@@ -248,19 +248,19 @@ def test_a_door_that_is_lost_ends_the_results_by_the_first_fetch_that_gives_up(d
         try:
             list(opened.results(job))
             ended.put(None)
-        except DoorUnreachable as fault:
+        except ApiUnreachable as fault:
             ended.put(fault)
 
     with opened:
         threading.Thread(target=read, daemon=True).start()
         try:
-            assert isinstance(ended.get(timeout=PATIENCE_S), DoorUnreachable)
+            assert isinstance(ended.get(timeout=TEST_TIMEOUT_S), ApiUnreachable)
         finally:
             over.set()
     assert 50 < time.now <= 60
 
 
-def test_many_results_take_few_requests(client: Client, door: FakeDoor) -> None:
+def test_many_results_take_few_requests(client: Client, door: FakeApi) -> None:
     job = client.submit(pages(200)).job
     for number, task in enumerate(door.tasks):
         door.finish(task, {"title": f"page {number}"})
@@ -272,7 +272,7 @@ def test_many_results_take_few_requests(client: Client, door: FakeDoor) -> None:
 
 @pytest.mark.parametrize("what", ["changed", "gone", "another task's", "no manifest"])
 def test_a_result_that_is_not_what_its_cid_promises_is_never_handed_out(
-    client: Client, door: FakeDoor, what: str
+    client: Client, door: FakeApi, what: str
 ) -> None:
     job = client.submit(pages(2)).job
     bad, good = door.tasks
@@ -296,14 +296,14 @@ def test_a_result_that_is_not_what_its_cid_promises_is_never_handed_out(
     assert second.records == ({"title": "other"},)
 
 
-def test_a_big_content_is_read_block_by_block(client: Client, door: FakeDoor) -> None:
+def test_a_big_content_is_read_block_by_block(client: Client, door: FakeApi) -> None:
     data = bytes(range(256)) * (3 * LEAF_BYTES // 256) + b"tail"
     ref = door.store(data)
 
     assert client.content(ref.cid) == data
 
 
-def test_a_content_above_the_cap_is_refused_by_its_first_block(client: Client, door: FakeDoor) -> None:
+def test_a_content_above_the_cap_is_refused_by_its_first_block(client: Client, door: FakeApi) -> None:
     ref = door.store(b"x" * (2 * LEAF_BYTES))
 
     with pytest.raises(MalformedInput, match="at most 1000"):
@@ -312,7 +312,7 @@ def test_a_content_above_the_cap_is_refused_by_its_first_block(client: Client, d
     assert len(door.requests) == 1
 
 
-def test_a_changed_leaf_of_a_big_content_is_found(client: Client, door: FakeDoor) -> None:
+def test_a_changed_leaf_of_a_big_content_is_found(client: Client, door: FakeApi) -> None:
     dag = build(b"x" * LEAF_BYTES + b"y" * LEAF_BYTES)
     door.blocks.update(dag.blocks)
     leaf = next(cid for cid in dag.blocks if cid != dag.root)
@@ -322,7 +322,7 @@ def test_a_changed_leaf_of_a_big_content_is_found(client: Client, door: FakeDoor
         client.content(dag.root)
 
 
-def test_stored_pages_come_with_their_bytes_and_a_lost_one_says_so(client: Client, door: FakeDoor) -> None:
+def test_stored_pages_come_with_their_bytes_and_a_lost_one_says_so(client: Client, door: FakeApi) -> None:
     job = client.submit(pages(3)).job
     for number, task in enumerate(door.tasks):
         door.finish(task, {"title": f"page {number}"}, body=b"page %d" % number)
@@ -336,7 +336,7 @@ def test_stored_pages_come_with_their_bytes_and_a_lost_one_says_so(client: Clien
     assert [page.problem is None for page in stored] == [False, True, True]
 
 
-def test_followed_results_come_once_each_as_tasks_end(client: Client, door: FakeDoor) -> None:
+def test_followed_results_come_once_each_as_tasks_end(client: Client, door: FakeApi) -> None:
     job = client.submit(pages(450)).job
     waiting = list(door.tasks)
 
@@ -346,7 +346,7 @@ def test_followed_results_come_once_each_as_tasks_end(client: Client, door: Fake
             door.fail(task, "dns")
             waiting.remove(task)
 
-    door.on_look = go_on
+    door.on_job_request = go_on
     given = [result.task for result in client.results(job, follow=True)]
 
     assert len(given) == len(set(given)) == 450

@@ -13,13 +13,13 @@ import pytest
 import trio
 
 from rendezvous.directory import ContractFile, open_directory
-from swarm.api.credentials import MEMBERSHIP_FILE, Membership, keep_membership, read_membership
+from swarm.api.credentials import MEMBERSHIP_FILE, Membership, read_membership, save_membership
 from swarm.cli.worker import main
 from swarm.errors import ConfigurationError, StoreFull
 from swarm.protocol.identity import open_identity, write_private
 from swarm.worker.outbox.journal import open_journal
-from swarm.worker.payments.voucher_store import VOUCHERS_FILE, open_voucher_book, read_book
-from tests.swarm.worker.test_voucher_checks import ACCOUNT, OTHER, PAYER, TASKS, taken, told
+from swarm.worker.payments.voucher_store import VOUCHERS_FILE, open_voucher_store, read_voucher_store
+from tests.swarm.worker.test_voucher_checks import ACCOUNT, OTHER, PAYER, TASKS, signed_voucher, verified_voucher
 
 CONTRACT = ContractFile(
     chain_id=31337, contract=OTHER, block=7, payer=PAYER, exit_delay_s=60, transaction="0x" + "11" * 32
@@ -27,9 +27,9 @@ CONTRACT = ContractFile(
 
 
 async def _book(path: Path) -> None:
-    async with open_voucher_book(path, clock=lambda: 1_000.0) as book:
+    async with open_voucher_store(path, clock=lambda: 1_000.0) as book:
         await book.note_account(ACCOUNT, rpc=None)
-        await book.keep_voucher(taken(told(0, 2)), tasks=())
+        await book.save_voucher(verified_voucher(signed_voucher(0, 2)), tasks=())
 
 
 @pytest.mark.parametrize(
@@ -56,9 +56,9 @@ async def test_a_voucher_that_makes_no_sense_is_told_by_the_name_of_its_book(
     with contextlib.closing(sqlite3.connect(path)) as file, file:
         file.execute(f"UPDATE vouchers SET {column} = ?", (value,))  # noqa: S608  # a name from above
     with pytest.raises(ConfigurationError, match=VOUCHERS_FILE):
-        read_book(path)
+        read_voucher_store(path)
     with pytest.raises(ConfigurationError, match=VOUCHERS_FILE):
-        async with open_voucher_book(path, clock=lambda: 1_000.0) as book:
+        async with open_voucher_store(path, clock=lambda: 1_000.0) as book:
             book.last_voucher(ACCOUNT.escrow, ACCOUNT.payer, ACCOUNT.payee)
 
 
@@ -69,16 +69,16 @@ async def test_an_expectation_or_an_account_that_makes_no_sense_is_told_too(tmp_
         file.execute("INSERT INTO expected VALUES (?, 1, 'cid', 'much', 1000)", (TASKS[0].task,))
         file.execute("UPDATE accounts SET rpc = ?", (b"\xff",))
     with pytest.raises(ConfigurationError, match=VOUCHERS_FILE):
-        async with open_voucher_book(path, clock=lambda: 1_000.0):
+        async with open_voucher_store(path, clock=lambda: 1_000.0):
             pass
     with pytest.raises(ConfigurationError, match=VOUCHERS_FILE):
-        read_book(path)
+        read_voucher_store(path)
 
 
 def test_a_book_whose_maker_was_killed_at_once_has_no_vouchers_and_one_cut_short_is_named(tmp_path: Path) -> None:
     path = tmp_path / VOUCHERS_FILE
     path.write_bytes(b"")
-    assert read_book(path) == []
+    assert read_voucher_store(path) == []
     trio.run(_book, path)
     whole = path.read_bytes()
     for size in (100, 5_000, len(whole) - 100):
@@ -86,12 +86,12 @@ def test_a_book_whose_maker_was_killed_at_once_has_no_vouchers_and_one_cut_short
         for beside in tmp_path.glob(f"{VOUCHERS_FILE}-*"):
             beside.unlink()
         with pytest.raises(ConfigurationError, match=VOUCHERS_FILE):
-            read_book(path)
+            read_voucher_store(path)
 
 
 async def test_a_book_that_is_damaged_under_way_keeps_the_worker_working(tmp_path: Path) -> None:
     path = tmp_path / VOUCHERS_FILE
-    async with open_voucher_book(path, clock=lambda: 1_000.0) as book:
+    async with open_voucher_store(path, clock=lambda: 1_000.0) as book:
         book._connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
         with path.open("r+b") as file:
             file.seek(100)
@@ -100,7 +100,7 @@ async def test_a_book_that_is_damaged_under_way_keeps_the_worker_working(tmp_pat
         with contextlib.closing(sqlite3.connect(path)) as other, contextlib.suppress(sqlite3.DatabaseError):
             other.execute("PRAGMA journal_mode=DELETE")
         with pytest.raises(StoreFull, match=VOUCHERS_FILE) as said:
-            await book.keep_voucher(taken(told(0, 2)), tasks=())
+            await book.save_voucher(verified_voucher(signed_voucher(0, 2)), tasks=())
         assert "no space" not in str(said.value)
 
 
@@ -143,7 +143,7 @@ async def test_a_journal_with_a_record_that_makes_no_sense_is_named(tmp_path: Pa
 )
 def test_a_damaged_contract_file_is_named(tmp_path: Path, body: bytes) -> None:
     with open_directory(tmp_path / "root") as directory:
-        directory.keep_contract(CONTRACT)
+        directory.save_contract(CONTRACT)
         assert directory.contract() == CONTRACT
         write_private(directory.contract_file, body)
         with pytest.raises(ConfigurationError, match=r"contract\.json"):
@@ -153,7 +153,7 @@ def test_a_damaged_contract_file_is_named(tmp_path: Path, body: bytes) -> None:
 @pytest.mark.parametrize("body", [b"", b"\n", b"\xff\xff", b"a\0b", b"two words\nand more"], ids=repr)
 def test_a_damaged_operator_key_is_named(tmp_path: Path, body: bytes) -> None:
     with open_directory(tmp_path / "root") as directory:
-        directory.keep_operator_key("good")
+        directory.save_operator_key("good")
         assert directory.operator_key() == "good"
         write_private(directory.operator_key_file, body)
         with pytest.raises(ConfigurationError, match=r"operator\.key"):
@@ -174,7 +174,7 @@ def test_a_damaged_operator_key_is_named(tmp_path: Path, body: bytes) -> None:
     ids=lambda body: repr(body[-12:]),
 )
 def test_a_damaged_membership_is_as_good_as_none(tmp_path: Path, body: bytes) -> None:
-    keep_membership(tmp_path, Membership(key_id="k", network_id="n", api_key="swk_good"))
+    save_membership(tmp_path, Membership(key_id="k", network_id="n", api_key="swk_good"))
     kept = read_membership(tmp_path)
     assert kept is not None
     assert kept.api_key == "swk_good"

@@ -14,7 +14,7 @@ from swarm.forecast import Forecast, Sample
 def seen(*samples: tuple[float, int, int]) -> str:
     forecast = Forecast()
     for now, ended, total in samples:
-        forecast.see(now, ended=ended, total=total)
+        forecast.add_sample(now, ended=ended, total=total)
     return str(forecast)
 
 

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import structlog
 
-from swarm.logs import PEERS_LINES, LineBudget, configure, is_secret_name, quieten_libraries
+from swarm.logs import MAX_LIBRARY_LINES, LineBudget, configure, is_secret_name, quieten_libraries
 
 
 @pytest.fixture
@@ -207,12 +207,12 @@ def test_what_unknown_peers_make_a_library_say_is_held_back_beyond_a_budget(stre
     noisy, other = logging.getLogger("libp2p.kad_dht.utils"), logging.getLogger("alembic.runtime")
     for n in range(1000):
         noisy.error("nonsense %d", n)
-    for _ in range(3 * PEERS_LINES):
+    for _ in range(3 * MAX_LIBRARY_LINES):
         other.warning("ours")
 
     said = [line["library"] for line in lines(stream)]
-    assert said.count("libp2p.kad_dht.utils") == PEERS_LINES
-    assert said.count("alembic.runtime") == 3 * PEERS_LINES
+    assert said.count("libp2p.kad_dht.utils") == MAX_LIBRARY_LINES
+    assert said.count("alembic.runtime") == 3 * MAX_LIBRARY_LINES
 
 
 def test_a_line_after_a_flood_says_how_many_were_held_back() -> None:

@@ -5,15 +5,15 @@ from __future__ import annotations
 import pytest
 
 from swarm.model import (
-    MOVES,
+    FATAL_REFUSALS,
     RETRYABLE_REASONS,
     TERMINAL,
-    TURNS_AWAY,
+    TRANSITIONS,
     Actor,
-    Move,
     Reason,
     RefusalCode,
     Status,
+    Transition,
     is_retryable,
     sources,
     targets,
@@ -23,71 +23,85 @@ WAITING, PENDING, ACTIVE = Status.WAITING, Status.PENDING, Status.ACTIVE
 COMPLETED, FAILED, CANCELLED = Status.COMPLETED, Status.FAILED, Status.CANCELLED
 
 #: Whence, by which moves, whither.
-LIFE: dict[Status | None, dict[Move, set[Status]]] = {
-    None: {Move.SUBMIT: {PENDING, WAITING}},
+LIFE: dict[Status | None, dict[Transition, set[Status]]] = {
+    None: {Transition.SUBMIT: {PENDING, WAITING}},
     WAITING: {
-        Move.WAKE: {PENDING},
-        Move.FAIL_BY_HAND: {WAITING, FAILED},
-        Move.EXPIRE: {FAILED},
-        Move.UNFUND: {FAILED},
-        Move.CANCEL: {CANCELLED},
+        Transition.WAKE: {PENDING},
+        Transition.FAIL_BY_HAND: {WAITING, FAILED},
+        Transition.EXPIRE: {FAILED},
+        Transition.UNFUND: {FAILED},
+        Transition.CANCEL: {CANCELLED},
     },
     PENDING: {
-        Move.GRANT: {ACTIVE},
-        Move.FAIL_BY_HAND: {WAITING, FAILED},
-        Move.EXPIRE: {FAILED},
-        Move.UNFUND: {FAILED},
-        Move.CANCEL: {CANCELLED},
+        Transition.GRANT: {ACTIVE},
+        Transition.FAIL_BY_HAND: {WAITING, FAILED},
+        Transition.EXPIRE: {FAILED},
+        Transition.UNFUND: {FAILED},
+        Transition.CANCEL: {CANCELLED},
     },
     ACTIVE: {
-        Move.RENEW: {ACTIVE},
-        Move.COMPLETE: {COMPLETED},
-        Move.RELEASE: {PENDING},
-        Move.EXPIRE_LEASE: {PENDING, FAILED},
-        Move.QUARANTINE: {PENDING},
-        Move.RETRY: {WAITING},
-        Move.FAIL: {FAILED},
-        Move.FAIL_BY_HAND: {WAITING, FAILED},
-        Move.EXPIRE: {FAILED},
-        Move.UNFUND: {FAILED},
-        Move.CANCEL: {CANCELLED},
+        Transition.RENEW: {ACTIVE},
+        Transition.COMPLETE: {COMPLETED},
+        Transition.RELEASE: {PENDING},
+        Transition.EXPIRE_LEASE: {PENDING, FAILED},
+        Transition.QUARANTINE: {PENDING},
+        Transition.RETRY: {WAITING},
+        Transition.FAIL: {FAILED},
+        Transition.FAIL_BY_HAND: {WAITING, FAILED},
+        Transition.EXPIRE: {FAILED},
+        Transition.UNFUND: {FAILED},
+        Transition.CANCEL: {CANCELLED},
     },
-    COMPLETED: {Move.REJECT: {PENDING, FAILED}},
-    FAILED: {Move.REPLAY: {PENDING}},
-    CANCELLED: {Move.COMPLETE: {COMPLETED}},
+    COMPLETED: {Transition.REJECT: {PENDING, FAILED}},
+    FAILED: {Transition.REPLAY: {PENDING}},
+    CANCELLED: {Transition.COMPLETE: {COMPLETED}},
 }
 
-POWERS: dict[Actor, set[Move]] = {
-    Actor.REQUESTER: {Move.SUBMIT, Move.CANCEL, Move.REPLAY},
-    Actor.WORKER: {Move.GRANT},
-    Actor.ASSIGNEE: {Move.RENEW, Move.COMPLETE, Move.RELEASE, Move.RETRY, Move.FAIL},
+POWERS: dict[Actor, set[Transition]] = {
+    Actor.REQUESTER: {Transition.SUBMIT, Transition.CANCEL, Transition.REPLAY},
+    Actor.WORKER: {Transition.GRANT},
+    Actor.ASSIGNEE: {Transition.RENEW, Transition.COMPLETE, Transition.RELEASE, Transition.RETRY, Transition.FAIL},
     Actor.LEDGER: {
-        Move.WAKE, Move.RELEASE, Move.EXPIRE_LEASE, Move.QUARANTINE, Move.FAIL, Move.EXPIRE, Move.UNFUND
+        Transition.WAKE,
+        Transition.RELEASE,
+        Transition.EXPIRE_LEASE,
+        Transition.QUARANTINE,
+        Transition.FAIL,
+        Transition.EXPIRE,
+        Transition.UNFUND,
     },
-    Actor.OPERATOR: {Move.RELEASE, Move.QUARANTINE, Move.FAIL_BY_HAND, Move.CANCEL, Move.REPLAY},
-    Actor.POLICY: {Move.REJECT},
-}  # fmt: skip
+    Actor.OPERATOR: {
+        Transition.RELEASE,
+        Transition.QUARANTINE,
+        Transition.FAIL_BY_HAND,
+        Transition.CANCEL,
+        Transition.REPLAY,
+    },
+    Actor.POLICY: {Transition.REJECT},
+}
 
 
 @pytest.mark.parametrize("status", [None, *Status])
 def test_from_each_status_a_task_moves_only_as_the_transition_table_says(status: Status | None) -> None:
-    assert {move: set(rule.targets) for move, rule in MOVES.items() if status in rule.sources} == LIFE[status]
+    assert {move: set(rule.targets) for move, rule in TRANSITIONS.items() if status in rule.sources} == LIFE[status]
 
 
 @pytest.mark.parametrize("actor", Actor)
 def test_each_actor_moves_tasks_only_as_is_its_own_to_do(actor: Actor) -> None:
-    assert {move for move, rule in MOVES.items() if actor in rule.actors} == POWERS[actor]
+    assert {move for move, rule in TRANSITIONS.items() if actor in rule.actors} == POWERS[actor]
 
 
-@pytest.mark.parametrize("move", Move)
-def test_every_move_is_in_the_table_and_a_new_task_comes_from_no_status(move: Move) -> None:
-    assert targets(move) == MOVES[move].targets
-    assert sources(move) == MOVES[move].sources - {None}
-    assert (sources(move) == set()) == (move is Move.SUBMIT)
+@pytest.mark.parametrize("move", Transition)
+def test_every_move_is_in_the_table_and_a_new_task_comes_from_no_status(move: Transition) -> None:
+    assert targets(move) == TRANSITIONS[move].targets
+    assert sources(move) == TRANSITIONS[move].sources - {None}
+    assert (sources(move) == set()) == (move is Transition.SUBMIT)
 
 
 def test_a_task_that_ended_is_granted_to_nobody() -> None:
-    assert {status for status in Status if not {Move.GRANT, Move.WAKE, Move.RENEW} & set(LIFE[status])} == TERMINAL
+    assert {
+        status for status in Status if not {Transition.GRANT, Transition.WAKE, Transition.RENEW} & set(LIFE[status])
+    } == TERMINAL
 
 
 @pytest.mark.parametrize("reason", Reason)
@@ -104,4 +118,4 @@ def test_an_executors_own_word_is_tried_again_only_where_it_says_so() -> None:
 
 
 def test_a_worker_stops_only_where_asking_again_can_change_nothing() -> None:
-    assert {RefusalCode.KEY_REVOKED, RefusalCode.VERSION_UNSUPPORTED, RefusalCode.FORBIDDEN} == TURNS_AWAY
+    assert {RefusalCode.KEY_REVOKED, RefusalCode.VERSION_UNSUPPORTED, RefusalCode.FORBIDDEN} == FATAL_REFUSALS

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from rendezvous.settings import DEFAULT_DATA, RootSettings
 from swarm.errors import ConfigurationError
-from swarm.net.bind import is_here_alone
+from swarm.net.bind import is_loopback_only
 from swarm.settings import bytes_size, choice, count, declared, directory, duration_s, load, setting, switch, text
 from swarm.worker.settings import WorkerSettings
 
@@ -163,4 +163,4 @@ def test_every_declaration_has_an_option_a_variable_and_help() -> None:
     ],
 )
 def test_a_peer_that_only_this_machine_reaches_looks_for_none_by_mdns(addresses: tuple[str, ...], alone: bool) -> None:
-    assert is_here_alone(addresses) is alone
+    assert is_loopback_only(addresses) is alone

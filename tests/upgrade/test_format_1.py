@@ -20,7 +20,7 @@ from rendezvous.ledger.db.tables import metadata
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
 from swarm.errors import LedgerUnavailable
-from tests.acceptance.harness import Door, Scene, noop, until
+from tests.acceptance.harness import RootApi, Scene, noop, until
 from tests.postgres import Postgres, find_binary
 from tests.preloaded import run
 from tests.upgrade.snapshot import Snapshot, check
@@ -33,33 +33,33 @@ STAGES = ("ledger_migration_started", "ledger_copied", "ledger_revision_applied"
 def test_root_resumes_format_1_data(scene: Scene, stored: Path, snapshot: Snapshot) -> None:
     root = scene.root("--host-rate", "0")
     check(snapshot, str(stored / "ledger.sqlite"))
-    assert root.door.call("GET", "/v1/status").ok()["tasks"]["completed"] == snapshot.sections["counts"]["completed"]
+    assert root.api.call("GET", "/v1/status").ok()["tasks"]["completed"] == snapshot.sections["counts"]["completed"]
 
     results = [json.loads(line) for line in scene.swarm("results", snapshot.job("done")).splitlines()]
     assert sorted(row["title"] for row in results) == sorted(
         snapshot.tasks[task]["urls"][0] for task in snapshot.tasks_of("done")
     )
 
-    alice = Door(root.door_url, snapshot.sections["keys"]["alice"])
+    alice = RootApi(root.url, snapshot.sections["keys"]["alice"])
     scene.closing.callback(alice.close)
     assert alice.submit([noop()])["tasks"]
 
     for task in snapshot.tasks_of("leased"):
-        _complete(scene, root.door_url, snapshot, task)
-        assert root.door.task(task)["status"] == "completed"
+        _complete(scene, root.url, snapshot, task)
+        assert root.api.task(task)["status"] == "completed"
 
     scene.worker(root, "--slots", "8", name="carol")
-    root.door.wait_done(snapshot.job("pending"))
-    assert root.door.job(snapshot.job("pending"))["counts"] == {"completed": len(snapshot.tasks_of("pending"))}
-    assert root.door.job(snapshot.job("paused"))["counts"] == {"pending": len(snapshot.tasks_of("paused"))}
-    assert root.door.job(snapshot.job("delayed"))["counts"] == {"waiting": len(snapshot.tasks_of("delayed"))}
+    root.api.wait_done(snapshot.job("pending"))
+    assert root.api.job(snapshot.job("pending"))["counts"] == {"completed": len(snapshot.tasks_of("pending"))}
+    assert root.api.job(snapshot.job("paused"))["counts"] == {"pending": len(snapshot.tasks_of("paused"))}
+    assert root.api.job(snapshot.job("delayed"))["counts"] == {"waiting": len(snapshot.tasks_of("delayed"))}
 
 
 def _complete(scene: Scene, root_url: str, snapshot: Snapshot, task: str) -> None:
     """Report a result as the worker that was given the task by the older release."""
     before = snapshot.tasks[task]
     number = [address for address, _, _ in snapshot.sections["workers"]].index(before["assignee"])
-    worker = Door(root_url, snapshot.sections["keys"][f"worker {number}"])
+    worker = RootApi(root_url, snapshot.sections["keys"][f"worker {number}"])
     scene.closing.callback(worker.close)
     body = encode_manifest(Manifest(task=task, worker=before["assignee"], kind="noop"))
     report = {"fence": before["fence"], "cid": raw_cid(body), "manifest": base64.b64encode(body).decode()}

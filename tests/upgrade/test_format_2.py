@@ -54,7 +54,7 @@ def _start_root(scene: Scene, home: Path, *options: str) -> Root:
 
 def _check_responses(root: Root, home: Path) -> None:
     for path, expected in json.loads((home / "responses.json").read_text()).items():
-        assert without_new_fields(root.door.call("GET", path).ok(), expected) == expected, path
+        assert without_new_fields(root.api.call("GET", path).ok(), expected) == expected, path
 
 
 def _check_resume(scene: Scene, home: Path, shop: recorded.Shop, *options: str) -> None:

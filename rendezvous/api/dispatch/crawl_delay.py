@@ -24,10 +24,10 @@ log = structlog.get_logger()
 #: Errors that make the whole site unreachable, not only its robots.txt.
 _UNREACHABLE: Final = frozenset({Reason.DNS, Reason.CONNECT, Reason.TLS, Reason.ADDRESS_REFUSED})
 #: Number of hosts cached. A miss costs one ledger operation.
-MAX_REMEMBERED: Final = 20_000
+MAX_CACHED_HOSTS: Final = 20_000
 
 
-class HostPaces:
+class CrawlDelays:
     """Crawl delays and holds from robots.txt, each written to the ledger once.
 
     Args:
@@ -43,7 +43,7 @@ class HostPaces:
         self._delays: dict[str, float] = {}
         self._held_until: dict[str, float] = {}
 
-    async def heed(self, host: str, answer: RobotsAnswer | Refusal) -> RobotsAnswer | Refusal:
+    async def apply(self, host: str, answer: RobotsAnswer | Refusal) -> RobotsAnswer | Refusal:
         """Apply the result of a robots.txt lookup to a host.
 
         Returns:
@@ -64,7 +64,7 @@ class HostPaces:
         for_s = refusal.retry_after_s or 0.0
         if self._held_until.get(host, 0.0) >= self._clock() + for_s - 1.0:
             return held
-        if len(self._held_until) >= MAX_REMEMBERED:
+        if len(self._held_until) >= MAX_CACHED_HOSTS:
             self._held_until.clear()
         self._held_until[host] = self._clock() + for_s
         await self._ledger.call(HoldHost(host=host, for_s=for_s, why=refusal.message))
@@ -77,7 +77,7 @@ class HostPaces:
         rate_per_s = 1.0 / delay_s
         if self._rate_per_s > 0:
             rate_per_s = min(rate_per_s, self._rate_per_s)
-        if len(self._delays) >= MAX_REMEMBERED:
+        if len(self._delays) >= MAX_CACHED_HOSTS:
             self._delays.clear()
         self._delays[host] = delay_s
         await self._ledger.call(SetHostPace(host=host, rate_per_s=rate_per_s, burst=1.0, one_at_a_time=True))

@@ -14,28 +14,28 @@ from typing import Final
 
 import attrs
 
-from rendezvous.api.http.envelope import like
+from rendezvous.api.http.envelope import copy_as
 from rendezvous.ledger.models.ops import LedgerEvent
 from swarm.wire import EventView, encode
 
 #: Keep-alive interval for idle streams.
 PING_S: Final = 20.0
-RING: Final = 10_000
+BUFFER_SIZE: Final = 10_000
 #: Maximum events per chunk and per ledger read.
-CHUNK: Final = 500
+CHUNK_SIZE: Final = 500
 #: Maximum open streams. Each costs a socket and a cursor.
 MAX_READERS: Final = 512
 #: Maximum open streams per API key, so that one client cannot take them all.
-MAX_READERS_A_KEY: Final = 32
+MAX_READERS_PER_KEY: Final = 32
 
 
 def view_of(event: LedgerEvent | EventView) -> EventView:
     """Convert an event to its API representation."""
-    return like(EventView, event)
+    return copy_as(EventView, event)
 
 
 @attrs.define
-class Kept:
+class BufferedEvent:
     """A buffered event, encoded on first use."""
 
     id: int
@@ -55,9 +55,9 @@ class Kept:
         return self._chunk
 
 
-def _to_buffered(event: LedgerEvent) -> Kept:
+def _to_buffered(event: LedgerEvent) -> BufferedEvent:
     worker = event.worker.address if event.worker else None
-    return Kept(event.id, event.owner, worker, event.job, event.task, event)
+    return BufferedEvent(event.id, event.owner, worker, event.job, event.task, event)
 
 
 class EventStream:
@@ -68,7 +68,7 @@ class EventStream:
     """
 
     def __init__(self, last_id: int) -> None:
-        self._ring: deque[Kept] = deque(maxlen=RING)
+        self._ring: deque[BufferedEvent] = deque(maxlen=BUFFER_SIZE)
         self._more: asyncio.Event = asyncio.Event()
         self._readers: Counter[bytes] = Counter()
         self.last_id = last_id
@@ -81,7 +81,7 @@ class EventStream:
     @contextlib.contextmanager
     def reading(self, key: bytes) -> Iterator[bool]:
         """Register a reader for the duration of the context. Yield False if a stream limit is reached."""
-        if self.readers >= MAX_READERS or self._readers[key] >= MAX_READERS_A_KEY:
+        if self.readers >= MAX_READERS or self._readers[key] >= MAX_READERS_PER_KEY:
             yield False
             return
         self._readers[key] += 1
@@ -91,7 +91,7 @@ class EventStream:
             self._readers[key] -= 1
             self._readers += Counter()  # drops keys whose count is zero
 
-    def take(self, new: Sequence[LedgerEvent]) -> None:
+    def publish(self, new: Sequence[LedgerEvent]) -> None:
         """Buffer newly committed events and wake the readers. Nothing is buffered if there are no readers."""
         if self._readers:
             self._ring.extend(_to_buffered(event) for event in new)
@@ -109,15 +109,15 @@ class EventStream:
         """Return whether the buffer holds every event after the cursor."""
         return cursor >= self.last_id or (bool(self._ring) and self._ring[0].id <= cursor + 1)
 
-    def after(self, cursor: int) -> list[Kept]:
-        """Return up to ``CHUNK`` events after the cursor."""
-        events: list[Kept] = []
+    def after(self, cursor: int) -> list[BufferedEvent]:
+        """Return up to ``CHUNK_SIZE`` events after the cursor."""
+        events: list[BufferedEvent] = []
         for event in reversed(self._ring):
             if event.id <= cursor:
                 break
             events.append(event)
         events.reverse()
-        return events[:CHUNK]
+        return events[:CHUNK_SIZE]
 
     def more(self) -> asyncio.Event:
         """Return an ``asyncio.Event`` that is set at the next commit."""

@@ -10,12 +10,11 @@ from typing import Final
 
 import msgspec
 
-from rendezvous.api.dispatch.since import comparing, with_earlier  # noqa: F401 -- released names
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Follow
 from rendezvous.store import RootStore
-from swarm.content.outlinks import Found
+from swarm.content.outlinks import Outlinks
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import Refusal, RefusalCode, TaskId
 from swarm.urls.canonical import canonical
@@ -23,11 +22,11 @@ from swarm.urls.scope import strip_visitor_parameters
 from swarm.wire import CrawlRules, decode
 
 #: Enough for the URLs of a 50 MB sitemap.
-MAX_FOUND_BYTES: Final = 64 * 1024 * 1024
+MAX_LINK_LIST_BYTES: Final = 64 * 1024 * 1024
 #: Links per ledger operation, so that other requests can run in between.
-LINKS_AT_ONCE: Final = 500
+LINK_BATCH_SIZE: Final = 500
 #: Longer link lists come from sitemaps. They are read one at a time to bound memory.
-LONG_BYTES: Final = 64 * 1024
+LARGE_LINK_LIST_BYTES: Final = 64 * 1024
 
 
 async def follow_all(
@@ -41,17 +40,17 @@ async def follow_all(
     links = [item.links for item in checked if isinstance(item, DoneItem) and item.links is not None]
     if not links:
         return list(checked)
-    blocks = await store.get_many([ref.cid for ref in links if ref.size_bytes <= LONG_BYTES])
+    blocks = await store.get_many([ref.cid for ref in links if ref.size_bytes <= LARGE_LINK_LIST_BYTES])
 
     async def follow(item: DoneItem | Refusal) -> DoneItem | Refusal:
         if isinstance(item, Refusal) or item.links is None:
             return item
-        async with ledger.bulk if item.links.size_bytes > LONG_BYTES else contextlib.nullcontext():
+        async with ledger.bulk if item.links.size_bytes > LARGE_LINK_LIST_BYTES else contextlib.nullcontext():
             try:
                 body = blocks.get(item.links.cid)
                 if body is None or len(body) != item.links.size_bytes:  # long, or more than one block
-                    body = await store.read(item.links.cid, MAX_FOUND_BYTES)
-                outlinks = decode(body or b"", Found, max_bytes=MAX_FOUND_BYTES)
+                    body = await store.read(item.links.cid, MAX_LINK_LIST_BYTES)
+                outlinks = decode(body or b"", Outlinks, max_bytes=MAX_LINK_LIST_BYTES)
             except (ContentMismatch, MalformedInput) as exc:
                 message = f"{item.links.cid} is not a valid link list: {exc}"
                 return Refusal(RefusalCode.RESULT_UNREADABLE, message)
@@ -72,7 +71,7 @@ def _is_canonical(url: str) -> bool:
         return False
 
 
-async def _follow(item: DoneItem, outlinks: Found, *, worker: WorkerRef, ledger: Ledger) -> TaskId | None:
+async def _follow(item: DoneItem, outlinks: Outlinks, *, worker: WorkerRef, ledger: Ledger) -> TaskId | None:
     """Add one page's links to the frontier in batches."""
     page = partial(
         Follow,
@@ -93,8 +92,8 @@ async def _follow(item: DoneItem, outlinks: Found, *, worker: WorkerRef, ledger:
         originals.setdefault(strip_visitor_parameters(url), []).append(url)
     lists = [_canonical(urls) for urls in (outlinks.sitemaps, outlinks.links, outlinks.nofollow)]
     duplicate_of: TaskId | None = None
-    for start in range(0, max(1, *map(len, lists)), LINKS_AT_ONCE):
-        sitemaps, links, nofollow = (urls[start : start + LINKS_AT_ONCE] for urls in lists)
+    for start in range(0, max(1, *map(len, lists)), LINK_BATCH_SIZE):
+        sitemaps, links, nofollow = (urls[start : start + LINK_BATCH_SIZE] for urls in lists)
         batch = page(
             sitemaps=sitemaps,
             links=links,

@@ -14,14 +14,14 @@ from rendezvous.api.metrics import OTHER, Metrics, known_reason
 from rendezvous.fleet import Fleet
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent
-from swarm.model import Move, Status, TaskId
+from swarm.model import Status, TaskId, Transition
 
 #: Transitions that take a task away from its worker, which is notified immediately.
-_CANCELLING: Final = frozenset({Move.CANCEL, Move.FAIL_BY_HAND, Move.QUARANTINE})
+_CANCELLING: Final = frozenset({Transition.CANCEL, Transition.FAIL_BY_HAND, Transition.QUARANTINE})
 #: Transitions that record a failed attempt.
-_FAILED: Final = frozenset({Move.RETRY, Move.FAIL, Move.EXPIRE_LEASE})
+_FAILED: Final = frozenset({Transition.RETRY, Transition.FAIL, Transition.EXPIRE_LEASE})
 #: Transitions that wake no worker. Under load, most batches contain only these.
-_QUIET: Final = frozenset({Move.GRANT, Move.RENEW, Move.COMPLETE})
+_QUIET: Final = frozenset({Transition.GRANT, Transition.RENEW, Transition.COMPLETE})
 
 
 class Notifier:
@@ -47,13 +47,13 @@ class Notifier:
         self._stream = stream
         self._metrics = metrics
 
-    def take(self, events: Sequence[LedgerEvent]) -> None:
+    def publish(self, events: Sequence[LedgerEvent]) -> None:
         """Handle a batch of newly committed events."""
-        self._stream.take(events)
+        self._stream.publish(events)
         transitions = Counter([event.move for event in events])
         for transition, count in transitions.items():
             self._metrics.count("swarm_ledger_events_total", count, move=transition.value)
-        if Move.GRANT in transitions:
+        if Transition.GRANT in transitions:
             self._record_start_delays(events)
         if not transitions.keys() - _QUIET:
             return
@@ -73,7 +73,7 @@ class Notifier:
     def _record_start_delays(self, events: Sequence[LedgerEvent]) -> None:
         """Record the time to first grant of tasks that were ready on submission (the grant is their second event)."""
         for event in events:
-            if event.move is Move.GRANT and event.seq == 2:
+            if event.move is Transition.GRANT and event.seq == 2:
                 tier = event.tier if event.tier in self._tiers else OTHER
                 self._metrics.observe("swarm_task_start_delay_seconds", event.at - event.submitted_at, tier)
 

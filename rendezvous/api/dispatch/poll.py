@@ -18,35 +18,35 @@ import msgspec
 
 import swarm
 from rendezvous.api.dispatch.links import follow_all
-from rendezvous.api.dispatch.since import with_earlier
+from rendezvous.api.dispatch.since import attach_baseline
 from rendezvous.api.dispatch.spot_checks import SpotChecks
 from rendezvous.api.dispatch.verify import verify_all
-from rendezvous.api.http.envelope import error_body, like, outcome_of
+from rendezvous.api.http.envelope import copy_as, error_body, outcome_of
 from rendezvous.api.metrics import Metrics
 from rendezvous.fleet import Fleet, Worker
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import (
     DoneItem,
-    Ended,
     FailedItem,
     Granted,
     LeaseRef,
+    PollResult,
     SeeWorkers,
     TakeTurn,
-    TurnResult,
+    TaskOutcome,
 )
 from rendezvous.policy.versions import check_release
 from rendezvous.store import RootStore
 from swarm.model import Address, Refusal, RefusalCode, TaskId
-from swarm.protocol.poll import Grant, Outcome, Renewed, SignedVoucher, Turn, TurnAnswer
-from swarm.wire import REQUEST
+from swarm.protocol.poll import Grant, Outcome, PollRequest, PollResponse, Renewed, SignedVoucher
+from swarm.wire import REQUEST_DIGEST_KEY
 
 if TYPE_CHECKING:
     from rendezvous.api.dispatch.vouchers import Vouchers
     from rendezvous.ledger.ledger import Ledger
 
 #: Boots per worker with a cached response: the current one, and the previous one for late polls.
-BOOTS_KEPT: Final = 2
+MAX_CACHED_BOOTS: Final = 2
 
 
 @attrs.define(eq=False)
@@ -54,10 +54,10 @@ class _PollState:
     """One worker's lock, and its latest poll number and response per boot."""
 
     lock: asyncio.Lock = attrs.field(factory=asyncio.Lock)
-    responses: dict[str, tuple[int, TurnAnswer]] = attrs.field(factory=dict)
+    responses: dict[str, tuple[int, PollResponse]] = attrs.field(factory=dict)
 
 
-class Turns:
+class PollHandler:
     """The handler for worker polls.
 
     Args:
@@ -102,17 +102,17 @@ class Turns:
         self._network_id = network_id
         self._states: dict[WorkerRef, _PollState] = {}
 
-    async def take(
-        self, ref: WorkerRef, payout: Address, turn: Turn, *, seen_at: float, way: str
-    ) -> TurnAnswer | Refusal:
+    async def handle(
+        self, ref: WorkerRef, payout: Address, poll: PollRequest, *, seen_at: float, transport: str
+    ) -> PollResponse | Refusal:
         """Handle a poll, or return the cached response if it is a retry.
 
         Args:
             ref: the polling worker.
             payout: the worker's payout address.
-            turn: the request.
+            poll: the request.
             seen_at: the current Unix time, shown in the worker list.
-            way: the metric label, ``session`` or ``http``.
+            transport: the metric label, ``session`` or ``http``.
 
         Raises:
             LedgerUnavailable: nothing was changed, and the worker should retry.
@@ -120,40 +120,40 @@ class Turns:
         started_at = time.monotonic()
         state = self._states.setdefault(ref, _PollState())
         async with state.lock:
-            last = state.responses.get(turn.boot)
-            if last is not None and turn.n == last[0]:
+            last = state.responses.get(poll.boot)
+            if last is not None and poll.n == last[0]:
                 self._metrics.count("swarm_turns_repeated_total")
                 return last[1]
-            if last is not None and turn.n < last[0]:
+            if last is not None and poll.n < last[0]:
                 return Refusal(
                     RefusalCode.STALE_TURN,
-                    f"poll {turn.n} arrived after poll {last[0]} of the same boot; poll numbers must increase",
+                    f"poll {poll.n} arrived after poll {last[0]} of the same boot; poll numbers must increase",
                     details={"n": last[0]},
                 )
-            version_error = check_release(turn.hello.version, swarm.__version__) if turn.hello is not None else None
+            version_error = check_release(poll.hello.version, swarm.__version__) if poll.hello is not None else None
             if version_error is not None:
                 return version_error
-            worker = await self._fleet.met(ref, payout)
-            if turn.hello is not None:
-                self._fleet.introduce(worker, turn.hello)
-            if turn.stats is not None:
-                worker.stats = turn.stats
-            worker.boot, worker.turn_n, worker.wants = turn.boot, turn.n, turn.want > 0
-            if self._pushes and way == "session":
-                turn = msgspec.structs.replace(turn, offers=(), want=0)
+            worker = await self._fleet.get_or_load(ref, payout)
+            if poll.hello is not None:
+                self._fleet.record_hello(worker, poll.hello)
+            if poll.stats is not None:
+                worker.stats = poll.stats
+            worker.boot, worker.poll_n, worker.takes_unoffered = poll.boot, poll.n, poll.want > 0
+            if self._pushes and transport == "session":
+                poll = msgspec.structs.replace(poll, offers=(), want=0)
             if started_at < self._grants_from:
-                turn = msgspec.structs.replace(turn, want=0)
-            skip_ledger = _is_idle_poll(turn) and self._fleet.may_rest(worker)
-            self._fleet.took_turn(worker, free=turn.free, gossip=turn.gossip, seen_at=seen_at)
+                poll = msgspec.structs.replace(poll, want=0)
+            skip_ledger = _is_idle_poll(poll) and self._fleet.can_skip_ledger(worker)
+            self._fleet.record_poll(worker, free=poll.free, gossip=poll.gossip, seen_at=seen_at)
             if skip_ledger:
-                worker.hungry = True
-                response = self._build_response(turn, TurnResult(), [], ())
+                worker.wants_work = True
+                response = self._build_response(poll, PollResult(), [], ())
             else:
-                response = await self._process(worker, turn)
-            if turn.boot not in state.responses and len(state.responses) >= BOOTS_KEPT:
+                response = await self._process(worker, poll)
+            if poll.boot not in state.responses and len(state.responses) >= MAX_CACHED_BOOTS:
                 del state.responses[next(iter(state.responses))]
-            state.responses[turn.boot] = (turn.n, response)
-            self._metrics.count("swarm_turns_total", way=way)
+            state.responses[poll.boot] = (poll.n, response)
+            self._metrics.count("swarm_turns_total", way=transport)
             self._metrics.observe("swarm_turn_duration_seconds", time.monotonic() - started_at)
             return response
 
@@ -161,12 +161,12 @@ class Turns:
         """Return the number of workers with cached responses."""
         return len(self._states)
 
-    def forget_silent(self) -> None:
+    def evict_stale(self) -> None:
         """Evict the cached responses of workers that have left the fleet. Their results remain in the ledger."""
         for ref in [ref for ref, state in self._states.items() if ref not in self._fleet and not state.lock.locked()]:
             del self._states[ref]
 
-    async def _process(self, worker: Worker, poll: Turn) -> TurnAnswer:
+    async def _process(self, worker: Worker, poll: PollRequest) -> PollResponse:
         checked = await verify_all(
             poll.done,
             worker=worker.ref,
@@ -175,11 +175,11 @@ class Turns:
             store=self._store,
             ledger=self._ledger,
         )
-        checked = await self._checks.look(checked, worker=worker.ref)
+        checked = await self._checks.check(checked, worker=worker.ref)
         checked = await follow_all(checked, worker=worker.ref, store=self._store, ledger=self._ledger)
         verified = tuple(item for item in checked if isinstance(item, DoneItem))
         rejected = [
-            Ended(task=done.task, fence=done.fence, outcome=item)
+            TaskOutcome(task=done.task, fence=done.fence, outcome=item)
             for done, item in zip(poll.done, checked, strict=True)
             if isinstance(item, Refusal)
         ]
@@ -188,13 +188,13 @@ class Turns:
             await self._ledger.call(SeeWorkers(seen=self._fleet.take_unsaved()))
         if poll.voucher is not None and self._vouchers is not None:
             await self._vouchers.adopt(worker.payout, poll.voucher)  # before new earnings are added
-        result: TurnResult = await self._ledger.call(
+        result: PollResult = await self._ledger.call(
             TakeTurn(
                 worker=worker.ref,
                 boot=poll.boot,
                 facts=worker.facts,
                 done=verified,
-                failed=tuple(like(FailedItem, failed) for failed in poll.failed),
+                failed=tuple(copy_as(FailedItem, failed) for failed in poll.failed),
                 released=tuple(LeaseRef(entry.task, entry.fence) for entry in poll.released),
                 # The worker still holds tasks that failed verification, so they must not be granted again.
                 held=(
@@ -204,30 +204,30 @@ class Turns:
                 renew=tuple(LeaseRef(entry.task, entry.fence) for entry in poll.held if entry.renew),
                 offers=poll.offers[: poll.free],
                 want=poll.want,
-                reserved=self._fleet.reserved(but_for=worker) if poll.want else (),
+                reserved=self._fleet.reserved(exclude=worker) if poll.want else (),
                 room=poll.free,
             )
         )
-        granted = await with_earlier(result.granted, store=self._store, ledger=self._ledger)
+        granted = await attach_baseline(result.granted, store=self._store, ledger=self._ledger)
         result = msgspec.structs.replace(result, granted=granted)
         self._fleet.set_free(worker, poll.free - len(result.granted))
         self._fleet.release(grant.task.id for grant in result.granted)
         if result.granted:  # these may be the tasks of a pending wake-up, in which case it will not poll again
-            worker.nudged = False
-        worker.hungry = len(result.granted) < min(poll.free, len(poll.offers) + poll.want)
-        worker.idle_at = worker.last_turn if result == TurnResult() and _is_idle_poll(poll) else None
+            worker.woken = False
+        worker.wants_work = len(result.granted) < min(poll.free, len(poll.offers) + poll.want)
+        worker.idle_at = worker.last_poll if result == PollResult() and _is_idle_poll(poll) else None
         if worker.free:
             self._on_free_slots()
         vouchers: tuple[SignedVoucher, ...] = ()
         if self._vouchers is not None:
             vouchers = await self._vouchers.since(
-                worker.payout, poll.vouchers_seen, earned=result.earned, news=poll.hello is not None
+                worker.payout, poll.vouchers_seen, earned=result.earned, just_connected=poll.hello is not None
             )
         return self._build_response(poll, result, rejected, vouchers)
 
     def _build_response(
-        self, poll: Turn, result: TurnResult, rejected: list[Ended], vouchers: tuple[SignedVoucher, ...]
-    ) -> TurnAnswer:
+        self, poll: PollRequest, result: PollResult, rejected: list[TaskOutcome], vouchers: tuple[SignedVoucher, ...]
+    ) -> PollResponse:
         for via, count in Counter([grant.via for grant in result.granted]).items():
             self._metrics.count("swarm_grants_total", count, via=via.value)
         if poll.offers:
@@ -238,7 +238,7 @@ class Turns:
             *((entry.task, entry.fence) for entry in poll.failed),
             *((entry.task, entry.fence) for entry in poll.released),
         ]
-        return TurnAnswer(
+        return PollResponse(
             n=poll.n,
             outcomes=tuple(_build_outcome(key, ended.get(key)) for key in dict.fromkeys(reported)),
             grants=tuple(grant_of(granted, self._get_robots_rules(granted.task.urls[0])) for granted in result.granted),
@@ -257,7 +257,7 @@ class Turns:
         )
 
 
-def _is_idle_poll(poll: Turn) -> bool:
+def _is_idle_poll(poll: PollRequest) -> bool:
     """Return whether the worker holds no leases, reports nothing and will accept any task."""
     has_content = poll.offers or poll.held or poll.done or poll.failed or poll.released or poll.hello or poll.voucher
     return poll.want > 0 and not has_content
@@ -267,11 +267,13 @@ def grant_of(granted: Granted, rules: str | None = None) -> Grant:
     """Convert a grant to its wire format, with the site's robots.txt rules if given."""
     task = granted.task
     if task.request is not None:  # the request options replace their digest
-        task = msgspec.structs.replace(task, spec={name: value for name, value in task.spec.items() if name != REQUEST})
+        task = msgspec.structs.replace(
+            task, spec={name: value for name, value in task.spec.items() if name != REQUEST_DIGEST_KEY}
+        )
     return Grant(task=task, fence=granted.fence, lease_s=granted.lease_s, via=granted.via.value, robots=rules)
 
 
-def _build_outcome(key: tuple[TaskId, int], ended: Ended | None) -> Outcome:
+def _build_outcome(key: tuple[TaskId, int], ended: TaskOutcome | None) -> Outcome:
     if ended is not None:
         return outcome_of(ended)
     unknown = Refusal(RefusalCode.INTERNAL, "the ledger returned no outcome for this task; report it again")

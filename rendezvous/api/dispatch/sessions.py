@@ -16,7 +16,7 @@ from rendezvous.api.http.auth import Keys
 from rendezvous.api.http.request import Caller
 from swarm.errors import SwarmError
 from swarm.model import Refusal, TaskId
-from swarm.protocol.poll import CLOSE_REVOKED, CancelPush, Frame, GrantPush, Nudge, PausePush
+from swarm.protocol.poll import CLOSE_REVOKED, CancelPush, Frame, GrantPush, PausePush, WakeUpPush
 from swarm.wire import encode
 
 log = structlog.get_logger()
@@ -32,14 +32,14 @@ CLOSE_TIMEOUT_S: Final = 2.0
 #: Interval between checks for revoked API keys.
 RECHECK_S: Final = 5.0
 #: Invalid messages tolerated per session.
-MAX_FAULTS: Final = 5
+MAX_INVALID_MESSAGES: Final = 5
 MAX_QUEUED: Final = 64
 #: The WebSocket protocol's limit for a close reason.
 MAX_REASON_BYTES: Final = 123
 
 
 class Session:
-    """An open worker session. Implements ``rendezvous.fleet.Pushes``."""
+    """An open worker session. Implements ``rendezvous.fleet.PushChannel``."""
 
     def __init__(self, socket: web.WebSocketResponse, caller: Caller, transport: asyncio.WriteTransport | None) -> None:
         self.socket = socket
@@ -51,7 +51,7 @@ class Session:
 
     def nudge(self, tasks: tuple[TaskId, ...] = ()) -> None:
         """Wake the worker so that it polls, optionally offering it specific tasks."""
-        self._put(Nudge(tasks=tasks))
+        self._put(WakeUpPush(tasks=tasks))
 
     def cancel(self, tasks: tuple[TaskId, ...]) -> None:
         """Notify the worker that these tasks were cancelled."""
@@ -116,11 +116,11 @@ class Sessions:
     def __len__(self) -> int:
         return len(self._open)
 
-    def add(self, one: Session) -> None:
-        self._open.add(one)
+    def add(self, session: Session) -> None:
+        self._open.add(session)
 
-    def discard(self, one: Session) -> None:
-        self._open.discard(one)
+    def discard(self, session: Session) -> None:
+        self._open.discard(session)
 
     async def recheck(self, keys: Keys) -> None:
         """Periodically close sessions whose API key was revoked. Runs until cancelled."""

@@ -16,12 +16,12 @@ from rendezvous.ledger.jobs.crawl import KIND, MODIFIED, SINCE
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import Granted, PreparedTask, ReturnTokens
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.ledger.readers.crawls import PageBefore
+from rendezvous.ledger.readers.crawls import PreviousPageRow
 from rendezvous.store import RootStore
 from swarm.content.manifest import Manifest
-from swarm.content.previous import Earlier
+from swarm.content.previous import PreviousPage
 from swarm.model import JobId, Refusal, RefusalCode, TaskId
-from swarm.wire import LAST, REQUEST, CrawlRules, TaskBody
+from swarm.wire import LAST, REQUEST_DIGEST_KEY, CrawlRules, TaskBody
 
 __all__: list[str] = []
 
@@ -36,7 +36,7 @@ _EXTRACTION_KEYS: Final = ("extract", "each", "require", "schema", "ok_status", 
 Review = Callable[[JobId], Awaitable[None]]
 
 
-async def comparing(
+async def resolve_baseline(
     rules: CrawlRules, tasks: Sequence[PreparedTask], *, owner: str, ledger: Ledger, review: Review | None = None
 ) -> tuple[CrawlRules, tuple[PreparedTask, ...]] | Refusal:
     """Return the rules and first tasks of a new crawl with ``since`` resolved to the baseline's job."""
@@ -54,7 +54,7 @@ async def comparing(
     return msgspec.structs.replace(rules, since=since), compared
 
 
-async def with_earlier(granted: Sequence[Granted], *, store: RootStore, ledger: Ledger) -> tuple[Granted, ...]:
+async def attach_baseline(granted: Sequence[Granted], *, store: RootStore, ledger: Ledger) -> tuple[Granted, ...]:
     """Attach the baseline's version of the page to each grant of an incremental crawl.
 
     Raises:
@@ -78,7 +78,7 @@ async def with_earlier(granted: Sequence[Granted], *, store: RootStore, ledger: 
         task = grant.task
         page = pages[str(task.spec[SINCE])].get(task.urls[0])
         parsed = None if page is None else manifests.get(page.result)
-        previous = Earlier() if page is None or parsed is None else _build_earlier(page, *parsed, task.spec)
+        previous = PreviousPage() if page is None or parsed is None else _build_earlier(page, *parsed, task.spec)
         dated = msgspec.structs.replace(previous, modified=task.spec.get(MODIFIED, 0))
         if dated.is_unmodified and _get_audit(task.job, grant.host).allow_skip(task, previous):
             previous = dated
@@ -91,20 +91,20 @@ async def with_earlier(granted: Sequence[Granted], *, store: RootStore, ledger: 
     return tuple(updated.get(grant.task.id, grant) for grant in granted)
 
 
-def _build_earlier(page: PageBefore, manifest: Manifest, is_stored: bool, spec: Mapping[str, Any]) -> Earlier:
+def _build_earlier(page: PreviousPageRow, manifest: Manifest, is_stored: bool, spec: Mapping[str, Any]) -> PreviousPage:
     if not manifest.outcomes:
-        return Earlier()
+        return PreviousPage()
     outcome = msgspec.structs.replace(manifest.outcomes[0], is_assumed=False)
     if outcome.change == "gone":  # the page existed but had lost its rows
         outcome = msgspec.structs.replace(outcome, records=None, record_count=0)
     # Version 1 misread some values and dropped links, so its results are compared but never reused.
     is_outdated = manifest.versions.get(KIND) == "1"
-    return Earlier(
+    return PreviousPage(
         outcome=outcome,
         is_alike=all(page.spec.get(key) == spec.get(key) for key in _EXTRACTION_KEYS),
-        is_asked_alike=page.spec.get(REQUEST) == spec.get(REQUEST) and not is_outdated,
+        is_asked_alike=page.spec.get(REQUEST_DIGEST_KEY) == spec.get(REQUEST_DIGEST_KEY) and not is_outdated,
         is_here=is_stored,
-        begun_at=page.begun_at,
+        begun_at=page.started_at,
     )
 
 
@@ -116,7 +116,7 @@ class _LastmodAudit:
     confirmed: int = 0
     is_stale: bool = False
 
-    def allow_skip(self, task: TaskBody, earlier: Earlier) -> bool:
+    def allow_skip(self, task: TaskBody, earlier: PreviousPage) -> bool:
         """Return whether a page may go unfetched. If it is needed as a probe instead, register it."""
         # A page without rows is usually a listing, whose date often stays the same when it gains links.
         if self.is_stale or earlier.outcome is None or earlier.outcome.record_count == 0:

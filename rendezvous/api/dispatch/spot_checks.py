@@ -26,8 +26,8 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.ledger.readers.workers import CheckedTask
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
-from rendezvous.page_parser import PATIENCE_S, PageParser, ParserBusy
-from rendezvous.policy.spot_checks import compare, share_checked, share_fetched
+from rendezvous.page_parser import MAX_QUEUE_WAIT_S, PageParser, ParserBusy
+from rendezvous.policy.spot_checks import check_rate, compare, refetch_rate
 from rendezvous.store import RootStore
 from swarm.api.results import MAX_CONTENT_BYTES
 from swarm.content.manifest import UrlOutcome, decode_manifest
@@ -43,13 +43,13 @@ from swarm.wire import MAX_MANIFEST_BYTES
 SCRAPE: Final = "scrape"
 CRAWL: Final = "crawl-page"
 #: Maximum length of a value quoted in a message.
-SHOWN_CHARACTERS: Final = 60
+MAX_QUOTED_CHARACTERS: Final = 60
 #: Fields added by schema validation, whose values do not come from the page.
-VERDICT: Final = frozenset({"_reason", "_detail"})
+VALIDATION_FIELDS: Final = frozenset({"_reason", "_detail"})
 #: Maximum number of values to search for in a page.
-MOST_VALUES: Final = 1_000
+MAX_SEARCHED_VALUES: Final = 1_000
 #: The response when the checker is busy. The worker reports the result again after two seconds.
-LATER: Final = Refusal(
+RETRY_LATER: Final = Refusal(
     RefusalCode.RATE_LIMITED, "the root is busy spot-checking other results; report this one again", 2.0
 )
 
@@ -61,11 +61,11 @@ class Difference:
     """A difference between a result and its pages.
 
     Args:
-        why: a description of the difference, or an empty string if they match.
+        description: a description of the difference, or an empty string if they match.
         may_be_misread: whether every reported value appears somewhere on the page, which suggests a parsing difference.
     """
 
-    why: str = ""
+    description: str = ""
     may_be_misread: bool = False
 
 
@@ -103,7 +103,7 @@ class SpotChecks:
         """Stop the parser process."""
         await self._parser.aclose()
 
-    async def look(self, reported: Sequence[DoneItem | Refusal], *, worker: WorkerRef) -> list[DoneItem | Refusal]:
+    async def check(self, reported: Sequence[DoneItem | Refusal], *, worker: WorkerRef) -> list[DoneItem | Refusal]:
         """Spot-check a sample of the results, and return all of them with any verdicts attached.
 
         Raises:
@@ -112,17 +112,17 @@ class SpotChecks:
         tasks = [item.task for item in reported if isinstance(item, DoneItem) and item.verified]
         if not tasks or not self._ledger.has_spot_checks:
             return list(reported)
-        passed, candidates = await self._ledger.read(lambda reader: reader.to_check(worker, tasks), brief=True)
+        passed, candidates = await self._ledger.read(lambda reader: reader.spot_check_tasks(worker, tasks), brief=True)
         results: list[DoneItem | Refusal] = []
         started_at = self._clock()
         for item in reported:
             task, chance = None if isinstance(item, Refusal) else candidates.get(item.task), self._chance()
-            if isinstance(item, Refusal) or task is None or not (task.earlier or chance < share_checked(passed)):
+            if isinstance(item, Refusal) or task is None or not (task.previous or chance < check_rate(passed)):
                 results.append(item)
-            elif self._clock() - started_at > PATIENCE_S:  # the worker's other leases are waiting for this poll
-                results.append(LATER)
+            elif self._clock() - started_at > MAX_QUEUE_WAIT_S:  # the worker's other leases are waiting for this poll
+                results.append(RETRY_LATER)
             else:
-                is_first = not task.earlier and chance < share_fetched(passed)
+                is_first = not task.previous and chance < refetch_rate(passed)
                 results.append(await self._check_result(item, task, worker=worker.address, is_first=is_first))
         return results
 
@@ -133,22 +133,22 @@ class SpotChecks:
         try:
             difference = await self._compare_result(item, task, rows)
         except ParserBusy:
-            return LATER
-        verdict = "unclear" if difference is None else "refuted" if difference.why else "right"
+            return RETRY_LATER
+        verdict = "unclear" if difference is None else "refuted" if difference.description else "right"
         self._metrics.count("swarm_spot_checks_total", found=verdict)
         if difference is None:
             return item
-        if difference.why:
-            details = {"why": difference.why, "may_be_misread": difference.may_be_misread}
+        if difference.description:
+            details = {"why": difference.description, "may_be_misread": difference.may_be_misread}
             log.warning("result_refuted", task_id=item.task, worker=worker, result=item.cid, **details)
             # Drop the links, which may be fabricated too.
             return msgspec.structs.replace(
-                item, refuted=difference.why, may_be_misread=difference.may_be_misread, links=None
+                item, refuted=difference.description, may_be_misread=difference.may_be_misread, links=None
             )
         item = msgspec.structs.replace(item, is_right=True)
-        others = await self._find_other_workers(task) if is_first or task.earlier else set()
-        item = beside_others(item, task, rows, worker=worker, others=others, is_first=is_first)
-        for address in (address for fence, address, _ in task.earlier if fence in item.alone):
+        others = await self._find_other_workers(task) if is_first or task.previous else set()
+        item = cross_check(item, task, rows, worker=worker, others=others, is_first=is_first)
+        for address in (address for fence, address, _ in task.previous if fence in item.alone):
             log.warning("page_differs", task_id=item.task, worker=address)
         return item
 
@@ -159,7 +159,7 @@ class SpotChecks:
         now, hosts = self._ledger.now(), (EVERYWHERE, host_of(task.urls[0]))
         quarantines = await self._ledger.read(lambda reader: reader.quarantines(now=now), brief=True)
         quarantined = {quarantine.worker for quarantine in quarantines if quarantine.host in hosts}
-        return self._fleet.addresses_for(task.kind, task.requires, but_not=quarantined)
+        return self._fleet.addresses_for(task.kind, task.requires, exclude=quarantined)
 
     async def _compare_result(
         self, item: DoneItem, task: CheckedTask, rows: list[Mapping[str, Any]]
@@ -181,7 +181,7 @@ class SpotChecks:
                 if outcome.url not in task.urls:
                     return Difference(f"the result includes {outcome.url}, which is not a URL of the task")
                 difference = None if outcome.reason is not None else await self._compare_page(outcome, task, rows)
-                if difference is not None and difference.why:
+                if difference is not None and difference.description:
                     return difference
                 is_conclusive = is_conclusive or difference is not None
         except (ContentMismatch, MalformedInput):  # the stored data was corrupted after verification
@@ -225,7 +225,7 @@ class SpotChecks:
             is_link_list = spec.get("is_sitemap") or not orjson.loads(lines[len(lines) - header["links_bytes"] :]).get(
                 "names"
             )
-            return Difference(difference_of([], [] if is_link_list else rows), may_be_misread=True)
+            return Difference(describe_difference([], [] if is_link_list else rows), may_be_misread=True)
         extracted += rows
         stored = await self._store.read(records.cid, MAX_CONTENT_BYTES)
         if stored is None:
@@ -234,9 +234,11 @@ class SpotChecks:
             reported = rows_of(stored)
         except ValueError:
             return Difference("the rows are not JSON objects, one per line")
-        message = difference_of(reported, rows)
+        message = describe_difference(reported, rows)
         return Difference(
-            message, may_be_misread=bool(message) and await self._page_contains(page, decoding, strange(reported, rows))
+            message,
+            may_be_misread=bool(message)
+            and await self._page_contains(page, decoding, find_unexpected_values(reported, rows)),
         )
 
     async def _page_contains(self, page: bytes, decoding: Mapping[str, str | None], values: Sequence[str]) -> bool:
@@ -257,7 +259,7 @@ def rows_of(lines: bytes) -> list[dict[str, Any]]:
     return rows
 
 
-def beside_others(
+def cross_check(
     item: DoneItem,
     task: CheckedTask,
     rows: Sequence[Mapping[str, Any]],
@@ -276,31 +278,33 @@ def beside_others(
         others: the workers that could fetch the page.
         is_first: whether this is a first result that was selected for a second fetch.
     """
-    previous_workers = {address for _, address, _ in task.earlier}
-    digests = view_of(rows)
+    previous_workers = {address for _, address, _ in task.previous}
+    digests = digest_fields(rows)
     if worker in previous_workers or not item.has_news:  # no second worker took it, or there is nothing to compare
         return item
     if item.accepted and task.on_channels:  # already paid by voucher; a second fetch would be paid again
         return item
-    comparison = compare(digests, [previous for _, _, previous in task.earlier])
+    comparison = compare(digests, [previous for _, _, previous in task.previous])
     if (comparison.is_open or (is_first and digests)) and others - previous_workers - {worker}:
         return msgspec.structs.replace(item, waits=digests, links=None)
-    agreed, alone = ([task.earlier[index][0] for index in indexes] for indexes in (comparison.agreed, comparison.alone))
+    agreed, alone = (
+        [task.previous[index][0] for index in indexes] for indexes in (comparison.agreed, comparison.outvoted)
+    )
     return msgspec.structs.replace(item, agreed=tuple(agreed), alone=tuple(alone))
 
 
-def view_of(rows: Sequence[Mapping[str, Any]]) -> dict[str, str]:
+def digest_fields(rows: Sequence[Mapping[str, Any]]) -> dict[str, str]:
     """Return a digest of each field's values across all rows."""
     fields = dict.fromkeys(name for row in rows for name, value in row.items() if value not in (None, "", []))
     columns = {name: orjson.dumps([row.get(name) for row in rows], option=orjson.OPT_SORT_KEYS) for name in fields}
     return {name: hashlib.blake2b(values, digest_size=8).hexdigest() for name, values in columns.items()}
 
 
-def difference_of(said: Sequence[Mapping[str, Any]], found: Sequence[Mapping[str, Any]]) -> str:
+def describe_difference(reported: Sequence[Mapping[str, Any]], extracted: Sequence[Mapping[str, Any]]) -> str:
     """Describe the first difference between reported and extracted rows, or return an empty string."""
-    if len(said) != len(found):
-        return f"the result has {len(said)} rows but the page has {len(found)}"
-    for actual, expected in zip(said, found, strict=True):
+    if len(reported) != len(extracted):
+        return f"the result has {len(reported)} rows but the page has {len(extracted)}"
+    for actual, expected in zip(reported, extracted, strict=True):
         for name in dict.fromkeys((*expected, *actual)):
             if actual.get(name) != expected.get(name):
                 return (
@@ -309,13 +313,13 @@ def difference_of(said: Sequence[Mapping[str, Any]], found: Sequence[Mapping[str
     return ""
 
 
-def strange(said: Sequence[Mapping[str, Any]], found: Sequence[Mapping[str, Any]]) -> list[str]:
+def find_unexpected_values(reported: Sequence[Mapping[str, Any]], extracted: Sequence[Mapping[str, Any]]) -> list[str]:
     """Return the reported values that do not occur in the extracted rows."""
-    known = {value for row in found for value in leaves(row)}
-    values = (value for row in said for name in row.keys() - VERDICT for value in leaves(row[name]))
-    return list(islice((value for value in values if value not in known), MOST_VALUES))
+    known = {value for row in extracted for value in leaves(row)}
+    values = (value for row in reported for name in row.keys() - VALIDATION_FIELDS for value in leaves(row[name]))
+    return list(islice((value for value in values if value not in known), MAX_SEARCHED_VALUES))
 
 
 def _format_value(value: Any) -> str:
     text = orjson.dumps(value).decode()
-    return text if len(text) <= SHOWN_CHARACTERS else f"{text[:SHOWN_CHARACTERS]}…"
+    return text if len(text) <= MAX_QUOTED_CHARACTERS else f"{text[:MAX_QUOTED_CHARACTERS]}…"

@@ -19,11 +19,11 @@ from swarm.content.manifest import Manifest, decode_manifest
 from swarm.errors import ContentMismatch, MalformedInput, SwarmError
 from swarm.model import Address, Cid, Refusal, RefusalCode
 from swarm.protocol.poll import Done
-from swarm.protocol.receipts import completion_fault
+from swarm.protocol.receipts import check_completion
 from swarm.wire import MAX_MANIFEST_BYTES, Completion
 
 #: Maximum number of missing blocks listed in an error.
-SHOWN_MISSING = 10
+MAX_LISTED_BLOCKS = 10
 
 #: A manifest and its encoded size in bytes.
 _ParsedManifest = tuple[Manifest, int]
@@ -47,7 +47,11 @@ async def verify_all(
     inline = [None if done.manifest is None else _parse_inline(done.cid, done.manifest) for done in reported]
     resolved = await _check_fast_path(inline, store)
     costly = [lease for lease, is_resolved in zip(leases, resolved, strict=True) if not is_resolved]
-    held = await ledger.read(lambda reader: reader.may_end(worker, costly), brief=True) if costly else frozenset()
+    held = (
+        await ledger.read(lambda reader: reader.completable_leases(worker, costly), brief=True)
+        if costly
+        else frozenset()
+    )
     allowed = {*held, *(set(leases) - set(costly))}
 
     async def verify_stored(done: Done, parsed: _ParsedManifest | Refusal | None) -> DoneItem | Refusal:
@@ -160,7 +164,7 @@ def _single_block_contents(manifest: Manifest) -> Sequence[Content] | None:
 
 
 def _list_contents(manifest: Manifest) -> Sequence[Content]:
-    return tuple((ref.cid, ref.size_bytes) for ref in manifest.named())
+    return tuple((ref.cid, ref.size_bytes) for ref in manifest.content_refs())
 
 
 async def _check_missing(manifest: Manifest, store: RootStore) -> Refusal | None:
@@ -178,7 +182,7 @@ async def _check_missing(manifest: Manifest, store: RootStore) -> Refusal | None
     return Refusal(
         RefusalCode.RESULT_UNREADABLE,
         f"{len(missing)} blocks referenced by the manifest are missing; upload them before completing the task",
-        details={"missing": missing[:SHOWN_MISSING]},
+        details={"missing": missing[:MAX_LISTED_BLOCKS]},
     )
 
 
@@ -198,13 +202,13 @@ def _build_item(
         task=done.task,
         fence=done.fence,
         cid=done.cid,
-        size_bytes=length_bytes + sum(content.size_bytes for content in manifest.named()),
+        size_bytes=length_bytes + sum(content.size_bytes for content in manifest.content_refs()),
         manifest=done.manifest,
         accepted=done.accepted,
         ran_s=done.ran_s,
         signed=signed,
         links=next((outcome.links for outcome in manifest.outcomes if outcome.links is not None), None),
-        has_news=manifest.has_news,
+        has_news=manifest.is_payable,
         is_gone=any(outcome.change == "gone" and outcome.body is None for outcome in manifest.outcomes),
     )
 
@@ -213,7 +217,7 @@ def _verify_proof(done: Done, worker: Address, payout: Address, network_id: str)
     if done.proof is None:
         return None
     generation, signature = done.proof.generation, done.proof.signature
-    error = completion_fault(
+    error = check_completion(
         Completion(
             network=network_id,
             task=done.task,

@@ -46,7 +46,7 @@ class Vouchers:
         self._payees: Final = set(payees)
 
     async def since(
-        self, payee: Address, seen: Mapping[Address, str], *, earned: bool, news: bool
+        self, payee: Address, seen: Mapping[Address, str], *, earned: bool, just_connected: bool
     ) -> tuple[SignedVoucher, ...]:
         """Return the vouchers that a worker has not received yet.
 
@@ -54,11 +54,11 @@ class Vouchers:
             payee: the worker's payout address.
             seen: the amount of the worker's latest voucher from each payer.
             earned: whether this poll completed a task that is paid by voucher.
-            news: whether the worker has just connected, and so may have earnings from another root.
+            just_connected: whether the worker has just connected, and so may have earnings from another root.
         """
         if earned:
             self._payees.add(payee)
-        elif payee not in self._payees and not news:
+        elif payee not in self._payees and not just_connected:
             return ()
         since_wei = int(seen.get(self._signer.address, "0"))
         payer = self._signer.address

@@ -20,9 +20,9 @@ from typing import ClassVar, Final
 import structlog
 
 from rendezvous.api.dispatch.poll import grant_of
-from rendezvous.api.dispatch.since import with_earlier
+from rendezvous.api.dispatch.since import attach_baseline
 from rendezvous.api.metrics import Metrics
-from rendezvous.fleet import ASKERS_AT_ONCE, Fleet, Worker
+from rendezvous.fleet import MAX_SIMULTANEOUS_CLAIMANTS, Fleet, Worker
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import Assign, Assignable, Granted, LedgerEvent
 from rendezvous.store import RootStore
@@ -38,9 +38,9 @@ ROUND_S: Final = 0.02
 #: Delay after a ledger error.
 RETRY_S: Final = 1.0
 #: Maximum sleep while hosts are rate-limited, in case another host queue becomes due sooner.
-LOOK_S: Final = 1.0
+MAX_SLEEP_S: Final = 1.0
 #: Workers woken per round for reopened hosts. A few suffice, since one poll can fill all of a worker's slots.
-NUDGES_A_ROUND: Final = 4
+MAX_WAKEUPS_PER_ROUND: Final = 4
 
 
 class Waker:
@@ -72,7 +72,7 @@ class Waker:
             woken = idle if len(idle) <= len(group) else self._rng.sample(idle, len(group))
             for index, worker in enumerate(woken):
                 tasks = tuple(event.task for event in group[index :: len(woken)][: worker.free])
-                if len(idle) >= max(len(group), ASKERS_AT_ONCE):  # otherwise any free worker may take them
+                if len(idle) >= max(len(group), MAX_SIMULTANEOUS_CLAIMANTS):  # otherwise any free worker may take them
                     self._fleet.reserve(worker, tasks)
                 self._wake(worker, tasks)
 
@@ -81,7 +81,7 @@ class Waker:
         for worker in self._fleet.idle():
             self._wake(worker)
 
-    def look(self) -> None:
+    def schedule_round(self) -> None:
         """Schedule a round, typically because a worker has free slots."""
         self._woken.set()
 
@@ -106,26 +106,26 @@ class Waker:
         Returns:
             The delay until the next round in seconds, or None to wait until one is requested.
         """
-        if not self._fleet.has_hungry():
+        if not self._fleet.any_wants_work():
             return None
-        started_at = self._fleet.heard_at
+        started_at = self._fleet.last_poll_at
         opens_in_s, opened = await self._read_openings()
         if not opened:
             return opens_in_s
         # Skip workers that polled during the read. They may have taken the tasks, and a poll triggers its own round.
-        waiting = self._fleet.hungry(since=started_at)
-        for worker in self._rng.sample(waiting, min(opened, len(waiting), NUDGES_A_ROUND)):
+        waiting = self._fleet.wanting_work(since=started_at)
+        for worker in self._rng.sample(waiting, min(opened, len(waiting), MAX_WAKEUPS_PER_ROUND)):
             self._wake(worker)
         return ROUND_S
 
     async def _read_openings(self) -> tuple[float | None, int]:
-        """Return the delay until the next host queue opens (at most ``LOOK_S``) and the number already open."""
+        """Return the delay until the next host queue opens (at most ``MAX_SLEEP_S``) and the number already open."""
         opens_at, opened = await self._ledger.read(lambda reader: reader.openings(self._ledger.now()))
-        return None if opens_at is None else min(LOOK_S, max(0.0, opens_at - self._ledger.now())), opened
+        return None if opens_at is None else min(MAX_SLEEP_S, max(0.0, opens_at - self._ledger.now())), opened
 
     def _wake(self, worker: Worker, tasks: tuple[TaskId, ...] = ()) -> None:
         if worker.session is not None:
-            worker.nudged = True
+            worker.woken = True
             worker.session.nudge(tasks)
             self._metrics.count("swarm_nudges_total")
 
@@ -162,11 +162,11 @@ class Assigner(Waker):
     def ready(self, events: Sequence[LedgerEvent]) -> None:
         """Schedule an assignment round."""
         del events
-        self.look()
+        self.schedule_round()
 
     def wake_all(self) -> None:
         """Schedule an assignment round."""
-        self.look()
+        self.schedule_round()
 
     async def round(self) -> float | None:
         """Assign ready tasks to free slots, and return the delay until the next round."""
@@ -176,7 +176,7 @@ class Assigner(Waker):
         # Read the clock before the ledger does, so that a lease never expires later on the worker than in the ledger.
         started_at = self._clock()
         last_polls = {
-            ref: (worker.boot, worker.turn_n, started_at - (worker.last_turn or 0.0)) for ref, worker in free.items()
+            ref: (worker.boot, worker.poll_n, started_at - (worker.last_poll or 0.0)) for ref, worker in free.items()
         }
         assigned = await self._ledger.call(
             Assign(
@@ -189,7 +189,7 @@ class Assigner(Waker):
             )
         )
         all_grants = [grant for assignment in assigned for grant in assignment.granted]
-        granted = iter(await with_earlier(all_grants, store=self._store, ledger=self._ledger))
+        granted = iter(await attach_baseline(all_grants, store=self._store, ledger=self._ledger))
         for assignment in assigned:
             self._push(
                 free[assignment.worker], [*islice(granted, len(assignment.granted))], *last_polls[assignment.worker]
@@ -199,7 +199,7 @@ class Assigner(Waker):
             return opens_in_s
         # Other limits, such as the swarm-wide rate or a busy host, clear without an event, so check periodically.
         counts = await self._ledger.read(lambda reader: reader.counts())
-        return LOOK_S if counts[Status.PENDING] else None
+        return MAX_SLEEP_S if counts[Status.PENDING] else None
 
     def _push(self, worker: Worker, granted: Sequence[Granted], boot: str, n: int, after_s: float) -> None:
         self._fleet.set_free(worker, worker.free - len(granted))

@@ -101,7 +101,7 @@ class Keys:
         self._cache[digest] = _CacheEntry(caller, now + CACHE_S)
         return caller
 
-    def forget(self) -> None:
+    def clear_cache(self) -> None:
         """Clear the cache after keys were replaced or revoked."""
         self._cache.clear()
 

@@ -17,7 +17,7 @@ _LOGGER_NAME: Final = "aiohttp.server"
 _CLIENT_ERRORS: Final = (HttpProcessingError, web.RequestPayloadError, ClientPayloadError, ConnectionError)
 
 
-def quieten_client_faults() -> None:
+def silence_client_errors() -> None:
     """Log client errors at debug level, without tracebacks. Safe to call more than once."""
     logging.getLogger(_LOGGER_NAME).addFilter(_should_log)
 

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 from aiohttp import web
 
-from rendezvous.ledger.models.ops import Ended
+from rendezvous.ledger.models.ops import TaskOutcome
 from swarm.errors import (
     ClosedError,
     ContentMismatch,
@@ -24,7 +24,7 @@ from swarm.errors import (
 )
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.poll import Outcome
-from swarm.wire import Answer, ErrorBody, encode
+from swarm.wire import ErrorBody, Response, encode
 
 #: Below this, compressing costs more than it saves.
 GZIP_FROM_BYTES: Final = 1_400
@@ -102,7 +102,7 @@ STATUS_OF: Final[Mapping[RefusalCode, int]] = {
 }
 
 
-class Failure(Answer, frozen=True):
+class Failure(Response, frozen=True):
     """The body of an error response."""
 
     error: ErrorBody
@@ -116,7 +116,7 @@ def error_body(refusal: Refusal) -> ErrorBody:
     )
 
 
-def like(shape: type[T], source: object, **overrides: Any) -> T:
+def copy_as(shape: type[T], source: object, **overrides: Any) -> T:
     """Build a struct from the same-named attributes of another object.
 
     Args:
@@ -128,14 +128,14 @@ def like(shape: type[T], source: object, **overrides: Any) -> T:
     return shape(**{name: getattr(source, name) for name in fields if hasattr(source, name)} | overrides)
 
 
-def outcome_of(ended: Ended) -> Outcome:
+def outcome_of(ended: TaskOutcome) -> Outcome:
     """Convert a task's outcome to its wire format."""
     if isinstance(ended.outcome, Refusal):
         return Outcome(task=ended.task, fence=ended.fence, error=error_body(ended.outcome))
     return Outcome(task=ended.task, fence=ended.fence, status=ended.outcome.value)
 
 
-def data(
+def data_response(
     value: msgspec.Struct, *, request: web.BaseRequest, status: int = 200, headers: Mapping[str, str] | None = None
 ) -> web.Response:
     """Build a success response, compressed if worthwhile."""
@@ -151,7 +151,7 @@ def compressed(response: web.Response, request: web.BaseRequest) -> web.Response
     return response
 
 
-def refused(refusal: Refusal, *, headers: Mapping[str, str] | None = None) -> web.Response:
+def error_response(refusal: Refusal, *, headers: Mapping[str, str] | None = None) -> web.Response:
     """Build an error response with the matching status and headers."""
     response = web.Response(
         body=encode(Failure(error=error_body(refusal))),
@@ -181,26 +181,26 @@ async def or_refusal(answer: Awaitable[A]) -> A | Refusal:
         return refusal
 
 
-def refusal_of(fault: SwarmError) -> Refusal | None:
+def refusal_of(exc: SwarmError) -> Refusal | None:
     """Return the ``Refusal`` for an exception, or None if the exception is unexpected."""
-    if isinstance(fault, LedgerUnavailable):
+    if isinstance(exc, LedgerUnavailable):
         return Refusal(
             RefusalCode.LEDGER_UNAVAILABLE,
             "the ledger is unreachable or not writable; nothing was changed, so you can retry",
             RETRY_AFTER_OUTAGE_S,
         )
-    if isinstance(fault, IpfsUnreachable):
+    if isinstance(exc, IpfsUnreachable):
         return Refusal(
             RefusalCode.IPFS_UNAVAILABLE,
             "the root's IPFS node is not responding; keep the result and retry",
             RETRY_AFTER_OUTAGE_S,
         )
-    if isinstance(fault, (MalformedInput, ContentMismatch)):
-        return Refusal(RefusalCode.BAD_REQUEST, str(fault))
-    if isinstance(fault, StoreFull):
+    if isinstance(exc, (MalformedInput, ContentMismatch)):
+        return Refusal(RefusalCode.BAD_REQUEST, str(exc))
+    if isinstance(exc, StoreFull):
         return Refusal(
             RefusalCode.STORE_FULL, "the root's store is full; keep the result and retry later", RETRY_WHEN_FULL_S
         )
-    if isinstance(fault, ClosedError):
+    if isinstance(exc, ClosedError):
         return Refusal(RefusalCode.SHUTTING_DOWN, "the root is shutting down; retry shortly", RETRY_AFTER_OUTAGE_S)
     return None

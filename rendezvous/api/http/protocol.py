@@ -13,26 +13,26 @@ from aiohttp import web
 from aiohttp.http_exceptions import LineTooLong
 from aiohttp.web_protocol import RequestHandler
 
-from rendezvous.api.http.envelope import refused
+from rendezvous.api.http.envelope import error_response
 from swarm.model import Refusal, RefusalCode
 
 _EXPECTATION_FAILED: Final = 417
 
 
-def unrouted(no: web.HTTPException, path: str) -> web.Response:
+def convert_http_error(exc: web.HTTPException, path: str) -> web.Response:
     """Convert an aiohttp HTTP error (status 400 or above) for ``path`` to the API's error format."""
-    if isinstance(no, web.HTTPMethodNotAllowed):
-        allowed = ", ".join(sorted(no.allowed_methods))
-        return refused(
+    if isinstance(exc, web.HTTPMethodNotAllowed):
+        allowed = ", ".join(sorted(exc.allowed_methods))
+        return error_response(
             Refusal(RefusalCode.METHOD_NOT_ALLOWED, f"{path} only supports {allowed}"), headers={"Allow": allowed}
         )
-    if isinstance(no, web.HTTPNotFound):
-        return refused(Refusal(RefusalCode.NOT_FOUND, "no such endpoint; see GET /docs"))
-    if isinstance(no, web.HTTPRequestEntityTooLarge):
-        return refused(Refusal(RefusalCode.BODY_TOO_LARGE, "the request body is too large"))
-    if no.status == _EXPECTATION_FAILED:
-        return refused(Refusal(RefusalCode.EXPECTATION_FAILED, "only 'Expect: 100-continue' is supported"))
-    return refused(Refusal(RefusalCode.BAD_REQUEST, no.reason))
+    if isinstance(exc, web.HTTPNotFound):
+        return error_response(Refusal(RefusalCode.NOT_FOUND, "no such endpoint; see GET /docs"))
+    if isinstance(exc, web.HTTPRequestEntityTooLarge):
+        return error_response(Refusal(RefusalCode.BODY_TOO_LARGE, "the request body is too large"))
+    if exc.status == _EXPECTATION_FAILED:
+        return error_response(Refusal(RefusalCode.EXPECTATION_FAILED, "only 'Expect: 100-continue' is supported"))
+    return error_response(Refusal(RefusalCode.BAD_REQUEST, exc.reason))
 
 
 class _Handler(RequestHandler):
@@ -58,7 +58,7 @@ class _Handler(RequestHandler):
             )
         else:
             refusal = Refusal(RefusalCode.BAD_REQUEST, "invalid HTTP/1.1 request")
-        response = refused(refusal)
+        response = error_response(refusal)
         response.force_close()
         return response
 
@@ -67,7 +67,7 @@ class _Handler(RequestHandler):
     ) -> tuple[web.StreamResponse, bool]:
         """Send a response, first converting HTTP errors raised outside the middleware."""
         if isinstance(resp, web.HTTPException) and resp.status >= 400 and not resp.prepared:
-            resp = unrouted(resp, request.path)
+            resp = convert_http_error(resp, request.path)
         return await super().finish_response(request, resp, start_time)
 
 
@@ -76,7 +76,7 @@ class _Server(web.Server):
         return _Handler(self, loop=self._loop, **self._kwargs)
 
 
-class DoorRunner(web.AppRunner):
+class ApiRunner(web.AppRunner):
     """An ``AppRunner`` whose protocol-level errors use the API's error format."""
 
     async def _make_server(self) -> web.Server:

@@ -17,7 +17,7 @@ from aiohttp import web
 
 from rendezvous.ledger.models.base import WorkerRef
 from swarm.model import Address, Refusal, Role
-from swarm.wire import Answer
+from swarm.wire import Response
 
 DEFAULT_BODY_BYTES: Final = 64 * 1024
 #: The roles of a public route, which needs no API key.
@@ -28,7 +28,7 @@ T = TypeVar("T", bound=msgspec.Struct)
 B_co = TypeVar("B_co", bound=msgspec.Struct, covariant=True)
 
 
-class Empty(Answer, frozen=True):
+class Empty(Response, frozen=True):
     """A successful response with no data."""
 
 
@@ -43,7 +43,7 @@ class Caller:
     payout: Address | None = None
 
     @property
-    def sees(self) -> str | None:
+    def owner_filter(self) -> str | None:
         """The owner whose tasks the caller may see, or None for all owners."""
         return None if self.role is Role.OPERATOR else self.owner
 
@@ -73,7 +73,7 @@ class Call:
     queries: dict[str, Any]
 
     @property
-    def who(self) -> Caller:
+    def identity(self) -> Caller:
         """The authenticated caller. Not available on public routes."""
         if self.caller is None:
             raise LookupError("a public route has no authenticated caller")
@@ -92,7 +92,7 @@ class Posted(Call, Generic[B_co]):
 
 
 @attrs.frozen(kw_only=True)
-class Shown(Generic[T]):
+class CustomResponse(Generic[T]):
     """A response with a custom status or headers. Set ``enveloped`` if the value includes its own envelope."""
 
     value: T
@@ -101,7 +101,7 @@ class Shown(Generic[T]):
     enveloped: bool = False
 
 
-Reply = msgspec.Struct | Shown[Any] | Refusal | web.StreamResponse
+Reply = msgspec.Struct | CustomResponse[Any] | Refusal | web.StreamResponse
 #: The first argument is the API server, which cannot be imported here without a cycle.
 Handler = Callable[[Any, Any], Awaitable[Reply]]
 
@@ -117,7 +117,7 @@ class Route:
     Args:
         handler: its docstring is the endpoint's public documentation, and its annotations define the request and
             response types.
-        who: the roles that may call it, or ``ANYONE`` for a public route.
+        roles: the roles that may call it, or ``ANYONE`` for a public route.
         raw: whether the handler parses the body itself.
         body_optional: whether an empty body means the struct's defaults.
         item: the item type, if the response is a ``Page``.
@@ -129,7 +129,7 @@ class Route:
     method: str
     path: str
     handler: Handler
-    who: frozenset[Role] = ANYONE
+    roles: frozenset[Role] = ANYONE
     body_optional: bool = False
     raw: bool = False
     item: type[msgspec.Struct] | None = None
@@ -154,11 +154,11 @@ class Route:
         return " ".join((inspect.getdoc(self.handler) or "").partition("\n")[2].split())
 
     @property
-    def answer(self) -> type[msgspec.Struct] | None:
+    def response_type(self) -> type[msgspec.Struct] | None:
         """The type of the response's ``data``, or None if the handler builds the response itself."""
         annotation = typing.get_type_hints(self.handler)["return"]
         for member in (annotation, *typing.get_args(annotation)):
-            candidate = typing.get_args(member)[0] if typing.get_origin(member) is Shown else member
+            candidate = typing.get_args(member)[0] if typing.get_origin(member) is CustomResponse else member
             if isinstance(candidate, type) and issubclass(candidate, msgspec.Struct):
                 return candidate
         return None

@@ -22,7 +22,7 @@ _LARGE: Final = re.compile(rb":0(?:0{18}|[0.]*+e000)")
 _SHAPES: Final = bytes.maketrans(b"123456789E,[ \t\r\n", b"000000000e::::::")
 
 
-def storable_fault(raw: bytes, value: Any) -> str | None:
+def find_unstorable(raw: bytes, value: Any) -> str | None:
     """Find a value that the ledger cannot store.
 
     Args:

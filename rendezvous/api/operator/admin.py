@@ -11,18 +11,18 @@ from typing import Annotated, Any, Final, TypeVar
 import msgspec
 from msgspec import Meta
 
-from rendezvous.api.http.envelope import like, outcome_of
+from rendezvous.api.http.envelope import copy_as, outcome_of
 from rendezvous.api.http.request import Call, Posted
 from rendezvous.api.operator import rules
 from rendezvous.api.operator.rules import Change, RuleCall, Why, end, put
-from rendezvous.api.resources import Door
+from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.models.admin_ops import Admit, FailByHand, OperationView, Revoke
 from rendezvous.policy.pauses import Pause as Paused
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.poll import CLOSE_REVOKED, Outcome
-from swarm.wire import Answer, Page, Request, TaskIdText
+from swarm.wire import Page, Request, Response, TaskIdText
 
-T = TypeVar("T", bound=Answer)
+T = TypeVar("T", bound=Response)
 
 #: Each task occupies the ledger's writer for about 0.1 ms.
 MAX_TASKS: Final = 1_000
@@ -38,7 +38,7 @@ class FailCall(Request, frozen=True):
     retry: bool = False
 
 
-class FailedTasks(Answer, frozen=True):
+class FailedTasks(Response, frozen=True):
     """The outcome for each task."""
 
     tasks: tuple[Outcome, ...]
@@ -51,7 +51,7 @@ class RevokeCall(Request, frozen=True):
     why: Why
 
 
-class RevokedView(Answer, frozen=True):
+class RevokedView(Response, frozen=True):
     """The numbers of keys revoked, sessions closed and tasks requeued."""
 
     owner: str
@@ -67,7 +67,7 @@ class AdmitCall(Request, frozen=True):
     why: Why
 
 
-class Admitted(Answer, frozen=True):
+class Admitted(Response, frozen=True):
     """An address that may enrol again."""
 
     owner: str
@@ -85,7 +85,7 @@ class ApartCall(RuleCall, frozen=True):
     apart: bool = True
 
 
-class Resumed(Answer, frozen=True):
+class Resumed(Response, frozen=True):
     """A pause that was lifted. ``scope`` is swarm, host or job."""
 
     scope: str
@@ -100,7 +100,7 @@ class PauseView(Resumed, frozen=True):
     since: float
 
 
-class Unquarantined(Answer, frozen=True):
+class Unquarantined(Response, frozen=True):
     """A quarantine that was lifted."""
 
     worker: str
@@ -119,7 +119,7 @@ class QuarantineView(Unquarantined, frozen=True):
     requeued: int = 0
 
 
-class Approved(Answer, frozen=True):
+class Approved(Response, frozen=True):
     """The pinned versions of ``name``. If there are none, every version receives tasks."""
 
     name: str
@@ -128,14 +128,14 @@ class Approved(Answer, frozen=True):
     warnings: tuple[str, ...] = ()
 
 
-class ApartView(Answer, frozen=True):
+class ApartView(Response, frozen=True):
     """A host's anti-affinity setting. If ``apart`` is true, only one worker per network may fetch from it at a time."""
 
     host: str
     apart: bool
 
 
-class ActView(Answer, frozen=True):
+class ActView(Response, frozen=True):
     """An audit log entry. ``at`` is a Unix timestamp."""
 
     id: int
@@ -148,52 +148,52 @@ class ActView(Answer, frozen=True):
 
 def operation_view(operation: OperationView) -> ActView:
     """Convert an audit log entry to its wire format."""
-    return like(ActView, operation, id=operation.n)
+    return copy_as(ActView, operation, id=operation.n)
 
 
-def pause_view(one: Paused) -> PauseView:
+def pause_view(rule: Paused) -> PauseView:
     """Convert a pause to its wire format."""
-    return like(PauseView, one, scope=one.scope.value)
+    return copy_as(PauseView, rule, scope=rule.scope.value)
 
 
-async def fail_tasks(door: Door, call: Posted[FailCall]) -> FailedTasks:
+async def fail_tasks(server: ApiServer, call: Posted[FailCall]) -> FailedTasks:
     """Fail tasks manually.
 
     The tasks become dead letters unless ``retry`` is set. Workers that hold them are notified immediately.
     """
     body = call.body
-    results = await door.ledger.call(
-        FailByHand(who=call.who.owner, detail=body.why, tasks=tuple(dict.fromkeys(body.tasks)), retry=body.retry)
+    results = await server.ledger.call(
+        FailByHand(who=call.identity.owner, detail=body.why, tasks=tuple(dict.fromkeys(body.tasks)), retry=body.retry)
     )
     return FailedTasks(tasks=tuple(outcome_of(result) for result in results))
 
 
-async def revoke(door: Door, call: Posted[RevokeCall]) -> RevokedView | Refusal:
+async def revoke(server: ApiServer, call: Posted[RevokeCall]) -> RevokedView | Refusal:
     """Revoke all API keys of an owner.
 
     The owner's worker sessions are closed and their tasks are requeued.
     """
     body = call.body
-    if body.owner == call.who.owner:
+    if body.owner == call.identity.owner:
         return Refusal(RefusalCode.BAD_REQUEST, "you cannot revoke your own API key; use another operator's key")
-    revoked = await door.ledger.call(Revoke(owner=body.owner, who=call.who.owner, why=body.why))
+    revoked = await server.ledger.call(Revoke(owner=body.owner, who=call.identity.owner, why=body.why))
     if not revoked.keys and not revoked.workers:
         return Refusal(RefusalCode.NOT_FOUND, f"{body.owner} has no API key; list the owners with swarm-root keys list")
-    door.keys.forget()
+    server.keys.clear_cache()
     closed = 0
     for ref in revoked.workers:
-        worker = door.fleet.get(ref)
+        worker = server.fleet.get(ref)
         if worker is not None and worker.session is not None:
             worker.session.close(CLOSE_REVOKED, f"{RefusalCode.KEY_REVOKED.value}: {body.why}")
             closed += 1
-        door.fleet.remove(ref)
+        server.fleet.remove(ref)
     return RevokedView(owner=body.owner, keys=revoked.keys, sessions=closed, requeued=revoked.requeued)
 
 
-async def admit(door: Door, call: Posted[AdmitCall]) -> Admitted | Refusal:
+async def admit(server: ApiServer, call: Posted[AdmitCall]) -> Admitted | Refusal:
     """Allow a revoked worker address to enrol again."""
     body = call.body
-    if not await door.ledger.call(Admit(owner=body.owner, who=call.who.owner, why=body.why)):
+    if not await server.ledger.call(Admit(owner=body.owner, who=call.identity.owner, why=body.why)):
         return Refusal(RefusalCode.NOT_FOUND, f"{body.owner} is not revoked")
     return Admitted(owner=body.owner)
 
@@ -205,10 +205,10 @@ HostText, MAX_QUARANTINE_S, host_named = rules.HostText, rules.MAX_QUARANTINE_S,
 
 
 async def _change_rule(
-    door: Door, call: Posted[RuleCall], change: Change, kind: str, response_type: type[T], **overrides: Any
+    server: ApiServer, call: Posted[RuleCall], change: Change, kind: str, response_type: type[T], **overrides: Any
 ) -> T | Refusal:
     """Set or remove a rule, and respond in the older endpoint's format."""
-    rule = await change(door, call.who.owner, like(RuleCall, call.body, kind=kind))
+    rule = await change(server, call.identity.owner, copy_as(RuleCall, call.body, kind=kind))
     if isinstance(rule, Refusal):
         return rule
     if kind == "pause":
@@ -216,53 +216,53 @@ async def _change_rule(
             "scope": "host" if rule.host else "job" if rule.job else "swarm",
             "name": rule.host or rule.job or "",
         }
-    return like(response_type, rule, **overrides)
+    return copy_as(response_type, rule, **overrides)
 
 
-async def pause(door: Door, call: Posted[RuleCall]) -> PauseView | Refusal:
+async def pause(server: ApiServer, call: Posted[RuleCall]) -> PauseView | Refusal:
     """Pause a host, a job or the whole swarm.
 
     No new tasks are granted. Running tasks continue.
     """
-    return await _change_rule(door, call, put, "pause", PauseView)
+    return await _change_rule(server, call, put, "pause", PauseView)
 
 
-async def resume(door: Door, call: Posted[RuleCall]) -> Resumed | Refusal:
+async def resume(server: ApiServer, call: Posted[RuleCall]) -> Resumed | Refusal:
     """Resume a paused host, job or swarm."""
-    return await _change_rule(door, call, end, "pause", Resumed)
+    return await _change_rule(server, call, end, "pause", Resumed)
 
 
-async def quarantine(door: Door, call: Posted[RuleCall]) -> QuarantineView | Refusal:
+async def quarantine(server: ApiServer, call: Posted[RuleCall]) -> QuarantineView | Refusal:
     """Quarantine a worker on a host.
 
     The worker's running tasks for that host are requeued.
     """
-    return await _change_rule(door, call, put, "quarantine", QuarantineView)
+    return await _change_rule(server, call, put, "quarantine", QuarantineView)
 
 
-async def unquarantine(door: Door, call: Posted[RuleCall]) -> Unquarantined | Refusal:
+async def unquarantine(server: ApiServer, call: Posted[RuleCall]) -> Unquarantined | Refusal:
     """Lift a worker's quarantine on a host."""
-    return await _change_rule(door, call, end, "quarantine", Unquarantined)
+    return await _change_rule(server, call, end, "quarantine", Unquarantined)
 
 
-async def apart(door: Door, call: Posted[ApartCall]) -> ApartView | Refusal:
+async def apart(server: ApiServer, call: Posted[ApartCall]) -> ApartView | Refusal:
     """Enable or disable anti-affinity for a host.
 
     With anti-affinity, only one worker per network may hold tasks for the host at a time.
     """
     apart = call.body.apart
-    return await _change_rule(door, call, put if apart else end, "apart", ApartView, apart=apart)
+    return await _change_rule(server, call, put if apart else end, "apart", ApartView, apart=apart)
 
 
-async def approve(door: Door, call: Posted[ApproveCall]) -> Approved | Refusal:
+async def approve(server: ApiServer, call: Posted[ApproveCall]) -> Approved | Refusal:
     """Pin or unpin a worker or executor version.
 
     Once a version is pinned, only workers that run a pinned version receive tasks.
     """
-    response = await _change_rule(door, call, put if call.body.approved else end, "version", Approved, versions=())
+    response = await _change_rule(server, call, put if call.body.approved else end, "version", Approved, versions=())
     if isinstance(response, Refusal):
         return response
-    pinned = await door.ledger.read(lambda reader: reader.approvals())
+    pinned = await server.ledger.read(lambda reader: reader.approvals())
     versions = tuple(pin.version for pin in pinned if pin.name == response.name)
     return msgspec.structs.replace(response, versions=versions)
 
@@ -270,10 +270,10 @@ async def approve(door: Door, call: Posted[ApproveCall]) -> Approved | Refusal:
 # Audit log
 
 
-async def acts(door: Door, call: Call) -> Page:
+async def acts(server: ApiServer, call: Call) -> Page:
     """List the audit log of operator actions, newest first."""
     before, limit = call.queries["cursor"], call.queries["limit"]
-    operations = await door.ledger.read(lambda reader: reader.operations(before=before, limit=limit + 1))
+    operations = await server.ledger.read(lambda reader: reader.operations(before=before, limit=limit + 1))
     return Page(
         items=tuple(map(operation_view, operations[:limit])),
         next=str(operations[limit - 1].n) if len(operations) > limit else None,

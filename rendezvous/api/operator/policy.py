@@ -8,19 +8,19 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 from msgspec import Meta
 
-from rendezvous.api.http.envelope import like
+from rendezvous.api.http.envelope import copy_as
 from rendezvous.api.http.request import Call
 from rendezvous.api.operator.workers import id_of
-from rendezvous.api.resources import Door
+from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.models.admin_ops import QuarantineView
 from swarm.errors import MalformedInput
-from swarm.wire import Answer, check_storable, decode, encode
+from swarm.wire import Response, check_storable, decode, encode
 
 if TYPE_CHECKING:
     from rendezvous.ledger.reader import LedgerReader
 
 
-class KeptOff(Answer, frozen=True):
+class KeptOff(Response, frozen=True):
     """A worker's quarantine on a host. ``who`` is the operator, or null if the quarantine was automatic."""
 
     worker: str
@@ -31,7 +31,7 @@ class KeptOff(Answer, frozen=True):
     times: int
 
 
-class ProfileRow(Answer, frozen=True):
+class ProfileRow(Response, frozen=True):
     """A profile and its worker. ``state`` is maturing, ready or retired."""
 
     name: str
@@ -41,7 +41,7 @@ class ProfileRow(Answer, frozen=True):
     challenges: int
 
 
-class VersionRow(Answer, frozen=True):
+class VersionRow(Response, frozen=True):
     """Task outcomes for one task kind, worker release (``worker``) and executor version (``version``)."""
 
     kind: str
@@ -52,7 +52,7 @@ class VersionRow(Answer, frozen=True):
     success_rate: Annotated[float, Meta(ge=0, le=1)]
 
 
-class PolicyView(Answer, frozen=True):
+class PolicyView(Response, frozen=True):
     """A page of quarantines, profiles and version statistics.
 
     The three lists are paginated as one sequence. ``next`` is the cursor for the next page, and is absent on the last.
@@ -68,7 +68,7 @@ class PolicyView(Answer, frozen=True):
     next: str | None = None
 
 
-class Place(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class PolicyCursor(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A decoded cursor: the last row returned from each list, or None to start at the beginning."""
 
     quarantine: tuple[float, str, str, str] | None = None
@@ -78,27 +78,29 @@ class Place(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     section: Annotated[int, Meta(ge=0, le=2)] = 0
 
 
-async def policy(door: Door, call: Call) -> PolicyView:
+async def policy(server: ApiServer, call: Call) -> PolicyView:
     """List quarantines, profiles and success rates per version."""
-    position, limit, now = place_of(call.queries["cursor"]), call.queries["limit"], door.wall()
-    return await door.ledger.read(lambda reader: _read_page(reader, position, limit, now=now))
+    position, limit, now = decode_cursor(call.queries["cursor"]), call.queries["limit"], server.wall()
+    return await server.ledger.read(lambda reader: _read_page(reader, position, limit, now=now))
 
 
-def behind(one: QuarantineView) -> Place:
+def position_after(quarantine: QuarantineView) -> PolicyCursor:
     """Return the position just after a quarantine."""
-    return Place(quarantine=(one.until, one.worker.address, one.worker.instance, one.host))
+    return PolicyCursor(
+        quarantine=(quarantine.until, quarantine.worker.address, quarantine.worker.instance, quarantine.host)
+    )
 
 
-def place_of(cursor: str | None) -> Place:
+def decode_cursor(cursor: str | None) -> PolicyCursor:
     """Decode a cursor.
 
     Raises:
         MalformedInput: the cursor is invalid.
     """
     if cursor is None:
-        return Place()
+        return PolicyCursor()
     try:
-        position = decode(base64.urlsafe_b64decode(cursor.encode()), Place)
+        position = decode(base64.urlsafe_b64decode(cursor.encode()), PolicyCursor)
     except (ValueError, MalformedInput) as exc:
         raise MalformedInput("invalid cursor; use the `next` value of the previous page") from exc
     error = check_storable(position)
@@ -107,12 +109,12 @@ def place_of(cursor: str | None) -> Place:
     return position
 
 
-def cursor_of(place: Place) -> str:
+def encode_cursor(position: PolicyCursor) -> str:
     """Encode a position as a cursor."""
-    return base64.urlsafe_b64encode(encode(place)).decode()
+    return base64.urlsafe_b64encode(encode(position)).decode()
 
 
-def _read_page(reader: LedgerReader, position: Place, limit: int, *, now: float) -> PolicyView:
+def _read_page(reader: LedgerReader, position: PolicyCursor, limit: int, *, now: float) -> PolicyView:
     """Read one page, plus an extra row to find out whether another page follows."""
     counts = reader.quarantine_counts()
     quarantines = (
@@ -129,20 +131,22 @@ def _read_page(reader: LedgerReader, position: Place, limit: int, *, now: float)
         if versions:
             versions.pop()
             last = versions[-1] if versions else None
-            next_position = Place(section=2, version=None if last is None else (last.kind, last.worker, last.version))
+            next_position = PolicyCursor(
+                section=2, version=None if last is None else (last.kind, last.worker, last.version)
+            )
         elif profiles:
             profiles.pop()
-            next_position = Place(section=1, profile=profiles[-1].name if profiles else None)
+            next_position = PolicyCursor(section=1, profile=profiles[-1].name if profiles else None)
         else:
             quarantines.pop()
-            next_position = behind(quarantines[-1])
+            next_position = position_after(quarantines[-1])
     return PolicyView(
         quarantines=tuple(
-            like(KeptOff, row, worker=id_of(row.worker), left_s=round(row.left_s, 1)) for row in quarantines
+            copy_as(KeptOff, row, worker=id_of(row.worker), left_s=round(row.left_s, 1)) for row in quarantines
         ),
         quarantines_counted=counts.counted,
         quarantines_second_order=counts.second_order,
-        profiles=tuple(like(ProfileRow, row, worker=id_of(row.worker), state=row.state.value) for row in profiles),
-        versions=tuple(like(VersionRow, row, success_rate=round(row.success_rate, 4)) for row in versions),
-        next=None if next_position is None else cursor_of(next_position),
+        profiles=tuple(copy_as(ProfileRow, row, worker=id_of(row.worker), state=row.state.value) for row in profiles),
+        versions=tuple(copy_as(VersionRow, row, success_rate=round(row.success_rate, 4)) for row in versions),
+        next=None if next_position is None else encode_cursor(next_position),
     )

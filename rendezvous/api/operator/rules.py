@@ -13,11 +13,11 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-from rendezvous.api.http.envelope import like
+from rendezvous.api.http.envelope import copy_as
 from rendezvous.api.http.request import Call, Posted, Query
-from rendezvous.api.operator.policy import behind, cursor_of, place_of
-from rendezvous.api.operator.workers import find_worker, id_of, note_workers_elsewhere, unknown_worker
-from rendezvous.api.resources import Door
+from rendezvous.api.operator.policy import decode_cursor, encode_cursor, position_after
+from rendezvous.api.operator.workers import find_worker, id_of, sync_remote_workers, unknown_worker
+from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.models.admin_ops import ApproveVersion, KeepApart, LiftQuarantine, Pause, Quarantine, Resume
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.reader import LedgerReader
@@ -27,14 +27,14 @@ from rendezvous.policy.quarantine import QUARANTINE_S
 from swarm.errors import MalformedInput
 from swarm.model import Refusal, RefusalCode
 from swarm.urls.canonical import host_of
-from swarm.wire import Answer, KindText, Page, Request, Sentence
+from swarm.wire import DetailText, KindText, Page, Request, Response
 
 #: The name that pins the worker program itself. Any other name is a task kind.
 PROGRAM: Final = "worker"
 #: One year, which is effectively permanent.
 MAX_QUARANTINE_S: Final = 31_536_000.0
 
-Why = Annotated[Sentence, Meta(min_length=1)]
+Why = Annotated[DetailText, Meta(min_length=1)]
 HostText = Annotated[str, Meta(min_length=1, max_length=300, extra_json_schema={"format": "hostname"})]
 JobText = Annotated[str, Meta(max_length=36)]
 WorkerText = Annotated[str, Meta(max_length=120)]
@@ -52,7 +52,7 @@ class RuleCall(Request, frozen=True):
     """
 
     kind: str = ""
-    why: Sentence = ""
+    why: DetailText = ""
     host: HostText | None = None
     job: JobText | None = None
     worker: WorkerText | None = None
@@ -61,7 +61,7 @@ class RuleCall(Request, frozen=True):
     for_s: Annotated[float, Meta(gt=0, le=MAX_QUARANTINE_S)] = QUARANTINE_S
 
 
-class RuleView(Answer, frozen=True):
+class RuleView(Response, frozen=True):
     """An operator rule, with its author (``who``) and reason (``why``).
 
     ``since`` is a Unix timestamp and ``left_s`` is the time remaining. ``requeued`` is the number of tasks that this
@@ -82,7 +82,7 @@ class RuleView(Answer, frozen=True):
     warnings: tuple[str, ...] = ()
 
 
-Change = Callable[[Door, str, RuleCall], Awaitable[RuleView | Refusal]]
+Change = Callable[[ApiServer, str, RuleCall], Awaitable[RuleView | Refusal]]
 
 
 def host_named(text: str) -> str:
@@ -103,32 +103,32 @@ def _scope(rule: RuleCall) -> tuple[Scope, str]:
     return (Scope.SWARM, "") if rule.host is None else (Scope.HOST, rule.host)
 
 
-async def _pause(door: Door, operator: str, rule: RuleCall) -> RuleView | Refusal:
+async def _pause(server: ApiServer, operator: str, rule: RuleCall) -> RuleView | Refusal:
     """Stop granting tasks; running tasks continue. A swarm-wide pause is pushed to all sessions."""
     scope = _scope(rule)
-    refusal = await door.ledger.call(Pause(scope=scope[0], name=scope[1], who=operator, why=rule.why))
+    refusal = await server.ledger.call(Pause(scope=scope[0], name=scope[1], who=operator, why=rule.why))
     if refusal is not None:
         return refusal
-    paused = await door.ledger.read(lambda reader: reader.pauses())
+    paused = await server.ledger.read(lambda reader: reader.pauses())
     if scope[0] is Scope.SWARM:
         refusal = check_paused(pauses_of(paused))
-        door.fleet.pause(refusal.message if refusal is not None else rule.why)
+        server.fleet.pause(refusal.message if refusal is not None else rule.why)
     for pause in paused:
         if (pause.scope, pause.name) == scope:
             return _pause_view(pause.scope, pause.name, pause.who, pause.why, pause.since)
     return Refusal(RefusalCode.WRONG_STATUS, "another operator lifted this pause at the same time")
 
 
-async def _resume(door: Door, operator: str, rule: RuleCall) -> RuleView | Refusal:
+async def _resume(server: ApiServer, operator: str, rule: RuleCall) -> RuleView | Refusal:
     """Lift a pause and wake idle workers."""
     scope = _scope(rule)
-    refusal = await door.ledger.call(Resume(scope=scope[0], name=scope[1], who=operator, why=rule.why))
+    refusal = await server.ledger.call(Resume(scope=scope[0], name=scope[1], who=operator, why=rule.why))
     if refusal is not None:
         return refusal
     if scope[0] is Scope.SWARM:
-        door.fleet.pause(None)
+        server.fleet.pause(None)
     else:
-        door.waker.wake_all()
+        server.waker.wake_all()
     return _pause_view(*scope, operator, rule.why)
 
 
@@ -140,31 +140,31 @@ def _pause_view(scope: Scope, name: str, operator: str, reason: str, since: floa
 # Quarantines
 
 
-async def _quarantine(door: Door, operator: str, rule: RuleCall) -> RuleView | Refusal:
+async def _quarantine(server: ApiServer, operator: str, rule: RuleCall) -> RuleView | Refusal:
     """Quarantine a worker on a host, which requeues its tasks there and notifies it."""
-    ref, host = await _resolve_worker(door, rule.worker or ""), rule.host or ""
+    ref, host = await _resolve_worker(server, rule.worker or ""), rule.host or ""
     if isinstance(ref, Refusal):
         return ref
-    requeued = await door.ledger.call(Quarantine(worker=ref, host=host, for_s=rule.for_s, who=operator, why=rule.why))
-    return like(RuleView, rule, who=operator, worker=id_of(ref), left_s=rule.for_s, requeued=len(requeued))
+    requeued = await server.ledger.call(Quarantine(worker=ref, host=host, for_s=rule.for_s, who=operator, why=rule.why))
+    return copy_as(RuleView, rule, who=operator, worker=id_of(ref), left_s=rule.for_s, requeued=len(requeued))
 
 
-async def _resolve_worker(door: Door, worker_id: str) -> WorkerRef | Refusal:
+async def _resolve_worker(server: ApiServer, worker_id: str) -> WorkerRef | Refusal:
     """Look up a worker by ID, falling back to the ledger if it has left the fleet."""
-    worker = find_worker(door, worker_id)
+    worker = find_worker(server, worker_id)
     if worker is not None:
         return worker.ref
     address, _, instance = worker_id.partition(":")
     ref = WorkerRef(address, instance)
-    stored = await door.ledger.read(lambda reader: reader.worker(ref))
+    stored = await server.ledger.read(lambda reader: reader.worker(ref))
     return ref if stored is not None else unknown_worker(worker_id)
 
 
-async def _find_quarantined(door: Door, worker_id: str, host: str) -> WorkerRef | Refusal:
+async def _find_quarantined(server: ApiServer, worker_id: str, host: str) -> WorkerRef | Refusal:
     """Look up a quarantined worker by ID, even if it has since been removed from the worker list."""
     address, _, instance = worker_id.partition(":")
-    now = door.ledger.now()
-    quarantines = await door.ledger.read(lambda reader: reader.quarantines(now=now, of=(address, host)))
+    now = server.ledger.now()
+    quarantines = await server.ledger.read(lambda reader: reader.quarantines(now=now, of=(address, host)))
     matches = [quarantine.worker for quarantine in quarantines if instance in ("", quarantine.worker.instance)]
     if not matches:
         return Refusal(
@@ -179,40 +179,40 @@ async def _find_quarantined(door: Door, worker_id: str, host: str) -> WorkerRef 
     return matches[0]
 
 
-async def _lift_quarantine(door: Door, operator: str, rule: RuleCall) -> RuleView | Refusal:
+async def _lift_quarantine(server: ApiServer, operator: str, rule: RuleCall) -> RuleView | Refusal:
     host = rule.host or ""
-    ref = await _find_quarantined(door, rule.worker or "", host)
+    ref = await _find_quarantined(server, rule.worker or "", host)
     if isinstance(ref, Refusal):
         return ref
-    refusal = await door.ledger.call(LiftQuarantine(worker=ref, host=host, who=operator, why=rule.why))
+    refusal = await server.ledger.call(LiftQuarantine(worker=ref, host=host, who=operator, why=rule.why))
     if refusal is not None:
         return refusal
-    door.waker.wake_all()
-    return like(RuleView, rule, who=operator, worker=id_of(ref))
+    server.waker.wake_all()
+    return copy_as(RuleView, rule, who=operator, worker=id_of(ref))
 
 
 # Anti-affinity and version pins
 
 
-async def _set_anti_affinity(door: Door, operator: str, rule: RuleCall, *, apart: bool) -> RuleView:
-    await door.ledger.call(KeepApart(host=rule.host or "", apart=apart, who=operator, why=rule.why))
-    return like(RuleView, rule, who=operator)
+async def _set_anti_affinity(server: ApiServer, operator: str, rule: RuleCall, *, apart: bool) -> RuleView:
+    await server.ledger.call(KeepApart(host=rule.host or "", apart=apart, who=operator, why=rule.why))
+    return copy_as(RuleView, rule, who=operator)
 
 
-async def _pin(door: Door, operator: str, rule: RuleCall, *, approved: bool) -> RuleView:
+async def _pin(server: ApiServer, operator: str, rule: RuleCall, *, approved: bool) -> RuleView:
     name, version = rule.name or "", rule.version or ""
     pin = ApproveVersion(name=name, version=version, approved=approved, who=operator, why=rule.why)
-    versions = await door.ledger.call(pin)
-    door.waker.wake_all()
-    warnings = tuple(_pin_warnings(door, name, versions))
-    if warnings and await note_workers_elsewhere(door):
-        warnings = tuple(_pin_warnings(door, name, versions))
-    return like(RuleView, rule, who=operator, warnings=warnings)
+    versions = await server.ledger.call(pin)
+    server.waker.wake_all()
+    warnings = tuple(_pin_warnings(server, name, versions))
+    if warnings and await sync_remote_workers(server):
+        warnings = tuple(_pin_warnings(server, name, versions))
+    return copy_as(RuleView, rule, who=operator, warnings=warnings)
 
 
-def _pin_warnings(door: Door, name: str, versions: tuple[str, ...]) -> Iterator[str]:
+def _pin_warnings(server: ApiServer, name: str, versions: tuple[str, ...]) -> Iterator[str]:
     """Warn about a mistyped name, which pins nothing, or a version that no worker runs, which blocks all tasks."""
-    running = door.fleet.versions(name)
+    running = server.fleet.versions(name)
     if not versions or not running.isdisjoint(versions):
         return
     if running:
@@ -221,7 +221,7 @@ def _pin_warnings(door: Door, name: str, versions: tuple[str, ...]) -> Iterator[
             f"{', '.join(sorted(running))}"
         )
     elif name != PROGRAM:
-        kinds = ", ".join([PROGRAM, *sorted(door.fleet.kinds())])
+        kinds = ", ".join([PROGRAM, *sorted(server.fleet.kinds())])
         yield f"no live worker runs {name}; names that can be pinned: {kinds}"
 
 
@@ -237,7 +237,7 @@ KINDS: Final[Mapping[str, tuple[tuple[str, ...], tuple[str, ...], Change, Change
 
 
 #: The query parameters that identify a rule to remove.
-NAMED: Final = (
+RULE_QUERIES: Final = (
     Query(name="kind", help="The kind of rule.", choices=tuple(KINDS), required=True),
     Query(name="host", help="The rule's host.", format="hostname"),
     Query(name="job", help="The ID of the paused job.", max_characters=36),
@@ -248,7 +248,7 @@ NAMED: Final = (
 )
 
 
-async def _change(door: Door, operator: str, rule: RuleCall, *, remove: bool) -> RuleView | Refusal:
+async def _change(server: ApiServer, operator: str, rule: RuleCall, *, remove: bool) -> RuleView | Refusal:
     if rule.kind not in KINDS:
         return Refusal(RefusalCode.BAD_REQUEST, f"kind must be one of: {', '.join(KINDS)}")
     if not remove and not rule.why:
@@ -265,7 +265,7 @@ async def _change(door: Door, operator: str, rule: RuleCall, *, remove: bool) ->
     is_wildcard = remove and rule.kind == "quarantine" and rule.host == EVERYWHERE
     host = rule.host if rule.host is None or is_wildcard else host_named(rule.host)
     change = remove_rule if remove else set_rule
-    return await change(door, operator, msgspec.structs.replace(rule, host=host))
+    return await change(server, operator, msgspec.structs.replace(rule, host=host))
 
 
 #: Set a rule, replacing any existing one.
@@ -274,46 +274,46 @@ put: Final[Change] = partial(_change, remove=False)
 end: Final[Change] = partial(_change, remove=True)
 
 
-async def put_rule(door: Door, call: Posted[RuleCall]) -> RuleView | Refusal:
+async def put_rule(server: ApiServer, call: Posted[RuleCall]) -> RuleView | Refusal:
     """Set an operator rule.
 
     The rule takes effect immediately and replaces any existing rule of the same kind for the same target.
     """
-    return await put(door, call.who.owner, call.body)
+    return await put(server, call.identity.owner, call.body)
 
 
-async def end_rule(door: Door, call: Call) -> RuleView | Refusal:
+async def end_rule(server: ApiServer, call: Call) -> RuleView | Refusal:
     """Remove an operator rule."""
     params = {name: value for name, value in call.queries.items() if value is not None}
     try:
         rule = msgspec.convert(params, RuleCall)
     except msgspec.ValidationError as exc:
         raise MalformedInput(str(exc)) from exc
-    return await end(door, call.who.owner, rule)
+    return await end(server, call.identity.owner, rule)
 
 
-async def rules(door: Door, call: Call) -> Page:
+async def rules(server: ApiServer, call: Call) -> Page:
     """List active pauses, quarantines, anti-affinity rules and version pins."""
-    cursor, limit, now = call.queries["cursor"], call.queries["limit"], door.wall()
-    position = place_of(cursor)
+    cursor, limit, now = call.queries["cursor"], call.queries["limit"], server.wall()
+    position = decode_cursor(cursor)
 
     def read_page(reader: LedgerReader) -> Page:
         quarantines = reader.quarantines(now=now, after=position.quarantine, limit=limit + 1)
         items = [
-            like(RuleView, row, kind="quarantine", worker=id_of(row.worker), left_s=round(row.left_s, 1))
+            copy_as(RuleView, row, kind="quarantine", worker=id_of(row.worker), left_s=round(row.left_s, 1))
             for row in quarantines[:limit]
         ]
         other_rules = [] if cursor is not None else list(_unpaginated_rules(reader))
-        next_cursor = cursor_of(behind(quarantines[limit - 1])) if len(quarantines) > limit else None
+        next_cursor = encode_cursor(position_after(quarantines[limit - 1])) if len(quarantines) > limit else None
         return Page(items=(*other_rules, *items), next=next_cursor)
 
-    return await door.ledger.read(read_page)
+    return await server.ledger.read(read_page)
 
 
 def _unpaginated_rules(reader: LedgerReader) -> Iterator[RuleView]:
     for pause in reader.pauses():
         yield _pause_view(pause.scope, pause.name, pause.who, pause.why, pause.since)
     for pinned in reader.approvals():
-        yield like(RuleView, pinned, kind="version", since=pinned.at)
-    for host in reader.hosts_apart():
+        yield copy_as(RuleView, pinned, kind="version", since=pinned.at)
+    for host in reader.anti_affinity_hosts():
         yield RuleView(kind="apart", host=host)

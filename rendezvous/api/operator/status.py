@@ -10,16 +10,16 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 from aiohttp import web
 
-from rendezvous.api.http.envelope import compressed, like
-from rendezvous.api.http.request import Call, Shown
+from rendezvous.api.http.envelope import compressed, copy_as
+from rendezvous.api.http.request import Call, CustomResponse
 from rendezvous.api.operator.admin import ActView, Approved, PauseView, QuarantineView, operation_view, pause_view
 from rendezvous.api.operator.workers import id_of
-from rendezvous.api.resources import Door
+from rendezvous.api.resources import ApiServer
 from rendezvous.funding import uncovered_tasks
 from swarm import __version__
 from swarm.model import Refusal, RefusalCode, Status
 from swarm.protocol.poll import Stats
-from swarm.wire import Answer, Page
+from swarm.wire import Page, Response
 
 if TYPE_CHECKING:
     from rendezvous.ledger.reader import LedgerReader
@@ -29,10 +29,10 @@ log = structlog.get_logger()
 #: Number of audit log entries in the status.
 LATEST_OPERATIONS: Final = 5
 #: Number of quarantines in the status, longest remaining first.
-SHOWN_QUARANTINES: Final = 20
+MAX_LISTED_QUARANTINES: Final = 20
 
 
-class StatusView(Answer, frozen=True):
+class StatusView(Response, frozen=True):
     """A summary of the swarm: tasks by status, workers by state, slots, alerts and operator rules."""
 
     name: str
@@ -63,7 +63,7 @@ class StatusView(Answer, frozen=True):
     acts: tuple[ActView, ...] = ()
 
 
-class AlertView(Answer, frozen=True):
+class AlertView(Response, frozen=True):
     """An active alert, with a suggested fix in ``hint``.
 
     ``subject`` is empty if the alert concerns the whole swarm. ``since`` is a Unix timestamp.
@@ -77,52 +77,54 @@ class AlertView(Answer, frozen=True):
     subject: str = ""
 
 
-class Health(Answer, frozen=True):
+class Health(Response, frozen=True):
     """The result of a liveness or readiness check."""
 
     status: str
 
 
-async def status(door: Door, call: Call) -> StatusView:
+async def status(server: ApiServer, call: Call) -> StatusView:
     """Get a summary of the swarm's tasks, workers and alerts."""
     del call
-    counts = await door.ledger.read(lambda reader: reader.counts())
-    operator_state = await door.ledger.read(partial(_read_operator_state, now=door.wall()))
-    uncovered = await door.ledger.read(lambda reader: uncovered_tasks(reader, door.site.payer))
-    live = list(door.fleet.live())
-    peer, capacity = door.site.peer(), await door.store.room()
+    counts = await server.ledger.read(lambda reader: reader.counts())
+    operator_state = await server.ledger.read(partial(_read_operator_state, now=server.wall()))
+    uncovered = await server.ledger.read(lambda reader: uncovered_tasks(reader, server.publisher.payer))
+    live = list(server.fleet.live())
+    peer, capacity = server.publisher.peer(), await server.store.capacity()
     return StatusView(
-        name=door.site.charter.name,
+        name=server.publisher.charter.name,
         version=__version__,
-        admission=door.site.charter.admission,
-        mode="assign" if door.waker.pushes else "ask",
+        admission=server.publisher.charter.admission,
+        mode="assign" if server.waker.pushes else "ask",
         tasks={state.value: counts.get(state, 0) for state in Status},
-        workers=_count_worker_states(door),
+        workers=_count_worker_states(server),
         slots=sum(worker.slots for worker in live),
         free_slots=sum(worker.free_slots for worker in live),
-        sessions=len(door.sessions),
-        uptime_s=round(door.clock() - door.started_at, 1),
+        sessions=len(server.sessions),
+        uptime_s=round(server.clock() - server.started_at, 1),
         awaiting_funding=len(uncovered),
-        counted=_sum_stats([worker.stats for worker in door.fleet.all()]),
+        counted=_sum_stats([worker.stats for worker in server.fleet.all()]),
         store_free_bytes=None if capacity is None else capacity.free_bytes,
         peer=peer.id if peer else None,
         peer_addrs=peer.addrs if peer else (),
-        alerts=_alert_views(door),
+        alerts=_alert_views(server),
         **operator_state,
     )
 
 
-def _alert_views(door: Door) -> tuple[AlertView, ...]:
-    return tuple(like(AlertView, alert, lasts_s=round(door.wall() - alert.since, 1)) for alert in door.alerts.active)
+def _alert_views(server: ApiServer) -> tuple[AlertView, ...]:
+    return tuple(
+        copy_as(AlertView, alert, lasts_s=round(server.wall() - alert.since, 1)) for alert in server.alerts.active
+    )
 
 
-async def alerts(door: Door, call: Call) -> Page:
+async def alerts(server: ApiServer, call: Call) -> Page:
     """List active alerts with suggested fixes.
 
     There are at most a few hundred, so the list is not paginated.
     """
     del call
-    return Page(items=_alert_views(door))
+    return Page(items=_alert_views(server))
 
 
 def _read_operator_state(reader: LedgerReader, *, now: float) -> dict[str, Any]:
@@ -133,8 +135,8 @@ def _read_operator_state(reader: LedgerReader, *, now: float) -> dict[str, Any]:
     return {
         "paused": tuple(map(pause_view, reader.pauses())),
         "quarantines": tuple(
-            like(QuarantineView, entry, worker=id_of(entry.worker), left_s=round(entry.left_s, 1))
-            for entry in reader.quarantines(now=now, limit=SHOWN_QUARANTINES)
+            copy_as(QuarantineView, entry, worker=id_of(entry.worker), left_s=round(entry.left_s, 1))
+            for entry in reader.quarantines(now=now, limit=MAX_LISTED_QUARANTINES)
         ),
         "approved": tuple(Approved(name=name, versions=tuple(pinned)) for name, pinned in versions.items()),
         "acts": tuple(map(operation_view, reader.operations(limit=LATEST_OPERATIONS))),
@@ -145,31 +147,31 @@ def _sum_stats(stats: Sequence[Stats]) -> Stats:
     return Stats(**{name: sum(getattr(entry, name) for entry in stats) for name in Stats.__struct_fields__})
 
 
-def _count_worker_states(door: Door) -> dict[str, int]:
-    counts = Counter(door.fleet.state(worker) for worker in door.fleet.all())
+def _count_worker_states(server: ApiServer) -> dict[str, int]:
+    counts = Counter(server.fleet.state(worker) for worker in server.fleet.all())
     return {state: counts.get(state, 0) for state in ("ready", "busy", "offline")}
 
 
-async def healthz(door: Door, call: Call) -> Health:
+async def healthz(server: ApiServer, call: Call) -> Health:
     """Check that the root is running (liveness probe)."""
-    del door, call
+    del server, call
     return Health(status="ok")
 
 
-async def readyz(door: Door, call: Call) -> Shown[Health] | Refusal:
+async def readyz(server: ApiServer, call: Call) -> CustomResponse[Health] | Refusal:
     """Check that the root can accept work (readiness probe).
 
     The check fails if the root is shutting down or its ledger is not writable.
     """
     del call
-    if door.is_stopping():
+    if server.is_stopping():
         return Refusal(RefusalCode.SHUTTING_DOWN, "the root is shutting down")
-    return await door.readiness.check() or Shown(value=Health(status="ready"))
+    return await server.readiness.check() or CustomResponse(value=Health(status="ready"))
 
 
-async def metrics(door: Door, call: Call) -> web.Response:
+async def metrics(server: ApiServer, call: Call) -> web.Response:
     """Get metrics in Prometheus or OpenMetrics format."""
     from rendezvous.api.exposition import expose  # prometheus_client is slow to import
 
-    content_type, text = await expose(door, call.request.headers.get("Accept", ""))
+    content_type, text = await expose(server, call.request.headers.get("Accept", ""))
     return compressed(web.Response(body=text, headers={"Content-Type": content_type}), call.request)

@@ -1,6 +1,6 @@
 """Endpoints for listing and removing workers (``/v1/workers``).
 
-Workers connected to other roots appear with a delay, when ``note_workers_elsewhere`` reads them from the ledger.
+Workers connected to other roots appear with a delay, when ``sync_remote_workers`` reads them from the ledger.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import structlog
 
 from rendezvous.api.http.rate_limit import client_address
 from rendezvous.api.http.request import Call
-from rendezvous.api.resources import Door
+from rendezvous.api.resources import ApiServer
 from rendezvous.fleet import Worker
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import NoteElsewhere, RemoveWorker
@@ -21,14 +21,14 @@ from rendezvous.ledger.state.live_workers import LIVE_S
 from swarm.errors import SwarmError
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.poll import Stats
-from swarm.wire import Answer, Page
+from swarm.wire import Page, Response
 
 log = structlog.get_logger()
 
 _ID_SEPARATOR: Final = ":"
 
 
-class WorkerView(Answer, frozen=True):
+class WorkerView(Response, frozen=True):
     """A worker. ``status`` is ready, busy or offline. ``last_seen_s`` is the time since its last contact."""
 
     id: str
@@ -59,68 +59,68 @@ class WorkerDetail(WorkerView, frozen=True):
     tasks: tuple[str, ...] = ()
 
 
-class Removed(Answer, frozen=True):
+class Removed(Response, frozen=True):
     """A removed worker and the number of its tasks that were requeued."""
 
     id: str
     requeued: int
 
 
-def view(door: Door, one: Worker, active: int, checked: SpotChecked | None = None) -> WorkerView:
+def view(server: ApiServer, worker: Worker, active: int, checked: SpotChecked | None = None) -> WorkerView:
     """Build a worker's API representation, given its number of active tasks and its spot check record."""
     checked = checked or SpotChecked()
-    hello = one.hello
-    live = door.fleet.is_live(one)
+    hello = worker.hello
+    live = server.fleet.is_live(worker)
     return WorkerView(
-        id=id_of(one.ref),
-        address=one.ref.address,
-        instance=one.ref.instance,
-        payout=one.payout,
-        status=door.fleet.state(one),
-        slots=one.slots,
-        free=one.free_slots if live else 0,
+        id=id_of(worker.ref),
+        address=worker.ref.address,
+        instance=worker.ref.instance,
+        payout=worker.payout,
+        status=server.fleet.state(worker),
+        slots=worker.slots,
+        free=worker.free_slots if live else 0,
         active=active,
-        last_seen_s=round(max(0.0, door.wall() - one.seen_at), 1) if one.seen_at else None,
-        peer_id=one.peer_id,
+        last_seen_s=round(max(0.0, server.wall() - worker.seen_at), 1) if worker.seen_at else None,
+        peer_id=worker.peer_id,
         version=hello.version if hello else None,
         kinds=dict(hello.kinds) if hello else {},
         labels=hello.labels if hello else (),
         region=hello.region if hello else None,
         found_right=checked.right,
         refuted=checked.refuted,
-        gossip=one.gossip and live,
-        session=one.session is not None,
-        stats=one.stats,
+        gossip=worker.gossip and live,
+        session=worker.session is not None,
+        stats=worker.stats,
     )
 
 
-async def held_and_checked(door: Door) -> tuple[dict[WorkerRef, int], dict[WorkerRef, SpotChecked]]:
+async def read_worker_stats(server: ApiServer) -> tuple[dict[WorkerRef, int], dict[WorkerRef, SpotChecked]]:
     """Return each worker's number of active tasks and its spot check record."""
-    now = door.ledger.now()
-    return await door.ledger.read(lambda reader: (reader.active_by_worker(), reader.spot_checks(now=now)))
+    now = server.ledger.now()
+    return await server.ledger.read(lambda reader: (reader.active_by_worker(), reader.spot_checks(now=now)))
 
 
-async def workers(door: Door, call: Call) -> Page | Refusal:
+async def workers(server: ApiServer, call: Call) -> Page | Refusal:
     """List workers with their state, slots and statistics."""
     after = call.queries["cursor"] or ""
-    active, checked = await held_and_checked(door)
-    views = (view(door, worker, active.get(worker.ref, 0), checked.get(worker.ref)) for worker in door.fleet.all())
+    active, checked = await read_worker_stats(server)
+    views = (view(server, worker, active.get(worker.ref, 0), checked.get(worker.ref)) for worker in server.fleet.all())
     remaining = [item for item in views if item.id > after]
     limit = call.queries["limit"]
     return Page(items=tuple(remaining[:limit]), next=remaining[limit - 1].id if len(remaining) > limit else None)
 
 
-async def calling(door: Door, call: Call) -> Worker | Refusal:
+async def get_calling_worker(server: ApiServer, call: Call) -> Worker | Refusal:
     """Return the worker that sent a request, and record its IP address.
 
     Raises:
         LedgerUnavailable: the worker is not cached and the ledger is down.
     """
-    ref = call.who.worker
+    ref = call.identity.worker
     if ref is None:
         return Refusal(RefusalCode.FORBIDDEN, "this API key does not belong to a worker; enrol first")
-    worker = await door.fleet.met(ref, call.who.payout or ref.address)
-    door.fleet.comes_from(worker, client_address(call.request, door.trusted_proxies))
+    worker = await server.fleet.get_or_load(ref, call.identity.payout or ref.address)
+    server.fleet.record_network(worker, client_address(call.request, server.trusted_proxies))
     return worker
 
 
@@ -129,12 +129,12 @@ def id_of(ref: WorkerRef) -> str:
     return f"{ref.address}{_ID_SEPARATOR}{ref.instance}"
 
 
-def find_worker(door: Door, wanted: str) -> Worker | None:
+def find_worker(server: ApiServer, wanted: str) -> Worker | None:
     """Find a worker by ``ADDRESS:INSTANCE``, or by address alone if that is unambiguous."""
     address, _, instance = wanted.partition(_ID_SEPARATOR)
     matches = [
         worker
-        for worker in door.fleet.all()
+        for worker in server.fleet.all()
         if worker.ref.address == address and (not instance or worker.ref.instance == instance)
     ]
     return matches[0] if len(matches) == 1 else None
@@ -149,44 +149,44 @@ def unknown_worker(wanted: str) -> Refusal:
     )
 
 
-async def note_workers_elsewhere(door: Door) -> bool:
+async def sync_remote_workers(server: ApiServer) -> bool:
     """Load the workers that are live on other roots, and return whether anything changed."""
-    if len(door.ledger.neighbours.roots()) < 2:
+    if len(server.ledger.cluster.roots()) < 2:
         return False
-    now = door.ledger.now()
+    now = server.ledger.now()
     try:
-        recent = await door.ledger.read(lambda reader: reader.workers(seen_since=now - LIVE_S))
-        remote = door.fleet.note_elsewhere(recent, now=now)
+        recent = await server.ledger.read(lambda reader: reader.workers(seen_since=now - LIVE_S))
+        remote = server.fleet.merge_remote(recent, now=now)
         if remote:
-            await door.ledger.call(NoteElsewhere(workers=remote))
+            await server.ledger.call(NoteElsewhere(workers=remote))
     except SwarmError as exc:
         log.warning("workers_elsewhere_unknown", error=str(exc))
         return False
     return bool(remote)
 
 
-async def worker(door: Door, call: Call) -> WorkerDetail | Refusal:
+async def worker(server: ApiServer, call: Call) -> WorkerDetail | Refusal:
     """Get a worker and the tasks that it holds."""
-    worker = find_worker(door, call.path("id"))
+    worker = find_worker(server, call.path("id"))
     if worker is None:
         return unknown_worker(call.path("id"))
-    ref, now = worker.ref, door.ledger.now()
-    leases, checked = await door.ledger.read(
+    ref, now = worker.ref, server.ledger.now()
+    leases, checked = await server.ledger.read(
         lambda reader: (reader.leases_of(ref), reader.spot_checks(now=now).get(ref))
     )
-    fields = msgspec.structs.asdict(view(door, worker, len(leases), checked))
+    fields = msgspec.structs.asdict(view(server, worker, len(leases), checked))
     return WorkerDetail(**fields, tasks=tuple(lease.task for lease in leases))
 
 
-async def remove_worker(door: Door, call: Call) -> Removed | Refusal:
+async def remove_worker(server: ApiServer, call: Call) -> Removed | Refusal:
     """Remove a worker and requeue its tasks.
 
     A worker that is still running reappears at its next poll. Revoke its API key to keep it out.
     """
-    worker = find_worker(door, call.path("id"))
+    worker = find_worker(server, call.path("id"))
     if worker is None:
         return unknown_worker(call.path("id"))
     reason = call.queries["why"] or ""
-    requeued: int = await door.ledger.call(RemoveWorker(worker=worker.ref, who=call.who.owner, why=reason))
-    door.fleet.remove(worker.ref)
+    requeued: int = await server.ledger.call(RemoveWorker(worker=worker.ref, who=call.identity.owner, why=reason))
+    server.fleet.remove(worker.ref)
     return Removed(id=call.path("id"), requeued=requeued)

@@ -9,7 +9,7 @@ from msgspec import Meta
 
 from rendezvous.alerts.fields import GUARD
 from rendezvous.api.http.request import Call, Posted
-from rendezvous.api.resources import Door
+from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.jobs.field_stats import EndWarnings
 from rendezvous.ledger.models.admin_ops import Resume
 from rendezvous.ledger.reader import LedgerReader
@@ -29,34 +29,34 @@ class EndWarningsCall(Request, frozen=True):
     how: Literal["repaired", "accepted"]
 
 
-async def fields(door: Door, call: Call) -> FieldsView | Refusal:
+async def fields(server: ApiServer, call: Call) -> FieldsView | Refusal:
     """Get a job's field statistics, compared with the last good run."""
-    job, owner = call.path("id"), call.who.sees
-    if await door.ledger.read(partial(LedgerReader.has_job, job=job, owner=owner)):
-        await door.fields.review(job)
-    return await _read_fields(door, job, owner)
+    job, owner = call.path("id"), call.identity.owner_filter
+    if await server.ledger.read(partial(LedgerReader.has_job, job=job, owner=owner)):
+        await server.fields.review(job)
+    return await _read_fields(server, job, owner)
 
 
-async def end_warnings(door: Door, call: Posted[EndWarningsCall]) -> FieldsView | Refusal:
+async def end_warnings(server: ApiServer, call: Posted[EndWarningsCall]) -> FieldsView | Refusal:
     """Resolve a job's field warnings.
 
     If the warnings paused the job, it resumes once all of them are resolved.
     """
-    job, owner, body = call.path("id"), call.who.sees, call.body
-    resolved = await door.ledger.call(EndWarnings(owner=owner, job=job, fields=body.fields, how=body.how))
+    job, owner, body = call.path("id"), call.identity.owner_filter, call.body
+    resolved = await server.ledger.call(EndWarnings(owner=owner, job=job, fields=body.fields, how=body.how))
     if isinstance(resolved, Refusal):
         return resolved
     if resolved:  # accepting the loss of every field accepts the run
-        await door.fields.review(job)
-    view = await _read_fields(door, job, owner)
+        await server.fields.review(job)
+    view = await _read_fields(server, job, owner)
     if resolved and isinstance(view, FieldsView) and not view.warnings:
-        paused = pauses_of(await door.ledger.read(LedgerReader.pauses)).jobs.get(job)
+        paused = pauses_of(await server.ledger.read(LedgerReader.pauses)).jobs.get(job)
         if paused is not None and paused.who == GUARD:
             reason = f"{', '.join(body.fields)}: {body.how}"
-            await door.ledger.call(Resume(scope=Scope.JOB, name=job, who=call.who.owner, why=reason))
+            await server.ledger.call(Resume(scope=Scope.JOB, name=job, who=call.identity.owner, why=reason))
     return view
 
 
-async def _read_fields(door: Door, job: JobId, owner: str | None) -> FieldsView | Refusal:
-    view = await door.ledger.read(partial(LedgerReader.fields, job=job, owner=owner))
+async def _read_fields(server: ApiServer, job: JobId, owner: str | None) -> FieldsView | Refusal:
+    view = await server.ledger.read(partial(LedgerReader.fields, job=job, owner=owner))
     return view or Refusal(RefusalCode.NOT_FOUND, f"job {job[:40]} not found")

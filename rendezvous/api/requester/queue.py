@@ -21,36 +21,36 @@ from msgspec import Meta
 from uuid_utils import uuid7
 
 from rendezvous.api.http.request import Call
-from rendezvous.api.requester.submit import check_kept_for, check_reward, prepare
-from rendezvous.api.resources import Door
+from rendezvous.api.requester.submit import check_reward, check_task_dedupe_ttl, prepare
+from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
 from rendezvous.ledger.reader import LedgerReader
 from swarm.errors import MalformedInput
 from swarm.model import JobId, Refusal, RefusalCode, Status, TaskId
 from swarm.queue.messages import parse_message
-from swarm.wire import MAX_TASKS_PER_SUBMISSION, Answer, Seconds, TaskIdText, check_storable, decode, encode
+from swarm.wire import MAX_TASKS_PER_SUBMISSION, Response, Seconds, TaskIdText, check_storable, decode, encode
 
 #: Size of each chunk of an export.
 CHUNK_BYTES: Final = 64 * 1024
 CHUNK_TIMEOUT_S: Final = 20.0
 #: Number of hosts in the statistics, longest queue first.
-SHOWN_HOSTS: Final = 20
+MAX_LISTED_HOSTS: Final = 20
 #: Maximum lines per import request. The client splits larger files.
 MAX_LINES: Final = 10_000
 #: Maximum number of errors listed in an import response.
-SHOWN_FAULTS: Final = 20
+MAX_LISTED_ERRORS: Final = 20
 #: Yield to the event loop after this many lines.
-LINES_A_SLICE: Final = 100
+LINES_PER_SLICE: Final = 100
 
 
-class HostQueue(Answer, frozen=True):
+class HostQueue(Response, frozen=True):
     """The number of ready tasks for a host."""
 
     host: str
     ready: int
 
 
-class QueueView(Answer, frozen=True):
+class QueueView(Response, frozen=True):
     """Queue statistics.
 
     ``pending`` tasks are ready, ``waiting`` tasks are delayed or backing off, and ``active`` tasks are running.
@@ -64,7 +64,7 @@ class QueueView(Answer, frozen=True):
     hosts: tuple[HostQueue, ...] = ()
 
 
-class ImportFault(Answer, frozen=True):
+class ImportFault(Response, frozen=True):
     """A line that could not be imported."""
 
     line: int
@@ -72,7 +72,7 @@ class ImportFault(Answer, frozen=True):
     message: str
 
 
-class Imported(Answer, frozen=True):
+class Imported(Response, frozen=True):
     """The result of an import. ``faults`` lists the first rejected lines."""
 
     created: int
@@ -105,22 +105,22 @@ class _Line:
     job: JobId
 
 
-async def queue(door: Door, call: Call) -> QueueView:
+async def queue(server: ApiServer, call: Call) -> QueueView:
     """Get the queue's length, the age of its oldest task and its busiest hosts."""
     del call
-    counts = await door.ledger.read(lambda reader: reader.counts())
-    since = await door.ledger.read(lambda reader: reader.oldest_ready_since())
-    hosts = await door.ledger.read(lambda reader: reader.ready_by_host(SHOWN_HOSTS))
+    counts = await server.ledger.read(lambda reader: reader.counts())
+    since = await server.ledger.read(lambda reader: reader.oldest_ready_since())
+    hosts = await server.ledger.read(lambda reader: reader.ready_by_host(MAX_LISTED_HOSTS))
     return QueueView(
         pending=counts[Status.PENDING],
         waiting=counts[Status.WAITING],
         active=counts[Status.ACTIVE],
-        oldest_ready_s=None if since is None else round(max(0.0, door.wall() - since), 1),
+        oldest_ready_s=None if since is None else round(max(0.0, server.wall() - since), 1),
         hosts=tuple(HostQueue(host=host, ready=ready) for host, ready in hosts),
     )
 
 
-async def export_queue(door: Door, call: Call) -> web.StreamResponse:
+async def export_queue(server: ApiServer, call: Call) -> web.StreamResponse:
     """Export pending tasks as JSON Lines.
 
     Each line is a task with its ``id``, ``job`` and ``owner``.
@@ -133,7 +133,7 @@ async def export_queue(door: Door, call: Call) -> web.StreamResponse:
     await response.prepare(call.request)
     after: int | None = 0
     while after is not None:
-        rows, after = await door.ledger.read(partial(LedgerReader.export_pending, after=after, now=door.wall()))
+        rows, after = await server.ledger.read(partial(LedgerReader.export_pending, after=after, now=server.wall()))
         for chunk in _chunks(encode(row) + b"\n" for row in rows):
             async with asyncio.timeout(CHUNK_TIMEOUT_S):  # disconnect a client that stops reading
                 await response.write(chunk)
@@ -151,7 +151,7 @@ def _chunks(lines: Iterable[bytes]) -> Iterable[bytes]:
     yield bytes(chunk)
 
 
-async def import_queue(door: Door, call: Call) -> Imported | Refusal:
+async def import_queue(server: ApiServer, call: Call) -> Imported | Refusal:
     """Import tasks from a queue export.
 
     Tasks keep their owner and job. Invalid lines are reported and do not affect the others.
@@ -159,31 +159,33 @@ async def import_queue(door: Door, call: Call) -> Imported | Refusal:
     lines = [(number, line) for number, line in enumerate(call.raw.split(b"\n"), 1) if line.strip()]
     if len(lines) > MAX_LINES:
         return Refusal(RefusalCode.BODY_TOO_LARGE, f"the import has {len(lines)} lines; the limit is {MAX_LINES}")
-    default_job, paid = str(uuid7()), door.site.charter.ethereum is not None
+    default_job, paid = str(uuid7()), server.publisher.charter.ethereum is not None
     parsed: list[_Line] = []
     errors: list[ImportFault] = []
     original_ids: dict[int, TaskId] = {}
     for count, (number, raw) in enumerate(lines, 1):
-        line = _parse_line(number, raw, owner=call.who.owner, default_job=default_job, paid=paid)
+        line = _parse_line(number, raw, owner=call.identity.owner, default_job=default_job, paid=paid)
         if isinstance(line, Refusal):
             errors.append(ImportFault(line=number, code=line.code.value, message=line.message))
         else:
             parsed.append(line[0])
             if line[1] is not None:
                 original_ids[number] = line[1]
-        if count % LINES_A_SLICE == 0:
+        if count % LINES_PER_SLICE == 0:
             await asyncio.sleep(0)
-    existing = await door.ledger.read(lambda reader: reader.existing(original_ids.values()))
+    existing = await server.ledger.read(lambda reader: reader.existing(original_ids.values()))
     new_lines = [line for line in parsed if original_ids.get(line.number) not in existing]
     created, duplicates = 0, len(parsed) - len(new_lines)
     for batch in _batches(new_lines):
-        result = await door.ledger.call(_build_submission(batch))
+        result = await server.ledger.call(_build_submission(batch))
         if isinstance(result, SubmitResult):
             new = sum(was_created for _, was_created in result.tasks)
             created, duplicates = created + new, duplicates + len(batch) - new
         else:
             errors += [ImportFault(line=line.number, code=result.code.value, message=result.message) for line in batch]
-    return Imported(created=created, duplicates=duplicates, refused=len(errors), faults=tuple(errors[:SHOWN_FAULTS]))
+    return Imported(
+        created=created, duplicates=duplicates, refused=len(errors), faults=tuple(errors[:MAX_LISTED_ERRORS])
+    )
 
 
 def _parse_line(
@@ -207,7 +209,7 @@ def _parse_line(
         return task
     if metadata.kept_key is not None:
         stored_key = metadata.kept_key
-        too_short = check_kept_for(stored_key.ttl_s, message.task)
+        too_short = check_task_dedupe_ttl(stored_key.ttl_s, message.task)
         if too_short is not None:
             return too_short
         task = msgspec.structs.replace(task, kept_digest=stored_key.digest, dedupe_ttl_s=stored_key.ttl_s)

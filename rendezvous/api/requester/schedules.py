@@ -10,8 +10,8 @@ from uuid_utils import uuid7
 
 from rendezvous.api.dispatch.since import Review
 from rendezvous.api.http.request import Call, Empty, Posted
-from rendezvous.api.requester.submit import checked, idempotency_key, mark_request
-from rendezvous.api.resources import Door
+from rendezvous.api.requester.submit import idempotency_key, mark_request, validate_submission
+from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.jobs.schedules import (
     AddSchedule,
     ChangeSchedule,
@@ -26,65 +26,67 @@ from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.schedules import Timing, due_after
 from swarm.model import JobId, Refusal, RefusalCode, Role
 from swarm.protocol.schedules import NewSchedule, Overlap, ScheduleChange, SchedulePart, ScheduleView
-from swarm.wire import Answer, Page, Submission, decode, encode
+from swarm.wire import Page, Response, Submission, decode, encode
 
 #: The fields that determine when a schedule runs.
 _TIMING: Final = ("cron", "timezone", "after_downtime", "overlap")
 
 
-class Started(Answer, frozen=True):
+class Started(Response, frozen=True):
     """The job of a manually started run."""
 
     job: str
 
 
-async def schedules(door: Door, call: Call) -> Page | Refusal:
+async def schedules(server: ApiServer, call: Call) -> Page | Refusal:
     """List your schedules, oldest first."""
     params = call.queries
-    return await door.ledger.read(lambda reader: reader.schedules(call.who.sees, params["cursor"], params["limit"]))
+    return await server.ledger.read(
+        lambda reader: reader.schedules(call.identity.owner_filter, params["cursor"], params["limit"])
+    )
 
 
-async def schedule(door: Door, call: Call) -> ScheduleView | Refusal:
+async def schedule(server: ApiServer, call: Call) -> ScheduleView | Refusal:
     """Get a schedule by name or ID."""
-    return await _view(door, call, call.path("id"))
+    return await _view(server, call, call.path("id"))
 
 
-async def runs(door: Door, call: Call) -> Page | Refusal:
+async def runs(server: ApiServer, call: Call) -> Page | Refusal:
     """List a schedule's runs, newest first."""
-    entry = await _find(door, call)
+    entry = await _find(server, call)
     if isinstance(entry, Refusal):
         return entry
     params = call.queries
-    return await door.ledger.read(lambda reader: reader.runs(entry[0], params["cursor"], params["limit"]))
+    return await server.ledger.read(lambda reader: reader.runs(entry[0], params["cursor"], params["limit"]))
 
 
-async def add(door: Door, call: Posted[NewSchedule]) -> ScheduleView | Refusal:
+async def add(server: ApiServer, call: Posted[NewSchedule]) -> ScheduleView | Refusal:
     """Create a schedule that submits a job according to a cron expression."""
     body = call.body
     timing = Timing(**{name: getattr(body, name) for name in _TIMING})
-    due_after(timing, door.wall())  # raises if the timing is invalid
-    prepared = await _prepare_submission(door, call, body.submission)
+    due_after(timing, server.wall())  # raises if the timing is invalid
+    prepared = await _prepare_submission(server, call, body.submission)
     if isinstance(prepared, Refusal):
         return prepared
-    refusal = await door.ledger.call(
+    refusal = await server.ledger.call(
         AddSchedule(
             id=str(uuid7()),
-            owner=call.who.owner,
+            owner=call.identity.owner,
             name=body.name,
             timing=timing,
-            charged=door.site.charter.ethereum is not None and call.who.role is Role.REQUESTER,
+            charged=server.publisher.charter.ethereum is not None and call.identity.role is Role.REQUESTER,
             paused=body.paused,
             submission=prepared[0],
             request=prepared[1],
         )
     )
-    door.schedules_changed.set()
-    return refusal or await _view(door, call, body.name)
+    server.schedules_changed.set()
+    return refusal or await _view(server, call, body.name)
 
 
-async def change(door: Door, call: Posted[ScheduleChange]) -> ScheduleView | Refusal:
+async def change(server: ApiServer, call: Posted[ScheduleChange]) -> ScheduleView | Refusal:
     """Update, pause or resume a schedule."""
-    entry = await _find(door, call)
+    entry = await _find(server, call)
     if isinstance(entry, Refusal):
         return entry
     number, view = entry
@@ -93,78 +95,80 @@ async def change(door: Door, call: Posted[ScheduleChange]) -> ScheduleView | Ref
     timing = None
     if any(value is not None for value in updates.values()):
         timing = Timing(**{name: getattr(view, name) if value is None else value for name, value in updates.items()})
-        due_after(timing, door.wall())
+        due_after(timing, server.wall())
     change = ChangeSchedule(schedule=number, timing=timing, paused=body.paused)
     if body.submission is not None:
-        prepared = await _prepare_submission(door, call, body.submission)
+        prepared = await _prepare_submission(server, call, body.submission)
         if isinstance(prepared, Refusal):
             return prepared
         change = msgspec.structs.replace(change, submission=prepared[0], request=prepared[1])
-    refusal = await door.ledger.call(change)
-    door.schedules_changed.set()
-    return refusal or await _view(door, call, view.id)
+    refusal = await server.ledger.call(change)
+    server.schedules_changed.set()
+    return refusal or await _view(server, call, view.id)
 
 
-async def put_part(door: Door, call: Posted[SchedulePart]) -> Empty | Refusal:
+async def put_part(server: ApiServer, call: Posted[SchedulePart]) -> Empty | Refusal:
     """Add a batch of tasks to every run of a schedule.
 
     Use this if the tasks do not fit in one submission.
     """
-    entry = await _find(door, call)
+    entry = await _find(server, call)
     if isinstance(entry, Refusal):
         return entry
     part = call.body
-    prepared = await _prepare_submission(door, call, part.submission)
+    prepared = await _prepare_submission(server, call, part.submission)
     if isinstance(prepared, Refusal):
         return prepared
-    await door.ledger.call(PutPart(schedule=entry[0], part=part.number, submission=prepared[0]))
+    await server.ledger.call(PutPart(schedule=entry[0], part=part.number, submission=prepared[0]))
     return Empty()
 
 
-async def remove(door: Door, call: Call) -> Empty | Refusal:
+async def remove(server: ApiServer, call: Call) -> Empty | Refusal:
     """Delete a schedule.
 
     The jobs that it created are kept.
     """
-    entry = await _find(door, call)
+    entry = await _find(server, call)
     if isinstance(entry, Refusal):
         return entry
-    await door.ledger.call(RemoveSchedule(schedule=entry[0]))
-    door.schedules_changed.set()  # clears any alert about this schedule
+    await server.ledger.call(RemoveSchedule(schedule=entry[0]))
+    server.schedules_changed.set()  # clears any alert about this schedule
     return Empty()
 
 
-async def run_now(door: Door, call: Call) -> Started | Refusal:
+async def run_now(server: ApiServer, call: Call) -> Started | Refusal:
     """Run a schedule now."""
     key = idempotency_key(call)
     if isinstance(key, Refusal):
         return key
-    entry = await _find(door, call)
+    entry = await _find(server, call)
     if isinstance(entry, Refusal):
         return entry
-    result = await start_now(door, entry[0], key=key)
+    result = await start_now(server, entry[0], key=key)
     if result is None:
         return _schedule_not_found(call)
     return result if isinstance(result, Refusal) else Started(job=result)
 
 
 async def start_now(
-    door: Door, schedule: int, *, key: str | None = None, who: str | None = None, why: str = ""
+    server: ApiServer, schedule: int, *, key: str | None = None, who: str | None = None, why: str = ""
 ) -> JobId | Refusal | None:
     """Start a run now. Return its job ID, or None if the schedule no longer exists.
 
     Args:
-        door: the API server.
+        server: the API server.
         schedule: the schedule's number in the ledger.
         key: an idempotency key.
         who: the operator to record in the audit log, if the schedule belongs to someone else.
         why: the reason to record.
     """
-    key, paid = key or str(uuid7()), door.site.charter.ethereum is not None
-    while run := await door.ledger.read(partial(LedgerReader.run_by_hand, schedule=schedule)):
-        result = await start_run(door.ledger, run, paid=paid, by_hand=key, who=who, why=why, review=door.fields.review)
+    key, paid = key or str(uuid7()), server.publisher.charter.ethereum is not None
+    while run := await server.ledger.read(partial(LedgerReader.manual_run, schedule=schedule)):
+        result = await start_run(
+            server.ledger, run, paid=paid, by_hand=key, who=who, why=why, review=server.fields.review
+        )
         if not isinstance(result, NotStarted):  # otherwise it was changed or deleted after the read
-            door.schedules_changed.set()
+            server.schedules_changed.set()
             return result
     return None
 
@@ -198,14 +202,16 @@ async def start_run(
         return await ledger.call(op)
     submission = decode(run.submission, Submission)
     submission = msgspec.structs.replace(submission, job=run.job, name=submission.name or run.name)
-    submit = await checked(submission, owner=run.owner, charged=run.charged, paid=paid, ledger=ledger, review=review)
+    submit = await validate_submission(
+        submission, owner=run.owner, charged=run.charged, paid=paid, ledger=ledger, review=review
+    )
     if by_hand is not None and not isinstance(submit, Refusal):
         submit = msgspec.structs.replace(submit, idempotency_key=by_hand, body_digest=run.name.encode())
     return await ledger.call(msgspec.structs.replace(op, submit=submit, by_hand=by_hand is not None, who=who, why=why))
 
 
 async def _prepare_submission(
-    door: Door, call: Call, submission: Submission
+    server: ApiServer, call: Call, submission: Submission
 ) -> tuple[str, tuple[str, str] | None] | Refusal:
     """Validate a submission as a run would, and return its stored form and its request options."""
     if submission.job is not None:
@@ -213,29 +219,31 @@ async def _prepare_submission(
     marked = mark_request(submission, key=call.request.headers.get("Authorization", ""))
     if isinstance(marked, Refusal):
         return marked
-    paid = door.site.charter.ethereum is not None
-    refusal = await checked(marked[0], owner=call.who.owner, charged=False, paid=paid, ledger=door.ledger)
+    paid = server.publisher.charter.ethereum is not None
+    refusal = await validate_submission(
+        marked[0], owner=call.identity.owner, charged=False, paid=paid, ledger=server.ledger
+    )
     if isinstance(refusal, Refusal):
         return refusal
     return encode(marked[0]).decode(), marked[1]
 
 
-async def _find(door: Door, call: Call) -> tuple[int, ScheduleView] | Refusal:
-    return await _look_up(door, call, call.path("id")) or _schedule_not_found(call)
+async def _find(server: ApiServer, call: Call) -> tuple[int, ScheduleView] | Refusal:
+    return await _look_up(server, call, call.path("id")) or _schedule_not_found(call)
 
 
-async def _view(door: Door, call: Call, key: str) -> ScheduleView | Refusal:
+async def _view(server: ApiServer, call: Call, key: str) -> ScheduleView | Refusal:
     """Return a schedule together with its submission."""
-    entry = await _look_up(door, call, key)
+    entry = await _look_up(server, call, key)
     if entry is None:
         return _schedule_not_found(call)
-    submission = await door.ledger.read(lambda reader: reader.begins_with(entry[0]))
+    submission = await server.ledger.read(lambda reader: reader.first_submission(entry[0]))
     return msgspec.structs.replace(entry[1], submission=submission)
 
 
-async def _look_up(door: Door, call: Call, key: str) -> tuple[int, ScheduleView] | None:
-    params: dict[str, Any] = {"key": key, "caller": call.who.owner, "owner": call.who.sees}
-    return await door.ledger.read(lambda reader: reader.schedule(**params))
+async def _look_up(server: ApiServer, call: Call, key: str) -> tuple[int, ScheduleView] | None:
+    params: dict[str, Any] = {"key": key, "caller": call.identity.owner, "owner": call.identity.owner_filter}
+    return await server.ledger.read(lambda reader: reader.schedule(**params))
 
 
 def _schedule_not_found(call: Call) -> Refusal:

@@ -18,10 +18,10 @@ import orjson
 from uuid_utils import uuid7
 
 from rendezvous.api.dispatch.links import check_start
-from rendezvous.api.dispatch.since import Review, comparing
+from rendezvous.api.dispatch.since import Review, resolve_baseline
 from rendezvous.api.http.request import Call, Posted, Query
-from rendezvous.api.operator.workers import note_workers_elsewhere
-from rendezvous.api.resources import Door
+from rendezvous.api.operator.workers import sync_remote_workers
+from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.jobs import crawl
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
@@ -37,8 +37,8 @@ from swarm.wire import (
     MAX_META_BYTES,
     MAX_REQUIRED_LABELS,
     MAX_TASK_BYTES,
-    REQUEST,
-    REQUESTS,
+    REQUEST_DIGEST_KEY,
+    REQUESTS_LABEL,
     NewTask,
     Submission,
     Submitted,
@@ -58,12 +58,14 @@ IDEMPOTENCY_KEY: Final = Query(
 DEDUPE_TTL_S: Final = 604_800.0
 _RETRY_RULES: Final = RetryRules()
 #: Yield to the event loop after this many tasks. Validation takes about 30 µs per task.
-TASKS_A_SLICE: Final = 100
+TASKS_PER_SLICE: Final = 100
 #: Maximum warnings per response.
 MAX_WARNINGS: Final = 20
 
 
-async def submit(door: Door, call: Posted[Submission], *, key: str | Refusal | None = None) -> Submitted | Refusal:
+async def submit(
+    server: ApiServer, call: Posted[Submission], *, key: str | Refusal | None = None
+) -> Submitted | Refusal:
     """Submit tasks to a new or existing job.
 
     A request can contain up to 1,000 tasks or 4 MiB. For each task, the response gives either its new ID or the ID of
@@ -81,19 +83,24 @@ async def submit(door: Door, call: Posted[Submission], *, key: str | Refusal | N
         return Refusal(RefusalCode.BAD_REQUEST, "crawl can only be set when a job is created")
     if submission.acceptance is not None and submission.job is not None:
         return Refusal(RefusalCode.BAD_REQUEST, "acceptance can only be set when a job is created")
-    paid = door.site.charter.ethereum is not None
-    charged = paid and call.who.role is Role.REQUESTER
+    paid = server.publisher.charter.ethereum is not None
+    charged = paid and call.identity.role is Role.REQUESTER
     marked = mark_request(submission, key=call.request.headers.get("Authorization", ""))
     if isinstance(marked, Refusal):
         return marked
     submission, request = marked
-    op = await checked(
-        submission, owner=call.who.owner, charged=charged, paid=paid, ledger=door.ledger, review=door.fields.review
+    op = await validate_submission(
+        submission,
+        owner=call.identity.owner,
+        charged=charged,
+        paid=paid,
+        ledger=server.ledger,
+        review=server.fields.review,
     )
     if isinstance(op, Refusal):
         return op
     digest = hashlib.sha256(call.raw).digest()
-    result: SubmitResult | Refusal = await door.ledger.call(
+    result: SubmitResult | Refusal = await server.ledger.call(
         msgspec.structs.replace(op, request=request, idempotency_key=key, body_digest=digest)
     )
     if isinstance(result, Refusal):
@@ -103,7 +110,7 @@ async def submit(door: Door, call: Posted[Submission], *, key: str | Refusal | N
         tasks=tuple(
             SubmittedTask(id=task, status="created" if created else "duplicate") for task, created in result.tasks
         ),
-        warnings=await _collect_warnings(door, submission.tasks),
+        warnings=await _collect_warnings(server, submission.tasks),
     )
 
 
@@ -115,7 +122,7 @@ def idempotency_key(call: Call) -> str | Refusal | None:
     return key
 
 
-async def checked(
+async def validate_submission(
     submission: Submission, *, owner: str, charged: bool, paid: bool, ledger: Ledger, review: Review | None = None
 ) -> Submit | Refusal:
     """Validate a submission and build its ledger operation, without the request options.
@@ -138,14 +145,14 @@ async def checked(
         if reward_error is not None:
             return Refusal(reward_error.code, f"tasks[{index}]: {reward_error.message}")
         prepared.append(result)
-        if index % TASKS_A_SLICE == TASKS_A_SLICE - 1:
+        if index % TASKS_PER_SLICE == TASKS_PER_SLICE - 1:
             await asyncio.sleep(0)
     rules, tasks = submission.crawl, tuple(prepared)
     start_error = None if rules is None else check_start(rules)
     if start_error is not None:
         return start_error
     if rules is not None and rules.since is not None:
-        resolved = await comparing(rules, tasks, owner=owner, ledger=ledger, review=review)
+        resolved = await resolve_baseline(rules, tasks, owner=owner, ledger=ledger, review=review)
         if isinstance(resolved, Refusal):
             return resolved
         rules, tasks = resolved
@@ -190,8 +197,8 @@ def mark_request(submission: Submission, *, key: str) -> tuple[Submission, tuple
     tasks = tuple(
         msgspec.structs.replace(
             task,
-            spec={**task.spec, REQUEST: digest},
-            requires=msgspec.structs.replace(task.requires, labels=(*task.requires.labels, REQUESTS)),
+            spec={**task.spec, REQUEST_DIGEST_KEY: digest},
+            requires=msgspec.structs.replace(task.requires, labels=(*task.requires.labels, REQUESTS_LABEL)),
         )
         for task in submission.tasks
     )
@@ -236,7 +243,7 @@ def prepare(task: NewTask, *, job: JobId) -> PreparedTask | Refusal:
     if task.kind == crawl.KIND and len(urls) == 1:  # deduplicate by URL only, like discovered links
         dedupe_key = crawl.key_of(job, urls[0])
     if task.dedupe is not None:
-        ttl_error = check_kept_for(task.dedupe.ttl_s, task)
+        ttl_error = check_task_dedupe_ttl(task.dedupe.ttl_s, task)
         if ttl_error is not None:
             return ttl_error
         dedupe_key, dedupe_ttl_s = f"key:{task.dedupe.key}", task.dedupe.ttl_s
@@ -267,7 +274,7 @@ def _sanitize_spec(task: NewTask) -> dict[str, Any]:
     return {name: value for name, value in task.spec.items() if name not in (crawl.SINCE, crawl.MODIFIED)}
 
 
-def check_kept_for(ttl_s: float, task: NewTask) -> Refusal | None:
+def check_task_dedupe_ttl(ttl_s: float, task: NewTask) -> Refusal | None:
     """Reject a dedupe TTL that is shorter than the task's attempts may take."""
     return check_dedupe_ttl(ttl_s, max_attempts=task.max_attempts, max_run_s=task.max_run_s, rules=_RETRY_RULES)
 
@@ -281,25 +288,25 @@ def _default_dedupe(task: NewTask, urls: tuple[str, ...], job: JobId) -> tuple[s
     return f"job:{job}:{digest[:32]}", max(DEDUPE_TTL_S, horizon_s + longest_hold_s(task.max_run_s) + 1.0)
 
 
-async def _collect_warnings(door: Door, tasks: Sequence[NewTask]) -> tuple[str, ...]:
-    warnings = [*_worker_warnings(door, tasks)]
-    if warnings and await note_workers_elsewhere(door):
-        warnings = [*_worker_warnings(door, tasks)]
-    return tuple(islice(dict.fromkeys([*_tier_warnings(door, tasks), *warnings]), MAX_WARNINGS))
+async def _collect_warnings(server: ApiServer, tasks: Sequence[NewTask]) -> tuple[str, ...]:
+    warnings = [*_worker_warnings(server, tasks)]
+    if warnings and await sync_remote_workers(server):
+        warnings = [*_worker_warnings(server, tasks)]
+    return tuple(islice(dict.fromkeys([*_tier_warnings(server, tasks), *warnings]), MAX_WARNINGS))
 
 
-def _tier_warnings(door: Door, tasks: Sequence[NewTask]) -> Iterable[str]:
-    available = ", ".join(sorted(door.tiers))
+def _tier_warnings(server: ApiServer, tasks: Sequence[NewTask]) -> Iterable[str]:
+    available = ", ".join(sorted(server.tiers))
     for tier in dict.fromkeys(task.tier for task in tasks):
-        if tier not in door.tiers and tier != DEFAULT_TIER:  # most requesters use the default implicitly
+        if tier not in server.tiers and tier != DEFAULT_TIER:  # most requesters use the default implicitly
             yield f"unknown tier {tier}, so its tasks get the smallest share; available tiers: {available}"
 
 
-def _worker_warnings(door: Door, tasks: Sequence[NewTask]) -> Iterable[str]:
-    kinds = door.fleet.kinds()
+def _worker_warnings(server: ApiServer, tasks: Sequence[NewTask]) -> Iterable[str]:
+    kinds = server.fleet.kinds()
     for kind, requires in {(task.kind, encode(task.requires)): (task.kind, task.requires) for task in tasks}.values():
         if kind not in kinds:
             yield f"no live worker runs {kind} tasks; they will wait until one joins"
-        elif not door.fleet.anyone_fits(kind, requires):
+        elif not server.fleet.anyone_fits(kind, requires):
             requirements = encode(requires).decode()
             yield f"no live worker meets the requirements of a {kind} task ({requirements}); it will wait for one"

@@ -8,12 +8,12 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from rendezvous.api.dispatch.links import check_start
-from rendezvous.api.http.envelope import error_body, like, outcome_of
+from rendezvous.api.http.envelope import copy_as, error_body, outcome_of
 from rendezvous.api.http.request import Call, Posted, Query
-from rendezvous.api.resources import Door
+from rendezvous.api.resources import ApiServer
 from rendezvous.funding import await_funding, uncovered_tasks
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.models.ops import Cancel, ChangeRules, Ended, Replay
+from rendezvous.ledger.models.ops import Cancel, ChangeRules, Replay, TaskOutcome
 from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.policy.pauses import check_paused, pauses_of
 from swarm.forecast import Forecast
@@ -22,13 +22,13 @@ from swarm.protocol.poll import Outcome
 from swarm.wire import (
     MAX_INT,
     AddressView,
-    Answer,
     CrawlRules,
     ErrorBody,
     JobProgress,
     JobSample,
     JobView,
     Page,
+    Response,
     ResultView,
     SiteWait,
     TaskView,
@@ -41,12 +41,12 @@ MAX_PAGE: Final = 500
 LIMIT: Final = Query(name="limit", help="Maximum number of items per page.", default=100, at_least=1, at_most=MAX_PAGE)
 CURSOR: Final = Query(name="cursor", help="The `next` value of the previous page.", format="cursor")
 #: The cursor of lists that are keyed by an integer.
-NUMBER: Final = Query(name="cursor", help="The `next` value of the previous page.", at_most=MAX_INT)
+INTEGER_CURSOR: Final = Query(name="cursor", help="The `next` value of the previous page.", at_most=MAX_INT)
 #: Maximum number of errors listed after cancelling or replaying a job.
-SHOWN_FAULTS: Final = 20
+MAX_LISTED_ERRORS: Final = 20
 
 
-class WorkerWhy(Answer, frozen=True):
+class WorkerWhy(Response, frozen=True):
     """A live worker's eligibility for a task. ``refusal`` is null if the worker can take it now."""
 
     worker: str
@@ -54,7 +54,7 @@ class WorkerWhy(Answer, frozen=True):
     refusal: ErrorBody | None = None
 
 
-class WhyView(Answer, frozen=True):
+class WhyView(Response, frozen=True):
     """An explanation of why a task is not running, with each live worker's eligibility."""
 
     task: str
@@ -64,7 +64,7 @@ class WhyView(Answer, frozen=True):
     workers: tuple[WorkerWhy, ...] = ()
 
 
-class JobChanged(Answer, frozen=True):
+class JobChanged(Response, frozen=True):
     """The number of tasks changed in a job. ``faults`` lists the first tasks that could not be changed."""
 
     job: str
@@ -80,31 +80,33 @@ def _job_not_found(job_id: str) -> Refusal:
     return Refusal(RefusalCode.NOT_FOUND, f"job {job_id[:40]} not found")
 
 
-async def task(door: Door, call: Call) -> TaskView | Refusal:
+async def task(server: ApiServer, call: Call) -> TaskView | Refusal:
     """Get a task."""
-    task_id, owner, now = call.path("id"), call.who.sees, door.wall()
-    view = await door.ledger.read(lambda reader: reader.task(task_id, owner, now=now), brief=True)
+    task_id, owner, now = call.path("id"), call.identity.owner_filter, server.wall()
+    view = await server.ledger.read(lambda reader: reader.task(task_id, owner, now=now), brief=True)
     return view or _task_not_found(task_id)
 
 
-async def tasks(door: Door, call: Call) -> Page | Refusal:
+async def tasks(server: ApiServer, call: Call) -> Page | Refusal:
     """List your tasks, oldest first."""
-    params, now = call.queries, door.wall()
+    params, now = call.queries, server.wall()
     status = Status(params["status"]) if params["status"] else None
-    return await door.ledger.read(
-        lambda reader: reader.tasks(call.who.sees, params["job"], status, params["cursor"], params["limit"], now=now)
+    return await server.ledger.read(
+        lambda reader: reader.tasks(
+            call.identity.owner_filter, params["job"], status, params["cursor"], params["limit"], now=now
+        )
     )
 
 
-async def task_events(door: Door, call: Call) -> Page | Refusal:
+async def task_events(server: ApiServer, call: Call) -> Page | Refusal:
     """List a task's events, oldest first."""
-    task_id, owner = call.path("id"), call.who.sees
+    task_id, owner = call.path("id"), call.identity.owner_filter
     after = call.queries["cursor"] or 0
 
     def read(reader: LedgerReader) -> list[Any] | None:
         return None if reader.task(task_id, owner) is None else list(reader.history(task_id))
 
-    history = await door.ledger.read(read)
+    history = await server.ledger.read(read)
     if history is None:
         return _task_not_found(task_id)
     limit = call.queries["limit"]
@@ -112,21 +114,21 @@ async def task_events(door: Door, call: Call) -> Page | Refusal:
     return Page(items=tuple(remaining[:limit]), next=str(remaining[limit - 1].seq) if len(remaining) > limit else None)
 
 
-async def why(door: Door, call: Call) -> WhyView | Refusal:
+async def why(server: ApiServer, call: Call) -> WhyView | Refusal:
     """Explain why a task is not running.
 
     For a pending task, the response includes the reason why each live worker cannot take it.
     """
-    return await why_waits(door, call.path("id"), call.who.sees)
+    return await explain_task(server, call.path("id"), call.identity.owner_filter)
 
 
-async def why_waits(door: Door, task_id: TaskId, owner: str | None) -> WhyView | Refusal:
+async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) -> WhyView | Refusal:
     """Explain why a task is not running, using the same checks as the scheduler."""
-    live = [(worker.ref, worker.facts) for worker in door.fleet.live()]
+    live = [(worker.ref, worker.facts) for worker in server.fleet.live()]
     # Workers with no free slots, and their payout addresses.
-    busy = {worker.ref: worker.payout for worker in door.fleet.live() if not worker.free}
-    payer = door.site.payer
-    now = door.wall()
+    busy = {worker.ref: worker.payout for worker in server.fleet.live() if not worker.free}
+    payer = server.publisher.payer
+    now = server.wall()
 
     def read(
         reader: LedgerReader,
@@ -144,7 +146,7 @@ async def why_waits(door: Door, task_id: TaskId, owner: str | None) -> WhyView |
             refusals.append((ref, await_funding(unpaid) if refusal is None and unpaid else refusal))
         return view, refusals, paused
 
-    result = await door.ledger.read(read)
+    result = await server.ledger.read(read)
     if result is None:
         return _task_not_found(task_id)
     view, refusals, paused = result
@@ -198,37 +200,41 @@ def _explain(
     return f"no live worker can take the task now: {', '.join(codes)}"
 
 
-async def cancel_task(door: Door, call: Call) -> Outcome | Refusal:
+async def cancel_task(server: ApiServer, call: Call) -> Outcome | Refusal:
     """Cancel a task.
 
     If the task is running, its worker is notified immediately.
     """
-    outcomes = await door.ledger.call(Cancel(owner=call.who.sees, who=call.who.owner, tasks=(call.path("id"),)))
+    outcomes = await server.ledger.call(
+        Cancel(owner=call.identity.owner_filter, who=call.identity.owner, tasks=(call.path("id"),))
+    )
     return _single_outcome(outcomes, call.path("id"))
 
 
-async def replay_task(door: Door, call: Call) -> Outcome | Refusal:
+async def replay_task(server: ApiServer, call: Call) -> Outcome | Refusal:
     """Requeue a failed task."""
-    outcomes = await door.ledger.call(Replay(owner=call.who.sees, who=call.who.owner, tasks=(call.path("id"),)))
+    outcomes = await server.ledger.call(
+        Replay(owner=call.identity.owner_filter, who=call.identity.owner, tasks=(call.path("id"),))
+    )
     return _single_outcome(outcomes, call.path("id"))
 
 
-def _single_outcome(outcomes: tuple[Ended, ...], task_id: str) -> Outcome | Refusal:
+def _single_outcome(outcomes: tuple[TaskOutcome, ...], task_id: str) -> Outcome | Refusal:
     if not outcomes:
         return _task_not_found(task_id)
     return outcomes[0].outcome if isinstance(outcomes[0].outcome, Refusal) else outcome_of(outcomes[0])
 
 
-async def job(door: Door, call: Call) -> JobView | Refusal:
+async def job(server: ApiServer, call: Call) -> JobView | Refusal:
     """Get a job and its task counts."""
-    job_id, owner = call.path("id"), call.who.sees
-    view = await door.ledger.read(lambda reader: reader.job(job_id, owner), brief=True)
+    job_id, owner = call.path("id"), call.identity.owner_filter
+    view = await server.ledger.read(lambda reader: reader.job(job_id, owner), brief=True)
     return view or _job_not_found(job_id)
 
 
-async def progress(door: Door, call: Call) -> JobProgress | Refusal:
+async def progress(server: ApiServer, call: Call) -> JobProgress | Refusal:
     """Get a job's rate, its estimated time remaining and the sites that it is waiting for."""
-    job_id, owner, now = call.path("id"), call.who.sees, door.wall()
+    job_id, owner, now = call.path("id"), call.identity.owner_filter, server.wall()
 
     def read(reader: LedgerReader) -> JobProgress | None:
         view = reader.job(job_id, owner)
@@ -239,53 +245,55 @@ async def progress(door: Door, call: Call) -> JobProgress | Refusal:
         min_s, max_s = (None if view.done else forecast.left_s) or (None, None)
         return JobProgress(
             id=job_id,
-            samples=tuple(like(JobSample, sample, ago_s=round(now - sample.at, 1)) for sample in samples),
-            sites=tuple(like(SiteWait, site) for site in sites),
+            samples=tuple(copy_as(JobSample, sample, ago_s=round(now - sample.at, 1)) for sample in samples),
+            sites=tuple(copy_as(SiteWait, site) for site in sites),
             rate_per_s=None if view.done else forecast.per_s,
             least_s=min_s,
             most_s=max_s,
         )
 
-    return await door.ledger.read(read) or _job_not_found(job_id)
+    return await server.ledger.read(read) or _job_not_found(job_id)
 
 
-async def jobs(door: Door, call: Call) -> Page | Refusal:
+async def jobs(server: ApiServer, call: Call) -> Page | Refusal:
     """List your jobs, newest first."""
     params = call.queries
-    return await door.ledger.read(lambda reader: reader.jobs(call.who.sees, params["cursor"], params["limit"]))
+    return await server.ledger.read(
+        lambda reader: reader.jobs(call.identity.owner_filter, params["cursor"], params["limit"])
+    )
 
 
-async def results(door: Door, call: Call) -> Page | Refusal:
+async def results(server: ApiServer, call: Call) -> Page | Refusal:
     """List a job's finished tasks, each with its result CID or failure reason.
 
     Unfinished tasks are skipped, so a page can be empty even though ``next`` is set.
     """
-    job_id, owner, params = call.path("id"), call.who.sees, call.queries
+    job_id, owner, params = call.path("id"), call.identity.owner_filter, call.queries
 
     def read(reader: LedgerReader) -> Page | None:
         if not reader.has_job(job_id, owner):
             return None
         return reader.tasks(owner, job_id, None, params["cursor"], params["limit"])
 
-    page = await door.ledger.read(read)
+    page = await server.ledger.read(read)
     if page is None:
         return _job_not_found(job_id)
     finished = [view for view in page.items if Status(view.status) in TERMINAL]
     return Page(
-        items=tuple(like(ResultView, view, task=view.id) for view in finished),
+        items=tuple(copy_as(ResultView, view, task=view.id) for view in finished),
         next=page.next,
     )
 
 
-async def address(door: Door, call: Call) -> AddressView | Refusal:
+async def address(server: ApiServer, call: Call) -> AddressView | Refusal:
     """Look up a URL in your most recent crawl that discovered it."""
-    url, job_id, owner = call.queries["url"], call.queries["job"], call.who.sees
-    result = await door.ledger.read(lambda reader: reader.address(url, owner, job_id))
+    url, job_id, owner = call.queries["url"], call.queries["job"], call.identity.owner_filter
+    result = await server.ledger.read(lambda reader: reader.explain_url(url, owner, job_id))
     message = "you have no crawls, and URLs can only be looked up in a crawl"
     return result or (_job_not_found(job_id) if job_id else Refusal(RefusalCode.NOT_FOUND, message))
 
 
-async def change_rules(door: Door, call: Posted[CrawlRules]) -> JobChanged | Refusal:
+async def change_rules(server: ApiServer, call: Posted[CrawlRules]) -> JobChanged | Refusal:
     """Change the rules of a crawl, even while it is running.
 
     URLs that were skipped before and match the new rules are queued.
@@ -295,8 +303,8 @@ async def change_rules(door: Door, call: Posted[CrawlRules]) -> JobChanged | Ref
         return start_error
     job_id, changed, cursor = call.path("id"), 0, ""
     while True:
-        change = ChangeRules(owner=call.who.sees, job=job_id, rules=call.body, after=cursor)
-        result = await door.ledger.call(change)
+        change = ChangeRules(owner=call.identity.owner_filter, job=job_id, rules=call.body, after=cursor)
+        result = await server.ledger.call(change)
         if isinstance(result, Refusal):
             return result
         changed += result[0]
@@ -305,20 +313,24 @@ async def change_rules(door: Door, call: Posted[CrawlRules]) -> JobChanged | Ref
         cursor = result[1]
 
 
-async def cancel_job(door: Door, call: Call) -> JobChanged | Refusal:
+async def cancel_job(server: ApiServer, call: Call) -> JobChanged | Refusal:
     """Cancel a job's unfinished tasks."""
-    return await _change_job(door, call, Cancel(owner=call.who.sees, who=call.who.owner, job=call.path("id")))
+    return await _change_job(
+        server, call, Cancel(owner=call.identity.owner_filter, who=call.identity.owner, job=call.path("id"))
+    )
 
 
-async def replay_job(door: Door, call: Call) -> JobChanged | Refusal:
+async def replay_job(server: ApiServer, call: Call) -> JobChanged | Refusal:
     """Requeue a job's failed tasks."""
-    return await _change_job(door, call, Replay(owner=call.who.sees, who=call.who.owner, job=call.path("id")))
+    return await _change_job(
+        server, call, Replay(owner=call.identity.owner_filter, who=call.identity.owner, job=call.path("id"))
+    )
 
 
-async def _change_job(door: Door, call: Call, op: Cancel | Replay) -> JobChanged | Refusal:
-    job_id, owner = call.path("id"), call.who.sees
-    if await door.ledger.read(lambda reader: reader.job(job_id, owner)) is None:
+async def _change_job(server: ApiServer, call: Call, op: Cancel | Replay) -> JobChanged | Refusal:
+    job_id, owner = call.path("id"), call.identity.owner_filter
+    if await server.ledger.read(lambda reader: reader.job(job_id, owner)) is None:
         return _job_not_found(job_id)
-    outcomes: tuple[Ended, ...] = await door.ledger.call(op)
+    outcomes: tuple[TaskOutcome, ...] = await server.ledger.call(op)
     errors = [outcome_of(entry) for entry in outcomes if isinstance(entry.outcome, Refusal)]
-    return JobChanged(job=job_id, changed=len(outcomes) - len(errors), faults=tuple(errors[:SHOWN_FAULTS]))
+    return JobChanged(job=job_id, changed=len(outcomes) - len(errors), faults=tuple(errors[:MAX_LISTED_ERRORS]))

@@ -17,7 +17,7 @@ from rendezvous.api.http.envelope import STATUS_OF
 from rendezvous.api.http.request import ANYONE, Route
 from rendezvous.api.spec.error_codes import refusals
 from rendezvous.api.spec.examples import BODIES, PATH_PARAMETERS
-from rendezvous.api.spec.openapi import SUBJECTS, subject_of
+from rendezvous.api.spec.openapi import TAGS, subject_of
 
 _PAGE: Final = """<!doctype html>
 <html lang="en"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width, initial-scale=1">
@@ -48,9 +48,9 @@ def _render_sections(routes: Sequence[Route], url: str) -> Iterator[str]:
         "See <a href='openapi.json'>openapi.json</a> for the full request and response schemas.</p>"
         "<nav aria-label='Sections'><ul class='facts'>"
     )
-    yield from (f"<li><a href='#{name}'>{name.capitalize()}</a></li>" for name, _, _ in SUBJECTS)
+    yield from (f"<li><a href='#{name}'>{name.capitalize()}</a></li>" for name, _, _ in TAGS)
     yield "<li><a href='#refusals'>Error codes</a></li></ul></nav>"
-    for name, description, _ in SUBJECTS:
+    for name, description, _ in TAGS:
         yield f"<h2 id='{name}'>{name.capitalize()}</h2><p class='quiet'>{html.escape(description)}</p>"
         yield from (_render_endpoint(route, url) for route in routes if subject_of(route) == name)
     yield "<h2 id='refusals'>Error codes</h2><table><tr><th>Code</th><th class='number'>Status</th></tr>"
@@ -63,7 +63,9 @@ def _render_sections(routes: Sequence[Route], url: str) -> Iterator[str]:
 
 def _render_endpoint(route: Route, url: str) -> str:
     """Render an endpoint as a collapsible section."""
-    access = "No API key is required." if route.who == ANYONE else f"Required role: {' or '.join(sorted(route.who))}."
+    access = (
+        "No API key is required." if route.roles == ANYONE else f"Required role: {' or '.join(sorted(route.roles))}."
+    )
     parameters = "".join(
         f"<dt><code>{html.escape(param.name)}</code>{'' if param.required else ' (optional)'}</dt>"
         f"<dd>{_render_text(param.help)}</dd>"
@@ -92,7 +94,7 @@ def _curl_example(route: Route, url: str) -> str:
         f"{param.name}={param.choices[0] if param.choices else '…'}" for param in route.queries if param.required
     )
     parts = ["curl"] if route.method == "GET" else [f"curl -X {route.method}"]
-    if route.who != ANYONE:
+    if route.roles != ANYONE:
         parts.append('-H "Authorization: Bearer $KEY"')
     if route.body is not None:
         body = orjson.dumps(BODIES.get(route.handler.__name__)).decode()

@@ -97,7 +97,7 @@ def refusals(route: Route) -> dict[int, list[RefusalCode]]:
     codes |= _BY_HANDLER.get(route.handler.__name__, frozenset())
     if route.limited:
         codes.add(_C.RATE_LIMITED)
-    if route.who != ANYONE:
+    if route.roles != ANYONE:
         codes |= {_C.UNAUTHORIZED, _C.KEY_REVOKED, _C.FORBIDDEN, _C.LEDGER_UNAVAILABLE, _C.SHUTTING_DOWN}
     if route.body is not None or route.raw:
         codes.add(_C.BODY_TOO_LARGE)

@@ -20,7 +20,7 @@ _REF: Final = "#/components/schemas/{name}"
 _JSON: Final = "application/json"
 
 #: OpenAPI tags in display order: name, description and path prefixes.
-SUBJECTS: Final = (
+TAGS: Final = (
     ("tasks", "Submit, inspect and cancel tasks.", ("/v1/tasks", "/v1/events")),
     ("jobs", "Progress, results and crawl rules of jobs. A job is a group of tasks.",
      ("/v1/jobs", "/v1/addresses", "/v1/account")),
@@ -47,7 +47,9 @@ _MAX_CODES_IN_NAME: Final = 3
 
 def openapi(routes: Sequence[Route]) -> bytes:
     """Build the OpenAPI 3.1 document for a route table."""
-    structs = {struct for route in routes for struct in (route.body, route.answer, route.item) if struct is not None}
+    structs = {
+        struct for route in routes for struct in (route.body, route.response_type, route.item) if struct is not None
+    }
     ordered = sorted(structs | {ErrorBody}, key=lambda struct: struct.__name__)
     refs, components = msgspec.json.schema_components(ordered, ref_template=_REF)
     schemas = dict(zip(ordered, refs, strict=True))
@@ -72,7 +74,7 @@ def openapi(routes: Sequence[Route]) -> bytes:
             ),
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
-        "tags": [{"name": name, "description": description} for name, description, _ in SUBJECTS],
+        "tags": [{"name": name, "description": description} for name, description, _ in TAGS],
         "paths": paths,
         "components": {
             "schemas": {**_add_byte_formats(components), "Error": _error_schema(schemas)},
@@ -91,8 +93,8 @@ def openapi(routes: Sequence[Route]) -> bytes:
 
 
 def subject_of(route: Route) -> str:
-    """Return a route's tag: the first entry of ``SUBJECTS`` with a matching path prefix."""
-    return next(name for name, _, prefixes in SUBJECTS if route.path.startswith(prefixes))
+    """Return a route's tag: the first entry of ``TAGS`` with a matching path prefix."""
+    return next(name for name, _, prefixes in TAGS if route.path.startswith(prefixes))
 
 
 def _add_byte_formats(schema: Any) -> Any:
@@ -135,8 +137,8 @@ def _operation(route: Route, schemas: dict[type[msgspec.Struct], dict[str, Any]]
     }
     if route.description:
         operation["description"] = route.description
-    if route.who != ANYONE:
-        operation["security"] = [{role.value: []} for role in sorted(route.who)]
+    if route.roles != ANYONE:
+        operation["security"] = [{role.value: []} for role in sorted(route.roles)]
     if parameters := [*_parameters(route)]:
         operation["parameters"] = parameters
     if route.raw:
@@ -171,11 +173,11 @@ def _error_response(codes: Sequence[RefusalCode]) -> dict[str, Any]:
 def _content(route: Route, schemas: dict[type[msgspec.Struct], dict[str, Any]]) -> dict[str, Any]:
     if route.media is not None:
         return {route.media: {}}
-    if route.answer is None:
+    if route.response_type is None:
         return {_JSON: {}}
     if route.enveloped:
-        return {_JSON: {"schema": schemas[route.answer]}}
-    schema = schemas[route.answer]
+        return {_JSON: {"schema": schemas[route.response_type]}}
+    schema = schemas[route.response_type]
     if route.item is not None:
         schema = {
             "type": "object",

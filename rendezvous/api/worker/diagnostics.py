@@ -7,18 +7,18 @@ from typing import TYPE_CHECKING, Final
 from rendezvous.api.http.envelope import error_body
 from rendezvous.api.http.request import Call
 from rendezvous.api.operator.workers import WorkerView, view
-from rendezvous.api.resources import Door
+from rendezvous.api.resources import ApiServer
 from swarm.model import Refusal, RefusalCode
-from swarm.wire import Answer, ErrorBody
+from swarm.wire import ErrorBody, Response
 
 if TYPE_CHECKING:
     from rendezvous.ledger.reader import LedgerReader
 
 #: Number of tasks to check. Each costs as much as one ``why`` request.
-LOOKED_AT: Final = 10
+MAX_CHECKED_TASKS: Final = 10
 
 
-class Standing(Answer, frozen=True):
+class Standing(Response, frozen=True):
     """A worker's status and its eligibility for the next tasks in the queue."""
 
     worker: WorkerView
@@ -32,27 +32,27 @@ class Standing(Answer, frozen=True):
     addrs: tuple[str, ...] = ()
 
 
-async def standing(door: Door, call: Call) -> Standing | Refusal:
+async def standing(server: ApiServer, call: Call) -> Standing | Refusal:
     """Get your worker's status and the reasons why it is not receiving tasks.
 
     This runs the scheduler's checks without granting anything, and does not mark the worker as live.
     """
-    ref = call.who.worker
+    ref = call.identity.worker
     if ref is None:
         return Refusal(RefusalCode.FORBIDDEN, "this API key does not belong to a worker; enrol first")
-    worker, now = await door.fleet.met(ref, call.who.payout or ref.address), door.wall()
+    worker, now = await server.fleet.get_or_load(ref, call.identity.payout or ref.address), server.wall()
 
     def read(reader: LedgerReader) -> tuple[int, list[Refusal | None]]:
-        tasks = reader.next_in_line(LOOKED_AT)
+        tasks = reader.next_in_line(MAX_CHECKED_TASKS)
         candidates = [(worker.ref, worker.facts)]
         return len(reader.leases_of(ref)), [
             refusal for task in tasks for _, refusal in reader.refusals(task, candidates, now=now)
         ]
 
-    active, verdicts = await door.ledger.read(read)
+    active, verdicts = await server.ledger.read(read)
     refusals = {refusal.code: refusal for refusal in verdicts if refusal is not None}
     return Standing(
-        worker=view(door, worker, active),
+        worker=view(server, worker, active),
         next_tasks=len(verdicts),
         may_have=verdicts.count(None),
         refusals=tuple(map(error_body, refusals.values())),

@@ -12,32 +12,32 @@ import structlog
 
 import swarm
 from rendezvous.api.http.auth import digest_of, new_key
-from rendezvous.api.http.request import Posted, Shown
-from rendezvous.api.resources import Door
+from rendezvous.api.http.request import CustomResponse, Posted
+from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.models.admin_ops import Enrol
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.policy.versions import check_release
 from swarm.model import Refusal, RefusalCode, Role
-from swarm.protocol.signing import enrolment_fault
+from swarm.protocol.signing import check_enrolment
 from swarm.wire import Enrolled, Enrolment
 
 log = structlog.get_logger()
 
 
-async def enrol(door: Door, call: Posted[Enrolment]) -> Shown[Enrolled] | Refusal:
+async def enrol(server: ApiServer, call: Posted[Enrolment]) -> CustomResponse[Enrolled] | Refusal:
     """Enrol a worker and issue its API key.
 
     Sign the challenge from ``GET /settings`` with the worker's Ethereum key (EIP-712) and its libp2p key. The API key
     is returned only once.
     """
     # Serialize enrolments: if a worker times out and retries, the key from its last request must be the valid one.
-    async with door.enrolling:
-        return await _enrol(door, call)
+    async with server.enrolling:
+        return await _enrol(server, call)
 
 
-async def _enrol(door: Door, call: Posted[Enrolment]) -> Shown[Enrolled] | Refusal:
+async def _enrol(server: ApiServer, call: Posted[Enrolment]) -> CustomResponse[Enrolled] | Refusal:
     enrolment = call.body
-    charter = door.site.charter
+    charter = server.publisher.charter
     version_error = check_release(enrolment.hello.version, swarm.__version__) if enrolment.hello is not None else None
     if version_error is not None:
         return version_error
@@ -51,11 +51,11 @@ async def _enrol(door: Door, call: Posted[Enrolment]) -> Shown[Enrolled] | Refus
             RefusalCode.FORBIDDEN,
             f"this swarm has an allowlist; ask the operator to add {enrolment.address}",
         )
-    challenge_error = door.site.check_challenge(enrolment.challenge)
+    challenge_error = server.publisher.check_challenge(enrolment.challenge)
     if challenge_error is not None:
         return challenge_error
     signature_error = await asyncio.to_thread(
-        enrolment_fault, enrolment, network_id=charter.network_id, root_peer=door.site.key_id
+        check_enrolment, enrolment, network_id=charter.network_id, root_peer=server.publisher.key_id
     )
     if signature_error is not None:
         return Refusal(RefusalCode.SIGNATURE_INVALID, signature_error)
@@ -64,7 +64,7 @@ async def _enrol(door: Door, call: Posted[Enrolment]) -> Shown[Enrolled] | Refus
     ref = WorkerRef(enrolment.address, enrolment.instance)
     key = new_key(Role.WORKER)
     invite = enrolment.invite if charter.admission == "invite" else None
-    refusal: Refusal | None = await door.ledger.call(
+    refusal: Refusal | None = await server.ledger.call(
         Enrol(
             challenge=enrolment.challenge,
             worker=ref,
@@ -76,14 +76,14 @@ async def _enrol(door: Door, call: Posted[Enrolment]) -> Shown[Enrolled] | Refus
     )
     if refusal is not None:
         return refusal
-    door.keys.forget()
-    worker = await door.fleet.met(ref, enrolment.payout)
+    server.keys.clear_cache()
+    worker = await server.fleet.get_or_load(ref, enrolment.payout)
     worker.payout = enrolment.payout
     worker.peer_id = enrolment.peer_id
     if enrolment.hello is not None:
-        door.fleet.introduce(worker, enrolment.hello)
+        server.fleet.record_hello(worker, enrolment.hello)
     log.info("worker_enrolled", worker=ref.address, instance=ref.instance, payout=enrolment.payout)
-    return Shown(
+    return CustomResponse(
         value=Enrolled(api_key=key, address=ref.address, payout=enrolment.payout, instance=ref.instance),
         status=201,
         headers={"Cache-Control": "no-store"},

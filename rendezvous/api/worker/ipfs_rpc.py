@@ -47,14 +47,14 @@ MAX_ADD_BYTES: Final = 64 * 1024 * 1024
 #: Maximum files per request. Empty files escape the size limit but use memory until the response is sent.
 MAX_FILES: Final = 1_024
 #: Imported blocks are written in batches of this size, which bounds the memory per request.
-KEPT_TOGETHER_BYTES: Final = 4 * 1024 * 1024
+WRITE_BATCH_BYTES: Final = 4 * 1024 * 1024
 #: Memory used by an empty block.
 BLOCK_OVERHEAD_BYTES: Final = 256
 #: Time allowed for any upload: 64 MiB at 2 Mbit/s.
 UPLOAD_TIMEOUT_S: Final = 300.0
 #: A client that does not accept a block within this time is disconnected.
 SEND_TIMEOUT_S: Final = 60.0
-PIECE_BYTES: Final = 64 * 1024
+CHUNK_BYTES: Final = 64 * 1024
 #: The Kubo version to report. ``ipfshttpclient.connect()`` requires at least 0.4.23 and less than 0.8.
 RPC_VERSION: Final = "0.7.0"
 CODECS: Final = {"raw": raw_cid, "dag-pb": dag_pb_cid, "protobuf": dag_pb_cid}
@@ -185,7 +185,7 @@ class _Rpc:
     async def block_get(self, request: web.Request) -> web.StreamResponse:
         """Return one block."""
         cid = _parse_cid_arg(request)
-        block = await self._store.get(cid, was_here=True)
+        block = await self._store.get(cid, recover=True)
         if block is None:
             raise _not_found(cid)
         return web.Response(
@@ -236,7 +236,7 @@ class _Rpc:
                         batch_bytes += BLOCK_OVERHEAD_BYTES + len(block)
                         blocks += 1
                         block_bytes += len(block)
-                    if batch_bytes >= KEPT_TOGETHER_BYTES:
+                    if batch_bytes >= WRITE_BATCH_BYTES:
                         await self._store.put_many(batch)
                         batch, batch_bytes = [], 0
                 car.close()
@@ -344,7 +344,7 @@ async def _iter_files(request: web.Request) -> AsyncIterator[BodyPartReader]:
 async def _iter_chunks(part: BodyPartReader) -> AsyncIterator[bytes]:
     while not part.at_eof():
         with _multipart_errors():
-            chunk = await part.read_chunk(PIECE_BYTES)
+            chunk = await part.read_chunk(CHUNK_BYTES)
         yield chunk
 
 

@@ -12,18 +12,18 @@ from msgspec import Meta
 
 from rendezvous.api.dispatch.links import follow_all
 from rendezvous.api.dispatch.poll import grant_of
-from rendezvous.api.dispatch.since import with_earlier
+from rendezvous.api.dispatch.since import attach_baseline
 from rendezvous.api.dispatch.verify import verify_all
-from rendezvous.api.http.envelope import like, outcome_of
+from rendezvous.api.http.envelope import copy_as, outcome_of
 from rendezvous.api.http.request import Posted
-from rendezvous.api.operator.workers import calling
-from rendezvous.api.resources import Door
+from rendezvous.api.operator.workers import get_calling_worker
+from rendezvous.api.resources import ApiServer
 from rendezvous.fleet import Worker
 from rendezvous.ledger.models.base import WorkerFacts
-from rendezvous.ledger.models.ops import FailedItem, LeaseRef, TakeTurn, TurnResult
+from rendezvous.ledger.models.ops import FailedItem, LeaseRef, PollResult, TakeTurn
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.poll import CompletionProof, Done, Grant, Outcome
-from swarm.wire import MAX_INLINE_MANIFEST_BYTES, CidText, Fence, Hello, ReasonText, Request, Seconds, Sentence
+from swarm.wire import MAX_INLINE_MANIFEST_BYTES, CidText, DetailText, Fence, Hello, ReasonText, Request, Seconds
 
 #: The default boot ID for claims.
 SINGLE_CALLS: Final = "single-calls"
@@ -53,7 +53,7 @@ class Fail(Request, frozen=True):
 
     fence: Fence
     reason: ReasonText
-    detail: Sentence = ""
+    detail: DetailText = ""
     retryable: bool | None = None
     retry_after_s: Seconds | None = None
     ran_s: Seconds = 0.0
@@ -65,76 +65,76 @@ class Release(Request, frozen=True):
     fence: Fence
 
 
-async def claim(door: Door, call: Posted[Claim]) -> Grant | Refusal:
+async def claim(server: ApiServer, call: Posted[Claim]) -> Grant | Refusal:
     """Claim a task by its ID."""
-    worker = await calling(door, call)
+    worker = await get_calling_worker(server, call)
     if isinstance(worker, Refusal):
         return worker
     body = call.body
     if body.hello is not None:
-        door.fleet.introduce(worker, body.hello)
+        server.fleet.record_hello(worker, body.hello)
     task_id = call.path("id")
-    result = await _partial_poll(door, worker, boot=body.boot, facts=worker.facts, offers=(task_id,), explain=True)
+    result = await _partial_poll(server, worker, boot=body.boot, facts=worker.facts, offers=(task_id,), explain=True)
     if result.granted:
-        (granted,) = await with_earlier(result.granted, store=door.store, ledger=door.ledger)
+        (granted,) = await attach_baseline(result.granted, store=server.store, ledger=server.ledger)
         return grant_of(granted)
     return result.refused.get(task_id) or _task_not_found(task_id)
 
 
-async def complete(door: Door, call: Posted[Complete]) -> Outcome | Refusal:
+async def complete(server: ApiServer, call: Posted[Complete]) -> Outcome | Refusal:
     """Report a task's result.
 
     Upload all content that the manifest references first.
     """
-    worker = await calling(door, call)
+    worker = await get_calling_worker(server, call)
     if isinstance(worker, Refusal):
         return worker
     task_id = call.path("id")
     if len(task_id) != 36:
         return _task_not_found(task_id)
     checked = await verify_all(
-        (like(Done, call.body, task=task_id),),
+        (copy_as(Done, call.body, task=task_id),),
         worker=worker.ref,
-        payout=call.who.payout or worker.payout,
-        network_id=door.site.charter.network_id,
-        store=door.store,
-        ledger=door.ledger,
+        payout=call.identity.payout or worker.payout,
+        network_id=server.publisher.charter.network_id,
+        store=server.store,
+        ledger=server.ledger,
     )
-    checked = await door.checks.look(checked, worker=worker.ref)
-    (item,) = await follow_all(checked, worker=worker.ref, store=door.store, ledger=door.ledger)
+    checked = await server.checks.check(checked, worker=worker.ref)
+    (item,) = await follow_all(checked, worker=worker.ref, store=server.store, ledger=server.ledger)
     if isinstance(item, Refusal):
         return item
-    return await _report(door, worker, done=(item,))
+    return await _report(server, worker, done=(item,))
 
 
-async def fail(door: Door, call: Posted[Fail]) -> Outcome | Refusal:
+async def fail(server: ApiServer, call: Posted[Fail]) -> Outcome | Refusal:
     """Report that a task failed."""
-    worker = await calling(door, call)
+    worker = await get_calling_worker(server, call)
     if isinstance(worker, Refusal):
         return worker
-    item = like(FailedItem, call.body, task=call.path("id"))
-    return await _report(door, worker, failed=(item,))
+    item = copy_as(FailedItem, call.body, task=call.path("id"))
+    return await _report(server, worker, failed=(item,))
 
 
-async def release(door: Door, call: Posted[Release]) -> Outcome | Refusal:
+async def release(server: ApiServer, call: Posted[Release]) -> Outcome | Refusal:
     """Release a lease without counting it as an attempt."""
-    worker = await calling(door, call)
+    worker = await get_calling_worker(server, call)
     if isinstance(worker, Refusal):
         return worker
     lease = LeaseRef(call.path("id"), call.body.fence)
-    return await _report(door, worker, released=(lease,))
+    return await _report(server, worker, released=(lease,))
 
 
-async def _report(door: Door, worker: Worker, **fields: Any) -> Outcome | Refusal:
-    (result,) = (await _partial_poll(door, worker, boot="", facts=WorkerFacts(), **fields)).ended
+async def _report(server: ApiServer, worker: Worker, **fields: Any) -> Outcome | Refusal:
+    (result,) = (await _partial_poll(server, worker, boot="", facts=WorkerFacts(), **fields)).ended
     return result.outcome if isinstance(result.outcome, Refusal) else outcome_of(result)
 
 
-async def _partial_poll(door: Door, worker: Worker, **fields: Any) -> TurnResult:
-    result: TurnResult = await door.ledger.call(TakeTurn(worker=worker.ref, partial=True, **fields))
-    door.metrics.count("swarm_turns_total", way="call")
+async def _partial_poll(server: ApiServer, worker: Worker, **fields: Any) -> PollResult:
+    result: PollResult = await server.ledger.call(TakeTurn(worker=worker.ref, partial=True, **fields))
+    server.metrics.count("swarm_turns_total", way="call")
     for grant in result.granted:
-        door.metrics.count("swarm_grants_total", via=grant.via.value)
+        server.metrics.count("swarm_grants_total", via=grant.via.value)
     return result
 
 

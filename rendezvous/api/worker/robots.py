@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 from rendezvous.api.http.request import Call, Posted
-from rendezvous.api.resources import Door
+from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.tasks.request_options import HoldsProxy
 from swarm.model import Reason, Refusal, RefusalCode
 from swarm.urls.canonical import canonical, host_of
@@ -23,35 +23,39 @@ from swarm.wire import ProxiedRobotsRequest, RobotsAnswer
 MAX_WAIT_S: Final = 60.0
 
 
-async def robots(door: Door, call: Call) -> RobotsAnswer | Refusal:
+async def robots(server: ApiServer, call: Call) -> RobotsAnswer | Refusal:
     """Get the robots.txt rules that apply to the swarm's user agent on an origin."""
     origin = canonical(call.queries["origin"])
-    refusal = None if door.robots.at_hand(origin_of(origin)) else await _limit_unrelated_lookup(door, call, origin)
+    refusal = (
+        None if server.robots.get_cached(origin_of(origin)) else await _limit_unrelated_lookup(server, call, origin)
+    )
     if refusal is not None:
         return refusal
-    return await _apply_to_host(door, call, host_of(origin), await door.robots.rules(origin))
+    return await _apply_to_host(server, call, host_of(origin), await server.robots.rules(origin))
 
 
-async def proxied_robots(door: Door, call: Posted[ProxiedRobotsRequest]) -> RobotsAnswer | Refusal:
+async def proxied_robots(server: ApiServer, call: Posted[ProxiedRobotsRequest]) -> RobotsAnswer | Refusal:
     """Get an origin's robots.txt rules through the proxy of a task that you hold."""
-    origin, proxy, worker = canonical(call.body.origin), call.body.proxy, call.who.worker
-    if worker is None or not await door.ledger.call(HoldsProxy(worker=worker, proxy=proxy)):
+    origin, proxy, worker = canonical(call.body.origin), call.body.proxy, call.identity.worker
+    if worker is None or not await server.ledger.call(HoldsProxy(worker=worker, proxy=proxy)):
         return Refusal(RefusalCode.FORBIDDEN, "this worker holds no task that uses this proxy")
-    refusal = await _limit_unrelated_lookup(door, call, origin)
+    refusal = await _limit_unrelated_lookup(server, call, origin)
     if refusal is not None:
         return refusal
-    result = await door.robots.rules(origin, proxy=proxy)
+    result = await server.robots.rules(origin, proxy=proxy)
     # All jobs share a host's rate limit, so only a response that the proxy cannot forge may change it.
     is_response = isinstance(result, RobotsAnswer) or (result.details or {}).get("reason") == Reason.HTTP_5XX
     if is_response and origin.startswith("https:"):
-        return await _apply_to_host(door, call, host_of(origin), result)
+        return await _apply_to_host(server, call, host_of(origin), result)
     return result
 
 
-async def _apply_to_host(door: Door, call: Call, host: str, result: RobotsAnswer | Refusal) -> RobotsAnswer | Refusal:
+async def _apply_to_host(
+    server: ApiServer, call: Call, host: str, result: RobotsAnswer | Refusal
+) -> RobotsAnswer | Refusal:
     """Slow down or pause a host as its robots.txt requires."""
-    result = await door.paces.heed(host, result)
-    if isinstance(result, RobotsAnswer) and result.crawl_delay_s and await _granted_before_delay(door, call, host):
+    result = await server.crawl_delays.apply(host, result)
+    if isinstance(result, RobotsAnswer) and result.crawl_delay_s and await _granted_before_delay(server, call, host):
         return Refusal(
             RefusalCode.HOST_BUSY,
             f"{host} requires {result.crawl_delay_s:g} s between requests, which was not known when the "
@@ -62,18 +66,18 @@ async def _apply_to_host(door: Door, call: Call, host: str, result: RobotsAnswer
     return result
 
 
-async def _granted_before_delay(door: Door, call: Call, host: str) -> bool:
+async def _granted_before_delay(server: ApiServer, call: Call, host: str) -> bool:
     """Return whether the worker holds a task that was granted before the host's crawl delay was known."""
-    worker = call.who.worker
-    return worker is not None and await door.ledger.read(lambda reader: reader.outran_delay(worker, host))
+    worker = call.identity.worker
+    return worker is not None and await server.ledger.read(lambda reader: reader.predates_crawl_delay(worker, host))
 
 
-async def _limit_unrelated_lookup(door: Door, call: Call, origin: str) -> Refusal | None:
+async def _limit_unrelated_lookup(server: ApiServer, call: Call, origin: str) -> Refusal | None:
     """Apply the lookup rate limit unless the worker holds a task for this site."""
-    worker = call.who.worker
+    worker = call.identity.worker
     domain = host_of(origin).removeprefix("www.")  # many domains redirect to or from www
-    if worker is not None and await door.ledger.read(
+    if worker is not None and await server.ledger.read(
         lambda reader: reader.holds_host(worker, domain) or reader.holds_host(worker, f"www.{domain}")
     ):
         return None
-    return door.limiter.charge_stray(call.who.digest)
+    return server.limiter.charge_stray(call.identity.digest)

@@ -1,12 +1,12 @@
 """Cluster membership and leader election for roots that share a PostgreSQL ledger.
 
-A dedicated thread and connection listen for other roots' commits. Every ``BEAT_S``, they also send a heartbeat and try
-to acquire each leader role. A role is a session-level advisory lock, so it is released as soon as the session ends, for
-whatever reason. Other roots terminate sessions that go silent, for example because a root froze or its connection
-broke.
+A dedicated thread and connection listen for other roots' commits. Every ``HEARTBEAT_INTERVAL_S``, they also send a
+heartbeat and try to acquire each leader role. A role is a session-level advisory lock, so it is released as soon as the
+session ends, for whatever reason. Other roots terminate sessions that go silent, for example because a root froze or
+its connection broke.
 
 A root that loses its session loses its roles immediately, and the ledger's guards reject any work it had started. A
-SQLite ledger has only one root and uses ``Alone``.
+SQLite ledger has only one root and uses ``SingleRoot``.
 """
 
 from __future__ import annotations
@@ -24,11 +24,19 @@ import structlog
 from sqlalchemy.engine import Engine
 from sqlalchemy.exc import SQLAlchemyError
 
-from rendezvous.ledger.cluster.registry import BEAT_S, SILENT_S, RootCard, beat, live_roots, register, unregister
-from rendezvous.ledger.db.errors import name_of, said
+from rendezvous.ledger.cluster.registry import (
+    HEARTBEAT_INTERVAL_S,
+    SILENT_S,
+    RootInfo,
+    live_roots,
+    register,
+    send_heartbeat,
+    unregister,
+)
+from rendezvous.ledger.db.errors import driver_message, name_of
 from rendezvous.ledger.db.postgres import CHANNEL, end_silent_sessions, lock_key
 
-__all__ = ["Alone", "Office", "RootsTogether"]
+__all__ = ["Cluster", "LeaderRole", "SingleRoot"]
 
 log = structlog.get_logger()
 
@@ -40,7 +48,7 @@ START_TIMEOUT_S: Final = 5.0
 STOP_TIMEOUT_S: Final = 10.0
 
 
-class Office(StrEnum):
+class LeaderRole(StrEnum):
     """A duty held by one root at a time, elected through an advisory lock."""
 
     #: Sweeps expired leases and due tasks, and posts the alerts that all roots observe.
@@ -49,60 +57,60 @@ class Office(StrEnum):
     PAYER = "payer"
 
 
-class Alone:
+class SingleRoot:
     """The single-root cluster of a SQLite ledger. The root holds every leader role."""
 
     #: True if holding a role guarantees that no other root holds it.
     exclusive = False
 
     def __init__(self) -> None:
-        self._card: RootCard | None = None
+        self._card: RootInfo | None = None
 
-    def holds(self, office: Office) -> bool:
-        del office
+    def holds(self, role: LeaderRole) -> bool:
+        del role
         return True
 
-    def roots(self) -> tuple[RootCard, ...]:
+    def roots(self) -> tuple[RootInfo, ...]:
         return () if self._card is None else (self._card,)
 
-    def introduce(self, card: RootCard) -> None:
+    def join(self, card: RootInfo) -> None:
         self._card = card
 
 
-class RootsTogether:
+class Cluster:
     """The cluster of roots on a PostgreSQL ledger.
 
     ``start`` starts the listener thread. ``stop`` ends it and releases its connection and roles.
 
     Args:
         engine: the ledger's database.
-        on_news: called on the listener thread with the last committed event ID and the ID of the committing session, or
-            with None if notifications may have been missed.
+        on_commit: called on the listener thread with the last committed event ID and the ID of the committing session,
+            or with None if notifications may have been missed.
     """
 
     exclusive = True
 
-    def __init__(self, engine: Engine, *, on_news: Callable[[tuple[int, int] | None], None]) -> None:
+    def __init__(self, engine: Engine, *, on_commit: Callable[[tuple[int, int] | None], None]) -> None:
         self._engine: Final = engine
         self._driver: Any = engine.dialect.loaded_dbapi
-        self._on_commit: Final = on_news
+        self._on_commit: Final = on_commit
         self._thread: Final = threading.Thread(target=self._run, name="ledger-neighbours", daemon=True)
         self._wake_sender, self._wake_receiver = socket.socketpair()
         self._first_election: Final = threading.Event()
         self._stopping = False
         self._disconnected = False
-        self._roles: frozenset[Office] = frozenset()
-        self._roots: tuple[RootCard, ...] = ()
-        self._card: RootCard | None = None
+        self._roles: frozenset[LeaderRole] = frozenset()
+        self._roots: tuple[RootInfo, ...] = ()
+        self._card: RootInfo | None = None
 
-    def holds(self, office: Office) -> bool:
-        return office in self._roles
+    def holds(self, role: LeaderRole) -> bool:
+        return role in self._roles
 
-    def roots(self) -> tuple[RootCard, ...]:
+    def roots(self) -> tuple[RootInfo, ...]:
         """Return the live roots, or the last known ones while the database is unavailable."""
         return self._roots
 
-    def introduce(self, card: RootCard) -> None:
+    def join(self, card: RootInfo) -> None:
         """Register this root. Blocks for one transaction.
 
         Raises:
@@ -146,7 +154,7 @@ class RootsTogether:
                         connection.invalidate()  # the session holds the locks, so it must not return to the pool
             except (SQLAlchemyError, self._driver.Error, OSError) as exc:
                 if not self._disconnected:
-                    log.warning("ledger_neighbours_lost", ledger=name_of(self._engine.url), reason=said(exc))
+                    log.warning("ledger_neighbours_lost", ledger=name_of(self._engine.url), reason=driver_message(exc))
                 self._disconnected = True
                 self._wait_readable(RECONNECT_DELAY_S)
             except Exception:
@@ -160,10 +168,10 @@ class RootsTogether:
         connection.exec_driver_sql(f"LISTEN {CHANNEL}")
         while not self._stopping:
             if self._card is not None:
-                beat(connection, self._card)  # first, so that no role is taken on a read-only database
-            if terminated := end_silent_sessions(connection, Office, silent_s=SILENT_S):
+                send_heartbeat(connection, self._card)  # first, so that no role is taken on a read-only database
+            if terminated := end_silent_sessions(connection, LeaderRole, silent_s=SILENT_S):
                 log.warning("silent_sessions_ended", sessions=terminated)
-            self._roles = frozenset(role for role in Office if self._try_acquire(connection, role))
+            self._roles = frozenset(role for role in LeaderRole if self._try_acquire(connection, role))
             self._first_election.set()
             self._roots = live_roots(connection)
             if self._disconnected:
@@ -172,7 +180,7 @@ class RootsTogether:
                 self._on_commit(None)
             self._forward_notifications(driver)
 
-    def _try_acquire(self, connection: sa.Connection, role: Office) -> bool:
+    def _try_acquire(self, connection: sa.Connection, role: LeaderRole) -> bool:
         if role in self._roles:
             return True
         acquired = connection.exec_driver_sql(f"SELECT pg_try_advisory_lock({lock_key(role)})").scalar()
@@ -182,7 +190,7 @@ class RootsTogether:
 
     def _forward_notifications(self, driver: Any) -> None:
         """Forward commit notifications until the next heartbeat is due."""
-        beat_at = time.monotonic() + BEAT_S
+        beat_at = time.monotonic() + HEARTBEAT_INTERVAL_S
         while True:
             # Drain before waiting: notifications that arrived during a statement are already buffered.
             for notification in driver.notifies(timeout=0):

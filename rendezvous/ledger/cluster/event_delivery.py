@@ -58,7 +58,7 @@ class EventDelivery:
                 self._delivered = new[-1].id
             deliver(new)
 
-    def elsewhere(self, last: int) -> None:
+    def deliver_remote(self, last: int) -> None:
         """Deliver other roots' events up to and including the ID ``last``."""
         if last <= self._delivered:
             return

@@ -15,20 +15,20 @@ from sqlalchemy.engine import Engine
 from sqlalchemy.exc import SQLAlchemyError
 
 from rendezvous.ledger.db.errors import name_of, unavailable
-from rendezvous.ledger.db.postgres import wait_for_turn
+from rendezvous.ledger.db.postgres import acquire_write_lock
 from swarm.errors import ConfigurationError
 
-__all__ = ["BEAT_S", "SILENT_S", "RootCard", "beat", "live_roots", "register", "unregister"]
+__all__ = ["HEARTBEAT_INTERVAL_S", "SILENT_S", "RootInfo", "live_roots", "register", "send_heartbeat", "unregister"]
 
 #: The heartbeat interval.
-BEAT_S: Final = 2.0
+HEARTBEAT_INTERVAL_S: Final = 2.0
 #: A root is considered dead after this long without a heartbeat.
 SILENT_S: Final = 10.0
 
 _NOW: Final = "CAST(extract(epoch FROM clock_timestamp()) AS double precision)"
 FOUNDING: Final = sa.text("SELECT key_id, network_id FROM founding")
 INSERT_FOUNDING: Final = sa.text("INSERT INTO founding (n, key_id, network_id) VALUES (1, :key_id, :network_id)")
-BEAT: Final = sa.text(f"""
+HEARTBEAT: Final = sa.text(f"""
     INSERT INTO roots (id, door, peer_id, stores, seen_at) VALUES (:id, :door, :peer_id, :stores, {_NOW})
     ON CONFLICT (id) DO UPDATE
     SET door = excluded.door, peer_id = excluded.peer_id, stores = excluded.stores, seen_at = excluded.seen_at
@@ -41,14 +41,14 @@ UNREGISTER: Final = sa.text("DELETE FROM roots WHERE id = :id")
 
 
 @attrs.frozen(kw_only=True)
-class RootCard:
+class RootInfo:
     """A root's entry in the registry.
 
     Args:
         id: identifies its data directory, and is stable across restarts.
         key_id: identifies the swarm key, which all roots share.
         network_id: the swarm's network ID.
-        door: the root's URL.
+        url: the root's URL.
         peer_id: the peer whose gossip workers trust, or None if the root runs without a peer.
         stores: the peer IDs of the Kubo nodes that store its blocks. Empty if it uses its data directory.
     """
@@ -56,12 +56,12 @@ class RootCard:
     id: str
     key_id: str
     network_id: str
-    door: str
+    url: str
     peer_id: str | None = None
     stores: tuple[str, ...] = ()
 
 
-def register(engine: Engine, card: RootCard) -> None:
+def register(engine: Engine, card: RootInfo) -> None:
     """Add a root to the registry.
 
     Raises:
@@ -70,15 +70,15 @@ def register(engine: Engine, card: RootCard) -> None:
     """
     try:
         with engine.begin() as connection:
-            wait_for_turn(connection)
+            acquire_write_lock(connection)
             _check_swarm(connection, card, name_of(engine.url))
             _check_other_roots(card, live_roots(connection))
-            beat(connection, card)
+            send_heartbeat(connection, card)
     except SQLAlchemyError as exc:
         raise unavailable(engine, exc) from exc
 
 
-def _check_swarm(connection: sa.Connection, card: RootCard, location: str) -> None:
+def _check_swarm(connection: sa.Connection, card: RootInfo, location: str) -> None:
     founding = connection.execute(FOUNDING).one_or_none()
     if founding is None:
         connection.execute(INSERT_FOUNDING, {"key_id": card.key_id, "network_id": card.network_id})
@@ -97,44 +97,44 @@ def _check_swarm(connection: sa.Connection, card: RootCard, location: str) -> No
         )
 
 
-def _check_other_roots(card: RootCard, others: Sequence[RootCard]) -> None:
+def _check_other_roots(card: RootInfo, others: Sequence[RootInfo]) -> None:
     for other in others:
         if other.id == card.id:
-            if other.door != card.door:
+            if other.url != card.url:
                 raise ConfigurationError(
-                    f"a root with the same peer.key is running at {other.door}",
+                    f"a root with the same peer.key is running at {other.url}",
                     hint="a copied data directory needs its own peer.key: delete the file in the copy",
                 )
         elif not card.stores:
             raise ConfigurationError(
-                f"the root at {other.door} shares this ledger, but this root would store its blocks locally",
+                f"the root at {other.url} shares this ledger, but this root would store its blocks locally",
                 hint="point both roots at the same Kubo node with --ipfs, so that each can read every result",
             )
         elif not set(other.stores) & set(card.stores):
             raise ConfigurationError(
-                f"the root at {other.door} shares this ledger, but stores its blocks "
+                f"the root at {other.url} shares this ledger, but stores its blocks "
                 + (f"in the Kubo node {', '.join(other.stores)}" if other.stores else "in its own directory"),
                 hint="point both roots at the same Kubo node with --ipfs, so that each can read every result",
             )
 
 
-def beat(connection: sa.Connection, card: RootCard) -> None:
+def send_heartbeat(connection: sa.Connection, card: RootInfo) -> None:
     """Record a heartbeat, and delete roots that have been dead for a long time."""
-    row = {"id": card.id, "door": card.door, "peer_id": card.peer_id, "stores": orjson.dumps(card.stores).decode()}
-    connection.execute(BEAT, row)
+    row = {"id": card.id, "door": card.url, "peer_id": card.peer_id, "stores": orjson.dumps(card.stores).decode()}
+    connection.execute(HEARTBEAT, row)
     connection.execute(DELETE_DEAD, {"gone_s": 100 * SILENT_S})
 
 
-def live_roots(connection: sa.Connection) -> tuple[RootCard, ...]:
+def live_roots(connection: sa.Connection) -> tuple[RootInfo, ...]:
     """Return the roots with a recent heartbeat, ordered by URL."""
     founding = connection.execute(FOUNDING).one_or_none()
     rows: Sequence[Any] = connection.execute(LIVE, {"silent_s": SILENT_S}).all()
     return tuple(
-        RootCard(
+        RootInfo(
             id=row.id,
             key_id=founding.key_id if founding is not None else "",
             network_id=founding.network_id if founding is not None else "",
-            door=row.door,
+            url=row.door,
             peer_id=row.peer_id,
             stores=tuple(orjson.loads(row.stores)),
         )

@@ -10,7 +10,7 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from swarm.errors import LedgerUnavailable, SwarmError
 
-__all__ = ["StatementFailed", "is_everybodys", "is_guard", "name_of", "said", "unavailable"]
+__all__ = ["StatementFailed", "driver_message", "is_database_failure", "is_guard", "name_of", "unavailable"]
 
 #: The SQLSTATE classes that a statement's values can cause: invalid data, constraint violations and exceeded limits.
 #: Any other error (missing table, permissions, read-only, disk full, lost session) affects every operation.
@@ -28,32 +28,32 @@ def name_of(url: sa.URL) -> str:
     return url.set(drivername=url.get_backend_name()).render_as_string(hide_password=True)
 
 
-def said(fault: Exception) -> str:
+def driver_message(exc: Exception) -> str:
     """Return the driver's error message as a single line."""
-    message = str(getattr(fault, "orig", None) or fault)
-    return "; ".join(line.strip() for line in message.splitlines() if line.strip()) or type(fault).__name__
+    message = str(getattr(exc, "orig", None) or exc)
+    return "; ".join(line.strip() for line in message.splitlines() if line.strip()) or type(exc).__name__
 
 
-def is_everybodys(fault: Exception, driver: Any) -> bool:
+def is_database_failure(exc: Exception, driver: Any) -> bool:
     """Return True if an error affects the whole database, and False if one statement's values caused it.
 
     Args:
-        fault: an exception from SQLAlchemy or the driver.
+        exc: an exception from SQLAlchemy or the driver.
         driver: the DB-API module.
     """
-    state = getattr(fault, "sqlstate", None)
+    state = getattr(exc, "sqlstate", None)
     if state:
         return state[:2] not in _VALUE_ERROR_CLASSES
-    if isinstance(fault, (SQLAlchemyError, driver.OperationalError, driver.InterfaceError)):
+    if isinstance(exc, (SQLAlchemyError, driver.OperationalError, driver.InterfaceError)):
         return True
-    return type(fault) is driver.DatabaseError  # SQLite raises this for a corrupt or non-SQLite file
+    return type(exc) is driver.DatabaseError  # SQLite raises this for a corrupt or non-SQLite file
 
 
-def is_guard(fault: Exception) -> bool:
+def is_guard(exc: Exception) -> bool:
     """Return True if a guarded update failed because a row had changed (see ``writer.Sql``)."""
-    return getattr(fault, "sqlstate", None) == _DIVISION_BY_ZERO
+    return getattr(exc, "sqlstate", None) == _DIVISION_BY_ZERO
 
 
-def unavailable(engine: Engine, fault: Exception) -> LedgerUnavailable:
+def unavailable(engine: Engine, exc: Exception) -> LedgerUnavailable:
     """Wrap a database error for the ledger's callers."""
-    return LedgerUnavailable(name_of(engine.url), said(fault))
+    return LedgerUnavailable(name_of(engine.url), driver_message(exc))

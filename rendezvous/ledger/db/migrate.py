@@ -20,10 +20,10 @@ from sqlalchemy.engine import Engine
 from sqlalchemy.exc import SQLAlchemyError
 
 from rendezvous.ledger.db.errors import name_of, unavailable
-from rendezvous.ledger.db.postgres import wait_for_turn
+from rendezvous.ledger.db.postgres import acquire_write_lock
 from swarm.errors import ConfigurationError, LedgerUnavailable
 
-__all__ = ["Versions", "copy_sqlite", "look", "migrate", "written_whole"]
+__all__ = ["Versions", "atomic_file", "copy_sqlite", "migrate", "migration_state"]
 
 log = structlog.get_logger()
 
@@ -77,7 +77,7 @@ def _versions(connection: sa.Connection, location: str) -> Versions:
     return Versions(present, tuple(known[-1:] if present is None else known[known.index(present) + 1 :]))
 
 
-def look(engine: Engine) -> Versions:
+def migration_state(engine: Engine) -> Versions:
     """Return a ledger's migration state without changing it.
 
     Raises:
@@ -105,7 +105,7 @@ def migrate(engine: Engine, *, keeps_copy: bool = True) -> Versions:
     location = name_of(engine.url)
     try:
         with engine.begin() as connection:
-            wait_for_turn(connection)
+            acquire_write_lock(connection)
             _check_encoding(connection, location)
             versions = _versions(connection, location)
             if versions.missing:
@@ -155,8 +155,8 @@ def _save_copy(ledger: Path, *, before: str) -> None:
             log.info("ledger_copying", copy=str(copy), done=f"{1 - remaining / total:.0%}")
 
     try:
-        with written_whole(copy) as temporary:
-            copy_sqlite(ledger, temporary, tell=log_progress)
+        with atomic_file(copy) as temporary:
+            copy_sqlite(ledger, temporary, progress=log_progress)
     except (OSError, LedgerUnavailable) as exc:
         reason = exc.reason if isinstance(exc, LedgerUnavailable) else exc.strerror
         raise ConfigurationError(
@@ -167,7 +167,7 @@ def _save_copy(ledger: Path, *, before: str) -> None:
 
 
 @contextlib.contextmanager
-def written_whole(file: Path) -> Iterator[Path]:
+def atomic_file(file: Path) -> Iterator[Path]:
     """Yield a temporary path that is synced and renamed to ``file`` on success, or deleted on failure.
 
     Raises:
@@ -185,13 +185,13 @@ def written_whole(file: Path) -> Iterator[Path]:
         temporary.unlink(missing_ok=True)
 
 
-def copy_sqlite(source: Path, target: Path, *, tell: Callable[[int, int, int], object] | None = None) -> None:
+def copy_sqlite(source: Path, target: Path, *, progress: Callable[[int, int, int], object] | None = None) -> None:
     """Copy a SQLite database atomically. Other connections to either file may stay open.
 
     Args:
         source: the ledger to read.
         target: the file to write.
-        tell: a progress callback that takes a status, the remaining pages and the total pages.
+        progress: a progress callback that takes a status, the remaining pages and the total pages.
 
     Raises:
         LedgerUnavailable: the source can't be read or the target can't be written.
@@ -201,6 +201,6 @@ def copy_sqlite(source: Path, target: Path, *, tell: Callable[[int, int, int], o
             contextlib.closing(sqlite3.connect(f"{source.absolute().as_uri()}?mode=ro", uri=True)) as source_db,
             contextlib.closing(sqlite3.connect(target)) as target_db,
         ):
-            source_db.backup(target_db, pages=_PAGES_PER_STEP if tell else -1, progress=tell, sleep=0)
+            source_db.backup(target_db, pages=_PAGES_PER_STEP if progress else -1, progress=progress, sleep=0)
     except sqlite3.Error as exc:
         raise LedgerUnavailable(str(source), str(exc)) from exc

@@ -39,7 +39,7 @@ class Reply:
         """Wait for the result and return its rows."""
         return self._pipeline.rows_of(self)
 
-    def touched(self) -> int:
+    def row_count(self) -> int:
         """Wait for the result and return the number of affected rows."""
         self._pipeline.sync()
         self._pipeline.wait_for(self)

@@ -1,9 +1,9 @@
 """PostgreSQL support: connection settings, the write lock and commit notifications.
 
 Every write transaction holds one advisory lock, the equivalent of SQLite's ``BEGIN IMMEDIATE``. Only the wait for the
-disk happens outside the lock (see ``closing``). Guards, counters and rate limits therefore work across roots with no
-extra code, and deadlocks are impossible. Fences and event IDs increase in commit order, so a reader that pages by event
-ID misses nothing.
+disk happens outside the lock (see ``commit_statements``). Guards, counters and rate limits therefore work across roots
+with no extra code, and deadlocks are impossible. Fences and event IDs increase in commit order, so a reader that pages
+by event ID misses nothing.
 
 A root that freezes or silently loses its connection during a transaction blocks the others for at most
 ``IDLE_IN_TRANSACTION_S`` plus one heartbeat. Then either the server or another root (``end_silent_sessions``)
@@ -31,25 +31,25 @@ from swarm.errors import ConfigurationError
 from swarm.extras import install_hint
 
 __all__ = [
+    "BEGIN_STATEMENTS",
     "CHANNEL",
-    "OPENING",
-    "WRITING",
+    "WRITE_LOCK",
     "WRITING_SESSION",
     "OpenConnections",
-    "closing",
+    "acquire_write_lock",
+    "commit_statements",
     "database_time",
     "end_silent_sessions",
     "is_postgres",
     "lock_key",
     "open_postgres",
-    "wait_for_turn",
 ]
 
 #: The NOTIFY channel that carries the last event ID of each committed group.
 CHANNEL: Final = "swarm_ledger"
 #: The first key of every advisory lock. The second is a hash of the schema name and the lock name.
 LOCKS: Final = 0x5357_4152  # "SWAR"
-WRITING: Final = "writing"
+WRITE_LOCK: Final = "writing"
 
 CONNECT_TIMEOUT_S: Final = 5
 #: The longest that a frozen root can hold the write lock.
@@ -94,9 +94,9 @@ WRITING_SESSION: Final = (
 )
 #: Begins a transaction and acquires the write lock. The counters are read in a separate statement, so that its snapshot
 #: includes everything committed while waiting for the lock.
-OPENING: Final = (
+BEGIN_STATEMENTS: Final = (
     "BEGIN ISOLATION LEVEL READ COMMITTED",
-    f"SELECT pg_advisory_xact_lock({LOCKS}, hashtext(current_schema() || '.{WRITING}'))",
+    f"SELECT pg_advisory_xact_lock({LOCKS}, hashtext(current_schema() || '.{WRITE_LOCK}'))",
     "SET LOCAL synchronous_commit = off",
     "SELECT name, value FROM counters",
 )
@@ -193,7 +193,7 @@ class OpenConnections:
         with self._lock:
             self._open.add(connection)
 
-    def hang_up(self) -> int:
+    def abort(self) -> int:
         """Shut down all open connections, failing any calls in progress, and return their number. Thread-safe."""
         with self._lock:
             connections = list(self._open)
@@ -208,13 +208,13 @@ class OpenConnections:
         return count
 
 
-def wait_for_turn(connection: sa.Connection) -> None:
+def acquire_write_lock(connection: sa.Connection) -> None:
     """Hold the ledger's write lock until this transaction ends. On SQLite, BEGIN has already acquired it."""
     if connection.dialect.name == "postgresql":
-        connection.exec_driver_sql(f"SELECT pg_advisory_xact_lock({lock_key(WRITING)})")
+        connection.exec_driver_sql(f"SELECT pg_advisory_xact_lock({lock_key(WRITE_LOCK)})")
 
 
-def end_silent_sessions(connection: sa.Connection, offices: Iterable[str], *, silent_s: float) -> int:
+def end_silent_sessions(connection: sa.Connection, roles: Iterable[str], *, silent_s: float) -> int:
     """Terminate idle sessions of other roots that hold the write lock or a leader role, and return their number.
 
     The server's own timeouts are not enough. They don't run after a Flush message, which ``pipeline.py`` sends to
@@ -222,11 +222,11 @@ def end_silent_sessions(connection: sa.Connection, offices: Iterable[str], *, si
 
     Args:
         connection: a connection to the ledger's database. Sessions of other database users are left alone.
-        offices: the lock names of the leader roles.
+        roles: the lock names of the leader roles.
         silent_s: the idle time after which the holder of a role is considered dead.
     """
-    holds_write_lock = f"a.state IN ('idle in transaction', 'idle in transaction (aborted)') AND {_lock(WRITING)}"
-    holds_role = f"a.state = 'idle' AND ({' OR '.join(map(_lock, offices))})"
+    holds_write_lock = f"a.state IN ('idle in transaction', 'idle in transaction (aborted)') AND {_lock(WRITE_LOCK)}"
+    holds_role = f"a.state = 'idle' AND ({' OR '.join(map(_lock, roles))})"
     count = connection.exec_driver_sql(
         "SELECT count(pg_terminate_backend(a.pid)) FROM pg_locks locks JOIN pg_stat_activity a USING (pid) "  # noqa: S608 -- only constants are interpolated
         f"WHERE locks.locktype = 'advisory' AND locks.granted AND locks.classid = {LOCKS} AND locks.objsubid = 2 "
@@ -259,7 +259,7 @@ def database_time(engine: Engine) -> float:
         raise unavailable(engine, exc) from exc
 
 
-def closing(last_event: int | None, *, wrote: bool) -> list[str]:
+def commit_statements(last_event: int | None, *, wrote: bool) -> list[str]:
     """Return the statements that commit a group, notify the other roots and wait for the disk.
 
     The first commit is asynchronous and releases the write lock, so another root can start at once. The remaining

@@ -23,10 +23,10 @@ from rendezvous.ledger.db.errors import name_of, unavailable
 from rendezvous.ledger.db.writer import Sql
 from swarm.errors import MalformedInput
 
-__all__ = ["PAGE_MOST", "Reader", "ReadingDatabase", "json_keys", "numbers_of"]
+__all__ = ["MAX_PAGE_SIZE", "Reader", "ReadingDatabase", "json_keys", "parse_cursor"]
 
 #: The maximum number of rows per page.
-PAGE_MOST: Final = 1_000
+MAX_PAGE_SIZE: Final = 1_000
 
 _compile: Final = functools.cache(Sql)
 
@@ -56,7 +56,7 @@ class ReadingDatabase:
         self._row_factory: Final[dict[str, Callable[[Iterable[Any]], Any]]] = {}
 
     @property
-    def where(self) -> str:
+    def location(self) -> str:
         """The database's URL, formatted for display."""
         return name_of(self._engine.url)
 
@@ -102,12 +102,12 @@ class Reader:
         self._database: Final = ReadingDatabase(engine)
 
     @property
-    def where(self) -> str:
+    def location(self) -> str:
         """The database's URL, formatted for display."""
-        return self._database.where
+        return self._database.location
 
 
-def numbers_of(cursor: str, count: int) -> list[int]:
+def parse_cursor(cursor: str, count: int) -> list[int]:
     """Parse a pagination cursor that consists of ``count`` dot-separated integers.
 
     Raises:

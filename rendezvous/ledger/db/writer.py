@@ -23,8 +23,8 @@ from sqlalchemy.dialects import postgresql
 from sqlalchemy.engine import Engine
 from sqlalchemy.exc import SQLAlchemyError
 
-from rendezvous.ledger.db.errors import StatementFailed, is_everybodys, is_guard, unavailable
-from rendezvous.ledger.db.postgres import OPENING, WRITING_SESSION, closing
+from rendezvous.ledger.db.errors import StatementFailed, is_database_failure, is_guard, unavailable
+from rendezvous.ledger.db.postgres import BEGIN_STATEMENTS, WRITING_SESSION, commit_statements
 from rendezvous.ledger.db.tables import metadata
 from swarm.errors import SwarmError
 
@@ -157,7 +157,7 @@ class Writer(ABC):
         """Run a query and return its rows."""
 
     @abstractmethod
-    def ask(self, statement: Sql, **values: Any) -> Callable[[], list[Any]]:
+    def send_query(self, statement: Sql, **values: Any) -> Callable[[], list[Any]]:
         """Send a query and return a function that waits for its rows.
 
         On PostgreSQL, all queries sent before the first wait share one round trip.
@@ -224,7 +224,7 @@ class Writer(ABC):
             raise self._translate_error(exc) from exc
 
     def _translate_error(self, exc: Exception) -> SwarmError:
-        if is_everybodys(exc, self._driver):
+        if is_database_failure(exc, self._driver):
             return unavailable(self._engine, exc)
         return StatementFailed(_CONFLICT if is_guard(exc) else f"{type(exc).__name__}: {exc}")
 
@@ -242,7 +242,7 @@ class _SqliteWriter(Writer):
     def rows(self, statement: Sql, **values: Any) -> list[Any]:
         return self._execute(statement, statement.bound(values)).fetchall()  # type: ignore[no-any-return]
 
-    def ask(self, statement: Sql, **values: Any) -> Callable[[], list[Any]]:
+    def send_query(self, statement: Sql, **values: Any) -> Callable[[], list[Any]]:
         rows = self.rows(statement, **values)
         return lambda: rows
 
@@ -311,14 +311,14 @@ class _PostgresWriter(Writer):
 
     def _begin(self) -> dict[str, int]:
         self._wrote = False
-        *_, counters = [self._pipeline.send(sql) for sql in OPENING]
+        *_, counters = [self._pipeline.send(sql) for sql in BEGIN_STATEMENTS]
         self._pipeline.sync()
         return dict(counters.rows())
 
     def rows(self, statement: Sql, **values: Any) -> list[Any]:
-        return self.ask(statement, **values)()
+        return self.send_query(statement, **values)()
 
-    def ask(self, statement: Sql, **values: Any) -> Callable[[], list[Any]]:
+    def send_query(self, statement: Sql, **values: Any) -> Callable[[], list[Any]]:
         with self._translate_errors():
             reply = self._pipeline.send(statement.postgres, values)
         return lambda: self._rows(reply)
@@ -335,7 +335,7 @@ class _PostgresWriter(Writer):
     def run(self, statement: Sql, **values: Any) -> int:
         self._wrote = True
         with self._translate_errors():
-            return int(self._pipeline.send(statement.postgres, values).touched())
+            return int(self._pipeline.send(statement.postgres, values).row_count())
 
     def write(self, statement: Sql, batch: Sequence[Values]) -> None:
         if not batch:
@@ -359,7 +359,9 @@ class _PostgresWriter(Writer):
 
     def commit(self, last_event: int | None) -> None:
         with self._translate_errors():
-            committed, *_ = [self._pipeline.send(sql, once=True) for sql in closing(last_event, wrote=self._wrote)]
+            committed, *_ = [
+                self._pipeline.send(sql, once=True) for sql in commit_statements(last_event, wrote=self._wrote)
+            ]
             try:
                 self._pipeline.finish()
             except self._errors as exc:

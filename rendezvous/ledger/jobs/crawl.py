@@ -24,9 +24,9 @@ from rendezvous.ledger.tasks.request_options import request_of
 from rendezvous.ledger.tasks.submit import jobs_by_id
 from swarm.model import Refusal, RefusalCode, Status, TaskId
 from swarm.urls.skips import PROBLEMS
-from swarm.wire import AGAIN, REQUEST
+from swarm.wire import RECHECK_KEY, REQUEST_DIGEST_KEY
 
-__all__ = ["KIND", "MODIFIED", "SINCE", "change_rules", "follow", "key_of", "look_back"]
+__all__ = ["KIND", "MODIFIED", "SINCE", "change_rules", "enqueue_links", "key_of", "revisit_previous_pages"]
 
 #: The task kind whose links are followed. The kind ``crawl`` is reserved for user-defined functions.
 KIND: Final = "crawl-page"
@@ -44,7 +44,7 @@ SKIPPED: Final = Sql("""
     ORDER BY crawl_names.digest LIMIT :limit
 """)
 #: A crawl that is revisiting the previous crawl's pages, or has no other work left. ``asked_to`` is its cursor.
-LOOKING_BACK: Final = Sql("""
+NEXT_CRAWL_TO_REVISIT: Final = Sql("""
     SELECT job, asked_to, EXISTS (
             SELECT 1 FROM job_counts WHERE job_counts.job = crawls.job AND tasks > 0 AND status = 'cancelled')
     FROM crawls WHERE asked_to IS NOT NULL AND (asked_to > 0 OR NOT EXISTS (
@@ -60,24 +60,24 @@ AWAITED: Final = Sql("""
 """)
 FIRST_TASK: Final = Sql("SELECT seq FROM tasks WHERE job = :job ORDER BY seq LIMIT 1")
 #: The pages of a previous crawl, without duplicates.
-TASKS_BEFORE: Final = Sql("""
+PREVIOUS_PAGES: Final = Sql("""
     SELECT tasks.seq, body, NULL FROM tasks JOIN task_bodies ON task_bodies.seq = tasks.seq
     WHERE job = :job AND tasks.seq > :after AND status = 'completed' AND reason IS NULL
     UNION ALL
     SELECT seq, NULL, record FROM archive WHERE job = :job AND seq > :after AND status = 'completed'
     ORDER BY 1 LIMIT :limit
 """)
-ASKED_TO: Final = Sql("UPDATE crawls SET asked_to = :asked_to WHERE job = :job")
+SET_REVISIT_CURSOR: Final = Sql("UPDATE crawls SET asked_to = :asked_to WHERE job = :job")
 
 
-def follow(tx: Transaction, op: Follow) -> TaskId | None:
+def enqueue_links(tx: Transaction, op: Follow) -> TaskId | None:
     """Add a page's unseen, in-scope links to the frontier. See ``Follow`` for the return value."""
     task = tx.tasks_by_id([op.task]).get(op.task)
     if task is None or task.status is not Status.ACTIVE or task.fence != op.fence or task.holder != op.worker:
         return None
     frontier = open_frontier(tx, task)
     body = frontier.body if frontier else orjson.loads(tx.db.rows(BODY, seq=task.seq)[0][0])
-    rechecked: TaskId | None = body.get("meta", {}).get(AGAIN)
+    rechecked: TaskId | None = body.get("meta", {}).get(RECHECK_KEY)
     if frontier is None or rechecked is not None:
         return rechecked
     original = Visit(frontier, op).process()
@@ -97,13 +97,13 @@ def release_waiting_links(tx: Transaction) -> None:
             frontier.save()
 
 
-def look_back(tx: Transaction) -> bool:
+def revisit_previous_pages(tx: Transaction) -> bool:
     """Queue a batch of the previous crawl's pages that this crawl did not reach, once its other tasks have finished.
 
     Returns:
         True if more work may be due.
     """
-    rows = tx.db.rows(LOOKING_BACK)
+    rows = tx.db.rows(NEXT_CRAWL_TO_REVISIT)
     if not rows:
         return False
     job, cursor, is_cancelled = rows[0]
@@ -113,9 +113,9 @@ def look_back(tx: Transaction) -> bool:
         if frontier is None or is_cancelled or first.expires_at <= tx.now:
             break
         for previous in jobs_by_id(tx, [str(frontier.rules.since)]).values():
-            batch = tx.db.rows(TASKS_BEFORE, job=previous.n, after=cursor, limit=BATCH_SIZE)
+            batch = tx.db.rows(PREVIOUS_PAGES, job=previous.n, after=cursor, limit=BATCH_SIZE)
         _revisit(frontier, _iter_page_urls(batch))
-    tx.db.write(ASKED_TO, [{"asked_to": None if len(batch) < BATCH_SIZE else batch[-1][0], "job": job}])
+    tx.db.write(SET_REVISIT_CURSOR, [{"asked_to": None if len(batch) < BATCH_SIZE else batch[-1][0], "job": job}])
     return True
 
 
@@ -128,7 +128,7 @@ def _revisit(frontier: Frontier, urls: Iterable[str]) -> None:
 
 
 def _iter_page_urls(batch: Iterable[Sequence[Any]]) -> Iterator[str]:
-    """Yield the page URLs of ``TASKS_BEFORE`` rows."""
+    """Yield the page URLs of ``PREVIOUS_PAGES`` rows."""
     for _, body, record in batch:
         archived = None if record is None else unpack(record)[0]
         if archived is not None and archived.reason is not None:
@@ -146,7 +146,7 @@ def change_rules(tx: Transaction, op: ChangeRules) -> tuple[int, str | None] | R
         return Refusal(RefusalCode.NOT_FOUND, f"crawl {op.job[:40]} not found")
     for first in tx.select(FIRST_TASK, job=job.n):
         spec = orjson.loads(tx.db.rows(BODY, seq=first.seq)[0][0]).get("spec", {})
-        if REQUEST in spec and request_of(tx, job.n, spec) is None:
+        if REQUEST_DIGEST_KEY in spec and request_of(tx, job.n, spec) is None:
             return Refusal(
                 RefusalCode.WRONG_STATUS,
                 "this crawl's headers and cookies were deleted when it finished; crawl again with the new rules, "

@@ -30,31 +30,31 @@ __all__ = [
     "FieldReader",
     "FieldRun",
     "KeepFields",
-    "KeptFields",
-    "KeptWarning",
+    "StoredFields",
+    "StoredWarning",
     "end_warnings",
-    "keep",
-    "packed",
+    "pack_counts",
+    "save_fields",
 ]
 
 #: The counter that holds the field guard's position in the event log.
-LOOKED_TO: Final = "fields"
+POSITION_COUNTER: Final = "fields"
 #: The resolution of a warning that makes the field's new behaviour the baseline.
 ACCEPTED: Final = "accepted"
 #: The number of past runs per crawl whose statistics are retained.
-RUNS: Final = 20
+MAX_RUNS: Final = 20
 #: Warnings older than this no longer raise an alert.
-WARNED_FOR_S: Final = 604_800.0
+MAX_WARNING_AGE_S: Final = 604_800.0
 
-KEEP_FIELDS: Final = Sql("""
+SAVE_FIELDS: Final = Sql("""
     INSERT INTO job_fields (job, run, counts) VALUES (:job, :run, :counts)
     ON CONFLICT (job) DO UPDATE SET run = excluded.run, counts = excluded.counts
 """)
-FORGET_RUNS: Final = Sql("""
+DELETE_OLD_RUNS: Final = Sql("""
     DELETE FROM job_fields WHERE run = :run AND job < (
         SELECT job FROM job_fields WHERE run = :run ORDER BY job DESC LIMIT 1 OFFSET :runs)
 """)
-WARN: Final = Sql("""
+INSERT_WARNING: Final = Sql("""
     INSERT INTO field_warnings (job, field, since, warning) VALUES (:job, :field, :since, :warning)
     ON CONFLICT (job, field) DO NOTHING
 """)
@@ -64,7 +64,7 @@ END_WARNING: Final = Sql("""
 ACCEPT_ALL: Final = Sql("UPDATE field_warnings SET ended = 'accepted' WHERE job = :job")
 
 
-class KeptFields(Value, frozen=True, kw_only=True):
+class StoredFields(Value, frozen=True, kw_only=True):
     """The stored field statistics of a job."""
 
     job: int
@@ -74,7 +74,7 @@ class KeptFields(Value, frozen=True, kw_only=True):
     counts: bytes
 
 
-class KeptWarning(Value, frozen=True, kw_only=True):
+class StoredWarning(Value, frozen=True, kw_only=True):
     """A stored field warning. ``warning`` is a ``swarm.wire.FieldWarning`` as JSON."""
 
     job: int
@@ -88,8 +88,8 @@ class KeepFields(Operation[None], frozen=True, kw_only=True):
     #: The last event of the previous check, and the last event of this check.
     after: int
     through: int
-    fields: tuple[KeptFields, ...] = ()
-    warnings: tuple[KeptWarning, ...] = ()
+    fields: tuple[StoredFields, ...] = ()
+    warnings: tuple[StoredWarning, ...] = ()
 
 
 class EndWarnings(Operation[int | Refusal], frozen=True, kw_only=True):
@@ -101,16 +101,16 @@ class EndWarnings(Operation[int | Refusal], frozen=True, kw_only=True):
     how: Literal["repaired", "accepted"]
 
 
-def keep(tx: Transaction, op: KeepFields) -> None:
+def save_fields(tx: Transaction, op: KeepFields) -> None:
     """Save the result of a check, unless another root has advanced the position in the meantime."""
-    if tx.counter(LOOKED_TO) != op.after:
+    if tx.counter(POSITION_COUNTER) != op.after:
         return
     if op.through > op.after:
-        tx.next(LOOKED_TO, op.through - op.after)
-    tx.db.write(KEEP_FIELDS, [{"job": item.job, "run": item.run, "counts": item.counts} for item in op.fields])
-    tx.db.write(FORGET_RUNS, [{"run": item.run, "runs": RUNS} for item in op.fields])
+        tx.next(POSITION_COUNTER, op.through - op.after)
+    tx.db.write(SAVE_FIELDS, [{"job": item.job, "run": item.run, "counts": item.counts} for item in op.fields])
+    tx.db.write(DELETE_OLD_RUNS, [{"run": item.run, "runs": MAX_RUNS} for item in op.fields])
     tx.db.write(
-        WARN,
+        INSERT_WARNING,
         [{"job": item.job, "field": item.field, "since": tx.now, "warning": item.warning} for item in op.warnings],
     )
 
@@ -127,7 +127,7 @@ def end_warnings(tx: Transaction, op: EndWarnings) -> int | Refusal:
     return len(resolved)
 
 
-def packed(counts: FieldCounts) -> bytes:
+def pack_counts(counts: FieldCounts) -> bytes:
     """Compress statistics for storage. Series mostly repeat one letter, so they compress well."""
     return zlib.compress(msgspec.json.encode(counts), 1)
 
@@ -168,7 +168,7 @@ class FieldRun:
         counts: the field statistics so far.
         pauses: a warning should pause the job.
         is_crawl: the job follows links.
-        is_called_off: the job has cancelled tasks.
+        is_cancelled: the job has cancelled tasks.
         warned: the fields that have an active or resolved warning.
     """
 
@@ -178,16 +178,16 @@ class FieldRun:
     counts: FieldCounts
     pauses: bool
     is_crawl: bool
-    is_called_off: bool
+    is_cancelled: bool
     warned: frozenset[str]
 
 
 class FieldReader(Reader):
     """Queries for field statistics and warnings."""
 
-    def checked_to(self) -> int:
+    def last_checked_event(self) -> int:
         """Return the ID of the last event that the field guard checked, or 0."""
-        row = self._database.row("SELECT value FROM counters WHERE name = :name", name=LOOKED_TO)
+        row = self._database.row("SELECT value FROM counters WHERE name = :name", name=POSITION_COUNTER)
         return 0 if row is None else int(row.value)
 
     def last_done(self, after: int) -> int:
@@ -198,7 +198,7 @@ class FieldReader(Reader):
         """
         return self._database.row(sql, after=after).event or 0
 
-    def done_after(self, after: int, up_to: int, most: int) -> list[tuple[int, int, int]]:
+    def done_after(self, after: int, up_to: int, limit: int) -> list[tuple[int, int, int]]:
         """Return (event ID, task number, job number) for each event in a range that produced a ``DonePage``."""
         sql = """
             SELECT events.id, events.seq, tasks.job FROM events JOIN tasks ON tasks.seq = events.seq
@@ -206,7 +206,7 @@ class FieldReader(Reader):
                 AND (move = 'completed' OR move = 'failed' AND events.reason = 'selector_missing')
             ORDER BY events.id LIMIT :limit
         """
-        return [tuple(row) for row in self._database.rows(sql, after=after, up_to=up_to, limit=most)]
+        return [tuple(row) for row in self._database.rows(sql, after=after, up_to=up_to, limit=limit)]
 
     def done_pages(self, tasks: Sequence[int]) -> list[DonePage]:
         """Return the extraction tasks among these task numbers, in the given order."""
@@ -255,7 +255,7 @@ class FieldReader(Reader):
                 counts=_unpack_counts(row.counts or b""),
                 pauses=row.on_drop == "pause",
                 is_crawl=row.rules is not None,
-                is_called_off=bool(row.is_called_off),
+                is_cancelled=bool(row.is_cancelled),
                 warned=frozenset(warned.get(row.n, ())),
             )
             for row in self._database.rows(sql, jobs=numbers)
@@ -287,7 +287,7 @@ class FieldReader(Reader):
                 series.pop(field, None)
         return row.id, counts
 
-    def lasting_warnings(self, *, now: float) -> list[tuple[JobId, FieldWarning]]:
+    def active_warnings(self, *, now: float) -> list[tuple[JobId, FieldWarning]]:
         """Return the active warnings, with their job IDs, for jobs that have not been run again."""
         sql = """
             SELECT jobs.id, since, warning FROM field_warnings
@@ -296,7 +296,7 @@ class FieldReader(Reader):
                 SELECT 1 FROM job_fields later WHERE later.run = job_fields.run AND later.job > job_fields.job)
             ORDER BY since LIMIT 100
         """
-        rows = self._database.rows(sql, after=now - WARNED_FOR_S)
+        rows = self._database.rows(sql, after=now - MAX_WARNING_AGE_S)
         return [(row.id, _decode_warning(row)) for row in rows]
 
     def fields(self, job: JobId, owner: str | None = None) -> FieldsView | None:

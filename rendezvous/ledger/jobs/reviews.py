@@ -7,7 +7,7 @@ from typing import Final
 import msgspec
 
 from rendezvous.ledger.db.writer import Sql
-from rendezvous.ledger.jobs.field_stats import WARN, KeptWarning
+from rendezvous.ledger.jobs.field_stats import INSERT_WARNING, StoredWarning
 from rendezvous.ledger.models.base import Operation
 from rendezvous.ledger.state.transaction import Transaction
 from swarm.wire import RUN_WARNINGS
@@ -24,10 +24,10 @@ class SaveReview(Operation[None], frozen=True, kw_only=True):
 
     job: int
     run: str
-    warnings: tuple[KeptWarning, ...]
+    warnings: tuple[StoredWarning, ...]
 
 
 def save_review(tx: Transaction, op: SaveReview) -> None:
     tx.db.write(REGISTER_RUN, [{"job": op.job, "run": op.run, "counts": b""}])
     tx.db.write(CLEAR_VERDICT, [{"job": op.job, "field": name} for name in RUN_WARNINGS])
-    tx.db.write(WARN, [{**msgspec.structs.asdict(warning), "since": tx.now} for warning in op.warnings])
+    tx.db.write(INSERT_WARNING, [{**msgspec.structs.asdict(warning), "since": tx.now} for warning in op.warnings])

@@ -17,17 +17,17 @@ import orjson
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, Value
 from rendezvous.ledger.models.ops import Submit, SubmitResult
-from rendezvous.ledger.state.audit_log import note
+from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.ledger.tasks.request_options import decrypted, encrypted
-from rendezvous.ledger.tasks.submit import jobs_by_id, stored_answers, submit
+from rendezvous.ledger.tasks.request_options import decrypt, encrypt
+from rendezvous.ledger.tasks.submit import jobs_by_id, stored_responses, submit
 from rendezvous.policy.schedules import Step, Timing, due_after, next_step
 from swarm.model import JobId, Refusal, RefusalCode
 from swarm.protocol.schedules import AfterDowntime, Overlap
-from swarm.wire import REQUEST, Submission, decode
+from swarm.wire import REQUEST_DIGEST_KEY, Submission, decode
 
 __all__ = [
-    "GOES",
+    "IS_RUNNING",
     "AddSchedule",
     "ChangeSchedule",
     "DueRun",
@@ -143,10 +143,10 @@ class DueRun(Value, frozen=True, kw_only=True):
 #: The interval between checks of a run that is waiting for the previous one.
 WAIT_S: Final = 5.0
 #: The run history is retained for 90 days.
-RUNS_KEPT_S: Final = 7_776_000.0
+RUN_RETENTION_S: Final = 7_776_000.0
 
 #: True while a schedule's last run has unfinished tasks, unsubmitted parts, or pages of a previous crawl to revisit.
-GOES: Final = """
+IS_RUNNING: Final = """
     (part IS NOT NULL OR EXISTS (
         SELECT 1 FROM job_counts WHERE job_counts.job = schedules.job AND tasks > 0
         AND status IN ('pending', 'waiting', 'active'))
@@ -154,7 +154,7 @@ GOES: Final = """
 """
 BY_NUMBER: Final = Sql(f"""
     SELECT n, name, owner, cron, timezone, after_downtime, overlap, paused_at, due_at, wake_at, job, part, fault,
-        request, {GOES}
+        request, {IS_RUNNING}
     FROM json_each(:ns) AS j JOIN schedules ON schedules.n = j.value
 """)  # noqa: S608 -- interpolates only a constant
 BY_NAME: Final = Sql("SELECT n FROM schedules WHERE owner = :owner AND name = :name")
@@ -170,10 +170,10 @@ SET_TIMING: Final = Sql("""
     WHERE schedules.n = :n
 """)
 #: A partly submitted run gets no parts from the new submission.
-REPLACED: Final = Sql("""
+RESET_SUBMISSION: Final = Sql("""
     UPDATE schedules SET request = :request, part = NULL, wake_at = schedules.due_at WHERE schedules.n = :n
 """)
-MOVE_ON: Final = Sql("""
+ADVANCE: Final = Sql("""
     UPDATE schedules SET due_at = :due_at, wake_at = :wake_at, job = :job, part = :part, fault = :fault
     WHERE schedules.n = :n
 """)
@@ -189,11 +189,11 @@ PUT_RUN: Final = Sql("""
     INSERT INTO schedule_runs (schedule, due_at, at, job, reason, detail)
     VALUES (:schedule, :due_at, :at, :job, :reason, :detail)
 """)
-FORGET_RUNS: Final = Sql("""
+DELETE_OLD_RUNS: Final = Sql("""
     DELETE FROM schedule_runs WHERE due_at < :before AND schedule IN (SELECT value FROM json_each(:ns) AS j)
 """)
 #: The owners who still have an API key that may submit jobs.
-GOOD_KEYS: Final = Sql("""
+AUTHORISED_OWNERS: Final = Sql("""
     SELECT DISTINCT owner FROM json_each(:names) AS j JOIN api_keys ON api_keys.owner = j.value
     WHERE revoked_at IS NULL AND role IN ('requester', 'operator')
 """)
@@ -253,7 +253,7 @@ def change(tx: Transaction, op: ChangeSchedule) -> Refusal | None:
     if op.submission is not None:
         tx.db.write(REMOVE_PARTS, [{"n": schedule.n}])
         tx.db.write(PUT_PART, [{"schedule": schedule.n, "part": 0, "submission": op.submission}])
-        tx.db.write(REPLACED, [{"request": _encrypt_request(tx, op.request), "n": schedule.n}])
+        tx.db.write(RESET_SUBMISSION, [{"request": _encrypt_request(tx, op.request), "n": schedule.n}])
         schedule.part = None
     if op.timing is not None or op.paused is not None:
         timing, paused_at = op.timing or schedule.timing, schedule.paused_at
@@ -283,7 +283,7 @@ def _load_schedules(tx: Transaction, numbers: Sequence[int]) -> dict[int, _Sched
 
 def _audit(tx: Transaction, schedule: _Schedule, action: str, op: ChangeSchedule | StartRun) -> None:
     """Record an operator's action on a schedule in the audit log."""
-    note(tx, who=op.who or "", done=action, subject=f"schedule {schedule.owner}/{schedule.name}", why=op.why)
+    log_action(tx, who=op.who or "", action=action, subject=f"schedule {schedule.owner}/{schedule.name}", why=op.why)
 
 
 def _timing_columns(timing: Timing) -> dict[str, Any]:
@@ -292,7 +292,7 @@ def _timing_columns(timing: Timing) -> dict[str, Any]:
 
 
 def _encrypt_request(tx: Transaction, request: tuple[str, str] | None) -> str | None:
-    return None if request is None else encrypted(tx, orjson.dumps(request).decode())
+    return None if request is None else encrypt(tx, orjson.dumps(request).decode())
 
 
 # Starting runs
@@ -302,7 +302,7 @@ def start(tx: Transaction, ops: Sequence[StartRun]) -> list[JobId | NotStarted |
     """Start a batch of runs, and return the outcome of each."""
     schedules = _load_schedules(tx, list(dict.fromkeys(op.schedule for op in ops)))
     submissions = {index: op.submit for index, op in enumerate(ops) if isinstance(op.submit, Submit)}
-    stored_results = stored_answers(
+    stored_results = stored_responses(
         tx, {index: op for index, op in submissions.items() if op.idempotency_key is not None}
     )
     results: dict[int, JobId | NotStarted | Refusal] = {}
@@ -344,9 +344,9 @@ def start(tx: Transaction, ops: Sequence[StartRun]) -> list[JobId | NotStarted |
             due_at = tx.now if op.by_hand or op.due_at is None else op.due_at
             runs.append(_history_row(tx, schedule, due_at, job=None if refusal else schedule.job, refusal=refusal))
     tx.db.write(PUT_RUN, runs)
-    tx.db.write(MOVE_ON, [attrs.asdict(schedule) for schedule in changed.values()])
+    tx.db.write(ADVANCE, [attrs.asdict(schedule) for schedule in changed.values()])
     if runs:
-        tx.db.run(FORGET_RUNS, before=tx.now - RUNS_KEPT_S, ns=list(changed))
+        tx.db.run(DELETE_OLD_RUNS, before=tx.now - RUN_RETENTION_S, ns=list(changed))
     return [results[index] for index in range(len(ops))]
 
 
@@ -354,16 +354,16 @@ def _was_replaced(tx: Transaction, schedule: _Schedule, op: StartRun) -> bool:
     """Return whether the request options changed after the run's tasks were read, so that they must be reread."""
     if op.part or not isinstance(op.submit, Submit):
         return False
-    digest, stored = op.submit.tasks[0].spec.get(REQUEST), _decrypt_request(tx, schedule)
+    digest, stored = op.submit.tasks[0].spec.get(REQUEST_DIGEST_KEY), _decrypt_request(tx, schedule)
     if stored is not None or digest is None:
         return digest != (None if stored is None else stored[0])
     # Either the options were just removed, or a user wrote this key into the spec and it will never match.
     current = decode(tx.db.rows(FIRST_PART, n=schedule.n)[0][0], Submission)
-    return bool(current.tasks[0].spec.get(REQUEST) != digest)
+    return bool(current.tasks[0].spec.get(REQUEST_DIGEST_KEY) != digest)
 
 
 def _decrypt_request(tx: Transaction, schedule: _Schedule) -> tuple[str, str] | None:
-    return None if schedule.request is None else tuple(orjson.loads(decrypted(tx, schedule.request)))
+    return None if schedule.request is None else tuple(orjson.loads(decrypt(tx, schedule.request)))
 
 
 def _advance(
@@ -382,7 +382,9 @@ def _advance(
     if schedule.part is not None:  # the remaining parts of another run go first
         return NotStarted.NOT_DUE
     waited = schedule.wake_at != schedule.due_at
-    step, due_at = next_step(schedule.timing, schedule.due_at, waited=waited, last_goes=schedule.is_running, now=tx.now)
+    step, due_at = next_step(
+        schedule.timing, schedule.due_at, waited=waited, is_running=schedule.is_running, now=tx.now
+    )
     if step is Step.START and op.submit is None:
         return NotStarted.READY
     if step is Step.WAIT:
@@ -402,7 +404,7 @@ def _submit(tx: Transaction, started: Mapping[int, tuple[_Schedule, StartRun]]) 
     if not started:
         return {}
     owners = {schedule.owner for schedule, _ in started.values()}
-    authorised = {owner for (owner,) in tx.db.rows(GOOD_KEYS, names=sorted(owners))}
+    authorised = {owner for (owner,) in tx.db.rows(AUTHORISED_OWNERS, names=sorted(owners))}
     results: dict[int, JobId | Refusal] = {}
     ops: dict[int, Submit] = {}
     for index, (schedule, op) in started.items():

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from rendezvous.ledger.models.base import Operation, Value, WorkerRef
-from rendezvous.ledger.models.ops import Ended
+from rendezvous.ledger.models.ops import TaskOutcome
 from rendezvous.policy.affinity import ProfileState
 from rendezvous.policy.pauses import Scope
 from swarm.model import Address, Refusal, Role, TaskId, Wei
@@ -74,7 +74,7 @@ class ApproveVersion(Operation[tuple[str, ...]], frozen=True, kw_only=True):
     why: str = ""
 
 
-class FailByHand(Operation[tuple[Ended, ...]], frozen=True, kw_only=True):
+class FailByHand(Operation[tuple[TaskOutcome, ...]], frozen=True, kw_only=True):
     """Record a failed attempt for each task, whoever holds it.
 
     A task is retried if the reason is retryable and it has attempts left. Otherwise it becomes a dead letter. Unknown
@@ -89,7 +89,7 @@ class FailByHand(Operation[tuple[Ended, ...]], frozen=True, kw_only=True):
     retry: bool = False
 
 
-class TakeBack(Operation[tuple[Ended, ...]], frozen=True, kw_only=True):
+class TakeBack(Operation[tuple[TaskOutcome, ...]], frozen=True, kw_only=True):
     """Revoke leases without counting an attempt.
 
     Unknown tasks are rejected with ``not_found``, and tasks that are not active with ``wrong_status``.

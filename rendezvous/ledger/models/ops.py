@@ -16,7 +16,7 @@ from msgspec import field
 from rendezvous.ledger.models.base import Operation, Value, WorkerFacts, WorkerRef
 from swarm.content.manifest import ContentRef
 from swarm.content.outlinks import Fingerprint
-from swarm.model import Actor, Address, Cid, JobId, Move, Refusal, Settle, Status, TaskId, Via, Wei
+from swarm.model import Actor, Address, Cid, JobId, Refusal, Settle, Status, TaskId, Transition, Via, Wei
 from swarm.wire import CrawlRules, Requires, SigningKey, TaskBody
 
 # ── submit ────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -89,7 +89,7 @@ class Follow(Operation[TaskId | None], frozen=True, kw_only=True):
     """Add a crawled page's links to the frontier, before its task is completed.
 
     Returns the task that already has the same page, the task itself if it was redirected out of scope, or None. The
-    fields are those of ``swarm.content.outlinks.Found``.
+    fields are those of ``swarm.content.outlinks.Outlinks``.
     """
 
     worker: WorkerRef
@@ -192,7 +192,7 @@ class LeaseRef(Value, frozen=True):
     fence: int
 
 
-class TakeTurn(Operation["TurnResult"], frozen=True, kw_only=True):
+class TakeTurn(Operation["PollResult"], frozen=True, kw_only=True):
     """Process one poll from a worker.
 
     The steps run in this order:
@@ -220,14 +220,14 @@ class TakeTurn(Operation["TurnResult"], frozen=True, kw_only=True):
     reserved: tuple[TaskId, ...] = ()
     #: The number of free slots, which caps new grants. None means no cap.
     room: int | None = None
-    #: Give a reason in ``TurnResult.refused`` for each offer that isn't granted. Costs one query per offer.
+    #: Give a reason in ``PollResult.refused`` for each offer that isn't granted. Costs one query per offer.
     explain: bool = False
     #: The poll doesn't list the worker's other leases, so none is resent or revoked. Used by single-task calls such as
     #: claim and complete.
     partial: bool = False
 
 
-class Ended(Value, frozen=True, kw_only=True):
+class TaskOutcome(Value, frozen=True, kw_only=True):
     """The outcome of an action on one task: its new status, or the rejection."""
 
     task: TaskId
@@ -254,10 +254,10 @@ class RenewedLease(Value, frozen=True, kw_only=True):
     lease_s: float
 
 
-class TurnResult(Value, frozen=True, kw_only=True):
+class PollResult(Value, frozen=True, kw_only=True):
     """The result of a poll."""
 
-    ended: tuple[Ended, ...] = ()
+    ended: tuple[TaskOutcome, ...] = ()
     granted: tuple[Granted, ...] = ()
     renewed: tuple[RenewedLease, ...] = ()
     #: Fences in ``held`` or ``renew`` that the worker no longer holds.
@@ -331,7 +331,7 @@ class SignedReceipt(Value, frozen=True, kw_only=True):
     acceptance: str | None
 
 
-class Cancel(Operation["tuple[Ended, ...]"], frozen=True, kw_only=True):
+class Cancel(Operation["tuple[TaskOutcome, ...]"], frozen=True, kw_only=True):
     """Cancel the listed tasks, or all tasks of a job. ``owner`` is None for an operator.
 
     Unknown tasks and those of other owners are rejected with ``not_found``, and finished ones with ``wrong_status``.
@@ -345,7 +345,7 @@ class Cancel(Operation["tuple[Ended, ...]"], frozen=True, kw_only=True):
     after: TaskId | None = None
 
 
-class Replay(Operation["tuple[Ended, ...]"], frozen=True, kw_only=True):
+class Replay(Operation["tuple[TaskOutcome, ...]"], frozen=True, kw_only=True):
     """Requeue the listed dead letters, or all dead letters of a job."""
 
     owner: str | None
@@ -480,7 +480,7 @@ class LedgerEvent(Value, frozen=True, kw_only=True):
     task: TaskId
     #: The position in the task's history, starting at 1.
     seq: int
-    move: Move
+    move: Transition
     source: Status | None
     to: Status
     by: Actor

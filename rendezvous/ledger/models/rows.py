@@ -11,11 +11,11 @@ import orjson
 
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import PreparedTask
-from rendezvous.policy.eligibility import Demand
+from rendezvous.policy.eligibility import Requirements
 from swarm.model import JobId, Settle, Status, TaskId
 from swarm.wire import Requires, TaskBody
 
-__all__ = ["Loss", "TaskRow", "WorkerRow", "demand_key", "demand_of", "encode_body", "task_body"]
+__all__ = ["Loss", "TaskRow", "WorkerRow", "decode_requirements", "encode_body", "encode_requirements", "task_body"]
 
 
 @attrs.frozen
@@ -80,9 +80,9 @@ class TaskRow(msgspec.Struct, gc=False):
     is_unpaid: bool = False
 
     @property
-    def demand(self) -> Demand:
+    def requirements(self) -> Requirements:
         """The requirements that a worker must meet."""
-        return demand_of(self.demand_key)
+        return decode_requirements(self.demand_key)
 
     @property
     def on_channels(self) -> bool:
@@ -127,39 +127,39 @@ class WorkerRow:
 # ── requirement keys ──────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def demand_key(demand: Demand) -> str:
+def encode_requirements(requirements: Requirements) -> str:
     """Encode requirements as canonical JSON, so that equal requirements have equal keys."""
-    requires = msgspec.to_builtins(demand.requires)
+    requires = msgspec.to_builtins(requirements.requires)
     requires.pop("labels", None)
-    if demand.requires.labels:
-        requires["labels"] = sorted(set(demand.requires.labels))
-    key: dict[str, Any] = {"kind": demand.kind, "tier": demand.tier}
+    if requirements.requires.labels:
+        requires["labels"] = sorted(set(requirements.requires.labels))
+    key: dict[str, Any] = {"kind": requirements.kind, "tier": requirements.tier}
     if requires:
         key["requires"] = requires
-    if demand.owner is not None:
-        key["owner"] = demand.owner
-    if demand.passed_over:
-        key["passed_over"] = sorted(demand.passed_over)
-    if demand.suspect:
+    if requirements.owner is not None:
+        key["owner"] = requirements.owner
+    if requirements.passed_over:
+        key["passed_over"] = sorted(requirements.passed_over)
+    if requirements.suspect:
         key["suspect"] = True
-    if demand.careful:
+    if requirements.from_quarantine:
         key["careful"] = True
-    if demand.parked:
+    if requirements.parked:
         key["parked"] = True
     return orjson.dumps(key, option=orjson.OPT_SORT_KEYS).decode()
 
 
 @functools.lru_cache(maxsize=10_000)  # called for every task
-def demand_of(key: str) -> Demand:
+def decode_requirements(key: str) -> Requirements:
     values = orjson.loads(key)
-    return Demand(
+    return Requirements(
         tier=values["tier"],
         kind=values["kind"],
         requires=msgspec.convert(values.get("requires", {}), Requires),
         owner=values.get("owner"),
         passed_over=frozenset(values.get("passed_over", ())),
         suspect=values.get("suspect", False),
-        careful=values.get("careful", False),
+        from_quarantine=values.get("careful", False),
         parked=values.get("parked", False),
     )
 
@@ -188,7 +188,7 @@ def task_body(row: TaskRow, body: str, *, signed: bool) -> TaskBody:
     return TaskBody(
         id=row.id,
         job=row.job_id,
-        kind=row.demand.kind,
+        kind=row.requirements.kind,
         urls=decoded.urls,
         spec=decoded.spec,
         meta=decoded.meta,

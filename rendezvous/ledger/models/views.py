@@ -13,29 +13,29 @@ import orjson
 
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent, SeenWorker
-from rendezvous.ledger.models.rows import demand_of
-from swarm.model import Actor, Move, Status
+from rendezvous.ledger.models.rows import decode_requirements
+from swarm.model import Actor, Status, Transition
 from swarm.wire import EventView, Requires, TaskView
 
 __all__ = [
-    "LEAST_EXPIRY_S",
-    "exported",
+    "MIN_EXPIRY_S",
+    "actor_name",
+    "export_task",
     "ledger_event",
     "pack",
     "seen_worker",
     "task_view",
     "unpack",
-    "who_acted",
 ]
 
 #: Dictionary lookups are faster than enum calls, which matters when reading thousands of another root's events.
-_MOVES: Final = {move.value: move for move in Move}
+_MOVES: Final = {move.value: move for move in Transition}
 _STATUSES: Final = {status.value: status for status in Status}
 _ACTORS: Final = {actor.value: actor for actor in Actor}
 #: Many tasks share a key, and decoding it takes as long as building the rest of the view.
-_cached_requirements: Final = functools.lru_cache(maxsize=4_096)(demand_of)
+_cached_requirements: Final = functools.lru_cache(maxsize=4_096)(decode_requirements)
 #: The minimum lifetime of an exported task after it is imported.
-LEAST_EXPIRY_S: Final = 60.0
+MIN_EXPIRY_S: Final = 60.0
 
 
 def task_view(row: Any, *, now: float | None) -> TaskView:
@@ -80,7 +80,7 @@ def task_view(row: Any, *, now: float | None) -> TaskView:
     )
 
 
-def exported(row: Any, *, now: float) -> dict[str, Any]:
+def export_task(row: Any, *, now: float) -> dict[str, Any]:
     """Return a task in submission format, plus its job, owner and stored dedupe key."""
     demand = _cached_requirements(row.key)
     body = orjson.loads(row.body)
@@ -100,7 +100,7 @@ def exported(row: Any, *, now: float) -> dict[str, Any]:
         "kept_key": {"digest": row.dedupe, "ttl_s": row.dedupe_ttl_s},
     }
     # Export the remaining durations, not the original ones.
-    task["expires_in_s"] = max(LEAST_EXPIRY_S, row.expires_at - now)
+    task["expires_in_s"] = max(MIN_EXPIRY_S, row.expires_at - now)
     if row.status == Status.WAITING and row.wake_at is not None and row.wake_at > now:
         task["not_before_s"] = row.wake_at - now
     if demand.requires != Requires():
@@ -132,7 +132,7 @@ def ledger_event(row: Any) -> LedgerEvent:
         source=_STATUSES.get(row.source),
         to=_STATUSES[row.target],
         by=by,
-        who=who_acted(row.who, by, owner=row.owner, worker=worker),
+        who=actor_name(row.who, by, owner=row.owner, worker=worker),
         worker=worker,
         fence=row.fence,
         reason=row.reason,
@@ -150,7 +150,7 @@ def ledger_event(row: Any) -> LedgerEvent:
     )
 
 
-def who_acted(who: str | None, by: Actor, *, owner: str, worker: WorkerRef | None) -> str | None:
+def actor_name(who: str | None, by: Actor, *, owner: str, worker: WorkerRef | None) -> str | None:
     """Return the name of an event's actor: the logged name if any, and otherwise the owner or the worker's address."""
     if who is not None:
         return who

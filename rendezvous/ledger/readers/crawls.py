@@ -16,11 +16,11 @@ from rendezvous.ledger.models.views import unpack
 from rendezvous.ledger.tasks.submit import dedupe_digest
 from swarm.model import GONE, OUT_OF_SCOPE, Cid, JobId, Status
 from swarm.urls.canonical import canonical
-from swarm.urls.scope import folded
+from swarm.urls.scope import clean_url
 from swarm.urls.skips import DEFAULT_SITEMAP, DESCRIPTIONS, Skip, explain
 from swarm.wire import LAST, RUN_WARNINGS, AddressView, CrawlRules, CrawlView
 
-__all__ = ["CrawlReader", "PageBefore"]
+__all__ = ["CrawlReader", "PreviousPageRow"]
 
 #: The number of recent crawls that are searched for a URL.
 CRAWLS_SEARCHED: Final = 100
@@ -29,18 +29,18 @@ CRAWLS_COMPARED: Final = 1_000
 
 
 @attrs.frozen(kw_only=True)
-class PageBefore:
+class PreviousPageRow:
     """A page's result in a previous crawl.
 
     Args:
         result: the CID of its manifest.
         spec: its task's spec.
-        begun_at: the ledger time at which that crawl started.
+        started_at: the ledger time at which that crawl started.
     """
 
     result: Cid
     spec: Mapping[str, Any]
-    begun_at: float
+    started_at: float
 
 
 class CrawlReader(Reader):
@@ -92,7 +92,7 @@ class CrawlReader(Reader):
                 return str(row.id)
         return None
 
-    def pages_before(self, job: JobId, urls: Iterable[str]) -> dict[str, PageBefore]:
+    def pages_before(self, job: JobId, urls: Iterable[str]) -> dict[str, PreviousPageRow]:
         """Return a crawl's stored results for these URLs, including archived ones."""
         row = self._database.row("SELECT owner, created_at FROM jobs WHERE id = :job", job=job)
         if row is None:
@@ -112,14 +112,14 @@ class CrawlReader(Reader):
         others = [digest for digest in digests if digest not in by_digest]
         by_digest |= {row.digest: unpack(row.record)[0] for row in self._database.rows(sql, digests=others)}
         return {
-            digests[digest]: PageBefore(
-                result=row.result, spec=orjson.loads(row.body).get("spec", {}), begun_at=started_at
+            digests[digest]: PreviousPageRow(
+                result=row.result, spec=orjson.loads(row.body).get("spec", {}), started_at=started_at
             )
             for digest, row in by_digest.items()
             if row.reason != GONE
         }
 
-    def address(self, url: str, owner: str | None, job: JobId | None = None) -> AddressView | None:
+    def explain_url(self, url: str, owner: str | None, job: JobId | None = None) -> AddressView | None:
         """Explain what happened to a URL in the latest crawl whose scope covers it; None if there is no crawl.
 
         Raises:
@@ -141,7 +141,7 @@ class CrawlReader(Reader):
         return out_of_scope
 
     def _explain_unseen(self, crawl: Any, url: str) -> AddressView:
-        if (stripped := folded(url)) != url and (view := self._find(crawl, stripped)):
+        if (stripped := clean_url(url)) != url and (view := self._find(crawl, stripped)):
             return msgspec.structs.replace(view, message=f"the crawl knows it as {stripped}: {view.message}")
         rules, scope = load_rules(crawl.rules, crawl.reached)
         reason = scope.refuses(url)
@@ -182,7 +182,7 @@ class CrawlReader(Reader):
             message = f"it was fetched through a redirect from {source}, and dropped: {explain(name.reason, rules)[0]}"
         else:
             description, override = explain(name.reason, rules)
-            message = f"not followed: {description}" + (f", {folded(url)}" if name.reason == Skip.REWRITTEN else "")
+            message = f"not followed: {description}" + (f", {clean_url(url)}" if name.reason == Skip.REWRITTEN else "")
             message += (f"; found via {source}" if source else "") + (
                 f"; to follow it, use {override}" if override else ""
             )

@@ -1,6 +1,6 @@
 """Queries about hosts and dead letters.
 
-To keep responses fast, counting stops at ``COUNTED``. A count of that value means "at least this many".
+To keep responses fast, counting stops at ``MAX_COUNT``. A count of that value means "at least this many".
 """
 
 from __future__ import annotations
@@ -10,27 +10,27 @@ from typing import Any, Final
 
 import attrs
 
-from rendezvous.ledger.db.reading import Reader, numbers_of
+from rendezvous.ledger.db.reading import Reader, parse_cursor
 from rendezvous.ledger.state.hosts import EVERYWHERE, bucket_of
 from rendezvous.policy.rate_limit import Bucket
 from swarm.model import TaskId
 
-__all__ = ["COUNTED", "DeadLetters", "Site", "SiteReader"]
+__all__ = ["MAX_COUNT", "DeadLetters", "HostStatus", "SiteReader"]
 
 #: The value at which counting stops.
-COUNTED: Final = 1_000
+MAX_COUNT: Final = 1_000
 #: Caps the number of distinct failure reasons, since executors can define their own.
-MOST_REASONS: Final = 200
+MAX_REASONS: Final = 200
 #: The number of dead letters sampled to find the hosts with the most failures.
-LOOKED_AT: Final = 10_000
+DEAD_LETTER_SAMPLE: Final = 10_000
 
 
 @attrs.frozen(kw_only=True)
-class Site:
+class HostStatus:
     """A host's rate limit and task counts.
 
     Args:
-        ready: the number of tasks waiting for a worker, capped at ``COUNTED``.
+        ready: the number of tasks waiting for a worker, capped at ``MAX_COUNT``.
         active: the number of leased tasks.
         is_apart: True if anti-affinity is enabled.
     """
@@ -44,7 +44,7 @@ class Site:
 
 @attrs.frozen(kw_only=True)
 class DeadLetters:
-    """The number of tasks that failed for a reason, optionally on one host. Capped at ``COUNTED``."""
+    """The number of tasks that failed for a reason, optionally on one host. Capped at ``MAX_COUNT``."""
 
     reason: str
     host: str | None = None
@@ -54,7 +54,7 @@ class DeadLetters:
 class SiteReader(Reader):
     """The host and dead letter queries of the ledger reader."""
 
-    def sites_at_work(self, limit: int) -> list[Site]:
+    def active_sites(self, limit: int) -> list[HostStatus]:
         """Return hosts with work: up to ``limit`` each of the busiest, the longest delayed and the ready ones."""
         sql = """
             SELECT host FROM (
@@ -68,19 +68,19 @@ class SiteReader(Reader):
         """
         return self._sites([row.host for row in self._database.rows(sql, limit=limit)])
 
-    def known_sites(self, *, after: str = "", limit: int) -> list[Site]:
+    def known_sites(self, *, after: str = "", limit: int) -> list[HostStatus]:
         """Return a page of all known hosts, ordered by name."""
         sql = "SELECT n, host FROM hosts WHERE host > :after AND host <> :everywhere ORDER BY host LIMIT :limit"
         rows = self._database.rows(sql, after=after, everywhere=EVERYWHERE, limit=limit)
         sites = {site.host: site for site in self._sites([row.n for row in rows])}
         return [sites[row.host] for row in rows]  # keep the database's collation order, which pagination relies on
 
-    def site(self, host: str) -> Site | None:
+    def site(self, host: str) -> HostStatus | None:
         """Return a host's status, or None if the host is unknown."""
         row = self._database.row("SELECT n FROM hosts WHERE host = :host", host=host)
         return None if row is None else next(iter(self._sites([row.n])), None)
 
-    def _sites(self, numbers: Sequence[int]) -> list[Site]:
+    def _sites(self, numbers: Sequence[int]) -> list[HostStatus]:
         sql = """
             SELECT hosts.host, apart, coalesce(held.active, 0) AS active,
                 (SELECT count(*) FROM (
@@ -92,16 +92,18 @@ class SiteReader(Reader):
                 WHERE tasks.status = 'active' GROUP BY lanes.host) held ON held.site = hosts.n
             WHERE hosts.n IN (SELECT value FROM json_each(:numbers))
         """
-        rows = self._database.rows(sql, numbers=list(numbers), cap=COUNTED)
+        rows = self._database.rows(sql, numbers=list(numbers), cap=MAX_COUNT)
         return [
-            Site(host=row.host, bucket=bucket_of(row[4:]), ready=row.ready, active=row.active, is_apart=bool(row.apart))
+            HostStatus(
+                host=row.host, bucket=bucket_of(row[4:]), ready=row.ready, active=row.active, is_apart=bool(row.apart)
+            )
             for row in rows
         ]
 
     # ── dead letters ──────────────────────────────────────────────────────────────────────────────────────────────
 
     def dead_letters(self) -> list[DeadLetters]:
-        """Count failed tasks by reason, most frequent first, for up to ``MOST_REASONS`` reasons."""
+        """Count failed tasks by reason, most frequent first, for up to ``MAX_REASONS`` reasons."""
         sql = """
             WITH RECURSIVE reasons(reason, n) AS (
                 SELECT min(reason), 1 FROM tasks WHERE status = 'failed'
@@ -114,11 +116,11 @@ class SiteReader(Reader):
             ) AS tasks
             FROM reasons WHERE reason IS NOT NULL ORDER BY tasks DESC, reason
         """
-        rows = self._database.rows(sql, cap=COUNTED, limit=MOST_REASONS)
+        rows = self._database.rows(sql, cap=MAX_COUNT, limit=MAX_REASONS)
         return [DeadLetters(reason=row.reason, tasks=row.tasks) for row in rows]
 
     def dead_letters_by_site(self, reason: str, limit: int) -> list[DeadLetters]:
-        """Count the first ``LOOKED_AT`` failures with a reason by host, most frequent first."""
+        """Count the first ``DEAD_LETTER_SAMPLE`` failures with a reason by host, most frequent first."""
         sql = """
             SELECT hosts.host, CAST(sum(failed.tasks) AS BIGINT) AS tasks
             FROM (SELECT lane, count(*) AS tasks FROM (
@@ -128,7 +130,7 @@ class SiteReader(Reader):
             JOIN hosts ON hosts.n = lanes.host
             GROUP BY hosts.host ORDER BY 2 DESC, 1 LIMIT :limit
         """
-        rows = self._database.rows(sql, reason=reason, cap=LOOKED_AT, limit=limit)
+        rows = self._database.rows(sql, reason=reason, cap=DEAD_LETTER_SAMPLE, limit=limit)
         return [DeadLetters(reason=reason, host=row.host, tasks=row.tasks) for row in rows]
 
     def dead_letters_of(self, host: str) -> list[DeadLetters]:
@@ -142,7 +144,7 @@ class SiteReader(Reader):
         groups = [
             DeadLetters(reason=group.reason, host=host, tasks=row.tasks)
             for group in self.dead_letters()
-            for row in self._database.rows(sql, reason=group.reason, host=host, cap=COUNTED)
+            for row in self._database.rows(sql, reason=group.reason, host=host, cap=MAX_COUNT)
             if row.tasks
         ]
         return sorted(groups, key=lambda group: -group.tasks)
@@ -164,7 +166,7 @@ class SiteReader(Reader):
         Raises:
             MalformedInput: the cursor is invalid.
         """
-        lane, seq = numbers_of(after, 2) if after else (0, 0)
+        lane, seq = parse_cursor(after, 2) if after else (0, 0)
         sql = """
             SELECT id, lane, seq FROM tasks
             WHERE status = 'failed' AND reason = :reason AND (lane > :lane OR lane = :lane AND seq > :seq)

@@ -8,29 +8,29 @@ from typing import Final
 import attrs
 import orjson
 
-from rendezvous.ledger.db.reading import PAGE_MOST, numbers_of
-from rendezvous.ledger.readers.hosts import COUNTED
+from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, parse_cursor
+from rendezvous.ledger.readers.hosts import MAX_COUNT
 from rendezvous.ledger.readers.runs import RunReader
 from swarm.forecast import Sample
 from swarm.model import TERMINAL, JobId, Settle, Status, TaskId
 from swarm.wire import MAX_INT, JobView, Page
 
-__all__ = ["JOBS_LOOKED_AT", "STEP_S", "FailedFor", "JobReader", "SiteLeft", "slowest_s"]
+__all__ = ["JOBS_SEARCHED", "STEP_S", "FailureSummary", "HostBacklog", "JobReader", "slowest_s"]
 
-MOST_SITES: Final = 100
+MAX_SITES: Final = 100
 #: The number of hosts considered per job when listing many jobs.
 SITES_LISTED: Final = 20
 #: The number of tasks sampled to find those that are delayed or queued behind another job.
-LOOKED_AT: Final = 1_000
+TASK_SAMPLE: Final = 1_000
 #: The interval between progress samples of a running job.
 STEP_S: Final = 10.0
 #: The number of recent jobs searched for running ones. A swarm may have as many jobs as tasks.
-JOBS_LOOKED_AT: Final = 100_000
+JOBS_SEARCHED: Final = 100_000
 
 
 @attrs.frozen(kw_only=True)
-class FailedFor:
-    """The number of a job's tasks that failed for a reason, capped at ``COUNTED``, with the latest as an example."""
+class FailureSummary:
+    """The number of a job's tasks that failed for a reason, capped at ``MAX_COUNT``, with the latest as an example."""
 
     reason: str
     tasks: int
@@ -40,8 +40,8 @@ class FailedFor:
 
 
 @attrs.frozen(kw_only=True)
-class SiteLeft:
-    """A host's backlog: its number of ready tasks (capped at ``COUNTED``), the next task and its rate limit."""
+class HostBacklog:
+    """A host's backlog: its number of ready tasks (capped at ``MAX_COUNT``), the next task and its rate limit."""
 
     host: str
     tasks: int
@@ -54,7 +54,7 @@ class SiteLeft:
         return self.tasks / self.rate_per_s if self.rate_per_s else 0.0
 
 
-def slowest_s(sites: Iterable[SiteLeft]) -> float:
+def slowest_s(sites: Iterable[HostBacklog]) -> float:
     """Return the minimum time that the slowest host needs for its backlog."""
     return max((site.lasts_s for site in sites), default=0.0)
 
@@ -78,8 +78,8 @@ class JobReader(RunReader):
         Raises:
             MalformedInput: the cursor is invalid.
         """
-        before = MAX_INT if cursor is None else numbers_of(cursor, 1)[0]
-        limit = min(limit, PAGE_MOST)
+        before = MAX_INT if cursor is None else parse_cursor(cursor, 1)[0]
+        limit = min(limit, MAX_PAGE_SIZE)
         if owner is None:
             sql = "SELECT n FROM jobs WHERE n < :before ORDER BY n DESC LIMIT :limit"
             rows = self._database.rows(sql, before=before, limit=limit + 1)
@@ -90,7 +90,7 @@ class JobReader(RunReader):
         return Page(items=tuple(self._jobs([row.n for row in rows[:limit]]).values()), next=next_cursor)
 
     def running_jobs(self, limit: int) -> list[JobView]:
-        """Return unfinished jobs, newest first, from the latest ``JOBS_LOOKED_AT`` jobs and those with active tasks."""
+        """Return unfinished jobs, newest first, from the latest ``JOBS_SEARCHED`` jobs and those with active tasks."""
         sql = """
             SELECT n FROM jobs
             WHERE n IN (
@@ -102,7 +102,7 @@ class JobReader(RunReader):
                 UNION SELECT job FROM tasks WHERE status = 'active')
             ORDER BY n DESC LIMIT :limit
         """
-        rows = self._database.rows(sql, window=JOBS_LOOKED_AT, limit=limit)
+        rows = self._database.rows(sql, window=JOBS_SEARCHED, limit=limit)
         return list(self._jobs([row.n for row in rows]).values())
 
     def running(self) -> int:
@@ -113,7 +113,7 @@ class JobReader(RunReader):
                     AND tasks > 0 AND status IN ('pending', 'waiting', 'active')
                 UNION SELECT job FROM tasks WHERE status = 'active') running
         """
-        return int(self._database.row(sql, window=JOBS_LOOKED_AT).jobs)
+        return int(self._database.row(sql, window=JOBS_SEARCHED).jobs)
 
     def _jobs(self, numbers: Iterable[int]) -> dict[int, JobView]:
         """Return job views by number, in the given order. Task counts come from ``job_counts``, not from a scan."""
@@ -164,7 +164,7 @@ class JobReader(RunReader):
             samples.append(latest._replace(at=min(now, samples[-1].at + STEP_S)))
         return samples
 
-    def failures(self, job: JobId) -> list[FailedFor]:
+    def failures(self, job: JobId) -> list[FailureSummary]:
         """Return a job's failures by reason, most frequent first."""
         sql = """
             SELECT grouped.reason, grouped.tasks, tasks.id, tasks.detail, task_bodies.body FROM (
@@ -177,17 +177,17 @@ class JobReader(RunReader):
             ORDER BY grouped.tasks DESC, grouped.reason
         """
         return [
-            FailedFor(
+            FailureSummary(
                 reason=row.reason or Status.FAILED.value,
                 tasks=row.tasks,
                 example=row.id,
                 url=orjson.loads(row.body)["urls"][0],
                 detail=row.detail or "",
             )
-            for row in self._database.rows(sql, job=job, limit=COUNTED)
+            for row in self._database.rows(sql, job=job, limit=MAX_COUNT)
         ]
 
-    def sites_of(self, job: JobId) -> list[SiteLeft]:
+    def sites_of(self, job: JobId) -> list[HostBacklog]:
         """Return the hosts that a job is waiting for, largest backlog first.
 
         Tasks that are delayed or queued behind another job may be undercounted.
@@ -204,10 +204,10 @@ class JobReader(RunReader):
             SELECT CAST(coalesce(sum(tasks), 0) AS BIGINT) AS tasks FROM job_counts
             WHERE job = (SELECT n FROM jobs WHERE id = :job) AND status IN ('pending', 'waiting', 'active')
         """
-        max_count = min(COUNTED, self._database.row(unfinished_sql, job=job).tasks)
-        sites: dict[str, SiteLeft] = {}
-        for row in self._database.rows(sql, job=job, limit=max_count, sites=MOST_SITES):
-            site = SiteLeft(**row._asdict())
+        max_count = min(MAX_COUNT, self._database.row(unfinished_sql, job=job).tasks)
+        sites: dict[str, HostBacklog] = {}
+        for row in self._database.rows(sql, job=job, limit=max_count, sites=MAX_SITES):
+            site = HostBacklog(**row._asdict())
             if site.host in sites:  # the host has one queue per set of requirements
                 site = attrs.evolve(site, tasks=min(max_count, site.tasks + sites[site.host].tasks))
             sites[site.host] = site
@@ -223,8 +223,8 @@ class JobReader(RunReader):
             JOIN lanes ON lanes.n = capped.lane JOIN hosts ON hosts.n = lanes.host
             GROUP BY hosts.host, hosts.rate_per_s
         """
-        for row in self._database.rows(sql, job=job, window=LOOKED_AT):
-            sites.setdefault(row.host, SiteLeft(**row._asdict()))
+        for row in self._database.rows(sql, job=job, window=TASK_SAMPLE):
+            sites.setdefault(row.host, HostBacklog(**row._asdict()))
         return sorted(sites.values(), key=lambda site: (-site.tasks, site.host))
 
     def slowest_sites(self, jobs: Iterable[JobId]) -> dict[JobId, float]:
@@ -244,7 +244,7 @@ class JobReader(RunReader):
                 WHERE place <= :sites AND hosts.rate_per_s > 0
             ) sites GROUP BY job
         """
-        rows = self._database.rows(sql, jobs=list(jobs), limit=COUNTED, sites=SITES_LISTED)
+        rows = self._database.rows(sql, jobs=list(jobs), limit=MAX_COUNT, sites=SITES_LISTED)
         return {row.job: row.lasts_s for row in rows}
 
     def counts(self) -> dict[Status, int]:

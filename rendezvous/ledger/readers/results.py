@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 import orjson
 
-from rendezvous.ledger.db.reading import PAGE_MOST, Reader
+from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, Reader
 from rendezvous.ledger.models.ops import SignedReceipt
 from rendezvous.ledger.models.views import unpack
 from swarm.model import Address, Cid, TaskId
@@ -67,7 +67,7 @@ class ResultReader(Reader):
             SELECT seq, result FROM tasks WHERE seq > :after AND result IS NOT NULL ORDER BY seq LIMIT :limit
             """,
             after=after,
-            limit=PAGE_MOST,
+            limit=MAX_PAGE_SIZE,
         ):
             yield from (row.result for row in rows)
             after = rows[-1].seq
@@ -75,7 +75,7 @@ class ResultReader(Reader):
         while rows := self._database.rows(
             "SELECT seq, record FROM archive WHERE seq > :after AND status = 'completed' ORDER BY seq LIMIT :limit",
             after=after,
-            limit=PAGE_MOST,
+            limit=MAX_PAGE_SIZE,
         ):
             yield from (unpack(row.record)[0].result for row in rows)
             after = rows[-1].seq

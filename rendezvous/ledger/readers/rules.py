@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from rendezvous.ledger.db.reading import PAGE_MOST, Reader
+from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, Reader
 from rendezvous.ledger.models.admin_ops import (
     ApprovalView,
     OperationView,
@@ -120,7 +120,7 @@ class RuleReader(Reader):
         rows = self._database.rows("SELECT name, version, who, at FROM approvals ORDER BY name, version")
         return [ApprovalView(**row._asdict()) for row in rows]
 
-    def hosts_apart(self) -> list[str]:
+    def anti_affinity_hosts(self) -> list[str]:
         """Return the hosts with anti-affinity enabled."""
         return [row.host for row in self._database.rows("SELECT host FROM hosts WHERE apart IS NOT NULL ORDER BY host")]
 
@@ -129,7 +129,7 @@ class RuleReader(Reader):
         rows = self._database.rows(
             "SELECT n, at, who, act, subject, why FROM acts WHERE n < :before ORDER BY n DESC LIMIT :limit",
             before=MAX_INT if before is None else before,
-            limit=min(limit, PAGE_MOST),
+            limit=min(limit, MAX_PAGE_SIZE),
         )
         return [OperationView(**row._asdict()) for row in rows]
 

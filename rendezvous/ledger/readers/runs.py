@@ -18,7 +18,7 @@ from rendezvous.ledger.models.views import unpack
 from rendezvous.ledger.readers.crawls import CrawlReader
 from rendezvous.policy.field_counts import FieldCounts
 from swarm.model import Cid, JobId, TaskId
-from swarm.wire import AGAIN, LAST, RUN_WARNINGS, CrawlRules, FieldWarning, decode
+from swarm.wire import LAST, RECHECK_KEY, RUN_WARNINGS, CrawlRules, FieldWarning, decode
 
 __all__: list[str] = []
 
@@ -76,7 +76,7 @@ class RunReader(CrawlReader, FieldReader):
         """
         return {row.job for row in self._database.rows(sql)}
 
-    def list_ended_runs(self, jobs: Iterable[int]) -> dict[int, JobId | None]:
+    def list_finished_runs(self, jobs: Iterable[int]) -> dict[int, JobId | None]:
         """Return the finished jobs among these numbers. Each maps to its ID if it is a crawl or has a name."""
         sql = """
             SELECT n, CASE WHEN name IS NOT NULL OR rules IS NOT NULL THEN id END AS id
@@ -169,7 +169,7 @@ class RunReader(CrawlReader, FieldReader):
             task = row if row.record is None else unpack(row.record)[0]
             body = orjson.loads(task.body)
             spec = body.get("spec", {})
-            if body.get("urls") and not spec.get("is_sitemap") and AGAIN not in body.get("meta", {}):
+            if body.get("urls") and not spec.get("is_sitemap") and RECHECK_KEY not in body.get("meta", {}):
                 url, detail = body["urls"][0], task.detail or ""
                 tasks.append(FinishedTask(url=url, spec=spec, result=task.result, reason=task.reason, detail=detail))
         return tasks

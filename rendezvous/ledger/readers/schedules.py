@@ -7,8 +7,8 @@ from typing import Any, Final
 
 import msgspec
 
-from rendezvous.ledger.db.reading import PAGE_MOST, numbers_of
-from rendezvous.ledger.jobs.schedules import GOES, DueRun
+from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, parse_cursor
+from rendezvous.ledger.jobs.schedules import IS_RUNNING, DueRun
 from rendezvous.ledger.readers.jobs import JobReader
 from swarm.protocol.schedules import AfterDowntime, Overlap, RunView, ScheduleView
 from swarm.wire import Page, Submission
@@ -16,11 +16,12 @@ from swarm.wire import Page, Submission
 __all__ = ["ScheduleReader"]
 
 #: The limits on runs and on total submission size per read. The last run may exceed the size limit.
-RUNS_MOST: Final = 500
-RUNS_CHARACTERS: Final = 16_000_000
+MAX_RUNS: Final = 500
+MAX_RUN_CHARACTERS: Final = 16_000_000
 
 DUE: Final = f"""
-    SELECT schedules.n AS schedule, schedules.name, schedules.owner, due_at, charged, overlap, {GOES} AS last_goes,
+    SELECT schedules.n AS schedule, schedules.name, schedules.owner, due_at, charged, overlap, {IS_RUNNING} AS
+    last_goes,
         coalesce(part, 0) AS part, jobs.id AS job, wake_at,
         (SELECT submission FROM schedule_parts
             WHERE schedule = schedules.n AND schedule_parts.part = coalesce(schedules.part, 0)) AS submission,
@@ -53,10 +54,10 @@ class ScheduleReader(JobReader):
                 FROM ({DUE} WHERE wake_at <= :now ORDER BY wake_at, schedules.n LIMIT :limit) AS due) AS counted
             WHERE before <= :characters
         """  # noqa: S608 -- only constants are interpolated
-        rows = self._database.rows(sql, now=now, limit=RUNS_MOST, characters=RUNS_CHARACTERS)
+        rows = self._database.rows(sql, now=now, limit=MAX_RUNS, characters=MAX_RUN_CHARACTERS)
         return [_due_run(row) for row in rows]
 
-    def run_by_hand(self, schedule: int) -> DueRun | None:
+    def manual_run(self, schedule: int) -> DueRun | None:
         """Return the run that a manual trigger would start, or None if the schedule was deleted."""
         row = self._database.row(f"{DUE} WHERE schedules.n = :schedule", schedule=schedule)
         return None if row is None else _due_run(row)
@@ -87,7 +88,7 @@ class ScheduleReader(JobReader):
         row = self._database.row(sql, key=key, caller=caller, owner=owner)
         return None if row is None else (row.n, self._schedule_views([row])[0])
 
-    def begins_with(self, schedule: int) -> Submission | None:
+    def first_submission(self, schedule: int) -> Submission | None:
         """Return a schedule's first submission with only its first task, or None if the schedule was deleted."""
         sql = "SELECT submission FROM schedule_parts WHERE schedule = :schedule AND part = 0"
         part = self._database.row(sql, schedule=schedule)
@@ -102,8 +103,8 @@ class ScheduleReader(JobReader):
         Raises:
             MalformedInput: the cursor is invalid.
         """
-        after = 0 if cursor is None else numbers_of(cursor, 1)[0]
-        limit = min(limit, PAGE_MOST)
+        after = 0 if cursor is None else parse_cursor(cursor, 1)[0]
+        limit = min(limit, MAX_PAGE_SIZE)
         sql = f"""
             SELECT {COLUMNS} WHERE schedules.n > :after AND (schedules.owner = :owner OR :owner IS NULL)
             ORDER BY schedules.n LIMIT :limit
@@ -118,8 +119,8 @@ class ScheduleReader(JobReader):
         Raises:
             MalformedInput: the cursor is invalid.
         """
-        before = float("inf") if cursor is None else numbers_of(cursor, 1)[0] / 1_000_000
-        limit = min(limit, PAGE_MOST)
+        before = float("inf") if cursor is None else parse_cursor(cursor, 1)[0] / 1_000_000
+        limit = min(limit, MAX_PAGE_SIZE)
         sql = """
             SELECT due_at, at, job, reason, detail FROM schedule_runs WHERE schedule = :schedule AND due_at < :before
             ORDER BY due_at DESC LIMIT :limit

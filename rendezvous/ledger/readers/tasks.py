@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from rendezvous.ledger.db.reading import PAGE_MOST, Reader, numbers_of
+from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, Reader, parse_cursor
 from rendezvous.ledger.models.ops import LedgerEvent
-from rendezvous.ledger.models.views import exported, ledger_event, pack, task_view, unpack
+from rendezvous.ledger.models.views import export_task, ledger_event, pack, task_view, unpack
 from swarm.model import JobId, Status, TaskId
 from swarm.wire import EventView, Page, TaskView
 
@@ -43,8 +43,8 @@ class TaskReader(Reader):
         Raises:
             MalformedInput: the cursor is invalid.
         """
-        limit = min(limit, PAGE_MOST)
-        from_job, after = numbers_of(cursor, 2) if cursor is not None else (0, 0)
+        limit = min(limit, MAX_PAGE_SIZE)
+        from_job, after = parse_cursor(cursor, 2) if cursor is not None else (0, 0)
         status_value = None if status is None else status.value
         rows: list[Any] = []
         for number in self._jobs_with(owner, job, status_value, from_job=from_job, limit=limit + 2):
@@ -81,14 +81,14 @@ class TaskReader(Reader):
             WHERE job = (SELECT n FROM jobs WHERE id = :job) AND status = 'failed' AND reason = :reason AND seq > :after
             ORDER BY seq LIMIT :limit
         """
-        after = 0 if cursor is None else numbers_of(cursor, 1)[0]
+        after = 0 if cursor is None else parse_cursor(cursor, 1)[0]
         rows = self._database.rows(sql, job=job, reason=reason, after=after, limit=limit + 1)
         return Page(
             items=tuple(self._task_views([row.id for row in rows[:limit]], now=None)),
             next=str(rows[limit - 1].seq) if len(rows) > limit else None,
         )
 
-    def before(self, task: TaskId) -> str | None:
+    def cursor_at(self, task: TaskId) -> str | None:
         """Return the ``tasks`` cursor of the page that starts with this task, or None if it doesn't exist."""
         sql = "SELECT job, seq FROM tasks WHERE id = :task UNION ALL SELECT job, seq FROM archive WHERE id = :task"
         row = self._database.row(sql, task=task)
@@ -218,7 +218,7 @@ class TaskReader(Reader):
         """Return the ID of the last event, or 0."""
         return self._database.row("SELECT max(id) AS id FROM events").id or 0
 
-    def last_moment(self) -> float:
+    def last_timestamp(self) -> float:
         """Return the time of the latest event or saved poll, or 0."""
         event = self._database.row("SELECT at FROM events ORDER BY id DESC LIMIT 1")
         worker = self._database.row("SELECT max(seen_at) AS at FROM workers")
@@ -239,9 +239,9 @@ class TaskReader(Reader):
             SELECT id, seq FROM tasks WHERE seq > :after AND status IN ('pending', 'waiting')
             ORDER BY seq LIMIT :limit
         """
-        rows = self._database.rows(sql, after=after, limit=PAGE_MOST)
-        tasks = [exported(row, now=now) for row in self._task_rows([row.id for row in rows])]
-        return tasks, rows[-1].seq if len(rows) == PAGE_MOST else None
+        rows = self._database.rows(sql, after=after, limit=MAX_PAGE_SIZE)
+        tasks = [export_task(row, now=now) for row in self._task_rows([row.id for row in rows])]
+        return tasks, rows[-1].seq if len(rows) == MAX_PAGE_SIZE else None
 
     def existing(self, tasks: Iterable[TaskId]) -> frozenset[TaskId]:
         """Return the IDs that belong to existing, unarchived tasks."""

@@ -11,7 +11,7 @@ import orjson
 from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef, SeenWorker
-from rendezvous.ledger.models.rows import demand_of
+from rendezvous.ledger.models.rows import decode_requirements
 from rendezvous.ledger.models.views import seen_worker
 from rendezvous.policy.spot_checks import WINDOW_S
 from swarm.model import Address, Role, Settle, TaskId
@@ -43,7 +43,7 @@ class CheckedTask:
     spec: Mapping[str, Any]
     requires: Requires
     #: The fence, worker address and extracted fields of each previous result for this page.
-    earlier: Sequence[tuple[int, Address, Mapping[str, str]]] = ()
+    previous: Sequence[tuple[int, Address, Mapping[str, str]]] = ()
     #: True if the job pays with vouchers.
     on_channels: bool = False
 
@@ -105,7 +105,7 @@ class WorkerReader(Reader):
         """
         return [decode(row.signing_key, SigningKey) for row in self._database.rows(sql, since=seen_since)]
 
-    def may_end(self, worker: WorkerRef, leases: Sequence[LeaseRef]) -> frozenset[LeaseRef]:
+    def completable_leases(self, worker: WorkerRef, leases: Sequence[LeaseRef]) -> frozenset[LeaseRef]:
         """Return the leases among these for which the worker may still report a result, including cancelled ones."""
         sql = """
             SELECT tasks.id, tasks.fence FROM tasks JOIN workers ON workers.n = tasks.worker
@@ -117,7 +117,7 @@ class WorkerReader(Reader):
         )
         return frozenset(leases) & {LeaseRef(row.id, row.fence) for row in rows}
 
-    def to_check(self, worker: WorkerRef, tasks: Sequence[TaskId]) -> tuple[int, dict[TaskId, CheckedTask]]:
+    def spot_check_tasks(self, worker: WorkerRef, tasks: Sequence[TaskId]) -> tuple[int, dict[TaskId, CheckedTask]]:
         """Return a worker's number of consecutively passed spot checks, and the tasks whose jobs use spot checks.
 
         Cancelled tasks are included, because an in-flight result is still paid.
@@ -140,11 +140,11 @@ class WorkerReader(Reader):
         previous = self._previous_results(row.seq for row in rows)
         checked_tasks = {
             row.id: CheckedTask(
-                kind=demand_of(row.key).kind,
+                kind=decode_requirements(row.key).kind,
                 urls=tuple(body["urls"]),
                 spec=body.get("spec", {}),
-                requires=demand_of(row.key).requires,
-                earlier=previous.get(row.seq, ()),
+                requires=decode_requirements(row.key).requires,
+                previous=previous.get(row.seq, ()),
                 on_channels=row.settle == Settle.CHANNEL,
             )
             for row in rows
@@ -197,7 +197,7 @@ class WorkerReader(Reader):
         """Return True if a worker has an active task for this host."""
         return bool(self._held_of_host(worker, host))
 
-    def outran_delay(self, worker: WorkerRef, host: str) -> bool:
+    def predates_crawl_delay(self, worker: WorkerRef, host: str) -> bool:
         """Return True if a worker holds a task that was granted before the host's crawl delay was known.
 
         Other workers may have been granted tasks at the same time. Once the delay is known, only one grant is active at

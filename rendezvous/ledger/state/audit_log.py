@@ -13,8 +13,8 @@ INSERT_OPERATION: Final = Sql("""
 """)
 
 
-def note(tx: Transaction, *, who: str, done: str, subject: str, why: str) -> None:
+def log_action(tx: Transaction, *, who: str, action: str, subject: str, why: str) -> None:
     """Append an entry to the audit log and invalidate the transaction's cached rules."""
-    row = {"n": tx.next(OPERATION), "at": tx.now, "who": who, "act": done, "subject": subject, "why": why}
+    row = {"n": tx.next(OPERATION), "at": tx.now, "who": who, "act": action, "subject": subject, "why": why}
     tx.db.write(INSERT_OPERATION, [row])
-    tx.book.__dict__.pop("rules", None)
+    tx.rule_cache.__dict__.pop("rules", None)

@@ -14,24 +14,24 @@ import attrs
 
 from rendezvous.ledger.models.ops import Submit
 from rendezvous.ledger.models.rows import TaskRow
-from swarm.model import JobId, Move, Refusal, Status, Wei
+from swarm.model import JobId, Refusal, Status, Transition, Wei
 
-__all__ = ["Money", "Moved"]
+__all__ = ["Money", "PaidTransition"]
 
 
 @attrs.frozen
-class Moved:
+class PaidTransition:
     """A transition of a task that has a reward.
 
     Args:
         row: the task, which may have changed again since.
-        move: the transition.
+        transition: the transition.
         to: the resulting status.
         lease_until: for a cancelled task, the ledger time at which its lease would have expired.
     """
 
     row: TaskRow
-    move: Move
+    transition: Transition
     to: Status
     lease_until: float | None
 
@@ -48,7 +48,7 @@ class Money(Protocol):
             opened_by: the submission that creates the job, if the job doesn't exist yet.
         """
 
-    def after_moves(self, moves: Sequence[Moved]) -> None:
+    def after_transitions(self, transitions: Sequence[PaidTransition]) -> None:
         """Record the financial effects of transitions. The task rows have already been written."""
 
     def may_still_complete(self, row: TaskRow) -> bool:

@@ -1,7 +1,7 @@
 """Per-host rate limits and host queues.
 
-Tasks with the same host and requirements share a host queue (a row of ``lanes``). While a host accepts no requests, its
-queues are closed: they have an ``opens_at`` time, and claims ignore them until then. The host's token bucket is
+Tasks with the same host and requirements share a host queue (a row of ``queues``). While a host accepts no requests,
+its queues are closed: they have an ``opens_at`` time, and claims ignore them until then. The host's token bucket is
 authoritative, and ``opens_at`` is updated whenever the bucket changes.
 """
 
@@ -15,16 +15,16 @@ import attrs
 from sqlalchemy.engine import Engine
 
 from rendezvous.ledger.db.writer import Sql, open_writer
-from rendezvous.ledger.models.rows import TaskRow, demand_key
+from rendezvous.ledger.models.rows import TaskRow, encode_requirements
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.context import TransactionContext
-from rendezvous.ledger.state.shared_rate_limit import AWAY_S, EVERYWHERE, Tokens
-from rendezvous.policy.eligibility import Demand
-from rendezvous.policy.rate_limit import Bucket, begun_and_finished, new_bucket, opens_at, refilled, tokens_now
+from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE, RETRY_AFTER_S, Tokens
+from rendezvous.policy.eligibility import Requirements
+from rendezvous.policy.rate_limit import Bucket, new_bucket, opens_at, take_tokens, tokens_now, update_in_flight
 from swarm.model import Status
-from swarm.queue.rate_limit import Ask
+from swarm.queue.rate_limit import TokenRequest
 
-__all__ = ["EVERYWHERE", "HostState", "Hosts", "bucket_of", "repace"]
+__all__ = ["EVERYWHERE", "HostState", "Hosts", "apply_default_rate_limit", "bucket_of"]
 
 #: Counts changes to the set of hosts with a crawl delay.
 DELAYED: Final = "delayed"
@@ -78,7 +78,7 @@ UPDATE_DEFAULT_RATES: Final = Sql("""
 """)
 
 
-def repace(engine: Engine, settings: LedgerSettings) -> None:
+def apply_default_rate_limit(engine: Engine, settings: LedgerSettings) -> None:
     """Apply the default rate limit to all known hosts, except those with a crawl delay.
 
     Raises:
@@ -124,9 +124,9 @@ class HostState:
         self.taken = 0
         #: The number of grants still available.
         self.left = 0.0
-        self.look(now=now)
+        self.refresh(now=now)
 
-    def look(self, *, now: float) -> None:
+    def refresh(self, *, now: float) -> None:
         """Recompute the number of available grants."""
         self.left = 0.0 if opens_at(self.bucket, now=now) is not None else tokens_now(self.bucket, now=now)
 
@@ -144,13 +144,13 @@ class Hosts:
         tokens: the tokens from the shared rate limiter, if there is one.
 
     Attributes:
-        begun: the number of grants started in this transaction, by host number.
+        started: the number of grants started in this transaction, by host number.
         finished: the number of grants finished in it.
     """
 
     def __init__(self, tx: TransactionContext, tokens: Tokens | None = None) -> None:
         self._tokens: Final = tokens
-        self.begun: Final[Counter[int]] = Counter()
+        self.started: Final[Counter[int]] = Counter()
         self.finished: Final[Counter[int]] = Counter()
         self._tx: Final = tx
         self._hosts: Final[dict[int, HostState]] = {}
@@ -163,15 +163,15 @@ class Hosts:
 
     def host(self, number: int) -> HostState:
         state = self._hosts.get(number)
-        return state or self.keep(self._tx.db.rows(HOST, n=number)[0])
+        return state or self.cache_row(self._tx.db.rows(HOST, n=number)[0])
 
-    def keep(self, columns: Sequence[Any]) -> HostState:
+    def cache_row(self, columns: Sequence[Any]) -> HostState:
         """Cache a host's row. An existing entry takes precedence, since it may have been modified."""
         state = self._hosts.get(columns[0])
         if state is None:
             state = HostState(columns[0], columns[1], bucket_of(columns[2:]), now=self._tx.now)
             if self._tokens is not None and not state.bucket.unlimited:
-                state.left = min(state.left, self._tokens.most(state.host))
+                state.left = min(state.left, self._tokens.limit(state.host))
             self._hosts[state.n] = state
             self._number_of[state.host] = state.n
         return state
@@ -183,11 +183,11 @@ class Hosts:
     def numbers(self, names: Iterable[str]) -> dict[str, int]:
         """Return the numbers of these hosts, creating unknown ones with a full bucket."""
         wanted = dict.fromkeys(names)
-        self.ask(wanted)()
+        self.prefetch(wanted)()
         self._add([name for name in wanted if name not in self._number_of])
         return {name: self._number_of[name] for name in wanted}
 
-    def ask(self, names: Iterable[str]) -> Callable[[], None]:
+    def prefetch(self, names: Iterable[str]) -> Callable[[], None]:
         """Send the query for these hosts and their queues, and return a function that caches the result.
 
         The query shares a round trip with the next one.
@@ -195,12 +195,12 @@ class Hosts:
         missing = [name for name in dict.fromkeys(names) if name not in self._loaded]
         if not missing:
             return lambda: None
-        fetch_rows = self._tx.db.ask(HOSTS, names=missing)
+        fetch_rows = self._tx.db.send_query(HOSTS, names=missing)
         self._loaded.update(missing)
 
         def cache_rows() -> None:
             for key, queue, *host in fetch_rows():
-                self._queues[key, self.keep(host).n] = queue
+                self._queues[key, self.cache_row(host).n] = queue
 
         return cache_rows
 
@@ -253,7 +253,7 @@ class Hosts:
             refunds[swarm] = sum(grants.values())
         self.write(
             {
-                state.n: refilled(state.bucket, taken=-count, now=now)
+                state.n: take_tokens(state.bucket, taken=-count, now=now)
                 for state, count in refunds.items()
                 if not state.bucket.unlimited
             }
@@ -264,7 +264,7 @@ class Hosts:
         state = self.named(host)
         self.write({state.n: attrs.evolve(state.bucket, paused=paused)})
 
-    def ease(self, number: int, *, share: float, for_s: float) -> None:
+    def throttle(self, number: int, *, share: float, for_s: float) -> None:
         """Reduce a host's rate temporarily, so that other workers don't absorb a quarantined worker's share."""
         bucket = self.host(number).bucket
         if share >= 1.0 or bucket.unlimited:
@@ -273,7 +273,7 @@ class Hosts:
         until = max(bucket.share_until, self._tx.now + for_s)
         self.write({number: attrs.evolve(bucket, share=current_share * share, share_until=until)})
 
-    def set_pace(self, host: str, *, rate_per_s: float, burst: float, one_at_a_time: bool = False) -> None:
+    def set_rate_limit(self, host: str, *, rate_per_s: float, burst: float, one_at_a_time: bool = False) -> None:
         """Change a host's rate limit. Existing tokens are retained, up to the new burst size."""
         tx, state = self._tx, self.named(host)
         old, fresh = state.bucket, new_bucket(rate_per_s=rate_per_s, burst=burst, now=tx.now)
@@ -281,7 +281,7 @@ class Hosts:
         if one_at_a_time and not fresh.unlimited:
             tx.write()
             unfinished = tx.db.rows(UNFINISHED_OF_HOST, host=state.n)[0][0]
-            self.begun[state.n] = self.finished[state.n] = 0  # already included in that count
+            self.started[state.n] = self.finished[state.n] = 0  # already included in that count
         if unfinished is not None or old.unfinished is not None:
             tx.next(DELAYED)
         bucket = attrs.evolve(
@@ -304,10 +304,10 @@ class Hosts:
         if (state.bucket.rate_per_s, state.bucket.burst) != (limit.rate_per_s, limit.burst):
             tokens = limit.tokens if state.bucket.unlimited else min(state.bucket.tokens, limit.burst)
             state.bucket = attrs.evolve(state.bucket, rate_per_s=limit.rate_per_s, burst=limit.burst, tokens=tokens)
-            state.look(now=now)
+            state.refresh(now=now)
         return state
 
-    def pay(self) -> None:
+    def spend_tokens(self) -> None:
         """Deduct this transaction's grants from the buckets, and close the queues of hosts that run out.
 
         Raises:
@@ -316,12 +316,14 @@ class Hosts:
         taken = [state for state in self._hosts.values() if state.taken and not state.bucket.unlimited]
         if self._tokens is not None and not self._tokens.asked:
             asks = [
-                Ask(host=state.host, wanted=state.taken, rate_per_s=state.bucket.rate_per_s, burst=state.bucket.burst)
+                TokenRequest(
+                    host=state.host, wanted=state.taken, rate_per_s=state.bucket.rate_per_s, burst=state.bucket.burst
+                )
                 for state in taken
                 if state.host != EVERYWHERE
             ]
             self._tokens.want(asks)
-        self.write({state.n: refilled(state.bucket, taken=state.taken, now=self._tx.now) for state in taken})
+        self.write({state.n: take_tokens(state.bucket, taken=state.taken, now=self._tx.now) for state in taken})
         if self._tokens is not None:
             self._sync_with_shared(self._tokens)
 
@@ -329,21 +331,23 @@ class Hosts:
         """Copy the shared buckets' levels to the local ones, so that explanations and wake-up times reflect them."""
         for host, reply in tokens.given.items():
             if reply is None:
-                self.hold(host, for_s=AWAY_S, why=f"the shared rate limiter at {tokens.where} is not responding")
+                self.hold(host, for_s=RETRY_AFTER_S, why=f"the shared rate limiter at {tokens.where} is not responding")
                 continue
             state = self.named(host)
             remaining = min(tokens_now(state.bucket, now=self._tx.now), reply.left)
-            self.write({state.n: attrs.evolve(refilled(state.bucket, taken=0, now=self._tx.now), tokens=remaining)})
+            self.write({state.n: attrs.evolve(take_tokens(state.bucket, taken=0, now=self._tx.now), tokens=remaining)})
 
     def finish(self) -> None:
         """Enforce crawl delays: close hosts with an active grant, and start the delay after a finished one."""
-        changed = {number for number in (*self.begun, *self.finished) if self.begun[number] or self.finished[number]}
+        changed = {
+            number for number in (*self.started, *self.finished) if self.started[number] or self.finished[number]
+        }
         if not changed or not self._tx.counter(DELAYED):
             return
         for (number,) in self._tx.db.rows(DELAYED_HOSTS):
             if number in changed:
-                started, finished, bucket = self.begun[number], self.finished[number], self.host(number).bucket
-                self.write({number: begun_and_finished(bucket, begun=started, finished=finished, now=self._tx.now)})
+                started, finished, bucket = self.started[number], self.finished[number], self.host(number).bucket
+                self.write({number: update_in_flight(bucket, started=started, finished=finished, now=self._tx.now)})
 
     # ── host queues ───────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -351,10 +355,10 @@ class Hosts:
         """Open the queues whose hosts accept requests again."""
         self._tx.db.write(OPEN_QUEUES, [{"now": self._tx.now}])
 
-    def lanes(self, wanted: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:
+    def queues(self, wanted: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:
         """Return queue numbers for at least these (requirements key, host number) pairs, creating missing queues."""
         tx, pairs = self._tx, dict.fromkeys(wanted)
-        self.ask(self.host(host).host for _, host in pairs)()
+        self.prefetch(self.host(host).host for _, host in pairs)()
         missing = [pair for pair in pairs if pair not in self._queues]
         if missing:
             requirement_numbers = self._requirement_numbers({key for key, _ in missing})
@@ -378,13 +382,13 @@ class Hosts:
 
         The change is written with the task's next transition. Use ``place_now`` if none follows.
         """
-        requirements: Demand = attrs.evolve(row.demand, **changes)
-        if requirements == row.demand:
+        requirements: Requirements = attrs.evolve(row.requirements, **changes)
+        if requirements == row.requirements:
             return
-        key = demand_key(requirements)
-        queue = self.lanes([(key, row.host)])[key, row.host]
+        key = encode_requirements(requirements)
+        queue = self.queues([(key, row.host)])[key, row.host]
         if row.status is Status.PENDING:
-            self._tx.look_at_line(row.lane, queue)
+            self._tx.invalidate_queue_heads(row.lane, queue)
         row.lane, row.demand_key = queue, key
 
     def place_now(self, row: TaskRow, **changes: Any) -> None:

@@ -10,19 +10,19 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
-from rendezvous.policy.eligibility import Demand, check_demand
+from rendezvous.policy.eligibility import Requirements, check_requirements
 from rendezvous.policy.order import Shares
 from rendezvous.policy.versions import WORKER
 
-__all__ = ["LIVE_S", "Fleet"]
+__all__ = ["LIVE_S", "LiveWorkers"]
 
 #: A worker is live for three 10-second heartbeat intervals after its last poll.
 LIVE_S: Final = 30.0
 #: The maximum number of version combinations counted between two sweeps.
-TALLIES_MOST: Final = 1_000
+MAX_TALLIES: Final = 1_000
 
 
-class Fleet:
+class LiveWorkers:
     """The live workers' capabilities, and the scheduler state that persists between transactions."""
 
     def __init__(self, tier_shares: Mapping[str, float]) -> None:
@@ -40,30 +40,30 @@ class Fleet:
         #: The fences of each worker's long-running leases at its last poll.
         self.old_leases: Final[dict[WorkerRef, frozenset[int]]] = {}
         #: The time of the last check, and the requirements that had ready tasks on hosts that aren't slow.
-        self.other_work: tuple[float, Sequence[tuple[int, Demand]]] | None = None
+        self.other_work: tuple[float, Sequence[tuple[int, Requirements]]] | None = None
 
-    def note_turn(self, worker: WorkerRef, facts: WorkerFacts, *, now: float) -> None:
+    def record_poll(self, worker: WorkerRef, facts: WorkerFacts, *, now: float) -> None:
         self._last_polls[worker] = (facts, now)
 
-    def note_seen(self, worker: WorkerRef, *, at: float) -> None:
+    def record_heartbeat(self, worker: WorkerRef, *, at: float) -> None:
         """Refresh a known worker's poll time without changing its capabilities."""
         known = self._last_polls.get(worker)
         if known is not None and known[1] < at:
             self._last_polls[worker] = (known[0], at)
 
-    def note_elsewhere(self, workers: Iterable[tuple[WorkerRef, WorkerFacts, float]]) -> None:
+    def merge_remote(self, workers: Iterable[tuple[WorkerRef, WorkerFacts, float]]) -> None:
         """Record polls handled by other roots, unless a more recent one is known."""
         for worker, facts, at in workers:
             known = self._last_polls.get(worker)
             if known is None or known[1] < at:
                 self._last_polls[worker] = (facts, at)
 
-    def forget(self, worker: WorkerRef) -> None:
+    def remove(self, worker: WorkerRef) -> None:
         """Drop a worker that was removed."""
         self._last_polls.pop(worker, None)
         self.old_leases.pop(worker, None)
 
-    def forget_silent(self, *, now: float) -> None:
+    def evict_silent(self, *, now: float) -> None:
         """Drop workers that are no longer live."""
         self._last_polls = {ref: poll for ref, poll in self._last_polls.items() if now - poll[1] <= LIVE_S}
         for silent in self.old_leases.keys() - self._last_polls.keys():
@@ -75,23 +75,23 @@ class Fleet:
             key = (kind, versions.get(WORKER, ""), versions.get(kind, ""))
             counts = self.tally.get(key)
             if counts is None:
-                if len(self.tally) >= TALLIES_MOST:
+                if len(self.tally) >= MAX_TALLIES:
                     continue
                 counts = self.tally[key] = [0, 0]
             counts[0 if done else 1] += 1
 
-    def who_meet(self, demand: Demand, *, now: float) -> list[WorkerRef]:
+    def eligible(self, requirements: Requirements, *, now: float) -> list[WorkerRef]:
         """Return the live workers that meet the requirements."""
         return [
             ref
             for ref, (facts, at) in self._last_polls.items()
-            if now - at <= LIVE_S and check_demand(demand, facts) is None
+            if now - at <= LIVE_S and check_requirements(requirements, facts) is None
         ]
 
-    def meets(self, demand: Demand, *, but_not: Iterable[WorkerRef], now: float) -> bool:
-        """Return True if a live worker outside ``but_not`` meets the requirements."""
-        excluded = set(but_not)
+    def any_eligible(self, requirements: Requirements, *, exclude: Iterable[WorkerRef], now: float) -> bool:
+        """Return True if a live worker outside ``exclude`` meets the requirements."""
+        excluded = set(exclude)
         return any(
-            ref not in excluded and now - at <= LIVE_S and check_demand(demand, facts) is None
+            ref not in excluded and now - at <= LIVE_S and check_requirements(requirements, facts) is None
             for ref, (facts, at) in self._last_polls.items()
         )

@@ -17,18 +17,18 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.state.context import TransactionContext
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
-from rendezvous.policy.affinity import Context, ContextKind, ProfileState, challenged, state_of
-from rendezvous.policy.budget import MOST
+from rendezvous.policy.affinity import Context, ContextKind, ProfileState, add_challenge, state_of
+from rendezvous.policy.budget import MAX_BUDGET
 from rendezvous.policy.egress import Flag
-from rendezvous.policy.eligibility import Contexts, Demand, Rules
+from rendezvous.policy.eligibility import Contexts, OperatorRules, Requirements
 from rendezvous.policy.pauses import Pause, Scope, pauses_of
-from rendezvous.policy.quarantine import CLEAN, Record, holding
+from rendezvous.policy.quarantine import CLEAN, HostRecord, effective_record
 from swarm.model import Refusal, RefusalCode
 
 __all__ = [
     "QUARANTINE",
     "SECOND_ORDER",
-    "Book",
+    "RuleCache",
     "budget_of",
     "context_of",
     "record_of",
@@ -38,7 +38,7 @@ __all__ = [
 OPERATION: Final = "act"  # audit log entries
 RECORD: Final = "record"  # rows created in ``records``
 EGRESS: Final = "egress"  # flagged networks
-APART: Final = "apart"  # changes to anti-affinity
+ANTI_AFFINITY: Final = "apart"  # changes to anti-affinity
 CONTEXT: Final = "context"  # profiles and sessions started
 SLOW: Final = "slow"  # hosts marked as slow
 QUARANTINE: Final = "quarantine"  # automatic quarantines
@@ -87,10 +87,10 @@ PUT_CONTEXT: Final = Sql("""
 """)
 
 
-def record_of(columns: Any) -> Record:
+def record_of(columns: Any) -> HostRecord:
     """Decode a row of ``records``."""
     _worker, _host, held_until, held_why, prefix, reports, careful, _at, until, by, why, times = columns
-    return Record(
+    return HostRecord(
         held_until=held_until,
         held_why=held_why,
         prefix=prefix,
@@ -117,24 +117,24 @@ def budget_of(budget: int | None, *, newcomer: int) -> int | None:
         newcomer: the configured newcomer budget. 0 disables budgets for all workers.
     """
     limit = budget or newcomer
-    return None if newcomer <= 0 or limit >= MOST else limit
+    return None if newcomer <= 0 or limit >= MAX_BUDGET else limit
 
 
-class Book:
+class RuleCache:
     """A per-transaction cache of operator rules and worker quarantines."""
 
     def __init__(self, tx: TransactionContext) -> None:
         self._tx: Final = tx
-        self._records: Final[dict[int, dict[int, Record]]] = {}
+        self._records: Final[dict[int, dict[int, HostRecord]]] = {}
         self._flags: Final[dict[str, dict[int, Flag]]] = {}
         self._contexts: Final[dict[tuple[ContextKind, str], Context | None]] = {}
 
     @cached_property
-    def rules(self) -> Rules:
+    def rules(self) -> OperatorRules:
         """The swarm's pauses, approved versions and working hours."""
         tx, hours = self._tx, self._tx.settings.region_hours
         if not tx.counter(OPERATION):
-            return Rules(hours=hours)
+            return OperatorRules(hours=hours)
         pauses = pauses_of(
             Pause(scope=Scope(scope), name=name, who=who, why=why, since=since)
             for scope, name, who, why, since in tx.db.rows(PAUSES)
@@ -142,13 +142,15 @@ class Book:
         approved: dict[str, set[str]] = {}
         for name, version in tx.db.rows(APPROVALS):
             approved.setdefault(name, set()).add(version)
-        return Rules(pauses=pauses, approved=approved, hours=hours)
+        return OperatorRules(pauses=pauses, approved=approved, hours=hours)
 
     @cached_property
-    def apart(self) -> frozenset[int]:
+    def anti_affinity_hosts(self) -> frozenset[int]:
         """The numbers of the hosts with anti-affinity, which admit one worker per network at a time."""
         return (
-            frozenset(n for (n,) in self._tx.db.rows(ANTI_AFFINITY_HOSTS)) if self._tx.counter(APART) else frozenset()
+            frozenset(n for (n,) in self._tx.db.rows(ANTI_AFFINITY_HOSTS))
+            if self._tx.counter(ANTI_AFFINITY)
+            else frozenset()
         )
 
     @cached_property
@@ -162,7 +164,7 @@ class Book:
             return Refusal(RefusalCode.KEY_REVOKED, f"{who} revoked {owner}: {why}")
         return None
 
-    def records(self, worker: int) -> Mapping[int, Record]:
+    def records(self, worker: int) -> Mapping[int, HostRecord]:
         """Return a worker's block and quarantine records, by host number."""
         if not self._tx.counter(RECORD):
             return {}
@@ -170,13 +172,13 @@ class Book:
             self._records[worker] = {row[1]: record_of(row) for row in self._tx.db.rows(RECORDS, worker=worker)}
         return self._records[worker]
 
-    def record(self, worker: int, host: int) -> Record:
+    def record(self, worker: int, host: int) -> HostRecord:
         """Return the record that applies to a worker on a host, taking a quarantine on all hosts into account."""
         records = self.records(worker)
-        return holding(records, host, everywhere=self._wildcard_host, now=self._tx.now) if records else CLEAN
+        return effective_record(records, host, everywhere=self._wildcard_host, now=self._tx.now) if records else CLEAN
 
     @cached_property
-    def kept_off(self) -> set[WorkerRef]:
+    def quarantined_everywhere(self) -> set[WorkerRef]:
         """The workers that are quarantined on all hosts."""
         if not self._tx.counter(RECORD) or self._wildcard_host is None:
             return set()
@@ -187,7 +189,7 @@ class Book:
     def _wildcard_host(self) -> int | None:
         return next((n for (n,) in self._tx.db.rows(WILDCARD_HOST, everywhere=EVERYWHERE)), None)
 
-    def keep_record(self, worker: int, host: int, record: Record) -> None:
+    def save_record(self, worker: int, host: int, record: HostRecord) -> None:
         tx = self._tx
         current = dict(self.records(worker))
         if host not in current:
@@ -219,13 +221,13 @@ class Book:
 
     # ── profiles and sessions ─────────────────────────────────────────────────────────────────────────────────────
 
-    def contexts(self, demand: Demand) -> Contexts | None:
+    def contexts(self, requirements: Requirements) -> Contexts | None:
         """Return the state of the required profile and session, or None if neither is required."""
-        if not demand.has_context:
+        if not requirements.has_context:
             return None
         return Contexts(
-            profile=self._context(ContextKind.PROFILE, demand.requires.profile),
-            session=self._context(ContextKind.SESSION, demand.session),
+            profile=self._context(ContextKind.PROFILE, requirements.requires.profile),
+            session=self._context(ContextKind.SESSION, requirements.session),
         )
 
     def _context(self, kind: ContextKind, name: str | None) -> Context | None:
@@ -240,11 +242,11 @@ class Book:
         self._contexts[kind, name] = context
         self._tx.db.write(PUT_CONTEXT, [attrs.asdict(context) | {"kind": kind.value, "name": name}])
 
-    def begin_contexts(self, demand: Demand, worker: int) -> None:
+    def begin_contexts(self, requirements: Requirements, worker: int) -> None:
         """Bind the required profile and session to the worker that is being granted a task."""
         for kind, name in (
-            (ContextKind.PROFILE, demand.requires.profile),
-            (ContextKind.SESSION, demand.session),
+            (ContextKind.PROFILE, requirements.requires.profile),
+            (ContextKind.SESSION, requirements.session),
         ):
             if name is None:
                 continue
@@ -255,13 +257,13 @@ class Book:
                 current = Context(worker=worker, used_at=self._tx.now)
             self._save_context(kind, name, attrs.evolve(current, used_at=self._tx.now))
 
-    def note_profile(self, demand: Demand, *, accepted: bool) -> None:
+    def record_profile_outcome(self, requirements: Requirements, *, accepted: bool) -> None:
         """Record an accepted result for the required profile, or a block if ``accepted`` is False."""
-        name = demand.requires.profile
+        name = requirements.requires.profile
         current = self._context(ContextKind.PROFILE, name)
         if name is None or current is None:
             return
-        updated = attrs.evolve(current, accepted=current.accepted + 1) if accepted else challenged(current)
-        if demand.careful and ProfileState.RETIRED is state_of(updated) is not state_of(current):
+        updated = attrs.evolve(current, accepted=current.accepted + 1) if accepted else add_challenge(current)
+        if requirements.from_quarantine and ProfileState.RETIRED is state_of(updated) is not state_of(current):
             self._tx.next(SECOND_ORDER)
         self._save_context(ContextKind.PROFILE, name, updated)

@@ -21,9 +21,9 @@ import attrs
 import structlog
 
 from swarm.errors import ConfigurationError, QueueUnreachable
-from swarm.queue.rate_limit import Ask, Given, RedisPace, open_pace
+from swarm.queue.rate_limit import RedisRateLimiter, TokenGrant, TokenRequest, open_rate_limiter
 
-__all__ = ["AWAY_S", "EVERYWHERE", "SharedPace", "Tokens", "TokensWanted", "open_shared_pace"]
+__all__ = ["EVERYWHERE", "RETRY_AFTER_S", "SharedRateLimiter", "Tokens", "TokensWanted", "open_shared_rate_limiter"]
 
 log = structlog.get_logger()
 
@@ -32,37 +32,37 @@ EVERYWHERE: Final = "*"
 #: The longest that the writer blocks on Redis. A response takes 0.2 ms locally, and about 10 ms within a region.
 TIMEOUT_S: Final = 0.25
 #: The delay before retrying Redis after an error, so that the writer can get on with other work.
-AWAY_S: Final = 1.0
+RETRY_AFTER_S: Final = 1.0
 
 
 class _Backend(Protocol):
-    def take(self, asks: Sequence[Ask]) -> list[Given]:
+    def take(self, asks: Sequence[TokenRequest]) -> list[TokenGrant]:
         """Take tokens for several hosts at once."""
 
 
-class SharedPace:
+class SharedRateLimiter:
     """The writer thread's client for the shared token buckets.
 
     Args:
-        pace: the backend that stores the buckets.
+        backend: the backend that stores the buckets.
         where: its address, for logs and messages.
         clock: returns monotonic seconds.
     """
 
-    def __init__(self, pace: _Backend, *, where: str, clock: Callable[[], float] = time.monotonic) -> None:
-        self._backend: Final = pace
+    def __init__(self, backend: _Backend, *, where: str, clock: Callable[[], float] = time.monotonic) -> None:
+        self._backend: Final = backend
         self._clock: Final = clock
         self._retry_at: float | None = None
         self.where: Final = where
 
-    def tokens(self, asks: Sequence[Ask]) -> Tokens:
+    def tokens(self, asks: Sequence[TokenRequest]) -> Tokens:
         """Take tokens for a group's grants."""
-        replies: Sequence[Given | None] = self._take(asks) or [None] * len(asks)
+        replies: Sequence[TokenGrant | None] = self._take(asks) or [None] * len(asks)
         return Tokens(
             self.where, {request.host: reply for request, reply in zip(asks, replies, strict=True)}, asked=True
         )
 
-    def _take(self, asks: Sequence[Ask]) -> list[Given] | None:
+    def _take(self, asks: Sequence[TokenRequest]) -> list[TokenGrant] | None:
         """Take tokens, or return None while the backend is unavailable."""
         now = self._clock()
         if self._retry_at is not None and now < self._retry_at:
@@ -72,7 +72,7 @@ class SharedPace:
         except (QueueUnreachable, ConfigurationError) as exc:
             if self._retry_at is None:
                 log.error("pacing_unreachable", address=self.where, reason=str(exc))
-            self._retry_at = self._clock() + AWAY_S
+            self._retry_at = self._clock() + RETRY_AFTER_S
             return None
         if self._retry_at is not None:
             log.info("pacing_recovered", address=self.where)
@@ -83,7 +83,7 @@ class SharedPace:
 class TokensWanted(Exception):
     """Raised to roll back a group whose grants need tokens from the shared rate limiter."""
 
-    def __init__(self, asks: Sequence[Ask]) -> None:
+    def __init__(self, asks: Sequence[TokenRequest]) -> None:
         super().__init__(f"tokens needed for {len(asks)} hosts")
         self.asks: Final = asks
 
@@ -99,24 +99,24 @@ class Tokens:
     """
 
     where: str
-    given: Mapping[str, Given | None] = attrs.field(factory=dict)
+    given: Mapping[str, TokenGrant | None] = attrs.field(factory=dict)
     asked: bool = False
 
-    def most(self, host: str) -> float:
+    def limit(self, host: str) -> float:
         """Return the maximum number of grants for a host."""
         if not self.asked or host == EVERYWHERE:
             return math.inf
         reply = self.given.get(host)
         return 0 if reply is None else reply.taken
 
-    def want(self, asks: Sequence[Ask]) -> None:
+    def want(self, asks: Sequence[TokenRequest]) -> None:
         """Raise ``TokensWanted`` if any tokens are needed."""
         if asks:
             raise TokensWanted(asks)
 
 
 @contextlib.asynccontextmanager
-async def open_shared_pace(location: str | None) -> AsyncIterator[SharedPace | None]:
+async def open_shared_rate_limiter(location: str | None) -> AsyncIterator[SharedRateLimiter | None]:
     """Connect to the shared rate limiter for the duration of the context. Yield None if none is configured.
 
     Raises:
@@ -126,6 +126,6 @@ async def open_shared_pace(location: str | None) -> AsyncIterator[SharedPace | N
     if location is None:
         yield None
         return
-    backend: RedisPace = await asyncio.to_thread(open_pace, location, timeout_s=TIMEOUT_S)
+    backend: RedisRateLimiter = await asyncio.to_thread(open_rate_limiter, location, timeout_s=TIMEOUT_S)
     with backend:
-        yield SharedPace(backend, where=backend.where.shown)
+        yield SharedRateLimiter(backend, where=backend.where.shown)

@@ -21,19 +21,19 @@ from rendezvous.ledger.db.writer import Sql, Writer
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.ledger.models.rows import TaskRow, WorkerRow
-from rendezvous.ledger.models.views import who_acted
+from rendezvous.ledger.models.views import actor_name
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.state.hooks import Money, Moved
+from rendezvous.ledger.state.hooks import Money, PaidTransition
 from rendezvous.ledger.state.hosts import Hosts
-from rendezvous.ledger.state.live_workers import Fleet
-from rendezvous.ledger.state.rules import Book
+from rendezvous.ledger.state.live_workers import LiveWorkers
+from rendezvous.ledger.state.rules import RuleCache
 from rendezvous.ledger.state.shared_rate_limit import Tokens
 from rendezvous.policy import leases
 from swarm.errors import SwarmError
-from swarm.model import MOVES, TERMINAL, Actor, Move, Status, TaskId
+from swarm.model import TERMINAL, TRANSITIONS, Actor, Status, TaskId, Transition
 from swarm.wire import RequestOptions
 
-__all__ = ["IllegalMove", "MoneyPackage", "Transaction", "load_money"]
+__all__ = ["IllegalTransition", "MoneyPackage", "Transaction", "load_money"]
 
 #: The lease duration for a task kind is cached for this long, regardless of new samples.
 LEASES_TTL_S: Final = 10.0
@@ -85,13 +85,17 @@ PUT: Final = Sql("""
         events = :events, last_event = :last_event
     WHERE tasks.seq = :seq AND tasks.last_event = :was_last_event
 """)
-_WRITTEN_BY: Final[Mapping[Move, Sql]] = {Move.GRANT: GRANT, Move.RENEW: RENEW, Move.COMPLETE: COMPLETE}
+_WRITTEN_BY: Final[Mapping[Transition, Sql]] = {
+    Transition.GRANT: GRANT,
+    Transition.RENEW: RENEW,
+    Transition.COMPLETE: COMPLETE,
+}
 #: Extracts each statement's parameters from a task, except for the final guard.
 _VALUES_OF: Final = {statement: attrgetter(*statement.names[:-1]) for statement in (GRANT, RENEW, COMPLETE, PUT)}
 
 
 @functools.cache
-def _insert_events(move: Move, source: Status | None, target: Status, actor: Actor) -> Sql:
+def _insert_events(move: Transition, source: Status | None, target: Status, actor: Actor) -> Sql:
     """Build the statement that appends events of one type. Inlining the constant columns halves the cost per event."""
     literals = ", ".join("NULL" if member is None else f"'{member.value}'" for member in (move, source, target, actor))
     return Sql(
@@ -156,8 +160,8 @@ def load_money() -> MoneyPackage:
     return cast(MoneyPackage, import_module("rendezvous.money.hooks"))
 
 
-class IllegalMove(SwarmError):
-    """A transition that is not in ``swarm.model.MOVES``. This indicates a bug in the ledger."""
+class IllegalTransition(SwarmError):
+    """A transition that is not in ``swarm.model.TRANSITIONS``. This indicates a bug in the ledger."""
 
 
 class Transaction:
@@ -168,7 +172,7 @@ class Transaction:
         now: the ledger time, in Unix seconds.
         fleet: the live workers.
         hosts: the rate limits and host queues.
-        book: the operator rules and worker quarantines.
+        rule_cache: the operator rules and worker quarantines.
         outcomes: the task kind, worker versions and success of each reported execution.
         losers: the numbers of the workers whose leases expired in this transaction.
         requests: cached request options, by job and digest.
@@ -179,7 +183,7 @@ class Transaction:
         self,
         db: Writer,
         counters: dict[str, int],
-        fleet: Fleet,
+        fleet: LiveWorkers,
         *,
         settings: LedgerSettings,
         rng: random.Random,
@@ -192,7 +196,7 @@ class Transaction:
         self.rng: Final = rng
         self.now: Final = now
         self.hosts: Final[Hosts] = Hosts(self, tokens)
-        self.book: Final[Book] = Book(self)
+        self.rule_cache: Final[RuleCache] = RuleCache(self)
         self.events: Final[list[LedgerEvent]] = []
         self.losers: Final[set[int]] = set()
         self.requests: Final[dict[tuple[int, str], RequestOptions]] = {}
@@ -203,10 +207,10 @@ class Transaction:
         #: Unwritten transitions: the task, its statement, and its last event when it was read.
         self._unwritten: dict[int, tuple[TaskRow, Sql, int]] = {}
         #: Transitions of tasks with a reward, and the payment hooks, which are loaded on first use.
-        self._paid_transitions: list[Moved] = []
+        self._paid_transitions: list[PaidTransition] = []
         self._money: Money | None = None
         #: Unwritten ``events`` rows, grouped by their constant columns.
-        self._history: Final[dict[tuple[Move, Status | None, Status, Actor], list[tuple[Any, ...]]]] = {}
+        self._history: Final[dict[tuple[Transition, Status | None, Status, Actor], list[tuple[Any, ...]]]] = {}
         #: Host queues whose first ready task may have changed.
         self._stale_queues: Final[set[int]] = set()
         self._counters: Final = counters
@@ -218,14 +222,14 @@ class Transaction:
 
     def tasks_by_id(self, ids: Iterable[TaskId]) -> dict[TaskId, TaskRow]:
         """Return tasks by ID, omitting unknown IDs."""
-        return self.ask_tasks(ids)()
+        return self.prefetch_tasks(ids)()
 
-    def ask_tasks(self, ids: Iterable[TaskId]) -> Callable[[], dict[TaskId, TaskRow]]:
+    def prefetch_tasks(self, ids: Iterable[TaskId]) -> Callable[[], dict[TaskId, TaskRow]]:
         """Send the query for ``tasks_by_id`` in the next round trip, and return a function that returns the tasks."""
         wanted = list(dict.fromkeys(ids))
         if not wanted:
             return dict
-        fetch_rows = self.db.ask(TASKS_BY_ID, ids=wanted)
+        fetch_rows = self.db.send_query(TASKS_BY_ID, ids=wanted)
         return lambda: {row.id: row for row in self._cache_tasks(fetch_rows())}
 
     def tasks(self, seqs: Sequence[int]) -> list[TaskRow]:
@@ -244,7 +248,7 @@ class Transaction:
         self.write()
         return self.select(HELD, workers=list(workers))
 
-    def forget(self) -> None:
+    def clear_task_cache(self) -> None:
         """Clear the task cache when a statement changes tasks directly. Pending transitions must be written first."""
         self._tasks.clear()
 
@@ -302,14 +306,14 @@ class Transaction:
         self._adjust_count(row.job, row.status, 1)
         if row.status is Status.PENDING:
             self._stale_queues.add(row.lane)
-        self._append_event(row, Move.SUBMIT, None, Actor.REQUESTER)
+        self._append_event(row, Transition.SUBMIT, None, Actor.REQUESTER)
 
     # ── transitions ───────────────────────────────────────────────────────────────────────────────────────────────
 
-    def move(
+    def transition(
         self,
         row: TaskRow,
-        move: Move,
+        transition: Transition,
         to: Status,
         by: Actor,
         *,
@@ -321,7 +325,7 @@ class Transaction:
 
         Args:
             row: the task, with any other changed fields already set.
-            move: the transition.
+            transition: the transition.
             to: the new status.
             by: the type of actor.
             who: the requester's or operator's name.
@@ -331,14 +335,18 @@ class Transaction:
         Raises:
             IllegalMove: the transition table doesn't allow this change.
         """
-        source, rule = row.status, MOVES[move]
+        source, rule = row.status, TRANSITIONS[transition]
         if source not in rule.sources or to not in rule.targets or by not in rule.actors:
-            raise IllegalMove(f"{move} from {source} to {to} by {by} isn't in the transition table")
+            raise IllegalTransition(f"{transition} from {source} to {to} by {by} isn't in the transition table")
         pending = self._unwritten.get(row.seq)
         if pending is not None and pending[1] is not RENEW:  # any later statement also writes a renewal's columns
             self.write()
             pending = None
-        self._unwritten[row.seq] = (row, _WRITTEN_BY.get(move, PUT), row.last_event if pending is None else pending[2])
+        self._unwritten[row.seq] = (
+            row,
+            _WRITTEN_BY.get(transition, PUT),
+            row.last_event if pending is None else pending[2],
+        )
         row.status = to
         if source is not to:
             self._adjust_count(row.job, source, -1)
@@ -346,18 +354,18 @@ class Transaction:
             if source is Status.ACTIVE:
                 self.hosts.finished[row.host] += 1
             elif to is Status.ACTIVE:
-                self.hosts.begun[row.host] += 1
+                self.hosts.started[row.host] += 1
             if source is Status.PENDING or to is Status.PENDING:
                 self._stale_queues.add(row.lane)
             if to in TERMINAL:
                 row.finished_at = self.now
                 row.passed_until = None
-        self._append_event(row, move, source, by, who=who, reason=reason, detail=detail)
+        self._append_event(row, transition, source, by, who=who, reason=reason, detail=detail)
 
     def _append_event(
         self,
         row: TaskRow,
-        move: Move,
+        move: Transition,
         source: Status | None,
         by: Actor,
         *,
@@ -372,7 +380,7 @@ class Transaction:
         worker, fence, ref = (row.worker, row.fence, row.holder) if held else (None, None, None)
         event_row = (number, row.seq, row.events, previous, worker, fence, self.now, who, reason, detail)
         self._history.setdefault((move, source, status, by), []).append(event_row)
-        requirements = row.demand
+        requirements = row.requirements
         self.events.append(
             LedgerEvent(
                 id=number,
@@ -382,7 +390,7 @@ class Transaction:
                 source=source,
                 to=status,
                 by=by,
-                who=who_acted(who, by, owner=row.owner, worker=ref),
+                who=actor_name(who, by, owner=row.owner, worker=ref),
                 worker=ref,
                 fence=fence,
                 reason=reason,
@@ -399,12 +407,12 @@ class Transaction:
                 requires=requirements.requires,
             )
         )
-        if row.reward_wei != "0" and (status in TERMINAL or move in (Move.SUBMIT, Move.REPLAY)):
+        if row.reward_wei != "0" and (status in TERMINAL or move in (Transition.SUBMIT, Transition.REPLAY)):
             # The refund for a cancelled task waits in case a result is still in flight.
-            lease_until = row.lease_until if move is Move.CANCEL else None
-            self._paid_transitions.append(Moved(row, move, status, lease_until))
+            lease_until = row.lease_until if move is Transition.CANCEL else None
+            self._paid_transitions.append(PaidTransition(row, move, status, lease_until))
 
-    def look_at_line(self, *queues: int) -> None:
+    def invalidate_queue_heads(self, *queues: int) -> None:
         """Mark these host queues so that the next flush recomputes their heads."""
         self._stale_queues.update(queues)
 
@@ -431,7 +439,7 @@ class Transaction:
     def _adjust_count(self, job: int, status: Status, by: int) -> None:
         self._status_deltas[job, status] += by
 
-    def counted(self, job: int) -> int:
+    def unfinished_delta(self, job: int) -> int:
         """Return the change in a job's number of unfinished tasks that is not yet in ``job_counts``."""
         return sum(
             delta
@@ -467,7 +475,7 @@ class Transaction:
             self.db.write_rows(statement, batch)
         if self._paid_transitions or self._money is not None:
             paid, self._paid_transitions = self._paid_transitions, []
-            self.money.after_moves(paid)
+            self.money.after_transitions(paid)
         if self._stale_queues:
             self.db.write(UPDATE_HEAD, [{"n": queue} for queue in sorted(self._stale_queues)])
             self._stale_queues.clear()

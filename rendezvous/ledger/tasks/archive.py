@@ -12,52 +12,52 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.ops import ClearLanes, Forget
 from rendezvous.ledger.state.transaction import Transaction
 
-__all__ = ["clear_lanes", "forget"]
+__all__ = ["archive_tasks", "delete_empty_queues"]
 
 #: Excludes tasks with a pending payment.
-FORGETTABLE: Final = Sql("""
+ARCHIVABLE: Final = Sql("""
     SELECT seq FROM json_each(:ids) AS j JOIN tasks ON tasks.id = j.value
     WHERE status IN ('completed', 'failed', 'cancelled') AND finished_at < :before AND NOT EXISTS (
         SELECT 1 FROM intents WHERE intents.task = tasks.id AND intents.state IN ('queued', 'signed', 'parked'))
 """)
-KEEP_RECORD: Final = Sql("""
+INSERT_RECORD: Final = Sql("""
     INSERT INTO archive (seq, id, job, status, record) VALUES (:seq, :id, :job, :status, :record)
 """)
 #: Preserves the URL digests, which a later crawl uses to find this crawl's pages.
-KEEP_ADDRESSES: Final = Sql("""
+SAVE_URL_DIGESTS: Final = Sql("""
     INSERT INTO crawl_names (digest, job, seq)
     SELECT dedupe, tasks.job, tasks.seq FROM json_each(:seqs) AS j
     JOIN tasks ON tasks.seq = j.value JOIN task_bodies ON task_bodies.seq = j.value
     JOIN crawls ON crawls.job = tasks.job
     WHERE TRUE ON CONFLICT (digest) DO NOTHING
 """)
-FORGET_KEYS: Final = Sql("""
+DELETE_KEYS: Final = Sql("""
     DELETE FROM dedupes WHERE (digest, seq) IN (
         SELECT dedupe, seq FROM json_each(:seqs) AS j JOIN task_bodies ON task_bodies.seq = j.value)
 """)
-FORGET_EVENTS: Final = Sql("""
+DELETE_EVENTS: Final = Sql("""
     WITH RECURSIVE history (id) AS (
         SELECT last_event FROM json_each(:seqs) AS j JOIN tasks ON tasks.seq = j.value
         UNION ALL SELECT previous FROM history JOIN events ON events.id = history.id WHERE previous IS NOT NULL
     ) DELETE FROM events WHERE id IN (SELECT id FROM history)
 """)
-FORGET_BODIES: Final = Sql("DELETE FROM task_bodies WHERE seq IN (SELECT value FROM json_each(:seqs) AS j)")
-FORGET_TASKS: Final = Sql("DELETE FROM tasks WHERE seq IN (SELECT value FROM json_each(:seqs) AS j)")
+DELETE_BODIES: Final = Sql("DELETE FROM task_bodies WHERE seq IN (SELECT value FROM json_each(:seqs) AS j)")
+DELETE_TASKS: Final = Sql("DELETE FROM tasks WHERE seq IN (SELECT value FROM json_each(:seqs) AS j)")
 
 #: A task may have entered a queue since it was found empty. If so, it is unfinished or has a newer event.
-CLEAR_LANES: Final = Sql("""
+DELETE_EMPTY_QUEUES: Final = Sql("""
     DELETE FROM lanes WHERE head_seq IS NULL AND n IN (SELECT value FROM json_each(:lanes) AS j)
     AND n NOT IN (SELECT lane FROM tasks WHERE status = 'active')
     AND n NOT IN (SELECT lane FROM tasks WHERE status = 'waiting')
     AND n NOT IN (SELECT lane FROM events JOIN tasks ON tasks.seq = events.seq WHERE events.id > :last_event)
 """)
-CLEAR_DEMANDS: Final = Sql("DELETE FROM demands WHERE n NOT IN (SELECT demand FROM lanes)")
+DELETE_UNUSED_REQUIREMENTS: Final = Sql("DELETE FROM demands WHERE n NOT IN (SELECT demand FROM lanes)")
 
 
-def forget(tx: Transaction, op: Forget) -> int:
+def archive_tasks(tx: Transaction, op: Forget) -> int:
     """Replace the rows of finished tasks with their archive records, and return the number of tasks."""
     tx.write()
-    rows = tx.select(FORGETTABLE, ids=list(op.tasks), before=op.ended_before) if op.tasks else []
+    rows = tx.select(ARCHIVABLE, ids=list(op.tasks), before=op.ended_before) if op.tasks else []
     if not rows:
         return 0
     records_by_id = dict(zip(op.tasks, op.records, strict=False))
@@ -66,17 +66,17 @@ def forget(tx: Transaction, op: Forget) -> int:
         for row in rows
         if row.id in records_by_id
     ]
-    tx.db.write(KEEP_RECORD, records)
+    tx.db.write(INSERT_RECORD, records)
     seqs = [row.seq for row in rows]
-    for statement in (KEEP_ADDRESSES, FORGET_KEYS, FORGET_EVENTS, FORGET_BODIES, FORGET_TASKS):
+    for statement in (SAVE_URL_DIGESTS, DELETE_KEYS, DELETE_EVENTS, DELETE_BODIES, DELETE_TASKS):
         tx.db.run(statement, seqs=seqs)
-    tx.forget()
+    tx.clear_task_cache()
     return len(rows)
 
 
-def clear_lanes(tx: Transaction, op: ClearLanes) -> None:
+def delete_empty_queues(tx: Transaction, op: ClearLanes) -> None:
     """Delete empty host queues, and requirements that no queue uses."""
     tx.write()
     if op.lanes:
-        tx.db.run(CLEAR_LANES, lanes=list(op.lanes), last_event=op.last_event)
-        tx.db.run(CLEAR_DEMANDS)
+        tx.db.run(DELETE_EMPTY_QUEUES, lanes=list(op.lanes), last_event=op.last_event)
+        tx.db.run(DELETE_UNUSED_REQUIREMENTS)

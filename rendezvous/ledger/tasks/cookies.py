@@ -19,9 +19,9 @@ from rendezvous.ledger.models.base import Operation, WorkerRef
 from rendezvous.ledger.models.rows import TaskRow, task_body
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.assignee import check_lease, not_found
-from rendezvous.ledger.tasks.request_options import COOKIE_WRITES, decrypted, encrypted, request_of
+from rendezvous.ledger.tasks.request_options import COOKIE_WRITES, decrypt, encrypt, request_of
 from swarm.model import Refusal, TaskId
-from swarm.wire import MAX_COOKIES, REQUEST, Cookie, TaskBody
+from swarm.wire import MAX_COOKIES, REQUEST_DIGEST_KEY, Cookie, TaskBody
 
 __all__: list[str] = []
 
@@ -94,7 +94,7 @@ def _merge(tx: Transaction, job: int, digest: str, domain: str, changes: Iterabl
     merged = {
         (cookie.domain, cookie.path, cookie.name): cookie for cookie in (*_load(tx, job, digest, [domain]), *changes)
     }
-    cookies = encrypted(tx, msgspec.json.encode(_trim(merged.values())).decode())
+    cookies = encrypt(tx, msgspec.json.encode(_trim(merged.values())).decode())
     tx.db.write(_SAVE, [{**key, "cookies": cookies, "saved_at": tx.now}])
     tx.next(COOKIE_WRITES)
 
@@ -106,7 +106,7 @@ def _load(tx: Transaction, job: int, digest: str, domains: list[str]) -> tuple[C
         return _trim(
             msgspec.structs.replace(cookie, max_age_s=cookie.max_age_s - max(tx.now - saved_at, 0.0))
             for cookies, saved_at in tx.db.rows(_LOAD, job=job, digest=digest, domains=domains)
-            for cookie in msgspec.json.decode(decrypted(tx, cookies), type=list[Cookie])
+            for cookie in msgspec.json.decode(decrypt(tx, cookies), type=list[Cookie])
         )
     except InvalidToken:  # the ledger was copied to a root with another key
         log.warning("cookies_unreadable", domain=domains[0])
@@ -127,7 +127,7 @@ def _measure(cookie: Cookie) -> int:
 
 
 def _get_digest(task: TaskBody) -> str:
-    return str(task.spec.get(REQUEST, ""))
+    return str(task.spec.get(REQUEST_DIGEST_KEY, ""))
 
 
 def _get_host(row: TaskRow) -> str:

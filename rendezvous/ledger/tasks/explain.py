@@ -11,13 +11,13 @@ from rendezvous.ledger.db.writer import Sql, Writer
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
 from rendezvous.ledger.models.ops import TakeTurn
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.state.live_workers import Fleet
+from rendezvous.ledger.state.live_workers import LiveWorkers
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.ledger.tasks.report import TurnWork
+from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.scheduler import ReadyTasks
 from swarm.model import Refusal, TaskId
 
-__all__ = ["looking", "why_not"]
+__all__ = ["explain_refusals", "read_only_transaction"]
 
 COUNTERS: Final = Sql("SELECT name, value FROM counters")
 
@@ -30,7 +30,7 @@ class _ReadOnlyWriter:
     def __init__(self, database: ReadingDatabase) -> None:
         self.rows: Final = database.select
 
-    def ask(self, statement: Sql, **values: Any) -> Callable[[], Sequence[Any]]:
+    def send_query(self, statement: Sql, **values: Any) -> Callable[[], Sequence[Any]]:
         rows = self.rows(statement, **values)
         return lambda: rows
 
@@ -41,14 +41,14 @@ class _ReadOnlyWriter:
         pass
 
 
-def looking(database: ReadingDatabase, *, settings: LedgerSettings, now: float) -> Transaction:
+def read_only_transaction(database: ReadingDatabase, *, settings: LedgerSettings, now: float) -> Transaction:
     """Return a transaction that sees the current ledger, has no live workers, and changes nothing."""
     counters = dict(map(tuple, database.select(COUNTERS)))
     db, rng = cast(Writer, _ReadOnlyWriter(database)), random.Random()  # noqa: S311 -- only used for jitter
-    return Transaction(db, counters, Fleet(settings.tier_shares), settings=settings, rng=rng, now=now)
+    return Transaction(db, counters, LiveWorkers(settings.tier_shares), settings=settings, rng=rng, now=now)
 
 
-def why_not(
+def explain_refusals(
     database: ReadingDatabase,
     task: TaskId,
     workers: Sequence[tuple[WorkerRef, WorkerFacts]],
@@ -57,15 +57,15 @@ def why_not(
     now: float,
 ) -> list[tuple[WorkerRef, Refusal | None]]:
     """Return each worker with the reason why it may not have the task, or None if it may."""
-    tx = looking(database, settings=settings, now=now)
+    tx = read_only_transaction(database, settings=settings, now=now)
     row = tx.tasks_by_id([task]).get(task)
     if row is None or not workers:
         return []
     for ref, facts in workers:
-        tx.fleet.note_turn(ref, facts, now=now)
-    turns = [
-        TurnWork(TakeTurn(worker=ref, boot="", facts=facts), worker)
+        tx.fleet.record_poll(ref, facts, now=now)
+    polls = [
+        PollState(TakeTurn(worker=ref, boot="", facts=facts), worker)
         for (ref, facts), worker in zip(workers, tx.workers([ref for ref, _ in workers]), strict=True)
     ]
-    ready = ReadyTasks(tx, turns, wanted=1)
-    return [(turn.op.worker, ready.refusal(turn, row)) for turn in turns]
+    ready = ReadyTasks(tx, polls, wanted=1)
+    return [(poll.op.worker, ready.refusal(poll, row)) for poll in polls]

@@ -12,12 +12,12 @@ from typing import Final
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import Loss, TaskRow
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.ledger.tasks.quarantine import note_lost
+from rendezvous.ledger.tasks.quarantine import record_lost_lease
 from rendezvous.policy.order import rank
-from rendezvous.policy.retry import OUT_OF_REACH, PASSED_OVER_S, counts_restart, is_suspect, retry_delay_s
-from swarm.model import Actor, Move, Reason, Status
+from rendezvous.policy.retry import PASSED_OVER_S, UNREACHABLE_REASONS, counts_restart, is_suspect, retry_delay_s
+from swarm.model import Actor, Reason, Status, Transition
 
-__all__ = ["expire", "fail", "give_back", "lose", "lose_by_restart", "reconsider_passed_over"]
+__all__ = ["expire", "expire_lease", "fail", "handle_worker_restart", "reconsider_passed_over", "release_task"]
 
 HAS_NO_PAGE: Final = Sql("""
     SELECT 1 FROM crawls WHERE job = :job AND NOT EXISTS (
@@ -38,9 +38,9 @@ def fail(
     *,
     reason: str,
     detail: str,
-    said_retryable: bool | None = None,
+    retry_hint: bool | None = None,
     who: str | None = None,
-    again: bool = False,
+    force_retry: bool = False,
     is_rate_limit: bool = False,
 ) -> None:
     """Record a failed attempt, then schedule a retry or make the task a dead letter.
@@ -51,37 +51,39 @@ def fail(
         by: the actor. An operator may also fail a task that has no assignee.
         reason: a ``Reason``, or an executor's custom reason.
         detail: the error message.
-        said_retryable: the executor's retry flag for a custom reason.
+        retry_hint: the executor's retry flag for a custom reason.
         who: the operator's name.
-        again: retry while attempts remain, even if the reason is not retryable.
+        force_retry: retry while attempts remain, even if the reason is not retryable.
         is_rate_limit: the response had a ``Retry-After`` header.
     """
-    manual = Move.FAIL_BY_HAND if by is Actor.OPERATOR else None
+    manual = Transition.FAIL_BY_HAND if by is Actor.OPERATOR else None
     row.attempts += 1
     row.reason, row.detail = reason, detail or None
     row.lease_until = None
     delay_s = retry_delay_s(
-        Reason.WORKER_LOST if again else reason,
-        said_retryable=said_retryable,
+        Reason.WORKER_LOST if force_retry else reason,
+        retry_hint=retry_hint,
         attempts=row.attempts,
         max_attempts=row.max_attempts,
         rules=tx.settings.retry,
         rng=tx.rng,
-        is_first_page=reason in OUT_OF_REACH and bool(tx.db.rows(HAS_NO_PAGE, job=row.job)),
+        is_first_page=reason in UNREACHABLE_REASONS and bool(tx.db.rows(HAS_NO_PAGE, job=row.job)),
         is_rate_limit=is_rate_limit,
     )
     if delay_s is None:
-        tx.move(row, manual or Move.FAIL, Status.FAILED, by, who=who, reason=reason, detail=row.detail)
+        tx.transition(row, manual or Transition.FAIL, Status.FAILED, by, who=who, reason=reason, detail=row.detail)
     else:
         row.wake_at = tx.now + delay_s
         tx.db.write(_MOVE_TO_BACK, [{"rank": rank(row.priority - 1, row.wake_at), "seq": row.seq}])
-        tx.move(row, manual or Move.RETRY, Status.WAITING, by, who=who, reason=reason, detail=row.detail)
+        tx.transition(row, manual or Transition.RETRY, Status.WAITING, by, who=who, reason=reason, detail=row.detail)
 
 
-def give_back(tx: Transaction, row: TaskRow, by: Actor, *, who: str | None = None, detail: str | None = None) -> None:
+def release_task(
+    tx: Transaction, row: TaskRow, by: Actor, *, who: str | None = None, detail: str | None = None
+) -> None:
     """Return an active task to the queue without counting the attempt."""
     row.lease_until = None
-    tx.move(row, Move.RELEASE, Status.PENDING, by, who=who, detail=detail)
+    tx.transition(row, Transition.RELEASE, Status.PENDING, by, who=who, detail=detail)
 
 
 def hand_over(tx: Transaction, row: TaskRow, worker: int, *, detail: str) -> bool:
@@ -90,19 +92,19 @@ def hand_over(tx: Transaction, row: TaskRow, worker: int, *, detail: str) -> boo
     Returns:
         False if no other live worker is left to try it. The task is then unchanged.
     """
-    tried = row.demand.passed_over | {worker}
-    if row.demand.has_context or len(tried) > _MAX_HANDOVERS:  # a profile or session is bound to its worker
+    tried = row.requirements.passed_over | {worker}
+    if row.requirements.has_context or len(tried) > _MAX_HANDOVERS:  # a profile or session is bound to its worker
         return False
-    excluded = {tx.worker_by_number(number).ref for number in tried} | tx.book.kept_off
-    if not tx.fleet.meets(row.demand, but_not=excluded, now=tx.now):
+    excluded = {tx.worker_by_number(number).ref for number in tried} | tx.rule_cache.quarantined_everywhere
+    if not tx.fleet.any_eligible(row.requirements, exclude=excluded, now=tx.now):
         return False
     row.passed_until = row.passed_until or tx.now + PASSED_OVER_S
     tx.hosts.place(row, passed_over=tried)
-    give_back(tx, row, Actor.ASSIGNEE, detail=detail)
+    release_task(tx, row, Actor.ASSIGNEE, detail=detail)
     return True
 
 
-def lose(tx: Transaction, row: TaskRow) -> None:
+def expire_lease(tx: Transaction, row: TaskRow) -> None:
     """Handle an expired lease. The worker is passed over for this task for a while.
 
     The attempt is counted once per worker boot. A worker that keeps losing its connection thus costs one attempt. A
@@ -110,21 +112,23 @@ def lose(tx: Transaction, row: TaskRow) -> None:
     """
     already_counted = {(loss.worker, loss.boot or row.boot) for loss in row.losses() if not loss.restarted}
     if row.worker is not None:
-        note_lost(tx, row.worker)
+        record_lost_lease(tx, row.worker)
     if row.worker is not None and (row.worker, row.boot) not in already_counted:
         row.attempts += 1
         row.add_loss(Loss(row.worker, tx.now, boot=row.boot))
     row.reason = Reason.WORKER_LOST.value
     if row.attempts >= row.max_attempts:
         row.detail = _describe_losses(tx, row.losses())
-        tx.move(row, Move.EXPIRE_LEASE, Status.FAILED, Actor.LEDGER, reason=Reason.WORKER_LOST, detail=row.detail)
+        tx.transition(
+            row, Transition.EXPIRE_LEASE, Status.FAILED, Actor.LEDGER, reason=Reason.WORKER_LOST, detail=row.detail
+        )
         return
     row.detail = None
     reconsider_passed_over(tx, row)
-    tx.move(row, Move.EXPIRE_LEASE, Status.PENDING, Actor.LEDGER, reason=Reason.WORKER_LOST)
+    tx.transition(row, Transition.EXPIRE_LEASE, Status.PENDING, Actor.LEDGER, reason=Reason.WORKER_LOST)
 
 
-def lose_by_restart(tx: Transaction, row: TaskRow) -> None:
+def handle_worker_restart(tx: Transaction, row: TaskRow) -> None:
     """Handle a worker that restarted without releasing the task, which means that it crashed.
 
     The task's first such crash is free. Each further one, on any worker, is treated like an expired lease. A task that
@@ -135,18 +139,18 @@ def lose_by_restart(tx: Transaction, row: TaskRow) -> None:
     row.add_loss(Loss(row.worker, tx.now, restarted=True, boot=row.boot))
     if not counts_restart(_count_restarts(row.losses())):
         reconsider_passed_over(tx, row)
-        give_back(tx, row, Actor.LEDGER, detail=_RESTARTED)
+        release_task(tx, row, Actor.LEDGER, detail=_RESTARTED)
         return
     row.attempts += 1
     row.lease_until = tx.now
     row.reason = Reason.WORKER_LOST.value
     if row.attempts >= row.max_attempts:
         row.detail = _describe_losses(tx, row.losses())
-        tx.move(row, Move.FAIL, Status.FAILED, Actor.LEDGER, reason=Reason.WORKER_LOST, detail=row.detail)
+        tx.transition(row, Transition.FAIL, Status.FAILED, Actor.LEDGER, reason=Reason.WORKER_LOST, detail=row.detail)
         return
     row.detail = None
     reconsider_passed_over(tx, row)
-    tx.move(row, Move.RELEASE, Status.PENDING, Actor.LEDGER, reason=Reason.WORKER_LOST, detail=_RESTARTED)
+    tx.transition(row, Transition.RELEASE, Status.PENDING, Actor.LEDGER, reason=Reason.WORKER_LOST, detail=_RESTARTED)
 
 
 def _count_restarts(losses: Iterable[Loss]) -> int:
@@ -172,11 +176,11 @@ def reconsider_passed_over(tx: Transaction, row: TaskRow) -> None:
         row,
         passed_over=frozenset(loss.worker for loss in recent),
         suspect=is_suspect(losses=len(losses), restarts=restarts, attempts=row.attempts, max_attempts=row.max_attempts),
-        careful=row.demand.careful and (row.passed_until or 0.0) > tx.now,
+        careful=row.requirements.from_quarantine and (row.passed_until or 0.0) > tx.now,
     )
 
 
 def expire(tx: Transaction, row: TaskRow) -> None:
     """Make a task a dead letter because its ``expires_in_s`` has passed."""
     row.reason, row.detail = Reason.EXPIRED.value, None
-    tx.move(row, Move.EXPIRE, Status.FAILED, Actor.LEDGER, reason=Reason.EXPIRED)
+    tx.transition(row, Transition.EXPIRE, Status.FAILED, Actor.LEDGER, reason=Reason.EXPIRED)

@@ -9,27 +9,27 @@ import attrs
 
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import TaskRow, WorkerRow
-from rendezvous.ledger.state.audit_log import note
+from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.rules import QUARANTINE, SECOND_ORDER, record_of
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.policy import budget
 from rendezvous.policy.egress import FLAGGED_AFTER
 from rendezvous.policy.quarantine import (
-    CAREFUL_S,
     CLEAN,
-    Record,
-    agreed_until,
+    REQUEUE_RESTRICTION_S,
+    HostRecord,
+    confirmed_until,
     has_recovered,
-    is_due,
     quarantine_s,
-    quarantined,
-    reported,
+    record_block,
     share_left,
+    should_quarantine,
+    start_quarantine,
 )
 from rendezvous.policy.rate_limit import SLOWDOWN_S, slow_down
-from swarm.model import Actor, Move, Status, TaskId
+from swarm.model import Actor, Status, TaskId, Transition
 
-__all__ = ["Report", "note_accepted", "note_lost", "requeue_held", "take_report"]
+__all__ = ["Report", "handle_block_report", "record_accepted_result", "record_lost_lease", "requeue_held"]
 
 #: The actor name for automatic actions in the audit log.
 POLICY = "policy"
@@ -78,37 +78,37 @@ def requeue_held(
     held = [row for row in tx.held(worker) if row.host == host]
     for row in held:
         row.lease_until = None
-        row.passed_until = tx.now + CAREFUL_S
-        tx.hosts.place(row, passed_over=row.demand.passed_over | {worker}, careful=True)
-        tx.move(row, Move.QUARANTINE, Status.PENDING, by, who=who, detail=why)
+        row.passed_until = tx.now + REQUEUE_RESTRICTION_S
+        tx.hosts.place(row, passed_over=row.requirements.passed_over | {worker}, careful=True)
+        tx.transition(row, Transition.QUARANTINE, Status.PENDING, by, who=who, detail=why)
     return tuple(row.id for row in held)
 
 
-def take_report(tx: Transaction, report: Report) -> None:
+def handle_block_report(tx: Transaction, report: Report) -> None:
     """Start a cool-off or quarantine for the worker, and hold the host if another network confirms the block."""
     row, worker, host = report.row, report.worker, report.row.host
-    previous = tx.book.records(worker.n).get(host, CLEAN)
-    record = reported(
+    previous = tx.rule_cache.records(worker.n).get(host, CLEAN)
+    record = record_block(
         previous,
         why=report.why,
         retry_after_s=report.retry_after_s,
         prefix=worker.prefix,
         granted_at=tx.now if row.granted_at is None else row.granted_at,
-        careful=row.demand.careful,
+        from_quarantine=row.requirements.from_quarantine,
         now=tx.now,
         is_retry=report.is_retry,
     )
     rows = tx.db.rows(RECORDS_OF_HOST, host=host, now=tx.now)
     others = [record_of(columns) for columns in rows if columns[0] != worker.n]
-    until = agreed_until(record, others, now=tx.now)
+    until = confirmed_until(record, others, now=tx.now)
     if until is not None and until > (tx.hosts.host(host).bucket.held_until or 0.0):
         reason = f"workers in different networks were blocked ({report.why})"
         tx.hosts.hold(row.host_name, for_s=until - tx.now, why=reason)
-    if is_due(record, now=tx.now):
+    if should_quarantine(record, now=tx.now):
         _quarantine(tx, worker, row, record, confirmed=until is not None)
         _flag_egress(tx, worker, row, others)
     else:
-        tx.book.keep_record(worker.n, host, record)
+        tx.rule_cache.save_record(worker.n, host, record)
     is_new_rate_limit = report.retry_after_s is not None and not previous.is_held(row.granted_at or tx.now)
     if is_new_rate_limit and (until is not None or _is_unanimous(tx, row)):
         _slow_host(tx, report, wait_s=(record.held_until or tx.now) - tx.now)
@@ -116,8 +116,8 @@ def take_report(tx: Transaction, report: Report) -> None:
 
 def _is_unanimous(tx: Transaction, row: TaskRow) -> bool:
     """Check whether the host has recently limited every live worker that could run the task."""
-    workers = tx.workers(tx.fleet.who_meet(row.demand, now=tx.now))
-    return all(tx.book.record(worker.n, row.host).is_held(tx.now - SLOWDOWN_S) for worker in workers)
+    workers = tx.workers(tx.fleet.eligible(row.requirements, now=tx.now))
+    return all(tx.rule_cache.record(worker.n, row.host).is_held(tx.now - SLOWDOWN_S) for worker in workers)
 
 
 def _slow_host(tx: Transaction, report: Report, *, wait_s: float) -> None:
@@ -129,12 +129,12 @@ def _slow_host(tx: Transaction, report: Report, *, wait_s: float) -> None:
 
 def clear_strikes(tx: Transaction, worker: WorkerRow, row: TaskRow) -> None:
     """Clear a worker's strikes on a host that has served it a page again."""
-    record = tx.book.records(worker.n).get(row.host)
+    record = tx.rule_cache.records(worker.n).get(row.host)
     if record is not None and has_recovered(record, granted_at=row.granted_at or tx.now):
-        tx.book.keep_record(worker.n, row.host, attrs.evolve(record, reports=()))
+        tx.rule_cache.save_record(worker.n, row.host, attrs.evolve(record, reports=()))
 
 
-def _quarantine(tx: Transaction, worker: WorkerRow, row: TaskRow, record: Record, *, confirmed: bool) -> None:
+def _quarantine(tx: Transaction, worker: WorkerRow, row: TaskRow, record: HostRecord, *, confirmed: bool) -> None:
     """Quarantine a worker that has reached the strike limit.
 
     If another network confirms the block, the host's rate is reduced by this worker's share. An unconfirmed report does
@@ -148,14 +148,16 @@ def _quarantine(tx: Transaction, worker: WorkerRow, row: TaskRow, record: Record
     tx.write()
     if confirmed:
         ((busy,),) = tx.db.rows(WORKERS_ON_HOST, host=row.host)
-        tx.hosts.ease(row.host, share=share_left(busy), for_s=for_s)
-    tx.book.keep_record(worker.n, row.host, quarantined(record, for_s=for_s, by=None, why=reason, now=tx.now))
+        tx.hosts.throttle(row.host, share=share_left(busy), for_s=for_s)
+    tx.rule_cache.save_record(
+        worker.n, row.host, start_quarantine(record, for_s=for_s, by=None, why=reason, now=tx.now)
+    )
     subject = f"{worker.ref.address}:{worker.ref.instance} on {row.host_name}"
-    note(tx, who=POLICY, done="quarantined", subject=subject, why=reason)
+    log_action(tx, who=POLICY, action="quarantined", subject=subject, why=reason)
     requeue_held(tx, worker.n, row.host, by=Actor.LEDGER, who=None, why=f"its worker is quarantined: {reason}")
 
 
-def _flag_egress(tx: Transaction, worker: WorkerRow, row: TaskRow, others: list[Record]) -> None:
+def _flag_egress(tx: Transaction, worker: WorkerRow, row: TaskRow, others: list[HostRecord]) -> None:
     """Exclude a network from a host if several of its workers are quarantined there."""
     same_network = [
         other
@@ -165,37 +167,37 @@ def _flag_egress(tx: Transaction, worker: WorkerRow, row: TaskRow, others: list[
     if worker.prefix is None or len(same_network) + 1 < FLAGGED_AFTER:
         return
     reason = f"{len(same_network) + 1} of its workers are quarantined there"
-    tx.book.flag(
+    tx.rule_cache.flag(
         worker.prefix, row.host, until=max(other.quarantined_until or tx.now for other in same_network), why=reason
     )
-    note(tx, who=POLICY, done="egress_flagged", subject=f"{worker.prefix} on {row.host_name}", why=reason)
+    log_action(tx, who=POLICY, action="egress_flagged", subject=f"{worker.prefix} on {row.host_name}", why=reason)
 
 
 # Claim budgets
 
 
-def note_accepted(tx: Transaction, worker: WorkerRow) -> None:
+def record_accepted_result(tx: Transaction, worker: WorkerRow) -> None:
     """Mark a worker as proven after an accepted result, and grow its claim budget when due."""
     is_first = not worker.accepted
     new_budget = worker.budget
-    if tx.settings.newcomer_budget > 0 and (worker.budget or 0) < budget.MOST:
+    if tx.settings.newcomer_budget > 0 and (worker.budget or 0) < budget.MAX_BUDGET:
         current = worker.budget or tx.settings.newcomer_budget
         accepted = tx.fleet.accepted[worker.n] = tx.fleet.accepted.get(worker.n, 0) + 1
-        if budget.grown(current, accepted) != current:
-            new_budget = budget.grown(current, accepted)
+        if budget.grow_budget(current, accepted) != current:
+            new_budget = budget.grow_budget(current, accepted)
             tx.fleet.accepted[worker.n] = 0
     if is_first or new_budget != worker.budget:
         worker.accepted, worker.budget = 1, new_budget
         _write_budget(tx, worker)
 
 
-def note_lost(tx: Transaction, number: int) -> None:
+def record_lost_lease(tx: Transaction, number: int) -> None:
     """Halve a worker's claim budget after it lost leases, at most once per transaction."""
     if tx.settings.newcomer_budget <= 0 or number in tx.losers:
         return
     tx.losers.add(number)
     worker = tx.worker_by_number(number)
-    worker.budget = budget.shrunk(worker.budget or tx.settings.newcomer_budget)
+    worker.budget = budget.shrink_budget(worker.budget or tx.settings.newcomer_budget)
     tx.fleet.accepted[number] = 0
     _write_budget(tx, worker)
 

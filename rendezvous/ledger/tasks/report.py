@@ -15,12 +15,12 @@ import orjson
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.ops import (
     DoneItem,
-    Ended,
     FailedItem,
     LeaseRef,
     RenewedLease,
     SignedCompletion,
     TakeTurn,
+    TaskOutcome,
 )
 from rendezvous.ledger.models.rows import TaskRow, WorkerRow
 from rendezvous.ledger.state.transaction import Transaction
@@ -32,17 +32,17 @@ from rendezvous.ledger.tasks.assignee import (
     repeated_release,
     repeated_result,
 )
-from rendezvous.ledger.tasks.failures import fail, give_back, hand_over, lose_by_restart
-from rendezvous.ledger.tasks.quarantine import Report, clear_strikes, note_accepted, take_report
-from rendezvous.ledger.tasks.slow_hosts import look_at_leases, note_end
-from rendezvous.ledger.tasks.spot_checks import credit, keep_first, note_right, refute
+from rendezvous.ledger.tasks.failures import fail, hand_over, handle_worker_restart, release_task
+from rendezvous.ledger.tasks.quarantine import Report, clear_strikes, handle_block_report, record_accepted_result
+from rendezvous.ledger.tasks.slow_hosts import record_duration, record_slow_leases
+from rendezvous.ledger.tasks.spot_checks import credit, hold_for_confirmation, record_passed_check, reject_result
 from rendezvous.policy.slow_hosts import SLOW_S
-from swarm.model import DUPLICATE, GONE, OUT_OF_SCOPE, Actor, Move, Reason, Refusal, RefusalCode, Status, TaskId
+from swarm.model import DUPLICATE, GONE, OUT_OF_SCOPE, Actor, Reason, Refusal, RefusalCode, Status, TaskId, Transition
 
-__all__ = ["TurnWork", "renew_lease", "settle"]
+__all__ = ["PollState", "process_reports", "renew_lease"]
 
 #: The number of boot IDs stored per worker. A late poll from an earlier boot must not take the current boot's leases.
-BOOTS_KEPT: Final = 8
+MAX_BOOTS: Final = 8
 
 #: Only the columns needed to verify a lease, which cost a quarter as much as the full row.
 LEASES: Final = Sql("""
@@ -61,7 +61,7 @@ PUT_RECEIPT: Final = Sql("""
 """)
 
 
-class TurnWork(msgspec.Struct, eq=False):
+class PollState(msgspec.Struct, eq=False):
     """The state of one poll while its batch is processed.
 
     Args:
@@ -82,7 +82,7 @@ class TurnWork(msgspec.Struct, eq=False):
     leases: Sequence[TaskRow] = ()
     kept: frozenset[TaskId] = frozenset()
     again: Sequence[TaskRow] = ()
-    ended: list[Ended] = []
+    ended: list[TaskOutcome] = []
     manifests: list[dict[str, Any]] = []
     renewed: list[RenewedLease] = []
     lost: list[int] = []
@@ -94,26 +94,26 @@ class TurnWork(msgspec.Struct, eq=False):
     retry_after_s: float | None = None
 
 
-def settle(tx: Transaction, ops: Sequence[TakeTurn]) -> list[TurnWork]:
+def process_reports(tx: Transaction, ops: Sequence[TakeTurn]) -> list[PollState]:
     """Process everything in a batch of polls except the granting of new tasks."""
-    fetch_tasks = tx.ask_tasks(task for op in ops for task in _referenced_tasks(op))
-    turns = [TurnWork(op, worker) for op, worker in zip(ops, tx.workers([op.worker for op in ops]), strict=True)]
+    fetch_tasks = tx.prefetch_tasks(task for op in ops for task in _referenced_tasks(op))
+    polls = [PollState(op, worker) for op, worker in zip(ops, tx.workers([op.worker for op in ops]), strict=True)]
     tasks = fetch_tasks()
-    for turn in turns:
-        _register_worker(tx, turn)
-    _read_leases(tx, [turn for turn in turns if not turn.op.partial and not turn.outdated], tasks)
-    tasks |= {row.id: row for turn in turns for row in turn.leases}
+    for poll in polls:
+        _register_worker(tx, poll)
+    _read_leases(tx, [poll for poll in polls if not poll.op.partial and not poll.outdated], tasks)
+    tasks |= {row.id: row for poll in polls for row in poll.leases}
     tasks |= tx.tasks_by_id(
-        ref.task for turn in turns for ref in turn.op.held if ref.task not in turn.kept and ref.task not in tasks
+        ref.task for poll in polls for ref in poll.op.held if ref.task not in poll.kept and ref.task not in tasks
     )
     reports: list[Report] = []
-    for turn in turns:
-        reports += _process_poll(tx, turn, tasks)
-    tx.db.write(INSERT_MANIFEST, [manifest for turn in turns for manifest in turn.manifests])
+    for poll in polls:
+        reports += _process_poll(tx, poll, tasks)
+    tx.db.write(INSERT_MANIFEST, [manifest for poll in polls for manifest in poll.manifests])
     tx.write()
     for report in reports:  # only after all of the batch's outcomes are recorded
-        take_report(tx, report)
-    return turns
+        handle_block_report(tx, report)
+    return polls
 
 
 def _referenced_tasks(op: TakeTurn) -> Iterator[TaskId]:
@@ -124,72 +124,72 @@ def _referenced_tasks(op: TakeTurn) -> Iterator[TaskId]:
     yield from op.offers
 
 
-def _register_worker(tx: Transaction, turn: TurnWork) -> None:
+def _register_worker(tx: Transaction, poll: PollState) -> None:
     """Mark the worker as live. A boot ID that has not been seen before becomes its current boot."""
-    op, worker = turn.op, turn.worker
+    op, worker = poll.op, poll.worker
     if op.facts.kinds:  # single-task API calls carry no worker facts
-        tx.fleet.note_turn(op.worker, op.facts, now=tx.now)
+        tx.fleet.record_poll(op.worker, op.facts, now=tx.now)
     if op.facts.prefix is not None and op.facts.prefix != worker.prefix:
         worker.prefix = op.facts.prefix
         tx.db.write(UPDATE_PREFIX, [{"prefix": worker.prefix, "n": worker.n}])
     if op.boot in worker.boots:
-        turn.outdated = op.boot != worker.boots[0]
+        poll.outdated = op.boot != worker.boots[0]
     elif not op.partial:
-        worker.boots = [op.boot, *worker.boots][:BOOTS_KEPT]
+        worker.boots = [op.boot, *worker.boots][:MAX_BOOTS]
         tx.db.write(UPDATE_BOOTS, [{"boots": orjson.dumps(worker.boots).decode(), "n": worker.n}])
 
 
-def _read_leases(tx: Transaction, turns: Sequence[TurnWork], tasks: Container[TaskId]) -> None:
+def _read_leases(tx: Transaction, polls: Sequence[PollState], tasks: Container[TaskId]) -> None:
     """Load the workers' leased tasks, except for those that match the poll and are not in ``tasks``."""
-    if not turns:
+    if not polls:
         return
     held: dict[int, list[Any]] = {}
-    for worker, *lease in tx.db.rows(LEASES, workers=list({turn.worker.n for turn in turns})):
+    for worker, *lease in tx.db.rows(LEASES, workers=list({poll.worker.n for poll in polls})):
         held.setdefault(worker, []).append(lease)
-    for turn in turns:
-        op, leases = turn.op, held.get(turn.worker.n, ())
+    for poll in polls:
+        op, leases = poll.op, held.get(poll.worker.n, ())
         if op.held:
             reported, since = set(op.held), tx.now - SLOW_S
-            turn.kept = frozenset(
+            poll.kept = frozenset(
                 task
                 for _, task, fence, boot, until, granted_at in leases
                 if boot == op.boot and (until or 0.0) > tx.now and (granted_at or 0.0) >= since
                 if task not in tasks and LeaseRef(task, fence) in reported
             )
-        turn.leases = tx.tasks([lease[0] for lease in leases if lease[1] not in turn.kept])
-        look_at_leases(tx, turn.worker.ref, turn.leases)
+        poll.leases = tx.tasks([lease[0] for lease in leases if lease[1] not in poll.kept])
+        record_slow_leases(tx, poll.worker.ref, poll.leases)
 
 
-def _process_poll(tx: Transaction, turn: TurnWork, tasks: dict[TaskId, TaskRow]) -> Iterator[Report]:
-    op, worker = turn.op, turn.worker
+def _process_poll(tx: Transaction, poll: PollState, tasks: dict[TaskId, TaskRow]) -> Iterator[Report]:
+    op, worker = poll.op, poll.worker
     for done in op.done:
-        outcome = _handle_result(tx, turn, tasks.get(done.task), done)
-        turn.ended.append(Ended(task=done.task, fence=done.fence, outcome=outcome))
+        outcome = _handle_result(tx, poll, tasks.get(done.task), done)
+        poll.ended.append(TaskOutcome(task=done.task, fence=done.fence, outcome=outcome))
     for failed in op.failed:
         row = tasks.get(failed.task)
         is_retry = row is not None and row.reason == Reason.BLOCKED
-        outcome, is_new = _handle_failure(tx, turn, row, failed)
-        turn.ended.append(Ended(task=failed.task, fence=failed.fence, outcome=outcome))
+        outcome, is_new = _handle_failure(tx, poll, row, failed)
+        poll.ended.append(TaskOutcome(task=failed.task, fence=failed.fence, outcome=outcome))
         if row is not None and is_new and (failed.reason == Reason.BLOCKED or failed.retry_after_s is not None):
             reason = f"{failed.reason}: {failed.detail}" if failed.detail else failed.reason
             yield Report(row=row, worker=worker, why=reason, retry_after_s=failed.retry_after_s, is_retry=is_retry)
     for released in op.released:
         outcome = _handle_release(tx, worker, tasks.get(released.task), released)
-        turn.ended.append(Ended(task=released.task, fence=released.fence, outcome=outcome))
-    for row in turn.leases:
+        poll.ended.append(TaskOutcome(task=released.task, fence=released.fence, outcome=outcome))
+    for row in poll.leases:
         if row.status is Status.ACTIVE and row.boot != op.boot and LeaseRef(row.id, row.fence) not in op.held:
-            lose_by_restart(tx, row)
+            handle_worker_restart(tx, row)
     renewing = set(op.renew)
     for ref in dict.fromkeys((*op.held, *op.renew)):
-        if ref.task not in turn.kept:
-            _handle_held_lease(tx, tasks.get(ref.task), turn, ref, renew=ref in renewing)
-    if turn.leases:
+        if ref.task not in poll.kept:
+            _handle_held_lease(tx, tasks.get(ref.task), poll, ref, renew=ref in renewing)
+    if poll.leases:
         mentioned = {ref.task for items in (op.done, op.failed, op.released, op.held, op.renew) for ref in items}
-        turn.again = [row for row in turn.leases if row.id not in mentioned and is_live(row, now=tx.now)]
+        poll.again = [row for row in poll.leases if row.id not in mentioned and is_live(row, now=tx.now)]
 
 
-def _handle_result(tx: Transaction, turn: TurnWork, row: TaskRow | None, item: DoneItem) -> Status | Refusal:
-    worker = turn.worker
+def _handle_result(tx: Transaction, poll: PollState, row: TaskRow | None, item: DoneItem) -> Status | Refusal:
+    worker = poll.worker
     if row is None:
         return not_found(item.task)
     stored = repeated_result(row, worker.n, item)
@@ -207,22 +207,22 @@ def _handle_result(tx: Transaction, turn: TurnWork, row: TaskRow | None, item: D
             f"generation {row.funding_generation}; sign the generation in the grant",
         )
     if item.refuted is not None:
-        return refute(tx, worker, row, item.refuted, may_be_misread=item.may_be_misread)
+        return reject_result(tx, worker, row, item.refuted, may_be_misread=item.may_be_misread)
     if item.waits is not None and row.status is Status.ACTIVE:
-        _queue_manifest(turn, item)
-        turn.earned = turn.earned or row.on_channels  # the voucher follows in a later poll
-        return keep_first(tx, worker, row, item)
-    _record_statistics(tx, row, turn, done=True)
-    first = note_right(tx, worker, row, item) if item.is_right else None
+        _queue_manifest(poll, item)
+        poll.earned = poll.earned or row.on_channels  # the voucher follows in a later poll
+        return hold_for_confirmation(tx, worker, row, item)
+    _record_statistics(tx, row, poll, done=True)
+    first = record_passed_check(tx, worker, row, item) if item.is_right else None
     if first is None:
-        _complete(tx, turn, row, worker, item)
+        _complete(tx, poll, row, worker, item)
         return Status.COMPLETED
     credit(tx, row, first.worker)
-    _complete(tx, turn, row, first.worker, msgspec.structs.replace(first.item, same_as=item.same_as))
+    _complete(tx, poll, row, first.worker, msgspec.structs.replace(first.item, same_as=item.same_as))
     return Status.PENDING  # the earlier result completed the task, not this one
 
 
-def _complete(tx: Transaction, turn: TurnWork, row: TaskRow, worker: WorkerRow, item: DoneItem) -> None:
+def _complete(tx: Transaction, poll: PollState, row: TaskRow, worker: WorkerRow, item: DoneItem) -> None:
     if item.signed is not None:
         _save_receipt(tx, row, worker, item, item.signed)
     row.attempts += 1
@@ -236,18 +236,18 @@ def _complete(tx: Transaction, turn: TurnWork, row: TaskRow, worker: WorkerRow, 
     elif item.same_as is not None:
         row.detail = f"task {item.same_as} has the same page"
     row.accepted = tx.now  # any spot check has already passed
-    _queue_manifest(turn, item)
-    tx.move(row, Move.COMPLETE, Status.COMPLETED, Actor.ASSIGNEE)
-    turn.earned = turn.earned or (row.on_channels and row.reward_wei != "0" and not row.is_unpaid)
-    note_accepted(tx, worker)
+    _queue_manifest(poll, item)
+    tx.transition(row, Transition.COMPLETE, Status.COMPLETED, Actor.ASSIGNEE)
+    poll.earned = poll.earned or (row.on_channels and row.reward_wei != "0" and not row.is_unpaid)
+    record_accepted_result(tx, worker)
     clear_strikes(tx, worker, row)
-    if row.demand.has_context:
-        tx.book.note_profile(row.demand, accepted=True)
+    if row.requirements.has_context:
+        tx.rule_cache.record_profile_outcome(row.requirements, accepted=True)
 
 
-def _queue_manifest(turn: TurnWork, item: DoneItem) -> None:
+def _queue_manifest(poll: PollState, item: DoneItem) -> None:
     if item.manifest is not None:
-        turn.manifests.append({"cid": item.cid, "body": item.manifest})
+        poll.manifests.append({"cid": item.cid, "body": item.manifest})
 
 
 def _is_honoured_after_cancel(tx: Transaction, row: TaskRow, worker: int, fence: int) -> bool:
@@ -278,10 +278,10 @@ def _save_receipt(tx: Transaction, row: TaskRow, worker: WorkerRow, item: DoneIt
 
 
 def _handle_failure(
-    tx: Transaction, turn: TurnWork, row: TaskRow | None, item: FailedItem
+    tx: Transaction, poll: PollState, row: TaskRow | None, item: FailedItem
 ) -> tuple[Status | Refusal, bool]:
     """Return the response to a failure report, and whether it was recorded as a new failed attempt."""
-    worker = turn.worker
+    worker = poll.worker
     if row is None:
         return not_found(item.task), False
     outcome = repeated_failure(row, worker.n, item) or check_lease(row, worker.n, item.fence, now=tx.now)
@@ -292,7 +292,7 @@ def _handle_failure(
         detail = f"{detail} (worker {worker.ref.address})"
         if hand_over(tx, row, worker.n, detail=detail):
             return row.status, False
-    _record_statistics(tx, row, turn, done=False)
+    _record_statistics(tx, row, poll, done=False)
     is_rate_limit = item.retry_after_s is not None
     fail(
         tx,
@@ -300,11 +300,11 @@ def _handle_failure(
         Actor.ASSIGNEE,
         reason=item.reason,
         detail=detail,
-        said_retryable=item.retryable,
+        retry_hint=item.retryable,
         is_rate_limit=is_rate_limit,
     )
-    if row.demand.has_context and item.reason == Reason.BLOCKED and not is_rate_limit:
-        tx.book.note_profile(row.demand, accepted=False)
+    if row.requirements.has_context and item.reason == Reason.BLOCKED and not is_rate_limit:
+        tx.rule_cache.record_profile_outcome(row.requirements, accepted=False)
     return row.status, True
 
 
@@ -314,23 +314,23 @@ def _handle_release(tx: Transaction, worker: WorkerRow, row: TaskRow | None, ref
     outcome = repeated_release(row, worker.n, ref.fence) or check_lease(row, worker.n, ref.fence, now=tx.now)
     if outcome is not None:
         return outcome
-    give_back(tx, row, Actor.ASSIGNEE)
+    release_task(tx, row, Actor.ASSIGNEE)
     return row.status
 
 
-def _handle_held_lease(tx: Transaction, row: TaskRow | None, turn: TurnWork, ref: LeaseRef, *, renew: bool) -> None:
+def _handle_held_lease(tx: Transaction, row: TaskRow | None, poll: PollState, ref: LeaseRef, *, renew: bool) -> None:
     """Verify a lease that the worker claims to hold. Renew it if requested, or report it as lost or cancelled."""
-    is_assignee = row is not None and row.worker == turn.worker.n and row.fence == ref.fence
+    is_assignee = row is not None and row.worker == poll.worker.n and row.fence == ref.fence
     if row is None or not is_assignee or row.status is not Status.ACTIVE:
         if row is not None and is_assignee and row.status is Status.CANCELLED:
-            turn.cancelled.append(row.id)
+            poll.cancelled.append(row.id)
         elif row is None or not is_assignee or row.status is not Status.COMPLETED:
-            turn.lost.append(ref.fence)
+            poll.lost.append(ref.fence)
         return
     if not is_live(row, now=tx.now):
-        turn.lost.append(ref.fence)
+        poll.lost.append(ref.fence)
     elif renew:
-        turn.renewed.append(RenewedLease(task=row.id, fence=row.fence, lease_s=renew_lease(tx, row)))
+        poll.renewed.append(RenewedLease(task=row.id, fence=row.fence, lease_s=renew_lease(tx, row)))
 
 
 def renew_lease(tx: Transaction, row: TaskRow) -> float:
@@ -341,17 +341,17 @@ def renew_lease(tx: Transaction, row: TaskRow) -> float:
     """
     until, granted_at = row.lease_until or tx.now, row.granted_at or tx.now
     if tx.now - granted_at < row.max_run_s:
-        until = max(until, min(tx.now + tx.lease_s(row.demand.kind), row.expires_at))
+        until = max(until, min(tx.now + tx.lease_s(row.requirements.kind), row.expires_at))
         row.lease_until = until
-        tx.move(row, Move.RENEW, Status.ACTIVE, Actor.ASSIGNEE)
+        tx.transition(row, Transition.RENEW, Status.ACTIVE, Actor.ASSIGNEE)
     return until - tx.now
 
 
-def _record_statistics(tx: Transaction, row: TaskRow, turn: TurnWork, *, done: bool) -> None:
+def _record_statistics(tx: Transaction, row: TaskRow, poll: PollState, *, done: bool) -> None:
     """Record an attempt's duration, and its outcome per worker version."""
-    kind = row.demand.kind
+    kind = row.requirements.kind
     if row.granted_at is not None:
         tx.sample(kind, tx.now - row.granted_at)
-        note_end(tx, row, tx.now - row.granted_at)
-    if turn.op.facts.versions:
-        tx.outcomes.append((kind, turn.op.facts.versions, done))
+        record_duration(tx, row, tx.now - row.granted_at)
+    if poll.op.facts.versions:
+        tx.outcomes.append((kind, poll.op.facts.versions, done))

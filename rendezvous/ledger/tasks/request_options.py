@@ -16,18 +16,18 @@ import msgspec
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, WorkerRef
 from rendezvous.ledger.state.transaction import Transaction
-from swarm.wire import REQUEST, RequestOptions
+from swarm.wire import REQUEST_DIGEST_KEY, RequestOptions
 
 if TYPE_CHECKING:
     from cryptography.fernet import Fernet
 
-__all__ = ["KEEP_REQUEST", "decrypted", "encrypted", "forget_requests", "kept_request", "request_of"]
+__all__ = ["SAVE_REQUEST", "build_request_row", "decrypt", "delete_finished_secrets", "encrypt", "request_of"]
 
-KEEP_REQUEST: Final = Sql("""
+SAVE_REQUEST: Final = Sql("""
     INSERT INTO job_requests (job, digest, options) VALUES (:job, :digest, :options)
     ON CONFLICT (job, digest) DO NOTHING
 """)
-REQUEST_OF: Final = Sql("SELECT options FROM job_requests WHERE job = :job AND digest = :digest")
+LOAD_REQUEST: Final = Sql("SELECT options FROM job_requests WHERE job = :job AND digest = :digest")
 #: A page's links are queued before its task completes, so a job without unfinished tasks has finished. The exception is
 #: a crawl that has yet to revisit the pages of a previous crawl.
 DELETE_REQUESTS, _DELETE_COOKIES = (
@@ -59,39 +59,39 @@ def holds_proxy(tx: Transaction, op: HoldsProxy) -> bool:
     """Look for the proxy in the request options of the jobs that the worker is running."""
     (worker,) = tx.workers([op.worker])
     return any(
-        msgspec.json.decode(decrypted(tx, options), type=RequestOptions).proxy == op.proxy
+        msgspec.json.decode(decrypt(tx, options), type=RequestOptions).proxy == op.proxy
         for (options,) in tx.db.rows(_HELD_REQUESTS, worker=worker.n)
     )
 
 
-def kept_request(tx: Transaction, job: int, digest: str, options: str) -> tuple[int, str, str]:
-    """Return the parameters for ``KEEP_REQUEST``. ``options`` is JSON."""
-    return job, digest, encrypted(tx, options)
+def build_request_row(tx: Transaction, job: int, digest: str, options: str) -> tuple[int, str, str]:
+    """Return the parameters for ``SAVE_REQUEST``. ``options`` is JSON."""
+    return job, digest, encrypt(tx, options)
 
 
-def encrypted(tx: Transaction, options: str) -> str:
+def encrypt(tx: Transaction, options: str) -> str:
     """Encrypt a secret for storage in the ledger."""
     return _cipher(tx).encrypt(options.encode()).decode()
 
 
-def decrypted(tx: Transaction, options: str) -> bytes:
+def decrypt(tx: Transaction, options: str) -> bytes:
     return _cipher(tx).decrypt(options)
 
 
 def request_of(tx: Transaction, job: int, spec: Mapping[str, Any]) -> RequestOptions | None:
     """Return a task's request options, or None if it has none or they were deleted."""
-    digest = spec.get(REQUEST)
+    digest = spec.get(REQUEST_DIGEST_KEY)
     if not isinstance(digest, str):
         return None
     if (job, digest) not in tx.requests:
-        rows = tx.db.rows(REQUEST_OF, job=job, digest=digest)
+        rows = tx.db.rows(LOAD_REQUEST, job=job, digest=digest)
         if not rows:
             return None
-        tx.requests[job, digest] = msgspec.json.decode(decrypted(tx, rows[0][0]), type=RequestOptions)
+        tx.requests[job, digest] = msgspec.json.decode(decrypt(tx, rows[0][0]), type=RequestOptions)
     return tx.requests[job, digest]
 
 
-def forget_requests(tx: Transaction) -> None:
+def delete_finished_secrets(tx: Transaction) -> None:
     """Delete the request options and cookies of finished jobs."""
     tx.db.write(DELETE_REQUESTS, [{}])
     tx.requests.clear()

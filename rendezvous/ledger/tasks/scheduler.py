@@ -17,14 +17,14 @@ from typing import Any, Final
 import attrs
 
 from rendezvous.ledger.db.writer import Sql
-from rendezvous.ledger.models.rows import TaskRow, demand_key, demand_of
+from rendezvous.ledger.models.rows import TaskRow, decode_requirements, encode_requirements
 from rendezvous.ledger.state.hosts import HostState
 from rendezvous.ledger.state.rules import budget_of
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.ledger.tasks.report import TurnWork
+from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.slow_hosts import other_work
 from rendezvous.policy.egress import check_egress
-from rendezvous.policy.eligibility import Candidate, Demand, decide
+from rendezvous.policy.eligibility import Candidate, Requirements, decide
 from rendezvous.policy.quarantine import check_record
 from rendezvous.policy.rate_limit import Bucket
 from swarm.model import JobId, Refusal, RefusalCode
@@ -32,16 +32,16 @@ from swarm.model import JobId, Refusal, RefusalCode
 __all__ = ["HELD_COUNTS", "ReadyTasks"]
 
 #: The maximum number of tasks to read ahead from one queue.
-WINDOW: Final = 1_024
+MAX_READ_AHEAD: Final = 1_024
 #: With a database server, this many queues are read per round trip. An unneeded queue costs about 10 µs, whereas
 #: another round trip costs 100 to 1,000 µs while other roots wait.
-LANES_AT_ONCE: Final = 32
+QUEUES_PER_ROUND_TRIP: Final = 32
 #: The number of tasks of paused jobs that one transaction may set aside. This takes the writer tens of milliseconds.
-PARKED_MOST: Final = 1_000
+MAX_PARKED: Final = 1_000
 _UNLIMITED: Final = Bucket(tokens=0.0, refilled_at=0.0, rate_per_s=0.0, burst=1.0)
 
 #: A loose index scan: one step per set of requirements, regardless of the number of queues.
-READY_DEMANDS: Final = Sql("""
+READY_REQUIREMENTS: Final = Sql("""
     WITH RECURSIVE ready (demand) AS (
         SELECT min(demand) FROM lanes WHERE head_seq IS NOT NULL AND opens_at IS NULL
         UNION ALL
@@ -51,7 +51,7 @@ READY_DEMANDS: Final = Sql("""
     SELECT demands.n, demands.key FROM ready JOIN demands ON demands.n = ready.demand
 """)
 #: The open queues with their head tasks and hosts.
-READY_LANES: Final = Sql("""
+READY_QUEUES: Final = Sql("""
     SELECT lanes.n, head_rank, head_seq, hosts.n, hosts.host, tokens, refilled_at, rate_per_s, burst, held_until,
            held_why, paused, unfinished, share, share_until
     FROM lanes JOIN hosts ON hosts.n = lanes.host
@@ -98,7 +98,7 @@ class _Claimant:
     """The ledger's view of a worker that is requesting tasks."""
 
     tx: Transaction
-    poll: TurnWork
+    poll: PollState
     held: int
     budget: int | None
 
@@ -106,7 +106,7 @@ class _Claimant:
     def excluded_hosts(self) -> frozenset[int]:
         """The numbers of the hosts that this worker or its network is excluded from."""
         tx, prefix = self.tx, self.poll.op.facts.prefix
-        records, flags = tx.book.records(self.poll.worker.n), tx.book.flags(prefix)
+        records, flags = tx.rule_cache.records(self.poll.worker.n), tx.rule_cache.flags(prefix)
         blocked = {host for host, record in records.items() if check_record(record, "", now=tx.now) is not None}
         flagged = {host for host, flag in flags.items() if check_egress(flag, "", prefix, now=tx.now)}
         return frozenset(blocked | flagged)
@@ -120,9 +120,9 @@ class _Claimant:
         return len(self.excluded_hosts) if 2 * len(self.excluded_hosts) > self.tx.counter("host") else 0
 
     @cached_property
-    def held_tasks(self) -> list[tuple[int, Demand]]:
+    def held_tasks(self) -> list[tuple[int, Requirements]]:
         """The host number and requirements of each task that the worker holds."""
-        return [(row.host, row.demand) for row in self.tx.held(self.poll.worker.n)]
+        return [(row.host, row.requirements) for row in self.tx.held(self.poll.worker.n)]
 
 
 class ReadyTasks:
@@ -133,196 +133,220 @@ class ReadyTasks:
         retry_after_s: the time until the swarm-wide bucket has a token again, if it is empty.
     """
 
-    def __init__(self, tx: Transaction, turns: Sequence[TurnWork], *, wanted: int) -> None:
+    def __init__(self, tx: Transaction, polls: Sequence[PollState], *, wanted: int) -> None:
         self.taken: Final[set[int]] = set()
         self.retry_after_s: float | None = None
         self._tx: Final = tx
         tx.hosts.open_due()
-        self._claimants: Final = self._load_claimants(turns)
+        self._claimants: Final = self._load_claimants(polls)
         self._swarm: Final = tx.hosts.swarm()
-        self._slow_hosts: Final = frozenset(host for host, until in tx.book.slow.items() if until > tx.now)
+        self._slow_hosts: Final = frozenset(host for host, until in tx.rule_cache.slow.items() if until > tx.now)
         max_excluded = max(len(claimant.excluded_hosts) for claimant in self._claimants.values())
         #: The number of queues to read per set of requirements, allowing for those that are closed to a claimant.
         self._read_limit: Final = wanted + max_excluded + len(self._slow_hosts)
         #: The workers that hold tasks, per (host, prefix), for hosts with an anti-affinity rule.
         self._holders: Final[dict[tuple[int, str], set[int]]] = {}
-        for host, prefix, worker in tx.db.rows(HOLDERS, hosts=list(tx.book.apart)) if tx.book.apart else ():
+        for host, prefix, worker in (
+            tx.db.rows(HOLDERS, hosts=list(tx.rule_cache.anti_affinity_hosts))
+            if tx.rule_cache.anti_affinity_hosts
+            else ()
+        ):
             self._holders.setdefault((host, prefix), set()).add(worker)
         #: True if a claimant's eligibility may differ from host to host.
-        self._needs_host_checks: Final = bool(max_excluded or self._slow_hosts or tx.book.apart)
+        self._needs_host_checks: Final = bool(max_excluded or self._slow_hosts or tx.rule_cache.anti_affinity_hosts)
         #: Cached decisions per (worker, requirements, host), where host 0 means any host. A grant that may affect other
         #: decisions clears the cache.
         self._eligibility: Final[dict[tuple[int, int, int], bool]] = {}
         #: Cached per (requirements key, host): the capable workers that have a clean record.
         self._clean_workers: Final[dict[tuple[str, int], set[int]]] = {}
-        self._requirements: list[tuple[int, Demand]] | None = None
+        self._requirements: list[tuple[int, Requirements]] | None = None
         self._heaps: Final[dict[int, list[_HeapEntry]]] = {}
         self._queues: Final[dict[int, _QueueCursor]] = {}
         self._parked = 0
         #: The poll being served, and the entries that it skipped. They return to their heaps for the next poll.
-        self._current_poll: TurnWork | None = None
+        self._current_poll: PollState | None = None
         self._skipped: list[tuple[list[_HeapEntry], _HeapEntry]] = []
         #: The queue of the last task taken. It is advanced lazily, when another task is needed.
         self._to_advance: tuple[list[_HeapEntry], _QueueCursor] | None = None
 
-    def _load_claimants(self, turns: Sequence[TurnWork]) -> dict[int, _Claimant]:
+    def _load_claimants(self, polls: Sequence[PollState]) -> dict[int, _Claimant]:
         newcomer = self._tx.settings.newcomer_budget
-        budgets = {turn.worker.n: budget_of(turn.worker.budget, newcomer=newcomer) for turn in turns}
+        budgets = {poll.worker.n: budget_of(poll.worker.budget, newcomer=newcomer) for poll in polls}
         limited = [number for number, budget in budgets.items() if budget is not None]
         held = dict(map(tuple, self._tx.db.rows(HELD_COUNTS, workers=limited))) if limited else {}
         return {
-            turn.worker.n: _Claimant(self._tx, turn, held.get(turn.worker.n, 0), budgets[turn.worker.n])
-            for turn in turns
+            poll.worker.n: _Claimant(self._tx, poll, held.get(poll.worker.n, 0), budgets[poll.worker.n])
+            for poll in polls
         }
 
     # Eligibility
 
-    def refusal(self, turn: TurnWork, row: TaskRow) -> Refusal | None:
+    def refusal(self, poll: PollState, row: TaskRow) -> Refusal | None:
         """Return the reason why a worker may not have this task now, or None if it may."""
         state = self._tx.hosts.host(row.host)
-        refusal = self._decide(turn, row.demand, state, job=row.job_id)
+        refusal = self._decide(poll, row.requirements, state, job=row.job_id)
         if refusal is None and self._swarm is not None and self._swarm.left < 1:
             return Refusal(RefusalCode.SWARM_PACED, "the swarm has reached its rate limit", retry_after_s=1.0)
         if refusal is None and state.left < 1:
             return Refusal(RefusalCode.HOST_PACED, f"{state.host} has reached its rate limit", retry_after_s=1.0)
         return refusal
 
-    def _is_eligible(self, turn: TurnWork, number: int, demand: Demand, host: HostState | None = None) -> bool:
+    def _is_eligible(
+        self, poll: PollState, number: int, requirements: Requirements, host: HostState | None = None
+    ) -> bool:
         """Check eligibility for a set of requirements, on one host or in general, ignoring rate limits."""
-        key = (turn.worker.n, number, 0 if host is None else host.n)
+        key = (poll.worker.n, number, 0 if host is None else host.n)
         eligible = self._eligibility.get(key)
         if eligible is None:
-            eligible = self._eligibility[key] = self._decide(turn, demand, host, job=None, rate_limited=False) is None
+            eligible = self._eligibility[key] = (
+                self._decide(poll, requirements, host, job=None, rate_limited=False) is None
+            )
         return eligible
 
     def _decide(
-        self, turn: TurnWork, demand: Demand, host: HostState | None, *, job: JobId | None, rate_limited: bool = True
+        self,
+        poll: PollState,
+        requirements: Requirements,
+        host: HostState | None,
+        *,
+        job: JobId | None,
+        rate_limited: bool = True,
     ) -> Refusal | None:
-        tx, claimant, facts = self._tx, self._claimants[turn.worker.n], turn.op.facts
+        tx, claimant, facts = self._tx, self._claimants[poll.worker.n], poll.op.facts
         number, slow = 0 if host is None else host.n, host is not None and host.n in self._slow_hosts
         return decide(
-            demand,
+            requirements,
             "" if host is None else host.host,
             host.bucket if host is not None and rate_limited else _UNLIMITED,
             Candidate(
-                number=turn.worker.n,
+                number=poll.worker.n,
                 facts=facts,
-                record=tx.book.record(turn.worker.n, number),
-                flag=tx.book.flags(facts.prefix).get(number),
+                record=tx.rule_cache.record(poll.worker.n, number),
+                flag=tx.rule_cache.flags(facts.prefix).get(number),
                 troubled=claimant.troubled,
-                crowded=self._is_crowded(turn, number),
-                proven=bool(turn.worker.accepted),
+                crowded=self._is_crowded(poll, number),
+                proven=bool(poll.worker.accepted),
                 held=claimant.held,
                 budget=claimant.budget,
-                holds_suspect=demand.suspect and any(held.suspect for _, held in claimant.held_tasks),
+                holds_suspect=requirements.suspect and any(held.suspect for _, held in claimant.held_tasks),
                 slow_held=sum(held in self._slow_hosts for held, _ in claimant.held_tasks) if slow else 0,
-                others=slow and self._has_other_work(turn),
+                others=slow and self._has_other_work(poll),
             ),
-            rules=tx.book.rules,
+            rules=tx.rule_cache.rules,
             job=job,
-            contexts=tx.book.contexts(demand),
-            another=bool(demand.passed_over) and self._has_other_worker(demand),
-            cleaner=demand.careful and host is not None and self._has_cleaner_worker(turn, demand, host.n),
+            contexts=tx.rule_cache.contexts(requirements),
+            has_other_worker=bool(requirements.passed_over) and self._has_other_worker(requirements),
+            has_cleaner_worker=requirements.from_quarantine
+            and host is not None
+            and self._has_cleaner_worker(poll, requirements, host.n),
             slow=slow,
             swarm=self._swarm.bucket if self._swarm is not None and rate_limited else None,
             now=tx.now,
         )
 
-    def _is_crowded(self, turn: TurnWork, host: int) -> bool:
+    def _is_crowded(self, poll: PollState, host: int) -> bool:
         """Return whether the host has an anti-affinity rule and another worker in this network has a task there."""
-        if not self._holders or turn.op.facts.prefix is None:
+        if not self._holders or poll.op.facts.prefix is None:
             return False
-        return bool(self._holders.get((host, turn.op.facts.prefix), set()) - {turn.worker.n})
+        return bool(self._holders.get((host, poll.op.facts.prefix), set()) - {poll.worker.n})
 
-    def _has_other_worker(self, demand: Demand) -> bool:
+    def _has_other_worker(self, requirements: Requirements) -> bool:
         """Return whether a live worker that is neither passed over nor banned meets the requirements."""
-        passed_over = {self._tx.worker_by_number(number).ref for number in demand.passed_over}
-        return self._tx.fleet.meets(demand, but_not=passed_over | self._tx.book.kept_off, now=self._tx.now)
+        passed_over = {self._tx.worker_by_number(number).ref for number in requirements.passed_over}
+        return self._tx.fleet.any_eligible(
+            requirements, exclude=passed_over | self._tx.rule_cache.quarantined_everywhere, now=self._tx.now
+        )
 
-    def _has_cleaner_worker(self, turn: TurnWork, demand: Demand, host: int) -> bool:
+    def _has_cleaner_worker(self, poll: PollState, requirements: Requirements, host: int) -> bool:
         """Return whether another capable live worker has a clean record on the host."""
-        tx, key = self._tx, (demand_key(demand), host)
+        tx, key = self._tx, (encode_requirements(requirements), host)
         clean = self._clean_workers.get(key)
         if clean is None:
-            capable = tx.workers(tx.fleet.who_meet(demand, now=tx.now))
+            capable = tx.workers(tx.fleet.eligible(requirements, now=tx.now))
             clean = {
-                worker.n for worker in capable if worker.accepted and tx.book.record(worker.n, host).is_clean(tx.now)
+                worker.n
+                for worker in capable
+                if worker.accepted and tx.rule_cache.record(worker.n, host).is_clean(tx.now)
             }
             self._clean_workers[key] = clean
-        return len(clean) > (turn.worker.n in clean)
+        return len(clean) > (poll.worker.n in clean)
 
-    def _has_other_work(self, turn: TurnWork) -> bool:
+    def _has_other_work(self, poll: PollState) -> bool:
         """Return whether work for a host that is not slow is available to this worker now or soon."""
-        return any(self._is_eligible(turn, number, demand) for number, demand in other_work(self._tx))
+        return any(self._is_eligible(poll, number, requirements) for number, requirements in other_work(self._tx))
 
     # Picking tasks
 
-    def take(self, turn: TurnWork, seq: int, host: HostState, demand: Demand) -> None:
+    def take(self, poll: PollState, seq: int, host: HostState, requirements: Requirements) -> None:
         """Mark a task as granted, and update the tokens, budgets and caches that later picks depend on."""
-        tx, claimant = self._tx, self._claimants[turn.worker.n]
+        tx, claimant = self._tx, self._claimants[poll.worker.n]
         self.taken.add(seq)
         host.take()
-        tx.fleet.shares.served(demand.tier)
+        tx.fleet.shares.served(requirements.tier)
         claimant.held += 1
         if self._swarm is not None:
             self._swarm.take()
-        if not (self._needs_host_checks or demand.suspect or demand.has_context):
+        if not (self._needs_host_checks or requirements.suspect or requirements.has_context):
             return
         self._eligibility.clear()
-        claimant.held_tasks.append((host.n, demand))
-        if host.n in tx.book.apart and turn.op.facts.prefix is not None:
-            self._holders.setdefault((host.n, turn.op.facts.prefix), set()).add(turn.worker.n)
-        if demand.has_context:
-            tx.book.begin_contexts(demand, turn.worker.n)
+        claimant.held_tasks.append((host.n, requirements))
+        if host.n in tx.rule_cache.anti_affinity_hosts and poll.op.facts.prefix is not None:
+            self._holders.setdefault((host.n, poll.op.facts.prefix), set()).add(poll.worker.n)
+        if requirements.has_context:
+            tx.rule_cache.begin_contexts(requirements, poll.worker.n)
 
-    def best(self, turn: TurnWork) -> int | None:
+    def best(self, poll: PollState) -> int | None:
         """Take the best task that this worker may have and return its number, or None if there is none."""
-        claimant = self._claimants[turn.worker.n]
+        claimant = self._claimants[poll.worker.n]
         if self._swarm is not None and self._swarm.left < 1:
             self.retry_after_s = (1.0 - self._swarm.left) / self._swarm.bucket.rate_per_s
             return None
         if claimant.budget is not None and claimant.held >= claimant.budget:
             return None
-        if turn is not self._current_poll:
-            self._current_poll = turn
+        if poll is not self._current_poll:
+            self._current_poll = poll
             for heap, entry in self._skipped:
                 heapq.heappush(heap, entry)
             self._skipped.clear()
         eligible = [
-            (number, demand) for number, demand in self._ready_requirements() if self._is_eligible(turn, number, demand)
+            (number, requirements)
+            for number, requirements in self._ready_requirements()
+            if self._is_eligible(poll, number, requirements)
         ]
         while True:
             if self._to_advance is not None:
                 to_advance, self._to_advance = self._to_advance, None
                 self._push_next(*to_advance)
-            heads = [(heap, demand) for number, demand in eligible if (heap := self._heap(number))]
-            if not heads or self._parked >= PARKED_MOST:  # the next transaction sets more aside
+            heads = [(heap, requirements) for number, requirements in eligible if (heap := self._heap(number))]
+            if not heads or self._parked >= MAX_PARKED:  # the next transaction sets more aside
                 return None
-            heap, demand = heads[0] if len(heads) == 1 else self._choose_heap(heads)
+            heap, requirements = heads[0] if len(heads) == 1 else self._choose_heap(heads)
             entry = heapq.heappop(heap)
             _, seq, queue_n = entry
             queue = self._queues[queue_n]
             if queue.host.left < 1:
                 continue  # the host is out of tokens, so drop its queue from this transaction
-            if (self._needs_host_checks or demand.careful) and not self._is_eligible(
-                turn, queue.requirements_n, demand, queue.host
+            if (self._needs_host_checks or requirements.from_quarantine) and not self._is_eligible(
+                poll, queue.requirements_n, requirements, queue.host
             ):
                 self._skipped.append((heap, entry))
                 continue
             self._to_advance = (heap, queue)
             if seq not in self.taken and not self._park(seq):
-                self.take(turn, seq, queue.host, demand)
+                self.take(poll, seq, queue.host, requirements)
                 return seq
 
-    def _choose_heap(self, heads: Sequence[tuple[list[_HeapEntry], Demand]]) -> tuple[list[_HeapEntry], Demand]:
+    def _choose_heap(
+        self, heads: Sequence[tuple[list[_HeapEntry], Requirements]]
+    ) -> tuple[list[_HeapEntry], Requirements]:
         """Return the heap with the best task in the tier that is served next."""
-        tiers = {demand.tier for _, demand in heads}
+        tiers = {requirements.tier for _, requirements in heads}
         tier = self._tx.fleet.shares.next(tiers) if len(tiers) > 1 else min(tiers)
         return min((head for head in heads if head[1].tier == tier), key=lambda head: head[0][0])
 
     def _park(self, seq: int) -> bool:
         """Set a task aside if its job is paused, and return whether it was."""
-        paused = self._tx.book.rules.pauses.jobs
+        paused = self._tx.rule_cache.rules.pauses.jobs
         if not paused:
             return False
         (row,) = self._tx.tasks([seq])
@@ -335,30 +359,30 @@ class ReadyTasks:
 
     # Loading queues
 
-    def _ready_requirements(self) -> Iterable[tuple[int, Demand]]:
+    def _ready_requirements(self) -> Iterable[tuple[int, Requirements]]:
         if self._requirements is None:
-            ready = [(number, demand_of(key)) for number, key in self._tx.db.rows(READY_DEMANDS)]
-            self._requirements = [(number, demand) for number, demand in ready if not demand.parked]
+            ready = [(number, decode_requirements(key)) for number, key in self._tx.db.rows(READY_REQUIREMENTS)]
+            self._requirements = [(number, requirements) for number, requirements in ready if not requirements.parked]
             claimable = [
                 item
                 for item in self._requirements
                 if any(self._is_eligible(claimant.poll, *item) for claimant in self._claimants.values())
             ]
             batch = [{"demand": number, "most": self._read_limit} for number, _ in claimable]
-            for (number, _), rows in zip(claimable, self._tx.db.each(READY_LANES, batch), strict=True):
+            for (number, _), rows in zip(claimable, self._tx.db.each(READY_QUEUES, batch), strict=True):
                 self._build_heap(number, rows)
         return self._requirements
 
     def _heap(self, number: int) -> list[_HeapEntry]:
         """Return the heap of queue heads for a set of requirements."""
         if number not in self._heaps:  # no claimant was eligible when the heaps were first loaded
-            self._build_heap(number, self._tx.db.rows(READY_LANES, demand=number, most=self._read_limit))
+            self._build_heap(number, self._tx.db.rows(READY_QUEUES, demand=number, most=self._read_limit))
         return self._heaps[number]
 
-    def _build_heap(self, demand: int, rows: Iterable[Sequence[Any]]) -> None:
-        heap = self._heaps[demand] = []
+    def _build_heap(self, requirements: int, rows: Iterable[Sequence[Any]]) -> None:
+        heap = self._heaps[requirements] = []
         for queue_n, rank, seq, *host in rows:
-            self._queues[queue_n] = _QueueCursor(queue_n, self._tx.hosts.keep(host), demand, [(rank, seq)])
+            self._queues[queue_n] = _QueueCursor(queue_n, self._tx.hosts.cache_row(host), requirements, [(rank, seq)])
             heap.append((rank, seq, queue_n))  # the rows are sorted, so the list is a valid heap
 
     def _push_next(self, heap: list[_HeapEntry], queue: _QueueCursor) -> None:
@@ -374,19 +398,19 @@ class ReadyTasks:
         """Return the number of further tasks from a queue that could be used."""
         if queue.host.left < 1:
             return 0
-        may_park = bool(self._tx.book.rules.pauses.jobs)
-        return WINDOW if may_park else int(min(self._read_limit, WINDOW, queue.host.left))
+        may_park = bool(self._tx.rule_cache.rules.pauses.jobs)
+        return MAX_READ_AHEAD if may_park else int(min(self._read_limit, MAX_READ_AHEAD, queue.host.left))
 
     def _queues_to_prefetch(self, heap: list[_HeapEntry]) -> list[_QueueCursor]:
         """Return other queues that are worth loading in the same round trip."""
-        if not self._tx.db.has_server or self._tx.book.rules.pauses.jobs:
+        if not self._tx.db.has_server or self._tx.rule_cache.rules.pauses.jobs:
             return []
-        queues = [self._queues[queue_n] for _, _, queue_n in heapq.nsmallest(LANES_AT_ONCE, heap)]
+        queues = [self._queues[queue_n] for _, _, queue_n in heapq.nsmallest(QUEUES_PER_ROUND_TRIP, heap)]
         return [queue for queue in queues if queue.needs_more and self._read_ahead_size(queue)]
 
     def _load_more(self, queues: Sequence[_QueueCursor]) -> None:
         """Load more tasks for each queue: its share of the tasks wanted, or as many again as it has consumed."""
-        share = WINDOW if len(queues) == 1 else 2 * self._read_limit // len(queues)
+        share = MAX_READ_AHEAD if len(queues) == 1 else 2 * self._read_limit // len(queues)
         limits = [queue.consumed + min(self._read_ahead_size(queue), max(share, queue.consumed)) for queue in queues]
         batch = [{"lane": queue.n, "most": limit} for queue, limit in zip(queues, limits, strict=True)]
         for queue, limit, loaded in zip(queues, limits, self._tx.db.each(READY_TASKS, batch), strict=True):

@@ -11,21 +11,21 @@ from typing import Final
 
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.models.rows import TaskRow, demand_of
+from rendezvous.ledger.models.rows import TaskRow, decode_requirements
 from rendezvous.ledger.state.rules import SLOW
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.policy.eligibility import Demand
+from rendezvous.policy.eligibility import Requirements
 from rendezvous.policy.slow_hosts import SLOW_FOR_S, SLOW_S, SOON_S, is_slow, next_share
 
-__all__ = ["look_at_leases", "note_end", "other_work"]
+__all__ = ["other_work", "record_duration", "record_slow_leases"]
 
 #: The maximum number of hosts whose moving average is tracked.
-HOSTS_MOST: Final = 10_000
+MAX_TRACKED_HOSTS: Final = 10_000
 #: The cache lifetime of ``other_work``, which every potential grant for a slow host calls.
 OTHER_WORK_TTL_S: Final = 1.0
 
 SET_SLOW: Final = Sql("UPDATE hosts SET slow_until = :until WHERE n = :host")
-FORGET_SLOW: Final = Sql("UPDATE hosts SET slow_until = NULL WHERE slow_until < :now")
+CLEAR_EXPIRED: Final = Sql("UPDATE hosts SET slow_until = NULL WHERE slow_until < :now")
 #: The requirements that have work, now or soon, on a host that is not slow. A ledger can have very many queues, so the
 #: scan for each set of requirements stops at the first match.
 OTHER_WORK: Final = Sql("""
@@ -48,7 +48,7 @@ OTHER_WORK: Final = Sql("""
 """)
 
 
-def look_at_leases(tx: Transaction, worker: WorkerRef, leases: Iterable[TaskRow]) -> None:
+def record_slow_leases(tx: Transaction, worker: WorkerRef, leases: Iterable[TaskRow]) -> None:
     """Count each of a worker's long-running leases once as a slow task, and mark hosts that have become slow."""
     cutoff = tx.now - SLOW_S
     old = [row for row in leases if row.granted_at is not None and row.granted_at < cutoff]
@@ -66,7 +66,7 @@ def look_at_leases(tx: Transaction, worker: WorkerRef, leases: Iterable[TaskRow]
             _mark_slow(tx, host)
 
 
-def note_end(tx: Transaction, row: TaskRow, held_s: float) -> None:
+def record_duration(tx: Transaction, row: TaskRow, held_s: float) -> None:
     """Count a task that finished quickly, and unmark its host if that is no longer slow."""
     shares = tx.fleet.slow_shares
     if not shares or held_s > SLOW_S:
@@ -74,7 +74,7 @@ def note_end(tx: Transaction, row: TaskRow, held_s: float) -> None:
     host = row.host
     was_slow = is_slow(shares.get(host, 0.0))
     _update_average(tx, host, slow=False)
-    if was_slow and not is_slow(shares.get(host, 0.0)) and host in tx.book.slow:
+    if was_slow and not is_slow(shares.get(host, 0.0)) and host in tx.rule_cache.slow:
         _set_slow_until(tx, host, None)
 
 
@@ -83,7 +83,7 @@ def _update_average(tx: Transaction, host: int, *, slow: bool) -> None:
     if host not in shares:
         if not slow:
             return
-        if len(shares) >= HOSTS_MOST:  # evict the oldest entry, which is the most likely to be stale
+        if len(shares) >= MAX_TRACKED_HOSTS:  # evict the oldest entry, which is the most likely to be stale
             del shares[next(iter(shares))]
     share = next_share(shares.get(host, 0.0), slow=slow)
     if share:
@@ -94,24 +94,24 @@ def _update_average(tx: Transaction, host: int, *, slow: bool) -> None:
 
 def _mark_slow(tx: Transaction, host: int) -> None:
     """Mark a host as slow, unless its current mark is still far from expiring."""
-    if tx.book.slow.get(host, 0.0) > tx.now + SLOW_FOR_S / 2:
+    if tx.rule_cache.slow.get(host, 0.0) > tx.now + SLOW_FOR_S / 2:
         return
     tx.next(SLOW)
     _set_slow_until(tx, host, tx.now + SLOW_FOR_S)
-    tx.db.write(FORGET_SLOW, [{"now": tx.now}])
+    tx.db.write(CLEAR_EXPIRED, [{"now": tx.now}])
 
 
 def _set_slow_until(tx: Transaction, host: int, until: float | None) -> None:
     tx.db.write(SET_SLOW, [{"until": until, "host": host}])
-    tx.book.__dict__.pop("slow", None)
+    tx.rule_cache.__dict__.pop("slow", None)
     tx.fleet.other_work = None
 
 
-def other_work(tx: Transaction) -> Sequence[tuple[int, Demand]]:
+def other_work(tx: Transaction) -> Sequence[tuple[int, Requirements]]:
     """Return the requirements that have work, now or soon, on a host that is not slow."""
     cached = tx.fleet.other_work
     if cached is None or not cached[0] <= tx.now <= cached[0] + OTHER_WORK_TTL_S:
         rows = tx.db.rows(OTHER_WORK, now=tx.now, soon=tx.now + SOON_S)
-        candidates = [(number, demand_of(key)) for number, key in rows]
+        candidates = [(number, decode_requirements(key)) for number, key in rows]
         cached = tx.fleet.other_work = (tx.now, [item for item in candidates if not item[1].parked])
     return cached[1]

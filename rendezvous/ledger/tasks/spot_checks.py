@@ -17,81 +17,81 @@ import orjson
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.ledger.models.rows import TaskRow, WorkerRow
-from rendezvous.ledger.state.audit_log import note
+from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.ledger.tasks.failures import give_back
-from rendezvous.ledger.tasks.quarantine import POLICY, note_lost
-from rendezvous.policy.quarantine import CLEAN, quarantined
+from rendezvous.ledger.tasks.failures import release_task
+from rendezvous.ledger.tasks.quarantine import POLICY, record_lost_lease
+from rendezvous.policy.quarantine import CLEAN, start_quarantine
 from rendezvous.policy.retry import PASSED_OVER_S
 from rendezvous.policy.spot_checks import (
-    BARRED_S,
+    BAN_S,
     WINDOW_S,
-    is_barred,
     is_suspect,
-    right_after_alone,
-    right_after_refuted,
+    should_ban,
+    streak_after_failed_check,
+    streak_after_outvoted,
 )
-from swarm.model import Actor, Move, Reason, Refusal, RefusalCode, Status
+from swarm.model import Actor, Reason, Refusal, RefusalCode, Status, Transition
 
-__all__ = ["First", "credit", "keep_first", "note_right", "refute"]
+__all__ = ["HeldResult", "credit", "hold_for_confirmation", "record_passed_check", "reject_result"]
 
-FOUND_RIGHT: Final = Sql("SELECT coalesce(found_right, 0) FROM workers WHERE n = :n")
-SET_RIGHT: Final = Sql("UPDATE workers SET found_right = :right WHERE n = :n")
-ONE_MORE_RIGHT: Final = Sql("UPDATE workers SET found_right = coalesce(found_right, 0) + 1 WHERE n = :n")
-INSERT_FIRST: Final = Sql("""
+GET_STREAK: Final = Sql("SELECT coalesce(found_right, 0) FROM workers WHERE n = :n")
+SET_STREAK: Final = Sql("UPDATE workers SET found_right = :right WHERE n = :n")
+INCREMENT_STREAK: Final = Sql("UPDATE workers SET found_right = coalesce(found_right, 0) + 1 WHERE n = :n")
+INSERT_HELD_RESULT: Final = Sql("""
     INSERT INTO first_results (seq, fence, worker, view, at, result) VALUES (:seq, :fence, :worker, :view, :at, :result)
 """)
 CREDIT: Final = Sql("UPDATE tasks SET worker = :worker WHERE seq = :seq")
-FIRSTS: Final = Sql("""
+HELD_RESULTS: Final = Sql("""
     SELECT fence, worker, result, coalesce(found_right, 0) AS found_right
     FROM first_results JOIN workers ON workers.n = first_results.worker WHERE seq = :seq ORDER BY fence
 """)
-INSERT_REFUTATION: Final = Sql("""
+INSERT_FAILED_CHECK: Final = Sql("""
     INSERT INTO refutations (worker, seq, fence, at, why) VALUES (:worker, :seq, :fence, :at, :why)
     ON CONFLICT DO NOTHING
 """)
-FORGET_FIRST: Final = Sql("DELETE FROM first_results WHERE seq = :seq")
-REFUTED: Final = Sql("SELECT count(*) FROM refutations WHERE worker = :worker AND at > :since")
+DELETE_HELD_RESULTS: Final = Sql("DELETE FROM first_results WHERE seq = :seq")
+COUNT_FAILED_CHECKS: Final = Sql("SELECT count(*) FROM refutations WHERE worker = :worker AND at > :since")
 
 
 @attrs.frozen
-class First:
+class HeldResult:
     """A result that was held back for confirmation, and the worker that produced it."""
 
     worker: WorkerRow
     item: DoneItem
 
 
-def note_right(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem) -> First | None:
+def record_passed_check(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem) -> HeldResult | None:
     """Record a passed spot check, and update the streaks of the workers that fetched the page earlier.
 
     Returns:
         The earlier result that this one confirms and that should complete the task, if any.
     """
     first, passed = None, [worker.n]
-    for fence, number, result, streak in tx.db.rows(FIRSTS, seq=row.seq) if item.agreed else ():
+    for fence, number, result, streak in tx.db.rows(HELD_RESULTS, seq=row.seq) if item.agreed else ():
         if fence in item.alone:
-            _set_streak(tx, number, right_after_alone(streak))
+            _set_streak(tx, number, streak_after_outvoted(streak))
         elif fence in item.agreed:
             passed.append(number)
             if first is None and not is_suspect(streak):
                 first = _load_held_result(tx, row, number, result)
-    tx.db.write(ONE_MORE_RIGHT, [{"n": number} for number in passed])
-    tx.db.write(FORGET_FIRST, [{"seq": row.seq}])
+    tx.db.write(INCREMENT_STREAK, [{"n": number} for number in passed])
+    tx.db.write(DELETE_HELD_RESULTS, [{"seq": row.seq}])
     return first
 
 
 def _set_streak(tx: Transaction, worker: int, streak: int) -> None:
-    tx.db.write(SET_RIGHT, [{"n": worker, "right": streak}])
+    tx.db.write(SET_STREAK, [{"n": worker, "right": streak}])
 
 
-def _load_held_result(tx: Transaction, row: TaskRow, worker: int, result: str | None) -> First | None:
+def _load_held_result(tx: Transaction, row: TaskRow, worker: int, result: str | None) -> HeldResult | None:
     """Decode a held result. Return None if it can no longer be paid."""
     item = None if result is None else msgspec.json.decode(result, type=DoneItem)
     if item is None or (item.signed is not None and item.signed.generation != row.funding_generation):
         return None
-    return First(tx.worker_by_number(worker), item)
+    return HeldResult(tx.worker_by_number(worker), item)
 
 
 def credit(tx: Transaction, row: TaskRow, worker: WorkerRow) -> None:
@@ -100,7 +100,7 @@ def credit(tx: Transaction, row: TaskRow, worker: WorkerRow) -> None:
     tx.db.write(CREDIT, [{"worker": worker.n, "seq": row.seq}])
 
 
-def keep_first(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem) -> Status:
+def hold_for_confirmation(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem) -> Status:
     """Hold a result back and requeue the task for another worker to confirm. The attempt is not counted."""
     first = {
         "seq": row.seq,
@@ -110,14 +110,16 @@ def keep_first(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem)
         "at": tx.now,
         "result": msgspec.json.encode(msgspec.structs.replace(item, waits=None, manifest=None)).decode(),
     }
-    tx.db.write(INSERT_FIRST, [first])
+    tx.db.write(INSERT_HELD_RESULT, [first])
     row.passed_until = tx.now + PASSED_OVER_S
-    tx.hosts.place(row, passed_over=row.demand.passed_over | {worker.n})
-    give_back(tx, row, Actor.LEDGER, detail="waiting for another worker to confirm the result")
+    tx.hosts.place(row, passed_over=row.requirements.passed_over | {worker.n})
+    release_task(tx, row, Actor.LEDGER, detail="waiting for another worker to confirm the result")
     return row.status
 
 
-def refute(tx: Transaction, worker: WorkerRow, row: TaskRow, why: str, *, may_be_misread: bool = False) -> Refusal:
+def reject_result(
+    tx: Transaction, worker: WorkerRow, row: TaskRow, why: str, *, may_be_misread: bool = False
+) -> Refusal:
     """Reject a result that does not match its stored page.
 
     The attempt is counted, so that a page on which every worker fails becomes a dead letter. The worker's streak is
@@ -128,15 +130,15 @@ def refute(tx: Transaction, worker: WorkerRow, row: TaskRow, why: str, *, may_be
     refusal = Refusal(RefusalCode.RESULT_REFUTED, f"the result does not match its stored page: {why}")
     if row.status is Status.ACTIVE:  # not cancelled in the meantime
         _retry_elsewhere(tx, worker, row, why)
-    ((streak,),) = tx.db.rows(FOUND_RIGHT, n=worker.n)
-    _set_streak(tx, worker.n, right_after_refuted(streak, may_be_misread=may_be_misread))
+    ((streak,),) = tx.db.rows(GET_STREAK, n=worker.n)
+    _set_streak(tx, worker.n, streak_after_failed_check(streak, may_be_misread=may_be_misread))
     if may_be_misread:
         return refusal
     failed_check = {"worker": worker.n, "seq": row.seq, "fence": row.fence, "at": tx.now, "why": why}
-    tx.db.write(INSERT_REFUTATION, [failed_check])
-    note_lost(tx, worker.n)
-    ((failures,),) = tx.db.rows(REFUTED, worker=worker.n, since=tx.now - WINDOW_S)
-    if is_barred(failures):
+    tx.db.write(INSERT_FAILED_CHECK, [failed_check])
+    record_lost_lease(tx, worker.n)
+    ((failures,),) = tx.db.rows(COUNT_FAILED_CHECKS, worker=worker.n, since=tx.now - WINDOW_S)
+    if should_ban(failures):
         _ban(tx, worker, f"{failures} of its results failed spot checks; most recently: {why}")
     return refusal
 
@@ -147,22 +149,28 @@ def _retry_elsewhere(tx: Transaction, worker: WorkerRow, row: TaskRow, reason: s
     row.lease_until = None
     row.reason, row.detail = Reason.REFUTED.value, reason
     if row.attempts >= row.max_attempts:
-        tx.move(row, Move.FAIL, Status.FAILED, Actor.LEDGER, reason=row.reason, detail=reason)
+        tx.transition(row, Transition.FAIL, Status.FAILED, Actor.LEDGER, reason=row.reason, detail=reason)
     else:
         row.passed_until = tx.now + PASSED_OVER_S
-        tx.hosts.place(row, passed_over=row.demand.passed_over | {worker.n})
-        tx.move(row, Move.RELEASE, Status.PENDING, Actor.LEDGER, reason=row.reason, detail=reason)
+        tx.hosts.place(row, passed_over=row.requirements.passed_over | {worker.n})
+        tx.transition(row, Transition.RELEASE, Status.PENDING, Actor.LEDGER, reason=row.reason, detail=reason)
 
 
 def _ban(tx: Transaction, worker: WorkerRow, reason: str) -> None:
     """Quarantine a worker on all hosts."""
     everywhere = tx.hosts.named(EVERYWHERE).n
-    record = tx.book.records(worker.n).get(everywhere, CLEAN)
+    record = tx.rule_cache.records(worker.n).get(everywhere, CLEAN)
     if record.is_quarantined(tx.now):
         return
-    tx.book.keep_record(worker.n, everywhere, quarantined(record, for_s=BARRED_S, by=None, why=reason, now=tx.now))
-    note(
-        tx, who=POLICY, done="quarantined", subject=f"{worker.ref.address}:{worker.ref.instance} everywhere", why=reason
+    tx.rule_cache.save_record(
+        worker.n, everywhere, start_quarantine(record, for_s=BAN_S, by=None, why=reason, now=tx.now)
+    )
+    log_action(
+        tx,
+        who=POLICY,
+        action="quarantined",
+        subject=f"{worker.ref.address}:{worker.ref.instance} everywhere",
+        why=reason,
     )
     for row in tx.held(worker.n):
-        give_back(tx, row, Actor.LEDGER, detail=f"its worker is quarantined: {reason}")
+        release_task(tx, row, Actor.LEDGER, detail=f"its worker is quarantined: {reason}")

@@ -20,15 +20,15 @@ import orjson
 
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
-from rendezvous.ledger.models.rows import TaskRow, demand_key, encode_body
+from rendezvous.ledger.models.rows import TaskRow, encode_body, encode_requirements
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.ledger.tasks.request_options import KEEP_REQUEST, kept_request
-from rendezvous.policy.eligibility import Demand
+from rendezvous.ledger.tasks.request_options import SAVE_REQUEST, build_request_row
+from rendezvous.policy.eligibility import Requirements
 from rendezvous.policy.order import rank
 from swarm.model import JobId, Refusal, RefusalCode, Settle, Status, TaskId
 from swarm.wire import LAST, Requires
 
-__all__ = ["Job", "dedupe_digest", "holders_of", "jobs_by_id", "stored_answers", "submit", "take_key"]
+__all__ = ["Job", "dedupe_digest", "holders_of", "jobs_by_id", "stored_responses", "submit", "take_key"]
 
 JOBS: Final = Sql("SELECT n, jobs.id, owner, settle FROM json_each(:ids) AS j JOIN jobs ON jobs.id = j.value")
 INSERT_JOB: Final = Sql("""
@@ -45,8 +45,8 @@ INSERT_CRAWL: Final = Sql("""
 INSERT_FIELDS: Final = Sql("""
     INSERT INTO job_fields (job, run, counts, on_drop) VALUES (:job, :run, :counts, :on_drop)
 """)
-STORED_ANSWER: Final = Sql("SELECT body_digest, answer FROM idempotency WHERE owner = :owner AND key = :key")
-STORE_ANSWER: Final = Sql("""
+LOAD_RESPONSE: Final = Sql("SELECT body_digest, answer FROM idempotency WHERE owner = :owner AND key = :key")
+SAVE_RESPONSE: Final = Sql("""
     INSERT INTO idempotency (owner, key, body_digest, answer, at) VALUES (:owner, :key, :body_digest, :answer, :at)
 """)
 #: The task that last took each key. Its status and finish time determine whether it still holds the key.
@@ -121,7 +121,7 @@ def _query_holders(tx: Transaction, digests: Iterable[str]) -> Callable[[], dict
     unique = list(dict.fromkeys(digests))
     if not unique:
         return dict
-    fetch_rows = tx.db.ask(HOLDERS, digests=unique)
+    fetch_rows = tx.db.send_query(HOLDERS, digests=unique)
 
     def holders() -> dict[str, tuple[int, TaskId]]:
         held: dict[str, tuple[int, TaskId]] = {}
@@ -151,7 +151,7 @@ def submit(tx: Transaction, ops: Sequence[Submit]) -> list[SubmitResult | Refusa
             first = first_by_key.setdefault((op.owner, op.idempotency_key), index)
             if first != index:
                 repeated[index] = first
-    responses = stored_answers(tx, {index: ops[index] for index in first_by_key.values()})
+    responses = stored_responses(tx, {index: ops[index] for index in first_by_key.values()})
     fresh = [index for index in range(len(ops)) if index not in responses and index not in repeated]
     unpaid = {index: ops[index] for index in fresh if not _is_paid(ops[index])}
     if unpaid:
@@ -189,11 +189,11 @@ def _idempotency_mismatch() -> Refusal:
     )
 
 
-def stored_answers(tx: Transaction, ops: Mapping[int, Submit]) -> dict[int, SubmitResult | Refusal]:
+def stored_responses(tx: Transaction, ops: Mapping[int, Submit]) -> dict[int, SubmitResult | Refusal]:
     """Return the stored responses for submissions whose idempotency keys were used before."""
     responses: dict[int, SubmitResult | Refusal] = {}
     batch = [{"owner": op.owner, "key": op.idempotency_key} for op in ops.values()]
-    for (index, op), rows in zip(ops.items(), tx.db.each(STORED_ANSWER, batch), strict=True):
+    for (index, op), rows in zip(ops.items(), tx.db.each(LOAD_RESPONSE, batch), strict=True):
         for digest, response in rows:
             if bytes(digest) != op.body_digest:
                 responses[index] = _idempotency_mismatch()
@@ -208,7 +208,7 @@ def _insert(tx: Transaction, ops: Mapping[int, Submit]) -> dict[int, SubmitResul
     responses: dict[int, SubmitResult | Refusal] = {}
     digests = {index: [_digest_of(op.owner, task) for task in op.tasks] for index, op in ops.items()}
     fetch_holders = _query_holders(tx, (digest for op_digests in digests.values() for digest in op_digests))
-    cache_hosts = tx.hosts.ask(task.host for op in ops.values() for task in op.tasks)
+    cache_hosts = tx.hosts.prefetch(task.host for op in ops.values() for task in op.tasks)
     rows: _Rows = defaultdict(list)
     jobs = _resolve_jobs(tx, ops, responses, rows)
     cache_hosts()
@@ -230,7 +230,7 @@ def _insert(tx: Transaction, ops: Mapping[int, Submit]) -> dict[int, SubmitResul
         responses[index] = SubmitResult(job=job.id, tasks=tuple(results[index]))
         if op.idempotency_key is not None:
             response = orjson.dumps({"job": job.id, "tasks": results[index]}).decode()
-            rows[STORE_ANSWER].append((op.owner, op.idempotency_key, op.body_digest, response, tx.now))
+            rows[SAVE_RESPONSE].append((op.owner, op.idempotency_key, op.body_digest, response, tx.now))
     tx.db.write_together(rows)
     return responses
 
@@ -260,7 +260,7 @@ def _resolve_jobs(
             if op.on_drop is not None:
                 rows[INSERT_FIELDS].append((job.n, "", b"", op.on_drop))
         if op.request is not None:
-            rows[KEEP_REQUEST].append(kept_request(tx, job.n, *op.request))
+            rows[SAVE_REQUEST].append(build_request_row(tx, job.n, *op.request))
         jobs[index] = job
     return jobs
 
@@ -300,7 +300,7 @@ def _create_tasks(tx: Transaction, new_tasks: Sequence[_NewTask], rows: _Rows) -
         )
         for item in new_tasks
     ]
-    queues = tx.hosts.lanes((key, hosts[item.task.host]) for key, item in zip(keys, new_tasks, strict=True))
+    queues = tx.hosts.queues((key, hosts[item.task.host]) for key, item in zip(keys, new_tasks, strict=True))
     for item, key in zip(new_tasks, keys, strict=True):
         task, job = item.task, item.job
         host = hosts[task.host]
@@ -331,4 +331,4 @@ def _create_tasks(tx: Transaction, new_tasks: Sequence[_NewTask], rows: _Rows) -
 
 def _requirements_key(tier: str, kind: str, requires: bytes, owner: str | None) -> str:
     decoded = msgspec.json.decode(requires, type=Requires)
-    return demand_key(Demand(tier=tier, kind=kind, requires=decoded, owner=owner))
+    return encode_requirements(Requirements(tier=tier, kind=kind, requires=decoded, owner=owner))

@@ -12,7 +12,7 @@ import orjson
 from swarm.cli.base import is_logged_in
 from swarm.errors import ConfigurationError, MalformedInput
 
-__all__ = ["extraction_options", "fitting", "say_broken", "split_pairs", "task_spec"]
+__all__ = ["extraction_options", "report_invalid_rows", "split_pairs", "task_spec", "valid_rows"]
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
@@ -134,9 +134,9 @@ def task_spec(
     if fields:
         _check_selectors(fields, each)
         if here or not is_logged_in():
-            from swarm.extract.fields import check_here
+            from swarm.extract.fields import check_dependencies
 
-            check_here(fields.values())
+            check_dependencies(fields.values())
     if each:
         result["each"] = each
     if unknown := [name for name in require if name not in fields]:
@@ -150,18 +150,18 @@ def task_spec(
     return result
 
 
-def fitting(rows: Iterable[dict[str, Any]], broken: list[str]) -> Iterator[dict[str, Any]]:
+def valid_rows(rows: Iterable[dict[str, Any]], broken: list[str]) -> Iterator[dict[str, Any]]:
     """Yield the rows that are not failures, and append a message to ``broken`` for each schema violation."""
-    from swarm.extract.row_schema import BROKEN
+    from swarm.extract.row_schema import SCHEMA_VIOLATION
 
     for row in rows:
         if "_reason" not in row:
             yield row
-        elif row["_reason"] == BROKEN:
+        elif row["_reason"] == SCHEMA_VIOLATION:
             broken.append(f"{row['_url']}: {row.get('_detail')}")
 
 
-def say_broken(broken: Sequence[str], hint: str = "") -> None:
+def report_invalid_rows(broken: Sequence[str], hint: str = "") -> None:
     """Print the number of rows that failed schema validation, and the first error."""
     if broken:
         from swarm.cli.output import number_of
@@ -169,10 +169,10 @@ def say_broken(broken: Sequence[str], hint: str = "") -> None:
         click.echo(f"{number_of(len(broken), 'row')} failed schema validation, such as {broken[0]}{hint}", err=True)
 
 
-def split_pairs(option: str, given: Iterable[str], *, example: str) -> Iterator[tuple[str, str]]:
+def split_pairs(option: str, pairs: Iterable[str], *, example: str) -> Iterator[tuple[str, str]]:
     """Parse ``NAME=VALUE`` options, rejecting duplicate names."""
     seen = set()
-    for pair in given:
+    for pair in pairs:
         name, equals, value = pair.partition("=")
         if not (name and equals and value):
             raise ConfigurationError(f"{option} {pair}: expected NAME=VALUE", hint=f"example: {option} {example}")

@@ -10,7 +10,7 @@ import click
 
 from swarm.errors import ConfigurationError
 from swarm.outputs.formats import FORMATS
-from swarm.outputs.target import DATABASES, SHAPES, TABLE, Target, read_target
+from swarm.outputs.target import DATABASES, FORMAT_NAMES, TABLE, Target, read_target
 
 __all__ = ["output_options", "target_of", "without_ids"]
 
@@ -30,7 +30,7 @@ OPTIONS: Final = (
         "--format",
         "-f",
         "output_format",
-        type=click.Choice(SHAPES),
+        type=click.Choice(FORMAT_NAMES),
         help="Output format.  [default: from the file extension, or jsonl]",
     ),
     click.option("--table", default=TABLE, show_default=True, metavar="NAME", help="Table name for database output."),
@@ -45,23 +45,25 @@ def output_options(command: Decorated) -> Decorated:
     return command
 
 
-def target_of(output: str | None, shape: str | None, table: str, *, no_ids: bool) -> Target | None:
+def target_of(output: str | None, output_format: str | None, table: str, *, no_ids: bool) -> Target | None:
     """Validate the output options before any work starts, and return the target, or None for stdout.
 
     Raises:
         ConfigurationError, OSError: The target is not writable or does not support the format.
     """
     if output is not None:
-        target = read_target(output, shape, table=table)
-        if no_ids and target.shape in DATABASES:
+        target = read_target(output, output_format, table=table)
+        if no_ids and target.format in DATABASES:
             raise ConfigurationError(
                 f"--no-ids cannot be used with {target.name}: a database table needs the IDs to avoid duplicate rows",
                 hint="omit the option, and create a view without those columns",
             )
         return target
-    is_text = shape is None or (shape in FORMATS and FORMATS[shape].encoding is not None)
-    if shape not in (None, *FORMATS) or (sys.stdout.isatty() and not is_text):
-        raise ConfigurationError(f"--format {shape} cannot be printed", hint=f"write it to a file: -o pages.{shape}")
+    is_text = output_format is None or (output_format in FORMATS and FORMATS[output_format].encoding is not None)
+    if output_format not in (None, *FORMATS) or (sys.stdout.isatty() and not is_text):
+        raise ConfigurationError(
+            f"--format {output_format} cannot be printed", hint=f"write it to a file: -o pages.{output_format}"
+        )
     return None
 
 

@@ -51,38 +51,38 @@ encoding_option = click.option(
 
 
 @attrs.frozen(kw_only=True)
-class Reading:
+class InputOptions:
     """Options for reading URL lists.
 
     Args:
         url_column: The column that holds the URLs, or None to detect it.
         columns: The extra columns to keep, or None for all.
         encoding: The file encoding, or None to detect it.
-        taken: Names that result fields already use. Columns with these names are renamed.
-        room_bytes: The size limit for one URL's extra columns, as JSON.
+        reserved_names: Names that result fields already use. Columns with these names are renamed.
+        max_columns_bytes: The size limit for one URL's extra columns, as JSON.
         sheet: The workbook sheet, or None for the first visible one that is not empty.
     """
 
     url_column: str | None = None
     columns: str | None = None
     encoding: str | None = None
-    taken: Collection[str] = ()
-    room_bytes: int | None = None
+    reserved_names: Collection[str] = ()
+    max_columns_bytes: int | None = None
     sheet: str | None = None
 
 
 class Urls:
     """An ordered set of canonical URLs with their extra columns.
 
-    Once a URL's columns exceed ``room_bytes`` as JSON, its further rows are ignored.
+    Once a URL's columns exceed ``max_columns_bytes`` as JSON, its further rows are ignored.
 
     Attributes:
         listed: The number of input URLs, including duplicates.
     """
 
-    def __init__(self, database: sqlite3.Connection, *, room_bytes: int | None) -> None:
+    def __init__(self, database: sqlite3.Connection, *, max_columns_bytes: int | None) -> None:
         self._database = database
-        self._max_bytes = room_bytes
+        self._max_bytes = max_columns_bytes
         self.listed = 0
 
     def __len__(self) -> int:
@@ -115,7 +115,7 @@ class Urls:
 
 
 @contextlib.contextmanager
-def open_urls(sources: Sequence[str], reading: Reading) -> Iterator[Urls]:
+def open_urls(sources: Sequence[str], options: InputOptions) -> Iterator[Urls]:
     """Read the URLs from all sources.
 
     Raises:
@@ -126,19 +126,19 @@ def open_urls(sources: Sequence[str], reading: Reading) -> Iterator[Urls]:
             database.execute(f"PRAGMA {setting}")
         database.execute("BEGIN")
         database.execute("CREATE TABLE url (number INTEGER PRIMARY KEY, url TEXT UNIQUE, rows TEXT)")
-        urls = Urls(database, room_bytes=reading.room_bytes)
+        urls = Urls(database, max_columns_bytes=options.max_columns_bytes)
         errors = _LineErrors()
         for source in sources:
             if is_file(source) or source == STDIN:
-                urls.add(_read_source(source, reading, errors, urls))
+                urls.add(_read_source(source, options, errors, urls))
             else:
                 urls.add(_read_argument(source, urls))
         errors.raise_if_any()
         url, size_bytes = urls.longest()
-        if reading.room_bytes is not None and size_bytes > reading.room_bytes:
+        if options.max_columns_bytes is not None and size_bytes > options.max_columns_bytes:
             raise ConfigurationError(
                 f"the extra columns of {url} take at least {size_bytes} bytes; the limit per task is "
-                f"{reading.room_bytes}",
+                f"{options.max_columns_bytes}",
                 hint="select fewer with --columns NAME,NAME, or drop them with --columns none",
             )
         yield urls
@@ -167,8 +167,8 @@ def _read_argument(source: str, urls: Urls) -> Iterator[tuple[str, str]]:
     urls.listed += 1
 
 
-def _read_source(source: str, options: Reading, errors: _LineErrors, urls: Urls) -> Iterator[tuple[str, str]]:
-    from swarm.urls.lists import Assumed, Fault, Unlisted
+def _read_source(source: str, options: InputOptions, errors: _LineErrors, urls: Urls) -> Iterator[tuple[str, str]]:
+    from swarm.urls.lists import Assumption, InvalidLine, SkippedRow
 
     source_name = "stdin" if source == STDIN else source
     notes = _Notes(source_name)
@@ -182,13 +182,13 @@ def _read_source(source: str, options: Reading, errors: _LineErrors, urls: Urls)
             raise ConfigurationError(f"{source_name}: {exc}", hint=exc.hint) from exc
         names = _select_columns(source_name, url_list.table, options) if url_list.table else {}
         for entry in url_list.entries:
-            if isinstance(entry, Fault):
+            if isinstance(entry, InvalidLine):
                 errors.add(source_name, entry)
-            elif isinstance(entry, Unlisted):
+            elif isinstance(entry, SkippedRow):
                 kind = "that begin with #" if entry.is_comment else "without a URL"
                 notes.count(f"skipped rows {kind}", entry.line)
             else:
-                if isinstance(entry.assumed, Assumed):
+                if isinstance(entry.assumed, Assumption):
                     notes.count(f"URLs {entry.assumed.what}", entry.line, entry.url)
                 urls.listed += 1
                 cells = {names[name]: cell for name, cell in entry.columns.items() if name in names}
@@ -201,7 +201,7 @@ def _read_source(source: str, options: Reading, errors: _LineErrors, urls: Urls)
 
 
 @contextlib.contextmanager
-def _open_list(file: BinaryIO, options: Reading, notes: _Notes) -> Iterator[UrlList]:
+def _open_list(file: BinaryIO, options: InputOptions, notes: _Notes) -> Iterator[UrlList]:
     """Choose a reader by the file's content, because stdin has no name and extensions are often wrong."""
     from swarm.urls.json_lists import read_json
     from swarm.urls.lists import read_list
@@ -231,9 +231,9 @@ def _open(source: str) -> BinaryIO:
     try:
         file: Any = sys.stdin.buffer if source == STDIN else open(source, "rb")  # noqa: SIM115 -- the caller closes it
     except FileNotFoundError as exc:
-        from swarm.urls.lists import meant_url
+        from swarm.urls.lists import suggest_url
 
-        suggestion = meant_url(source)
+        suggestion = suggest_url(source)
         hint = f"if this is a URL, add the scheme: {suggestion}" if suggestion else "pass a file, a URL, or - for stdin"
         raise ConfigurationError(f"file not found: {source}", hint=hint) from exc
     if source != STDIN and file.seekable():
@@ -244,7 +244,7 @@ def _open(source: str) -> BinaryIO:
     return spool  # type: ignore[no-any-return]
 
 
-def _select_columns(source_name: str, table: Any, options: Reading) -> dict[str, str]:
+def _select_columns(source_name: str, table: Any, options: InputOptions) -> dict[str, str]:
     """Map the input columns to keep to their output names, and print the selection."""
     from swarm.outputs.columns import free_names
 
@@ -257,7 +257,7 @@ def _select_columns(source_name: str, table: Any, options: Reading) -> dict[str,
                 f"{source_name}: no column named {unknown[0]}", hint=f"available columns: {', '.join(others)}"
             )
         others = [name for name in others if name.casefold() in requested]
-    names = free_names(others, options.taken)
+    names = free_names(others, options.reserved_names)
     shown = ", ".join(new if new == name else f"{name} (as {new})" for name, new in names.items())
     suffix = f"; copying {shown} to the results" if shown else ""
     click.echo(f"{source_name} is a table: reading URLs from {table.names[table.url]}{suffix}", err=True)

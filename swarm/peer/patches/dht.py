@@ -31,7 +31,7 @@ from libp2p.peer.peerinfo import PeerInfo
 from libp2p.peer.peerstore import PeerStoreError
 from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 
-from swarm.peer.rate_limit import Pace
+from swarm.peer.rate_limit import PeerRateLimiter
 
 __all__ = ["KAD_PROTOCOL", "HardenedDht", "build_dht", "speaks_dht"]
 
@@ -47,18 +47,18 @@ MAX_PROVIDER_RECORDS: Final = 32_768
 MAX_PROVIDER_ADDRESSES: Final = 16
 MAX_ADDRESS_BYTES: Final = 128
 #: Responses contain a random sample of providers, so that a 50-byte request yields at most 50 KiB.
-MAX_PROVIDERS_TOLD: Final = 100
+MAX_PROVIDERS_SENT: Final = 100
 #: Six missed refreshes at five-minute intervals. The default is 48 hours.
 PROVIDER_TTL_S: Final = 1800
 #: The most values that untrusted peers can store. The swarm needs only one, the root record.
 MAX_VALUES: Final = 64
 #: A request holds a key and two signed records. Processing 4 MiB of addresses would take seconds.
-MAX_QUESTION_BYTES: Final = 16 * 1024
+MAX_REQUEST_BYTES: Final = 16 * 1024
 #: Kubo responds with all providers of a key. This allows for a few thousand.
-MAX_ANSWER_BYTES: Final = 512 * 1024
+MAX_RESPONSE_BYTES: Final = 512 * 1024
 #: Limits per response. Kademlia returns 20 closer peers, and a discovery round dials no more providers than this.
 MAX_CLOSER: Final = 32
-MAX_PROVIDERS_TAKEN: Final = 256
+MAX_PROVIDERS_RECEIVED: Final = 256
 #: Concurrent inbound streams. 0.8.1 allows 12 in total, which one idle peer can exhaust.
 MAX_STREAMS: Final = 256
 MAX_STREAMS_PER_PEER: Final = 8
@@ -68,8 +68,8 @@ PROVIDE_TIMEOUT_S: Final = 10.0
 #: An idle stream is closed after this long. Kubo opens a new one when needed.
 IDLE_S: Final = 60.0
 #: The rate limit per peer. A request costs 1 ms, and a busy worker sends about five per second.
-QUESTIONS_PER_S: Final = 20.0
-QUESTIONS_AT_ONCE: Final = 100.0
+REQUESTS_PER_S: Final = 20.0
+REQUEST_BURST: Final = 100.0
 #: The size limit for 0.8.1's table of provider rate limits, which never evicts recent entries.
 MAX_RATE_LIMITS: Final = 4096
 
@@ -77,7 +77,7 @@ MAX_RATE_LIMITS: Final = 4096
 async def _read_request(stream: Any, _: int) -> bytes:
     """Read a request, enforcing the size limit, idle timeout and rate limit."""
     with trio.move_on_after(IDLE_S):
-        request = await read_varint_prefixed_bytes_limited(stream, MAX_QUESTION_BYTES)
+        request = await read_varint_prefixed_bytes_limited(stream, MAX_REQUEST_BYTES)
         if isinstance(stream, _RateLimitedStream):
             await trio.sleep(stream.limiter.take(stream.muxed_conn.peer_id, now=trio.current_time()))
         return request
@@ -89,19 +89,19 @@ async def _read_response(stream: Any, _: int) -> bytes:
 
     libp2p stores the addresses and verifies the signature of every listed peer before it selects any.
     """
-    response = await read_varint_prefixed_bytes_limited(stream, MAX_ANSWER_BYTES)
+    response = await read_varint_prefixed_bytes_limited(stream, MAX_RESPONSE_BYTES)
     message = Message.FromString(response)
-    if len(message.closerPeers) <= MAX_CLOSER and len(message.providerPeers) <= MAX_PROVIDERS_TAKEN:
+    if len(message.closerPeers) <= MAX_CLOSER and len(message.providerPeers) <= MAX_PROVIDERS_RECEIVED:
         return response
     del message.closerPeers[MAX_CLOSER:]
-    del message.providerPeers[MAX_PROVIDERS_TAKEN:]
+    del message.providerPeers[MAX_PROVIDERS_RECEIVED:]
     return message.SerializeToString()
 
 
 class _RateLimitedStream:
     """An inbound stream that carries the rate limiter for its requests."""
 
-    def __init__(self, stream: INetStream, limiter: Pace) -> None:
+    def __init__(self, stream: INetStream, limiter: PeerRateLimiter) -> None:
         self._stream = stream
         self.limiter = limiter
 
@@ -182,7 +182,7 @@ class _Providers(ProviderStore):
     def get_providers(self, key: bytes) -> list[PeerInfo]:
         """Return a key's providers, or a random sample if there are too many."""
         providers = super().get_providers(key)
-        return random.sample(providers, MAX_PROVIDERS_TOLD) if len(providers) > MAX_PROVIDERS_TOLD else providers
+        return random.sample(providers, MAX_PROVIDERS_SENT) if len(providers) > MAX_PROVIDERS_SENT else providers
 
     async def provide_nearby(self, key: bytes) -> bool:
         """Advertise a key to a few of the closest known servers. Return True if any received it.
@@ -192,9 +192,9 @@ class _Providers(ProviderStore):
         """
         closest = self.peer_routing.routing_table.find_local_closest_peers(key, MAX_CLOSER)
         servers = [peer for peer in closest if peer != self.local_peer_id and speaks_dht(self.host, peer)]
-        return bool(await self.tell(key, servers[:PROVIDE_FANOUT]))
+        return bool(await self.provide_to(key, servers[:PROVIDE_FANOUT]))
 
-    async def tell(self, key: bytes, peers: Iterable[ID]) -> set[ID]:
+    async def provide_to(self, key: bytes, peers: Iterable[ID]) -> set[ID]:
         """Send a provider record to these peers, and return those that received it."""
         self.providing_keys.add(key)
         self.add_provider(key, PeerInfo(self.local_peer_id, self.host.get_addrs()))
@@ -232,19 +232,19 @@ class HardenedDht(KadDHT):
     """A DHT node with resource limits.
 
     Args:
-        kept: keys whose values are never evicted.
+        pinned_keys: keys whose values are never evicted.
     """
 
     provider_store: _Providers
 
-    def __init__(self, *args: Any, kept: frozenset[bytes] = frozenset(), **kwargs: Any) -> None:
+    def __init__(self, *args: Any, pinned_keys: frozenset[bytes] = frozenset(), **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.peer_routing = _Routing(self.host, self.routing_table)
         self.provider_store = _Providers(host=self.host, peer_routing=self.peer_routing)
         self._inbound_limiter = trio.CapacityLimiter(MAX_STREAMS)
-        self._limiter = Pace(QUESTIONS_PER_S, burst=QUESTIONS_AT_ONCE)
+        self._limiter = PeerRateLimiter(REQUESTS_PER_S, burst=REQUEST_BURST)
         self._streams: Counter[ID] = Counter()
-        self._pinned_keys = kept
+        self._pinned_keys = pinned_keys
 
     async def add_peer(self, peer_id: ID, *, skip_server_mode_check: bool = False) -> bool:
         """Add a server to the routing table. 0.8.1 adds any peer that sends a request, including clients."""
@@ -277,16 +277,16 @@ class HardenedDht(KadDHT):
         """Advertise a key without a full lookup. Return True if any server received it."""
         return await self.provider_store.provide_nearby(key)
 
-    async def tell(self, key: bytes, peers: Iterable[ID]) -> set[ID]:
+    async def provide_to(self, key: bytes, peers: Iterable[ID]) -> set[ID]:
         """Send a provider record to these peers, and return those that received it."""
-        return await self.provider_store.tell(key, peers)
+        return await self.provider_store.provide_to(key, peers)
 
-    def forget(self, key: bytes) -> None:
+    def stop_providing(self, key: bytes) -> None:
         """Stop providing a key. Remote records are left to expire."""
         self.provider_store.stop_providing(key)
 
 
-def build_dht(host: BasicHost, *, is_server: bool = True, kept: frozenset[bytes] = frozenset()) -> HardenedDht:
+def build_dht(host: BasicHost, *, is_server: bool = True, pinned_keys: frozenset[bytes] = frozenset()) -> HardenedDht:
     """Create a host's DHT node.
 
     The default limit of two peers per public /24 is disabled, because it would hide a swarm within one data centre.
@@ -294,6 +294,8 @@ def build_dht(host: BasicHost, *, is_server: bool = True, kept: frozenset[bytes]
     Args:
         host: the libp2p host.
         is_server: accept queries. An unreachable server would cost every other peer a timeout.
-        kept: keys whose values are never evicted.
+        pinned_keys: keys whose values are never evicted.
     """
-    return HardenedDht(host, DHTMode.SERVER if is_server else DHTMode.CLIENT, max_peers_per_subnet=0, kept=kept)
+    return HardenedDht(
+        host, DHTMode.SERVER if is_server else DHTMode.CLIENT, max_peers_per_subnet=0, pinned_keys=pinned_keys
+    )

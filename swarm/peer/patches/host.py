@@ -51,7 +51,7 @@ from swarm.errors import MalformedInput
 from swarm.peer.addresses import Multiaddr
 from swarm.peer.patches.peerstore import HardenedPeerStore
 from swarm.peer.psk import patch_psk
-from swarm.peer.rate_limit import Pace
+from swarm.peer.rate_limit import PeerRateLimiter
 
 __all__ = [
     "Admission",
@@ -83,7 +83,7 @@ LINGER_S: Final = 5.0
 MAX_STREAMS_PER_PEER: Final = 64
 #: The per-peer rate limit for new streams, enough to fetch at 50 MB/s. Each costs a few ms. Excess streams wait.
 STREAMS_PER_S: Final = 50.0
-STREAMS_AT_ONCE: Final = 500.0
+STREAM_BURST: Final = 500.0
 #: The timeout per address, covering the TCP, Noise and yamux handshakes.
 DIAL_ADDRESS_S: Final = 5.0
 #: Above this count, the least used connections are closed. A hub with 200 workers stays below it.
@@ -366,7 +366,7 @@ def _guarded(handle: Callable[[INetStream], Any], admission: Admission) -> Calla
     node. A single peer could also use up all 10,000 streams.
     """
     open_streams: Counter[ID] = Counter()
-    limiter = Pace(STREAMS_PER_S, burst=STREAMS_AT_ONCE)
+    limiter = PeerRateLimiter(STREAMS_PER_S, burst=STREAM_BURST)
 
     async def guarded(stream: INetStream) -> None:
         peer = stream.muxed_conn.peer_id

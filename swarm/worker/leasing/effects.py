@@ -1,6 +1,6 @@
 """The effects that the state machine returns for ``dispatch`` to apply.
 
-``Start`` and ``Stop`` control executions, ``Settled`` and ``Shelved`` concern reports, and ``Promised`` carries
+``Start`` and ``Stop`` control executions, ``Settled`` and ``Shelved`` concern reports, and ``VouchersReceived`` carries
 vouchers.
 """
 
@@ -78,10 +78,10 @@ class Shelved:
 
 
 @attrs.frozen(kw_only=True)
-class Promised:
+class VouchersReceived:
     """Vouchers from the root, to be verified and stored."""
 
     vouchers: tuple[SignedVoucher, ...]
 
 
-Effect = Start | Stop | Settled | Shelved | Promised
+Effect = Start | Stop | Settled | Shelved | VouchersReceived

@@ -65,7 +65,7 @@ class Lease:
     stage: Stage = Stage.WAITING
     #: The executor has used the worker's HTTP client. That client blocks requests once the lease has expired, so the
     #: execution can safely run to completion.
-    asks_us: bool = False
+    has_fetched: bool = False
     renew_at: float = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -77,13 +77,13 @@ class Lease:
         return self.acknowledged_at + self.lease_s
 
     @property
-    def outlives(self) -> bool:
+    def survives_expiry(self) -> bool:
         """True if work may continue after the lease expires while the root is unreachable.
 
         No further requests are sent. The outcome is still reported, and the root decides whether to accept it.
         """
         return self.stage in (Stage.STORING, Stage.UPLOADING, Stage.REPORTING) or (
-            self.stage is Stage.RUNNING and self.asks_us
+            self.stage is Stage.RUNNING and self.has_fetched
         )
 
     @property
@@ -121,7 +121,7 @@ class LeaseTable:
     def has_fetched(self, fence: int) -> bool:
         """Check whether a lease is still held and its execution has used the worker's HTTP client."""
         lease = self._leases.get(fence)
-        return lease is not None and lease.asks_us
+        return lease is not None and lease.has_fetched
 
     def _held_tasks(self) -> set[TaskId]:
         return {lease.task for lease in self._leases.values()}
@@ -170,7 +170,7 @@ class LeaseTable:
         if not self.report(entry, now):
             self._reports.add(entry, now)
 
-    def holds(self, task: TaskId, fence: int, now: float) -> None:
+    def restore_lease(self, task: TaskId, fence: int, now: float) -> None:
         """Restore the lease of a result that a previous boot did not upload.
 
         The lease counts as expired until it is renewed. The root does not renew it if it already has the result.
@@ -187,7 +187,7 @@ class LeaseTable:
 
     # Release
 
-    def give_back(self, fence: int, now: float, why: StopReason = StopReason.RELEASED) -> list[Effect]:
+    def release(self, fence: int, now: float, why: StopReason = StopReason.RELEASED) -> list[Effect]:
         """Release a lease without using up an attempt."""
         lease = self._leases.get(fence)
         if lease is None or lease.stage is Stage.REPORTING:
@@ -219,7 +219,7 @@ class LeaseTable:
         """Release the leases that have expired or were not started in time."""
         effects: list[Effect] = []
         for lease in self.leases:
-            if lease.outlives:
+            if lease.survives_expiry:
                 continue
             if now >= lease.ends_at:
                 # A root that stalled extends its leases, so even an expired one is released explicitly.
@@ -233,18 +233,18 @@ class LeaseTable:
         deadlines = [
             min(lease.start_by, lease.ends_at) if lease.stage is Stage.WAITING else lease.ends_at
             for lease in self._leases.values()
-            if not lease.outlives
+            if not lease.survives_expiry
         ]
         return max(0.0, min(deadlines, default=math.inf) - now)
 
-    def asks(self, fence: int, now: float) -> list[Effect]:
+    def check_before_fetch(self, fence: int, now: float) -> list[Effect]:
         """Check a lease before a request to a site, and stop the execution if it has expired."""
         lease = self._leases.get(fence)
         if lease is None:
             return []
         if now >= lease.ends_at:
             return [self._release(lease, now, StopReason.UNANSWERED)]
-        lease.asks_us = True
+        lease.has_fetched = True
         return []
 
     # Synchronisation with the root

@@ -55,7 +55,7 @@ class _Position:
     seq: int
 
 
-class OfferBook:
+class OfferQueue:
     """Announced offers that have not been claimed yet.
 
     Args:
@@ -122,7 +122,7 @@ class OfferBook:
             return None
         return max(0.0, min(offer.due_at for offer in self._offers.values()) - now)
 
-    def forget_until(self, moment: float) -> None:
+    def discard_until(self, moment: float) -> None:
         """Discard the offers received up to the given time.
 
         If a poll yields fewer grants than requested, other workers have claimed all older offers. Without this rule,

@@ -1,7 +1,7 @@
 """The I/O loops that connect the state machine to the root.
 
-``talk`` sends one poll at a time. ``watch`` runs separately, so that leases expire even while a poll hangs. All
-decisions are made in ``state_machine``.
+``poll_loop`` sends one poll at a time. ``expire_leases`` runs separately, so that leases expire even while a poll
+hangs. All decisions are made in ``state_machine``.
 """
 
 from __future__ import annotations
@@ -12,11 +12,20 @@ from typing import Final, Protocol
 import structlog
 import trio
 
-from swarm.errors import DoorRefused, DoorUnreachable
-from swarm.model import TURNS_AWAY
-from swarm.protocol.poll import CancelPush, GrantPush, Nudge, PausePush, Stats, Turn, TurnAnswer, TurnRefused
+from swarm.errors import ApiError, ApiUnreachable
+from swarm.model import FATAL_REFUSALS
+from swarm.protocol.poll import (
+    CancelPush,
+    GrantPush,
+    PausePush,
+    PollRejected,
+    PollRequest,
+    PollResponse,
+    Stats,
+    WakeUpPush,
+)
 from swarm.worker.leasing.effects import Effect
-from swarm.worker.leasing.state_machine import Turns
+from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.wake import Wake
 
 log = structlog.get_logger()
@@ -30,19 +39,19 @@ RESEND_DELAY_S: Final = 0.5
 Apply = Callable[[Iterable[Effect]], None]
 
 
-class SaysTurns(Protocol):
-    """The polling interface of ``swarm.api.client.DoorClient``."""
+class PollClient(Protocol):
+    """The polling interface of ``swarm.api.client.ApiClient``."""
 
     sessions: int
 
-    async def turn(self, turn: Turn) -> TurnAnswer | TurnRefused:
-        """Send one poll. May raise ``DoorUnreachable`` or ``DoorRefused``."""
+    async def poll(self, request: PollRequest) -> PollResponse | PollRejected:
+        """Send one poll. May raise ``ApiUnreachable`` or ``ApiError``."""
         ...
 
 
-async def talk(
-    turns: Turns,
-    door: SaysTurns,
+async def poll_loop(
+    machine: StateMachine,
+    api: PollClient,
     apply: Apply,
     *,
     wake: Wake,
@@ -55,48 +64,52 @@ async def talk(
     Raises:
         DoorRefused: the root has permanently rejected this worker.
     """
-    sessions = door.sessions
+    sessions = api.sessions
     while True:
-        if door.sessions != sessions:
-            sessions = door.sessions
-            turns.reconnected()
+        if api.sessions != sessions:
+            sessions = api.sessions
+            machine.reconnected()
             reconnected()
-        request = turns.take_turn(clock(), stats=stats)
+        request = machine.next_poll(clock(), stats=stats)
         if request is None:
-            await wake.wait(turns.wait_s(clock()))
-            await wake.calm()  # batch events that occur together into one poll
+            await wake.wait(machine.wait_s(clock()))
+            await wake.debounce()  # batch events that occur together into one poll
             continue
         try:
-            response = await door.turn(request)
-        except DoorUnreachable as exc:
+            response = await api.poll(request)
+        except ApiUnreachable as exc:
             log.debug("turn_unanswered", n=request.n, reason=exc.reason)
-            turns.unanswered(clock(), wait_s=RESEND_DELAY_S)
+            machine.schedule_resend(clock(), wait_s=RESEND_DELAY_S)
             continue
-        if isinstance(response, TurnRefused):
+        if isinstance(response, PollRejected):
             error = response.error
-            if error.code in TURNS_AWAY:
-                raise DoorRefused(error.code, error.message, retry_after_s=error.retry_after_s, details=error.details)
+            if error.code in FATAL_REFUSALS:
+                raise ApiError(error.code, error.message, retry_after_s=error.retry_after_s, details=error.details)
             log.warning("turn_refused", n=request.n, code=error.code, reason=error.message)
-            apply(turns.refused(error, clock()))
+            apply(machine.handle_rejection(error, clock()))
         else:
-            boot = turns.boot
-            apply(turns.answered(response, clock()))
-            if turns.boot != boot:
-                log.warning("boot_begun_again", boot=turns.boot, reason="the root has seen another boot of this worker")
+            boot = machine.boot
+            apply(machine.handle_response(response, clock()))
+            if machine.boot != boot:
+                log.warning(
+                    "boot_begun_again", boot=machine.boot, reason="the root has seen another boot of this worker"
+                )
 
 
-async def watch(turns: Turns, apply: Apply, *, leased: Wake, clock: Callable[[], float]) -> None:
+async def expire_leases(machine: StateMachine, apply: Apply, *, leased: Wake, clock: Callable[[], float]) -> None:
     """Stop executions whose leases have expired, until cancelled."""
     while True:
-        overdue = turns.overdue(clock())
+        overdue = machine.overdue(clock())
         if overdue:
             apply(overdue)
-        await leased.wait(min(turns.overdue_in_s(clock()), EXPIRY_CHECK_INTERVAL_S) if turns.leases else float("inf"))
+        await leased.wait(
+            min(machine.overdue_in_s(clock()), EXPIRY_CHECK_INTERVAL_S) if machine.leases else float("inf")
+        )
 
 
-async def take_pushes(
-    pushes: trio.MemoryReceiveChannel[Nudge | CancelPush | PausePush | GrantPush],
-    turns: Turns,
+async def handle_pushes(
+    pushes: trio.MemoryReceiveChannel[WakeUpPush | CancelPush | PausePush | GrantPush],
+    machine: StateMachine,
     apply: Apply,
     *,
     wake: Wake,
@@ -104,12 +117,12 @@ async def take_pushes(
 ) -> None:
     """Pass messages pushed by the root to the state machine."""
     async for push in pushes:
-        if isinstance(push, Nudge):
-            turns.nudge(push.tasks, clock())
+        if isinstance(push, WakeUpPush):
+            machine.wake_up(push.tasks, clock())
         elif isinstance(push, CancelPush):
-            apply(turns.cancel(push.tasks))
+            apply(machine.cancel(push.tasks))
         elif isinstance(push, GrantPush):
-            apply(turns.assigned(push, clock()))
+            apply(machine.assigned(push, clock()))
         else:
-            turns.pause(push.reason)
-        wake.poke()
+            machine.pause(push.reason)
+        wake.notify()

@@ -14,7 +14,7 @@ import structlog
 import trio
 
 from swarm.worker.leasing.effects import Effect
-from swarm.worker.leasing.state_machine import Turns
+from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.wake import Wake
 
 log = structlog.get_logger()
@@ -25,9 +25,9 @@ RELEASE_TIMEOUT_S: Final = 3.0
 COUNTDOWN_INTERVAL_S: Final = 1.0
 
 
-async def leave(
+async def drain_on_stop(
     stops: trio.MemoryReceiveChannel[None],
-    turns: Turns,
+    machine: StateMachine,
     apply: Callable[[Iterable[Effect]], None],
     *,
     wake: Wake,
@@ -39,7 +39,7 @@ async def leave(
 
     Args:
         stops: receives one item per stop request.
-        turns: the state machine.
+        machine: the state machine.
         apply: applies its effects.
         wake: notified on every state change.
         clock: the lease clock.
@@ -47,23 +47,23 @@ async def leave(
         say: prints the countdown.
     """
     await stops.receive()
-    log.info("drain_began", working=turns.working, grace_s=grace_s)
-    apply(turns.drain(clock()))
+    log.info("drain_began", working=machine.working, grace_s=grace_s)
+    apply(machine.drain(clock()))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_cancel_on_second_stop, stops, nursery.cancel_scope, say)
-        nursery.start_soon(_count_down, turns, grace_s, say)
+        nursery.start_soon(_count_down, machine, grace_s, say)
         with trio.move_on_after(grace_s):
-            await _wait_until_settled(turns, wake)
+            await _wait_until_settled(machine, wake)
         nursery.cancel_scope.cancel()
-    if not turns.settled:
-        apply(turns.release_all(clock()))
+    if not machine.settled:
+        apply(machine.release_all(clock()))
         with trio.move_on_after(RELEASE_TIMEOUT_S):
-            await _wait_until_settled(turns, wake)
-    log.info("drained", settled=turns.settled)
+            await _wait_until_settled(machine, wake)
+    log.info("drained", settled=machine.settled)
 
 
-async def _wait_until_settled(turns: Turns, wake: Wake) -> None:
-    while not turns.settled:
+async def _wait_until_settled(machine: StateMachine, wake: Wake) -> None:
+    while not machine.settled:
         await wake.wait()
 
 
@@ -75,9 +75,9 @@ async def _cancel_on_second_stop(
     draining.cancel()
 
 
-async def _count_down(turns: Turns, grace_s: float, say: Callable[[str], None]) -> None:
+async def _count_down(machine: StateMachine, grace_s: float, say: Callable[[str], None]) -> None:
     for remaining_s in range(math.ceil(grace_s), 0, -1):
-        if turns.working:
-            tasks = "1 task" if turns.working == 1 else f"{turns.working} tasks"
+        if machine.working:
+            tasks = "1 task" if machine.working == 1 else f"{machine.working} tasks"
             say(f"Finishing {tasks}, {remaining_s} s left. Press Ctrl-C again to stop now.")
         await trio.sleep(COUNTDOWN_INTERVAL_S)

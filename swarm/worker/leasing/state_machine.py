@@ -16,18 +16,28 @@ from typing import Final
 import attrs
 
 from swarm.model import RefusalCode, TaskId
-from swarm.protocol.poll import Done, Failed, Grant, GrantPush, Released, SignedVoucher, Stats, Turn, TurnAnswer
+from swarm.protocol.poll import (
+    Done,
+    Failed,
+    Grant,
+    GrantPush,
+    PollRequest,
+    PollResponse,
+    Released,
+    SignedVoucher,
+    Stats,
+)
 from swarm.wire import MAX_INT, MAX_SLOTS, Announcement, ErrorBody, Hello
-from swarm.worker.leasing.effects import Effect, Promised, Start, Stop, StopReason
+from swarm.worker.leasing.effects import Effect, Start, Stop, StopReason, VouchersReceived
 from swarm.worker.leasing.lease_table import MAX_HELD, Lease, LeaseTable, Stage
-from swarm.worker.leasing.offers import OfferBook, spread_share
+from swarm.worker.leasing.offers import OfferQueue, spread_share
 from swarm.worker.leasing.reports import MALFORMED, MAX_RETRY_DELAY_S, RETRY_DELAY_S, Report
 from swarm.worker.leasing.throttle import MAX_RETRY_AFTER_S, Throttle
 
-__all__ = ["BEAT_S", "Lease", "Stage", "Turns"]
+__all__ = ["HEARTBEAT_S", "Lease", "Stage", "StateMachine"]
 
 #: The heartbeat: the longest interval between polls.
-BEAT_S: Final = 10.0
+HEARTBEAT_S: Final = 10.0
 #: Roots publish at least every 10 s. Gossip counts as down after three missed messages.
 GOSSIP_TIMEOUT_S: Final = 30.0
 #: The number of polls whose send time is retained. A pushed grant refers to the current poll or the previous one.
@@ -35,19 +45,19 @@ SEND_TIME_HISTORY: Final = 4
 #: The minimum interval between changes of the boot ID. A worker takes a new ID when the root has seen another of its
 #: boots, usually through a delayed poll. Without a limit, two machines that share an identity would keep revoking each
 #: other's leases.
-BEGIN_AGAIN_S: Final = 60.0
+BOOT_CHANGE_INTERVAL_S: Final = 60.0
 #: With this many reports queued, surplus grants are left to expire instead of being released.
 MAX_QUEUED_REPORTS: Final = 2 * MAX_SLOTS
 
 
 @attrs.frozen(kw_only=True)
 class _InFlightPoll:
-    request: Turn
+    request: PollRequest
     sent_at: float
     reports: tuple[Report, ...]
 
 
-class Turns(LeaseTable):
+class StateMachine(LeaseTable):
     """A lease table that synchronises itself with the root by polling.
 
     Args:
@@ -63,10 +73,10 @@ class Turns(LeaseTable):
         self.boot = boot
         self.hello = hello
         self.slots = hello.slots
-        self.offers = OfferBook(hello, instance=instance)
+        self.offers = OfferQueue(hello, instance=instance)
         self.want_limit = want_limit
         #: An additional limit on concurrent tasks, set while the worker suspects its own network.
-        self.ask_limit: int | None = None
+        self.task_limit: int | None = None
         self.live_workers = 0
         self.spread_s = 0.0
         self.roots: tuple[str, ...] = ()
@@ -83,7 +93,7 @@ class Turns(LeaseTable):
         self._prefetch = 0
         self._in_flight: _InFlightPoll | None = None
         self._poll_number = 0
-        self._sent_at = now - BEAT_S
+        self._sent_at = now - HEARTBEAT_S
         #: The first send time of recent polls, by number. Pushed leases are timed from it.
         self._send_times: dict[int, float] = {}
         self._resend_at = -math.inf
@@ -112,16 +122,16 @@ class Turns(LeaseTable):
             share = spread_share(self._instance, f"{announcement.epoch}/{announcement.seq}")
             self._catch_up_at = min(self._catch_up_at, now + announcement.spread_s * share)
 
-    def gossips(self, now: float) -> bool:
+    def receives_gossip(self, now: float) -> bool:
         """Check whether an announcement has arrived recently."""
         return now - self._announced_at < GOSSIP_TIMEOUT_S
 
-    def took_voucher(self, voucher: SignedVoucher) -> None:
+    def acknowledge_voucher(self, voucher: SignedVoucher) -> None:
         """Acknowledge a verified and stored voucher in the next poll."""
         self.vouchers_seen = {**self.vouchers_seen, voucher.payer: voucher.cumulative_wei}
         self._voucher = voucher
 
-    def nudge(self, tasks: Sequence[TaskId] = (), now: float = 0.0) -> None:
+    def wake_up(self, tasks: Sequence[TaskId] = (), now: float = 0.0) -> None:
         """Poll soon for any work, or for ``tasks`` unless they are granted in the meantime."""
         held = self._held_tasks()
         self.offers.add([task for task in tasks if task not in held], now)
@@ -151,7 +161,7 @@ class Turns(LeaseTable):
     def draining(self) -> bool:
         return self._throttle.draining
 
-    def holding(self, now: float) -> str | None:
+    def throttle_reason(self, now: float) -> str | None:
         """Return the reason why no tasks are being requested, if there is one."""
         return self._throttle.reason(now)
 
@@ -161,13 +171,13 @@ class Turns(LeaseTable):
             self._poll_soon = True
         self._throttle.paused = reason
 
-    def hold(self, why: str, *, until: float = math.inf) -> None:
+    def hold(self, reason: str, *, until: float = math.inf) -> None:
         """Stop requesting tasks until the given time, or until ``resume`` is called with the same reason."""
-        self._throttle.holds[why] = until
+        self._throttle.holds[reason] = until
 
-    def resume(self, why: str) -> bool:
+    def resume(self, reason: str) -> bool:
         """Lift a hold, and poll soon if it was the last one. Return False if there was no such hold."""
-        if self._throttle.holds.pop(why, None) is None:
+        if self._throttle.holds.pop(reason, None) is None:
             return False
         self._poll_soon = True
         return True
@@ -189,7 +199,7 @@ class Turns(LeaseTable):
         if self._throttle.local_reason(now) is not None:
             return 0
         limit = min(self.slots + self._prefetch, MAX_SLOTS)
-        limit = limit if self.ask_limit is None else min(limit, self.ask_limit)
+        limit = limit if self.task_limit is None else min(limit, self.task_limit)
         return max(0, min(limit - self.working, MAX_HELD - len(self._leases)))
 
     def _advertised_capacity(self, now: float) -> int:
@@ -197,7 +207,7 @@ class Turns(LeaseTable):
         return max(0, self._capacity(now) - self._reports.retrying)
 
     def _tasks_to_request(self, now: float) -> int:
-        return self._advertised_capacity(now) if self.holding(now) is None else 0
+        return self._advertised_capacity(now) if self.throttle_reason(now) is None else 0
 
     def _update_prefetch(self, poll: _InFlightPoll, now: float) -> None:
         """Prefetch as many tasks as the slots finish during one poll, judging by the slowest task just reported.
@@ -220,7 +230,7 @@ class Turns(LeaseTable):
 
     # Requests
 
-    def take_turn(self, now: float, *, stats: Callable[[], Stats] | None = None) -> Turn | None:
+    def next_poll(self, now: float, *, stats: Callable[[], Stats] | None = None) -> PollRequest | None:
         """Return the poll request to send now, or None if none is due.
 
         The same request is returned until the root has responded. The caller must send one request at a time.
@@ -233,7 +243,7 @@ class Turns(LeaseTable):
         send_hello = self._send_hello and not any(report.alone for report in reports)
         wanted = self._tasks_to_request(now)
         self._poll_number += 1
-        request = Turn(
+        request = PollRequest(
             boot=self.boot,
             n=self._poll_number,
             free=self._advertised_capacity(now),
@@ -243,11 +253,11 @@ class Turns(LeaseTable):
             done=tuple(report.entry for report in reports if isinstance(report.entry, Done)),
             failed=tuple(report.entry for report in reports if isinstance(report.entry, Failed)),
             released=tuple(report.entry for report in reports if isinstance(report.entry, Released)),
-            gossip=self.gossips(now),
+            gossip=self.receives_gossip(now),
             hello=self.hello if send_hello else None,
             vouchers_seen=self.vouchers_seen,
             voucher=self._voucher if send_hello else None,
-            stats=stats() if stats is not None and (self.draining or now - self._stats_at >= BEAT_S) else None,
+            stats=stats() if stats is not None and (self.draining or now - self._stats_at >= HEARTBEAT_S) else None,
         )
         if request.stats is not None:
             self._stats_at = now
@@ -266,7 +276,7 @@ class Turns(LeaseTable):
         """Return the time until the next poll is due, assuming no further events."""
         if self._in_flight is not None:
             return max(0.0, self._resend_at - now)
-        due_times = [self._sent_at + BEAT_S, self._reports.next_due_at]
+        due_times = [self._sent_at + HEARTBEAT_S, self._reports.next_due_at]
         due_times += [lease.renew_at for lease in self._leases.values()]
         throttled_until = self._throttle.expires_at
         if self._tasks_to_request(now):
@@ -284,11 +294,11 @@ class Turns(LeaseTable):
 
     # Responses
 
-    def unanswered(self, now: float, *, wait_s: float = 0.0) -> None:
+    def schedule_resend(self, now: float, *, wait_s: float = 0.0) -> None:
         """Schedule the in-flight poll to be resent after ``wait_s``."""
         self._resend_at = now + wait_s
 
-    def refused(self, error: ErrorBody, now: float) -> list[Effect]:
+    def handle_rejection(self, error: ErrorBody, now: float) -> list[Effect]:
         """Handle the rejection of a whole poll.
 
         A malformed poll is split up, so that one bad report cannot block the others. A poll with a stale number is
@@ -301,7 +311,7 @@ class Turns(LeaseTable):
             return []
         if error.code not in MALFORMED:
             wait_s = error.retry_after_s if error.retry_after_s is not None else RETRY_DELAY_S
-            self.unanswered(now, wait_s=min(wait_s, MAX_RETRY_AFTER_S))
+            self.schedule_resend(now, wait_s=min(wait_s, MAX_RETRY_AFTER_S))
             return []
         self._abandon(poll)
         if not poll.reports:
@@ -326,33 +336,33 @@ class Turns(LeaseTable):
         self._in_flight = None
         self._send_hello = self._send_hello or poll.request.hello is not None
 
-    def answered(self, answer: TurnAnswer, now: float) -> list[Effect]:
+    def handle_response(self, response: PollResponse, now: float) -> list[Effect]:
         """Process a poll response, and return the effects to apply in order.
 
         A response that does not match the in-flight poll is ignored.
         """
         poll = self._in_flight
-        if poll is None or answer.n != poll.request.n:
+        if poll is None or response.n != poll.request.n:
             return []
         self._in_flight = None
         self.answered_at = now
-        self.live_workers, self.spread_s, self.roots = answer.live_workers, answer.spread_s, answer.roots
-        self.pause(answer.paused)
+        self.live_workers, self.spread_s, self.roots = response.live_workers, response.spread_s, response.roots
+        self.pause(response.paused)
         self._update_prefetch(poll, now)
-        effects = list(self._apply_verdicts(self._reports.apply_outcomes(poll.reports, answer.outcomes, now)))
-        self._apply_renewals(answer.renewed, sent_at=poll.sent_at)
-        for fence in answer.lost:
+        effects = list(self._apply_verdicts(self._reports.apply_outcomes(poll.reports, response.outcomes, now)))
+        self._apply_renewals(response.renewed, sent_at=poll.sent_at)
+        for fence in response.lost:
             if fence in self._leases:
                 effects += self._revoke(self._leases[fence], StopReason.LOST)
-        effects += self.cancel(answer.cancelled)
-        effects += self._accept_grants(answer.grants, poll.sent_at, now)
-        if len(answer.grants) < min(poll.request.free, len(poll.request.offers) + poll.request.want):
-            self.offers.forget_until(poll.sent_at)
-        if answer.vouchers:
-            effects.append(Promised(vouchers=answer.vouchers))
-        if answer.retry_after_s is not None:
-            self._throttle.retry_at = now + min(answer.retry_after_s, MAX_RETRY_AFTER_S)
-        if answer.outdated and now - self._boot_changed_at >= BEGIN_AGAIN_S:
+        effects += self.cancel(response.cancelled)
+        effects += self._accept_grants(response.grants, poll.sent_at, now)
+        if len(response.grants) < min(poll.request.free, len(poll.request.offers) + poll.request.want):
+            self.offers.discard_until(poll.sent_at)
+        if response.vouchers:
+            effects.append(VouchersReceived(vouchers=response.vouchers))
+        if response.retry_after_s is not None:
+            self._throttle.retry_at = now + min(response.retry_after_s, MAX_RETRY_AFTER_S)
+        if response.outdated and now - self._boot_changed_at >= BOOT_CHANGE_INTERVAL_S:
             self._change_boot_id(now)
         return effects
 

@@ -19,7 +19,7 @@ from swarm.content.manifest import decode_manifest
 from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable
 from swarm.model import Cid, TaskId
 from swarm.wire import MAX_INLINE_MANIFEST_BYTES
-from swarm.worker.outbox.records import Record
+from swarm.worker.outbox.records import JournalRecord
 from swarm.worker.outbox.storage import ContentLostError, Storage
 
 log = structlog.get_logger()
@@ -46,7 +46,7 @@ class PutBlocks(Protocol):
 
 
 class SendBlocks(Protocol):
-    """A function that sends blocks to the root ahead of the next poll, such as ``DoorClient.send_blocks``."""
+    """A function that sends blocks to the root ahead of the next poll, such as ``ApiClient.send_blocks``."""
 
     async def __call__(self, read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_bytes: int) -> bool:
         """Send the blocks returned by ``read``. Return False if they must go through the IPFS API instead."""
@@ -59,7 +59,7 @@ async def upload_all(read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_by
     return False
 
 
-def growing_waits(rng: random.Random) -> Iterator[float]:
+def retry_delays(rng: random.Random) -> Iterator[float]:
     """Return the jittered retry delays, in seconds."""
     return backoff(FIRST_WAIT_S, LAST_WAIT_S, jitter=rng)
 
@@ -96,22 +96,22 @@ class BlockSender:
         #: The in-flight uploads to restart after a reconnect.
         self._attempts: set[trio.CancelScope] = set()
 
-    async def send(self, records: Sequence[Record], *, by_door: bool = True) -> dict[Key, str]:
+    async def send(self, records: Sequence[JournalRecord], *, via_session: bool = True) -> dict[Key, str]:
         """Upload the blocks of some results.
 
         Args:
             records: the results.
-            by_door: try the root's session first. Pass False if the root could not read a previous upload.
+            via_session: try the root's session first. Pass False if the root could not read a previous upload.
 
         Returns:
             An error message for each result whose blocks are missing locally.
         """
-        if by_door:
+        if via_session:
             lost: dict[Key, str] = {}
             size_bytes = sum(record.size_bytes for record in records)
             if await self._send_blocks(partial(self._read, records, lost), size_bytes=size_bytes):
                 return lost
-        delays, restarted = growing_waits(self._rng), False
+        delays, restarted = retry_delays(self._rng), False
         while True:
             with trio.CancelScope() as attempt:
                 if not restarted:  # restart only once, because the upload may just be slow
@@ -136,12 +136,12 @@ class BlockSender:
                     self._attempts.discard(attempt)
             restarted = attempt.cancelled_caught
 
-    def begin_anew(self) -> None:
+    def restart_uploads(self) -> None:
         """Retry in-flight uploads after a reconnect instead of waiting for their 30 s timeout."""
         for attempt in self._attempts:
             attempt.cancel()
 
-    def _put_blocks(self, records: Sequence[Record]) -> dict[Key, str]:
+    def _put_blocks(self, records: Sequence[JournalRecord]) -> dict[Key, str]:
         """Upload blocks, in a thread. An uploader that fails is discarded."""
         lost: dict[Key, str] = {}
         self._store_manifests(records)
@@ -154,20 +154,20 @@ class BlockSender:
         self._idle_uploaders.append(uploader)
         return lost
 
-    def _read(self, records: Sequence[Record], lost: dict[Key, str]) -> list[tuple[Cid, bytes]]:
+    def _read(self, records: Sequence[JournalRecord], lost: dict[Key, str]) -> list[tuple[Cid, bytes]]:
         """Read the blocks of small results, in a thread."""
         self._store_manifests(records)
         return [block for record in records for block in self._blocks_of(record, lost)]
 
-    def _store_manifests(self, records: Iterable[Record]) -> None:
+    def _store_manifests(self, records: Iterable[JournalRecord]) -> None:
         # The root receives small manifests inline, but peers fetch them from this worker like any other block.
         self._storage.keep([block for record in records for block in build(record.manifest or b"").blocks.items()])
 
-    def _blocks_of(self, record: Record, lost: dict[Key, str]) -> Iterator[tuple[Cid, bytes]]:
+    def _blocks_of(self, record: JournalRecord, lost: dict[Key, str]) -> Iterator[tuple[Cid, bytes]]:
         """Yield a result's blocks. If one is missing, record the error in ``lost`` and stop."""
         body = record.manifest or b""
         try:
-            for ref in decode_manifest(body).brought():
+            for ref in decode_manifest(body).new_content_refs():
                 yield from self._storage.blocks_of(ref.cid)
         except ContentLostError as exc:
             lost[record.key] = str(exc)

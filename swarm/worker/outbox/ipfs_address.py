@@ -8,17 +8,17 @@ from urllib.parse import urlsplit
 from swarm.wire import Settings
 
 
-def ipfs_address(settings: Settings, door_url: str) -> tuple[str, bool]:
+def ipfs_address(settings: Settings, root_url: str) -> tuple[str, bool]:
     """Return the multiaddr to upload to, and whether it belongs to a root. Only a root may receive the API key."""
-    root = door_multiaddr(door_url)
+    root = url_to_multiaddr(root_url)
     configured = settings.peer.ipfs if settings.peer is not None else None
     if configured is None:
         return root, True
-    roots = {root, *(door_multiaddr(url) for url in settings.swarm.doors)}
+    roots = {root, *(url_to_multiaddr(url) for url in settings.swarm.doors)}
     return configured, configured in roots | {address.removesuffix("/http") for address in roots}
 
 
-def door_multiaddr(url: str) -> str:
+def url_to_multiaddr(url: str) -> str:
     """Convert a URL to a multiaddr for ipfshttpclient, such as ``/ip4/127.0.0.1/tcp/8765/http``."""
     parts = urlsplit(url)
     host = parts.hostname or ""

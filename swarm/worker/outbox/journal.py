@@ -4,8 +4,8 @@ Concurrent writes share one commit to the write-ahead log, without fsync. A comm
 takes 80 µs, so commits run on the event loop. Checkpoints, which do sync, run in a thread. The journal therefore
 survives a killed process. Outcomes lost in a power failure are simply executed again.
 
-Results whose lease has ended are retained within the limits ``KEEP_S`` and ``MAX_KEPT``. Recently accepted results are
-retained too, in case the root is restored from an older backup. Joining another swarm deletes everything.
+Results whose lease has ended are retained within the limits ``RETENTION_S`` and ``MAX_RETAINED``. Recently accepted
+results are retained too, in case the root is restored from an older backup. Joining another swarm deletes everything.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from swarm.protocol.poll import Done, Failed
 from swarm.storage import sqlite_file
 from swarm.wire import decode, encode
 from swarm.worker.outbox.batches import Batches
-from swarm.worker.outbox.records import Record, State
+from swarm.worker.outbox.records import JournalRecord, State
 
 __all__ = ["Journal", "open_journal"]
 
@@ -36,12 +36,12 @@ log = structlog.get_logger()
 #: A file with a newer schema is rejected.
 SCHEMA_VERSION: Final = 1
 #: The retention time of a result whose lease has ended. After that, a new grant of its task is unlikely.
-KEEP_S: Final = 3600.0
-MAX_KEPT: Final = 1_000
+RETENTION_S: Final = 3600.0
+MAX_RETAINED: Final = 1_000
 #: The number of accepted results to retain.
-MAX_TAKEN: Final = 1_000
+MAX_ACCEPTED: Final = 1_000
 #: Outcomes per checkpoint: about 4 MB of log, like SQLite's default.
-FOLD_AFTER: Final = 500
+CHECKPOINT_AFTER: Final = 500
 
 _SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS outcomes (
@@ -88,30 +88,30 @@ class Journal:
         self._connection = connection
         self._path = path
         self._clock = clock
-        self._records: dict[tuple[TaskId, int], Record] = {}
+        self._records: dict[tuple[TaskId, int], JournalRecord] = {}
         self._fences: dict[TaskId, set[int]] = {}
         self._pending_deletes: list[tuple[TaskId, int]] = []
         #: The ledger term in which each result was accepted, oldest first.
         self._accepted: OrderedDict[tuple[TaskId, int], int] = OrderedDict()
         self._pending_accepts: list[tuple[int, TaskId, int]] = []
         self._pending_evictions: list[tuple[TaskId, int]] = []
-        self._puts = Batches[Record](self._put_batch)
+        self._puts = Batches[JournalRecord](self._put_batch)
         self._writes_since_checkpoint = 0
         self.owed_bytes = 0
 
     # Reading
 
-    def records(self, state: State) -> list[Record]:
+    def records(self, state: State) -> list[JournalRecord]:
         """Return the records in a state, oldest first."""
         return sorted(
             (record for record in self._records.values() if record.state is state),
             key=lambda record: record.written_at,
         )
 
-    def get(self, task: TaskId, fence: int) -> Record | None:
+    def get(self, task: TaskId, fence: int) -> JournalRecord | None:
         return self._records.get((task, fence))
 
-    def result_of(self, task: TaskId) -> Record | None:
+    def result_of(self, task: TaskId) -> JournalRecord | None:
         """Return a result of this task from any lease, which a new grant can reuse."""
         records = (self._records[task, fence] for fence in self._fences.get(task, ()))
         return next((record for record in records if record.manifest is not None), None)
@@ -121,7 +121,7 @@ class Journal:
 
     # Writing
 
-    async def put(self, record: Record) -> None:
+    async def put(self, record: JournalRecord) -> None:
         """Write a record. Once this returns, the record survives the process being killed.
 
         Raises:
@@ -130,25 +130,25 @@ class Journal:
         record = attrs.evolve(record, written_at=self._clock())
         self._index(record)
         await self._puts.add(record)
-        if self._writes_since_checkpoint >= FOLD_AFTER:  # only this caller waits
+        if self._writes_since_checkpoint >= CHECKPOINT_AFTER:  # only this caller waits
             self._writes_since_checkpoint = 0
             await trio.to_thread.run_sync(_checkpoint, self._path)
 
-    async def _put_batch(self, records: Sequence[Record]) -> None:
+    async def _put_batch(self, records: Sequence[JournalRecord]) -> None:
         self._commit([_row(record) for record in records])
 
-    def take(self, task: TaskId, fence: int, *, term: int) -> None:
-        """Remove an accepted result. If its manifest is inline, it stays available to ``taken_before``."""
+    def mark_accepted(self, task: TaskId, fence: int, *, term: int) -> None:
+        """Remove an accepted result. If its manifest is inline, it stays available to ``accepted_before``."""
         record = self.get(task, fence)
-        self.forget(task, fence)
+        self.delete(task, fence)
         if record is None or not isinstance(record.report, Done) or record.report.manifest is None:
             return
         self._accepted[task, fence] = term
         self._pending_accepts.append((term, task, fence))
-        if len(self._accepted) > MAX_TAKEN:
+        if len(self._accepted) > MAX_ACCEPTED:
             self._pending_evictions.append(self._accepted.popitem(last=False)[0])
 
-    def taken_before(self, term: int) -> list[Record]:
+    def accepted_before(self, term: int) -> list[JournalRecord]:
         """Return the results accepted in earlier terms, oldest first, except those that are pending again.
 
         This blocks, but is rarely called.
@@ -167,7 +167,7 @@ class Journal:
                 except MalformedInput as exc:  # a newer release may have written unknown fields
                     log.warning("journal_record_dropped", task_id=key[0], fence=key[1], error=str(exc))
                     continue
-                record = Record(
+                record = JournalRecord(
                     task=report.task,
                     fence=report.fence,
                     state=State.STORED,
@@ -180,7 +180,7 @@ class Journal:
                 records.append(record)
         return records
 
-    def forget(self, task: TaskId, fence: int) -> None:
+    def delete(self, task: TaskId, fence: int) -> None:
         """Delete a record. A crash may bring it back, which is harmless because reports are idempotent."""
         record = self._records.pop((task, fence), None)
         if record is None:
@@ -193,14 +193,14 @@ class Journal:
             del self._fences[task]
         self._pending_deletes.append((task, fence))
 
-    def _index(self, record: Record) -> None:
+    def _index(self, record: JournalRecord) -> None:
         key = (record.task, record.fence)
         previous = self._records.get(key)
         self.owed_bytes += record.size_bytes - (previous.size_bytes if previous is not None else 0)
         self._records[key] = record
         self._fences.setdefault(record.task, set()).add(record.fence)
 
-    async def keep(self, record: Record) -> None:
+    async def keep(self, record: JournalRecord) -> None:
         """Retain a result whose lease has ended for a new grant, and prune old ones.
 
         Raises:
@@ -211,11 +211,11 @@ class Journal:
 
     def _prune(self, *, leave_free: int = 0) -> None:
         retained = self.records(State.KEPT)
-        excess = len(retained) + leave_free - MAX_KEPT
+        excess = len(retained) + leave_free - MAX_RETAINED
         for index, record in enumerate(retained):
-            if index < excess or self._clock() - record.written_at > KEEP_S:
+            if index < excess or self._clock() - record.written_at > RETENTION_S:
                 log.info("kept_result_dropped", task_id=record.task, fence=record.fence)
-                self.forget(record.task, record.fence)
+                self.delete(record.task, record.fence)
 
     def flush(self) -> None:
         """Commit pending deletions now instead of with the next record.
@@ -226,10 +226,10 @@ class Journal:
         if self._pending_deletes or self._pending_evictions:
             self._commit([])
 
-    def _commit(self, put: Sequence[tuple[object, ...]], *, extra: Sequence[sqlite_file.Written] = ()) -> None:
+    def _commit(self, put: Sequence[tuple[object, ...]], *, extra: Sequence[sqlite_file.Statement] = ()) -> None:
         """Commit records and pending deletions. This blocks the event loop; see the module docstring."""
         # Deletions go first, so that a record that was deleted and then written again survives.
-        batch: list[sqlite_file.Written] = [
+        batch: list[sqlite_file.Statement] = [
             (_DELETE_ACCEPTED, self._pending_evictions),
             (_INSERT_ACCEPTED, self._pending_accepts),
             (_DELETE, self._pending_deletes),
@@ -252,7 +252,7 @@ class Journal:
             except MalformedInput as exc:
                 log.warning("journal_record_dropped", task_id=task, fence=fence, error=str(exc))
                 continue
-            record = Record(
+            record = JournalRecord(
                 task=task,
                 fence=fence,
                 state=State(state),
@@ -267,7 +267,7 @@ class Journal:
         accepted = self._connection.execute("SELECT task, fence, term FROM taken ORDER BY written_at")
         self._accepted.update({(task, fence): term for task, fence, term in accepted})
 
-    def keep_for(self, key_id: str) -> None:
+    def bind_to_swarm(self, key_id: str) -> None:
         """Bind the journal to a swarm at startup, and delete another swarm's results so that they cannot leak."""
         stored = self._connection.execute("SELECT key_id FROM swarm").fetchone()
         if stored == (key_id,):
@@ -275,7 +275,7 @@ class Journal:
         if stored is not None:
             log.info("joined_another_swarm", results_dropped=len(self) + len(self._accepted))
             for key in [*self._records]:
-                self.forget(*key)
+                self.delete(*key)
             self._pending_evictions += self._accepted
             self._accepted.clear()
         with contextlib.suppress(StoreFull):  # retried at the next start
@@ -286,7 +286,7 @@ def _read_report(body: bytes, *, failed: bool) -> Done | Failed:
     return decode(body, Failed) if failed else decode(body, Done)
 
 
-def _row(record: Record) -> tuple[object, ...]:
+def _row(record: JournalRecord) -> tuple[object, ...]:
     return (
         record.task,
         record.fence,
@@ -333,7 +333,9 @@ async def open_journal(path: Path, *, clock: Callable[[], float]) -> AsyncIterat
 
 def _connect(path: Path) -> sqlite3.Connection:
     # Automatic checkpoints would block the event loop, so ``_checkpoint`` runs them in a thread.
-    connection = sqlite_file.open_file(path, schema=_SCHEMA, version=SCHEMA_VERSION, synchronous="NORMAL", fold=False)
+    connection = sqlite_file.open_file(
+        path, schema=_SCHEMA, version=SCHEMA_VERSION, synchronous="NORMAL", autocheckpoint=False
+    )
     connection.execute(_ACCEPTED_SCHEMA)
     connection.execute(_SWARM_SCHEMA)
     return connection

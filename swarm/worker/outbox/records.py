@@ -22,7 +22,7 @@ class State(enum.StrEnum):
 
 
 @attrs.frozen(kw_only=True)
-class Record:
+class JournalRecord:
     """An outcome in the journal.
 
     Args:

@@ -123,7 +123,7 @@ class Storage:
             if walk.needs_bytes:
                 walk.feed(block)
             else:
-                walk.found(len(block))
+                walk.feed_size(len(block))
 
     @property
     def total_bytes(self) -> int:

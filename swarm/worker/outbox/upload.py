@@ -33,15 +33,15 @@ from swarm.worker.outbox.block_sender import (
     Key,
     PutBlocks,
     SendBlocks,
-    growing_waits,
+    retry_delays,
     upload_all,
 )
-from swarm.worker.outbox.records import Record, State
+from swarm.worker.outbox.records import JournalRecord, State
 from swarm.worker.outbox.storage import Storage
-from swarm.worker.results import Broken, Deferred, Executed, Result
+from swarm.worker.results import Deferred, Executed, Failure, Result
 from swarm.worker.wake import Wake
 
-__all__ = ["HOLD_IPFS", "LAST_WAIT_S", "Holds", "Hooks", "PutBlocks", "Uploads", "owed_roots"]
+__all__ = ["HOLD_IPFS", "LAST_WAIT_S", "Hooks", "JournalProtocol", "PutBlocks", "Uploads", "referenced_cids"]
 
 log = structlog.get_logger()
 
@@ -63,7 +63,7 @@ HOLD_DISK: Final = "the disk is full"
 HOLD_BACKLOG: Final = "too many results are waiting for the root"
 
 
-class Holds(Protocol):
+class JournalProtocol(Protocol):
     """The interface of ``swarm.worker.outbox.journal.Journal``, which documents the methods."""
 
     @property
@@ -71,19 +71,19 @@ class Holds(Protocol):
 
     def __len__(self) -> int: ...
 
-    def records(self, state: State) -> list[Record]: ...
+    def records(self, state: State) -> list[JournalRecord]: ...
 
-    def get(self, task: TaskId, fence: int) -> Record | None: ...
+    def get(self, task: TaskId, fence: int) -> JournalRecord | None: ...
 
-    async def put(self, record: Record) -> None: ...
+    async def put(self, record: JournalRecord) -> None: ...
 
-    async def keep(self, record: Record) -> None: ...
+    async def keep(self, record: JournalRecord) -> None: ...
 
-    def forget(self, task: TaskId, fence: int) -> None: ...
+    def delete(self, task: TaskId, fence: int) -> None: ...
 
-    def take(self, task: TaskId, fence: int, *, term: int) -> None: ...
+    def mark_accepted(self, task: TaskId, fence: int, *, term: int) -> None: ...
 
-    def taken_before(self, term: int) -> list[Record]: ...
+    def accepted_before(self, term: int) -> list[JournalRecord]: ...
 
     def flush(self) -> None: ...
 
@@ -101,12 +101,12 @@ class Hooks:
         uploading: frees the slot of a result that is in the journal.
         report: queues a report, or returns False if its lease has ended.
         adopt: queues a report from a previous boot.
-        holds: restores the lease of a result from a previous boot during its upload.
-        give_back: releases a deferred task and backs off.
+        restore_lease: restores the lease of a result from a previous boot during its upload.
+        defer: releases a deferred task and backs off.
         abandon: releases a task whose result was lost locally.
         hold: stops the worker from requesting tasks, given a reason.
         resume: lifts that hold.
-        judge: releases a failed task and returns True if the worker itself caused the failure.
+        handle_local_failure: releases a failed task and returns True if the worker itself caused the failure.
         succeeded: records a successful execution.
     """
 
@@ -114,12 +114,12 @@ class Hooks:
     uploading: Callable[[int], None] = lambda _fence: None
     report: Callable[[Done | Failed], bool]
     adopt: Callable[[Done | Failed], None]
-    holds: Callable[[TaskId, int], None] = lambda _task, _fence: None
-    give_back: Callable[[Deferred], None]
+    restore_lease: Callable[[TaskId, int], None] = lambda _task, _fence: None
+    defer: Callable[[Deferred], None]
     abandon: Callable[[int], None]
     hold: Callable[[str], None]
     resume: Callable[[str], None]
-    judge: Callable[[Broken], bool]
+    handle_local_failure: Callable[[Failure], bool]
     succeeded: Callable[[Executed], None]
 
 
@@ -141,7 +141,7 @@ class Uploads:
 
     def __init__(
         self,
-        journal: Holds,
+        journal: JournalProtocol,
         storage: Storage,
         hooks: Hooks,
         *,
@@ -172,8 +172,8 @@ class Uploads:
         self._max_backlog_bytes = max_owed_bytes
         self._rng = rng
         # These channels are bounded indirectly, by the limit on the journal's backlog.
-        self._put_small, self._small = trio.open_memory_channel[Record](math.inf)
-        self._put_large, self._large = trio.open_memory_channel[Record](math.inf)
+        self._put_small, self._small = trio.open_memory_channel[JournalRecord](math.inf)
+        self._put_large, self._large = trio.open_memory_channel[JournalRecord](math.inf)
         self._recovered: set[Key] = set()
         self._unreadable: dict[Key, int] = {}
         #: Tasks whose results were accepted and then lost when the root was restored.
@@ -189,15 +189,15 @@ class Uploads:
         """Write a result to the journal, and report it as soon as any content has been uploaded."""
         if isinstance(result, Executed):
             await self._add_success(result)
-        elif isinstance(result, Broken):
+        elif isinstance(result, Failure):
             await self._add_failure(result)
         else:
             self._storage.release(result.grant.fence)
-            self._hooks.give_back(result)
+            self._hooks.defer(result)
 
-    async def _add_failure(self, result: Broken) -> None:
+    async def _add_failure(self, result: Failure) -> None:
         self._storage.release(result.grant.fence)
-        if self._hooks.judge(result):
+        if self._hooks.handle_local_failure(result):
             return
         failed = Failed(
             task=result.grant.task.id,
@@ -217,12 +217,12 @@ class Uploads:
             body = encode_manifest(result.manifest)
         except MalformedInput as exc:
             await self._add_failure(
-                Broken(grant=result.grant, reason=Reason.TOO_LARGE, detail=str(exc), ran_s=result.ran_s)
+                Failure(grant=result.grant, reason=Reason.TOO_LARGE, detail=str(exc), ran_s=result.ran_s)
             )
             return
         await self._add_manifest(result.grant, result.manifest, body, ran_s=result.ran_s)
 
-    async def reuse(self, grant: Grant, kept: Record) -> None:
+    async def reuse(self, grant: Grant, kept: JournalRecord) -> None:
         """Reuse a retained result for a new grant of the same task."""
         with working_on(grant.task.id, grant.fence):
             log.info("kept_result_used", kept_fence=kept.fence)
@@ -230,23 +230,23 @@ class Uploads:
             accepted = isinstance(kept.report, Done) and kept.report.accepted
             await self._add_manifest(grant, decode_manifest(body), body, ran_s=kept.ran_s, accepted=accepted)
             if kept.fence != grant.fence:  # with the same fence, the new record has replaced it
-                self._journal.forget(kept.task, kept.fence)
+                self._journal.delete(kept.task, kept.fence)
 
     async def _add_manifest(
         self, grant: Grant, manifest: Manifest, body: bytes, *, ran_s: float, accepted: bool = False
     ) -> None:
         done = msgspec.structs.replace(_build_report(grant.task.id, grant.fence, body, ran_s=ran_s), accepted=accepted)
-        if self._prove is not None and manifest.has_news and not accepted:  # otherwise no voucher is due
+        if self._prove is not None and manifest.is_payable and not accepted:  # otherwise no voucher is due
             done = msgspec.structs.replace(done, proof=await self._prove(grant, done.cid))
-        is_inline = not manifest.brought() and done.manifest is not None
-        record = Record(
+        is_inline = not manifest.new_content_refs() and done.manifest is not None
+        record = JournalRecord(
             task=grant.task.id,
             fence=grant.fence,
             state=State.READY if is_inline else State.STORED,
             manifest=body,
             report=done,
             ran_s=ran_s,
-            size_bytes=len(body) + sum(ref.size_bytes for ref in manifest.brought()),
+            size_bytes=len(body) + sum(ref.size_bytes for ref in manifest.new_content_refs()),
         )
         await self._persist(record)
         if is_inline:
@@ -256,7 +256,7 @@ class Uploads:
 
     # Uploading
 
-    def _queue_upload(self, record: Record) -> None:
+    def _queue_upload(self, record: JournalRecord) -> None:
         """Queue an upload. A large result keeps its slot, so that downloads cannot outrun uploads."""
         if record.size_bytes < SMALL_RESULT_BYTES:
             self._hooks.uploading(record.fence)
@@ -271,7 +271,7 @@ class Uploads:
             for _ in range(MAX_CONCURRENT_UPLOADS):
                 nursery.start_soon(self._upload_loop, self._large, 0.0)
 
-    async def _upload_loop(self, pending: trio.MemoryReceiveChannel[Record], interval_s: float) -> None:
+    async def _upload_loop(self, pending: trio.MemoryReceiveChannel[JournalRecord], interval_s: float) -> None:
         """Upload and report results in batches.
 
         Args:
@@ -286,7 +286,7 @@ class Uploads:
                     records.append(pending.receive_nowait())
             started_at = trio.current_time()
             is_readable = not any(record.key in self._unreadable for record in records)
-            lost = await self._sender.send(records, by_door=is_readable)
+            lost = await self._sender.send(records, via_session=is_readable)
             for record in records:
                 with working_on(record.task, record.fence):
                     if record.key in lost:
@@ -304,13 +304,13 @@ class Uploads:
                 until = max(started_at + interval_s, ended_at + pause_s)
                 await self._flush_requested.wait(max(0.0, until - trio.current_time()))
 
-    def hurry(self) -> None:
+    def flush(self) -> None:
         """Upload the current batch now, because the poll that reports it also requests more tasks."""
-        self._flush_requested.poke()
+        self._flush_requested.notify()
 
     def reconnected(self) -> None:
         """Restart in-flight uploads after a reconnect."""
-        self._sender.begin_anew()
+        self._sender.restart_uploads()
 
     def close(self) -> None:
         """Close the connections to the IPFS API."""
@@ -318,7 +318,7 @@ class Uploads:
 
     # Reporting
 
-    async def _fail(self, record: Record, detail: str) -> None:
+    async def _fail(self, record: JournalRecord, detail: str) -> None:
         """Report a failure in place of a result that cannot be delivered."""
         await self._persist_and_report(
             Failed(
@@ -331,11 +331,13 @@ class Uploads:
         )
 
     async def _persist_and_report(self, failed: Failed) -> None:
-        record = Record(task=failed.task, fence=failed.fence, state=State.READY, report=failed, ran_s=failed.ran_s)
+        record = JournalRecord(
+            task=failed.task, fence=failed.fence, state=State.READY, report=failed, ran_s=failed.ran_s
+        )
         await self._persist(record)
         await self._report(record)
 
-    async def _report(self, record: Record) -> None:
+    async def _report(self, record: JournalRecord) -> None:
         """Report an outcome from the journal, or shelve it if its lease has ended."""
         self._storage.release(record.fence)
         if record.report is None:
@@ -345,9 +347,9 @@ class Uploads:
         elif not self._hooks.report(record.report):
             await self.shelve(record)
 
-    async def _persist(self, record: Record) -> None:
+    async def _persist(self, record: JournalRecord) -> None:
         """Write a record to the journal, retrying while the disk is full."""
-        delays = growing_waits(self._rng)
+        delays = retry_delays(self._rng)
         while True:
             try:
                 await self._journal.put(record)
@@ -376,26 +378,26 @@ class Uploads:
         self._unreadable.pop(key, None)
         self._resubmitted.discard(report.task)
         if taken:
-            self._journal.take(*key, term=self._term())
+            self._journal.mark_accepted(*key, term=self._term())
         else:
-            self._journal.forget(*key)
+            self._journal.delete(*key)
         if not len(self._journal):  # deletions are committed with the next write, which may be far off
             with contextlib.suppress(StoreFull):
                 self._journal.flush()
-        self._settled.poke()
+        self._settled.notify()
         self._check_backlog()
 
-    async def shelve(self, record: Record | Done) -> None:
+    async def shelve(self, record: JournalRecord | Done) -> None:
         """Retain the result of an ended lease, in case the task is granted again."""
         stored = self._journal.get(record.task, record.fence)
         self._recovered.discard((record.task, record.fence))
         if stored is None or stored.manifest is None:
-            self._journal.forget(record.task, record.fence)
+            self._journal.delete(record.task, record.fence)
             return
         try:
             await self._journal.keep(stored)
         except StoreFull:
-            self._journal.forget(record.task, record.fence)
+            self._journal.delete(record.task, record.fence)
 
     async def unreadable(self, report: Done) -> None:
         """Upload and report a result again because the root could not read its content."""
@@ -423,7 +425,7 @@ class Uploads:
                 self._hooks.adopt(self._with_payment_status(record.report))
         for record in self._journal.records(State.STORED):
             self._recovered.add(record.key)
-            self._hooks.holds(*record.key)
+            self._hooks.restore_lease(*record.key)
             # Older releases built the report only after the upload.
             report = record.report or _build_report(*record.key, record.manifest or b"", ran_s=record.ran_s)
             self._queue_upload(attrs.evolve(record, report=report))
@@ -431,20 +433,22 @@ class Uploads:
             states = {state.value: len(self._journal.records(state)) for state in State}
             log.info("journal_recovered", **states)
 
-    def reclaim(self) -> list[Record]:
+    def reclaim(self) -> list[JournalRecord]:
         """Restore the leases of results accepted before the root was restored, and return them for resubmission."""
-        records = [record for record in self._journal.taken_before(self._term()) if record.key not in self._recovered]
+        records = [
+            record for record in self._journal.accepted_before(self._term()) if record.key not in self._recovered
+        ]
         for record in records:
             self._recovered.add(record.key)
             self._resubmitted.add(record.task)
-            self._hooks.holds(*record.key)
+            self._hooks.restore_lease(*record.key)
         return records
 
-    def was_taken_before(self, task: TaskId) -> bool:
+    def is_resubmitted(self, task: TaskId) -> bool:
         """Check whether a task's result is being resubmitted to a restored root."""
         return task in self._resubmitted
 
-    async def hand_in_again(self, taken: Sequence[Record]) -> None:
+    async def resubmit(self, taken: Sequence[JournalRecord]) -> None:
         """Upload and report results again, marking those that have already been paid."""
         for record in taken:
             if record.report is not None:
@@ -466,14 +470,14 @@ def _build_report(task: TaskId, fence: int, body: bytes, *, ran_s: float) -> Don
 
 def _root_cids(body: bytes) -> list[Cid]:
     """Return the CIDs of a result's content, and then of its manifest, which is thus advertised first."""
-    return [*(ref.cid for ref in decode_manifest(body).brought()), build(body).root]
+    return [*(ref.cid for ref in decode_manifest(body).new_content_refs()), build(body).root]
 
 
-def owed_roots(journal: Holds) -> set[Cid]:
+def referenced_cids(journal: JournalProtocol) -> set[Cid]:
     """Return the root CIDs of all content that the journal refers to."""
     roots: set[Cid] = set()
     for state in State:
         for record in journal.records(state):
             if record.manifest is not None:
-                roots |= {ref.cid for ref in decode_manifest(record.manifest).brought()}
+                roots |= {ref.cid for ref in decode_manifest(record.manifest).new_content_refs()}
     return roots

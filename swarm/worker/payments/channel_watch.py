@@ -13,26 +13,26 @@ import attrs
 import structlog
 import trio
 
-from swarm.errors import ConfigurationError, RpcSaid, RpcUnreachable
+from swarm.errors import ConfigurationError, RpcError, RpcUnreachable
 from swarm.eth.calldata import redeem_data
-from swarm.eth.chain_reader import open_chain_reader, shown_node
+from swarm.eth.chain_reader import display_node_url, open_chain_reader
 from swarm.eth.vouchers import Channel
-from swarm.worker.payments.voucher_checks import Account, KeptVoucher
+from swarm.worker.payments.voucher_checks import Account, VerifiedVoucher
 
-__all__ = ["Look", "look", "pause_s", "watch_channel"]
+__all__ = ["ChannelStatus", "check_channel", "pause_s", "watch_channel"]
 
 log = structlog.get_logger()
 
 #: The number of checks per exit delay, within the interval limits below.
 CHECKS_PER_EXIT_DELAY: Final = 4
-LEAST_PAUSE_S: Final = 15.0
-MOST_PAUSE_S: Final = 6 * 3600.0
+MIN_INTERVAL_S: Final = 15.0
+MAX_INTERVAL_S: Final = 6 * 3600.0
 #: The delay after a failed check.
 RETRY_S: Final = 60.0
 
 
 @attrs.frozen(kw_only=True)
-class Look:
+class ChannelStatus:
     """The result of checking a channel.
 
     Args:
@@ -44,12 +44,12 @@ class Look:
     exit_delay_s: int
     redeemed: str | None = None
 
-    def covers(self, last: KeptVoucher | None) -> bool:
+    def covers(self, last: VerifiedVoucher | None) -> bool:
         """Check that the voucher's full amount is locked or paid, and that the payer is not withdrawing."""
         return last is None or (last.cumulative_wei <= self.channel.held_wei and not self.channel.exit_at)
 
 
-def look(url: str, account: Account, last: KeptVoucher | None, key: bytes) -> Look:
+def check_channel(url: str, account: Account, last: VerifiedVoucher | None, key: bytes) -> ChannelStatus:
     """Read a channel, and redeem its latest voucher if the payer is withdrawing. Call this from a thread.
 
     Args:
@@ -70,7 +70,7 @@ def look(url: str, account: Account, last: KeptVoucher | None, key: bytes) -> Lo
     with open_chain_reader(url) as node:
         node.check_chain(account.escrow.chain_id)
         channel = node.channel(contract, account.payer, account.payee)
-        status = Look(channel=channel, exit_delay_s=node.exit_delay_s(contract))
+        status = ChannelStatus(channel=channel, exit_delay_s=node.exit_delay_s(contract))
         due_wei = 0 if last is None else channel.due_wei(last.cumulative_wei)
         if not channel.exit_at or last is None or not due_wei:
             return status
@@ -80,7 +80,7 @@ def look(url: str, account: Account, last: KeptVoucher | None, key: bytes) -> Lo
         if plan.cost_wei >= due_wei:  # a node that inflates fees must not drain the worker's ether
             raise ConfigurationError(
                 f"the payer is withdrawing its collateral and owes this worker {due_wei} wei, but "
-                f"{node.shown} quotes {plan.cost_wei} wei for gas",
+                f"{node.display_url} quotes {plan.cost_wei} wei for gas",
                 hint="if that seems too high, try another node: swarm-worker redeem --rpc URL",
             )
         if plan.balance_wei < plan.cost_wei:
@@ -93,15 +93,15 @@ def look(url: str, account: Account, last: KeptVoucher | None, key: bytes) -> Lo
         return attrs.evolve(status, redeemed=tx_hash, channel=node.channel(contract, account.payer, account.payee))
 
 
-def pause_s(seen: Look) -> float:
+def pause_s(seen: ChannelStatus) -> float:
     """Return the delay before the next check."""
-    return min(max(LEAST_PAUSE_S, seen.exit_delay_s / CHECKS_PER_EXIT_DELAY), MOST_PAUSE_S)
+    return min(max(MIN_INTERVAL_S, seen.exit_delay_s / CHECKS_PER_EXIT_DELAY), MAX_INTERVAL_S)
 
 
 async def watch_channel(
     url: str,
     account: Account,
-    last: Callable[[], KeptVoucher | None],
+    last: Callable[[], VerifiedVoucher | None],
     *,
     key: bytes,
     trust: Callable[[bool], None],
@@ -123,15 +123,15 @@ async def watch_channel(
         try:
             # Safe to abandon: the calls have timeouts, and a voucher cannot be paid twice.
             status = await trio.to_thread.run_sync(
-                look,
+                check_channel,
                 url,
                 account,
                 last(),
                 key,
                 abandon_on_cancel=True,  # type: ignore[call-arg]  # outdated trio stubs
             )
-        except (RpcUnreachable, RpcSaid, ConfigurationError) as exc:
-            log.warning("channel_unwatched", node=shown_node(url), reason=str(exc), hint=exc.hint)
+        except (RpcUnreachable, RpcError, ConfigurationError) as exc:
+            log.warning("channel_unwatched", node=display_node_url(url), reason=str(exc), hint=exc.hint)
             await trio.sleep(RETRY_S)
             continue
         if status.channel.exit_at != logged_exit_at:

@@ -23,18 +23,18 @@ from swarm.eth.vouchers import Escrow
 from swarm.model import Address, Cid, TaskId
 from swarm.protocol.poll import Done, Grant, SignedVoucher
 from swarm.wire import EthereumSettings
-from swarm.worker.payments.voucher_checks import Account, Expected, KeptVoucher, Objection, check_voucher
-from swarm.worker.payments.voucher_store import open_voucher_book
+from swarm.worker.payments.voucher_checks import Account, Expected, Objection, VerifiedVoucher, check_voucher
+from swarm.worker.payments.voucher_store import open_voucher_store
 
-__all__ = ["Earnings", "KeepsVouchers", "account_of", "open_earnings"]
+__all__ = ["Earnings", "VoucherStoreProtocol", "account_of", "open_earnings"]
 
 log = structlog.get_logger()
 
 
-class KeepsVouchers(Protocol):
-    """The part of ``VoucherBook`` that ``Earnings`` uses."""
+class VoucherStoreProtocol(Protocol):
+    """The part of ``VoucherStore`` that ``Earnings`` uses."""
 
-    def last_voucher(self, escrow: Escrow, payer: Address, payee: Address) -> KeptVoucher | None:
+    def last_voucher(self, escrow: Escrow, payer: Address, payee: Address) -> VerifiedVoucher | None:
         """Return the channel's voucher with the highest amount."""
         ...
 
@@ -46,7 +46,7 @@ class KeepsVouchers(Protocol):
         """Record a promised reward. May raise ``StoreFull``."""
         ...
 
-    async def keep_voucher(self, kept: KeptVoucher, *, tasks: Iterable[tuple[TaskId, int]]) -> None:
+    async def save_voucher(self, kept: VerifiedVoucher, *, tasks: Iterable[tuple[TaskId, int]]) -> None:
         """Durably store a voucher that pays for these tasks. May raise ``StoreFull``."""
         ...
 
@@ -73,35 +73,35 @@ class Earnings:
     """The worker's unpaid tasks and accepted vouchers.
 
     Args:
-        book: the voucher store.
+        store: the voucher store.
         account: the channel whose vouchers are accepted.
         seen: called with the latest accepted voucher.
-        told_rpc: the node URL from the swarm's settings.
+        swarm_rpc: the node URL from the swarm's settings.
         max_unpaid: the number of accepted but unpaid tasks at which the worker stops requesting more.
         trust: called with False to stop requesting tasks, and with True to resume.
     """
 
     def __init__(
         self,
-        book: KeepsVouchers,
+        store: VoucherStoreProtocol,
         account: Account,
         *,
         seen: Callable[[SignedVoucher], None],
-        told_rpc: str | None = None,
+        swarm_rpc: str | None = None,
         max_unpaid: int,
         trust: Callable[[bool], None] = lambda _: None,
     ) -> None:
         #: The node URL from the swarm's settings, if it is safe to contact.
-        self.told_rpc: Final = told_rpc
+        self.swarm_rpc: Final = swarm_rpc
         self._max_unpaid: Final = max_unpaid
         self._trust: Final = trust
         self._unpaid: Final[set[TaskId]] = set()
         self._expecting: Final[set[TaskId]] = set()
-        self._store: Final = book
+        self._store: Final = store
         self.account: Final = account
         self._on_voucher: Final = seen
         self._lock: Final = trio.Lock()
-        self.last = book.last_voucher(account.escrow, account.payer, account.payee)
+        self.last = store.last_voucher(account.escrow, account.payer, account.payee)
         if self.last is not None:
             seen(_to_wire(self.last))
 
@@ -148,7 +148,7 @@ class Earnings:
             return
         try:
             paid = [(item.task, item.generation) for item in signed.tasks]
-            await self._store.keep_voucher(checked, tasks=paid)
+            await self._store.save_voucher(checked, tasks=paid)
         except StoreFull as exc:
             log.warning("voucher_not_kept", **context, reason=str(exc))  # the next voucher covers these tasks too
             return
@@ -168,7 +168,7 @@ async def open_earnings(
     *,
     address: Address,
     payout: Address | None,
-    door_url: str,
+    root_url: str,
     seen: Callable[[SignedVoucher], None],
     max_unpaid: int,
     trust: Callable[[bool], None] = lambda _: None,
@@ -180,7 +180,7 @@ async def open_earnings(
         path: the voucher database, which is created if necessary.
         address: the worker's address.
         payout: a different address to pay.
-        door_url: the URL of the root that supplied the settings.
+        root_url: the URL of the root that supplied the settings.
         seen: called with the latest accepted voucher.
         max_unpaid: the number of accepted but unpaid tasks at which the worker stops requesting more.
         trust: called with False to stop requesting tasks, and with True to resume.
@@ -189,16 +189,16 @@ async def open_earnings(
     if account is None or ethereum is None:
         yield None
         return
-    async with open_voucher_book(path, clock=time.time) as store:
-        rpc = _safe_rpc_url(ethereum.rpc, door_url)
+    async with open_voucher_store(path, clock=time.time) as store:
+        rpc = _safe_rpc_url(ethereum.rpc, root_url)
         try:
             await store.note_account(account, rpc=rpc)
         except StoreFull as exc:
             log.warning("account_not_kept", reason=str(exc))  # vouchers are still stored once there is space
-        yield Earnings(store, account, seen=seen, told_rpc=rpc, max_unpaid=max_unpaid, trust=trust)
+        yield Earnings(store, account, seen=seen, swarm_rpc=rpc, max_unpaid=max_unpaid, trust=trust)
 
 
-def _to_wire(verified: KeptVoucher) -> SignedVoucher:
+def _to_wire(verified: VerifiedVoucher) -> SignedVoucher:
     """Convert a voucher to the form sent to the root, which omits the tasks."""
     voucher = verified.voucher
     return SignedVoucher(
@@ -212,13 +212,13 @@ def _to_wire(verified: KeptVoucher) -> SignedVoucher:
     )
 
 
-def _safe_rpc_url(rpc: str | None, door_url: str) -> str | None:
+def _safe_rpc_url(rpc: str | None, root_url: str) -> str | None:
     """Return the node URL from the swarm's settings if it is valid and safe.
 
     To prevent SSRF, a root with a public address may not point the worker at a private one.
     """
     try:
-        if rpc is None or (_is_private(rpc) and not _is_private(door_url)):
+        if rpc is None or (_is_private(rpc) and not _is_private(root_url)):
             return None
         parts = urlsplit(rpc)
         return rpc if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0 else None

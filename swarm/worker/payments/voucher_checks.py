@@ -26,7 +26,7 @@ from swarm.eth.vouchers import (
 from swarm.model import Address, Cid, TaskId, Wei
 from swarm.protocol.poll import SignedVoucher
 
-__all__ = ["Account", "Expected", "KeptVoucher", "Objection", "check_voucher"]
+__all__ = ["Account", "Expected", "Objection", "VerifiedVoucher", "check_voucher"]
 
 _EMPTY_CHANNEL: Final = (0, EMPTY_TASKS_ROOT)
 
@@ -57,7 +57,7 @@ class Expected:
 
 
 @attrs.frozen(kw_only=True)
-class KeptVoucher:
+class VerifiedVoucher:
     """A verified voucher, with everything needed to redeem it.
 
     Args:
@@ -87,9 +87,9 @@ def check_voucher(
     signed: SignedVoucher,
     account: Account,
     *,
-    last: KeptVoucher | None,
+    last: VerifiedVoucher | None,
     expected: Callable[[TaskId, int], Expected | None],
-) -> KeptVoucher | Objection | None:
+) -> VerifiedVoucher | Objection | None:
     """Verify a voucher against the previously accepted one.
 
     Args:
@@ -150,4 +150,6 @@ def check_voucher(
     except MalformedInput as exc:
         return Objection(f"the voucher is malformed: {exc}")
     previous_tasks = last.tasks if last is not None and since_wei else 0
-    return KeptVoucher(escrow=escrow, voucher=voucher, signature=signature, tasks=previous_tasks + len(signed.tasks))
+    return VerifiedVoucher(
+        escrow=escrow, voucher=voucher, signature=signature, tasks=previous_tasks + len(signed.tasks)
+    )

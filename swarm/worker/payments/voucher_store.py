@@ -21,15 +21,22 @@ from swarm.eth.abi import WORD_BYTES
 from swarm.eth.vouchers import SIGNATURE_BYTES, Escrow, Voucher
 from swarm.model import Address, TaskId, Wei
 from swarm.storage import sqlite_file
-from swarm.worker.payments.voucher_checks import Account, Expected, KeptVoucher
+from swarm.worker.payments.voucher_checks import Account, Expected, VerifiedVoucher
 
-__all__ = ["VOUCHERS_FILE", "NotedAccount", "NotedVoucher", "VoucherBook", "open_voucher_book", "read_book"]
+__all__ = [
+    "VOUCHERS_FILE",
+    "StoredAccount",
+    "StoredVoucher",
+    "VoucherStore",
+    "open_voucher_store",
+    "read_voucher_store",
+]
 
 VOUCHERS_FILE: Final = "vouchers.db"
 #: A file with a newer schema is rejected.
 SCHEMA_VERSION: Final = 1
 #: A task that is still unpaid after 90 days is assumed not to have been accepted.
-EXPECT_S: Final = 90 * 86_400.0
+EXPECTED_TTL_S: Final = 90 * 86_400.0
 #: The number of digits in 2^256.
 MAX_WEI_DIGITS: Final = 78
 
@@ -77,26 +84,26 @@ _SELECT_VOUCHERS: Final = (
 
 
 @attrs.frozen(kw_only=True)
-class NotedVoucher:
+class StoredVoucher:
     """A voucher read from the store."""
 
-    kept: KeptVoucher
+    verified: VerifiedVoucher
 
     @property
     def channel(self) -> tuple[Escrow, Address, Address]:
         """Contract, payer and payee."""
-        return self.kept.escrow, self.kept.voucher.requester, self.kept.voucher.worker
+        return self.verified.escrow, self.verified.voucher.requester, self.verified.voucher.worker
 
 
-class VoucherBook:
-    """The voucher database, with expected rewards cached in memory. Create one with ``open_voucher_book``."""
+class VoucherStore:
+    """The voucher database, with expected rewards cached in memory. Create one with ``open_voucher_store``."""
 
     def __init__(self, connection: sqlite3.Connection, *, path: Path, clock: Callable[[], float]) -> None:
         self._connection: Final = connection
         self._path: Final = path
         self._clock: Final = clock
         self._write_lock: Final = trio.Lock()
-        self._expected = _read_expected(connection, since=clock() - EXPECT_S)
+        self._expected = _read_expected(connection, since=clock() - EXPECTED_TTL_S)
         _read_all(connection)  # detect corruption now, while the caller can report it
 
     async def note_account(self, account: Account, *, rpc: str | None) -> None:
@@ -109,10 +116,10 @@ class VoucherBook:
         channel_key = (escrow.chain_id, escrow.address, account.payer, account.payee)
         await self._write([(_INSERT_ACCOUNT, [(*channel_key, rpc, self._clock())])])
 
-    def last_voucher(self, escrow: Escrow, payer: Address, payee: Address) -> KeptVoucher | None:
+    def last_voucher(self, escrow: Escrow, payer: Address, payee: Address) -> VerifiedVoucher | None:
         """Return the channel's voucher with the highest amount, if any. This blocks, and is meant for startup."""
         wanted = (escrow, payer, payee)
-        verified = [stored.kept for stored in _read_all(self._connection) if stored.channel == wanted]
+        verified = [stored.verified for stored in _read_all(self._connection) if stored.channel == wanted]
         return max(verified, key=lambda stored: stored.cumulative_wei, default=None)
 
     def expected(self, task: TaskId, generation: int) -> Expected | None:
@@ -129,7 +136,7 @@ class VoucherBook:
         row = (task, generation, expected.result, str(expected.reward_wei), self._clock())
         await self._write([(_INSERT_EXPECTED, [row])])
 
-    async def keep_voucher(self, kept: KeptVoucher, *, tasks: Iterable[tuple[TaskId, int]]) -> None:
+    async def save_voucher(self, kept: VerifiedVoucher, *, tasks: Iterable[tuple[TaskId, int]]) -> None:
         """Durably replace the channel's voucher, and mark these tasks as paid.
 
         Raises:
@@ -146,13 +153,13 @@ class VoucherBook:
         for key in paid:
             del self._expected[key]
 
-    async def _write(self, batch: Sequence[sqlite_file.Written]) -> None:
+    async def _write(self, batch: Sequence[sqlite_file.Statement]) -> None:
         async with self._write_lock:  # one thread at a time
             await trio.to_thread.run_sync(sqlite_file.write, self._connection, self._path, batch)
 
 
 @contextlib.asynccontextmanager
-async def open_voucher_book(path: Path, *, clock: Callable[[], float]) -> AsyncIterator[VoucherBook]:
+async def open_voucher_store(path: Path, *, clock: Callable[[], float]) -> AsyncIterator[VoucherStore]:
     """Open the voucher store of a data directory that the caller has locked.
 
     Args:
@@ -164,7 +171,7 @@ async def open_voucher_book(path: Path, *, clock: Callable[[], float]) -> AsyncI
     """
     try:
         connection = await trio.to_thread.run_sync(_connect, path)
-        store = VoucherBook(connection, path=path, clock=clock)
+        store = VoucherStore(connection, path=path, clock=clock)
     except sqlite3.Error as exc:
         raise ConfigurationError(
             f"cannot open the voucher store {path}: {exc}",
@@ -180,11 +187,11 @@ def _connect(path: Path) -> sqlite3.Connection:
     return sqlite_file.open_file(path, schema=_SCHEMA, version=SCHEMA_VERSION, synchronous="FULL")
 
 
-def _channel_key(verified: KeptVoucher) -> tuple[Any, ...]:
+def _channel_key(verified: VerifiedVoucher) -> tuple[Any, ...]:
     return verified.escrow.chain_id, verified.escrow.address, verified.voucher.requester, verified.voucher.worker
 
 
-def _to_row(verified: KeptVoucher, *, at: float) -> tuple[Any, ...]:
+def _to_row(verified: VerifiedVoucher, *, at: float) -> tuple[Any, ...]:
     voucher = verified.voucher
     return (
         *_channel_key(verified),
@@ -196,12 +203,12 @@ def _to_row(verified: KeptVoucher, *, at: float) -> tuple[Any, ...]:
     )
 
 
-def _read_all(connection: sqlite3.Connection) -> list[NotedVoucher]:
+def _read_all(connection: sqlite3.Connection) -> list[StoredVoucher]:
     """Read all vouchers. A file from an older release may have several per channel."""
-    return [NotedVoucher(kept=_from_row(row)) for row in connection.execute(_SELECT_VOUCHERS)]
+    return [StoredVoucher(verified=_from_row(row)) for row in connection.execute(_SELECT_VOUCHERS)]
 
 
-def _from_row(row: tuple[object, ...]) -> KeptVoucher:
+def _from_row(row: tuple[object, ...]) -> VerifiedVoucher:
     """Parse a row of ``vouchers``. Raise ``sqlite3.DatabaseError`` if it is invalid."""
     chain_id, contract, payer, payee, cumulative_wei, root, signature, tasks = row
     if not (
@@ -219,7 +226,7 @@ def _from_row(row: tuple[object, ...]) -> KeptVoucher:
         raise sqlite3.DatabaseError("it contains an invalid voucher")
     voucher = Voucher(requester=payer, worker=payee, cumulative_wei=_parse_wei(cumulative_wei), tasks_root=root)
     escrow = Escrow(chain_id=chain_id, address=contract)
-    return KeptVoucher(escrow=escrow, voucher=voucher, signature=signature, tasks=tasks)
+    return VerifiedVoucher(escrow=escrow, voucher=voucher, signature=signature, tasks=tasks)
 
 
 def _parse_wei(text: object) -> Wei:
@@ -240,7 +247,7 @@ def _read_expected(connection: sqlite3.Connection, *, since: float) -> dict[tupl
 
 
 @attrs.frozen(kw_only=True)
-class NotedAccount:
+class StoredAccount:
     """A stored payment account, with the most recent node URL from the swarm's settings."""
 
     escrow: Escrow
@@ -249,7 +256,7 @@ class NotedAccount:
     rpc: str | None
 
 
-def read_book(path: Path) -> list[tuple[NotedAccount, NotedVoucher | None]]:
+def read_voucher_store(path: Path) -> list[tuple[StoredAccount, StoredVoucher | None]]:
     """Return each account with its latest voucher, oldest account first. Safe to call while a worker is running.
 
     Raises:
@@ -269,10 +276,10 @@ def read_book(path: Path) -> list[tuple[NotedAccount, NotedVoucher | None]]:
             vouchers = _read_all(connection)
     except sqlite3.Error as exc:
         raise ConfigurationError(f"cannot read the voucher store {path}: {exc}") from exc
-    last = {stored.channel: stored for stored in sorted(vouchers, key=lambda stored: stored.kept.cumulative_wei)}
+    last = {stored.channel: stored for stored in sorted(vouchers, key=lambda stored: stored.verified.cumulative_wei)}
     entries = []
     for chain_id, contract, payer, payee, rpc in accounts:
-        account = NotedAccount(escrow=Escrow(chain_id=chain_id, address=contract), payer=payer, payee=payee, rpc=rpc)
+        account = StoredAccount(escrow=Escrow(chain_id=chain_id, address=contract), payer=payer, payee=payee, rpc=rpc)
         if not (
             isinstance(chain_id, int) and all(isinstance(value, str) for value in (contract, payer, payee, rpc or ""))
         ):

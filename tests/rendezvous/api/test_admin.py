@@ -13,18 +13,18 @@ from rendezvous.ledger.models.admin_ops import Quarantine
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Sweep
 from tests.rendezvous.api.test_session import Talk, talk
-from tests.rendezvous.api_harness import Reply, Stage, door
+from tests.rendezvous.api_harness import ApiHarness, Reply, running_api
 
 WHY = "a test says so"
 
 
-async def _acts(stage: Stage) -> list[dict[str, Any]]:
+async def _acts(stage: ApiHarness) -> list[dict[str, Any]]:
     items: list[dict[str, Any]] = (await stage.operator.get("/v1/admin/acts")).data["items"]
     return items
 
 
 async def test_a_task_failed_by_hand_is_a_dead_letter_that_says_who_and_why(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         (task,) = await stage.submit(carol, 1)
         answer = (await stage.operator.post("/v1/admin/fail", {"tasks": [task], "why": WHY})).data
@@ -42,17 +42,17 @@ async def test_a_task_failed_by_hand_is_a_dead_letter_that_says_who_and_why(tmp_
 
 
 async def test_a_task_failed_by_hand_can_be_replayed(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         (task,) = await stage.submit(carol, 1)
         await stage.operator.post("/v1/admin/fail", {"tasks": [task], "why": WHY})
         assert (await carol.post(f"/v1/tasks/{task}/replay")).data["status"] == "pending"
-        (grant,) = (await alice.take(want=1))["grants"]
+        (grant,) = (await alice.poll(want=1))["grants"]
         assert grant["task"]["id"] == task
 
 
 async def test_a_task_failed_with_retry_waits_for_its_next_attempt_until_none_is_left(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         (task,) = await stage.submit(carol, 1, max_attempts=2)
         body = {"tasks": [task], "why": WHY, "retry": True}
@@ -63,7 +63,7 @@ async def test_a_task_failed_with_retry_waits_for_its_next_attempt_until_none_is
 
 
 async def test_the_holder_of_a_task_failed_by_hand_is_told_at_once_and_its_result_is_refused(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         (task,) = await stage.submit(carol, 1)
         async with talk(stage, alice) as session:
@@ -76,7 +76,7 @@ async def test_the_holder_of_a_task_failed_by_hand_is_told_at_once_and_its_resul
 
 
 async def test_a_revoked_worker_loses_its_session_its_leases_and_its_key_at_once(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         (task,) = await stage.submit(carol, 1)
         async with talk(stage, alice) as session:
@@ -85,7 +85,7 @@ async def test_a_revoked_worker_loses_its_session_its_leases_and_its_key_at_once
             assert answer == {"owner": alice.address, "keys": 1, "sessions": 1, "requeued": 1}
             assert await session.closed() == session_module.CLOSE_REVOKED
 
-        refused = await alice.post("/v1/turns", alice.turn())
+        refused = await alice.post("/v1/turns", alice.build_poll())
         assert (refused.status, refused.code) == (401, "key_revoked")
         assert WHY in refused.body["error"]["message"]
         assert (await carol.get(f"/v1/tasks/{task}")).data["status"] == "pending"
@@ -96,7 +96,7 @@ async def test_a_revoked_worker_loses_its_session_its_leases_and_its_key_at_once
 
 
 async def test_a_long_reason_in_any_language_ends_the_session_with_the_same_code(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice = await stage.worker("alice")
         async with talk(stage, alice) as session:
             await session.take()
@@ -105,7 +105,7 @@ async def test_a_long_reason_in_any_language_ends_the_session_with_the_same_code
 
 
 async def test_a_revoked_worker_enrols_again_only_after_it_was_admitted(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice = await stage.worker("alice")
         assert (await alice.get("/v1/robots")).code == "bad_request"  # what a worker asks whether its key is taken
         await stage.operator.post("/v1/admin/revoke", {"owner": alice.address, "why": WHY})
@@ -120,25 +120,25 @@ async def test_a_revoked_worker_enrols_again_only_after_it_was_admitted(tmp_path
         assert (await stage.operator.post("/v1/admin/admit", body)).code == "not_found"
         assert [act["act"] for act in await _acts(stage)] == ["admitted", "revoked"]
         back = await stage.worker("alice")
-        assert (await back.take(want=1))["frame"] == "turn"
+        assert (await back.poll(want=1))["frame"] == "turn"
 
 
 async def test_a_revoked_requester_is_refused_with_the_reason_and_its_tasks_go_on(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         (task,) = await stage.submit(carol, 1)
         assert (await stage.operator.post("/v1/admin/revoke", {"owner": "carol", "why": WHY})).data["keys"] == 1
         refused = await carol.get(f"/v1/tasks/{task}")
         assert (refused.status, refused.code) == (401, "key_revoked")
         assert WHY in refused.body["error"]["message"]
-        assert len((await alice.take(want=1))["grants"]) == 1
+        assert len((await alice.poll(want=1))["grants"]) == 1
 
         again = await stage.requester("carol")  # a new key for the name takes it back
         assert (await again.get(f"/v1/tasks/{task}")).status == 200
 
 
 async def test_nobody_revokes_the_key_that_asks_or_one_that_is_not_there(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         own = await stage.operator.post("/v1/admin/revoke", {"owner": "operator", "why": WHY})
         assert (own.status, own.code) == (400, "bad_request")
         unknown = await stage.operator.post("/v1/admin/revoke", {"owner": "nobody", "why": WHY})
@@ -148,7 +148,7 @@ async def test_nobody_revokes_the_key_that_asks_or_one_that_is_not_there(tmp_pat
 
 @pytest.mark.parametrize("path", ["/v1/admin/fail", "/v1/admin/revoke", "/v1/admin/admit", "/v1/admin/pause"])
 async def test_no_operation_goes_without_a_reason_or_by_another_than_an_operator(tmp_path: Path, path: str) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         said: dict[str, Any] = {"fail": {"tasks": ["0" * 36]}, "pause": {}}
         body = said.get(path.rpartition("/")[2], {"owner": "carol"})
@@ -157,7 +157,7 @@ async def test_no_operation_goes_without_a_reason_or_by_another_than_an_operator
 
 
 async def test_acts_come_page_by_page_newest_first(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         tasks = await stage.submit(carol, 3)
         for task in tasks:
@@ -173,7 +173,7 @@ async def test_acts_come_page_by_page_newest_first(tmp_path: Path) -> None:
 
 
 async def test_a_paused_swarm_grants_nothing_and_says_who_why_and_since_when(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         async with talk(stage, alice) as session:
             await session.take()
@@ -213,7 +213,7 @@ async def _turn(session: Talk, **said: Any) -> dict[str, Any]:
 
 
 async def test_a_paused_host_keeps_its_tasks_alone_and_wakes_the_idle_when_it_is_resumed(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         body = {"host": "http://H0.example/some/page", "why": WHY}
         assert (await stage.operator.post("/v1/admin/pause", body)).data["name"] == "h0.example"
@@ -229,12 +229,12 @@ async def test_a_paused_host_keeps_its_tasks_alone_and_wakes_the_idle_when_it_is
 
 
 async def test_a_paused_job_and_what_cannot_be_paused(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         (task,) = await stage.submit(carol, 1)
         job = (await carol.get(f"/v1/tasks/{task}")).data["job"]
         await stage.operator.post("/v1/admin/pause", {"job": job, "why": WHY})
-        assert "grants" not in await alice.take(want=1)
+        assert "grants" not in await alice.poll(want=1)
         assert WHY in (await carol.get(f"/v1/tasks/{task}/why")).data["message"]
 
         both = await stage.operator.post("/v1/admin/pause", {"job": job, "host": "h0.example", "why": WHY})
@@ -245,7 +245,7 @@ async def test_a_paused_job_and_what_cannot_be_paused(tmp_path: Path) -> None:
 
 
 async def test_a_pause_that_says_what_no_pause_has_isnt_one_of_the_whole_swarm(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         for more in ({"worker": "0x" + "1" * 40}, {"for_s": 60}):
             for path in ("/v1/admin/pause", "/v1/rules"):
                 refused = await stage.operator.post(path, {"kind": "pause", "why": WHY, **more})
@@ -255,12 +255,12 @@ async def test_a_pause_that_says_what_no_pause_has_isnt_one_of_the_whole_swarm(t
 
 
 async def test_a_quarantined_worker_loses_what_it_holds_of_the_host_and_gets_no_more_of_it(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, bob = await stage.worker("alice"), await stage.worker("bob")
         carol = await stage.requester("carol")
         await stage.submit(carol, 1)
-        (grant,) = (await bob.take(want=1))["grants"]
-        await bob.take(free=0, done=[bob.done(grant)])  # what is taken from others isn't for newcomers
+        (grant,) = (await bob.poll(want=1))["grants"]
+        await bob.poll(free=0, done=[bob.done(grant)])  # what is taken from others isn't for newcomers
         (task,) = await stage.submit(carol, 1)
         body = {"worker": alice.address, "host": "h0.example", "why": WHY}
         async with talk(stage, alice) as session:
@@ -282,7 +282,7 @@ async def test_a_quarantined_worker_loses_what_it_holds_of_the_host_and_gets_no_
             WHY,
         )
 
-        assert [grant["task"]["id"] for grant in (await bob.take(want=1))["grants"]] == [task]
+        assert [grant["task"]["id"] for grant in (await bob.poll(want=1))["grants"]] == [task]
         last = (await carol.get(f"/v1/tasks/{task}/events")).data["items"][-2]
         assert (last["move"], last["who"]) == ("quarantined", "operator")
         lifted = await stage.operator.post("/v1/admin/unquarantine", {"worker": alice.address, "host": "h0.example"})
@@ -294,7 +294,7 @@ async def test_a_quarantined_worker_loses_what_it_holds_of_the_host_and_gets_no_
 
 
 async def test_a_quarantine_can_be_ended_though_the_worker_was_revoked_since(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice = await stage.worker("alice")
         ids = f"{alice.address}:{alice.instance}", alice.address
 
@@ -316,10 +316,10 @@ async def test_a_quarantine_can_be_ended_though_the_worker_was_revoked_since(tmp
 
 
 async def test_which_of_two_workers_of_an_address_is_let_go_is_asked(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         one, two = WorkerRef("0x" + "a1" * 20, "peer-1"), WorkerRef("0x" + "a1" * 20, "peer-2")
         for ref in (one, two):
-            await stage.door.ledger.call(Quarantine(worker=ref, host="h.example", for_s=60.0, who="olga", why=WHY))
+            await stage.server.ledger.call(Quarantine(worker=ref, host="h.example", for_s=60.0, who="olga", why=WHY))
         body = {"worker": one.address, "host": "h.example"}
         asked = await stage.operator.post("/v1/admin/unquarantine", body)
         assert asked.code == "bad_request"
@@ -329,7 +329,7 @@ async def test_which_of_two_workers_of_an_address_is_let_go_is_asked(tmp_path: P
 
 
 async def test_all_rules_are_set_listed_and_ended_in_one_way(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice = await stage.worker("alice")
         worker = f"{alice.address}:{alice.instance}"
         said: list[dict[str, Any]] = [
@@ -361,7 +361,7 @@ async def test_all_rules_are_set_listed_and_ended_in_one_way(tmp_path: Path) -> 
 
 
 async def test_a_rule_says_what_it_lacks(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         for rule, lacks in (
             ({"kind": "pause"}, "why"),
             ({"kind": "paws", "why": WHY}, "pause, quarantine, apart, version"),
@@ -372,9 +372,9 @@ async def test_a_rule_says_what_it_lacks(tmp_path: Path) -> None:
 
 
 async def test_who_pins_what_nobody_runs_is_warned(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice = await stage.worker("alice")
-        await alice.take()
+        await alice.poll()
 
         async def pin(name: str, version: str, **more: bool) -> str:
             body = {"name": name, "version": version, "why": WHY, **more}
@@ -387,22 +387,22 @@ async def test_who_pins_what_nobody_runs_is_warned(tmp_path: Path) -> None:
 
 
 async def test_only_pinned_versions_are_granted_tasks(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         (task,) = await stage.submit(carol, 1)
         body = {"name": "noop", "version": "2", "why": WHY}
         assert (await stage.operator.post("/v1/admin/approve-version", body)).data["versions"] == ["2"]
-        assert "grants" not in await alice.take(want=1)
+        assert "grants" not in await alice.poll(want=1)
         assert (await stage.operator.get("/v1/status")).data["approved"] == [{"name": "noop", "versions": ["2"]}]
         refusal = (await carol.get(f"/v1/tasks/{task}/why")).data["workers"][0]["refusal"]
         assert "noop" in refusal["message"]
         withdrawn = await stage.operator.post("/v1/admin/approve-version", {**body, "approved": False})
         assert withdrawn.data["versions"] == []
-        assert len((await alice.take(want=1))["grants"]) == 1
+        assert len((await alice.poll(want=1))["grants"]) == 1
 
 
 async def test_workers_of_a_network_are_kept_apart_and_the_policy_is_shown(tmp_path: Path) -> None:
-    async with door(tmp_path, host_rate=0.0) as stage:
+    async with running_api(tmp_path, host_rate=0.0) as stage:
         carol, alice, bob = await stage.requester("carol"), await stage.worker("alice"), await stage.worker("bob")
         urls = ("http://site.example/",)
         one, two = await stage.submit(carol, urls=urls), await stage.submit(carol, urls=urls, spec={"n": 2})
@@ -410,12 +410,12 @@ async def test_workers_of_a_network_are_kept_apart_and_the_policy_is_shown(tmp_p
         answer = (await stage.operator.post("/v1/admin/apart", said)).data
         assert answer == {"host": "site.example", "apart": True}
 
-        await bob.take(free=0)
-        (grant,) = (await alice.take(want=1))["grants"]
+        await bob.poll(free=0)
+        (grant,) = (await alice.poll(want=1))["grants"]
         assert grant["task"]["id"] == one[0]
         assert (await bob.post(f"/v1/tasks/{two[0]}/claim", {"boot": bob.boot})).code == "prefix_taken"
-        await alice.take(done=[alice.done(grant)])
-        await stage.door.ledger.call(Sweep())
+        await alice.poll(done=[alice.done(grant)])
+        await stage.server.ledger.call(Sweep())
         view = (await stage.operator.get("/v1/admin/policy")).data
         assert view["versions"] == [
             {"kind": "noop", "worker": "0.1.0", "version": "1", "done": 1, "failed": 0, "success_rate": 1.0}
@@ -425,7 +425,7 @@ async def test_workers_of_a_network_are_kept_apart_and_the_policy_is_shown(tmp_p
 
 
 async def test_the_policy_comes_page_by_page_list_after_list(tmp_path: Path) -> None:
-    async with door(tmp_path, host_rate=0.0) as stage:
+    async with running_api(tmp_path, host_rate=0.0) as stage:
         alice, bob = await stage.worker("alice"), await stage.worker("bob")
         for number, worker in enumerate((alice, bob, alice)):
             said = {"worker": worker.address, "host": f"h{number}.example", "for_s": 1_000.0, "why": "a test"}
@@ -434,7 +434,7 @@ async def test_the_policy_comes_page_by_page_list_after_list(tmp_path: Path) -> 
             named = {"requires": {"profile": f"p{number}"}, "urls": ("http://free.example/",)}
             await stage.submit(await stage.requester(f"carol{number}"), 1, **named)
         labels = tuple(f"profile:p{number}" for number in range(3))
-        await alice.take(want=3, hello=msgspec.structs.replace(alice.turn()["hello"], labels=labels))
+        await alice.poll(want=3, hello=msgspec.structs.replace(alice.build_poll()["hello"], labels=labels))
         whole = (await stage.operator.get("/v1/admin/policy")).data
         assert (len(whole["quarantines"]), len(whole["profiles"])) == (3, 3)
         assert "next" not in whole

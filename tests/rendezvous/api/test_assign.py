@@ -10,9 +10,9 @@ from typing import Any
 
 import msgspec
 
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api.test_session import Talk, talk
-from tests.rendezvous.api_harness import HELLO, Stage, door
+from tests.rendezvous.api_harness import HELLO, ApiHarness, running_api
 
 
 async def _pushed(session: Talk) -> dict[str, Any]:
@@ -22,7 +22,7 @@ async def _pushed(session: Talk) -> dict[str, Any]:
 
 
 async def test_a_task_is_pushed_to_a_worker_that_asks_for_nothing(tmp_path: Path) -> None:
-    async with door(tmp_path, mode="assign") as stage:
+    async with running_api(tmp_path, mode="assign") as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         async with talk(stage, alice) as session:
             await session.take()
@@ -41,7 +41,7 @@ async def test_a_task_is_pushed_to_a_worker_that_asks_for_nothing(tmp_path: Path
 
 
 async def test_a_turn_that_asks_is_answered_by_a_push(tmp_path: Path) -> None:
-    async with door(tmp_path, mode="assign") as stage:
+    async with running_api(tmp_path, mode="assign") as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         (task,) = await stage.submit(carol, 1)
         async with talk(stage, alice) as session:
@@ -50,7 +50,7 @@ async def test_a_turn_that_asks_is_answered_by_a_push(tmp_path: Path) -> None:
 
 
 async def test_who_has_least_to_do_for_its_size_gets_the_next(tmp_path: Path) -> None:
-    async with door(tmp_path, mode="assign") as stage, contextlib.AsyncExitStack() as stack:
+    async with running_api(tmp_path, mode="assign") as stage, contextlib.AsyncExitStack() as stack:
         carol = await stage.requester("carol")
         sessions = {}
         for name, slots in (("alice", 8), ("bob", 8), ("dave", 4)):
@@ -63,7 +63,7 @@ async def test_who_has_least_to_do_for_its_size_gets_the_next(tmp_path: Path) ->
 
 
 async def test_tasks_that_come_one_by_one_go_round_among_the_idle(tmp_path: Path) -> None:
-    async with door(tmp_path, mode="assign") as stage, contextlib.AsyncExitStack() as stack:
+    async with running_api(tmp_path, mode="assign") as stage, contextlib.AsyncExitStack() as stack:
         carol = await stage.requester("carol")
         holders = []
         for name in ("alice", "bob", "dave"):
@@ -74,7 +74,7 @@ async def test_tasks_that_come_one_by_one_go_round_among_the_idle(tmp_path: Path
         for _ in range(3):
             (task,) = await stage.submit(carol, 1)
             frames = [asyncio.create_task(session.socket.receive()) for session in holders]
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TEST_TIMEOUT_S):
                 done, rest = await asyncio.wait(frames, return_when=asyncio.FIRST_COMPLETED)
             assert len(done) == 1
             number = frames.index(done.pop())
@@ -90,7 +90,7 @@ async def test_tasks_that_come_one_by_one_go_round_among_the_idle(tmp_path: Path
 
 
 async def test_no_worker_is_pushed_more_than_it_has_slots_for(tmp_path: Path) -> None:
-    async with door(tmp_path, mode="assign") as stage:
+    async with running_api(tmp_path, mode="assign") as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         await stage.submit(carol, 5)
         async with talk(stage, alice) as session:
@@ -105,7 +105,7 @@ async def test_no_worker_is_pushed_more_than_it_has_slots_for(tmp_path: Path) ->
 
 
 async def test_a_push_that_was_lost_is_granted_again_by_the_next_turn(tmp_path: Path) -> None:
-    async with door(tmp_path, mode="assign") as stage:
+    async with running_api(tmp_path, mode="assign") as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         await stage.submit(carol, 1)
         async with talk(stage, alice) as session:
@@ -117,7 +117,7 @@ async def test_a_push_that_was_lost_is_granted_again_by_the_next_turn(tmp_path: 
 
 
 async def test_a_new_boot_gets_the_old_ones_tasks_anew(tmp_path: Path) -> None:
-    async with door(tmp_path, mode="assign") as stage:
+    async with running_api(tmp_path, mode="assign") as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         await stage.submit(carol, 1)
         async with talk(stage, alice) as session:
@@ -132,15 +132,15 @@ async def test_a_new_boot_gets_the_old_ones_tasks_anew(tmp_path: Path) -> None:
 
 
 async def test_a_worker_without_a_session_asks_by_its_turns_as_ever(tmp_path: Path) -> None:
-    async with door(tmp_path, mode="assign") as stage:
+    async with running_api(tmp_path, mode="assign") as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         (task,) = await stage.submit(carol, 1)
-        (grant,) = (await alice.take(want=1))["grants"]
+        (grant,) = (await alice.poll(want=1))["grants"]
         assert (grant["task"]["id"], grant["via"]) == (task, "want")
 
 
 async def test_nothing_is_pushed_while_the_swarm_is_paused(tmp_path: Path) -> None:
-    async with door(tmp_path, mode="assign") as stage:
+    async with running_api(tmp_path, mode="assign") as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         async with talk(stage, alice) as session:
             await session.take()
@@ -159,7 +159,7 @@ async def test_nothing_is_pushed_while_the_swarm_is_paused(tmp_path: Path) -> No
 
 
 async def test_a_paced_host_is_pushed_again_when_it_opens_and_nobody_says_anything(tmp_path: Path) -> None:
-    async with door(tmp_path, mode="assign", host_rate=5.0) as stage:
+    async with running_api(tmp_path, mode="assign", host_rate=5.0) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         async with talk(stage, alice) as session:
             await session.take()
@@ -172,7 +172,7 @@ async def test_a_paced_host_is_pushed_again_when_it_opens_and_nobody_says_anythi
 
 
 async def test_what_the_pace_of_the_whole_swarm_keeps_back_is_pushed_once_it_opens(tmp_path: Path) -> None:
-    async with door(tmp_path, mode="assign", swarm_rate=2.0) as stage:
+    async with running_api(tmp_path, mode="assign", swarm_rate=2.0) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         async with talk(stage, alice) as session:
             await session.take()
@@ -190,7 +190,7 @@ async def _turn_and_push(session: Talk) -> dict[str, Any]:
 
 
 async def test_nobody_is_assigned_what_it_cannot_run(tmp_path: Path) -> None:
-    async with door(tmp_path, mode="assign") as stage, contextlib.AsyncExitStack() as stack:
+    async with running_api(tmp_path, mode="assign") as stage, contextlib.AsyncExitStack() as stack:
         carol = await stage.requester("carol")
         runs_it, cannot = await _two(stage, stack)
         await stage.submit(carol, 1, requires={"labels": ["gpu"]})
@@ -198,7 +198,7 @@ async def test_nobody_is_assigned_what_it_cannot_run(tmp_path: Path) -> None:
         assert "grants" not in await cannot.take()
 
 
-async def _two(stage: Stage, stack: contextlib.AsyncExitStack) -> tuple[Talk, Talk]:
+async def _two(stage: ApiHarness, stack: contextlib.AsyncExitStack) -> tuple[Talk, Talk]:
     alice, bob = await stage.worker("alice"), await stage.worker("bob")
     first = await stack.enter_async_context(talk(stage, alice))
     second = await stack.enter_async_context(talk(stage, bob))

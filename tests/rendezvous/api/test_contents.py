@@ -11,7 +11,7 @@ from rendezvous.api.requester import content
 from swarm.content.car import CarReader
 from swarm.content.cid import raw_cid
 from tests.rendezvous.api.test_poll import granted
-from tests.rendezvous.api_harness import Reply, Stage, door
+from tests.rendezvous.api_harness import ApiHarness, Reply, running_api
 
 
 def blocks_of(reply: Reply) -> dict[str, bytes]:
@@ -20,19 +20,19 @@ def blocks_of(reply: Reply) -> dict[str, bytes]:
     return dict(reader.feed(reply.body))
 
 
-async def result_of(stage: Stage) -> str:
+async def result_of(stage: ApiHarness) -> str:
     """A completed task's result, which the ledger keeps."""
     alice = await stage.worker("alice")
     (grant,) = await granted(stage, alice)
-    await alice.take(done=[alice.done(grant)])
+    await alice.poll(done=[alice.done(grant)])
     cid: str = (await stage.operator.get(f"/v1/tasks/{grant['task']['id']}")).data["result"]
     return cid
 
 
 async def test_blocks_of_the_store_and_of_the_ledger_come_in_one_answer(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         manifest = await result_of(stage)
-        await stage.door.store.put_many([(raw_cid(b"page"), b"page")])
+        await stage.server.store.put_many([(raw_cid(b"page"), b"page")])
 
         wanted = [raw_cid(b"page"), raw_cid(b"never put"), manifest]
         found = blocks_of(await stage.operator.post("/v1/contents", {"cids": wanted}))
@@ -44,8 +44,8 @@ async def test_blocks_of_the_store_and_of_the_ledger_come_in_one_answer(tmp_path
 
 async def test_more_than_one_answer_holds_is_had_by_asking_again(tmp_path: Path) -> None:
     pages = {raw_cid(data): data for data in (bytes([number]) * 1_000_000 for number in range(60))}
-    async with door(tmp_path) as stage:
-        await stage.door.store.put_many(pages.items())
+    async with running_api(tmp_path) as stage:
+        await stage.server.store.put_many(pages.items())
         found: dict[str, bytes] = {}
         while left := [cid for cid in pages if cid not in found]:
             answer = blocks_of(await stage.operator.post("/v1/contents", {"cids": left}))
@@ -62,15 +62,15 @@ async def test_an_answer_for_which_workers_are_asked_comes_before_clients_give_u
     async def recover(cids: Collection[str]) -> Mapping[str, bytes]:
         return {cid: lost[cid] for cid in cids}
 
-    monkeypatch.setattr(content, "ANSWERED_S", 0.0)  # each search takes longer
-    async with door(tmp_path) as stage:
-        stage.door.store.recover = recover
+    monkeypatch.setattr(content, "MAX_RESPONSE_S", 0.0)  # each search takes longer
+    async with running_api(tmp_path) as stage:
+        stage.server.store.recover = recover
         answer = blocks_of(await stage.operator.post("/v1/contents", {"cids": [*lost]}))
-        assert list(answer) == [*lost][: content.READ_AT_ONCE]
+        assert list(answer) == [*lost][: content.READ_BATCH_SIZE]
 
 
 async def test_what_is_no_cid_is_refused_and_a_worker_has_no_business_here(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         wanted = {"cids": ["../../../../../../../../../../../../../../../../../../etc/passwd"]}
         assert (await stage.operator.post("/v1/contents", wanted)).code == "bad_request"
         alice = await stage.worker("alice")

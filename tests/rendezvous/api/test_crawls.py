@@ -9,12 +9,12 @@ import msgspec
 
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
-from swarm.content.outlinks import Found
-from swarm.wire import REQUESTS, encode
-from tests.rendezvous.api_harness import HELLO, Caller, Stage, Worker, door
+from swarm.content.outlinks import Outlinks
+from swarm.wire import REQUESTS_LABEL, encode
+from tests.rendezvous.api_harness import HELLO, ApiHarness, Caller, Worker, running_api
 
 URL = "http://shop.example/"
-CRAWLER = msgspec.structs.replace(HELLO, kinds={"crawl-page": "1"}, labels=(REQUESTS,))
+CRAWLER = msgspec.structs.replace(HELLO, kinds={"crawl-page": "1"}, labels=(REQUESTS_LABEL,))
 PAGE = UrlOutcome(url=URL, status=200, headers={"etag": '"1"'}, record_count=0)
 
 
@@ -24,16 +24,16 @@ async def crawl(caller: Caller, *, since: str | None = None, spec: Any = None, *
     return str((await caller.post("/v1/tasks", {"tasks": [task], "crawl": rules, **asked})).data["job"])
 
 
-async def fetch(stage: Stage, name: str, *outcomes: UrlOutcome) -> Any:
+async def fetch(stage: ApiHarness, name: str, *outcomes: UrlOutcome) -> Any:
     """The page as a worker is granted it, which then says what it has found."""
     worker: Worker = await stage.worker(name)
-    (grant,) = (await worker.take(want=1, hello=CRAWLER))["grants"]
-    await worker.take(done=[worker.done(grant, kind="crawl-page", outcomes=outcomes)])
+    (grant,) = (await worker.poll(want=1, hello=CRAWLER))["grants"]
+    await worker.poll(done=[worker.done(grant, kind="crawl-page", outcomes=outcomes)])
     return grant["task"]
 
 
 async def test_a_page_that_is_asked_for_with_other_cookies_is_compared_by_its_rows(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         cookies = [{"request": {"cookies": {"session": session}}} for session in ("a", "a", "b")]
         jobs = [await crawl(carol, **cookies[0])]
@@ -49,7 +49,7 @@ async def test_a_page_that_is_asked_for_with_other_cookies_is_compared_by_its_ro
 
 
 async def test_a_result_that_tells_of_no_page_is_compared_with_as_none(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         first = await crawl(carol)
         await fetch(stage, "one")
@@ -61,22 +61,22 @@ async def test_a_result_that_tells_of_no_page_is_compared_with_as_none(tmp_path:
 async def test_a_page_is_told_whether_its_own_contents_can_still_be_read(tmp_path: Path) -> None:
     kept, lost = (ContentRef(raw_cid(body), len(body)) for body in (b"kept", b"lost"))
     pages = {f"{URL}{name}": ref for name, ref in {"kept": kept, "lost": lost}.items()}
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
-        await stage.door.store.put_many([(kept.cid, b"kept"), (lost.cid, b"lost")])
+        await stage.server.store.put_many([(kept.cid, b"kept"), (lost.cid, b"lost")])
         tasks = [{"kind": "crawl-page", "urls": [url]} for url in pages]
         first = (await carol.post("/v1/tasks", {"tasks": tasks, "crawl": {"start": [*pages]}})).data["job"]
         one = await stage.worker("one")
-        grants = (await one.take(want=2, hello=CRAWLER))["grants"]
+        grants = (await one.poll(want=2, hello=CRAWLER))["grants"]
         outcomes = [
             UrlOutcome(url=url, status=200, body=pages[url]) for grant in grants for url in grant["task"]["urls"]
         ]
         done = [one.done(grant, kind="crawl-page", outcomes=(of,)) for grant, of in zip(grants, outcomes, strict=True)]
-        await one.take(done=done)
-        await stage.door.store.delete(lost.cid)
+        await one.poll(done=done)
+        await stage.server.store.delete(lost.cid)
         await carol.post("/v1/tasks", {"tasks": tasks, "crawl": {"start": [*pages], "since": first}})
         two = await stage.worker("two")
-        again = [grant["task"] for grant in (await two.take(want=2, hello=CRAWLER))["grants"]]
+        again = [grant["task"] for grant in (await two.poll(want=2, hello=CRAWLER))["grants"]]
 
     assert {task["urls"][0]: task["earlier"].get("is_here", True) for task in again} == {
         f"{URL}kept": True,
@@ -87,19 +87,19 @@ async def test_a_page_is_told_whether_its_own_contents_can_still_be_read(tmp_pat
 async def test_long_sitemaps_are_taken_in_one_after_another(tmp_path: Path) -> None:
     """However many a swarm reads at once, one of them is in the root's memory."""
     urls = {name: [f"{URL}{name}/{number}/{'x' * 60}" for number in range(1_000)] for name in "ab"}
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         tasks = [{"kind": "crawl-page", "urls": [f"{URL}{name}"]} for name in urls]
         job = (await carol.post("/v1/tasks", {"tasks": tasks, "crawl": {"start": [URL]}})).data["job"]
         done = []
         worker = await stage.worker("one")
-        for grant in (await worker.take(want=2, hello=CRAWLER))["grants"]:
+        for grant in (await worker.poll(want=2, hello=CRAWLER))["grants"]:
             (url,) = grant["task"]["urls"]
-            body = encode(Found(links=tuple(urls[url[-1]])))
+            body = encode(Outlinks(links=tuple(urls[url[-1]])))
             links = ContentRef(raw_cid(body), len(body))
-            await stage.door.store.put_many([(links.cid, body)])
+            await stage.server.store.put_many([(links.cid, body)])
             done.append(worker.done(grant, kind="crawl-page", outcomes=(UrlOutcome(url=url, links=links),)))
-        await worker.take(done=done)
+        await worker.poll(done=done)
         pages = f"/v1/tasks?job={job}&limit=500"
         first = (await carol.get(pages)).data
         found = [task["urls"][0].split("/")[3] for task in first["items"]]
@@ -111,7 +111,7 @@ async def test_long_sitemaps_are_taken_in_one_after_another(tmp_path: Path) -> N
 
 
 async def test_nobody_is_told_of_anothers_crawl(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol, dave = await stage.requester("carol"), await stage.requester("dave")
         hers = await crawl(carol)
         await fetch(stage, "one", PAGE)
@@ -122,7 +122,7 @@ async def test_nobody_is_told_of_anothers_crawl(tmp_path: Path) -> None:
 
 
 async def test_a_crawl_begins_at_an_address(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         job = await crawl(carol)
         task = {"kind": "crawl-page", "urls": [URL]}

@@ -7,15 +7,15 @@ import json
 from pathlib import Path
 from typing import Any
 
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api.test_session import talk
-from tests.rendezvous.api_harness import door
+from tests.rendezvous.api_harness import running_api
 
 WHY = "a test says so"
 
 
 async def test_an_operator_can_do_all_there_is_to_do_on_either_database(tmp_path: Path, database: str) -> None:
-    async with door(tmp_path, ledger=database) as stage:
+    async with running_api(tmp_path, ledger=database) as stage:
         alice, carol, operator = await stage.worker("alice"), await stage.requester("carol"), stage.operator
 
         async def act(what: str, **body: Any) -> Any:
@@ -23,11 +23,11 @@ async def test_an_operator_can_do_all_there_is_to_do_on_either_database(tmp_path
 
         first, second, third = await stage.submit(carol, 3)
         await act("pause")
-        assert "grants" not in await alice.take(want=1)
+        assert "grants" not in await alice.poll(want=1)
         await act("resume")
         await act("approve-version", name="noop", version="1")
         await act("quarantine", worker=alice.address, host="h0.example")
-        (grant,) = (await alice.take(want=1))["grants"]
+        (grant,) = (await alice.poll(want=1))["grants"]
         assert grant["task"]["id"] == second
         one = (await operator.get(f"/v1/workers/{alice.address}")).data
         assert (one["tasks"], one["active"]) == ([second], 1)
@@ -43,7 +43,7 @@ async def test_an_operator_can_do_all_there_is_to_do_on_either_database(tmp_path
 
         revoked = await act("revoke", owner=alice.address)
         assert (revoked["keys"], revoked["requeued"]) == (1, 1)
-        assert (await alice.post("/v1/turns", alice.turn())).code == "key_revoked"
+        assert (await alice.post("/v1/turns", alice.build_poll())).code == "key_revoked"
         await act("admit", owner=alice.address)
         status = (await operator.get("/v1/status")).data
         assert status["tasks"]["pending"] == 2
@@ -54,12 +54,12 @@ async def test_an_operator_can_do_all_there_is_to_do_on_either_database(tmp_path
 
 
 async def test_tasks_are_pushed_on_either_database(tmp_path: Path, database: str) -> None:
-    async with door(tmp_path, ledger=database, mode="assign") as stage:
+    async with running_api(tmp_path, ledger=database, mode="assign") as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         async with talk(stage, alice) as session:
             await session.take()
             (task,) = await stage.submit(carol, 1)
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TEST_TIMEOUT_S):
                 frame = await session.hear()
             assert [grant["task"]["id"] for grant in frame["grants"]] == [task]
             assert (await session.take(done=[alice.done(frame["grants"][0])]))["outcomes"][0]["status"] == "completed"

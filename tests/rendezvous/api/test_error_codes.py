@@ -22,8 +22,8 @@ from rendezvous.policy import affinity as contexts
 from rendezvous.policy import quarantine as records
 from rendezvous.policy.hours import Hours, parse_hours
 from swarm.wire import Hello, NewTask
-from tests.patience import PATIENCE_S
-from tests.rendezvous.api_harness import HELLO, Caller, Reply, Stage, Worker, door
+from tests.patience import TEST_TIMEOUT_S
+from tests.rendezvous.api_harness import HELLO, ApiHarness, Caller, Reply, Worker, running_api
 
 HOST = "site.example"
 
@@ -31,7 +31,7 @@ HOST = "site.example"
 class Cast:
     """A requester and workers before an open door, and tasks of one host."""
 
-    def __init__(self, stage: Stage, carol: Caller) -> None:
+    def __init__(self, stage: ApiHarness, carol: Caller) -> None:
         self.stage = stage
         self.carol = carol
 
@@ -39,7 +39,7 @@ class Cast:
         """A worker that is live."""
         worker = await self.stage.worker(name)
         said = Hello(**{"version": HELLO.version, "kinds": HELLO.kinds, "slots": 8, **hello})
-        await worker.take(hello=said, free=0)
+        await worker.poll(hello=said, free=0)
         return worker
 
     async def tasks(self, number: int, **task: Any) -> list[str]:
@@ -88,7 +88,7 @@ def without_numbers(sentence: str) -> str:
 @contextlib.asynccontextmanager
 async def opened(tmp_path: Path, **settings: Any) -> AsyncIterator[Cast]:
     """An open door that paces no host, unless it is told to."""
-    async with door(tmp_path, **{"host_rate": 0.0, **settings}) as stage:
+    async with running_api(tmp_path, **{"host_rate": 0.0, **settings}) as stage:
         yield Cast(stage, await stage.requester("carol"))
 
 
@@ -155,7 +155,7 @@ async def test_a_version_that_isnt_pinned(tmp_path: Path) -> None:
 async def test_what_a_host_gives_no_more_of_for_now(tmp_path: Path) -> None:
     async with opened(tmp_path) as cast:
         alice = await cast.worker("alice")
-        ledger = cast.stage.door.ledger
+        ledger = cast.stage.server.ledger
         first, second, third = await cast.tasks(3)
         await ledger.call(HoldHost(host=HOST, for_s=60.0, why="its robots.txt can't be read (timeout)"))
         assert await cast.code(alice, first) == "host_held"
@@ -174,7 +174,7 @@ async def test_what_the_whole_swarm_has_had_of_its_pace(tmp_path: Path) -> None:
         for task in tasks[:5]:
             await cast.granted(alice, task)
         assert await cast.code(alice, tasks[5]) == "swarm_paced"
-        answer = await bob.take(want=1)
+        answer = await bob.poll(want=1)
         assert answer["retry_after_s"] > 1
 
 
@@ -197,7 +197,7 @@ async def test_a_worker_that_a_site_turned_away_or_that_is_in_quarantine(tmp_pat
 
 async def test_the_network_of_several_quarantined_workers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with opened(tmp_path) as cast:
-        monkeypatch.setattr(records, "QUARANTINE_AFTER", 1)
+        monkeypatch.setattr(records, "MAX_STRIKES", 1)
         alice, bob, dave = [await cast.worker(name) for name in ("alice", "bob", "dave")]
         first, second, third = await cast.tasks(3)
         await cast.blocked(alice, first)
@@ -212,7 +212,7 @@ async def test_a_second_worker_of_a_network_where_they_are_kept_apart(tmp_path: 
     async with opened(tmp_path) as cast:
         alice, bob = await cast.worker("alice"), await cast.worker("bob")
         first, second = await cast.tasks(2)
-        await cast.stage.door.ledger.call(KeepApart(host=HOST, who="olga", why="its owner asked"))
+        await cast.stage.server.ledger.call(KeepApart(host=HOST, who="olga", why="its owner asked"))
         await cast.granted(alice, first)
         assert await cast.code(bob, second) == "prefix_taken"
 
@@ -224,11 +224,11 @@ async def test_a_newcomer_that_holds_as_much_as_it_may(tmp_path: Path) -> None:
         fences = [await cast.granted(alice, task) for task in tasks[:2]]
         assert await cast.code(alice, tasks[2]) == "claim_budget"
         held = [{"task": task, "fence": fence} for task, fence in zip(tasks[:2], fences, strict=True)]
-        assert "grants" not in await alice.take(want=3, free=3, held=held)
+        assert "grants" not in await alice.poll(want=3, free=3, held=held)
         for task, fence in zip(tasks[:2], fences, strict=True):
             done = alice.done({"task": {"id": task}, "fence": fence})
-            await alice.take(done=[done], free=0)
-        assert len((await alice.take(want=3, free=3))["grants"]) == 3
+            await alice.poll(done=[done], free=0)
+        assert len((await alice.poll(want=3, free=3))["grants"]) == 3
 
 
 async def test_a_region_outside_its_hours(tmp_path: Path) -> None:
@@ -244,7 +244,7 @@ async def test_a_worker_that_let_a_lease_run_out(tmp_path: Path) -> None:
         await cast.worker("bob")
         (task,) = await cast.tasks(1)
         await cast.granted(alice, task)
-        async with asyncio.timeout(PATIENCE_S):  # the ledger's own clock ends the lease
+        async with asyncio.timeout(TEST_TIMEOUT_S):  # the ledger's own clock ends the lease
             while (await cast.carol.get(f"/v1/tasks/{task}")).data["status"] != "pending":  # noqa: ASYNC110 -- no event
                 await asyncio.sleep(0.05)
         assert await cast.code(alice, task) == "passed_over"

@@ -14,8 +14,8 @@ import attrs
 import pytest
 
 from rendezvous.api.dispatch import event_buffer as stream_module
-from tests.patience import PATIENCE_S
-from tests.rendezvous.api_harness import Caller, Stage, door
+from tests.patience import TEST_TIMEOUT_S
+from tests.rendezvous.api_harness import ApiHarness, Caller, running_api
 
 
 @attrs.define
@@ -43,7 +43,7 @@ class Listening:
 
     async def _block(self) -> list[str]:
         lines: list[str] = []
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TEST_TIMEOUT_S):
             while (line := (await self.answer.content.readline()).decode().rstrip("\n")) or not lines:
                 assert line or not self.answer.content.at_eof(), "the stream ended"
                 if line:
@@ -62,17 +62,17 @@ async def listen(caller: Caller, query: str = "", **headers: str) -> AsyncIterat
         yield listening
 
 
-async def moves(stage: Stage, task: str) -> list[str]:
+async def moves(stage: ApiHarness, task: str) -> list[str]:
     return [event["move"] for event in (await stage.operator.get(f"/v1/tasks/{task}/events")).data["items"]]
 
 
 async def test_an_owner_sees_its_own_tasks_live(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol, dave, alice = await stage.requester("carol"), await stage.requester("dave"), await stage.worker("alice")
         async with listen(carol) as mine, listen(stage.operator) as everything:
             (theirs,) = await stage.submit(dave)
             (own,) = await stage.submit(carol)
-            await alice.take(want=8)
+            await alice.poll(want=8)
 
             seen = [await mine.next() for _ in range(2)]
             assert [(event["task"], event["move"]) for event in seen] == [(own, "submitted"), (own, "granted")]
@@ -82,19 +82,19 @@ async def test_an_owner_sees_its_own_tasks_live(tmp_path: Path) -> None:
 
 
 async def test_a_worker_sees_the_tasks_that_it_holds(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol, alice, bob = await stage.requester("carol"), await stage.worker("alice"), await stage.worker("bob")
         async with listen(bob) as stream:
             await stage.submit(carol, 2)
-            (first,) = (await alice.take(want=1))["grants"]
-            (second,) = (await bob.take(want=1))["grants"]
+            (first,) = (await alice.poll(want=1))["grants"]
+            (second,) = (await bob.poll(want=1))["grants"]
             event = await stream.next()
             assert (event["task"], event["move"]) == (second["task"]["id"], "granted")
             assert event["task"] != first["task"]["id"]
 
 
 async def test_a_stream_goes_on_from_the_last_event_that_arrived(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol, dave = await stage.requester("carol"), await stage.requester("dave")
         async with listen(carol) as stream:
             tasks = await stage.submit(carol, 3)
@@ -108,10 +108,10 @@ async def test_a_stream_goes_on_from_the_last_event_that_arrived(tmp_path: Path)
 
 
 async def test_a_stream_goes_on_after_a_restart_of_the_root(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         tasks = await stage.submit(carol, 3)
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         again = Caller(http=stage.http, url=stage.url, key=carol.key)
         async with listen(again, Last_Event_ID="0") as stream:
             assert [(await stream.next())["task"] for _ in range(3)] == tasks
@@ -122,9 +122,9 @@ async def test_a_stream_goes_on_after_a_restart_of_the_root(tmp_path: Path) -> N
 async def test_a_cursor_that_the_ring_has_lost_is_served_from_the_ledger(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stream_module, "RING", 4)
-    monkeypatch.setattr(stream_module, "CHUNK", 3)
-    async with door(tmp_path) as stage:
+    monkeypatch.setattr(stream_module, "BUFFER_SIZE", 4)
+    monkeypatch.setattr(stream_module, "CHUNK_SIZE", 3)
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         tasks = await stage.submit(carol, 20)
         async with listen(carol, "?after=0") as stream:
@@ -132,7 +132,7 @@ async def test_a_cursor_that_the_ring_has_lost_is_served_from_the_ledger(
 
 
 async def test_only_events_of_a_job_or_task_where_that_is_asked(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         (first,) = await stage.submit(carol)
         async with listen(carol, f"?task={first}") as stream:
@@ -145,23 +145,23 @@ async def test_only_events_of_a_job_or_task_where_that_is_asked(tmp_path: Path) 
 async def test_a_quiet_stream_is_pinged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert stream_module.PING_S == 20.0
     monkeypatch.setattr(stream_module, "PING_S", 0.05)
-    async with door(tmp_path) as stage, listen(await stage.requester("carol")) as stream:
+    async with running_api(tmp_path) as stage, listen(await stage.requester("carol")) as stream:
         assert await stream.comment() == ": ping"
         assert await stream.comment() == ": ping"
 
 
 @pytest.mark.parametrize("said", ["x", "-1", "1.5", str(2**63), "١", "9" * 5_000])
 async def test_a_last_event_id_that_is_none_is_refused(tmp_path: Path, said: str) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         reply = await stage.operator.get("/v1/events", Last_Event_ID=said)
         assert (reply.status, reply.code) == (400, "bad_request")
 
 
 async def test_too_many_readers_are_refused_not_kept_waiting(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(stream_module, "MAX_READERS_A_KEY", 1)
-    async with door(tmp_path) as stage:
+    monkeypatch.setattr(stream_module, "MAX_READERS_PER_KEY", 1)
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         async with listen(carol):
             assert (await carol.get("/v1/events")).code == "rate_limited"
             async with listen(stage.operator):
-                assert stage.door.stream.readers == 2
+                assert stage.server.stream.readers == 2

@@ -15,7 +15,7 @@ from rendezvous.api import app as app_module
 from rendezvous.api.http.envelope import STATUS_OF
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from rendezvous.api.http.request import ANYONE
-from rendezvous.api.readiness import GOOD_FOR_S
+from rendezvous.api.readiness import CACHE_TTL_S
 from rendezvous.api.routes import ROUTES
 from rendezvous.api.spec.docs_page import docs_page
 from rendezvous.api.spec.examples import BODIES
@@ -23,8 +23,8 @@ from rendezvous.api.spec.openapi import openapi
 from swarm.errors import LedgerUnavailable
 from swarm.protocol.signing import sign_settings
 from swarm.wire import Settings, decode, encode
-from tests.patience import PATIENCE_S
-from tests.rendezvous.api_harness import door, no_room_for
+from tests.patience import TEST_TIMEOUT_S
+from tests.rendezvous.api_harness import full_disk, running_api
 
 NOOP_TASK = {"kind": "noop", "urls": ["http://h.example/"]}
 
@@ -36,7 +36,7 @@ def probes_written(directory: Path) -> int:
 
 
 async def test_probes_answer_without_a_key(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         assert (await stage.anyone.get("/healthz")).data == {"status": "ok"}
         assert (await stage.anyone.get("/readyz")).data == {"status": "ready"}
         for page in ("/", "/docs", "/join"):
@@ -46,8 +46,8 @@ async def test_probes_answer_without_a_key(tmp_path: Path) -> None:
 
 
 async def test_an_old_copy_of_a_root_ends_when_it_sees_the_settings_of_the_restored_one(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
-        site = stage.door.site
+    async with running_api(tmp_path) as stage:
+        site = stage.server.publisher
         told = decode(bytes(site.signed().data), Settings)
 
         async def show(seed: bytes, *, term: int) -> int:
@@ -66,25 +66,25 @@ async def test_an_old_copy_of_a_root_ends_when_it_sees_the_settings_of_the_resto
 async def test_a_root_on_a_full_disk_is_not_ready_though_it_can_be_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         now = 0.0
-        monkeypatch.setattr(stage.door.readiness._answers, "_clock", lambda: now)
+        monkeypatch.setattr(stage.server.readiness._answers, "_clock", lambda: now)
         assert (await stage.anyone.get("/readyz")).status == 200
-        with no_room_for(tmp_path):
+        with full_disk(tmp_path):
             assert (await stage.anyone.get("/readyz")).status == 200  # asked again at once: the last answer
-            now += GOOD_FOR_S
+            now += CACHE_TTL_S
             reply = await stage.anyone.get("/readyz")
             assert (reply.status, reply.code) == (503, "ledger_unavailable")
             submitted = await stage.operator.post("/v1/tasks", {"tasks": [NOOP_TASK]})
             assert (submitted.status, submitted.code) == (503, "ledger_unavailable")
             assert (await stage.operator.get("/v1/status")).status == 200
             assert (await stage.anyone.get("/healthz")).status == 200
-        now += GOOD_FOR_S
+        now += CACHE_TTL_S
         assert (await stage.anyone.get("/readyz")).data == {"status": "ready"}
 
 
 async def test_many_who_ask_whether_the_root_is_ready_cost_one_write(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         async with asyncio.TaskGroup() as group:
             asked = [group.create_task(stage.anyone.get("/readyz")) for _ in range(20)]
         assert {task.result().status for task in asked} == {200}
@@ -92,7 +92,7 @@ async def test_many_who_ask_whether_the_root_is_ready_cost_one_write(tmp_path: P
 
 
 async def test_settings_may_be_cached_for_half_a_minute(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         reply = await stage.anyone.get("/settings")
         assert reply.headers["Cache-Control"] == "public, max-age=30"
         assert set(reply.body) == {"data", "signature"}
@@ -110,7 +110,7 @@ async def test_settings_may_be_cached_for_half_a_minute(tmp_path: Path) -> None:
 async def test_a_wrong_path_or_method_has_the_shape_of_every_refusal(
     tmp_path: Path, method: str, path: str, status: int, code: str
 ) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         reply = await stage.operator.call(method, path)
         assert (reply.status, reply.code) == (status, code)
         assert reply.body["error"]["message"]
@@ -132,7 +132,7 @@ async def test_a_wrong_path_or_method_has_the_shape_of_every_refusal(
 async def test_what_never_reaches_a_route_is_refused_in_the_same_shape(
     tmp_path: Path, request_bytes: bytes, status: int, code: str
 ) -> None:
-    async with door(tmp_path) as stage, asyncio.timeout(PATIENCE_S):
+    async with running_api(tmp_path) as stage, asyncio.timeout(TEST_TIMEOUT_S):
         host, port = stage.url.removeprefix("http://").split(":")
         reader, writer = await asyncio.open_connection(host, int(port))
         writer.write(request_bytes)
@@ -146,12 +146,12 @@ async def test_what_never_reaches_a_route_is_refused_in_the_same_shape(
 
 
 async def test_a_defect_answers_500_without_a_trace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
 
         def broken(*_: object) -> None:
             raise RuntimeError("secret detail")
 
-        monkeypatch.setattr(stage.door.fleet, "all", broken)
+        monkeypatch.setattr(stage.server.fleet, "all", broken)
         reply = await stage.operator.get("/v1/workers")
         assert (reply.status, reply.code) == (500, "internal")
         assert "secret" not in json.dumps(reply.body)
@@ -160,21 +160,21 @@ async def test_a_defect_answers_500_without_a_trace(tmp_path: Path, monkeypatch:
 async def test_a_ledger_that_cannot_be_had_is_503_and_says_when_to_ask_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
 
         async def away(*_: object) -> None:
             raise LedgerUnavailable("ledger.sqlite", "database or disk is full")
 
-        monkeypatch.setattr(stage.door.ledger, "call", away)
+        monkeypatch.setattr(stage.server.ledger, "call", away)
         reply = await stage.operator.post("/v1/tasks", {"tasks": [{"kind": "noop", "urls": ["http://h.example/"]}]})
         assert (reply.status, reply.code) == (503, "ledger_unavailable")
         assert int(reply.headers["Retry-After"]) >= 1
 
 
 async def test_who_calls_too_often_is_told_when_to_come_back(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         limits = Limits(key_rate_per_s=0.1, key_burst=3, address_rate_per_s=0.1, address_burst=2)
-        object.__setattr__(stage.door, "limiter", RateLimiter(limits, clock=lambda: 0.0))
+        object.__setattr__(stage.server, "limiter", RateLimiter(limits, clock=lambda: 0.0))
         codes = [(await stage.operator.get("/v1/status")).status for _ in range(4)]
         assert codes == [200, 200, 200, 429]
         guesses = [(await stage.anyone.get("/v1/status")).status for _ in range(3)]
@@ -184,12 +184,12 @@ async def test_who_calls_too_often_is_told_when_to_come_back(tmp_path: Path) -> 
 
 async def test_a_body_that_trickles_is_cut(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(app_module, "BODY_TIMEOUT_S", 0.2)
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         host, port = stage.url.removeprefix("http://").split(":")
         reader, writer = await asyncio.open_connection(host, int(port))
         head = f"POST /v1/tasks HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {stage.operator.key}\r\n"
         writer.write(f"{head}Content-Length: 1000\r\n\r\n{{".encode())
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TEST_TIMEOUT_S):
             head = (await reader.readuntil(b"\r\n\r\n")).decode()
         writer.close()
         assert head.startswith("HTTP/1.1 400")
@@ -198,17 +198,17 @@ async def test_a_body_that_trickles_is_cut(tmp_path: Path, monkeypatch: pytest.M
 
 async def test_a_client_that_does_not_read_its_answer_is_cut(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(app_module, "SEND_TIMEOUT_S", 0.2)
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         for _ in range(4):
             await stage.submit(carol, 120, spec={"x": "y" * 30_000})
-        await stage.asks_and_is_cut("GET /v1/tasks?limit=500", carol.key)
+        await stage.stall_until_disconnected("GET /v1/tasks?limit=500", carol.key)
 
 
 async def test_a_compressed_bomb_is_refused_at_its_size_unpacked(tmp_path: Path) -> None:
     import gzip
 
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         bomb = gzip.compress(b" " * 50_000_000)
         reply = await stage.operator.post("/v1/tasks", bomb, Content_Encoding="gzip")
         assert (reply.status, reply.code) == (413, "body_too_large")
@@ -223,7 +223,7 @@ def test_every_route_is_described_for_programs_and_for_users() -> None:
     for route in ROUTES:
         operation = document["paths"][route.path][route.method.lower()]
         assert operation["summary"] == route.summary
-        assert ("security" in operation) == (route.who != ANYONE)
+        assert ("security" in operation) == (route.roles != ANYONE)
         assert f"{route.method}&nbsp;{route.path}" in page
     assert sum(len(methods) for methods in document["paths"].values()) == len(ROUTES)
     for code in STATUS_OF:
@@ -238,7 +238,7 @@ def test_every_body_has_an_example_that_the_door_can_read() -> None:
 
 
 async def test_a_whole_number_may_be_written_with_a_point(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         answer = await carol.post("/v1/tasks", {"tasks": [{**NOOP_TASK, "priority": 7.0}]})
         assert (await carol.get(f"/v1/tasks/{answer.data['tasks'][0]['id']}")).data["priority"] == 7
@@ -250,7 +250,7 @@ async def test_a_whole_number_may_be_written_with_a_point(tmp_path: Path) -> Non
 
 
 async def test_an_empty_cursor_is_the_first_page(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         await stage.submit(carol, 2)
         first = (await carol.get("/v1/tasks?limit=1&cursor=")).data
@@ -263,5 +263,5 @@ def test_no_two_routes_are_the_same() -> None:
 
 
 async def test_the_served_description_is_that_of_the_table(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         assert (await stage.anyone.get("/openapi.json")).body == json.loads(openapi(ROUTES))

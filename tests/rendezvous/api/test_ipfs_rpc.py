@@ -28,7 +28,7 @@ from swarm.content.cid import LEAF_BYTES, MAX_BLOCK_BYTES, build, dag_pb_cid, ra
 from swarm.errors import BlockNotFound, ConfigurationError, ContentMismatch, IpfsUnreachable, MalformedInput
 from swarm.storage.blocks import BlockStore
 from swarm.storage.ipfs import IpfsUploader
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 
 T = TypeVar("T")
 KEY = "swk_alice"
@@ -67,14 +67,14 @@ class Rpc:
 
         def run() -> T:
             headers = {"Authorization": f"Bearer {KEY}"}
-            with ipfshttpclient.Client(self.multiaddr, headers=headers, timeout=PATIENCE_S) as client:
+            with ipfshttpclient.Client(self.multiaddr, headers=headers, timeout=TEST_TIMEOUT_S) as client:
                 return work(client)
 
         return await asyncio.to_thread(run)
 
     async def uploaded(self, work: Callable[[IpfsUploader], T], *, api_key: str | None = KEY) -> T:
         def run() -> T:
-            with IpfsUploader(self.multiaddr, api_key=api_key, timeout_s=PATIENCE_S) as uploader:
+            with IpfsUploader(self.multiaddr, api_key=api_key, timeout_s=TEST_TIMEOUT_S) as uploader:
                 return work(uploader)
 
         return await asyncio.to_thread(run)
@@ -410,7 +410,7 @@ async def test_an_upload_that_does_not_come_on_is_cut(rpc: Rpc, monkeypatch: pyt
 
     headers = {"Authorization": f"Bearer {KEY}", "Content-Type": "multipart/form-data; boundary=x"}
     url = f"http://127.0.0.1:{rpc.port}/api/v0/add"
-    async with asyncio.timeout(PATIENCE_S), rpc.session.post(url, data=body(), headers=headers) as response:
+    async with asyncio.timeout(TEST_TIMEOUT_S), rpc.session.post(url, data=body(), headers=headers) as response:
         assert response.status == 408
         stalled.set()
     assert list(rpc.blocks.cids()) == []
@@ -536,7 +536,7 @@ async def taken_by_older_door(
 
     def upload(port: int) -> None:
         address = f"/ip4/127.0.0.1/tcp/{port}/http"
-        with IpfsUploader(address, api_key=KEY, timeout_s=PATIENCE_S, is_door=True) as uploader:
+        with IpfsUploader(address, api_key=KEY, timeout_s=TEST_TIMEOUT_S, is_root=True) as uploader:
             for _ in range(times):
                 uploader.put_blocks(blocks.items())
 

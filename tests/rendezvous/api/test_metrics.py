@@ -16,7 +16,7 @@ from rendezvous.api.metrics import METRICS, Metrics
 from rendezvous.api.metrics_server import serve_metrics
 from rendezvous.ledger.models.base import WorkerRef
 from swarm.errors import ConfigurationError, LedgerUnavailable
-from tests.rendezvous.api_harness import Stage, Worker, door
+from tests.rendezvous.api_harness import ApiHarness, Worker, running_api
 
 #: What earlier releases had, with its labels: dashboards name them.
 KEPT = {
@@ -41,13 +41,13 @@ ODD_METHODS = ("PROPFIND", "MKCOL", "LOCK", "SEARCH", "REPORT", "SUBSCRIBE", "PU
 Series = dict[tuple[str, frozenset[tuple[str, str]]], float]
 
 
-async def text_of(stage: Stage, **headers: str) -> str:
+async def text_of(stage: ApiHarness, **headers: str) -> str:
     reply = await stage.operator.get("/metrics", **headers)
     assert reply.status == 200
     return str(reply.body.decode())
 
 
-async def series_of(stage: Stage) -> Series:
+async def series_of(stage: ApiHarness) -> Series:
     return {
         (sample.name, frozenset(sample.labels.items())): sample.value
         for family in families(await text_of(stage))
@@ -64,7 +64,7 @@ async def fail_all(worker: Worker, reasons: Iterable[str]) -> None:
     waiting = list(reasons)
     failed: list[dict[str, Any]] = []
     while waiting or failed:
-        answer = await worker.take(failed=failed, free=64, want=min(64, len(waiting)))
+        answer = await worker.poll(failed=failed, free=64, want=min(64, len(waiting)))
         failed = [
             {"task": grant["task"]["id"], "fence": grant["fence"], "reason": waiting.pop(), "retryable": False}
             for grant in answer.get("grants", ())
@@ -72,7 +72,7 @@ async def fail_all(worker: Worker, reasons: Iterable[str]) -> None:
 
 
 async def test_metrics_say_what_happened(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         await stage.submit(carol, 4)
         await fail_all(alice, ["tls", "tls", "of_a_plugin"])
@@ -96,7 +96,7 @@ async def test_metrics_say_what_happened(tmp_path: Path) -> None:
 
 
 async def test_every_declared_metric_is_told_in_both_formats(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         told = {
             f"{family.name}_total" if family.type == "counter" else family.name: family.type
             for family in families(await text_of(stage))
@@ -108,22 +108,22 @@ async def test_every_declared_metric_is_told_in_both_formats(tmp_path: Path) -> 
 
 
 async def test_metrics_of_earlier_releases_keep_their_names_and_labels(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         await stage.anyone.get("/healthz")
         labels = {name: {label for label, _ in labels} for name, labels in await series_of(stage)}
         assert KEPT.items() <= labels.items()
-        stage.door.alerts.begin("queue_old", "it waits", hint="add workers")
+        stage.server.alerts.begin("queue_old", "it waits", hint="add workers")
         assert value(await series_of(stage), "swarm_alerts", code="queue_old") == 1
 
 
 async def test_whoever_comes_and_whatever_is_asked_metrics_stay_as_many(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
 
         async def live(crowd: int) -> None:
             """Workers come, hosts are asked, tasks fail for odd reasons, somebody tries odd paths and methods."""
             for one in range(crowd):
-                stage.door.fleet.known(WorkerRef(f"0x{one:040x}", f"instance-{one}"), f"0x{one:040x}")
+                stage.server.fleet.get_or_create(WorkerRef(f"0x{one:040x}", f"instance-{one}"), f"0x{one:040x}")
             made = [
                 {"kind": "noop", "urls": [f"http://h{one}-{crowd}.example/"], "tier": f"t{one}"} for one in range(crowd)
             ]
@@ -148,12 +148,12 @@ async def test_whoever_comes_and_whatever_is_asked_metrics_stay_as_many(tmp_path
 async def test_a_ledger_that_is_away_is_told_and_takes_nothing_else_with_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with door(tmp_path) as stage, serve_metrics(stage.door, "127.0.0.1", 0) as url:
+    async with running_api(tmp_path) as stage, serve_metrics(stage.server, "127.0.0.1", 0) as url:
 
         async def away(*_: object, **__: object) -> None:
             raise LedgerUnavailable("ledger.sqlite", "disk I/O error")
 
-        monkeypatch.setattr(stage.door.ledger, "read", away)
+        monkeypatch.setattr(stage.server.ledger, "read", away)
         async with stage.http.get(url) as answer:
             text = await answer.text()
         assert "\nswarm_ledger_up 0" in text
@@ -162,7 +162,7 @@ async def test_a_ledger_that_is_away_is_told_and_takes_nothing_else_with_it(
 
 
 async def test_metrics_are_served_without_a_key_where_they_have_an_address_of_their_own(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage, serve_metrics(stage.door, "127.0.0.1", 0) as url:
+    async with running_api(tmp_path) as stage, serve_metrics(stage.server, "127.0.0.1", 0) as url:
         assert (await stage.anyone.get("/metrics")).status == 401
         async with stage.http.get(url) as answer:
             assert answer.status == 200
@@ -171,7 +171,7 @@ async def test_metrics_are_served_without_a_key_where_they_have_an_address_of_th
             assert answer.status == 404
         port = int(url.split(":")[2].split("/")[0])
         with pytest.raises(ConfigurationError, match=rf"can't be served on 127.0.0.1:{port}"):
-            async with serve_metrics(stage.door, "127.0.0.1", port):
+            async with serve_metrics(stage.server, "127.0.0.1", port):
                 pass
     async with aiohttp.ClientSession() as http:
         with pytest.raises(aiohttp.ClientConnectorError):
@@ -179,8 +179,8 @@ async def test_metrics_are_served_without_a_key_where_they_have_an_address_of_th
 
 
 async def test_tasks_that_a_worker_takes_ahead_are_no_free_slots(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
-        await (await stage.worker("alice")).take(free=14)  # of 8 slots
+    async with running_api(tmp_path) as stage:
+        await (await stage.worker("alice")).poll(free=14)  # of 8 slots
         status = (await stage.operator.get("/v1/status")).data
         (alice,) = (await stage.operator.get("/v1/workers")).data["items"]
 

@@ -11,12 +11,12 @@ from aiohttp.test_utils import make_mocked_request
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rendezvous.api.bootstrap import CHALLENGE_S, Charter, Site
+from rendezvous.api.bootstrap import CHALLENGE_TTL_S, Charter, SettingsPublisher
 from rendezvous.api.http.auth import bearer
 from rendezvous.api.http.envelope import STATUS_OF, refusal_of
 from rendezvous.api.http.rate_limit import Limits, RateLimiter, client_address
-from rendezvous.api.http.storable import storable_fault
-from rendezvous.fleet import KEPT_S, SILENT_S, Fleet
+from rendezvous.api.http.storable import find_unstorable
+from rendezvous.fleet import EVICT_AFTER_S, SILENT_S, Fleet
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
 from rendezvous.ledger.models.ops import SeenWorker
 from rendezvous.ledger.state.live_workers import LIVE_S
@@ -42,9 +42,9 @@ def clock() -> Clock:
 
 
 @pytest.fixture
-def site(clock: Clock) -> Site:
-    charter = Charter(seed=SEED, name="test", network_id="net", admission="open", doors=("http://127.0.0.1:1",))
-    return Site(charter, peer=lambda: None, clock=clock)
+def site(clock: Clock) -> SettingsPublisher:
+    charter = Charter(seed=SEED, name="test", network_id="net", admission="open", root_urls=("http://127.0.0.1:1",))
+    return SettingsPublisher(charter, peer=lambda: None, clock=clock)
 
 
 def fits(facts: WorkerFacts, kind: str, requires: Requires) -> bool:
@@ -152,7 +152,7 @@ def test_only_trusted_proxies_say_who_is_behind_them(forwarded: str, address: st
 # ── settings, challenges ──────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_settings_are_signed_by_the_swarms_key(site: Site) -> None:
+def test_settings_are_signed_by_the_swarms_key(site: SettingsPublisher) -> None:
     settings, key = verify_settings(encode(site.signed()), key_id=site.key_id)
 
     assert key == site.key_id
@@ -162,17 +162,17 @@ def test_settings_are_signed_by_the_swarms_key(site: Site) -> None:
 
 
 def test_settings_name_the_kubos_that_keep_the_blocks_apart_from_the_roots() -> None:
-    charter = Charter(seed=SEED, name="test", network_id="net", admission="open", doors=(), stores=("12D3Kubo",))
-    site = Site(charter, peer=lambda: None, clock=Clock())
+    charter = Charter(seed=SEED, name="test", network_id="net", admission="open", root_urls=(), stores=("12D3Kubo",))
+    site = SettingsPublisher(charter, peer=lambda: None, clock=Clock())
     settings, _ = verify_settings(encode(site.signed()), key_id=site.key_id)
 
     assert settings.swarm.stores == ("12D3Kubo",)
     assert settings.swarm.roots == (site.key_id,)
 
 
-def test_a_challenge_is_good_for_five_minutes(site: Site, clock: Clock) -> None:
+def test_a_challenge_is_good_for_five_minutes(site: SettingsPublisher, clock: Clock) -> None:
     challenge = site.new_challenge()
-    clock.now += CHALLENGE_S
+    clock.now += CHALLENGE_TTL_S
     assert site.check_challenge(challenge) is None
     clock.now += 1
     refusal = site.check_challenge(challenge)
@@ -180,19 +180,19 @@ def test_a_challenge_is_good_for_five_minutes(site: Site, clock: Clock) -> None:
     assert refusal.code is RefusalCode.CHALLENGE_EXPIRED
 
 
-def test_two_challenges_are_never_the_same(site: Site) -> None:
+def test_two_challenges_are_never_the_same(site: SettingsPublisher) -> None:
     assert site.new_challenge() != site.new_challenge()
 
 
 @given(st.text(max_size=80))
 def test_nobody_makes_up_a_challenge(text: str) -> None:
-    charter = Charter(seed=SEED, name="test", network_id="net", admission="open", doors=())
-    assert Site(charter, peer=lambda: None, clock=Clock()).check_challenge(text) is not None
+    charter = Charter(seed=SEED, name="test", network_id="net", admission="open", root_urls=())
+    assert SettingsPublisher(charter, peer=lambda: None, clock=Clock()).check_challenge(text) is not None
 
 
-def test_another_swarms_challenge_is_refused(site: Site, clock: Clock) -> None:
-    charter = Charter(seed=b"\x07" * 32, name="test", network_id="net", admission="open", doors=())
-    assert site.check_challenge(Site(charter, peer=lambda: None, clock=clock).new_challenge()) is not None
+def test_another_swarms_challenge_is_refused(site: SettingsPublisher, clock: Clock) -> None:
+    charter = Charter(seed=b"\x07" * 32, name="test", network_id="net", admission="open", root_urls=())
+    assert site.check_challenge(SettingsPublisher(charter, peer=lambda: None, clock=clock).new_challenge()) is not None
 
 
 # ── the fleet ─────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -208,9 +208,9 @@ class Pushed:
 
 def join(fleet: Fleet, name: str, *, free: int = 8, gossip: bool = True) -> WorkerRef:
     ref = WorkerRef(name, "one")
-    worker = fleet.known(ref, name)
-    fleet.introduce(worker, Hello(version="1", kinds={"noop": "1"}, slots=8))
-    fleet.took_turn(worker, free=free, gossip=gossip, seen_at=0.0)
+    worker = fleet.get_or_create(ref, name)
+    fleet.record_hello(worker, Hello(version="1", kinds={"noop": "1"}, slots=8))
+    fleet.record_poll(worker, free=free, gossip=gossip, seen_at=0.0)
     worker.session = Pushed()
     return ref
 
@@ -248,28 +248,28 @@ def test_idle_workers_are_woken_unless_they_only_want_what_they_hear_by_gossip(f
 def test_workers_that_fall_silent_together_were_cut_off_and_those_that_hang_up_were_not(
     fleet: Fleet, clock: Clock
 ) -> None:
-    alice, bob, carol = (fleet.known(join(fleet, name), name) for name in ("alice", "bob", "carol"))
-    fleet.hang_up(carol)
+    alice, bob, carol = (fleet.get_or_create(join(fleet, name), name) for name in ("alice", "bob", "carol"))
+    fleet.record_disconnect(carol)
     assert not fleet.is_silent()
     clock.now += 2 * SILENT_S
     assert fleet.is_silent()
 
-    fleet.hang_up(bob)  # as the root does in the end
+    fleet.record_disconnect(bob)  # as the root does in the end
     assert fleet.is_silent()
-    fleet.took_turn(alice, free=1, gossip=True, seen_at=clock.now)
+    fleet.record_poll(alice, free=1, gossip=True, seen_at=clock.now)
     assert not fleet.is_silent()
     clock.now += 2 * SILENT_S
     assert not fleet.is_silent()  # alice alone may as well have died
 
 
 def test_of_many_idle_workers_those_that_hear_of_new_tasks_ask_the_ledger_seldom(fleet: Fleet, clock: Clock) -> None:
-    workers = [fleet.known(join(fleet, f"worker-{number}"), "") for number in range(40)]
+    workers = [fleet.get_or_create(join(fleet, f"worker-{number}"), "") for number in range(40)]
     hears, asks, *_ = workers
     asks.gossip, asks.session = False, None
     for worker in workers:
         worker.idle_at = clock.now
     clock.now += 10
-    assert (fleet.may_rest(hears), fleet.may_rest(asks)) == (True, False)
+    assert (fleet.can_skip_ledger(hears), fleet.can_skip_ledger(asks)) == (True, False)
 
 
 def test_what_the_ledger_keeps_of_a_worker_comes_back_after_a_restart(fleet: Fleet, clock: Clock) -> None:
@@ -294,21 +294,21 @@ async def test_a_worker_silent_for_an_hour_is_forgotten_and_comes_back_from_the_
     fleet = Fleet(clock=clock, fits=fits, recall=recall)
     silent, connected, unsaved = (join(fleet, name) for name in ("silent", "connected", "unsaved"))
     for ref in (silent, unsaved):
-        fleet.known(ref, ref.address).session = None
+        fleet.get_or_create(ref, ref.address).session = None
     kept.update({seen.worker: seen for seen in fleet.take_unsaved()})
-    fleet.known(unsaved, "unsaved").unsaved = True
-    clock.now += KEPT_S
-    fleet.forget_silent()
+    fleet.get_or_create(unsaved, "unsaved").unsaved = True
+    clock.now += EVICT_AFTER_S
+    fleet.evict_silent()
     assert silent in fleet
     clock.now += 1
-    fleet.forget_silent()
+    fleet.evict_silent()
     assert silent not in fleet
     assert {worker.ref for worker in fleet.all()} == {connected, unsaved}
 
-    again = await fleet.met(silent, "silent")
+    again = await fleet.get_or_load(silent, "silent")
     assert again.facts.kinds == {"noop"}
     assert fleet.state(again) == "offline"
-    fleet.forget_silent()
+    fleet.evict_silent()
     assert silent in fleet
 
 
@@ -325,7 +325,7 @@ _JSON = st.recursive(
 @given(value=_JSON, escaped=st.booleans())
 def test_the_quick_scan_never_lets_pass_what_the_walk_refuses(value: object, escaped: bool) -> None:
     raw = json.dumps(value, ensure_ascii=escaped).encode("utf-8", "surrogatepass")
-    assert storable_fault(raw, value) == check_storable(value)
+    assert find_unstorable(raw, value) == check_storable(value)
 
 
 @pytest.mark.parametrize(
@@ -333,4 +333,4 @@ def test_the_quick_scan_never_lets_pass_what_the_walk_refuses(value: object, esc
 )
 def test_what_no_ledger_keeps_is_found_in_the_bytes(raw: bytes) -> None:
     value = float("inf") if b"e" in raw.lower() and b"u" not in raw else json.loads(raw)
-    assert storable_fault(raw, value) is not None
+    assert find_unstorable(raw, value) is not None

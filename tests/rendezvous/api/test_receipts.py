@@ -10,16 +10,18 @@ import msgspec
 import pytest
 
 from swarm.content.cid import raw_cid
-from swarm.protocol.receipts import accepted_work, receipt_fault, sign_completion
+from swarm.protocol.receipts import accepted_work, check_receipt, sign_completion
 from swarm.wire import Completion, Receipt
-from tests.rendezvous.api_harness import Stage, Worker, door
+from tests.rendezvous.api_harness import ApiHarness, Worker, running_api
 
 
-def prove(stage: Stage, worker: Worker, grant: dict[str, Any], done: dict[str, Any], **changes: Any) -> dict[str, Any]:
+def prove(
+    stage: ApiHarness, worker: Worker, grant: dict[str, Any], done: dict[str, Any], **changes: Any
+) -> dict[str, Any]:
     """A done item with the worker's signature."""
     completion = Completion(
         **{
-            "network": stage.door.site.charter.network_id,
+            "network": stage.server.publisher.charter.network_id,
             "task": grant["task"]["id"],
             "generation": grant["task"]["generation"],
             "result": done["cid"],
@@ -33,24 +35,24 @@ def prove(stage: Stage, worker: Worker, grant: dict[str, Any], done: dict[str, A
     return {**done, "proof": {"generation": completion.generation, "signature": signed.signature}}
 
 
-async def completed(stage: Stage, **changes: Any) -> tuple[str, Worker, dict[str, Any]]:
+async def completed(stage: ApiHarness, **changes: Any) -> tuple[str, Worker, dict[str, Any]]:
     """A task that alice did, and the turn's answer."""
     (task,) = await stage.submit(await stage.requester("carol"))
     alice = await stage.worker("alice")
-    (grant,) = (await alice.take(want=1))["grants"]
+    (grant,) = (await alice.poll(want=1))["grants"]
     done = prove(stage, alice, grant, alice.done(grant), **changes)
-    return task, alice, await alice.take(done=[done])
+    return task, alice, await alice.poll(done=[done])
 
 
 async def test_a_signed_completion_gives_a_receipt_that_both_sides_signed(tmp_path: Path) -> None:
-    async with door(tmp_path, receipts="all") as stage:
+    async with running_api(tmp_path, receipts="all") as stage:
         task, alice, answer = await completed(stage)
         assert answer["outcomes"][0]["status"] == "completed"
 
         carol = await stage.requester("carol")
         shown = (await carol.get(f"/v1/tasks/{task}/receipt")).data
         receipt = msgspec.convert(shown, Receipt)
-        assert receipt_fault(receipt, signer=stage.door.site.key_id) is None
+        assert check_receipt(receipt, signer=stage.server.publisher.key_id) is None
         assert (receipt.completion.worker, receipt.completion.task) == (alice.address, task)
         assert receipt.completion.result == raw_cid(alice.manifest(task))
         for caller in (alice, stage.operator, carol):
@@ -58,12 +60,12 @@ async def test_a_signed_completion_gives_a_receipt_that_both_sides_signed(tmp_pa
 
 
 async def test_what_each_worker_did_is_the_same_by_its_receipts_as_by_the_root(tmp_path: Path) -> None:
-    async with door(tmp_path, receipts="all") as stage:
+    async with running_api(tmp_path, receipts="all") as stage:
         await stage.submit(stage.operator, 5)
         for name, count in (("alice", 3), ("bob", 2)):
             worker = await stage.worker(name)
-            grants = (await worker.take(want=count, free=count))["grants"]
-            await worker.take(done=[prove(stage, worker, grant, worker.done(grant)) for grant in grants])
+            grants = (await worker.poll(want=count, free=count))["grants"]
+            await worker.poll(done=[prove(stage, worker, grant, worker.done(grant)) for grant in grants])
         views = (await stage.operator.get("/v1/tasks?status=completed")).data["items"]
         receipts = [(await stage.operator.get(f"/v1/tasks/{view['id']}/receipt")).data for view in views]
         done = accepted_work(msgspec.convert(receipts, list[Receipt]))
@@ -72,7 +74,7 @@ async def test_what_each_worker_did_is_the_same_by_its_receipts_as_by_the_root(t
 
 
 async def test_a_receipt_is_not_found_by_other_requesters_and_workers(tmp_path: Path) -> None:
-    async with door(tmp_path, receipts="all") as stage:
+    async with running_api(tmp_path, receipts="all") as stage:
         task, _, _ = await completed(stage)
         for other in (await stage.requester("mallory"), await stage.worker("bob")):
             refused = await other.get(f"/v1/tasks/{task}/receipt")
@@ -87,7 +89,7 @@ async def test_a_receipt_is_not_found_by_other_requesters_and_workers(tmp_path: 
 async def test_a_signature_over_anything_else_is_refused_and_the_task_stays_with_its_worker(
     tmp_path: Path, changes: dict[str, Any]
 ) -> None:
-    async with door(tmp_path, receipts="all") as stage:
+    async with running_api(tmp_path, receipts="all") as stage:
         task, alice, answer = await completed(stage, **changes)
         assert answer["outcomes"][0]["error"]["code"] == "signature_invalid"
 
@@ -97,17 +99,17 @@ async def test_a_signature_over_anything_else_is_refused_and_the_task_stays_with
 
 
 async def test_a_completion_without_a_signature_is_taken_and_has_no_receipt(tmp_path: Path) -> None:
-    async with door(tmp_path, receipts="all") as stage:
+    async with running_api(tmp_path, receipts="all") as stage:
         (task,) = await stage.submit(stage.operator)
         alice = await stage.worker("alice")
-        (grant,) = (await alice.take(want=1))["grants"]
-        answer = await alice.take(done=[alice.done(grant)])
+        (grant,) = (await alice.poll(want=1))["grants"]
+        answer = await alice.poll(done=[alice.done(grant)])
         assert answer["outcomes"][0]["status"] == "completed"
         assert (await alice.get(f"/v1/tasks/{task}/receipt")).code == "not_found"
 
 
 async def test_a_task_without_a_receipt_is_told_why_it_has_none(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol, mallory = await stage.requester("carol"), await stage.requester("mallory")
         (task,) = await stage.submit(carol)
         alice, bob = await stage.worker("alice"), await stage.worker("bob")
@@ -118,8 +120,8 @@ async def test_a_task_without_a_receipt_is_told_why_it_has_none(tmp_path: Path) 
             return str(refused.body["error"]["message"])
 
         assert await why(carol) == f"the task {task} is pending: it has a receipt once it is completed"
-        (grant,) = (await alice.take(want=1))["grants"]
-        await alice.take(done=[alice.done(grant)])
+        (grant,) = (await alice.poll(want=1))["grants"]
+        await alice.poll(done=[alice.done(grant)])
         for caller in (carol, alice, stage.operator):
             assert "only where the root ran with --receipts all" in await why(caller)
         for stranger in (mallory, bob):
@@ -127,10 +129,10 @@ async def test_a_task_without_a_receipt_is_told_why_it_has_none(tmp_path: Path) 
 
 
 async def test_a_single_call_may_be_signed_too(tmp_path: Path) -> None:
-    async with door(tmp_path, receipts="all") as stage:
+    async with running_api(tmp_path, receipts="all") as stage:
         (task,) = await stage.submit(stage.operator)
         alice = await stage.worker("alice")
-        await alice.take()
+        await alice.poll()
         grant = (await alice.post(f"/v1/tasks/{task}/claim")).data
         done = prove(stage, alice, grant, alice.done(grant))
         del done["task"]
@@ -139,16 +141,16 @@ async def test_a_single_call_may_be_signed_too(tmp_path: Path) -> None:
 
 
 async def test_the_roots_signature_is_kept_over_a_restart(tmp_path: Path) -> None:
-    async with door(tmp_path, receipts="all") as stage:
+    async with running_api(tmp_path, receipts="all") as stage:
         task, _, _ = await completed(stage)
         before = (await stage.operator.get(f"/v1/tasks/{task}/receipt")).data
-    async with door(tmp_path, receipts="all") as stage:
+    async with running_api(tmp_path, receipts="all") as stage:
         assert (await stage.operator.get(f"/v1/tasks/{task}/receipt")).data == before
 
 
 async def test_by_default_only_a_completion_that_is_paid_for_is_signed(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         await stage.submit(stage.operator)
         alice = await stage.worker("alice")
-        (grant,) = (await alice.take(want=1))["grants"]
+        (grant,) = (await alice.poll(want=1))["grants"]
         assert "generation" not in grant["task"]

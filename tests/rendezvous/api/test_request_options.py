@@ -9,10 +9,10 @@ from typing import Any
 
 import msgspec
 
-from swarm.wire import REQUESTS
-from tests.rendezvous.api_harness import HELLO, door
+from swarm.wire import REQUESTS_LABEL
+from tests.rendezvous.api_harness import HELLO, running_api
 
-NEWER = msgspec.structs.replace(HELLO, labels=(REQUESTS,))
+NEWER = msgspec.structs.replace(HELLO, labels=(REQUESTS_LABEL,))
 
 
 def search(query: str, **options: Any) -> dict[str, Any]:
@@ -22,15 +22,15 @@ def search(query: str, **options: Any) -> dict[str, Any]:
 
 
 async def test_two_bodies_are_two_pages_and_only_their_worker_reads_them(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol, older, alice = await stage.requester("carol"), await stage.worker("older"), await stage.worker("alice")
         first = (await carol.post("/v1/tasks", search("tea"))).data
         again = (await carol.post("/v1/tasks", search("tea") | {"job": first["job"]})).data
         other = (await carol.post("/v1/tasks", search("coffee") | {"job": first["job"]})).data
         assert [answer["tasks"][0]["status"] for answer in (first, again, other)] == ["created", "duplicate", "created"]
 
-        assert not (await older.take(want=2)).get("grants")
-        granted = [grant["task"] for grant in (await alice.take(want=2, hello=NEWER))["grants"]]
+        assert not (await older.poll(want=2)).get("grants")
+        granted = [grant["task"] for grant in (await alice.poll(want=2, hello=NEWER))["grants"]]
         assert {base64.b64decode(task["request"]["body"]) for task in granted} == {b"tea", b"coffee"}
         assert not any(task.get("spec") for task in granted)
 
@@ -42,7 +42,7 @@ async def test_two_bodies_are_two_pages_and_only_their_worker_reads_them(tmp_pat
 
 
 async def test_who_we_are_isnt_the_requesters_to_say(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         refused = await carol.post("/v1/tasks", search("tea", headers={"User-Agent": "Mozilla/5.0"}))
 
@@ -51,7 +51,7 @@ async def test_who_we_are_isnt_the_requesters_to_say(tmp_path: Path) -> None:
 
 
 async def test_a_label_too_many_never_lets_older_workers_in(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         asked = search("tea")
         asked["tasks"][0]["requires"] = {"labels": [f"label-{number}" for number in range(16)]}

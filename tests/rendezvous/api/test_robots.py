@@ -7,7 +7,7 @@ import gzip
 from pathlib import Path
 
 from swarm.wire import NewTask
-from tests.rendezvous.api_harness import Caller, door
+from tests.rendezvous.api_harness import Caller, running_api
 from tests.sites import Page, Site, head, open_site, reply
 
 #: What sites answer where their robots.txt should be, and what the requester reads of it.
@@ -28,18 +28,18 @@ async def test_sites_without_readable_rules_hold_their_own_tasks_alone_and_say_w
     with contextlib.ExitStack() as sites:
         broken = {said: sites.enter_context(open_site({"/robots.txt": page})) for said, page in BROKEN.items()}
         good = sites.enter_context(open_site({}))
-        async with door(tmp_path, host_rate=0.0, allow_private=True) as stage:
+        async with running_api(tmp_path, host_rate=0.0, allow_private=True) as stage:
             alice, carol = await stage.worker("alice"), await stage.requester("carol")
             tasks = {said: await submit(carol, site, 3) for said, site in broken.items()}
-            granted = (await alice.take(free=99, want=99))["grants"]
+            granted = (await alice.poll(free=99, want=99))["grants"]
             for grant in granted:
                 refused = await alice.get(f"/v1/robots?origin={grant['task']['urls'][0]}")
                 assert (refused.status, refused.code) == (503, "robots_unavailable")
                 assert refused.body["error"]["details"]["held"] is True
-            await alice.take(released=[{"task": one["task"]["id"], "fence": one["fence"]} for one in granted])
+            await alice.poll(released=[{"task": one["task"]["id"], "fence": one["fence"]} for one in granted])
             wanted = set(await submit(carol, good, 9))
 
-            granted = (await alice.take(free=99, want=99))["grants"]
+            granted = (await alice.poll(free=99, want=99))["grants"]
             assert {grant["task"]["id"] for grant in granted} == wanted
             for said, site in broken.items():
                 for task in tasks[said]:
@@ -48,8 +48,8 @@ async def test_sites_without_readable_rules_hold_their_own_tasks_alone_and_say_w
                     assert f"robots.txt of {site.url} can't be read" in message
                     assert said in message
 
-        async with door(tmp_path, host_rate=0.0, allow_private=True) as stage:  # the root starts anew
-            assert "grants" not in await (await stage.worker("bob")).take(want=8)
+        async with running_api(tmp_path, host_rate=0.0, allow_private=True) as stage:  # the root starts anew
+            assert "grants" not in await (await stage.worker("bob")).poll(want=8)
             for said, (task, *_) in tasks.items():
                 assert said in (await stage.operator.get(f"/v1/tasks/{task}/why")).data["message"]
     assert {tuple(site.paths) for site in broken.values()} == {("/robots.txt",)}

@@ -28,7 +28,7 @@ from swarm.net.bind import Bind
 from swarm.protocol.signing import parse_join_link, verify_settings
 from tests import preloaded
 from tests.free_port import free_port
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.postgres import Postgres
 
 
@@ -52,7 +52,7 @@ class Running:
 
     async def stop(self, number: signal.Signals = signal.SIGTERM) -> int:
         self.process.send_signal(number)
-        return self.process.wait(PATIENCE_S)
+        return self.process.wait(TEST_TIMEOUT_S)
 
 
 @contextlib.asynccontextmanager
@@ -68,14 +68,14 @@ async def root(home: Path, *arguments: str) -> AsyncIterator[Running]:
             env={**os.environ, "XDG_CONFIG_HOME": str(home / "config")},
         )
     try:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TEST_TIMEOUT_S):
             while not ready_file.exists():
                 assert process.poll() is None, log.read_text()
                 await asyncio.sleep(0.02)
         yield Running(process, json.loads(ready_file.read_text()), log)
     finally:
         process.kill()
-        process.wait(PATIENCE_S)
+        process.wait(TEST_TIMEOUT_S)
 
 
 async def settings_of(ready: dict[str, Any]) -> bytes:
@@ -120,7 +120,7 @@ async def test_a_root_that_is_told_to_stop_twice_ends_though_its_database_doesnt
     options = ("--bind", f"127.0.0.1:{free_port()}", "--p2p", "off", "--ledger", postgres_database)
     async with root(tmp_path, *options) as running:
         with postgres.frozen(postgres_database):
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TEST_TIMEOUT_S):
                 while running.process.poll() is None:
                     running.process.send_signal(signal.SIGTERM)
                     await asyncio.sleep(0.1)
@@ -134,7 +134,7 @@ async def test_a_root_that_is_told_to_stop_hangs_up_where_its_database_doesnt_an
     options = ("--bind", f"127.0.0.1:{free_port()}", "--p2p", "off", "--ledger", postgres_database)
     async with root(tmp_path, *options) as running:
         with postgres.frozen(postgres_database):
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TEST_TIMEOUT_S):
                 while '"ledger_unavailable"' not in running.log.read_text():  # noqa: ASYNC110 -- another process says so, whose writer waits by then
                     await asyncio.sleep(0.1)
             assert await running.stop() == 0
@@ -286,7 +286,7 @@ def test_a_root_behind_a_local_reverse_proxy_requires_an_invite_by_default() -> 
     ],
 )
 def test_a_link_that_names_this_machine_to_others_is_known(host: str, public_url: str | None, nowhere: bool) -> None:
-    assert RootSettings(bind=Bind(host=host, port=8765), public_url=public_url).link_is_for_here_alone is nowhere
+    assert RootSettings(bind=Bind(host=host, port=8765), public_url=public_url).lacks_public_url is nowhere
 
 
 async def test_a_profile_that_is_there_is_never_changed(tmp_path: Path) -> None:
@@ -326,7 +326,7 @@ async def test_invites_and_keys_are_given_and_revoked_while_the_root_runs(tmp_pa
         assert "requester\tcarol\tgood" in (await run(tmp_path, "keys", "list", "--data", data)).out
         revoked = await run(tmp_path, "keys", "revoke", "carol", "--data", data)
         assert (revoked.code, revoked.out) == (0, "revoked carol's keys: 1\n")
-        async with asyncio.timeout(PATIENCE_S):  # the door believes a key for up to 5 s
+        async with asyncio.timeout(TEST_TIMEOUT_S):  # the door believes a key for up to 5 s
             while True:
                 async with http.get(tasks, headers={"Authorization": f"Bearer {key}"}) as answer:
                     if answer.status == 401:

@@ -21,8 +21,8 @@ from swarm.content.car import encode_car
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.wire import encode
-from tests.patience import PATIENCE_S
-from tests.rendezvous.api_harness import HELLO, Stage, Worker, door
+from tests.patience import TEST_TIMEOUT_S
+from tests.rendezvous.api_harness import HELLO, ApiHarness, Worker, running_api
 
 
 @attrs.define
@@ -33,10 +33,10 @@ class Talk:
     worker: Worker
 
     async def say(self, **said: Any) -> None:
-        await self.socket.send_bytes(encode(self.worker.turn(**said)))
+        await self.socket.send_bytes(encode(self.worker.build_poll(**said)))
 
     async def hear(self) -> dict[str, Any]:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TEST_TIMEOUT_S):
             message = await self.socket.receive()
         assert message.type is aiohttp.WSMsgType.BINARY, message
         frame: dict[str, Any] = json.loads(message.data)
@@ -47,7 +47,7 @@ class Talk:
         return await self.hear()
 
     async def closed(self) -> int | None:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TEST_TIMEOUT_S):
             message = await self.socket.receive()
             while message.type is aiohttp.WSMsgType.BINARY and json.loads(message.data)["frame"] == "nudge":
                 message = await self.socket.receive()
@@ -56,7 +56,7 @@ class Talk:
 
 
 @contextlib.asynccontextmanager
-async def talk(stage: Stage, worker: Worker) -> AsyncIterator[Talk]:
+async def talk(stage: ApiHarness, worker: Worker) -> AsyncIterator[Talk]:
     async with stage.http.ws_connect(
         f"{stage.url}/v1/session", headers={"Authorization": f"Bearer {worker.key}"}
     ) as socket:
@@ -64,7 +64,7 @@ async def talk(stage: Stage, worker: Worker) -> AsyncIterator[Talk]:
 
 
 async def test_turns_are_answered_over_a_session(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         await stage.submit(carol, 2)
         async with talk(stage, alice) as session:
@@ -76,7 +76,7 @@ async def test_turns_are_answered_over_a_session(tmp_path: Path) -> None:
 
 
 async def test_turns_that_are_sent_ahead_are_answered_in_order(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice = await stage.worker("alice")
         async with talk(stage, alice) as session:
             for _ in range(10):
@@ -91,7 +91,7 @@ def page(alice: Worker, grant: dict[str, Any], body: bytes) -> dict[str, Any]:
 
 
 async def test_contents_that_come_just_before_the_turn_need_no_upload(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         await stage.submit(carol, 1)
         async with talk(stage, alice) as session:
@@ -105,7 +105,7 @@ async def test_contents_that_come_just_before_the_turn_need_no_upload(tmp_path: 
 
 @pytest.mark.parametrize("broken", ["cut off", "not what its CID promises"])
 async def test_a_result_whose_contents_came_broken_is_asked_for_again(tmp_path: Path, broken: str) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         await stage.submit(carol, 1)
         async with talk(stage, alice) as session:
@@ -124,7 +124,7 @@ async def test_a_result_whose_contents_came_broken_is_asked_for_again(tmp_path: 
 
 
 async def test_a_repeated_turn_is_answered_the_same_over_another_session(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         await stage.submit(carol, 1)
         async with talk(stage, alice) as session:
@@ -136,7 +136,7 @@ async def test_a_repeated_turn_is_answered_the_same_over_another_session(tmp_pat
 
 
 async def test_an_idle_worker_without_gossip_is_nudged_when_a_task_comes(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, bob, carol = await stage.worker("alice"), await stage.worker("bob"), await stage.requester("carol")
         async with talk(stage, alice) as deaf, talk(stage, bob) as hears:
             await deaf.take(gossip=False)
@@ -148,7 +148,7 @@ async def test_an_idle_worker_without_gossip_is_nudged_when_a_task_comes(tmp_pat
 
 
 async def test_only_as_many_are_nudged_as_there_are_tasks(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage, contextlib.AsyncExitStack() as stack:
+    async with running_api(tmp_path) as stage, contextlib.AsyncExitStack() as stack:
         carol = await stage.requester("carol")
         sessions = []
         for number in range(4):
@@ -161,7 +161,7 @@ async def test_only_as_many_are_nudged_as_there_are_tasks(tmp_path: Path) -> Non
 
 
 async def test_workers_that_want_tasks_are_woken_although_they_hear_gossip_each_for_others(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, bob, carol = await stage.worker("alice"), await stage.worker("bob"), await stage.requester("carol")
         async with talk(stage, alice) as one, talk(stage, bob) as other:
             await one.take(want=8, gossip=True)
@@ -173,18 +173,18 @@ async def test_workers_that_want_tasks_are_woken_although_they_hear_gossip_each_
 
 
 async def test_a_task_that_comes_back_nudges_too(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, bob, carol = await stage.worker("alice"), await stage.worker("bob"), await stage.requester("carol")
         await stage.submit(carol, 1)
-        (grant,) = (await bob.take(want=1))["grants"]
+        (grant,) = (await bob.poll(want=1))["grants"]
         async with talk(stage, alice) as session:
             await session.take()
-            await bob.take(released=[{"task": grant["task"]["id"], "fence": grant["fence"]}])
+            await bob.poll(released=[{"task": grant["task"]["id"], "fence": grant["fence"]}])
             assert (await session.hear())["frame"] == "nudge"
 
 
 async def test_the_holder_is_notified_of_a_cancel_at_once(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         (task,) = await stage.submit(carol, 1)
         async with talk(stage, alice) as session:
@@ -195,7 +195,7 @@ async def test_the_holder_is_notified_of_a_cancel_at_once(tmp_path: Path) -> Non
 
 
 async def test_a_second_session_of_a_worker_replaces_the_first(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice = await stage.worker("alice")
         async with talk(stage, alice) as first, talk(stage, alice) as second:
             assert await first.closed() == session_module.CLOSE_REPLACED
@@ -206,12 +206,12 @@ async def test_a_session_whose_key_is_revoked_is_closed_with_4001(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(session_module, "RECHECK_S", 0.05)
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice = await stage.worker("alice")
         async with talk(stage, alice) as session:
             await session.take()
-            await stage.door.ledger.call(Revoke(owner=alice.address, who="operator", why="a test"))
-            stage.door.keys.forget()
+            await stage.server.ledger.call(Revoke(owner=alice.address, who="operator", why="a test"))
+            stage.server.keys.clear_cache()
             assert await session.closed() == 4001
 
 
@@ -219,7 +219,7 @@ async def test_a_session_whose_key_is_revoked_is_closed_with_4001(
     "message", [b"", b"[]", b"{", b"\xff", b'{"boot":"b"}', b'{"boot":"boot-0001","n":1,"free":1,"surprise":1}']
 )
 async def test_what_is_no_turn_is_refused_and_the_session_goes_on(tmp_path: Path, message: bytes) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice = await stage.worker("alice")
         async with talk(stage, alice) as session:
             await session.socket.send_bytes(message)
@@ -229,21 +229,21 @@ async def test_what_is_no_turn_is_refused_and_the_session_goes_on(tmp_path: Path
 
 
 async def test_a_flood_of_what_is_no_turn_ends_the_session(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice = await stage.worker("alice")
         async with talk(stage, alice) as session:
-            for _ in range(session_module.MAX_FAULTS + 1):
+            for _ in range(session_module.MAX_INVALID_MESSAGES + 1):
                 await session.socket.send_bytes(b"{")
-            for _ in range(session_module.MAX_FAULTS):
+            for _ in range(session_module.MAX_INVALID_MESSAGES):
                 assert (await session.hear())["frame"] == "refused"
             assert await session.closed() == session_module.CLOSE_POLICY
 
 
 async def test_who_takes_turns_too_often_over_a_session_is_told_when_to_come_back(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, now_s = await stage.worker("alice"), [0.0]
         limiter = RateLimiter(Limits(key_rate_per_s=0.5, key_burst=3), clock=lambda: now_s[0])
-        object.__setattr__(stage.door, "limiter", limiter)
+        object.__setattr__(stage.server, "limiter", limiter)
         async with talk(stage, alice) as session:  # the upgrade is a call too
             frames = [await session.take() for _ in range(3)]
             assert [frame["frame"] for frame in frames] == ["turn", "turn", "refused"]
@@ -255,29 +255,29 @@ async def test_who_takes_turns_too_often_over_a_session_is_told_when_to_come_bac
 
 async def test_a_worker_that_does_not_read_its_pushes_is_cut(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session_module, "SEND_TIMEOUT_S", 0.2)
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice = await stage.worker("alice")
         async with talk(stage, alice) as session:
             await session.take()
-            (worker,) = stage.door.fleet.all()
+            (worker,) = stage.server.fleet.all()
             assert worker.session is not None
             for _ in range(30):  # more than what the two sockets hold, left unread
                 worker.session.cancel(("a" * 36,) * 20_000)
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TEST_TIMEOUT_S):
                 await _ended(stage, worker)
         async with talk(stage, alice) as session:
             assert (await session.take())["frame"] == "turn"
 
 
-async def _ended(stage: Stage, worker: Known) -> None:
+async def _ended(stage: ApiHarness, worker: Known) -> None:
     while True:
-        if worker.session is None and len(stage.door.sessions) == 0:
+        if worker.session is None and len(stage.server.sessions) == 0:
             return
         await asyncio.sleep(0.02)
 
 
 async def test_a_session_needs_a_workers_key_and_an_upgrade(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         assert (await stage.anyone.get("/v1/session")).code == "unauthorized"
         assert (await carol.get("/v1/session")).code == "forbidden"
@@ -285,17 +285,17 @@ async def test_a_session_needs_a_workers_key_and_an_upgrade(tmp_path: Path) -> N
 
 
 async def test_a_stopping_root_says_goodbye(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice = await stage.worker("alice")
         async with talk(stage, alice) as session:
             await session.take()
-            closing = asyncio.create_task(stage.door.sessions.close_all())
+            closing = asyncio.create_task(stage.server.sessions.close_all())
             assert await session.closed() == 1001
             await closing
 
 
 async def test_a_hungry_worker_is_nudged_when_a_paced_host_may_be_asked_again(tmp_path: Path) -> None:
-    async with door(tmp_path, host_rate=5.0) as stage:
+    async with running_api(tmp_path, host_rate=5.0) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         urls = [f"http://slow.example/{number}" for number in range(7)]
         await carol.post("/v1/tasks", {"tasks": [{"kind": "noop", "urls": [url]} for url in urls]})
@@ -311,20 +311,20 @@ async def test_a_hungry_worker_is_nudged_when_a_paced_host_may_be_asked_again(tm
 
 
 async def test_a_worker_that_says_goodbye_is_offline_at_once(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice = await stage.worker("alice")
         async with talk(stage, alice) as session:
             await session.take(free=0)
             (busy,) = (await stage.operator.get("/v1/workers")).data["items"]
             await session.socket.close()
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TEST_TIMEOUT_S):
             while (await stage.operator.get("/v1/workers")).data["items"][0]["status"] != "offline":
                 pass
         assert busy["status"] == "busy"
 
 
 async def test_a_worker_that_got_at_once_what_it_was_told_of_is_told_of_the_next_task(tmp_path: Path) -> None:
-    async with door(tmp_path, host_rate=1_000.0) as stage:
+    async with running_api(tmp_path, host_rate=1_000.0) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         async with talk(stage, alice) as session:
             frames: list[str] = []

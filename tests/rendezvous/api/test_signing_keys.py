@@ -14,7 +14,7 @@ import pytest
 from rendezvous.api import key_directory
 from rendezvous.wiring import save_workers
 from swarm.web.signature import RequestSigner, thumbprint
-from tests.rendezvous.api_harness import Reply, Stage, Worker, door
+from tests.rendezvous.api_harness import ApiHarness, Reply, Worker, running_api
 from tests.signed import check_directory, check_request
 from tests.sites import open_site, reply
 
@@ -25,14 +25,14 @@ PATH = "/.well-known/http-message-signatures-directory"
 @pytest.fixture(autouse=True)
 def _fresh(monkeypatch: pytest.MonkeyPatch) -> None:
     """What changes is seen at the next reading."""
-    monkeypatch.setattr(key_directory, "FRESH_S", 0.0)
+    monkeypatch.setattr(key_directory, "REBUILD_INTERVAL_S", 0.0)
 
 
-async def works(stage: Stage, name: str, *, agent: str = AGENT) -> tuple[Worker, str]:
+async def works(stage: ApiHarness, name: str, *, agent: str = AGENT) -> tuple[Worker, str]:
     """A worker that works and has told its key; and the key's id."""
     worker = await stage.worker(name)
-    await worker.take()
-    await save_workers(stage.door)
+    await worker.poll()
+    await save_workers(stage.server)
     signer = RequestSigner(worker.seed, agent)
     assert (await worker.call("PUT", "/v1/signing-key", signer.prove())).status == 200
     return worker, thumbprint(signer.public_key)
@@ -43,7 +43,7 @@ def ids(directory: Reply) -> list[str]:
 
 
 async def test_the_directory_has_the_keys_of_members_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with door(tmp_path, signature_agent=AGENT) as stage:
+    async with running_api(tmp_path, signature_agent=AGENT) as stage:
         (alice, a), (bob, b), (_, c) = [await works(stage, name) for name in ("alice", "bob", "carol")]
         everybody = await stage.anyone.get(PATH)
         root, *workers = ids(everybody)
@@ -54,17 +54,17 @@ async def test_the_directory_has_the_keys_of_members_alone(tmp_path: Path, monke
         await stage.operator.call("DELETE", f"/v1/workers/{bob.address}")
         assert ids(await stage.anyone.get(PATH)) == [root, c]
 
-        await bob.take()  # it was only taken off the list
-        await save_workers(stage.door)
+        await bob.poll()  # it was only taken off the list
+        await save_workers(stage.server)
         assert ids(await stage.anyone.get(PATH)) == [root, b, c]
 
         assert everybody.headers["Cache-Control"] == "public, max-age=30"  # and 5 s here: gone within a minute
-        monkeypatch.setattr(key_directory, "SILENT_S", -60.0)  # as if an hour had passed
+        monkeypatch.setattr(key_directory, "MAX_IDLE_S", -60.0)  # as if an hour had passed
         assert ids(await stage.anyone.get(PATH)) == [root]
 
 
 async def test_each_key_signs_the_directory_as_long_as_the_head_is_short(tmp_path: Path) -> None:
-    async with door(tmp_path, signature_agent=AGENT) as stage:
+    async with running_api(tmp_path, signature_agent=AGENT) as stage:
         _, alice = await works(stage, "alice")
         few = await stage.anyone.get(PATH)
         proofs = check_directory(AGENT, few.headers, few.body)
@@ -81,25 +81,25 @@ async def test_each_key_signs_the_directory_as_long_as_the_head_is_short(tmp_pat
 
 
 async def test_who_signed_for_an_earlier_domain_signs_no_other_ones_directory(tmp_path: Path) -> None:
-    async with door(tmp_path, signature_agent="https://old.example") as stage:
+    async with running_api(tmp_path, signature_agent="https://old.example") as stage:
         await works(stage, "alice", agent="https://old.example")
-    async with door(tmp_path, signature_agent=AGENT) as stage:
+    async with running_api(tmp_path, signature_agent=AGENT) as stage:
         directory = await stage.anyone.get(PATH)
         assert len(check_directory(AGENT, directory.headers, directory.body)) == 1
 
 
 async def test_the_root_signs_what_it_asks_of_sites(tmp_path: Path) -> None:
     with open_site({"/robots.txt": reply(b"")}) as site:
-        async with door(tmp_path, signature_agent=AGENT, allow_private=True) as stage:
+        async with running_api(tmp_path, signature_agent=AGENT, allow_private=True) as stage:
             alice = await stage.worker("alice")
             assert (await alice.get(f"/v1/robots?origin={site.url}")).status == 200
             directory = (await stage.anyone.get(PATH)).body
 
-        check_request(site.url, site.asked[0], directory)
+        check_request(site.url, site.requests[0], directory)
 
 
 async def test_a_key_is_taken_only_from_who_has_it_and_knows_the_time(tmp_path: Path) -> None:
-    async with door(tmp_path, signature_agent=AGENT) as stage:
+    async with running_api(tmp_path, signature_agent=AGENT) as stage:
         alice = await stage.worker("alice")
         elsewhere = RequestSigner(alice.seed, "https://other.example").prove()
         fast = RequestSigner(alice.seed, AGENT, clock=lambda: time.time() + 3600).prove()
@@ -112,7 +112,7 @@ async def test_a_key_is_taken_only_from_who_has_it_and_knows_the_time(tmp_path: 
 
 async def test_without_a_domain_nothing_is_signed_or_published(tmp_path: Path) -> None:
     with open_site({"/robots.txt": reply(b"")}) as site:
-        async with door(tmp_path, allow_private=True) as stage:
+        async with running_api(tmp_path, allow_private=True) as stage:
             alice = await stage.worker("alice")
             await alice.get(f"/v1/robots?origin={site.url}")
             key = RequestSigner(alice.seed, AGENT).prove()
@@ -120,4 +120,4 @@ async def test_without_a_domain_nothing_is_signed_or_published(tmp_path: Path) -
             assert (await stage.anyone.get(PATH)).status == 404
             assert (await alice.call("PUT", "/v1/signing-key", key)).status == 404
             assert "signature_agent" not in (await stage.anyone.get("/settings")).body["data"]["swarm"]
-        assert "signature" not in site.asked[0].headers
+        assert "signature" not in site.requests[0].headers

@@ -10,21 +10,21 @@ from typing import Any
 import pytest
 
 from swarm.wire import MAX_TASKS_PER_SUBMISSION
-from tests.rendezvous.api_harness import Stage, door
+from tests.rendezvous.api_harness import ApiHarness, running_api
 
 
 def task(**changes: Any) -> dict[str, Any]:
     return {"kind": "noop", "urls": ["http://h.example/"], **changes}
 
 
-async def refusal(stage: Stage, body: object) -> tuple[int, str, str]:
+async def refusal(stage: ApiHarness, body: object) -> tuple[int, str, str]:
     carol = await stage.requester("carol")
     reply = await carol.post("/v1/tasks", body)
     return reply.status, reply.code, reply.body["error"]["message"]
 
 
 async def test_a_submission_names_a_job_and_each_task(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         answer = (await carol.post("/v1/tasks", {"tasks": [task(), task(urls=["http://h.example/2"])]})).data
 
@@ -36,10 +36,10 @@ async def test_a_submission_names_a_job_and_each_task(tmp_path: Path) -> None:
 
 
 async def test_a_kind_that_no_live_worker_runs_is_a_warning(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         alice = await stage.worker("alice")
-        await alice.take()
+        await alice.poll()
 
         assert "warnings" not in (await carol.post("/v1/tasks", {"tasks": [task()]})).data
         warned = (await carol.post("/v1/tasks", {"tasks": [task(kind="crawl")]})).data["warnings"]
@@ -50,9 +50,9 @@ async def test_a_kind_that_no_live_worker_runs_is_a_warning(tmp_path: Path) -> N
 
 
 async def test_a_tier_that_the_operator_has_not_named_is_a_warning(tmp_path: Path) -> None:
-    async with door(tmp_path, tier=(("news", 80.0), ("rest", 20.0))) as stage:
+    async with running_api(tmp_path, tier=(("news", 80.0), ("rest", 20.0))) as stage:
         carol, alice = await stage.requester("carol"), await stage.worker("alice")
-        await alice.take()
+        await alice.poll()
 
         for tier in ("news", "bulk"):  # the one by default, which nobody chose
             assert "warnings" not in (await carol.post("/v1/tasks", {"tasks": [task(tier=tier)]})).data
@@ -62,7 +62,7 @@ async def test_a_tier_that_the_operator_has_not_named_is_a_warning(tmp_path: Pat
 
 
 async def test_the_same_idempotency_key_submits_once(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         first = (await carol.post("/v1/tasks", {"tasks": [task()]}, Idempotency_Key="k1")).data
         second = (await carol.post("/v1/tasks", {"tasks": [task()]}, Idempotency_Key="k1")).data
@@ -74,7 +74,7 @@ async def test_the_same_idempotency_key_submits_once(tmp_path: Path) -> None:
 
 
 async def test_a_duplicate_is_answered_with_the_task_that_has_it(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         answer = (await carol.post("/v1/tasks", {"tasks": [task(), task(urls=["HTTP://H.example:80/#x"])]})).data
 
@@ -104,7 +104,7 @@ async def test_a_duplicate_is_answered_with_the_task_that_has_it(tmp_path: Path)
 async def test_a_task_that_cannot_be_is_refused_with_its_code(
     tmp_path: Path, changes: dict[str, Any], code: str
 ) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         _, said, message = await refusal(stage, json.dumps({"tasks": [task(**changes)]}).encode())
         assert said == code
         assert " " in message
@@ -114,13 +114,13 @@ async def test_a_spec_nested_beyond_reason_is_refused(tmp_path: Path) -> None:
     nested: Any = {}
     for _ in range(400):
         nested = {"x": nested}
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         status, code, _ = await refusal(stage, json.dumps({"tasks": [task(spec=nested)]}).encode())
         assert (status, code) == (400, "bad_request")
 
 
 async def test_a_lone_surrogate_is_refused(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         body = b'{"tasks":[{"kind":"noop","urls":["http://h.example/"],"spec":{"x":"\\ud800"}}]}'
         status, code, _ = await refusal(stage, body)
         assert status == 400
@@ -128,7 +128,7 @@ async def test_a_lone_surrogate_is_refused(tmp_path: Path) -> None:
 
 
 async def test_more_than_a_thousand_tasks_or_4_mib_are_too_many(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         many = {"tasks": [task(urls=[f"http://h.example/{n}"]) for n in range(MAX_TASKS_PER_SUBMISSION + 1)]}
         assert (await refusal(stage, many))[:2] == (400, "bad_request")
         carol = await stage.requester("carol")
@@ -137,13 +137,13 @@ async def test_more_than_a_thousand_tasks_or_4_mib_are_too_many(tmp_path: Path) 
 
 
 async def test_what_isnt_json_is_a_bad_request(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         for body in (b"", b"[]", b"{", b"\xff\xfe", b"null"):
             assert (await refusal(stage, body))[:2] == (400, "bad_request")
 
 
 async def test_others_tasks_are_not_found(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol, dave = await stage.requester("carol"), await stage.requester("dave")
         answer = (await carol.post("/v1/tasks", {"tasks": [task()]})).data
         mine, job = answer["tasks"][0]["id"], answer["job"]
@@ -164,7 +164,7 @@ async def test_others_tasks_are_not_found(tmp_path: Path) -> None:
 
 
 async def test_pages_follow_one_another_to_the_end(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         ids = await stage.submit(carol, 25)
         found: list[str] = []
@@ -181,20 +181,20 @@ async def test_pages_follow_one_another_to_the_end(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("query", ["limit=0", "limit=501", "limit=x", "status=nope", "limt=1", "cursor=%00"])
 async def test_a_query_that_cannot_be_is_refused(tmp_path: Path, query: str) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         reply = await (await stage.requester("carol")).get(f"/v1/tasks?{query}")
         assert reply.status == 400
         assert reply.code in {"bad_request", "unstorable_text"}
 
 
 async def test_an_unknown_query_names_the_nearest(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         reply = await (await stage.requester("carol")).get("/v1/tasks?limt=1")
         assert "limit" in reply.body["error"]["message"]
 
 
 async def test_a_cancelled_task_ends_and_a_second_cancel_says_so(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         (one,) = await stage.submit(carol)
 
@@ -207,11 +207,11 @@ async def test_a_cancelled_task_ends_and_a_second_cancel_says_so(tmp_path: Path)
 
 
 async def test_a_dead_letter_is_queued_again_by_a_replay(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol, alice = await stage.requester("carol"), await stage.worker("alice")
         (one,) = await stage.submit(carol)
-        (grant,) = (await alice.take(want=1))["grants"]
-        await alice.take(failed=[{"task": one, "fence": grant["fence"], "reason": "http_4xx"}])
+        (grant,) = (await alice.poll(want=1))["grants"]
+        await alice.poll(failed=[{"task": one, "fence": grant["fence"], "reason": "http_4xx"}])
         view = (await carol.get(f"/v1/tasks/{one}")).data
         assert (view["status"], view["reason"]) == ("failed", "http_4xx")
         listed = (await carol.get(f"/v1/jobs/{view['job']}/results")).data["items"]
@@ -223,13 +223,13 @@ async def test_a_dead_letter_is_queued_again_by_a_replay(tmp_path: Path) -> None
 
 
 async def test_why_names_each_live_workers_refusal(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol, alice = await stage.requester("carol"), await stage.worker("alice")
         (one,) = await stage.submit(carol, kind="crawl")
         nobody = (await carol.get(f"/v1/tasks/{one}/why")).data
         assert nobody["live_workers"] == 0
 
-        await alice.take()
+        await alice.poll()
         why = (await carol.get(f"/v1/tasks/{one}/why")).data
         assert [(row["worker"], row["refusal"]["code"]) for row in why["workers"]] == [
             (alice.address, "kind_unsupported")
@@ -237,7 +237,7 @@ async def test_why_names_each_live_workers_refusal(tmp_path: Path) -> None:
 
 
 async def test_the_queue_is_exported_as_lines_that_can_be_submitted_again(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         await stage.submit(carol, 3, spec={"a": 1})
         exported = (await stage.operator.get("/v1/queue/export")).body
@@ -252,7 +252,7 @@ async def test_the_queue_is_exported_as_lines_that_can_be_submitted_again(tmp_pa
 
 
 async def test_a_big_answer_is_compressed_and_a_small_one_is_not(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         await stage.submit(carol, 30)
         async with stage.http.get(
@@ -266,7 +266,7 @@ async def test_a_big_answer_is_compressed_and_a_small_one_is_not(tmp_path: Path)
 
 
 async def test_a_reward_in_a_swarm_without_a_contract_is_refused_and_nothing_is_submitted(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         for caller in (carol, stage.operator):
             refused = await caller.post("/v1/tasks", {"tasks": [task(), task(reward_wei="1")]})
@@ -277,7 +277,7 @@ async def test_a_reward_in_a_swarm_without_a_contract_is_refused_and_nothing_is_
 
 
 async def test_a_budget_is_set_when_a_job_is_made_and_not_later(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         carol = await stage.requester("carol")
         job = (await carol.post("/v1/tasks", {"tasks": [task()]})).data["job"]
         refused = await carol.post("/v1/tasks", {"tasks": [task(priority=1)], "job": job, "budget_wei": "5"})
@@ -285,7 +285,7 @@ async def test_a_budget_is_set_when_a_job_is_made_and_not_later(tmp_path: Path) 
 
 
 async def test_a_jobs_progress_says_how_quickly_it_goes_and_what_it_waits_for(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice, bob = await stage.requester("alice"), await stage.requester("bob")
         tasks = [{"kind": "noop", "urls": [f"http://tea.example/{number}"]} for number in range(3)]
         job = (await alice.post("/v1/tasks", {"tasks": tasks})).data["job"]

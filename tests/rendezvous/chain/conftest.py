@@ -9,7 +9,7 @@ import pytest
 import pytest_asyncio
 
 from rendezvous.chain.rpc import open_rpc
-from tests.rendezvous.chain.failures import Between
+from tests.rendezvous.chain.failures import FlakyRpc
 from tests.rendezvous.chain.hardhat import Chain, Hardhat, fresh_chain, running_hardhat
 from tests.rendezvous.chain.pay_world import PayWorld
 
@@ -37,8 +37,8 @@ async def world(chain: Chain, tmp_path: Path) -> AsyncIterator[PayWorld]:
 
 
 @pytest.fixture
-def between(world: PayWorld) -> Between:
+def between(world: PayWorld) -> FlakyRpc:
     """Route the world's RPC calls through a failure injector."""
-    proxy = Between(world.rpc)
+    proxy = FlakyRpc(world.rpc)
     world.rpc = proxy
     return proxy

@@ -6,21 +6,21 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.money.ops import Finalized, Record, Reorged, SenderHeld, Signed
+from rendezvous.money.ops import Finalized, Reorged, SenderHeld, Signed, WriteJournal
 from tests.rendezvous.chain.failures import Killed
 
 if TYPE_CHECKING:
     from tests.rendezvous.chain.simulation import Simulation
 
 
-class DyingBooks:
+class CrashingLedger:
     """A ledger wrapper that interleaves other writers and can crash the sender at any write."""
 
     def __init__(self, simulation: Simulation) -> None:
         self._sim = simulation
         self.die: str | None = None
 
-    async def call(self, op: Record) -> tuple[bool, ...] | SenderHeld:
+    async def call(self, op: WriteJournal) -> tuple[bool, ...] | SenderHeld:
         sim = self._sim
         result: tuple[bool, ...] | SenderHeld
         signed: Signed | None = None
@@ -30,7 +30,7 @@ class DyingBooks:
             self.die = None
             sim.restart()
             sim.sender = sim.new_sender()
-            result = sim.world.do(op)
+            result = sim.world.apply(op)
             assert isinstance(result, SenderHeld), "a sender with a stale epoch wrote to the ledger"
             return result
         if sim.rng.random() < 0.2:  # a concurrent change between the outbox's read and write
@@ -43,7 +43,7 @@ class DyingBooks:
                 signed = entry
             elif isinstance(entry, Finalized):
                 sim.check_finalized(entry)
-        result = sim.world.do(op)
+        result = sim.world.apply(op)
         if signed is not None and result == (True,):
             sim.check_signed(signed)
         if op.entries and self.die == "after":

@@ -9,7 +9,7 @@ from tests.rendezvous.chain.hardhat import Chain
 from tests.rendezvous.chain.pay_world import PayWorld
 
 
-async def reopened(world: PayWorld) -> None:
+async def restart_root(world: PayWorld) -> None:
     """Restart the root on the same ledger."""
     world.close()
     world.open()
@@ -39,7 +39,7 @@ async def send_foreign(chain: Chain, data: bytes = b"", to: str | None = None, a
     return signed.hash
 
 
-def state_of(world: PayWorld) -> list[str]:
+def transaction_states(world: PayWorld) -> list[str]:
     """Return the transaction states in nonce order."""
     with world.reading.connect() as connection:
         return list(connection.execute(text("SELECT state FROM transactions ORDER BY nonce")).scalars())

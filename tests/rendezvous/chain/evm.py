@@ -19,7 +19,7 @@ from eth_utils.crypto import keccak
 
 CHAIN_ID = 31337
 #: The per-transaction gas cap (EIP-7825), which this EVM does not enforce.
-GAS_MOST = 16_777_216
+MAX_GAS = 16_777_216
 COINBASE = b"\xcb" * 20
 #: Intrinsic gas per transaction, and the maximum per byte of calldata.
 _BASE_GAS, _BYTE_GAS = 21_000, 40
@@ -27,12 +27,12 @@ _BASE_GAS, _BYTE_GAS = 21_000, 40
 
 __all__ = [
     "CHAIN_ID",
-    "GAS_MOST",
-    "Done",
+    "MAX_GAS",
+    "BlockContext",
     "Evm",
+    "ExecutionResult",
     "InsufficientFunds",
     "Log",
-    "Moment",
     "State",
     "Transaction",
     "contract_address",
@@ -40,7 +40,7 @@ __all__ = [
 
 
 @attrs.frozen
-class Moment:
+class BlockContext:
     """The block in which a call or transaction executes."""
 
     number: int
@@ -88,7 +88,7 @@ class Log:
 
 
 @attrs.frozen
-class Done:
+class ExecutionResult:
     """The result of a call or transaction."""
 
     ok: bool
@@ -100,7 +100,7 @@ class Done:
 class State:
     """A mutable EVM state. ``root`` persists it."""
 
-    def __init__(self, inner: PragueState, block: Moment) -> None:
+    def __init__(self, inner: PragueState, block: BlockContext) -> None:
         self._inner = inner
         self._block = block
 
@@ -123,7 +123,7 @@ class State:
     def put_storage(self, address: str, slot: int, value: int) -> None:
         self._inner.set_storage(to_canonical_address(address), slot, value)
 
-    def takes(self, tx: Transaction) -> bool:
+    def can_include(self, tx: Transaction) -> bool:
         """Return True if the transaction is valid in this block."""
         return (
             tx.nonce == self.nonce(tx.sender)
@@ -131,13 +131,13 @@ class State:
             and self.ether(tx.sender) >= tx.value + tx.gas * tx.max_fee
         )
 
-    def run(self, tx: Transaction) -> Done:
+    def run(self, tx: Transaction) -> ExecutionResult:
         """Apply a transaction. A revert consumes only its nonce and gas."""
         self._inner.lock_changes()
         computation = self._inner.apply_transaction(PragueTransactionBuilder.decode(tx.raw))
         return _result_of(computation, tx.gas - computation.get_gas_remaining())
 
-    def call(self, *, sender: str, to: str, data: bytes, value: int = 0) -> Done:
+    def call(self, *, sender: str, to: str, data: bytes, value: int = 0) -> ExecutionResult:
         """Run a state-changing call without charging fees.
 
         Raises:
@@ -146,11 +146,11 @@ class State:
         target = to_canonical_address(to)
         origin = to_canonical_address(sender)
         message = Message(
-            gas=GAS_MOST, to=target, sender=origin, value=value, data=data, code=self._inner.get_code(target)
+            gas=MAX_GAS, to=target, sender=origin, value=value, data=data, code=self._inner.get_code(target)
         )
         context = self._inner.get_transaction_context_class()(gas_price=self._block.base_fee, origin=origin)
         computation = self._inner.computation_class.apply_message(self._inner, message, context)
-        return _result_of(computation, _BASE_GAS + _BYTE_GAS * len(data) + GAS_MOST - computation.get_gas_remaining())
+        return _result_of(computation, _BASE_GAS + _BYTE_GAS * len(data) + MAX_GAS - computation.get_gas_remaining())
 
     def root(self) -> bytes:
         """Persist the state and return its root."""
@@ -166,7 +166,7 @@ class Evm:
         self._db = AtomicDB()
         self.empty = bytes(BLANK_ROOT_HASH)
 
-    def at(self, root: bytes, block: Moment) -> State:
+    def at(self, root: bytes, block: BlockContext) -> State:
         """Open the state with this root."""
         context = ExecutionContext(
             coinbase=COINBASE,
@@ -188,8 +188,8 @@ def contract_address(deployer: str) -> str:
     return to_checksum_address(keccak(b"\xd6\x94" + to_canonical_address(deployer) + b"\x80")[-20:])
 
 
-def _result_of(computation: ComputationAPI, gas_used: int) -> Done:
-    return Done(
+def _result_of(computation: ComputationAPI, gas_used: int) -> ExecutionResult:
+    return ExecutionResult(
         ok=not computation.is_error,
         output=bytes(computation.output),
         gas_used=gas_used,

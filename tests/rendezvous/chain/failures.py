@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from rendezvous.chain.rpc import Call, Rpc
-from swarm.errors import RpcSaid, RpcUnreachable
+from swarm.errors import RpcError, RpcUnreachable
 
 SEND = "eth_sendRawTransaction"
 
@@ -15,7 +15,7 @@ class Killed(BaseException):
     """A simulated process crash. It is a ``BaseException`` so that the code under test cannot catch it."""
 
 
-class Between:
+class FlakyRpc:
     """A proxy between the outbox and the node, with one switch per failure.
 
     Attributes:
@@ -23,7 +23,7 @@ class Between:
         die_after_send: Crash after the node accepts a transaction.
         silent_after_send: Time out after the node accepts a transaction.
         down: Fail every call.
-        tamper: A callback that replaces a result. It can return an ``RpcSaid`` to simulate an error.
+        tamper: A callback that replaces a result. It can return an ``RpcError`` to simulate an error.
         watch: A callback that receives each raw transaction before it is sent.
     """
 
@@ -39,7 +39,7 @@ class Between:
             raise RpcUnreachable("node", "gone")
         if method != SEND:
             result = self._apply_tamper(method, params, await self._rpc.call(method, *params))
-            if isinstance(result, RpcSaid):
+            if isinstance(result, RpcError):
                 raise result
             return result
         if self.die_before_send:
@@ -65,6 +65,6 @@ class Between:
         ]
 
     def _apply_tamper(self, method: str, params: Sequence[Any], result: Any) -> Any:
-        if self.tamper is None or isinstance(result, RpcSaid):
+        if self.tamper is None or isinstance(result, RpcError):
             return result
         return self.tamper(method, params, result)

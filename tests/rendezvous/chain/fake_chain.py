@@ -18,17 +18,17 @@ from rendezvous.chain import escrow
 from rendezvous.chain.escrow import NO_ADDRESS, ChainTask, ContractEvent, TaskState
 from rendezvous.chain.keys import LocalSigner
 from rendezvous.chain.rpc import Call
-from swarm.errors import RpcSaid, RpcUnreachable
+from swarm.errors import RpcError, RpcUnreachable
 from swarm.eth import calldata
 from swarm.eth.vouchers import Channel
 from tests.rendezvous.chain.evm import (
     CHAIN_ID,
-    GAS_MOST,
-    Done,
+    MAX_GAS,
+    BlockContext,
     Evm,
+    ExecutionResult,
     InsufficientFunds,
     Log,
-    Moment,
     State,
     Transaction,
     contract_address,
@@ -47,8 +47,8 @@ VIEWS = frozenset(
         calldata.channel_call(NO_ADDRESS, NO_ADDRESS),
     )
 )
-VIEWS_MOST = 10_000
-STATES_MOST = 16
+MAX_CACHED_VIEWS = 10_000
+MAX_CACHED_STATES = 16
 TIP = 10**8
 
 
@@ -110,8 +110,8 @@ class FakeChain:
         self.lag = 0
         self.down = False
         #: The mempool's minimum tip, and its rejection message.
-        self.least_tip = 0
-        self.least_tip_words = ""
+        self.min_tip = 0
+        self.min_tip_message = ""
 
     def _hash(self) -> str:
         return f"0x{self.rng.getrandbits(256):064x}"
@@ -130,7 +130,7 @@ class FakeChain:
                 "maxPriorityFeePerGas": 1,
             }
         )
-        state = self.evm.at(self.evm.empty, Moment(0, start, 0))
+        state = self.evm.at(self.evm.empty, BlockContext(0, start, 0))
         state.give(deployer.address, 5_000_000)
         assert state.run(Transaction.read(signed.raw)).ok
         return state.root()
@@ -166,7 +166,7 @@ class FakeChain:
             for hash_, tx in sorted(self.pool.items(), key=lambda item: item[1].nonce):
                 if tx.nonce < state.nonce(tx.sender):
                     del self.pool[hash_]
-                elif hash_ not in skip and state.takes(tx):
+                elif hash_ not in skip and state.can_include(tx):
                     self._include(block, tx, state.run(tx))
                     del self.pool[hash_]
                     ready = True
@@ -179,17 +179,17 @@ class FakeChain:
             self.finalized = max(self.finalized, block.number - self.finality_blocks)
         return block
 
-    def reorg(self, depth: int, *, forget: float = 0.0) -> None:
+    def reorg(self, depth: int, *, drop_rate: float = 0.0) -> None:
         """Discard recent unfinalized blocks. Their transactions return to the mempool or are randomly lost."""
         depth = min(depth, self.head.number - self.finalized)
         for block in self.blocks[len(self.blocks) - depth :]:
             for hash_ in block.transactions:
-                if self.rng.random() >= forget:
+                if self.rng.random() >= drop_rate:
                     self.pool[hash_] = self.known[hash_]
         del self.blocks[len(self.blocks) - depth :]
 
     def send(self, raw: str) -> str:
-        """Submit a transaction as if through another node, ignoring outages. Raise ``RpcSaid`` if it is rejected."""
+        """Submit a transaction as if through another node, ignoring outages. Raise ``RpcError`` if it is rejected."""
         return self._on_eth_sendRawTransaction(raw)
 
     def drop(self, hash_: str) -> None:
@@ -240,7 +240,7 @@ class FakeChain:
         """Call a view function, caching the result by state root."""
         key = block.root, data
         if key not in self._views:
-            if len(self._views) >= VIEWS_MOST:
+            if len(self._views) >= MAX_CACHED_VIEWS:
                 self._views.clear()
             result = self._state_after(block).call(sender=CONTRACT, to=CONTRACT, data=data)
             assert result.ok
@@ -251,17 +251,17 @@ class FakeChain:
 
     def _state_after(self, block: Block, *, seconds: int = 0) -> State:
         """Open the state after a block, with the clock advanced by ``seconds``."""
-        return self.evm.at(block.root, Moment(block.number, block.timestamp + seconds, block.base_fee))
+        return self.evm.at(block.root, BlockContext(block.number, block.timestamp + seconds, block.base_fee))
 
     def _cached_state(self, block: Block) -> State:
         """Return a shared state for read-only use."""
         if block.root not in self._states:
-            if len(self._states) >= STATES_MOST:
+            if len(self._states) >= MAX_CACHED_STATES:
                 self._states.clear()
             self._states[block.root] = self._state_after(block)
         return self._states[block.root]
 
-    def _include(self, block: Block, tx: Transaction, result: Done) -> None:
+    def _include(self, block: Block, tx: Transaction, result: ExecutionResult) -> None:
         block.transactions.append(tx.hash)
         block.receipts[tx.hash] = {
             "blockNumber": hex(block.number),
@@ -282,7 +282,7 @@ class FakeChain:
             raise RpcUnreachable("fake", "gone")
         handler = getattr(self, f"_on_{method}", None)
         if handler is None:
-            raise RpcSaid(-32601, f"the method {method} does not exist/is not available")
+            raise RpcError(-32601, f"the method {method} does not exist/is not available")
         return handler(*params)
 
     async def batch(self, calls: Sequence[Call]) -> list[Any]:
@@ -291,7 +291,7 @@ class FakeChain:
         for method, params in calls:
             try:
                 results.append(await self.call(method, *params))
-            except RpcSaid as exc:
+            except RpcError as exc:
                 results.append(exc)
         return results
 
@@ -341,7 +341,7 @@ class FakeChain:
     def _block(self, at: str) -> Block:
         block = self._at(at)
         if block is None:
-            raise RpcSaid(-32000, "block not found")
+            raise RpcError(-32000, "block not found")
         return block
 
     def _on_eth_getTransactionReceipt(self, hash_: str) -> dict[str, Any] | None:
@@ -360,32 +360,32 @@ class FakeChain:
     def _on_eth_estimateGas(self, request: Mapping[str, Any]) -> str:
         return hex(self._simulate(request, "latest").gas_used)
 
-    def _simulate(self, request: Mapping[str, Any], at: str) -> Done:
+    def _simulate(self, request: Mapping[str, Any], at: str) -> ExecutionResult:
         state, value = self._state_after(self._block(at), seconds=BLOCK_S), int(request.get("value", "0x0"), 16)
         data = bytes.fromhex(request["data"][2:])
         try:
             result = state.call(sender=request.get("from", NO_ADDRESS), to=request["to"], data=data, value=value)
         except InsufficientFunds:
-            raise RpcSaid(-32000, "Sender doesn't have enough funds to send tx") from None
+            raise RpcError(-32000, "Sender doesn't have enough funds to send tx") from None
         if not result.ok:
-            raise RpcSaid(3, "execution reverted", result.output)
+            raise RpcError(3, "execution reverted", result.output)
         return result
 
     def _on_eth_sendRawTransaction(self, raw: str) -> str:
         tx, state = Transaction.read(bytes.fromhex(raw[2:])), self._cached_state(self.head)
         if tx.hash in self.pool:
-            raise RpcSaid(-32000, f"Known transaction: {tx.hash}")
-        if tx.gas > GAS_MOST:
-            raise RpcSaid(-32000, "Transaction gas limit exceeds transaction gas cap")
+            raise RpcError(-32000, f"Known transaction: {tx.hash}")
+        if tx.gas > MAX_GAS:
+            raise RpcError(-32000, "Transaction gas limit exceeds transaction gas cap")
         if tx.nonce < state.nonce(tx.sender):
-            raise RpcSaid(-32000, "Transaction nonce too low")
+            raise RpcError(-32000, "Transaction nonce too low")
         if state.ether(tx.sender) < tx.value + tx.gas * tx.max_fee:
-            raise RpcSaid(-32000, "Sender doesn't have enough funds to send tx")
-        if tx.tip < self.least_tip:
-            raise RpcSaid(-32000, self.least_tip_words)
+            raise RpcError(-32000, "Sender doesn't have enough funds to send tx")
+        if tx.tip < self.min_tip:
+            raise RpcError(-32000, self.min_tip_message)
         for other in [each for each in self.pool.values() if (each.sender, each.nonce) == (tx.sender, tx.nonce)]:
             if tx.max_fee * 100 < other.max_fee * 110 or tx.tip * 100 < other.tip * 110:
-                raise RpcSaid(-32000, "Replacement transaction underpriced")
+                raise RpcError(-32000, "Replacement transaction underpriced")
             del self.pool[other.hash]
         self.pool[tx.hash] = self.known[tx.hash] = tx
         return tx.hash

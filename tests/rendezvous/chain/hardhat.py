@@ -21,12 +21,12 @@ from rendezvous.chain.escrow import deploy_data
 from rendezvous.chain.keys import LocalSigner
 from rendezvous.chain.rpc import Rpc
 from tests.free_port import free_port
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.tied import tied
 
 PROJECT = Path(__file__).resolve().parents[3]
 #: A node stuck in a mining loop allocates 140 MB/s, so kill it before it exhausts the machine's memory.
-MEMORY_MOST_BYTES = 2 * 1024**3
+MAX_MEMORY_BYTES = 2 * 1024**3
 ETHER = 10**18
 
 
@@ -78,12 +78,12 @@ def _watch_memory(process: subprocess.Popen[bytes], stopped: threading.Event) ->
             pages = int(Path(f"/proc/{process.pid}/statm").read_text().split()[1])
         except (OSError, IndexError):
             return
-        if pages * os.sysconf("SC_PAGE_SIZE") > MEMORY_MOST_BYTES:
+        if pages * os.sysconf("SC_PAGE_SIZE") > MAX_MEMORY_BYTES:
             process.kill()
 
 
 def _wait_until_ready(url: str, process: subprocess.Popen[bytes]) -> None:
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TEST_TIMEOUT_S
     body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": "eth_chainId", "params": []}).encode()
     while time.monotonic() < deadline:
         assert process.poll() is None, "the node exited during startup"
@@ -94,7 +94,7 @@ def _wait_until_ready(url: str, process: subprocess.Popen[bytes]) -> None:
                 return
         except OSError:
             time.sleep(0.05)  # a real process: polled with a deadline
-    raise AssertionError(f"no response from {url} within {PATIENCE_S:.0f} s")
+    raise AssertionError(f"no response from {url} within {TEST_TIMEOUT_S:.0f} s")
 
 
 @attrs.frozen

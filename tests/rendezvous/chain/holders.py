@@ -6,7 +6,7 @@ import contextlib
 import random
 
 from rendezvous.chain.keys import LocalSigner
-from swarm.errors import RpcSaid
+from swarm.errors import RpcError
 from swarm.eth.calldata import redeem_data
 from swarm.eth.vouchers import Escrow, Voucher, compact_signature, voucher_digest
 from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, signer_of
@@ -93,5 +93,5 @@ class Holders:
                 "maxPriorityFeePerGas": 1,
             }
         )
-        with contextlib.suppress(RpcSaid):  # another redemption is pending
+        with contextlib.suppress(RpcError):  # another redemption is pending
             self._chain.send("0x" + transaction.raw.hex())

@@ -18,7 +18,7 @@ from rendezvous.chain.finality import Finality
 from rendezvous.chain.keys import LocalSigner
 from rendezvous.chain.outbox import Outbox, Round
 from rendezvous.chain.rpc import Rpc
-from rendezvous.chain.view import Rules, Worry, WorryCode
+from rendezvous.chain.view import AlertCondition, ChainAlertCode, OutboxRules
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef
 from rendezvous.ledger.reader import LedgerReader
@@ -32,7 +32,7 @@ from swarm.wire import TaskView
 from tests.rendezvous.ledger_harness import World
 
 #: Two confirmations, no batching delay, and no grace period for foreign nonces.
-FAST_RULES = Rules(finality_blocks=2, watch_blocks=8, stuck_blocks=3, linger_s=0.0, doubt_s=0.0)
+FAST_RULES = OutboxRules(finality_blocks=2, watch_blocks=8, stuck_blocks=3, linger_s=0.0, foreign_nonce_grace_s=0.0)
 REWARD = 10**15
 
 
@@ -52,7 +52,7 @@ class WorldLedger:
         self._world = world
 
     async def call(self, op: Any) -> Any:
-        return self._world.do(op)
+        return self._world.apply(op)
 
     async def read(self, query: Callable[[LedgerReader], Any]) -> Any:
         return query(self._world.reader)
@@ -65,7 +65,14 @@ class PayWorld(World):
     """One root's ledger and outbox."""
 
     def __init__(
-        self, path: Path, rpc: Rpc, signer: LocalSigner, contract: str, *, chain_id: int, rules: Rules = FAST_RULES
+        self,
+        path: Path,
+        rpc: Rpc,
+        signer: LocalSigner,
+        contract: str,
+        *,
+        chain_id: int,
+        rules: OutboxRules = FAST_RULES,
     ) -> None:
         super().__init__(path, LedgerSettings(host_rate_per_s=0, payer=signer.address))
         self.rpc = rpc
@@ -73,7 +80,7 @@ class PayWorld(World):
         self.contract = contract
         self.chain_id = chain_id
         self.rules = rules
-        self.worries: tuple[Worry, ...] = ()
+        self.conditions: tuple[AlertCondition, ...] = ()
         self.sender: Outbox | None = None
         self.follower: ChannelFollower | None = None
 
@@ -85,7 +92,7 @@ class PayWorld(World):
         head = int(await self.rpc.call("eth_blockNumber"), 16)
         block = await self.rpc.call("eth_getBlockByNumber", hex(head), False)
         nonce = int(await self.rpc.call("eth_getTransactionCount", self.signer.address, "latest"), 16)
-        row = self.do(
+        row = self.apply(
             ClaimSender(
                 address=self.signer.address,
                 holder=holder,
@@ -108,15 +115,15 @@ class PayWorld(World):
         )
         return row
 
-    async def rounds(self, most: int = 20) -> None:
+    async def rounds(self, limit: int = 20) -> None:
         """Run outbox rounds until there is no progress."""
         if self.sender is None:
             await self.claim_key()
         assert self.sender is not None
-        for _ in range(most):
+        for _ in range(limit):
             result = await self.sender.round()
-            self.worries = result.worries
-            if not result.moved:
+            self.conditions = result.conditions
+            if not result.progressed:
                 return
 
     async def one_round(self) -> Round:
@@ -124,10 +131,10 @@ class PayWorld(World):
             await self.claim_key()
         assert self.sender is not None
         result = await self.sender.round()
-        self.worries = result.worries
+        self.conditions = result.conditions
         return result
 
-    async def settle_down(self, blocks: int = 3, times: int = 3) -> None:
+    async def run_until_final(self, blocks: int = 3, times: int = 3) -> None:
         """Alternate outbox rounds and mining, so that pending transactions become final."""
         for _ in range(times):
             await self.rounds()
@@ -138,9 +145,9 @@ class PayWorld(World):
     # ── queries ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     @property
-    def worry_codes(self) -> set[WorryCode]:
+    def condition_codes(self) -> set[ChainAlertCode]:
         """The codes of the last round's alert conditions."""
-        return {worry.code for worry in self.worries}
+        return {worry.code for worry in self.conditions}
 
     def view(self, task: TaskId) -> TaskView:
         view = self.reader.task(task)
@@ -197,9 +204,9 @@ class PayWorld(World):
         return lease.task
 
 
-async def check_books(world: PayWorld, *, all_settled: bool = True) -> None:
+async def assert_reconciled(world: PayWorld, *, all_settled: bool = True) -> None:
     """Assert that the audit passes, that the contract is solvent, and that each funding was settled exactly once."""
-    auditor = Auditor(WorldLedger(world), world.on_chain(Finality(Rules(finality_blocks=0))))
+    auditor = Auditor(WorldLedger(world), world.on_chain(Finality(OutboxRules(finality_blocks=0))))
     report = await auditor.audit()
     assert report.differences == []
     intents = world.intents()

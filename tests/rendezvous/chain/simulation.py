@@ -25,7 +25,7 @@ from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.escrow import TaskState
 from rendezvous.chain.finality import Finality
 from rendezvous.chain.outbox import Outbox, SenderLost
-from rendezvous.chain.view import Rules
+from rendezvous.chain.view import OutboxRules
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef
 from rendezvous.ledger.settings import LedgerSettings
@@ -42,11 +42,11 @@ from rendezvous.money.ops import (
     Signed,
 )
 from swarm.content.cid import raw_cid
-from swarm.errors import RpcSaid, RpcUnreachable
+from swarm.errors import RpcError, RpcUnreachable
 from swarm.eth.vouchers import chain_task_id
 from swarm.model import TERMINAL, Settle, Status, TaskId
-from tests.rendezvous.chain.crashing_ledger import DyingBooks
-from tests.rendezvous.chain.failures import Between, Killed
+from tests.rendezvous.chain.crashing_ledger import CrashingLedger
+from tests.rendezvous.chain.failures import FlakyRpc, Killed
 from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, signer_of
 from tests.rendezvous.chain.holders import Holders
 from tests.rendezvous.chain.pay_world import WorldLedger
@@ -59,7 +59,7 @@ REWARDS = (10**15, 2 * 10**15, 7)
 #: Bytecode that rejects ether, so that payments are credited to the account's escrow balance.
 REJECTS = bytes.fromhex("60006000fd")
 #: Recovery steps allowed. A failed intent waits for minutes, which is many blocks.
-HEALING_MOST = 80
+MAX_RECOVERY_STEPS = 80
 #: Find a raw transaction, and the nonces of any live duplicates of its payload.
 SENT = text(
     "SELECT t.nonce, t.state, (SELECT group_concat(other.nonce) FROM transactions other "
@@ -85,7 +85,7 @@ WRONG_FLAGS = text(
     """
 )
 #: Rounds in which the outbox may keep making progress without a new block.
-ROUNDS_MOST = 50
+MAX_ROUNDS = 50
 
 
 class Simulation:
@@ -94,31 +94,31 @@ class Simulation:
     Args:
         seed: The random seed.
         directory: The directory for the ledger.
-        tell: A callback that receives one line per step, for debugging a seed.
+        trace: A callback that receives one line per step, for debugging a seed.
         bug: A bug to inject into the outbox.
     """
 
     def __init__(
-        self, seed: int, directory: Path, *, tell: Callable[[str], None] | None = None, bug: Bug | None = None
+        self, seed: int, directory: Path, *, trace: Callable[[str], None] | None = None, bug: Bug | None = None
     ) -> None:
         self.rng = random.Random(seed)
-        self.tell = tell or (lambda _line: None)
+        self.trace = trace or (lambda _line: None)
         self.counts: Counter[str] = Counter()
         rng = self.rng
         self.world = World(directory / "ledger.sqlite", LedgerSettings(host_rate_per_s=0, payer=ROOT))
         self.outbox_class = plant(bug)
         self.chain = FakeChain(random.Random(rng.random()))
         self.chain.give(ROOT, (1000 if rng.random() < 0.9 else 1) * ETHER)
-        self.flaky_rpc = Between(self.chain)
+        self.flaky_rpc = FlakyRpc(self.chain)
         self.flaky_rpc.watch = self.check_sent
-        self.rules = Rules(
+        self.rules = OutboxRules(
             finality_blocks=rng.randint(1, 4),
             watch_blocks=rng.randint(4, 12),
             stuck_blocks=rng.randint(1, 4),
             max_fee_wei=rng.choice((20, 100)) * 10**9,
-            in_flight_most=rng.randint(1, 6),
+            max_in_flight=rng.randint(1, 6),
             linger_s=rng.choice((0.0, 1.0, 20.0)),
-            doubt_s=rng.choice((0.0, 30.0)),
+            foreign_nonce_grace_s=rng.choice((0.0, 30.0)),
             finalized_tag=rng.random() < 0.3,
         )
         if self.rules.finalized_tag and rng.random() < 0.7:  # otherwise the node has no finalized tag
@@ -136,12 +136,12 @@ class Simulation:
         self.sender: Outbox | None = None
         self.follower: ChannelFollower | None = None
         self.paused: list[Outbox] = []
-        self.ledger = DyingBooks(self)
+        self.ledger = CrashingLedger(self)
         self.foreign = rng.random() < 0.3
         window = rng.randint(3, 40)
         self.auditor = Auditor(
             WorldLedger(self.world),
-            PayerOnChain(self.chain, CONTRACT, ROOT, Finality(self.rules), most_blocks=window),
+            PayerOnChain(self.chain, CONTRACT, ROOT, Finality(self.rules), max_blocks=window),
         )
         self.deposits = 0
 
@@ -182,7 +182,7 @@ class Simulation:
         for _ in range(self.rng.randint(100, 350)):
             name = self.rng.choices(names, weights)[0]
             self.counts[name] += 1
-            self.tell(f"{self.world.now:.0f} block {self.chain.head.number}: {name}")
+            self.trace(f"{self.world.now:.0f} block {self.chain.head.number}: {name}")
             await getattr(self, f"do_{name}")()
             self.check_flags_now()
         await self.heal()
@@ -235,7 +235,7 @@ class Simulation:
             self.world.replay(*self.rng.sample(self.tasks, min(6, len(self.tasks))))
 
     async def do_wait(self) -> None:
-        self.world.later(self.rng.choice((1.0, 5.0, 30.0, 100.0)))
+        self.world.advance(self.rng.choice((1.0, 5.0, 30.0, 100.0)))
 
     async def do_mine(self) -> None:
         for _ in range(self.rng.randint(1, 3)):
@@ -249,7 +249,7 @@ class Simulation:
         row = self.world.reader.sender(ROOT)
         if row is not None:  # a reorg past the anchor would count as another chain and stop payments
             depth = min(depth, self.chain.head.number - row.anchor_number)
-        self.chain.reorg(depth, forget=self.rng.choice((0.0, 0.5)))
+        self.chain.reorg(depth, drop_rate=self.rng.choice((0.0, 0.5)))
         for _ in range(self.rng.randint(0, depth + 1)):
             self.chain.mine(skip=frozenset(tx_hash for tx_hash in self.chain.pool if self.rng.random() < 0.5))
 
@@ -264,7 +264,7 @@ class Simulation:
         self.chain.down = not self.chain.down and self.rng.random() < 0.3
 
     async def do_lag(self) -> None:
-        self.chain.lag = self.rng.choice((0, 0, 1, 3)) if self.rules.doubt_s else 0
+        self.chain.lag = self.rng.choice((0, 0, 1, 3)) if self.rules.foreign_nonce_grace_s else 0
 
     async def do_restart(self) -> None:
         self.restart()
@@ -289,7 +289,7 @@ class Simulation:
     async def do_money(self) -> None:
         self.deposits += 1
         kind = self.rng.choice((IntentKind.DEPOSIT, IntentKind.WITHDRAW))
-        self.world.do(
+        self.world.apply(
             AddIntent(
                 kind=kind,
                 key=f"money-{self.deposits}",
@@ -300,7 +300,7 @@ class Simulation:
         )
 
     async def do_follow(self) -> None:
-        with contextlib.suppress(RpcSaid, RpcUnreachable):
+        with contextlib.suppress(RpcError, RpcUnreachable):
             await self.follow()
 
     async def follow(self) -> None:
@@ -315,7 +315,7 @@ class Simulation:
 
     async def do_audit(self) -> None:
         """Run an audit. Reorgs can cause temporary discrepancies, so only the last audit must pass."""
-        with contextlib.suppress(RpcSaid, RpcUnreachable):
+        with contextlib.suppress(RpcError, RpcUnreachable):
             await self.auditor.audit()
 
     async def do_foreign(self) -> None:
@@ -333,7 +333,7 @@ class Simulation:
                 "maxPriorityFeePerGas": 10**12,
             }
         )
-        with contextlib.suppress(RpcSaid, RpcUnreachable):  # underpriced replacement, or an outage
+        with contextlib.suppress(RpcError, RpcUnreachable):  # underpriced replacement, or an outage
             await self.chain.call("eth_sendRawTransaction", "0x" + signed.raw.hex())
 
     async def do_round(self) -> None:
@@ -359,7 +359,7 @@ class Simulation:
             if self.chain.down:
                 raise RpcUnreachable("fake", "gone")
             self.sender = self.new_sender()
-        return (await self.sender.round()).moved
+        return (await self.sender.round()).progressed
 
     def new_sender(self) -> Outbox:
         """Create the outbox of a new process."""
@@ -379,7 +379,7 @@ class Simulation:
     def claim(self) -> Sender:
         """Claim the signing key, as a root does at startup."""
         anchor = self.chain.blocks[0]
-        row = self.world.do(
+        row = self.world.apply(
             ClaimSender(
                 address=ROOT,
                 holder="root",
@@ -398,26 +398,26 @@ class Simulation:
 
     async def heal(self) -> None:
         """Stop injecting failures and submitting work, and require all pending work to finish."""
-        self.tell("healing")
+        self.trace("healing")
         self.chain.down, self.chain.lag, self.chain.base_fee = False, 0, 10**9
         self.chain.give(ROOT, 1000 * ETHER)
         self.leases.clear()
         unfinished = [task for task in self.tasks if self.world.task(task).status not in TERMINAL]
         if unfinished:
             self.world.cancel(*unfinished)
-        for _ in range(HEALING_MOST):
-            self.world.later(60.0)
+        for _ in range(MAX_RECOVERY_STEPS):
+            self.world.advance(60.0)
             await self.rounds()
             self.follower = None
             await self.follow()
-            final = await Finality(self.rules).look(self.chain)
+            final = await Finality(self.rules).fetch_final(self.chain)
             caught_up = all((each.seen_number or 0) <= final for each in self.world.reader.channels(ROOT))
             row = self.world.reader.sender(ROOT)
             if row is not None and row.stopped is not None:
-                assert self.foreign or self.rules.doubt_s == 0, row.stopped
+                assert self.foreign or self.rules.foreign_nonce_grace_s == 0, row.stopped
                 nonce = self.chain.nonce(ROOT)
-                self.world.do(ResumeSender(address=ROOT, next_nonce=nonce))
-            self.world.do(RetryParked(address=ROOT))
+                self.world.apply(ResumeSender(address=ROOT, next_nonce=nonce))
+            self.world.apply(RetryParked(address=ROOT))
             self.chain.mine()
             if caught_up and self.is_idle():  # the chain has regrown past every block that the ledger recorded
                 return
@@ -425,7 +425,7 @@ class Simulation:
 
     async def rounds(self) -> None:
         """Run outbox rounds until there is no progress."""
-        for _ in range(ROUNDS_MOST):
+        for _ in range(MAX_ROUNDS):
             if not await self.one_round():
                 return
         raise AssertionError("the outbox never becomes idle")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from swarm.model import Status
 from tests.rendezvous.chain.hardhat import Chain
-from tests.rendezvous.chain.pay_world import ALICE, REWARD, PayWorld, check_books
+from tests.rendezvous.chain.pay_world import ALICE, REWARD, PayWorld, assert_reconciled
 from tests.rendezvous.ledger_harness import new_task
 
 
@@ -16,7 +16,7 @@ def spent(world: PayWorld) -> int:
 
 
 def allow(world: PayWorld, amount_wei: int) -> None:
-    world.do(SetAllowance(owner="owner", amount_wei=amount_wei))
+    world.apply(SetAllowance(owner="owner", amount_wei=amount_wei))
 
 
 async def test_a_refund_gives_the_reward_back_to_the_allowance_once_it_is_final(chain: Chain, world: PayWorld) -> None:
@@ -29,9 +29,9 @@ async def test_a_refund_gives_the_reward_back_to_the_allowance_once_it_is_final(
     await world.rounds()
     assert spent(world) == 2 * REWARD  # refunded by nobody yet
 
-    await world.settle_down()
+    await world.run_until_final()
     assert spent(world) == REWARD  # what is paid stays spent
-    await check_books(world)
+    await assert_reconciled(world)
 
 
 async def test_a_refund_that_is_reorganised_away_is_charged_again_until_it_is_final_anew(
@@ -41,10 +41,10 @@ async def test_a_refund_that_is_reorganised_away_is_charged_again_until_it_is_fi
     await world.claim_key()
     await chain.automine(False)
     (task,) = world.submit(new_task(reward_wei=REWARD), charged=True)
-    await world.settle_down(times=1)
+    await world.run_until_final(times=1)
     snapshot = await chain.rpc.call("evm_snapshot")
     world.fail_task(ALICE)
-    await world.settle_down(times=1)
+    await world.run_until_final(times=1)
     assert world.view(task).refunded is not None
     assert spent(world) == 0
 
@@ -55,10 +55,10 @@ async def test_a_refund_that_is_reorganised_away_is_charged_again_until_it_is_fi
     assert world.view(task).refunded is None
     assert spent(world) == REWARD
 
-    await world.settle_down(times=2)
+    await world.run_until_final(times=2)
     assert world.view(task).refunded is not None
     assert spent(world) == 0
-    await check_books(world)
+    await assert_reconciled(world)
 
 
 async def test_a_replayed_task_is_charged_for_its_new_funding_alone(chain: Chain, world: PayWorld) -> None:
@@ -66,14 +66,14 @@ async def test_a_replayed_task_is_charged_for_its_new_funding_alone(chain: Chain
     (task,) = world.submit(new_task(reward_wei=REWARD), charged=True)
     await world.rounds()
     world.fail_task(ALICE)
-    await world.settle_down()
+    await world.run_until_final()
     assert spent(world) == 0
 
     assert world.replay(task) == [Status.PENDING]
     assert spent(world) == REWARD
     await world.rounds()
     world.run_task(ALICE)
-    await world.settle_down()
+    await world.run_until_final()
     assert world.view(task).paid is not None
     assert spent(world) == REWARD
-    await check_books(world)
+    await assert_reconciled(world)

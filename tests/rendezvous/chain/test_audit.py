@@ -11,19 +11,19 @@ import msgspec
 import pytest
 from sqlalchemy import text
 
-from rendezvous.chain.audit import Auditor, differences_of, silent_difference
+from rendezvous.chain.audit import Auditor, check_satisfied_intent, differences_of
 from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.escrow import ChainTask, ContractEvent, TaskState
 from rendezvous.chain.finality import Finality
-from rendezvous.chain.view import Rules
+from rendezvous.chain.view import OutboxRules
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.money.ops import Intent, IntentKind, IntentState
-from swarm.errors import RpcSaid
+from swarm.errors import RpcError
 from swarm.eth.vouchers import chain_task_id
 from swarm.model import TaskId
 from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, signer_of
 from tests.rendezvous.chain.pay_world import ALICE, REWARD, PayWorld, WorldLedger
-from tests.rendezvous.ledger_harness import new_task, plans_of
+from tests.rendezvous.ledger_harness import new_task, query_plans
 
 ROOT = address_of("root")
 
@@ -88,7 +88,7 @@ def test_what_differs_between_intents_and_events_is_named(
     ],
 )
 def test_what_was_found_true_already_must_be_so(intent: Intent, state: TaskState, reward: int, differs: bool) -> None:
-    found = list(silent_difference(intent, ChainTask(reward_wei=reward, deadline=1, state=state)))
+    found = list(check_satisfied_intent(intent, ChainTask(reward_wei=reward, deadline=1, state=state)))
     assert bool(found) == differs
 
 
@@ -107,7 +107,7 @@ class Counting:
         answer = await self._chain.call(method, *params)
         if method == "eth_getLogs":
             if len(answer) > self.cap:
-                raise RpcSaid(-32005, "query returned more results than are allowed")
+                raise RpcError(-32005, "query returned more results than are allowed")
             self.windows.append((int(params[0]["fromBlock"], 16), int(params[0]["toBlock"], 16)))
         return answer
 
@@ -121,7 +121,7 @@ class Paid:
     def __init__(self, directory: Path) -> None:
         self.chain = FakeChain(random.Random(1))
         self.chain.give(ROOT, 10**21)
-        rules = Rules(finality_blocks=1, watch_blocks=2, linger_s=0.0)
+        rules = OutboxRules(finality_blocks=1, watch_blocks=2, linger_s=0.0)
         self.world = PayWorld(
             directory / "l.sqlite", self.chain, signer_of("root"), CONTRACT, chain_id=CHAIN_ID, rules=rules
         )
@@ -205,7 +205,7 @@ async def test_a_node_that_answers_few_logs_at_once_is_asked_for_fewer_blocks(tm
     [
         (lambda reader: reader.sent_transactions(ROOT), "sqlite_autoindex_"),
         (lambda reader: reader.carried_intents(ROOT, [1, 2, 3]), "intents_of_transaction"),
-        (lambda reader: reader.silent_intents(ROOT, after=5), "INTEGER PRIMARY KEY (rowid>?)"),
+        (lambda reader: reader.unconfirmed_intents(ROOT, after=5), "INTEGER PRIMARY KEY (rowid>?)"),
         (lambda reader: reader.intents(ROOT, after=5), "INTEGER PRIMARY KEY (rowid>?)"),
         (lambda reader: reader.channel(ROOT, ALICE.address), "PRIMARY KEY (payer=? AND payee=?)"),
     ],
@@ -214,7 +214,7 @@ async def test_each_question_of_an_audit_is_answered_by_an_index(
     read: Callable[[LedgerReader], Any], index: str, tmp_path: Path
 ) -> None:
     paid = Paid(tmp_path)
-    for plan in plans_of(paid.world, read):
+    for plan in query_plans(paid.world, read):
         assert index in plan
         assert "SCAN" not in plan, plan
         assert "TEMP B-TREE" not in plan, plan

@@ -12,7 +12,7 @@ from rendezvous.cli import run
 from rendezvous.money.ops import IntentKind, IntentState
 from swarm.eth.calldata import redeem_data
 from tests.rendezvous.chain.hardhat import Chain, Hardhat
-from tests.rendezvous.chain.pay_world import ALICE, BOB, REWARD, PayWorld, check_books
+from tests.rendezvous.chain.pay_world import ALICE, BOB, REWARD, PayWorld, assert_reconciled
 from tests.rendezvous.chain.test_channels import covered, key_of, refused, send, submit, voucher_of, work
 
 
@@ -48,7 +48,7 @@ async def test_an_operator_pays_all_workers_in_one_transaction(
     assert [each.state for each in payouts] == [IntentState.DONE] * 2
     assert len({each.nonce for each in payouts}) == 1
     assert all(world.view(task).paid for task in done)
-    await check_books(world)
+    await assert_reconciled(world)
 
     with refused("NothingDue"):  # the voucher that a worker has was paid by it
         await send(world.rpc, key_of("alice"), world.contract, redeem_data(*voucher_of(world)))
@@ -84,4 +84,4 @@ async def test_a_worker_that_redeems_before_its_payout_is_paid_once(world: PayWo
     await covered(world)
     assert await world.ether(ALICE.address) - before == 3 * REWARD
     assert (await world.channel(BOB.address)).settled_wei == REWARD
-    await check_books(world)
+    await assert_reconciled(world)

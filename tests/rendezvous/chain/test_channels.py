@@ -14,12 +14,12 @@ from rendezvous.chain.keys import LocalSigner
 from rendezvous.chain.rpc import Rpc
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.money.ops import AddIntent, IntentKind, IntentState
-from swarm.errors import RpcSaid
+from swarm.errors import RpcError
 from swarm.eth.calldata import redeem_data, release_data
 from swarm.eth.vouchers import Escrow, Voucher, compact_signature, sign_voucher, voucher_digest, voucher_signer
 from swarm.model import Settle, TaskId
 from tests.rendezvous.chain.hardhat import ETHER, Chain
-from tests.rendezvous.chain.pay_world import ALICE, BOB, REWARD, PayWorld, check_books
+from tests.rendezvous.chain.pay_world import ALICE, BOB, REWARD, PayWorld, assert_reconciled
 from tests.rendezvous.ledger_harness import new_task
 
 EXIT_DELAY_S = 3600
@@ -71,7 +71,7 @@ async def send(rpc: Rpc, key: bytes, contract: str, data: bytes, *, value_wei: i
 @contextmanager
 def refused(error: str) -> Iterator[None]:
     """The contract refuses what is sent in here, with this error."""
-    with pytest.raises(RpcSaid) as fault:
+    with pytest.raises(RpcError) as fault:
         yield
     said = escrow.decode_error(fault.value.data)
     assert said is not None
@@ -84,7 +84,7 @@ def key_of(name: str) -> bytes:
 
 async def covered(world: PayWorld) -> None:
     """Until what is to be locked is locked, and the ledger has seen it."""
-    await world.settle_down()
+    await world.run_until_final()
     await world.follow()
 
 
@@ -93,7 +93,7 @@ async def test_a_channel_is_funded_after_the_first_accepted_work_and_covers_its_
 ) -> None:
     submit(world, 30)
     await world.claim_key()
-    await world.settle_down()
+    await world.run_until_final()
     assert world.intents() == []  # nobody worked yet
     (task,) = work(world)
     await covered(world)
@@ -101,7 +101,7 @@ async def test_a_channel_is_funded_after_the_first_accepted_work_and_covers_its_
     assert (channel.locked_wei, channel.settled_wei) == (21 * REWARD, 0)
     assert world.view(task).on_chain
     assert world.view(task).paid is None
-    await check_books(world)
+    await assert_reconciled(world)
 
     work(world, 3)
     await covered(world)
@@ -129,13 +129,13 @@ async def test_a_voucher_is_redeemed_by_anyone_without_the_root_and_the_ledger_f
 
     await world.follow()
     assert [world.view(task).paid for task in done] == [None] * 3  # it isn't final yet
-    await world.settle_down()
+    await world.run_until_final()
     await world.follow()
     assert all(world.view(task).paid for task in done)
     row = world.reader.channel(world.signer.address, ALICE.address)
     assert row is not None
     assert (row.settled_wei, row.locked_wei) == (channel.settled_wei, channel.locked_wei)
-    await check_books(world)
+    await assert_reconciled(world)
 
 
 async def test_a_voucher_pays_once_and_an_older_one_nothing(world: PayWorld) -> None:
@@ -197,7 +197,7 @@ async def test_a_root_killed_between_voucher_and_funding_funds_at_its_next_start
     world.close()
     world.open()
     assert voucher_of(world) == (voucher, signature)
-    await check_books(world)
+    await assert_reconciled(world)
 
 
 async def test_a_root_killed_after_it_sent_a_funding_funds_once(world: PayWorld) -> None:
@@ -214,7 +214,7 @@ async def test_a_root_killed_after_it_sent_a_funding_funds_once(world: PayWorld)
     await world.rpc.call("evm_setAutomine", True)
     await covered(world)
     assert (await world.channel(ALICE.address)).locked_wei == world.intents()[0].amount_wei
-    await check_books(world)
+    await assert_reconciled(world)
 
 
 async def test_a_funding_that_was_reorganised_away_is_sent_again_and_never_doubled(world: PayWorld) -> None:
@@ -229,13 +229,13 @@ async def test_a_funding_that_was_reorganised_away_is_sent_again_and_never_doubl
     assert (await world.channel(ALICE.address)).locked_wei == 0
     await covered(world)
     assert (await world.channel(ALICE.address)).locked_wei == world.intents()[0].amount_wei
-    await check_books(world)
+    await assert_reconciled(world)
 
 
 def ask_to_close(world: PayWorld, who: WorkerRef = ALICE) -> None:
     payer = world.signer.address
     op = AddIntent(kind=IntentKind.EXIT, key=f"{payer}:{who.address}:1", sender=payer, amount_wei=0, payee=who.address)
-    assert world.do(op)
+    assert world.apply(op)
 
 
 async def pass_time(world: PayWorld, seconds: int) -> None:
@@ -244,7 +244,7 @@ async def pass_time(world: PayWorld, seconds: int) -> None:
     await world.rpc.call("evm_mine")
     block = await world.rpc.call("eth_getBlockByNumber", "latest", False)
     world.now = max(world.now, float(int(block["timestamp"], 16)))
-    world.later(0.0)  # tasks of long ago expire
+    world.advance(0.0)  # tasks of long ago expire
 
 
 async def test_a_worker_keeps_its_money_through_an_exit_and_the_root_gets_the_rest(world: PayWorld) -> None:
@@ -272,7 +272,7 @@ async def test_a_worker_keeps_its_money_through_an_exit_and_the_root_gets_the_re
     await covered(world)
     assert await world.balance() - balance == left_wei > 0
     assert world.intents()[-1].state is IntentState.DONE
-    await check_books(world)
+    await assert_reconciled(world)
     # the old voucher stays worthless, and new work is funded anew
     with refused("NothingDue"):
         await send(world.rpc, key_of("mallory"), world.contract, redeem_data(voucher, signature))
@@ -298,7 +298,7 @@ async def test_what_a_worker_did_not_redeem_in_time_is_locked_for_it_again(world
     assert (await world.channel(ALICE.address)).locked_wei == 2 * REWARD
     await send(world.rpc, key_of("alice"), world.contract, redeem_data(*voucher_of(world)))
     assert (await world.channel(ALICE.address)).settled_wei == 2 * REWARD
-    await check_books(world)
+    await assert_reconciled(world)
 
 
 async def test_a_channel_that_was_funded_during_its_exit_stays_open(world: PayWorld) -> None:
@@ -320,7 +320,7 @@ async def test_a_channel_that_was_funded_during_its_exit_stays_open(world: PayWo
     closing = next(intent for intent in world.intents() if intent.kind is IntentKind.CLOSE)
     assert closing.state is IntentState.DONE  # there was nothing to take back any more
     assert (await world.channel(ALICE.address)).locked_wei > 0
-    await check_books(world)
+    await assert_reconciled(world)
 
 
 async def test_a_worker_that_gives_its_collateral_back_is_paid_for_new_work_all_the_same(world: PayWorld) -> None:
@@ -329,7 +329,7 @@ async def test_a_worker_that_gives_its_collateral_back_is_paid_for_new_work_all_
     work(world, 1)
     await covered(world)
     await send(world.rpc, key_of("alice"), world.contract, release_data(world.signer.address))
-    await world.settle_down()
+    await world.run_until_final()
     await world.follow()
     assert voucher_count(world) == 0
     await world.rounds()
@@ -337,7 +337,7 @@ async def test_a_worker_that_gives_its_collateral_back_is_paid_for_new_work_all_
     voucher, signature = voucher_of(world)
     await send(world.rpc, key_of("alice"), world.contract, redeem_data(voucher, signature))
     assert (await world.channel(ALICE.address)).settled_wei == REWARD
-    await check_books(world)
+    await assert_reconciled(world)
 
 
 def voucher_count(world: PayWorld) -> int:
@@ -362,7 +362,7 @@ async def test_what_was_earned_while_a_funding_was_under_way_is_locked_by_the_ne
     assert row is not None
     assert row.covered == 30
     assert (await world.channel(ALICE.address)).locked_wei >= 30 * REWARD
-    await check_books(world)
+    await assert_reconciled(world)
 
 
 async def test_a_wallet_too_empty_for_one_channel_funds_the_others(world: PayWorld) -> None:
@@ -384,10 +384,10 @@ async def test_both_paths_are_paid_side_by_side(world: PayWorld) -> None:
     assert work(world, 1) == [by_task]
     await covered(world)
     await send(world.rpc, key_of("alice"), world.contract, redeem_data(*voucher_of(world)))
-    await world.settle_down()
+    await world.run_until_final()
     await world.follow()
     assert all(world.view(task).paid for task in (*by_voucher, by_task))
     assert (await world.chain_task(by_task)).state is escrow.TaskState.PAID
     assert all([(await world.chain_task(task)).state is escrow.TaskState.NONE for task in by_voucher])
     assert Account.from_key(key_of("alice")).address == ALICE.address
-    await check_books(world)
+    await assert_reconciled(world)

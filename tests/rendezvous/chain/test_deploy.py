@@ -129,7 +129,7 @@ def test_a_payer_without_ether_is_told_what_deploying_costs(
 
 def test_a_key_that_a_root_signs_with_deploys_nothing(operator: Operator, capsys: pytest.CaptureFixture[str]) -> None:
     world = World(operator.data / "ledger.sqlite")
-    world.do(
+    world.apply(
         ClaimSender(
             address=operator.address,
             holder="root",
@@ -176,4 +176,4 @@ def test_an_unreachable_node_is_named(operator: Operator, capsys: pytest.Capture
 def test_workers_are_told_a_node_only_where_that_tells_no_secret(
     rpc: str, host: str, public: str | None, told: str | None
 ) -> None:
-    assert RootSettings(rpc=rpc, bind=Bind(host=host, port=1), public_rpc=public).told_rpc == told
+    assert RootSettings(rpc=rpc, bind=Bind(host=host, port=1), public_rpc=public).advertised_rpc == told

@@ -13,13 +13,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rendezvous.chain.contract import PayerOnChain
-from rendezvous.chain.fees import Fees, first_fees, raised
+from rendezvous.chain.fees import Fees, first_fees, replacement_fees
 from rendezvous.chain.finality import Finality
 from rendezvous.chain.outbox import Outbox
-from rendezvous.chain.view import ChainView, Receipt, Rules, Worry, WorryCode
+from rendezvous.chain.view import AlertCondition, ChainAlertCode, ChainView, OutboxRules, Receipt
 from rendezvous.money.ops import (
     Attempt,
-    Book,
+    Backlog,
     Buried,
     Finalized,
     Intent,
@@ -35,7 +35,9 @@ from rendezvous.money.ops import (
 )
 
 GWEI = 10**9
-RULES = Rules(finality_blocks=3, watch_blocks=5, stuck_blocks=4, linger_s=2.0, doubt_s=10.0, in_flight_most=3)
+RULES = OutboxRules(
+    finality_blocks=3, watch_blocks=5, stuck_blocks=4, linger_s=2.0, foreign_nonce_grace_s=10.0, max_in_flight=3
+)
 SENDER = Sender(
     address="0xRoot",
     chain_id=1,
@@ -75,9 +77,9 @@ def view(**changes: Any) -> ChainView:
     return ChainView(**{"final": {**values, **changes}["head"] - RULES.finality_blocks, **values, **changes})
 
 
-def book(*transactions: Transaction, queued: tuple[Intent, ...] = (), **sender: Any) -> Book:
+def book(*transactions: Transaction, queued: tuple[Intent, ...] = (), **sender: Any) -> Backlog:
     values = {"next_nonce": 8 if transactions else 7, **sender}
-    return Book(sender=msgspec.structs.replace(SENDER, **values), transactions=transactions, queued=queued)
+    return Backlog(sender=msgspec.structs.replace(SENDER, **values), transactions=transactions, queued=queued)
 
 
 @attrs.frozen
@@ -149,7 +151,7 @@ class Recording(Outbox):
         return self.note(Sign(intents))
 
     @property
-    def worries(self) -> list[Worry]:
+    def worries(self) -> list[AlertCondition]:
         return self._worries
 
     @property
@@ -157,13 +159,13 @@ class Recording(Outbox):
         return self._doubts
 
 
-def plan(what: Book, seen: ChainView, *, doubts: dict[int, float] | None = None, now: float = 101.0) -> Recording:
+def plan(what: Backlog, seen: ChainView, *, doubts: dict[int, float] | None = None, now: float = 101.0) -> Recording:
     outbox = Recording(doubts or {}, now)
     asyncio.run(outbox._see_to(what, seen))
     return outbox
 
 
-def steps(what: Book, seen: ChainView, **how: Any) -> list[Any]:
+def steps(what: Backlog, seen: ChainView, **how: Any) -> list[Any]:
     return list(plan(what, seen, **how).steps)
 
 
@@ -326,7 +328,7 @@ def test_a_stopped_sender_signs_nothing_and_says_how_to_go_on() -> None:
     found = plan(book(queued=(intent(1),), stopped="its nonce 7 was used"), view())
     assert found.steps == ()
     (worry,) = found.worries
-    assert (worry.code, worry.at_once) == (WorryCode.SENDER_STOPPED, True)
+    assert (worry.code, worry.urgent) == (ChainAlertCode.SENDER_STOPPED, True)
     assert "swarm-root wallet resume" in worry.hint
 
 
@@ -334,13 +336,13 @@ def test_a_stopped_sender_signs_nothing_and_says_how_to_go_on() -> None:
 def test_another_chain_is_left_alone(anchor: str | None) -> None:
     found = plan(book(TX, queued=(intent(1),)), view(anchor_hash=anchor))
     assert found.steps == ()
-    assert [worry.code for worry in found.worries] == [WorryCode.CHAIN_LOST]
+    assert [worry.code for worry in found.worries] == [ChainAlertCode.CHAIN_LOST]
 
 
 def test_a_chain_without_the_contract_is_left_alone() -> None:
     found = plan(book(TX, queued=(intent(1),)), view(has_contract=False))
     assert found.steps == ()
-    assert [worry.code for worry in found.worries] == [WorryCode.CHAIN_LOST]
+    assert [worry.code for worry in found.worries] == [ChainAlertCode.CHAIN_LOST]
 
 
 # ── batches ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -388,7 +390,7 @@ def test_a_batch_that_failed_without_a_name_is_halved() -> None:
 def test_a_dear_chain_is_waited_for() -> None:
     found = plan(book(queued=(intent(1),)), view(base_fee_wei=101 * GWEI))
     assert found.steps == ()
-    assert [worry.code for worry in found.worries] == [WorryCode.CHAIN_DEAR]
+    assert [worry.code for worry in found.worries] == [ChainAlertCode.CHAIN_DEAR]
 
 
 # ── fees ──────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -401,7 +403,7 @@ def test_a_raise_is_one_that_nodes_take_and_never_above_the_cap(
     last: int, tip: int, base: int, suggested: int, cap: int
 ) -> None:
     before = Fees(max_fee_wei=max(last, tip), tip_wei=tip)
-    after = raised(before, base_fee_wei=base, tip_wei=suggested, cap_wei=cap)
+    after = replacement_fees(before, base_fee_wei=base, tip_wei=suggested, cap_wei=cap)
     if after is not None:
         assert after.max_fee_wei * 10 >= before.max_fee_wei * 11
         assert after.tip_wei * 10 >= before.tip_wei * 11

@@ -18,21 +18,21 @@ from eth_account import Account
 
 from rendezvous.chain import escrow
 from rendezvous.chain.keys import LocalSigner, open_signer
-from rendezvous.chain.reconcile import ChainSettings, PayDesk, open_pay_desk
-from rendezvous.chain.view import Rules, WorryCode
+from rendezvous.chain.reconcile import ChainSettings, Reconciler, open_reconciler
+from rendezvous.chain.view import ChainAlertCode, OutboxRules
 from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.models.ops import DoneItem, Forget, Submit, TakeTurn
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.content.cid import raw_cid
-from swarm.errors import ConfigurationError, RpcSaid
+from swarm.errors import ConfigurationError, RpcError
 from swarm.eth.json_rpc import redact_url
 from swarm.eth.vouchers import chain_task_id
 from swarm.model import Settle
 from swarm.wire import TaskView
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, signer_of
 from tests.rendezvous.chain.hardhat import Chain, Hardhat
-from tests.rendezvous.chain.pay_world import ALICE, REWARD, PayWorld, check_books
+from tests.rendezvous.chain.pay_world import ALICE, REWARD, PayWorld, assert_reconciled
 from tests.rendezvous.ledger_harness import NOOP, World, new_task
 
 ROOT = address_of("root")
@@ -42,14 +42,14 @@ ROOT = address_of("root")
 
 
 @asynccontextmanager
-async def fake_desk(directory: Path, **settings: Any) -> AsyncIterator[tuple[FakeChain, Ledger, PayDesk]]:
+async def fake_desk(directory: Path, **settings: Any) -> AsyncIterator[tuple[FakeChain, Ledger, Reconciler]]:
     """A pay desk on a chain in memory."""
     chain = FakeChain(random.Random(1))
     chain.give(ROOT, 10**21)
     async with open_ledger(str(directory / "l.sqlite"), LedgerSettings(host_rate_per_s=0, payer=ROOT)) as ledger:
-        chosen = {"rules": Rules(finality_blocks=1, linger_s=0.0), "poll_s": 0.01, **settings}
+        chosen = {"rules": OutboxRules(finality_blocks=1, linger_s=0.0), "poll_s": 0.01, **settings}
         section = ChainSettings(url="http://127.0.0.1:1", contract=CONTRACT, holder="root", **chosen)
-        yield chain, ledger, PayDesk(ledger, chain, signer_of("root"), section, chain_id=CHAIN_ID)
+        yield chain, ledger, Reconciler(ledger, chain, signer_of("root"), section, chain_id=CHAIN_ID)
 
 
 async def submit_one(ledger: Ledger, **how: Any) -> str:
@@ -66,7 +66,7 @@ async def run_one(ledger: Ledger) -> None:
 
 
 async def test_what_the_ledger_commits_wakes_the_pay_desk(tmp_path: Path) -> None:
-    async with fake_desk(tmp_path, sweep_s=1_000.0) as (chain, ledger, desk), asyncio.timeout(PATIENCE_S):
+    async with fake_desk(tmp_path, sweep_s=1_000.0) as (chain, ledger, desk), asyncio.timeout(TEST_TIMEOUT_S):
         await desk.sweep()
         running = asyncio.create_task(desk.run())
         await asyncio.sleep(0)  # it sweeps once, and then waits to be woken
@@ -87,13 +87,13 @@ async def test_what_the_ledger_commits_wakes_the_pay_desk(tmp_path: Path) -> Non
 
 
 async def test_workers_that_wait_for_funding_are_an_alert_until_it_is_final(tmp_path: Path) -> None:
-    rules = Rules(finality_blocks=0, linger_s=0.0)
+    rules = OutboxRules(finality_blocks=0, linger_s=0.0)
     async with fake_desk(tmp_path, rules=rules, alert_after_s=0.0) as (chain, ledger, desk):
         await submit_one(ledger, settle=Settle.CHANNEL)
         await run_one(ledger)
         await desk.sweep()  # sent, and no block comes
         (alert,) = desk.alerts.active
-        assert alert.code is WorryCode.FUNDING_WAITS
+        assert alert.code is ChainAlertCode.FUNDING_WAITS
         assert alert.message.startswith("1 accounts have waited")
         chain.mine()
         await desk.sweep()
@@ -110,14 +110,14 @@ async def test_a_root_starts_though_its_provider_wants_to_be_asked_less(tmp_path
     application.router.add_post("/", crowded)
     async with fake_desk(tmp_path) as (_, ledger, desk), TestServer(application) as provider:
         section = ChainSettings(url=str(provider.make_url("/")), contract=CONTRACT, holder="root", alert_after_s=0.0)
-        with pytest.raises(RpcSaid, match="compute units"):  # which chain it is was never known
-            async with open_pay_desk(ledger, signer_of("root"), section):
+        with pytest.raises(RpcError, match="compute units"):  # which chain it is was never known
+            async with open_reconciler(ledger, signer_of("root"), section):
                 pass
         await desk.sweep()
-        async with open_pay_desk(ledger, signer_of("root"), section) as waiting:
+        async with open_reconciler(ledger, signer_of("root"), section) as waiting:
             await waiting.sweep()
             (alert,) = waiting.alerts.active
-            assert alert.code is WorryCode.CHAIN_REFUSES
+            assert alert.code is ChainAlertCode.CHAIN_REFUSES
             assert "compute units" in alert.message
 
 
@@ -127,7 +127,7 @@ async def test_a_chain_that_is_down_is_told_and_paying_goes_on_when_it_is_back(t
         chain.down = True
         await submit_one(ledger)
         await desk.sweep()
-        assert [alert.code for alert in desk.alerts.active] == [WorryCode.CHAIN_UNREACHABLE]
+        assert [alert.code for alert in desk.alerts.active] == [ChainAlertCode.CHAIN_UNREACHABLE]
         chain.down = False
         await desk.sweep()
         assert desk.alerts.active == ()
@@ -147,7 +147,7 @@ async def test_a_lost_chain_is_an_alert_at_once(tmp_path: Path) -> None:
         await desk.sweep()
         chain.blocks[0] = attrs.evolve(chain.blocks[0], hash="0x" + "1" * 64)
         await desk.sweep()
-        assert [alert.code for alert in desk.alerts.active] == [WorryCode.CHAIN_LOST]
+        assert [alert.code for alert in desk.alerts.active] == [ChainAlertCode.CHAIN_LOST]
 
 
 async def test_an_audit_tells_what_another_did_with_the_key(tmp_path: Path) -> None:
@@ -181,22 +181,22 @@ async def test_an_audit_tells_what_another_did_with_the_key(tmp_path: Path) -> N
         report = await desk.audit()
         assert report.differences == [f"task 0x{stranger.hex()} was funded, but not by this ledger"]
         assert (report.tasks, report.open_wei) == (2, 7)
-        assert WorryCode.AUDIT_DIFFERS in [alert.code for alert in desk.alerts.active]
+        assert ChainAlertCode.AUDIT_DIFFERS in [alert.code for alert in desk.alerts.active]
 
 
 async def test_the_pay_desk_says_which_chain_it_pays_on(hardhat: Hardhat, chain: Chain, tmp_path: Path) -> None:
     async with open_ledger(str(tmp_path / "l.sqlite")) as ledger:
         good = ChainSettings(url=hardhat.url, contract=chain.contract, holder="root")
-        async with open_pay_desk(ledger, chain.signer, good) as desk:
+        async with open_reconciler(ledger, chain.signer, good) as desk:
             told = desk.ethereum
             assert (told.network, told.chain_id, told.contract) == ("hardhat", 31337, chain.contract)
             await desk.sweep()
         elsewhere = ChainSettings(url=hardhat.url, contract=ALICE.address, holder="root")
         with pytest.raises(ConfigurationError, match="this ledger's money is in"):
-            async with open_pay_desk(ledger, chain.signer, elsewhere):
+            async with open_reconciler(ledger, chain.signer, elsewhere):
                 pass
         with pytest.raises(ConfigurationError, match="there is no contract at"):
-            async with open_pay_desk(ledger, LocalSigner(b"\1" * 32), elsewhere):
+            async with open_reconciler(ledger, LocalSigner(b"\1" * 32), elsewhere):
                 pass
 
 
@@ -206,8 +206,8 @@ async def test_an_audit_agrees_with_a_real_chain(chain: Chain, world: PayWorld) 
     for _ in range(4):
         world.run_task()
     world.fail_task()
-    await world.settle_down()
-    await check_books(world)
+    await world.run_until_final()
+    await assert_reconciled(world)
 
 
 # ── keys, secrets, the ledger ─────────────────────────────────────────────────────────────────────────────────────
@@ -247,19 +247,19 @@ def test_an_error_of_the_contract_is_told_by_its_name_and_arguments() -> None:
 
 def test_a_task_that_money_is_still_to_move_for_is_not_forgotten(tmp_path: Path) -> None:
     world = World(tmp_path / "l.sqlite", LedgerSettings(host_rate_per_s=0, payer=ROOT))
-    owed, free = world.one(reward_wei=REWARD), world.one()
+    owed, free = world.submit_one(reward_wei=REWARD), world.submit_one()
     for _ in range(2):
         (lease,) = world.claim(ALICE)
         world.complete(ALICE, lease)
     world.now += 10
-    assert world.do(Forget(tasks=(owed, free), ended_before=world.now)) == 1
+    assert world.apply(Forget(tasks=(owed, free), ended_before=world.now)) == 1
     assert world.task(owed).reward_wei == str(REWARD)
     world.close()
 
 
 def test_an_unpaid_swarm_writes_no_intents(tmp_path: Path) -> None:
     world = World(tmp_path / "l.sqlite")
-    world.one(reward_wei=REWARD)
+    world.submit_one(reward_wei=REWARD)
     (lease,) = world.claim(ALICE)
     world.complete(ALICE, lease)
     assert world.value("SELECT count(*) FROM intents") == 0

@@ -45,7 +45,7 @@ def test_a_seed_replays_the_same_run(tmp_path: Path) -> None:
     for name in ("once", "again"):
         steps: list[str] = []
         (tmp_path / name).mkdir()
-        Simulation(3, tmp_path / name, tell=steps.append).run()
+        Simulation(3, tmp_path / name, trace=steps.append).run()
         lives.append(steps)
     assert lives[0] == lives[1]
     assert len(lives[0]) > 100

@@ -8,14 +8,14 @@ from contextlib import AsyncExitStack
 
 import psycopg
 
-from rendezvous.chain.reconcile import ChainSettings, PayDesk
-from rendezvous.chain.view import Rules, WorryCode
-from rendezvous.ledger.cluster.election import Office
+from rendezvous.chain.reconcile import ChainSettings, Reconciler
+from rendezvous.chain.view import ChainAlertCode, OutboxRules
+from rendezvous.ledger.cluster.election import LeaderRole
 from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.models.ops import DoneItem, Submit, TakeTurn
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.content.cid import raw_cid
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, signer_of
 from tests.rendezvous.chain.pay_world import ALICE, REWARD
 from tests.rendezvous.ledger_harness import NOOP, new_task
@@ -32,7 +32,7 @@ class Root:
         self.name = name
         self.stack = AsyncExitStack()
         self.ledger: Ledger
-        self.desk: PayDesk
+        self.desk: Reconciler
 
     async def open(self, location: str, chain: FakeChain) -> None:
         settings = LedgerSettings(host_rate_per_s=0, payer=ROOT)
@@ -41,12 +41,12 @@ class Root:
             url="http://127.0.0.1:1",
             contract=CONTRACT,
             holder=self.name,
-            rules=Rules(finality_blocks=1, linger_s=0.0),
+            rules=OutboxRules(finality_blocks=1, linger_s=0.0),
             poll_s=0.02,
             sweep_s=0.1,
             alert_after_s=0.0,
         )
-        self.desk = PayDesk(self.ledger, chain, signer_of("root"), section, chain_id=CHAIN_ID)
+        self.desk = Reconciler(self.ledger, chain, signer_of("root"), section, chain_id=CHAIN_ID)
         running = asyncio.create_task(self.desk.run())
         self.stack.callback(running.cancel)
 
@@ -73,10 +73,10 @@ async def test_one_root_pays_and_the_other_takes_over_within_ten_seconds(postgre
     chain = FakeChain(random.Random(1))
     chain.give(ROOT, 10**21)
     roots = [Root("one"), Root("two")]
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TEST_TIMEOUT_S):
         for root in roots:
             await root.open(postgres_database, chain)
-        (payer,) = [root for root in roots if root.ledger.neighbours.holds(Office.PAYER)]
+        (payer,) = [root for root in roots if root.ledger.cluster.holds(LeaderRole.PAYER)]
         (other,) = [root for root in roots if root is not payer]
         await other.pay_one(chain)  # asked for at one root, signed by the other
         assert await other.epoch() == 1
@@ -90,16 +90,16 @@ async def test_one_root_pays_and_the_other_takes_over_within_ten_seconds(postgre
 
 async def test_a_root_that_pays_no_more_has_no_alerts_about_it(postgres_database: str) -> None:
     root, told = Root("one"), asyncio.Queue[tuple[str, bool]]()
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TEST_TIMEOUT_S):
         await root.open(postgres_database, FakeChain(random.Random(1)))
         root.desk.alerts.subscribe(lambda alert, begins: told.put_nowait((alert.code, begins)))
         task = new_task(reward_wei=REWARD)
         await root.ledger.call(Submit(owner="o", job=task.id, job_named=False, name=None, tasks=(task,)))
-        assert await told.get() == (WorryCode.WALLET_EMPTY, True)
+        assert await told.get() == (ChainAlertCode.WALLET_EMPTY, True)
         with psycopg.connect(postgres_database.replace("+psycopg", "")) as server:  # which gives the office to nobody
             server.execute(
                 "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' "
                 "AND database = (SELECT oid FROM pg_database WHERE datname = current_database())"
             )
-        assert await told.get() == (WorryCode.WALLET_EMPTY, False)
+        assert await told.get() == (ChainAlertCode.WALLET_EMPTY, False)
         await root.stack.aclose()

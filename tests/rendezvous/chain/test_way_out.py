@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from eth_account import Account
 
-from rendezvous.chain.view import WorryCode
+from rendezvous.chain.view import ChainAlertCode
 from rendezvous.cli import run
 from tests.rendezvous.chain.hardhat import Chain, Hardhat
-from tests.rendezvous.chain.pay_world import REWARD, PayWorld, check_books
+from tests.rendezvous.chain.pay_world import REWARD, PayWorld, assert_reconciled
 from tests.rendezvous.chain.test_edges import send_foreign
 from tests.rendezvous.ledger_harness import new_task
 
@@ -36,17 +36,17 @@ async def test_a_stopped_root_signs_again_after_wallet_resume(
     assert await asyncio.to_thread(run, ["wallet", "resume", *options, *where]) == 2
     assert "didn't stop" in capsys.readouterr().err
     await send_foreign(chain)
-    task = world.one(reward_wei=REWARD)
+    task = world.submit_one(reward_wei=REWARD)
     await world.rounds()
-    assert WorryCode.SENDER_STOPPED in world.worry_codes
+    assert ChainAlertCode.SENDER_STOPPED in world.condition_codes
 
     assert await asyncio.to_thread(run, ["wallet", "resume", *options, *where]) == 0
     assert "from nonce 1 on" in capsys.readouterr().out
-    await world.settle_down(times=1)
+    await world.run_until_final(times=1)
     world.run_task()
-    await world.settle_down()
+    await world.run_until_final()
     assert world.view(task).paid is not None
-    await check_books(world)
+    await assert_reconciled(world)
 
 
 async def test_parked_intents_are_tried_again_after_wallet_retry(
@@ -57,21 +57,21 @@ async def test_parked_intents_are_tried_again_after_wallet_retry(
 
 
 async def test_payments_go_on_while_the_wallet_is_too_empty_for_fundings(chain: Chain, world: PayWorld) -> None:
-    paid = world.one(reward_wei=REWARD)
-    await world.settle_down(times=1)
+    paid = world.submit_one(reward_wei=REWARD)
+    await world.run_until_final(times=1)
     await chain.rpc.call("hardhat_setBalance", chain.signer.address, hex(10**17))
-    dear = world.one(reward_wei=10**20)  # older than the payment, and never to be paid for
+    dear = world.submit_one(reward_wei=10**20)  # older than the payment, and never to be paid for
     await world.rounds()
     (first, _second) = (world.claim_one(), world.claim_one())
     assert first.task == paid
     world.complete_one(first)
-    await world.settle_down()
+    await world.run_until_final()
     assert world.view(paid).paid is not None
     assert world.view(dear).on_chain is None
-    assert WorryCode.WALLET_EMPTY in world.worry_codes
+    assert ChainAlertCode.WALLET_EMPTY in world.condition_codes
 
 
 async def test_a_batch_of_many_rewards_is_signed_in_turn(chain: Chain, world: PayWorld) -> None:
     tasks = world.submit(*(new_task(reward_wei=REWARD + n) for n in range(5)))
-    await world.settle_down()
+    await world.run_until_final()
     assert all(world.view(task).on_chain is not None for task in tasks)

@@ -19,9 +19,9 @@ from swarm.cli.worker import main
 from swarm.errors import ConfigurationError
 from swarm.eth.vouchers import EMPTY_TASKS_ROOT, Escrow, Voucher, sign_voucher
 from swarm.protocol.identity import open_identity, read_eth_key
-from swarm.worker.payments.channel_watch import look, pause_s
-from swarm.worker.payments.voucher_checks import Account, KeptVoucher
-from swarm.worker.payments.voucher_store import VOUCHERS_FILE, open_voucher_book, read_book
+from swarm.worker.payments.channel_watch import check_channel, pause_s
+from swarm.worker.payments.voucher_checks import Account, VerifiedVoucher
+from swarm.worker.payments.voucher_store import VOUCHERS_FILE, open_voucher_store, read_voucher_store
 from tests.rendezvous.chain.hardhat import ETHER, Chain, Hardhat, fresh_chain
 from tests.rendezvous.chain.test_channels import send
 
@@ -47,14 +47,14 @@ class Alice:
         voucher = Voucher(
             requester=payer, worker=self.address, cumulative_wei=cumulative_wei, tasks_root=EMPTY_TASKS_ROOT
         )
-        kept = KeptVoucher(
+        kept = VerifiedVoucher(
             escrow=place, voucher=voucher, signature=sign_voucher(place, voucher, key or self.chain.key), tasks=3
         )
 
         async def write() -> None:
-            async with open_voucher_book(self.data / VOUCHERS_FILE, clock=lambda: 1_000.0) as book:
+            async with open_voucher_store(self.data / VOUCHERS_FILE, clock=lambda: 1_000.0) as book:
                 await book.note_account(Account(escrow=place, payer=payer, payee=self.address), rpc=rpc)
-                await book.keep_voucher(kept, tasks=())
+                await book.save_voucher(kept, tasks=())
 
         trio.run(write)
 
@@ -318,10 +318,10 @@ def test_a_node_of_another_chain_or_none_is_refused(alice: Alice, capsys: pytest
     assert "127.0.0.1:9" in capsys.readouterr().err
 
 
-def last_of(alice: Alice) -> tuple[Account, KeptVoucher]:
-    ((account, noted),) = read_book(alice.data / VOUCHERS_FILE)
+def last_of(alice: Alice) -> tuple[Account, VerifiedVoucher]:
+    ((account, noted),) = read_voucher_store(alice.data / VOUCHERS_FILE)
     assert noted is not None
-    return Account(escrow=account.escrow, payer=account.payer, payee=account.payee), noted.kept
+    return Account(escrow=account.escrow, payer=account.payer, payee=account.payee), noted.verified
 
 
 def as_payer(alice: Alice, data: bytes, *, value_wei: int = 0) -> None:
@@ -337,16 +337,16 @@ def test_a_worker_that_sees_an_exit_redeems_its_last_voucher_at_once(alice: Alic
     alice.give(alice.address, ETHER)
     account, last = last_of(alice)
     key = read_eth_key(alice.data)
-    calm = look(alice.url, account, last, key)
+    calm = check_channel(alice.url, account, last, key)
     assert (calm.redeemed, calm.covers(last), calm.channel.settled_wei) == (None, True, 0)
     assert pause_s(calm) == 900.0  # four times within the exit delay
 
     as_payer(alice, escrow.call("startExit", [alice.address]))
-    seen = look(alice.url, account, last, key)
+    seen = check_channel(alice.url, account, last, key)
     assert seen.redeemed is not None
     assert seen.channel.settled_wei == 6 * 10**15
     assert not seen.covers(last)  # no more work while the payer takes its money back
-    again = look(alice.url, account, last, key)
+    again = check_channel(alice.url, account, last, key)
     assert again.redeemed is None
 
 
@@ -356,7 +356,7 @@ def test_a_worker_without_ether_is_told_who_can_redeem_for_it(alice: Alice) -> N
     account, last = last_of(alice)
     as_payer(alice, escrow.call("startExit", [alice.address]))
     with pytest.raises(ConfigurationError, match="no ether for the gas") as told:
-        look(alice.url, account, last, read_eth_key(alice.data))
+        check_channel(alice.url, account, last, read_eth_key(alice.data))
     assert told.value.hint is not None
     assert "--key-file" in told.value.hint
 
@@ -364,7 +364,7 @@ def test_a_worker_without_ether_is_told_who_can_redeem_for_it(alice: Alice) -> N
 def test_an_over_signed_voucher_is_seen_not_to_be_covered(alice: Alice) -> None:
     alice.keep(LOCKED + 1)
     account, last = last_of(alice)
-    assert not look(alice.url, account, last, read_eth_key(alice.data)).covers(last)
+    assert not check_channel(alice.url, account, last, read_eth_key(alice.data)).covers(last)
 
 
 def test_a_directory_where_no_worker_ran_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

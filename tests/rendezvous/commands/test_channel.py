@@ -34,7 +34,7 @@ def world(tmp_path: Path) -> Iterator[World]:
         (lease,) = made.claim(worker)
         assert made.complete(worker, lease, cid=raw_cid(b"result")) is Status.COMPLETED
     seen = ChannelSeen(payee=ALICE.address, locked_wei=5 * REWARD, settled_wei=REWARD)
-    made.do(SeeChannels(payer=PAYER, number=7, seen=(seen,)))
+    made.apply(SeeChannels(payer=PAYER, number=7, seen=(seen,)))
     yield made
     made.close()
 
@@ -68,7 +68,7 @@ def test_closing_is_asked_for_once_and_only_where_anything_is_locked(
 
 def test_a_channel_that_is_being_closed_is_not_closed_again(world: World, capsys: pytest.CaptureFixture[str]) -> None:
     seen = ChannelSeen(payee=ALICE.address, locked_wei=5 * REWARD, settled_wei=REWARD, exit_at=2_000_000)
-    world.do(SeeChannels(payer=PAYER, number=8, seen=(seen,)))
+    world.apply(SeeChannels(payer=PAYER, number=8, seen=(seen,)))
     assert channel(world, "close", "--all") == 0
     assert closing(world) == []
     assert channel(world, "list") == 0

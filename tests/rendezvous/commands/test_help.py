@@ -12,7 +12,7 @@ import click
 import pytest
 
 from rendezvous.cli import cli, run
-from rendezvous.commands.base import VARIABLES
+from rendezvous.commands.base import ENV_PREFIX
 from rendezvous.commands.help import COMMAND_SECTIONS, OPTION_SECTIONS
 from rendezvous.settings import RootSettings
 from swarm.settings import declared
@@ -57,7 +57,7 @@ def test_every_setting_of_a_root_is_in_one_section_of_the_help_of_run(capsys: py
     assert run(["run", "--help"]) == 0
     shown = capsys.readouterr().out
 
-    settings = [one for one in declared(RootSettings, prefix=VARIABLES) if not one.hidden]
+    settings = [one for one in declared(RootSettings, prefix=ENV_PREFIX) if not one.hidden]
     named = [name for section in OPTION_SECTIONS.values() for name in section]
     assert sorted(named) == sorted({one.field for one in settings} - LAST)
     assert all(len(re.findall(rf"^  --{one.option} ", shown, re.MULTILINE)) == 1 for one in settings)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from swarm.client import Client
-from tests.fake_api import FakeDoor
+from tests.fake_api import FakeApi
 from tests.free_port import free_port
 from tests.rendezvous.api.test_root import certificate, root, run
 
@@ -69,7 +69,7 @@ async def test_commands_ask_the_running_root_and_say_what_became_of_it(tmp_path:
         )
         assert admitted.code == 0, admitted.err
 
-        door = FakeDoor()
+        door = FakeApi()
         with door.served() as elsewhere:
             refused = await run(tmp_path, "acts", "--url", elsewhere, "--data", data)
         assert (refused.code, door.requests) == (2, [])

@@ -16,14 +16,14 @@ import pytest
 from anyio.from_thread import BlockingPortal, start_blocking_portal
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
-from tests.patience import PATIENCE_S
-from tests.rendezvous.api_harness import Caller, Stage, door
+from tests.patience import TEST_TIMEOUT_S
+from tests.rendezvous.api_harness import ApiHarness, Caller, running_api
 
 T = TypeVar("T")
 
 #: Generous, but shorter than the test timeout, so that a failure names the missing element.
-ELEMENT_MS = 45_000.0
-expect.set_options(timeout=ELEMENT_MS)
+ELEMENT_TIMEOUT_MS = 45_000.0
+expect.set_options(timeout=ELEMENT_TIMEOUT_MS)
 
 #: Keep Chromium from making network requests of its own.
 FLAGS = (
@@ -41,7 +41,7 @@ SIZES = (("light", 390, 844), ("dark", 1280, 800))
 AXE = Path(__file__).parents[3] / "node_modules" / "axe-core" / "axe.min.js"
 
 
-def faults_of(page: Page, *paths: str) -> list[str]:
+def accessibility_problems(page: Page, *paths: str) -> list[str]:
     """Return the pages' serious axe-core violations and any horizontal overflow."""
     assert AXE.exists(), f"{AXE} is missing: run scripts/contract/setup"
     problems = []
@@ -64,26 +64,26 @@ def faults_of(page: Page, *paths: str) -> list[str]:
 class Root:
     """An API server that runs in its own thread."""
 
-    stage: Stage
+    stage: ApiHarness
     _portal: BlockingPortal
 
     @property
     def url(self) -> str:
         return self.stage.url
 
-    def do(self, function: Callable[..., Coroutine[Any, Any, T]], *args: Any, **kwargs: Any) -> T:
+    def call(self, function: Callable[..., Coroutine[Any, Any, T]], *args: Any, **kwargs: Any) -> T:
         """Call an async function on the server's event loop."""
         return self._portal.call(lambda: function(*args, **kwargs))
 
     def requester(self, name: str) -> Caller:
-        return self.do(self.stage.requester, name)
+        return self.call(self.stage.requester, name)
 
 
 @pytest.fixture(scope="module")
 def root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Root]:
     with (
         start_blocking_portal() as portal,
-        portal.wrap_async_context_manager(door(tmp_path_factory.mktemp("root"), name="pages")) as stage,
+        portal.wrap_async_context_manager(running_api(tmp_path_factory.mktemp("root"), name="pages")) as stage,
     ):
         yield Root(stage, portal)
 
@@ -93,7 +93,7 @@ def browser() -> Iterator[Browser]:
     chromium = shutil.which("chromium")
     assert chromium is not None, "the tests need chromium: apt-get install chromium"
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=chromium, args=FLAGS, timeout=PATIENCE_S * 1000)
+        browser = playwright.chromium.launch(executable_path=chromium, args=FLAGS, timeout=TEST_TIMEOUT_S * 1000)
         yield browser
         browser.close()
 
@@ -102,7 +102,7 @@ def browser() -> Iterator[Browser]:
 def visitor(browser: Browser, root: Root) -> Iterator[Page]:
     """Open a page without logging in. Any script error or CSP violation fails the test."""
     context = browser.new_context(base_url=root.url)
-    context.set_default_timeout(ELEMENT_MS)
+    context.set_default_timeout(ELEMENT_TIMEOUT_MS)
     page = context.new_page()
     errors: list[str] = []
     page.on("pageerror", lambda error: errors.append(str(error)))

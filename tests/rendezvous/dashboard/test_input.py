@@ -10,9 +10,9 @@ import aiohttp
 import pytest
 from yarl import URL
 
-from rendezvous.dashboard.failures import MEANING
+from rendezvous.dashboard.failures import EXPLANATIONS
 from swarm.model import Reason
-from tests.rendezvous.api_harness import door
+from tests.rendezvous.api_harness import running_api
 from tests.rendezvous.dashboard.test_login import log_in
 
 
@@ -28,7 +28,7 @@ async def post(browser: aiohttp.ClientSession, path: str, **form: str) -> aiohtt
 
 @pytest.mark.parametrize("spec", [{"extract": ["a", "b"]}, {"extract": "all"}, {"each": 5, "extract": {"a": 5}}])
 async def test_a_job_of_a_plugin_is_shown_whatever_its_spec_means(tmp_path: Path, spec: dict[str, Any]) -> None:
-    async with door(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
+    async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
         alice = await stage.requester("alice")
         task = {"kind": "of.a.plugin", "urls": ["http://tea.example/"], "spec": spec}
         made = (await alice.post("/v1/tasks", {"tasks": [task]})).data
@@ -38,7 +38,7 @@ async def test_a_job_of_a_plugin_is_shown_whatever_its_spec_means(tmp_path: Path
 
 
 async def test_a_crawl_like_one_that_is_spot_checked_is_so_too(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
+    async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
         crawl = {"url": "http://tea.example/", "name-0": "title", "selector-0": "h1::text", "checks": "on"}
         begun = await post(browser, "/start", **crawl, do="start")
         job = begun.headers["Location"].partition("jobs/")[2]
@@ -49,9 +49,9 @@ async def test_a_crawl_like_one_that_is_spot_checked_is_so_too(tmp_path: Path) -
 
 
 async def test_a_worker_is_kept_off_a_site_whatever_it_calls_itself(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
+    async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
         worker = await stage.worker("alice", instance="no\r\nX: name?#")
-        await worker.take()
+        await worker.poll()
         named = f"{worker.address}:no\r\nX: name?#"
         form = {"worker": named, "host": "tea.example", "for_s": "1800", "why": "it is blocked"}
         answer = await post(browser, "/do/quarantine", **form, back=f"workers/{named}")
@@ -61,11 +61,11 @@ async def test_a_worker_is_kept_off_a_site_whatever_it_calls_itself(tmp_path: Pa
 
 
 def test_the_page_of_failed_tasks_says_what_each_reason_means() -> None:
-    assert set(MEANING) == set(Reason)
+    assert set(EXPLANATIONS) == set(Reason)
 
 
 async def test_a_form_that_names_nothing_is_refused(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
+    async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
         for action in ("cancel-job", "cancel-task", "pause-site", "revoke"):
             assert (await post(browser, f"/do/{action}", why="no reason")).status == 400
 
@@ -81,7 +81,7 @@ async def test_a_form_that_names_nothing_is_refused(tmp_path: Path) -> None:
     ],
 )
 async def test_what_doesnt_exist_isnt_changed(tmp_path: Path, action: str, named: str) -> None:
-    async with door(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
+    async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
         answer = await post(browser, f"/do/{action}", why="no reason", **{named: "0192"})
         assert answer.status == 404
 
@@ -95,12 +95,18 @@ async def test_what_doesnt_exist_isnt_changed(tmp_path: Path, action: str, named
     ],
 )
 async def test_a_login_that_cant_be_read_is_refused(tmp_path: Path, headers: dict[str, str], status: int) -> None:
-    async with door(tmp_path) as stage, stage.http.post(stage.url + "/login", data=b"key=a", headers=headers) as answer:
+    async with (
+        running_api(tmp_path) as stage,
+        stage.http.post(stage.url + "/login", data=b"key=a", headers=headers) as answer,
+    ):
         assert answer.status == status
 
 
 async def test_an_address_that_no_ledger_can_look_up_is_refused(tmp_path: Path, postgres_database: str) -> None:
-    async with door(tmp_path, ledger=postgres_database) as stage, await log_in(stage, stage.operator.key) as browser:
+    async with (
+        running_api(tmp_path, ledger=postgres_database) as stage,
+        await log_in(stage, stage.operator.key) as browser,
+    ):
         for path in ("/jobs/%00", "/tasks/%00", "/jobs?owner=%00", "/sites?all=1&after=%00"):
             async with browser.get(URL(stage.url + path, encoded=True)) as answer:
                 assert answer.status == 400

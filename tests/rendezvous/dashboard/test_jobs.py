@@ -13,9 +13,9 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from tests.acceptance.harness import Scene
-from tests.patience import PATIENCE_S
-from tests.rendezvous.dashboard.conftest import ELEMENT_MS, faults_of
-from tests.sites import Asked, Site, open_site, reply
+from tests.patience import TEST_TIMEOUT_S
+from tests.rendezvous.dashboard.conftest import ELEMENT_TIMEOUT_MS, accessibility_problems
+from tests.sites import ReceivedRequest, Site, open_site, reply
 
 pytestmark = pytest.mark.xdist_group("dashboard")
 
@@ -30,10 +30,10 @@ class Shop:
     is_whole: bool = False
     is_open: threading.Event = attrs.field(factory=threading.Event)
 
-    def product(self, asked: Asked) -> bytes:
+    def product(self, asked: ReceivedRequest) -> bytes:
         number = int(asked.target.rpartition("/")[2])
         if number == 1:
-            self.is_open.wait(PATIENCE_S)
+            self.is_open.wait(TEST_TIMEOUT_S)
         if number == PRODUCTS and not self.is_whole:
             return reply(b"gone", status=404, headers=HTML)
         return reply(f"<h1>&lt;b&gt;Tea&lt;/b&gt; {number}</h1><p>=1+{number}</p>".encode(), headers=HTML)
@@ -61,8 +61,8 @@ def operator(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iter
     with Scene(tmp_path_factory.mktemp("scene")) as scene:
         root = scene.root("--p2p", "off", "--allow-private", "on", "--host-rate", "0")
         scene.worker(root, "--p2p", "off", "--allow-private", "on", name="alice")
-        context = browser.new_context(base_url=root.door_url, accept_downloads=True)
-        context.set_default_timeout(ELEMENT_MS)
+        context = browser.new_context(base_url=root.url, accept_downloads=True)
+        context.set_default_timeout(ELEMENT_TIMEOUT_MS)
         page = context.new_page()
         page.goto("/start")
         page.get_by_label("Operator's key").fill(root.operator_key)
@@ -91,7 +91,7 @@ def test_a_crawl_is_begun_watched_paused_mended_and_read(operator: Page, shop: S
     page.get_by_role("button", name="Resume").click()
     shop.is_open.set()
 
-    work_ms = PATIENCE_S * 1000
+    work_ms = TEST_TIMEOUT_S * 1000
     expect(page.get_by_role("heading", name="ended")).to_be_visible(timeout=work_ms)  # the page keeps itself up to date
     shop.is_whole = True
     page.get_by_role("row", name="http_4xx").get_by_role("link", name=f"/product/{PRODUCTS}").click()
@@ -113,7 +113,7 @@ def test_a_crawl_is_begun_watched_paused_mended_and_read(operator: Page, shop: S
     assert {row["sum"][:4] for row in rows} == {"'=1+"}
 
     job = page.url.removesuffix("/rows")
-    assert faults_of(page, task, job, f"{job}/rows", "/start") == []
+    assert accessibility_problems(page, task, job, f"{job}/rows", "/start") == []
 
     page.get_by_role("button", name="Log out").click()
     expect(page.get_by_label("Operator's key")).to_be_visible()

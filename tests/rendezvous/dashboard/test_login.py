@@ -18,15 +18,15 @@ from yarl import URL
 
 from rendezvous.api.bootstrap import Charter
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
-from rendezvous.api.resources import Door
+from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.app import Dashboard, add_dashboard
-from rendezvous.dashboard.login import LOGIN_S, Logins
+from rendezvous.dashboard.login import LOGIN_TTL_S, Logins
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute
 from rendezvous.ledger.models.admin_ops import Revoke
-from tests.rendezvous.api_harness import Stage, door
+from tests.rendezvous.api_harness import ApiHarness, running_api
 
 
-async def log_in(stage: Stage, key: str | None, **headers: str) -> aiohttp.ClientSession:
+async def log_in(stage: ApiHarness, key: str | None, **headers: str) -> aiohttp.ClientSession:
     """A browser, as far as cookies go, after it sent the form."""
     browser = aiohttp.ClientSession(stage.url, cookie_jar=aiohttp.CookieJar(unsafe=True))
     async with browser.post("/login", data={"key": key or "", "to": "/"}, headers=headers) as answer:
@@ -35,7 +35,7 @@ async def log_in(stage: Stage, key: str | None, **headers: str) -> aiohttp.Clien
 
 
 async def test_without_a_login_the_first_page_says_what_this_is_and_names_nothing_of_the_swarm(tmp_path: Path) -> None:
-    async with door(tmp_path, name="pages") as stage:
+    async with running_api(tmp_path, name="pages") as stage:
         alice = await stage.requester("alice")
         await stage.submit(alice, 1)
         async with stage.http.get(stage.url + "/") as answer:
@@ -48,18 +48,18 @@ async def test_without_a_login_the_first_page_says_what_this_is_and_names_nothin
 
 
 async def test_an_operators_key_logs_in_until_it_is_revoked(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
+    async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
         async with browser.get("/") as answer:
             assert "Running jobs" in await answer.text()
-        await stage.door.ledger.call(Revoke(owner="operator", who="bob", why="left"))
-        stage.door.keys.forget()
+        await stage.server.ledger.call(Revoke(owner="operator", who="bob", why="left"))
+        stage.server.keys.clear_cache()
         async with browser.get("/") as answer:
             assert answer.status == 401
             assert "revoked by bob: left" in await answer.text()
 
 
 async def test_other_keys_are_told_why_they_dont_log_in(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         alice = await stage.requester("alice")
         for key, status, said in (
             (alice.key, 403, "this is the key of a requester"),
@@ -75,7 +75,7 @@ async def test_other_keys_are_told_why_they_dont_log_in(tmp_path: Path) -> None:
     "headers", [{"Sec-Fetch-Site": "cross-site"}, {"Origin": "https://evil.example"}, {"Origin": "null"}]
 )
 async def test_a_form_of_another_site_logs_nobody_in(tmp_path: Path, headers: dict[str, str]) -> None:
-    async with door(tmp_path) as stage, await log_in(stage, stage.operator.key, **headers) as browser:
+    async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key, **headers) as browser:
         assert not list(browser.cookie_jar)
 
 
@@ -84,7 +84,7 @@ async def test_a_form_of_another_site_logs_nobody_in(tmp_path: Path, headers: di
     ["//evil.example/", "https://evil.example/", "/\\evil.example", "javascript:alert(1)", "/\r\nX: y", "/a?b=c d"],
 )
 async def test_a_login_leads_to_a_page_of_the_same_door(tmp_path: Path, to: str) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         form = {"key": stage.operator.key, "to": to}
         async with stage.http.post(stage.url + "/login", data=form, allow_redirects=False) as answer:
             assert answer.status == 303
@@ -95,7 +95,7 @@ async def test_a_login_leads_to_a_page_of_the_same_door(tmp_path: Path, to: str)
 
 
 async def test_the_cookie_is_for_the_browser_alone_and_over_tls_stays_there(tmp_path: Path) -> None:
-    async with door(tmp_path, public_url="https://root.example") as stage:
+    async with running_api(tmp_path, public_url="https://root.example") as stage:
         for origin, is_secure in (("https://root.example", True), (stage.url, False)):
             async with stage.http.post(
                 stage.url + "/login",
@@ -111,7 +111,7 @@ async def test_the_cookie_is_for_the_browser_alone_and_over_tls_stays_there(tmp_
 
 
 async def test_a_link_logs_in_once(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         link = (await stage.operator.post("/login-links")).data
         secret = re.fullmatch(r"http://.*/login/(\S+)", link["url"])
         assert secret is not None
@@ -125,18 +125,18 @@ async def test_a_link_logs_in_once(tmp_path: Path) -> None:
 
 
 @contextlib.asynccontextmanager
-async def another_root(of: Door, *routes: PageRoute) -> AsyncIterator[TestServer]:
+async def another_root(of: ApiServer, *routes: PageRoute) -> AsyncIterator[TestServer]:
     """The dashboard of another root on the same ledger; with pages of a test's own."""
     app = web.Application()
     add_dashboard(app, of)
     for route in routes:
-        app.router.add_get(route.path, partial(Dashboard(of).answer, route))
+        app.router.add_get(route.path, partial(Dashboard(of).handle, route))
     async with TestServer(app) as server:
         yield server
 
 
 async def test_a_link_logs_in_once_at_whichever_root_it_leads_to(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage, another_root(stage.door) as other:
+    async with running_api(tmp_path) as stage, another_root(stage.server) as other:
         link = (await stage.operator.post("/login-links")).data
         assert link["url"][-1] != "="  # a terminal would leave it out of the link
         form = {"link": link["url"].rpartition("/")[2]}
@@ -150,9 +150,9 @@ async def test_a_link_logs_in_once_at_whichever_root_it_leads_to(tmp_path: Path)
 
 
 async def test_who_asks_too_often_is_told_when_to_go_on_and_not_to_log_in(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
+    async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
         limits = Limits(key_rate_per_s=0.01, key_burst=1, address_rate_per_s=0.01, address_burst=1)
-        slow = attrs.evolve(stage.door, limiter=RateLimiter(limits, clock=lambda: 0.0))
+        slow = attrs.evolve(stage.server, limiter=RateLimiter(limits, clock=lambda: 0.0))
         async with another_root(slow) as other:
             for client in (browser, stage.http):  # by the key; by the address
                 for status in (200, 429):
@@ -165,14 +165,14 @@ async def test_who_asks_too_often_is_told_when_to_go_on_and_not_to_log_in(tmp_pa
 
 
 async def test_a_page_that_cant_be_rendered_says_so_and_where_the_log_has_the_reason(tmp_path: Path) -> None:
-    async def broken(door: Door, request: PageRequest) -> Page:
+    async def broken(door: ApiServer, request: PageRequest) -> Page:
         return Page("task.html", {})
 
     route, clock = PageRoute(path="/broken", handler=broken), Clock()
     async with (
-        door(tmp_path) as stage,
+        running_api(tmp_path) as stage,
         await log_in(stage, stage.operator.key) as browser,
-        another_root(attrs.evolve(stage.door, clock=clock), route) as other,
+        another_root(attrs.evolve(stage.server, clock=clock), route) as other,
     ):
         with capture_logs() as logged:
             for later_s in (0, 2, 86_400):  # an open page asks again and again
@@ -195,7 +195,7 @@ class Clock:
 
 
 def logins(clock: Clock, seed: int = 1) -> Logins:
-    charter = Charter(seed=bytes([seed]) * 32, name="a", network_id="n", admission="open", doors=("http://a",))
+    charter = Charter(seed=bytes([seed]) * 32, name="a", network_id="n", admission="open", root_urls=("http://a",))
     return Logins(charter, clock=clock)
 
 
@@ -207,12 +207,12 @@ def test_a_login_is_good_at_every_root_of_the_swarm_for_a_week() -> None:
     assert logins(clock, seed=2).key_of(cookie) is None
     assert logins(clock).key_of(cookie[:-4] + "AAA=") is None
     assert logins(clock).key_of("") is None
-    clock.now += LOGIN_S
+    clock.now += LOGIN_TTL_S
     assert logins(clock).key_of(cookie) is None
 
 
 async def test_a_proxy_may_serve_the_dashboard_below_a_path_of_its_own(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
 
         async def forward(request: web.Request) -> web.Response:
             url = stage.url + request.raw_path.removeprefix("/swarm")

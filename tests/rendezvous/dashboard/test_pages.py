@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from rendezvous.ledger.models.admin_ops import FailByHand
-from tests.rendezvous.dashboard.conftest import Root, faults_of
+from tests.rendezvous.dashboard.conftest import Root, accessibility_problems
 
 pytestmark = pytest.mark.xdist_group("dashboard")
 
@@ -16,7 +16,7 @@ def test_the_overview_shows_a_new_job_by_itself(look: Page, root: Root) -> None:
     look.evaluate("window.mark = 'the same window'")
 
     task = {"kind": "noop", "urls": ["http://spring.example/"]}
-    root.do(root.requester("alice").post, "/v1/tasks", {"tasks": [task], "name": "<b>spring</b> teas"})
+    root.call(root.requester("alice").post, "/v1/tasks", {"tasks": [task], "name": "<b>spring</b> teas"})
 
     expect(look.get_by_role("row", name="<b>spring</b> teas")).to_be_visible()
     assert look.evaluate("window.mark") == "the same window"
@@ -73,7 +73,7 @@ def test_all_is_readable_without_a_script(browser: Browser, root: Root) -> None:
 def submit(root: Root, host: str, tasks: int = 1) -> list[str]:
     """Tasks of a site."""
     made = [{"kind": "noop", "urls": [f"http://{host}/{n}"]} for n in range(tasks)]
-    answer = root.do(root.requester("alice").post, "/v1/tasks", {"tasks": made, "name": f"all of {host}"[:64]})
+    answer = root.call(root.requester("alice").post, "/v1/tasks", {"tasks": made, "name": f"all of {host}"[:64]})
     return [task["id"] for task in answer.data["tasks"]]
 
 
@@ -100,7 +100,7 @@ def test_a_site_is_paused_by_a_button_that_asks_why(look: Page, root: Root) -> N
 def test_what_failed_for_a_reason_is_tried_again_all_at_once(look: Page, root: Root) -> None:
     tasks = submit(root, "tea.example", 700)
     reason = "selector_missing"
-    root.do(root.stage.door.ledger.call, FailByHand(tasks=tuple(tasks), who="bob", reason=reason))
+    root.call(root.stage.server.ledger.call, FailByHand(tasks=tuple(tasks), who="bob", reason=reason))
 
     look.goto("/failed")
     row = look.get_by_role("row").filter(has_text=reason)
@@ -113,8 +113,8 @@ def test_what_failed_for_a_reason_is_tried_again_all_at_once(look: Page, root: R
 
 
 def test_what_a_form_lacks_is_said_and_nothing_is_lost(look: Page, root: Root) -> None:
-    worker = root.do(root.stage.worker, "w1")
-    root.do(worker.take)
+    worker = root.call(root.stage.worker, "w1")
+    root.call(worker.poll)
     look.goto("/workers")
     look.get_by_role("link", name=worker.address[:10]).click()
     look.get_by_role("link", name="Quarantine").click()
@@ -137,33 +137,33 @@ def test_a_form_without_its_token_does_nothing(look: Page, root: Root) -> None:
     look.get_by_role("button", name="Pause").click()
 
     expect(look.get_by_text("open it again")).to_be_visible()
-    assert "rice.example" not in str(root.do(root.stage.operator.get, "/v1/rules").data)
+    assert "rice.example" not in str(root.call(root.stage.operator.get, "/v1/rules").data)
 
 
 def test_pages_serve_who_sees_little_has_no_mouse_or_a_small_screen(look: Page, root: Root) -> None:
     tasks = submit(root, "a-long-name-of-a-site-that-fits-on-no-telephone.example.org", 3)
-    root.do(root.stage.door.ledger.call, FailByHand(tasks=tuple(tasks[:1]), who="bob", reason="http_4xx"))
-    worker = root.do(root.stage.worker, "w2")
-    root.do(worker.take, want=1)
+    root.call(root.stage.server.ledger.call, FailByHand(tasks=tuple(tasks[:1]), who="bob", reason="http_4xx"))
+    worker = root.call(root.stage.worker, "w2")
+    root.call(worker.poll, want=1)
 
     pages = ["/", "/failed", "/failed/http_4xx", "/sites", "/workers", f"/workers/{worker.address}", "/history"]
     site = "/sites/a-long-name-of-a-site-that-fits-on-no-telephone.example.org"
-    assert faults_of(look, *pages, site, "/do/pause-swarm") == []
+    assert accessibility_problems(look, *pages, site, "/do/pause-swarm") == []
 
 
 def test_the_login_serves_them_too(visitor: Page) -> None:
-    assert faults_of(visitor, "/") == []
+    assert accessibility_problems(visitor, "/") == []
 
 
 def test_a_worker_that_was_shut_out_is_let_in_again(look: Page, root: Root) -> None:
-    worker = root.do(root.stage.worker, "w3")
-    root.do(worker.take)
+    worker = root.call(root.stage.worker, "w3")
+    root.call(worker.poll)
     look.goto(f"/workers/{worker.address}")
     look.get_by_role("link", name="Revoke").click()
     look.get_by_label("Reason").fill("sends broken results")
     look.get_by_role("button", name="Revoke").click()
     expect(look.get_by_role("status").filter(has_text="is revoked")).to_be_visible()
-    assert root.do(worker.post, "/v1/turns", worker.turn()).status == 401
+    assert root.call(worker.post, "/v1/turns", worker.build_poll()).status == 401
 
     look.goto("/history")
     look.get_by_role("row").filter(has_text=worker.address).get_by_role("link", name="Readmit").click()

@@ -21,15 +21,15 @@ from rendezvous.policy.pauses import Pause, Scope
 )
 def test_an_alert_has_the_button_that_mends_it(code: str, subject: str, to: str) -> None:
     alert = Alert(code=code, subject=subject, message="it is bad", hint="look", since=5.0)
-    (problem,) = problems.of_alerts([alert], runs=lambda job: True)
+    (problem,) = problems.from_alerts([alert], is_running=lambda job: True)
 
     assert to in [button.to for button in problem.buttons]
-    assert (problem.says, problem.since, problem.is_urgent) == ("It is bad", 5.0, True)
+    assert (problem.message, problem.since, problem.is_urgent) == ("It is bad", 5.0, True)
 
 
 def test_a_job_that_has_ended_is_looked_at_and_not_paused() -> None:
     alert = Alert(code="field_dropped", subject="price of 0190-7", message="it is bad", hint="look", since=5.0)
-    (problem,) = problems.of_alerts([alert], runs=lambda job: False)
+    (problem,) = problems.from_alerts([alert], is_running=lambda job: False)
 
     assert [button.to for button in problem.buttons] == ["jobs/0190-7"]
 
@@ -44,7 +44,7 @@ def test_tasks_without_a_worker_are_urgent_and_an_idle_swarm_is_not() -> None:
 def test_a_pause_is_ended_where_it_is_named() -> None:
     pauses = [Pause(scope=scope, name=name, who="bob", why="x", since=1.0) for scope, name in
               ((Scope.SWARM, ""), (Scope.HOST, "tea.example"), (Scope.JOB, "0190"))]  # fmt: skip
-    found = list(problems.of_pauses(pauses))
+    found = list(problems.from_pauses(pauses))
 
     assert [button.to for one in found for button in one.buttons] == [
         "do/resume-swarm",

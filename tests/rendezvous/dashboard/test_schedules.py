@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from rendezvous.ledger.models.admin_ops import Revoke
-from tests.rendezvous.dashboard.conftest import Root, faults_of
+from tests.rendezvous.dashboard.conftest import Root, accessibility_problems
 
 pytestmark = pytest.mark.xdist_group("dashboard")
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.xdist_group("dashboard")
 def test_a_schedule_is_seen_run_and_paused(look: Page, root: Root) -> None:
     task = {"kind": "noop", "urls": ["http://shop.example/"]}
     monday = {"name": "shop", "cron": "0 6 * * 1", "timezone": "Asia/Tokyo", "submission": {"tasks": [task]}}
-    root.do(root.requester("carol").post, "/v1/schedules", monday)
+    root.call(root.requester("carol").post, "/v1/schedules", monday)
 
     look.get_by_role("navigation").get_by_role("link", name="Schedules").click()
     row = look.get_by_role("row").filter(has_text="shop")
@@ -30,9 +30,9 @@ def test_a_schedule_is_seen_run_and_paused(look: Page, root: Root) -> None:
     look.get_by_label("Reason").fill("the shop <b>moves</b>")
     look.get_by_role("button", name="Pause").click()
     expect(look.get_by_text("paused", exact=True)).to_be_visible()
-    schedule = root.do(root.stage.operator.get, "/v1/schedules").data["items"][0]
+    schedule = root.call(root.stage.operator.get, "/v1/schedules").data["items"][0]
     assert "next_at" not in schedule
-    assert faults_of(look, "/schedules", f"/schedules/{schedule['id']}") == []
+    assert accessibility_problems(look, "/schedules", f"/schedules/{schedule['id']}") == []
     look.goto("/history")
     expect(look.get_by_role("row").filter(has_text="the shop <b>moves</b>")).to_contain_text("carol/shop")
 
@@ -40,9 +40,9 @@ def test_a_schedule_is_seen_run_and_paused(look: Page, root: Root) -> None:
 def test_a_schedule_that_did_not_start_is_among_what_needs_attention(look: Page, root: Root) -> None:
     dave = root.requester("dave")
     task = {"kind": "noop", "urls": ["http://news.example/"]}
-    root.do(dave.post, "/v1/schedules", {"name": "news", "cron": "@daily", "submission": {"tasks": [task]}})
-    root.do(root.stage.door.ledger.call, Revoke(owner="dave", who="bob", why="left"))
-    assert root.do(root.stage.operator.post, "/v1/schedules/dave%2Fnews/run").code == "key_revoked"
+    root.call(dave.post, "/v1/schedules", {"name": "news", "cron": "@daily", "submission": {"tasks": [task]}})
+    root.call(root.stage.server.ledger.call, Revoke(owner="dave", who="bob", why="left"))
+    assert root.call(root.stage.operator.post, "/v1/schedules/dave%2Fnews/run").code == "key_revoked"
 
     card = look.get_by_role("listitem").filter(has_text="News didn't run: dave has no key any more")
     card.get_by_role("link", name="The schedule").click()
@@ -69,5 +69,5 @@ def test_a_crawl_is_scheduled_by_the_form_that_starts_one(look: Page, root: Root
 
     expect(look.get_by_role("status").filter(has_text="All-teas-weekly is scheduled")).to_be_visible()
     expect(look.get_by_text("Mon 06:00 JST")).to_be_visible()
-    kept = root.do(root.stage.operator.get, "/v1/schedules/All-teas-weekly").data
+    kept = root.call(root.stage.operator.get, "/v1/schedules/All-teas-weekly").data
     assert kept["submission"]["crawl"]["since"] == "last"

@@ -10,7 +10,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from tests.rendezvous.api_harness import door
+from tests.rendezvous.api_harness import running_api
 from tests.rendezvous.dashboard.test_login import log_in
 from tests.sites import open_site, reply
 
@@ -26,7 +26,7 @@ async def send(browser: aiohttp.ClientSession, **form: str) -> tuple[int, str, s
 
 
 async def test_a_second_click_begins_no_second_crawl(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
+    async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
         form = {"url": "https://tea.example/", "do": "start", **FIELDS}
         _, first, page = await send(browser, **form)
         once = "the-same-form"
@@ -58,7 +58,7 @@ async def test_a_second_click_begins_no_second_crawl(tmp_path: Path) -> None:
 async def test_what_makes_no_sense_is_said_above_the_form_which_stays(
     form: Mapping[str, str], said: str, tmp_path: Path
 ) -> None:
-    async with door(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
+    async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
         for button in ("preview", "start"):
             sent = {"url": "https://tea.example/", "exclude": "/<b>*", "do": button, **FIELDS, **form}
             status, path, page = await send(browser, **sent)
@@ -69,7 +69,7 @@ async def test_what_makes_no_sense_is_said_above_the_form_which_stays(
 
 
 async def test_another_field_is_added_without_a_script(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
+    async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
         three = {f"{part}-{number}": f"f{number}" for number in range(3) for part in ("name", "selector")}
         _, _, page = await send(browser, url="", do="add", **three)
 
@@ -79,10 +79,13 @@ async def test_another_field_is_added_without_a_script(tmp_path: Path) -> None:
 
 async def test_a_site_that_is_paused_is_left_alone_by_previews(tmp_path: Path) -> None:
     with open_site({"/": reply(b"<h1>Tea</h1>")}) as site:
-        async with door(tmp_path, allow_private=True) as stage, await log_in(stage, stage.operator.key) as browser:
+        async with (
+            running_api(tmp_path, allow_private=True) as stage,
+            await log_in(stage, stage.operator.key) as browser,
+        ):
             rule = {"kind": "pause", "host": site.url, "why": "its owner called"}
             assert (await stage.operator.post("/v1/rules", rule)).status == 200
             _, _, page = await send(browser, url=site.url, do="preview", **FIELDS)
 
     assert "its owner called" in page
-    assert site.asked == []
+    assert site.requests == []

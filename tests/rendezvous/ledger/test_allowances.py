@@ -11,7 +11,7 @@ import uuid_utils
 from rendezvous.ledger.models.admin_ops import AllowanceView, SetAllowance
 from rendezvous.ledger.models.ops import Submit, SubmitResult
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.money.ops import ClaimSender, Deferred, ItemOutcome, Record, RetryParked, Sender, Verdict
+from rendezvous.money.ops import ClaimSender, Deferred, ItemOutcome, RetryParked, Sender, Verdict, WriteJournal
 from swarm.model import Refusal, RefusalCode, Settle, Status
 from tests.rendezvous.ledger_harness import ALICE, World, check_consistency, new_task
 
@@ -47,7 +47,7 @@ def check_charges(world: World) -> None:
 
 
 def allow(world: World, amount_wei: int, *, owner: str = "owner", relative: bool = False) -> Any:
-    return world.do(SetAllowance(owner=owner, amount_wei=amount_wei, relative=relative))
+    return world.apply(SetAllowance(owner=owner, amount_wei=amount_wei, relative=relative))
 
 
 def left(world: World, owner: str = "owner") -> int:
@@ -58,7 +58,7 @@ def left(world: World, owner: str = "owner") -> int:
 def submit(world: World, *rewards: int, owner: str = "owner", charged: bool = True, **op: Any) -> Any:
     tasks = tuple(new_task(reward_wei=reward) for reward in rewards)
     values = {"job": str(uuid_utils.uuid7()), "job_named": False, "name": None, "tasks": tasks, **op}
-    return world.do(Submit(owner=owner, charged=charged, **values))
+    return world.apply(Submit(owner=owner, charged=charged, **values))
 
 
 def refused(answer: Any, code: RefusalCode) -> bool:
@@ -100,7 +100,7 @@ def test_of_two_submissions_at_once_that_only_fit_alone_one_is_refused(world: Wo
         )
         for _ in range(2)
     ]  # fmt: skip
-    answers = world.all(*ops)
+    answers = world.apply_group(*ops)
     assert [isinstance(answer, SubmitResult) for answer in answers] == [True, False]
     assert refused(answers[1], RefusalCode.ALLOWANCE_EXCEEDED)
 
@@ -198,7 +198,7 @@ def test_amounts_beyond_any_sql_integer_are_kept_to_the_wei(world: World) -> Non
 
 def give_up_funding(world: World) -> Sender:
     """Have the sender name the one funding there is as impossible until it is parked."""
-    sender: Sender = world.do(
+    sender: Sender = world.apply(
         ClaimSender(
             address=PAYER, holder="root", chain_id=1, contract="0x" + "8" * 40, nonce=0,
             anchor_number=0, anchor_hash="0x", balance_wei=0,
@@ -207,7 +207,7 @@ def give_up_funding(world: World) -> Sender:
     (number,) = [intent.n for intent in world.reader.intents(PAYER) if intent.kind == "create"]
     named = Deferred(outcomes=(ItemOutcome(n=number, verdict=Verdict.NAMED, note="no"),))
     for _ in range(3):
-        world.do(Record(address=PAYER, epoch=sender.epoch, entries=(named,)))
+        world.apply(WriteJournal(address=PAYER, epoch=sender.epoch, entries=(named,)))
     return sender
 
 
@@ -218,7 +218,7 @@ def test_a_funding_that_was_given_up_gives_the_reward_back_and_is_never_tried_ag
     assert world.task(task).reason == "funding_failed"
     assert left(world) == 100
 
-    assert world.do(RetryParked(address=PAYER)) == 0
+    assert world.apply(RetryParked(address=PAYER)) == 0
     assert left(world) == 100
 
 
@@ -230,7 +230,7 @@ def test_a_completed_task_whose_funding_was_given_up_stays_charged_and_may_be_re
     give_up_funding(world)
     assert left(world) == 40
 
-    assert world.do(RetryParked(address=PAYER)) == 1
+    assert world.apply(RetryParked(address=PAYER)) == 1
     assert left(world) == 40
 
 

@@ -38,9 +38,9 @@ def archive(world: World) -> int:
     before, moved, place = world.now - 30 * DAY_S, 0, 0
     while place is not None:
         records, place = world.reader.records_before(before, now=world.now, after=place, limit=2)
-        moved += world.do(Forget(tasks=tuple(records), ended_before=before, records=tuple(records.values())))
+        moved += world.apply(Forget(tasks=tuple(records), ended_before=before, records=tuple(records.values())))
     last_event = world.reader.last_event_id()
-    world.do(ClearLanes(lanes=tuple(world.reader.empty_lanes()), last_event=last_event))
+    world.apply(ClearLanes(lanes=tuple(world.reader.empty_queues()), last_event=last_event))
     return moved
 
 
@@ -79,7 +79,7 @@ def test_a_requester_gets_the_same_of_archived_tasks_as_before(world: World) -> 
 
 
 def test_what_may_be_asked_for_again_stays_where_it_is(world: World) -> None:
-    failed, known = world.one(), world.one(dedupe_key="known", dedupe_ttl_s=60 * DAY_S)
+    failed, known = world.submit_one(), world.submit_one(dedupe_key="known", dedupe_ttl_s=60 * DAY_S)
     for lease in world.claim(ALICE, want=2):
         if lease.task == failed:
             world.fail(ALICE, lease, "tls")
@@ -94,9 +94,9 @@ def test_what_may_be_asked_for_again_stays_where_it_is(world: World) -> None:
 
 def test_lanes_and_demands_go_with_their_last_task(world: World) -> None:
     done(world, host="old.test", kind="noop")
-    world.one(host="new.test", not_before_s=90 * DAY_S, expires_in_s=99 * DAY_S)
+    world.submit_one(host="new.test", not_before_s=90 * DAY_S, expires_in_s=99 * DAY_S)
     world.now += 31 * DAY_S
-    assert world.reader.empty_lanes() == []
+    assert world.reader.empty_queues() == []
     archive(world)
     assert world.value("SELECT count(*) FROM lanes") == world.value("SELECT count(*) FROM demands") == 1
 
@@ -107,14 +107,14 @@ def test_a_lane_that_was_empty_a_moment_ago_stays_where_a_task_came_into_it(worl
     archive(world)
     last_event = world.reader.last_event_id()
     task = done(world)
-    world.do(ClearLanes(lanes=(1, 2), last_event=last_event))
+    world.apply(ClearLanes(lanes=(1, 2), last_event=last_event))
     assert world.task(task).status == "completed"
 
 
 def test_tasks_without_a_record_are_gone(world: World) -> None:
     task = done(world)
     world.now += 1.0
-    assert world.do(Forget(tasks=(task,), ended_before=world.now)) == 1
+    assert world.apply(Forget(tasks=(task,), ended_before=world.now)) == 1
     assert world.reader.task(task) is None
     (refused,) = world.cancel(task)
     assert isinstance(refused, Refusal)

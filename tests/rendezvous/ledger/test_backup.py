@@ -14,8 +14,8 @@ import sqlalchemy as sa
 
 from rendezvous.cli import run
 from rendezvous.directory import open_directory
-from rendezvous.ledger.backup import FORGOTTEN
-from rendezvous.ledger.cluster.registry import RootCard, register
+from rendezvous.ledger.backup import COUNTER_GAP
+from rendezvous.ledger.cluster.registry import RootInfo, register
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.money.ops import ClaimSender
 from swarm.model import Settle, Status
@@ -46,13 +46,13 @@ def migrate(data: Path, ledger: str, *arguments: str) -> int:
 
 
 def test_a_backup_brings_the_ledger_back_as_it_was(world: World, data: Path, tmp_path: Path) -> None:
-    task = world.one()
+    task = world.submit_one()
     (before,) = world.claim(ALICE)
     file = tmp_path / "backup"
     assert migrate(data, located(world), "backup", str(file)) == 0  # while it is open
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     world.complete(ALICE, before)
-    lost = world.one()
+    lost = world.submit_one()
     (since,) = world.claim(BOB)
     world.close()
     assert migrate(data, located(world), "restore", str(file)) == 0
@@ -61,10 +61,10 @@ def test_a_backup_brings_the_ledger_back_as_it_was(world: World, data: Path, tmp
     assert world.task(task).status == "active"
     assert world.reader.task(lost) is None
     assert world.complete(ALICE, before) is Status.COMPLETED  # its lease is as old as the backup
-    world.one()
+    world.submit_one()
     (later,) = world.claim(BOB)
-    assert later.fence > since.fence + FORGOTTEN // 2  # no lease of the time between is taken for a new one
-    assert world.events[0].id > FORGOTTEN
+    assert later.fence > since.fence + COUNTER_GAP // 2  # no lease of the time between is taken for a new one
+    assert world.events[0].id > COUNTER_GAP
 
 
 def test_each_restore_begins_a_later_term(world: World, data: Path, tmp_path: Path) -> None:
@@ -96,7 +96,7 @@ def test_a_restored_root_without_a_key_owes_by_the_last_one_that_signed(
             anchor_hash="0x" + "0" * 64,
             balance_wei=0,
         )
-        world.do(claim)
+        world.apply(claim)
     assert migrate(data, located(world), "backup", str(tmp_path / "backup")) == 0
     world.close()
     assert migrate(data, located(world), "restore", str(tmp_path / "backup")) == 0
@@ -156,7 +156,7 @@ def _drop_all(connection: sa.Connection) -> None:
 def test_what_is_no_backup_changes_nothing(
     world: World, data: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    task = world.one()
+    task = world.submit_one()
     (tmp_path / "nonsense").write_bytes(b"nonsense")
     (tmp_path / "other").write_bytes(b"PGDMP" if "://" not in world.location else b"SQLite format 3\0")
     assert migrate(data, located(world), "restore", str(tmp_path / "nonsense")) == 2
@@ -172,7 +172,7 @@ def test_what_is_no_backup_changes_nothing(
 def test_a_backup_that_was_cut_short_changes_nothing(
     world: World, data: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    task = world.one()
+    task = world.submit_one()
     file = tmp_path / "backup"
     assert migrate(data, located(world), "backup", str(file)) == 0
     file.write_bytes(file.read_bytes()[: file.stat().st_size * 2 // 3])
@@ -202,7 +202,7 @@ def test_a_restore_under_a_running_root_is_refused(
     file = tmp_path / "backup"
     assert migrate(data, located(world), "backup", str(file)) == 0
     if "://" in world.location:
-        register(world.engine, RootCard(id="one", key_id="key", network_id="network", door="http://one.test"))
+        register(world.engine, RootInfo(id="one", key_id="key", network_id="network", url="http://one.test"))
         assert migrate(data, located(world), "restore", str(file)) == 2
         assert "the root at http://one.test runs" in capsys.readouterr().err
     else:
@@ -237,7 +237,7 @@ def test_a_backup_needs_postgresqls_own_program(
 def test_a_restore_without_space_for_the_copy_says_so_and_changes_nothing(
     world: World, data: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    task = world.one()
+    task = world.submit_one()
     file = tmp_path / "backup"
     assert migrate(data, located(world), "backup", str(file)) == 0
     world.close()

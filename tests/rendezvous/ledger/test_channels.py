@@ -50,7 +50,7 @@ def channel(world: World, who: Any = ALICE) -> ChannelRow:
 
 def see(world: World, *, locked: int, settled: int = 0, number: int = 1, who: Any = ALICE) -> int:
     seen = ChannelSeen(payee=who.address, locked_wei=locked, settled_wei=settled)
-    answer: int = world.do(SeeChannels(payer=PAYER, number=number, seen=(seen,)))
+    answer: int = world.apply(SeeChannels(payer=PAYER, number=number, seen=(seen,)))
     return answer
 
 
@@ -164,7 +164,7 @@ def test_workers_have_channels_of_their_own(world: World) -> None:
 
 
 def test_tasks_that_end_without_a_result_are_owed_to_nobody_and_their_charge_comes_back(world: World) -> None:
-    world.do(SetAllowance(owner="owner", amount_wei=10 * REWARD))
+    world.apply(SetAllowance(owner="owner", amount_wei=10 * REWARD))
     failed, cancelled = submit(world, 2, charged=True)
     assert world.reader.allowance("owner").spent_wei == 2 * REWARD
     (lease,) = world.claim(ALICE)
@@ -192,7 +192,7 @@ def test_a_replayed_task_is_paid_once_in_its_next_generation(world: World) -> No
 
 
 def test_a_result_on_its_way_to_a_called_off_task_is_owed_and_charged_again(world: World) -> None:
-    world.do(SetAllowance(owner="owner", amount_wei=10 * REWARD))
+    world.apply(SetAllowance(owner="owner", amount_wei=10 * REWARD))
     (task,) = submit(world, charged=True)
     (lease,) = world.claim(ALICE)
     assert world.cancel(task) == [Status.CANCELLED]
@@ -213,7 +213,9 @@ def test_a_result_that_comes_twice_is_owed_once(world: World) -> None:
 def test_a_job_keeps_the_path_that_it_was_made_with(world: World) -> None:
     job = str(uuid_utils.uuid7())
     world.submit(new_task(reward_wei=REWARD), job=job, settle=Settle.CHANNEL)
-    answer = world.do(Submit(owner="owner", job=job, job_named=True, name=None, tasks=(new_task(reward_wei=REWARD),)))
+    answer = world.apply(
+        Submit(owner="owner", job=job, job_named=True, name=None, tasks=(new_task(reward_wei=REWARD),))
+    )
     assert not isinstance(answer, Refusal)
     assert intents(world) == []  # it joined a job of channels, so it is none of path A's
     view = world.reader.job(job)
@@ -238,8 +240,8 @@ def test_a_voucher_above_all_that_is_known_is_owed_and_goes_on_from_there(world:
     submit(world, 4)
     do_task(world)
     adopted = AdoptVoucher(payer=PAYER, payee=ALICE.address, cumulative_wei=5 * REWARD, tasks_root=b"\x05" * 32)
-    assert world.do(adopted) is True
-    assert world.do(adopted) is False
+    assert world.apply(adopted) is True
+    assert world.apply(adopted) is False
     row = channel(world)
     assert (row.owed_wei, row.tasks_root) == (5 * REWARD, b"\x05" * 32)
     task = do_task(world, content=b"more")
@@ -255,7 +257,7 @@ def test_what_a_root_took_before_it_was_restored_is_taken_again_and_not_paid_for
     submit(world, 2)
     (lease,) = world.claim(ALICE)
     adopted = AdoptVoucher(payer=PAYER, payee=ALICE.address, cumulative_wei=REWARD, tasks_root=b"\x05" * 32)
-    world.do(adopted)
+    world.apply(adopted)
     assert world.complete(ALICE, lease, cid=raw_cid(b"result"), accepted=True) is Status.COMPLETED
     assert channel(world).owed_wei == REWARD
     do_task(world, content=b"more")
@@ -267,7 +269,7 @@ def test_what_is_done_while_the_root_runs_without_its_key_is_owed_all_the_same(w
         address=PAYER, holder="root", chain_id=1, contract="0x" + "8" * 40, nonce=0,
         anchor_number=0, anchor_hash="0x", balance_wei=0,
     )  # fmt: skip
-    world.do(claim)
+    world.apply(claim)
     submit(world, 2)
     world.core.close()
     world.settings = LedgerSettings(host_rate_per_s=0)

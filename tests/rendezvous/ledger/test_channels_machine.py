@@ -89,7 +89,7 @@ class ChannelMachine(RuleBasedStateMachine):
         if not behind:
             self.block += 1
         seen = ChannelSeen(payee=ALICE.address, locked_wei=self.locked, settled_wei=self.settled)
-        self.world.do(SeeChannels(payer=PAYER, number=max(1, self.block - behind), seen=(seen,)))
+        self.world.apply(SeeChannels(payer=PAYER, number=max(1, self.block - behind), seen=(seen,)))
 
     @rule()
     def crash(self) -> None:

@@ -14,21 +14,21 @@ import sqlalchemy as sa
 import uuid_utils
 from structlog.testing import capture_logs
 
-from rendezvous.ledger.cluster.election import Alone, Office
-from rendezvous.ledger.cluster.registry import RootCard, live_roots
+from rendezvous.ledger.cluster.election import LeaderRole, SingleRoot
+from rendezvous.ledger.cluster.registry import RootInfo, live_roots
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.ledger import Ledger, LedgerClock, open_ledger
 from rendezvous.ledger.models.ops import DoneItem, LedgerEvent, Submit, SubmitResult, TakeTurn
 from swarm.errors import ConfigurationError, LedgerUnavailable
-from swarm.model import Move, Status
-from tests.patience import PATIENCE_S
+from swarm.model import Status, Transition
+from tests.patience import TEST_TIMEOUT_S
 from tests.postgres import Postgres, postgres_cluster
 from tests.rendezvous.ledger_harness import ALICE, BOB, CID, FAST, NOOP, World, new_task
 
 KEY = "12D3KooWkey"
 
 
-def card(name: str, **changes: Any) -> RootCard:
+def card(name: str, **changes: Any) -> RootInfo:
     values: dict[str, Any] = {
         "id": name,
         "key_id": KEY,
@@ -37,14 +37,14 @@ def card(name: str, **changes: Any) -> RootCard:
         "peer_id": f"peer-of-{name}",
         "stores": ("kubo",),
     }
-    return RootCard(**{**values, **changes})
+    return RootInfo(**{**values, **changes})
 
 
 @asynccontextmanager
 async def opened(location: str, name: str | None = None, **options: Any) -> AsyncIterator[Ledger]:
-    async with asyncio.timeout(PATIENCE_S), open_ledger(location, FAST, **options) as ledger:
+    async with asyncio.timeout(TEST_TIMEOUT_S), open_ledger(location, FAST, **options) as ledger:
         if name is not None:
-            await asyncio.to_thread(ledger.neighbours.introduce, card(name))
+            await asyncio.to_thread(ledger.cluster.join, card(name))
         yield ledger
 
 
@@ -95,10 +95,10 @@ def test_events_that_were_read_are_the_same_as_those_that_were_told(database: st
     world.submit(new_task(reward_wei=5), new_task(not_before_s=10.0))
     (lease,) = world.claim(ALICE)
     world.fail(ALICE, lease)
-    world.later(700.0)
+    world.advance(700.0)
     (lease, _) = world.claim(BOB, want=2)
     world.complete(BOB, lease)
-    world.later(700.0)
+    world.advance(700.0)
     assert len(world.events) > 8
     assert world.reader.ledger_events(0, 10**9, 1_000) == world.events
     world.close()
@@ -107,21 +107,21 @@ def test_events_that_were_read_are_the_same_as_those_that_were_told(database: st
 async def test_one_root_reaps_and_another_takes_over_when_it_leaves(postgres_database: str) -> None:
     async with opened(postgres_database) as two:
         async with opened(postgres_database) as one:
-            await until(lambda: one.neighbours.holds(Office.REAPER) != two.neighbours.holds(Office.REAPER))
-            first, other = (one, two) if one.neighbours.holds(Office.REAPER) else (two, one)
+            await until(lambda: one.cluster.holds(LeaderRole.REAPER) != two.cluster.holds(LeaderRole.REAPER))
+            first, other = (one, two) if one.cluster.holds(LeaderRole.REAPER) else (two, one)
             woken = asyncio.get_running_loop().create_future()
 
             def look(events: Sequence[LedgerEvent]) -> None:
-                if any(event.move is Move.WAKE for event in events) and not woken.done():
+                if any(event.move is Transition.WAKE for event in events) and not woken.done():
                     woken.set_result(None)
 
             other.subscribe(look)
             await other.call(submission(new_task(not_before_s=0.05)))
             await woken  # the reaper did it, and the other heard of it
-            assert first.neighbours.holds(Office.REAPER)
-        async with asyncio.timeout(PATIENCE_S):
-            await until(lambda: two.neighbours.holds(Office.REAPER))
-            await until(lambda: two.neighbours.holds(Office.PAYER))
+            assert first.cluster.holds(LeaderRole.REAPER)
+        async with asyncio.timeout(TEST_TIMEOUT_S):
+            await until(lambda: two.cluster.holds(LeaderRole.REAPER))
+            await until(lambda: two.cluster.holds(LeaderRole.PAYER))
 
 
 @pytest.fixture
@@ -141,39 +141,39 @@ async def test_a_root_with_a_thousand_sessions_is_notified_and_takes_its_offices
     postgres_database: str,
 ) -> None:
     async with opened(postgres_database) as one:
-        await until(lambda: one.neighbours.holds(Office.REAPER))
+        await until(lambda: one.cluster.holds(LeaderRole.REAPER))
         with capture_logs() as logs:
             async with opened(postgres_database) as two:
                 heard = asyncio.get_running_loop().create_future()
                 one.subscribe(lambda events: None if heard.done() else heard.set_result(events[0].move))
                 await two.call(submission(new_task()))
-                assert await heard is Move.SUBMIT
+                assert await heard is Transition.SUBMIT
         assert [line for line in logs if line["event"].startswith("ledger_neighbours")] == []
-        assert one.neighbours.holds(Office.REAPER)
+        assert one.cluster.holds(LeaderRole.REAPER)
 
 
 async def test_an_office_is_free_when_its_session_ends_however_it_ended(postgres: Postgres) -> None:
     url = postgres.new_database()
     async with opened(url) as one, opened(url) as two:
-        await until(lambda: one.neighbours.holds(Office.REAPER) or two.neighbours.holds(Office.REAPER))
+        await until(lambda: one.cluster.holds(LeaderRole.REAPER) or two.cluster.holds(LeaderRole.REAPER))
         with capture_logs() as logs:
             postgres.execute(
                 "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' "
                 "AND database = (SELECT oid FROM pg_database WHERE datname = current_database())",
                 url.rsplit("/", 1)[1],
             )
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TEST_TIMEOUT_S):
                 await until(lambda: any(line["event"] == "ledger_neighbours_back" for line in logs))
-                await until(lambda: one.neighbours.holds(Office.REAPER) != two.neighbours.holds(Office.REAPER))
+                await until(lambda: one.cluster.holds(LeaderRole.REAPER) != two.cluster.holds(LeaderRole.REAPER))
     postgres.drop(url)
 
 
 async def test_roots_know_each_other_while_they_run(postgres_database: str) -> None:
     async with opened(postgres_database, "one") as one:
         async with opened(postgres_database, "two"):
-            await until(lambda: len(one.neighbours.roots()) == 2)
-            assert [root.door for root in one.neighbours.roots()] == ["http://one.test", "http://two.test"]
-        await until(lambda: len(one.neighbours.roots()) == 1)
+            await until(lambda: len(one.cluster.roots()) == 2)
+            assert [root.url for root in one.cluster.roots()] == ["http://one.test", "http://two.test"]
+        await until(lambda: len(one.cluster.roots()) == 1)
 
 
 @pytest.mark.parametrize(
@@ -191,7 +191,7 @@ async def test_a_root_that_may_not_share_the_ledger_is_refused_with_the_reason(
 ) -> None:
     async with opened(postgres_database, "one"), opened(postgres_database) as other:
         with pytest.raises(ConfigurationError, match=why) as refused:
-            await asyncio.to_thread(other.neighbours.introduce, card("two", **second))
+            await asyncio.to_thread(other.cluster.join, card("two", **second))
         assert refused.value.hint
         engine = open_engine(postgres_database)
         with engine.connect() as connection:
@@ -209,14 +209,14 @@ async def test_a_root_that_was_killed_comes_back_at_once(postgres_database: str)
         )
     engine.dispose()
     async with opened(postgres_database, "one") as again:
-        assert len(again.neighbours.roots()) == 1
+        assert len(again.cluster.roots()) == 1
 
 
 async def test_a_file_has_no_neighbours(tmp_path: Any) -> None:
     async with opened(str(tmp_path / "ledger.sqlite"), "one") as ledger:
-        assert isinstance(ledger.neighbours, Alone)
-        assert ledger.neighbours.holds(Office.PAYER)
-        assert [root.id for root in ledger.neighbours.roots()] == ["one"]
+        assert isinstance(ledger.cluster, SingleRoot)
+        assert ledger.cluster.holds(LeaderRole.PAYER)
+        assert [root.id for root in ledger.cluster.roots()] == ["one"]
 
 
 # ── a database that goes away ─────────────────────────────────────────────────────────────────────────────────────
@@ -245,7 +245,7 @@ async def test_a_database_that_crashes_is_waited_for_and_nothing_answered_is_los
             await until(lambda: any(line["event"] == "ledger_unavailable" for line in logs))
             own_cluster.start()
             await until(lambda: any(line["event"] == "ledger_available" for line in logs))
-            await until(lambda: ledger.neighbours.holds(Office.REAPER))
+            await until(lambda: ledger.cluster.holds(LeaderRole.REAPER))
         done = DoneItem(task=grant.task.id, fence=grant.fence, cid=CID, size_bytes=1)
         assert (await ledger.call(turn(ALICE, done=(done,)))).ended[0].outcome is Status.COMPLETED
         last = await ledger.read(lambda reader: reader.last_event_id())
@@ -261,6 +261,6 @@ async def test_a_plain_role_that_owns_its_database_is_enough(postgres: Postgres)
         (grant,) = (await ledger.call(turn(ALICE, want=1))).granted
         done = DoneItem(task=grant.task.id, fence=grant.fence, cid=CID, size_bytes=1)
         assert (await ledger.call(turn(ALICE, done=(done,)))).ended[0].outcome is Status.COMPLETED
-        assert ledger.neighbours.holds(Office.PAYER)
+        assert ledger.cluster.holds(LeaderRole.PAYER)
     postgres.drop(url)
     postgres.execute("DROP ROLE plain")

@@ -10,7 +10,7 @@ import pytest
 from rendezvous.ledger.models.ops import LeaseRef
 from rendezvous.ledger.tasks.cookies import MAX_BYTES, SaveCookies
 from swarm.model import RefusalCode
-from swarm.wire import REQUEST, Cookie
+from swarm.wire import REQUEST_DIGEST_KEY, Cookie
 from tests.rendezvous.ledger_harness import ALICE, BOB, World, new_task
 
 
@@ -26,7 +26,7 @@ def cookie(name: str, value: str = "s3cret", domain: str = "shop.example", max_a
 
 
 def save(world: World, lease: LeaseRef, *cookies: Cookie, worker: Any = ALICE) -> Any:
-    return world.do(SaveCookies(worker=worker, task=lease.task, fence=lease.fence, cookies=cookies))
+    return world.apply(SaveCookies(worker=worker, task=lease.task, fence=lease.fence, cookies=cookies))
 
 
 def start(world: World, *hosts: str) -> LeaseRef:
@@ -37,7 +37,7 @@ def start(world: World, *hosts: str) -> LeaseRef:
 
 
 def next_cookies(world: World) -> dict[str, str | None]:
-    (grant,) = world.turn(BOB, want=1, partial=True).granted
+    (grant,) = world.poll(BOB, want=1, partial=True).granted
     return {one.name: one.value for one in grant.task.cookies or ()}
 
 
@@ -58,7 +58,7 @@ def test_only_the_lease_holder_sets_cookies_and_only_for_related_hosts(world: Wo
 
 
 def test_other_jobs_and_other_logins_have_their_own_jars(world: World) -> None:
-    world.submit(new_task(host="shop.example"), new_task(host="shop.example", spec={REQUEST: "aa"}))
+    world.submit(new_task(host="shop.example"), new_task(host="shop.example", spec={REQUEST_DIGEST_KEY: "aa"}))
     save(world, world.claim(ALICE)[0], cookie("session"))
     world.submit(new_task(host="shop.example"))
     assert next_cookies(world) == next_cookies(world) == {}

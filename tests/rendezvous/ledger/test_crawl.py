@@ -15,7 +15,7 @@ from rendezvous.ledger.jobs.frontier.quotas import Quota
 from rendezvous.ledger.models.ops import Cancel, ChangeRules, Follow, Forget, LeaseRef, Submit, Sweep
 from swarm.content.outlinks import Fingerprint
 from swarm.model import DUPLICATE, Refusal, RefusalCode, TaskId
-from swarm.wire import REQUEST, CrawlRules, RequestOptions
+from swarm.wire import REQUEST_DIGEST_KEY, CrawlRules, RequestOptions
 from tests.rendezvous.ledger_harness import ALICE, NOOP, World, check_consistency, new_task
 
 ECHO_QUOTA = Quota.ECHO.value.requests
@@ -54,17 +54,17 @@ class Crawl:
         self.start = start.id
         crawl = CrawlRules(start=(f"{SITE}/",), **rules)
         job = {"job": self.job, "job_named": False, "name": None, "crawl": crawl, "request": request}
-        world.do(Submit(owner="owner", tasks=(start,), **job))
+        world.apply(Submit(owner="owner", tasks=(start,), **job))
 
     def fetch(self) -> tuple[str, LeaseRef] | None:
         """The next page to be fetched."""
-        granted = self.world.turn(ALICE, want=1, facts=CRAWLER, partial=True).granted
+        granted = self.world.poll(ALICE, want=1, facts=CRAWLER, partial=True).granted
         return (granted[0].task.urls[0], LeaseRef(granted[0].task.id, granted[0].fence)) if granted else None
 
     def lead(self, lease: LeaseRef, *links: str, **found: Any) -> TaskId | None:
         """Say where a page leads, and complete it."""
         urls = tuple(SITE + link if link.startswith("/") else link for link in links)
-        same: TaskId | None = self.world.do(
+        same: TaskId | None = self.world.apply(
             Follow(worker=ALICE, task=lease.task, fence=lease.fence, links=urls, **found)
         )
         self.world.complete(ALICE, lease, same_as=same)
@@ -103,7 +103,7 @@ def test_a_crawl_of_a_site_that_is_out_of_reach_ends_soon(world: World) -> None:
         page = crawl.fetch()
         assert page is not None
         world.fail(ALICE, page[1], "connect")
-        world.later(wait_s or 0.0)
+        world.advance(wait_s or 0.0)
     view = world.reader.job(crawl.job)
     assert view is not None
     assert view.counts == {"failed": 1}
@@ -117,9 +117,9 @@ def test_a_crawl_that_has_pages_outlasts_a_site_that_is_away_for_a_while(world: 
     page = crawl.fetch()
     assert page is not None
     world.fail(ALICE, page[1], "connect")
-    world.later(10.0)
+    world.advance(10.0)
     assert crawl.fetch() is None
-    world.later(10.0)
+    world.advance(10.0)
     assert crawl.fetch() is not None
 
 
@@ -147,7 +147,7 @@ def test_a_job_isnt_done_while_a_page_may_lead_on(world: World) -> None:
     page = crawl.fetch()
     assert page is not None
 
-    world.do(Follow(worker=ALICE, task=page[1].task, fence=page[1].fence, links=(f"{SITE}/a",)))
+    world.apply(Follow(worker=ALICE, task=page[1].task, fence=page[1].fence, links=(f"{SITE}/a",)))
 
     view = world.reader.job(crawl.job)
     assert view is not None
@@ -272,7 +272,7 @@ def test_a_stale_lease_adds_nothing(world: World) -> None:
     stale = LeaseRef(page[1].task, page[1].fence)
     world.release(ALICE, stale)
 
-    world.do(Follow(worker=ALICE, task=stale.task, fence=stale.fence, links=(f"{SITE}/a",)))
+    world.apply(Follow(worker=ALICE, task=stale.task, fence=stale.fence, links=(f"{SITE}/a",)))
 
     view = world.reader.job(crawl.job)
     assert view is not None
@@ -286,7 +286,7 @@ def test_changed_rules_let_in_what_was_left_out(world: World) -> None:
 
     def change(**rules: Any) -> int:
         told = CrawlRules(start=(f"{SITE}/",), **rules)
-        let_in, _ = world.do(ChangeRules(owner="owner", job=crawl.job, rules=told))
+        let_in, _ = world.apply(ChangeRules(owner="owner", job=crawl.job, rules=told))
         assert isinstance(let_in, int)
         return let_in
 
@@ -299,12 +299,12 @@ def test_changed_rules_let_in_what_was_left_out(world: World) -> None:
 
 
 def test_a_crawl_whose_cookies_are_gone_with_it_lets_no_more_pages_in(world: World) -> None:
-    crawl = Crawl(world, spec={REQUEST: "aa"}, request=("aa", "{}"), max_pages=1)
+    crawl = Crawl(world, spec={REQUEST_DIGEST_KEY: "aa"}, request=("aa", "{}"), max_pages=1)
     crawl.run({"/": ["/a"]})
-    world.do(Sweep())
+    world.apply(Sweep())
 
     rules = CrawlRules(start=(f"{SITE}/",))
-    refused = world.do(ChangeRules(owner="owner", job=crawl.job, rules=rules))
+    refused = world.apply(ChangeRules(owner="owner", job=crawl.job, rules=rules))
     assert isinstance(refused, Refusal)
     assert refused.code is RefusalCode.WRONG_STATUS
     assert crawl.fetch() is None
@@ -314,7 +314,7 @@ def test_a_crawl_whose_cookies_are_gone_with_it_lets_no_more_pages_in(world: Wor
 def test_nobody_changes_anothers_crawl(world: World) -> None:
     crawl = Crawl(world)
 
-    refused = world.do(ChangeRules(owner="mallory", job=crawl.job, rules=CrawlRules(start=(f"{SITE}/",))))
+    refused = world.apply(ChangeRules(owner="mallory", job=crawl.job, rules=CrawlRules(start=(f"{SITE}/",))))
 
     assert isinstance(refused, Refusal)
 
@@ -439,7 +439,7 @@ SITE_THEN = {"/": ["/a", "/b", "/gone"], "/a": ["/deep"]}
 
 def _next(world: World) -> None:
     """What time does until there is nothing more to do at once."""
-    while world.do(Sweep()) == 0.0:
+    while world.apply(Sweep()) == 0.0:
         pass
 
 
@@ -447,7 +447,7 @@ def _archive(world: World) -> None:
     """All that has ended by now, a long time later."""
     world.now += 40 * 86_400
     records, _ = world.reader.records_before(world.now - 1, now=world.now, after=0)
-    world.do(Forget(tasks=tuple(records), ended_before=world.now, records=tuple(records.values())))
+    world.apply(Forget(tasks=tuple(records), ended_before=world.now, records=tuple(records.values())))
 
 
 def test_pages_that_nothing_leads_to_any_more_are_asked_for_in_the_end(world: World) -> None:
@@ -513,11 +513,13 @@ def test_pages_of_an_earlier_crawl_are_asked_for_with_the_headers_of_this_one(wo
     first = Crawl(world)
     first.run({"/": ["/a"]})
     options = RequestOptions(headers={"Authorization": "s3cret"})
-    second = Crawl(world, spec={REQUEST: "aa"}, request=("aa", msgspec.json.encode(options).decode()), since=first.job)
+    second = Crawl(
+        world, spec={REQUEST_DIGEST_KEY: "aa"}, request=("aa", msgspec.json.encode(options).decode()), since=first.job
+    )
     second.run({})
     _next(world)
 
-    (grant,) = world.turn(ALICE, want=1, facts=CRAWLER, partial=True).granted
+    (grant,) = world.poll(ALICE, want=1, facts=CRAWLER, partial=True).granted
     assert grant.task.urls == (f"{SITE}/a",)
     assert grant.task.request == options
 
@@ -548,7 +550,7 @@ def test_a_crawl_that_was_called_off_asks_for_nothing_more(world: World) -> None
     first.run(SITE_THEN)
     second = Crawl(world, since=first.job)
 
-    world.do(Cancel(owner="owner", who="owner", job=second.job))
+    world.apply(Cancel(owner="owner", who="owner", job=second.job))
     _next(world)
 
     assert second.run({}) == []
@@ -565,7 +567,7 @@ def test_the_last_crawl_is_the_latest_whole_one_from_the_same_pages(world: World
         world.release(ALICE, page[1])
     assert page is not None
     whole.lead(page[1])
-    world.do(Cancel(owner="owner", who="owner", job=cancelled.job))
+    world.apply(Cancel(owner="owner", who="owner", job=cancelled.job))
 
     assert world.reader.crawl_before(rules, owner="owner") == whole.job
     assert world.reader.crawl_before(rules, owner="mallory") is None
@@ -582,7 +584,7 @@ def test_a_page_is_told_what_the_sitemap_says_of_it(world: World) -> None:
     crawl.lead(page[1], "/a", "/b", modified=(1_000, 0))
 
     specs = []
-    while granted := world.turn(ALICE, want=1, facts=CRAWLER, partial=True).granted:
+    while granted := world.poll(ALICE, want=1, facts=CRAWLER, partial=True).granted:
         specs.append(granted[0].task.spec)
         crawl.lead(LeaseRef(granted[0].task.id, granted[0].fence), "/a/more")
 
@@ -595,7 +597,7 @@ def test_a_page_that_is_gone_is_said_to_be(world: World) -> None:
     assert page is not None
     world.complete(ALICE, page[1], is_gone=True)
 
-    told = world.reader.address(f"{SITE}/", "owner")
+    told = world.reader.explain_url(f"{SITE}/", "owner")
     assert told is not None
     assert told.message == "it isn't there any more: an earlier crawl had it"
     assert not world.reader.pages_before(crawl.job, [f"{SITE}/"])
@@ -607,6 +609,6 @@ def test_a_page_that_failed_is_said_to_have_failed(world: World) -> None:
     assert page is not None
     world.fail(ALICE, page[1], "http_4xx")
 
-    told = world.reader.address(f"{SITE}/", "owner")
+    told = world.reader.explain_url(f"{SITE}/", "owner")
     assert told is not None
     assert told.message == "it failed, http_4xx"

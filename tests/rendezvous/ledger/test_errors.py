@@ -61,7 +61,7 @@ def test_poison_hurts_its_sender_alone(world: World) -> None:
     good, bad, twin = new_task(), new_task(priority=2**80), new_task()
     same_id = msgspec.structs.replace(new_task(), id=good.id)
     with capture_logs():
-        answers = world.all(
+        answers = world.apply_group(
             submission("job-a", good),
             submission("job-b", bad),
             submission("job-c", same_id),
@@ -76,15 +76,15 @@ def test_poison_hurts_its_sender_alone(world: World) -> None:
 
 def test_a_lone_surrogate_that_slips_through_hurts_its_sender_alone(world: World) -> None:
     with capture_logs():
-        answers = world.all(submission("job-a", new_task(dedupe_key="\ud800")), submission("job-b", new_task()))
+        answers = world.apply_group(submission("job-a", new_task(dedupe_key="\ud800")), submission("job-b", new_task()))
     assert isinstance(answers[0], Exception)
     assert answers[1].tasks[0][1] is True
 
 
 def test_what_was_answered_survives_a_crash_and_what_was_not_is_gone_whole(world: World) -> None:
-    world.one()
+    world.submit_one()
     (lease,) = world.claim(ALICE)
-    world.core.take_turn()
+    world.core.acquire_write_lock()
     world.core._connection.run(Sql("UPDATE tasks SET status = 'cancelled'"))
     world.close()  # the process dies with a transaction open
     world.open()
@@ -116,12 +116,12 @@ def test_what_was_answered_survives_a_kill(database: str) -> None:
     world = World(database)
     assert {world.task(task).status for task in answered} == {"completed"}
     check_consistency(world)
-    assert world.one()
+    assert world.submit_one()
     world.close()
 
 
 def test_fences_and_event_numbers_go_on_after_a_restart(world: World) -> None:
-    world.one()
+    world.submit_one()
     (first,) = world.claim(ALICE)
     world.release(ALICE, first)
     last = world.reader.last_event_id()
@@ -133,16 +133,16 @@ def test_fences_and_event_numbers_go_on_after_a_restart(world: World) -> None:
 
 
 def test_a_worker_that_holds_leases_over_a_restart_keeps_them(world: World) -> None:
-    world.one()
+    world.submit_one()
     (lease,) = world.claim(ALICE, partial=False)
     world.close()
     world.open()
-    assert world.turn(ALICE, held=(lease,), renew=(lease,)).renewed[0].fence == lease.fence
+    assert world.poll(ALICE, held=(lease,), renew=(lease,)).renewed[0].fence == lease.fence
 
 
 def test_a_full_disk_is_unavailable_for_all_and_passes(file_world: World) -> None:
     world = file_world
-    world.one()
+    world.submit_one()
     (lease,) = world.claim(ALICE)
     before = world.reader.last_event_id()
     begin = world.core._connection.begin
@@ -155,22 +155,22 @@ def test_a_full_disk_is_unavailable_for_all_and_passes(file_world: World) -> Non
 
     world.core._connection.begin = begin_with_a_full_disk  # type: ignore[method-assign]
     big = submission("big", *(new_task(spec={"text": "x" * 50_000}) for _ in range(50)))
-    answers = world.all(big, TakeTurn(worker=BOB, boot="boot-boot", facts=NOOP, want=1))
+    answers = world.apply_group(big, TakeTurn(worker=BOB, boot="boot-boot", facts=NOOP, want=1))
     assert all(isinstance(answer, LedgerUnavailable) for answer in answers)
     assert "full" in str(answers[0])
     assert world.reader.last_event_id() == before
 
     world.core._connection.begin = begin  # type: ignore[method-assign]
     world.core.close()  # the limit was the connection's
-    assert world.do(big).tasks[0][1] is True
+    assert world.apply(big).tasks[0][1] is True
     assert world.complete(ALICE, lease) is Status.COMPLETED
 
 
 def test_a_probe_writes_and_moves_nothing(world: World) -> None:
-    task = world.one()
+    task = world.submit_one()
     before = world.reader.last_event_id()
     for times in (1, 2):
-        assert world.do(Probe()) is None
+        assert world.apply(Probe()) is None
         assert world.value("SELECT value FROM counters WHERE name = 'probe'") == times
     assert world.reader.last_event_id() == before
     assert world.task(task).status == "pending"
@@ -184,11 +184,11 @@ def test_a_locked_database_is_unavailable_and_passes(tmp_path: Path) -> None:
     other = sqlite3.connect(path, isolation_level=None)
     other.execute("BEGIN IMMEDIATE")
     op = submission("job", new_task())
-    (answer,) = core.apply([op], now=1.0).answers
+    (answer,) = core.apply([op], now=1.0).results
     assert isinstance(answer, LedgerUnavailable)
     assert "locked" in str(answer)
     other.execute("COMMIT")
-    (answer,) = core.apply([op], now=1.0).answers
+    (answer,) = core.apply([op], now=1.0).results
     assert answer.tasks[0][1] is True
     other.close()
     core.close()
@@ -197,7 +197,7 @@ def test_a_locked_database_is_unavailable_and_passes(tmp_path: Path) -> None:
 
 def test_another_process_may_write_beside_the_root(world: World) -> None:
     """The operator's command line adds a key, or another root of the same ledger grants: nothing stale is believed."""
-    task = world.one()
+    task = world.submit_one()
     second = LedgerCore(world.engine, settings=FAST)
     (put, turn) = second.apply(
         [
@@ -205,12 +205,12 @@ def test_another_process_may_write_beside_the_root(world: World) -> None:
             TakeTurn(worker=BOB, boot="boot-boot", facts=NOOP, want=1),
         ],
         now=world.now,
-    ).answers
+    ).results
     assert put is False
     fence = turn.granted[0].fence
     assert world.claim(ALICE) == []
     assert world.cancel(task) == [Status.CANCELLED]
-    world.one()
+    world.submit_one()
     (lease,) = world.claim(ALICE)
     assert lease.fence > fence
     second.close()
@@ -218,7 +218,7 @@ def test_another_process_may_write_beside_the_root(world: World) -> None:
 
 def test_a_row_that_another_writer_moved_is_not_moved_again(world: World) -> None:
     """The guard of a completion: what was decided on a stale row writes nothing."""
-    task = world.one()
+    task = world.submit_one()
     (lease,) = world.claim(ALICE)
     writer = world.core._connection
     writer.begin()
@@ -283,10 +283,10 @@ def end_sessions(world: World) -> None:
 
 def test_a_session_that_the_server_ended_is_unavailable_and_the_next_group_has_another(server_world: World) -> None:
     world = server_world
-    world.one()
+    world.submit_one()
     (lease,) = world.claim(ALICE)
     end_sessions(world)
-    (answer,) = world.all(TakeTurn(worker=ALICE, boot="b", facts=NOOP, released=(lease,), partial=True))
+    (answer,) = world.apply_group(TakeTurn(worker=ALICE, boot="b", facts=NOOP, released=(lease,), partial=True))
     assert isinstance(answer, LedgerUnavailable)
     assert "terminating connection" in str(answer)
     assert world.release(ALICE, lease) is Status.PENDING
@@ -294,12 +294,12 @@ def test_a_session_that_the_server_ended_is_unavailable_and_the_next_group_has_a
 
 def test_a_root_that_froze_in_a_transaction_is_cut_off_and_the_others_go_on(server_world: World) -> None:
     world = server_world
-    world.one()
+    world.submit_one()
     frozen = LedgerCore(world.engine, settings=FAST)
-    frozen.take_turn()
+    frozen.acquire_write_lock()
     frozen._connection.run(Sql("SET idle_in_transaction_session_timeout = '200ms'"))
     (lease,) = world.claim(ALICE)  # waits for the frozen one's turn to end
-    (answer,) = frozen.apply([submission("job", new_task())], now=world.now).answers
+    (answer,) = frozen.apply([submission("job", new_task())], now=world.now).results
     assert isinstance(answer, LedgerUnavailable)
     assert world.complete(ALICE, lease) is Status.COMPLETED
     frozen.close()
@@ -314,7 +314,7 @@ def test_roots_that_write_at_once_take_turns_and_never_grant_a_task_twice(server
         core = LedgerCore(world.engine, settings=FAST)
         while True:
             op = TakeTurn(worker=(ALICE, BOB)[root], boot="boot-boot", facts=NOOP, want=3, partial=True)
-            (result,) = core.apply([op], now=world.now).answers
+            (result,) = core.apply([op], now=world.now).results
             granted[root].extend(LeaseRef(grant.task.id, grant.fence) for grant in result.granted)
             if not result.granted:
                 break
@@ -338,7 +338,7 @@ def test_a_result_is_taken_at_another_root_than_the_grant_was_from(server_world:
     second = LedgerCore(world.engine, settings=FAST)
     (result,) = second.apply(
         [TakeTurn(worker=ALICE, boot="boot-of-alice-instance", facts=NOOP, want=1)], now=world.now
-    ).answers
+    ).results
     lease = LeaseRef(result.granted[0].task.id, result.granted[0].fence)
     assert world.complete(ALICE, lease) is Status.COMPLETED
     assert world.complete(BOB, lease).details["reason"] == "not_assignee"

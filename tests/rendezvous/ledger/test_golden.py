@@ -24,7 +24,7 @@ from rendezvous.ledger.models.ops import LeaseRef
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.policy.retry import RetryRules
 from swarm.content.cid import raw_cid
-from swarm.model import Move, Refusal, RefusalCode, Status
+from swarm.model import Refusal, RefusalCode, Status, Transition
 from swarm.wire import Requires
 from tests.rendezvous.ledger_harness import START, World, check_consistency, new_task
 
@@ -73,11 +73,13 @@ class Replay:
             expected = {name: value for name, value in step["expect"].items() if name != "door"}
             if self.as_published:
                 assert found == expected, step
-            self.counts["side_effects"] += sum(event.move is Move.COMPLETE for event in self.world.events[before:])
+            self.counts["side_effects"] += sum(
+                event.move is Transition.COMPLETE for event in self.world.events[before:]
+            )
 
     def published(self) -> dict[str, Any]:
         """The counts as the run's table has them; the ratio is of effects that were applied, a job."""
-        done = {event.task for event in self.world.events if event.move is Move.COMPLETE}
+        done = {event.task for event in self.world.events if event.move is Transition.COMPLETE}
         ratio = self.counts["side_effects"] / max(1, len(done))
         return {**self.counts, "distinct_jobs": len(done), "over_apply_ratio": ratio}
 
@@ -92,7 +94,7 @@ class Replay:
 
     def claim(self, step: Any) -> dict[str, Any]:
         task, name = self.tasks[step["task"]], step["worker"]
-        result = self.world.turn(self.worker(name), facts=self.facts(name), offers=(task,), explain=True, partial=True)
+        result = self.world.poll(self.worker(name), facts=self.facts(name), offers=(task,), explain=True, partial=True)
         if result.granted:
             self.counts["grants"] += 1
             assert result.granted[0].lease_s == RUN["lease_ttl_s"] or not self.as_published
@@ -103,7 +105,7 @@ class Replay:
 
     def take_back(self, step: Any) -> dict[str, Any]:
         held = self.world.task(self.tasks[step["task"]])
-        (ended,) = self.world.do(TakeBack(tasks=(held.id,), who="operator"))
+        (ended,) = self.world.apply(TakeBack(tasks=(held.id,), who="operator"))
         assert ended.outcome is Status.PENDING
         self.counts["reaped"] += 1
         return {"held_by": held.instance}
@@ -137,14 +139,14 @@ class Replay:
         op = Quarantine(
             worker=self.worker(step["worker"]), host=HOST, for_s=1_800.0, who="operator", why="as published"
         )
-        requeued = self.world.do(op)
+        requeued = self.world.apply(op)
         self.counts["requeued"] += len(requeued)
         names = {task: name for name, task in self.tasks.items()}
         return {"requeued": [names[task] for task in requeued]}
 
     def fail(self, step: Any) -> dict[str, Any]:
         op = FailByHand(tasks=(self.tasks[step["task"]],), who=step["by"], reason=step["reason"])
-        (ended,) = self.world.do(op)
+        (ended,) = self.world.apply(op)
         if isinstance(ended.outcome, Refusal):
             return {"refused": ended.outcome.code.value}
         outcome = REQUEUED[ended.outcome]
@@ -167,8 +169,8 @@ def test_the_published_run_comes_out_as_published(tmp_path: Path) -> None:
 
 def test_a_reason_that_isnt_tried_again_ends_the_task_at_its_first_failure(tmp_path: Path) -> None:
     world = World(tmp_path / "ledger.sqlite")
-    task = world.one()
-    (ended,) = world.do(FailByHand(tasks=(task,), who="operator", reason="selector-removed"))
+    task = world.submit_one()
+    (ended,) = world.apply(FailByHand(tasks=(task,), who="operator", reason="selector-removed"))
     view = world.task(task)
     assert (ended.outcome, view.attempts, view.reason) == (Status.FAILED, 1, "selector-removed")
     world.close()
@@ -227,7 +229,7 @@ def test_no_setting_and_no_key_applies_an_effect_twice(
         shutil.copy(template, path)
         world = World(path, section)
         Replay(world, key_per_delivery=key_per_delivery, as_published=False).run()
-        effects = Counter(event.task for event in world.events if event.move is Move.COMPLETE)
+        effects = Counter(event.task for event in world.events if event.move is Transition.COMPLETE)
         assert set(effects.values()) <= {1}
         check_consistency(world)
         world.close()

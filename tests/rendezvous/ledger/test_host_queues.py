@@ -48,7 +48,7 @@ def test_a_host_gives_its_burst_and_then_one_a_second(world: World) -> None:
 def test_two_turns_of_one_group_share_a_hosts_bucket(world: World) -> None:
     world.submit(*(new_task() for _ in range(10)))
     turns = [TakeTurn(worker=worker, boot="boot-boot", facts=NOOP, want=4) for worker in (ALICE, BOB)]
-    assert [len(result.granted) for result in world.all(*turns)] == [4, 1]
+    assert [len(result.granted) for result in world.apply_group(*turns)] == [4, 1]
 
 
 def test_requeued_work_takes_tokens_like_any_other(world: World) -> None:
@@ -61,21 +61,21 @@ def test_requeued_work_takes_tokens_like_any_other(world: World) -> None:
 def test_grants_that_cost_a_host_no_request_leave_room_for_others(world: World) -> None:
     world.submit(*(new_task() for _ in range(20)))
     assert len(world.claim(ALICE, want=5)) == 5
-    world.do(ReturnTokens(grants={"site.test": 3}))
+    world.apply(ReturnTokens(grants={"site.test": 3}))
     assert len(world.claim(ALICE, want=5)) == 3
-    world.do(ReturnTokens(grants={"site.test": 100}))
+    world.apply(ReturnTokens(grants={"site.test": 100}))
     assert len(world.claim(ALICE, want=20)) == 5
 
 
 def test_a_grant_that_is_sent_again_takes_no_token(world: World) -> None:
     world.submit(*(new_task() for _ in range(5)))
     for _ in range(3):
-        assert len(world.turn(ALICE, want=5).granted) == 5
+        assert len(world.poll(ALICE, want=5).granted) == 5
 
 
 def test_a_paced_host_stands_before_no_other(world: World) -> None:
     world.submit(*(new_task(host="busy.test", priority=9) for _ in range(20)))
-    calm = world.one(host="calm.test", priority=0)
+    calm = world.submit_one(host="calm.test", priority=0)
     assert len(world.claim(ALICE, want=5)) == 5
     assert [lease.task for lease in world.claim(ALICE, want=5)] == [calm]
 
@@ -83,7 +83,7 @@ def test_a_paced_host_stands_before_no_other(world: World) -> None:
 def test_an_offer_of_a_paced_host_says_when_to_ask_again(world: World) -> None:
     tasks = world.submit(*(new_task() for _ in range(6)))
     world.claim(ALICE, want=5)
-    refused = world.turn(BOB, offers=(tasks[5],), explain=True).refused[tasks[5]]
+    refused = world.poll(BOB, offers=(tasks[5],), explain=True).refused[tasks[5]]
     assert refused.code is RefusalCode.HOST_PACED
     assert refused.retry_after_s == pytest.approx(1.0)
     world.now += refused.retry_after_s or 0.0
@@ -91,8 +91,8 @@ def test_an_offer_of_a_paced_host_says_when_to_ask_again(world: World) -> None:
 
 
 def test_a_held_host_gives_nothing_until_its_time(world: World) -> None:
-    world.do(HoldHost(host="site.test", for_s=30.0, why="its robots.txt can't be read"))
-    task = world.one()
+    world.apply(HoldHost(host="site.test", for_s=30.0, why="its robots.txt can't be read"))
+    task = world.submit_one()
     assert world.claim(ALICE) == []
     (found,) = world.reader.refusals(task, [(ALICE, NOOP)], now=world.now)
     assert found[1] is not None
@@ -102,31 +102,31 @@ def test_a_held_host_gives_nothing_until_its_time(world: World) -> None:
 
 
 def test_a_hold_can_be_lifted(world: World) -> None:
-    world.one()
-    world.do(HoldHost(host="site.test", for_s=300.0, why="a mistake"))
+    world.submit_one()
+    world.apply(HoldHost(host="site.test", for_s=300.0, why="a mistake"))
     assert world.claim(ALICE) == []
-    world.do(HoldHost(host="site.test", for_s=0.0, why=""))
+    world.apply(HoldHost(host="site.test", for_s=0.0, why=""))
     assert len(world.claim(ALICE)) == 1
 
 
 def test_a_crawl_delay_slows_a_host_and_a_lifted_pace_frees_it(world: World) -> None:
     world.submit(*(new_task() for _ in range(30)))
-    world.do(SetHostPace(host="site.test", rate_per_s=0.1, burst=1.0))
+    world.apply(SetHostPace(host="site.test", rate_per_s=0.1, burst=1.0))
     assert len(world.claim(ALICE, want=9)) == 1
     world.now += 9.0
     assert world.claim(ALICE, want=9) == []
     world.now += 1.0
     assert len(world.claim(ALICE, want=9)) == 1
-    world.do(SetHostPace(host="site.test", rate_per_s=0.0, burst=1.0))
+    world.apply(SetHostPace(host="site.test", rate_per_s=0.0, burst=1.0))
     assert len(world.claim(ALICE, want=9)) == 9
 
 
 def test_a_worker_gets_what_it_meets_and_the_rest_waits_for_others(world: World) -> None:
-    world.do(SetHostPace(host="site.test", rate_per_s=0.0, burst=1.0))
-    other_kind = world.one(kind="fetch", priority=9)
-    eu = world.one(requires=Requires(region="eu"), priority=8)
-    labelled = world.one(requires=Requires(labels=("gpu",)), priority=7)
-    plain = world.one(priority=1)
+    world.apply(SetHostPace(host="site.test", rate_per_s=0.0, burst=1.0))
+    other_kind = world.submit_one(kind="fetch", priority=9)
+    eu = world.submit_one(requires=Requires(region="eu"), priority=8)
+    labelled = world.submit_one(requires=Requires(labels=("gpu",)), priority=7)
+    plain = world.submit_one(priority=1)
 
     assert [lease.task for lease in world.claim(ALICE, want=9)] == [plain]
     refusals = dict(world.reader.refusals(eu, [(ALICE, NOOP), (BOB, facts(region="eu"))], now=world.now))
@@ -141,7 +141,7 @@ def test_what_a_worker_may_not_have_is_looked_at_once_a_turn_and_left_to_the_oth
 ) -> None:
     barred = [f"barred{number}.test" for number in range(20)]
     for host in barred:
-        world.do(Quarantine(worker=ALICE, host=host, for_s=600.0, who="olga", why="a test"))
+        world.apply(Quarantine(worker=ALICE, host=host, for_s=600.0, who="olga", why="a test"))
     world.submit(*(new_task(host=host, priority=9) for host in barred), *(new_task() for _ in range(5)))
     looked_at = []
 
@@ -153,7 +153,7 @@ def test_what_a_worker_may_not_have_is_looked_at_once_a_turn_and_left_to_the_oth
     assert len(world.claim(ALICE, want=5)) == 5
     assert len(looked_at) <= 20 + 3 * 5
     turns = (TakeTurn(worker=who, boot="boot-boot", facts=NOOP, want=9, partial=True) for who in (ALICE, BOB))
-    mine, others = (result.granted for result in world.all(*turns))
+    mine, others = (result.granted for result in world.apply_group(*turns))
     assert (mine, [grant.host for grant in others]) == ((), barred[:9])
 
 
@@ -161,7 +161,7 @@ def test_a_failed_or_cancelled_head_makes_way(world: World) -> None:
     first, second, third = world.submit(*(new_task() for _ in range(3)))
     world.cancel(first)
     assert [lease.task for lease in world.claim(ALICE)] == [second]
-    world.later(1.0)
+    world.advance(1.0)
     assert [lease.task for lease in world.claim(ALICE)] == [third]
 
 
@@ -198,7 +198,7 @@ def test_a_claim_costs_the_same_with_many_pending(tmp_path: Path, what: str) -> 
     for pending in (200, 6_000):
         world = World(tmp_path / f"{pending}.sqlite", FAST)
         blocked = [f"blocked{n}.test" for n in range(50)] if what == "blocked hosts before" else []
-        world.all(*(HoldHost(host=host, for_s=1e6, why="a test") for host in blocked))
+        world.apply_group(*(HoldHost(host=host, for_s=1e6, why="a test") for host in blocked))
         for first in range(0, pending, 1000):
             world.submit(*(crowd(what, n, blocked) for n in range(first, min(first + 1000, pending))))
         world.submit(*(new_task(host=f"free{n}.test", priority=1) for n in range(5)))
@@ -226,9 +226,9 @@ def test_no_statement_of_a_claim_scans_a_table(tmp_path: Path) -> None:
         transaction.TASKS_BY_SEQ: "INTEGER PRIMARY KEY",
         transaction.UPDATE_HEAD: "tasks_ready",
         transaction.HELD: "tasks_held",
-        ready.READY_LANES: "lanes_ready",
+        ready.READY_QUEUES: "lanes_ready",
         ready.READY_TASKS: "tasks_ready",
-        ready.READY_DEMANDS: "lanes_ready",
+        ready.READY_REQUIREMENTS: "lanes_ready",
         slow_hosts.OTHER_WORK: "lanes_ready",
         pace.OPEN_LANES: "lanes_closed",
         pace.CLOSE_LANES: "lanes_of_host",

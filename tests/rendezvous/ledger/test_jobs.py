@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from rendezvous.ledger.settings import LedgerSettings
-from tests.rendezvous.ledger_harness import ALICE, World, new_task, plans_of
+from tests.rendezvous.ledger_harness import ALICE, World, new_task, query_plans
 
 JOB = "019505f5-5c00-7000-8000-000000000000"
 OTHER = "019505f5-5c00-7000-8000-000000000001"
@@ -67,9 +67,9 @@ def test_they_are_read_by_indexes(tmp_path: Path) -> None:
     world = World(tmp_path / "ledger.sqlite")
     world.submit(*(new_task(host=f"{name}.test") for name in "abcd"), job=JOB)
     plans = [
-        *plans_of(world, lambda reader: reader.failures(JOB)),
-        *plans_of(world, lambda reader: reader.sites_of(JOB)),
-        *plans_of(world, lambda reader: reader.failed_for(JOB, "timeout", None, 9)),
+        *query_plans(world, lambda reader: reader.failures(JOB)),
+        *query_plans(world, lambda reader: reader.sites_of(JOB)),
+        *query_plans(world, lambda reader: reader.failed_for(JOB, "timeout", None, 9)),
     ]
     world.close()
 

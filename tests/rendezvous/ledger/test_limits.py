@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.quarantine import TROUBLED_HOSTS
+from rendezvous.policy.quarantine import MAX_BLOCKING_HOSTS
 from swarm.model import Status
 from tests.rendezvous.ledger_harness import ALICE, BOB, NOOP, START, World, check_consistency, new_task
 
@@ -31,7 +31,7 @@ def test_short_rate_limits_slow_a_site_down_and_lose_no_page(world: World) -> No
                 world.complete(ALICE, lease)
             else:
                 world.fail(ALICE, lease, "blocked", retry_after_s=2.0)
-        world.later(0.5)
+        world.advance(0.5)
 
     assert {world.task(task).status for task in tasks} == {Status.COMPLETED}
     assert requested_at[10] - requested_at[9] == 2.0
@@ -50,10 +50,10 @@ def test_a_rate_limit_slows_the_host_only_once_every_worker_reports_it(world: Wo
 
 
 def test_retries_of_one_challenged_page_cause_no_quarantine(world: World) -> None:
-    task = world.one()
+    task = world.submit_one()
     for _ in range(3):
         world.fail(ALICE, world.claim(ALICE)[0], "blocked")
-        world.later(61.0)
+        world.advance(61.0)
 
     assert world.task(task).status == Status.FAILED
     assert world.reader.quarantines(now=world.now) == []
@@ -63,7 +63,7 @@ def test_challenged_pages_among_good_ones_cause_no_quarantine(world: World) -> N
     world.submit(*(new_task() for _ in range(8)))
     for _ in range(4):
         world.fail(ALICE, world.claim(ALICE)[0], "blocked")
-        world.later(61.0)
+        world.advance(61.0)
         world.complete(ALICE, world.claim(ALICE)[0])
 
     assert world.reader.quarantines(now=world.now) == []
@@ -72,7 +72,7 @@ def test_challenged_pages_among_good_ones_cause_no_quarantine(world: World) -> N
 def test_a_site_that_blocks_every_page_stops_with_the_url_and_the_wait(world: World) -> None:
     tasks = world.submit(*(new_task() for _ in range(5)))
     for number in range(3):
-        world.later(61.0)
+        world.advance(61.0)
         world.fail(ALICE, world.claim(ALICE)[0], "blocked", detail=f"https://site.test/{number} answered 403")
 
     ((_, refusal),) = world.reader.refusals(tasks[-1], [(ALICE, NOOP)], now=world.now)
@@ -82,10 +82,10 @@ def test_a_site_that_blocks_every_page_stops_with_the_url_and_the_wait(world: Wo
     assert Status.FAILED not in {world.task(task).status for task in tasks}
 
 
-@pytest.mark.parametrize(("other_hosts", "continues"), [(TROUBLED_HOSTS, True), (10, False)])
+@pytest.mark.parametrize(("other_hosts", "continues"), [(MAX_BLOCKING_HOSTS, True), (10, False)])
 def test_a_worker_is_stopped_only_if_most_hosts_block_it(world: World, other_hosts: int, continues: bool) -> None:
-    world.submit(*(new_task(host=f"site{number}.test") for number in range(TROUBLED_HOSTS + other_hosts)))
-    for _ in range(TROUBLED_HOSTS):
+    world.submit(*(new_task(host=f"site{number}.test") for number in range(MAX_BLOCKING_HOSTS + other_hosts)))
+    for _ in range(MAX_BLOCKING_HOSTS):
         world.fail(ALICE, world.claim(ALICE)[0], "blocked")
 
     assert bool(world.claim(ALICE)) is continues
@@ -94,14 +94,14 @@ def test_a_worker_is_stopped_only_if_most_hosts_block_it(world: World, other_hos
 def test_untried_pages_come_before_retries(world: World) -> None:
     dead, live = world.submit(new_task(host="dead.test"), new_task(host="live.test", priority=4))
     world.fail(ALICE, world.claim(ALICE)[0], "timeout")
-    world.later(20.0)
+    world.advance(20.0)
 
     assert [lease.task for lease in world.claim(ALICE, 2)] == [live, dead]
 
 
 def test_a_refused_address_goes_to_each_other_worker_before_it_fails(world: World) -> None:
-    world.turn(BOB)
-    task = world.one(max_attempts=1)
+    world.poll(BOB)
+    task = world.submit_one(max_attempts=1)
 
     assert world.fail(ALICE, world.claim(ALICE)[0], "address_refused") is Status.PENDING
     assert world.task(task).attempts == 0

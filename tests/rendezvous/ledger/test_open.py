@@ -30,8 +30,8 @@ from rendezvous.ledger.models.ops import (
 )
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.errors import ClosedError, LedgerUnavailable
-from swarm.model import Move, Status
-from tests.patience import PATIENCE_S
+from swarm.model import Status, Transition
+from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.ledger_harness import ALICE, CID, FAST, NOOP, World, new_task
 
 
@@ -56,13 +56,13 @@ def turn(worker: WorkerRef = ALICE, **changes: Any) -> TakeTurn:
 @asynccontextmanager
 async def opened(location: Path | str, **options: Any) -> AsyncIterator[Ledger]:
     async with (
-        asyncio.timeout(PATIENCE_S),
+        asyncio.timeout(TEST_TIMEOUT_S),
         open_ledger(str(location), options.pop("settings", FAST), **options) as ledger,
     ):
         yield ledger
 
 
-async def event_of(ledger: Ledger, move: Move) -> LedgerEvent:
+async def event_of(ledger: Ledger, move: Transition) -> LedgerEvent:
     """Wait for the next event of a kind."""
     found: asyncio.Future[LedgerEvent] = asyncio.get_running_loop().create_future()
 
@@ -161,7 +161,7 @@ async def test_a_caller_that_gives_up_leaves_the_others_alone(database: str) -> 
 
 async def test_what_is_due_happens_without_being_asked(database: str) -> None:
     async with opened(database) as ledger:
-        woken = asyncio.create_task(event_of(ledger, Move.WAKE))
+        woken = asyncio.create_task(event_of(ledger, Transition.WAKE))
         await asyncio.sleep(0)
         await ledger.call(submission(new_task(not_before_s=0.05)))
         assert (await woken).to is Status.PENDING
@@ -174,7 +174,7 @@ async def test_a_clock_that_leaps_ahead_reaps_no_lease(database: str) -> None:
         await ledger.call(submission(new_task(), new_task(not_before_s=100.0)))
         (grant,) = (await ledger.call(turn(want=1))).granted
         with capture_logs() as logs:
-            woken = asyncio.create_task(event_of(ledger, Move.WAKE))
+            woken = asyncio.create_task(event_of(ledger, Transition.WAKE))
             await asyncio.sleep(0)
             clock.now += 3600.0
             await woken  # the sweep that woke it didn't reap the lease
@@ -293,11 +293,11 @@ def test_the_clock_of_a_root_that_lies_behind_another_ones_follows_it_and_never_
 
 def test_ledger_time_begins_no_earlier_than_a_workers_last_turn(database: str) -> None:
     world = World(database)
-    assert world.reader.last_moment() == 0.0
-    world.one()
-    assert world.reader.last_moment() == world.now
+    assert world.reader.last_timestamp() == 0.0
+    world.submit_one()
+    assert world.reader.last_timestamp() == world.now
     ref, later = WorkerRef("0x" + "e" * 40, "instance"), world.now + 500.0
     seen = SeenWorker(worker=ref, payout=ref.address, peer_id=None, boot="boot", hello="", stats="", at=later)
-    world.do(SeeWorkers(seen=(seen,)))
-    assert world.reader.last_moment() == later
+    world.apply(SeeWorkers(seen=(seen,)))
+    assert world.reader.last_timestamp() == later
     world.close()

@@ -8,7 +8,7 @@ from itertools import pairwise
 
 import pytest
 
-from rendezvous.ledger.cluster.election import Office
+from rendezvous.ledger.cluster.election import LeaderRole
 from rendezvous.ledger.progress import SampleJobs
 from rendezvous.sampler import sample_progress
 from swarm.forecast import Forecast, Sample
@@ -28,11 +28,11 @@ def world(database: str) -> Iterator[World]:
 
 def work(world: World, tasks: int) -> None:
     """Ten seconds in which so many tasks end."""
-    world.later(STEP_S)
+    world.advance(STEP_S)
     for lease in world.claim(ALICE, tasks):
         world.complete(ALICE, lease)
     if tasks:
-        world.do(SampleJobs(jobs=(JOB, "019505f5-5c00-7000-8000-0000000000ff")))
+        world.apply(SampleJobs(jobs=(JOB, "019505f5-5c00-7000-8000-0000000000ff")))
 
 
 def samples(world: World) -> list[Sample]:
@@ -56,7 +56,7 @@ def test_a_job_that_stood_still_is_known_to_have_done_so(world: World) -> None:
     world.submit(*(new_task() for _ in range(20)), job=JOB)
     for tasks in (5, 0, 0, 0, 0, 5):
         work(world, tasks)
-    world.later(1.0)
+    world.advance(1.0)
 
     assert [sample[:3] for sample in samples(world)] == [
         (0, 0, 20),
@@ -71,7 +71,7 @@ def test_of_a_long_job_few_looks_are_kept(world: World) -> None:
     world.submit(new_task(), job=JOB)
     for _ in range(400):
         world.now += STEP_S
-        world.do(SampleJobs(jobs=(JOB,)))
+        world.apply(SampleJobs(jobs=(JOB,)))
 
     found = [sample.at for sample in samples(world)]
     assert found[-50:-1] == [4_000 - STEP_S * step for step in reversed(range(49))], "the latest are all there"
@@ -82,7 +82,7 @@ def test_of_a_long_job_few_looks_are_kept(world: World) -> None:
 async def test_one_of_two_roots_looks_at_the_jobs_that_either_of_them_changes(postgres_database: str) -> None:
     async with opened(postgres_database, "one") as one, opened(postgres_database, "two") as two:
         following = [asyncio.create_task(sample_progress(ledger, every_s=0.05)) for ledger in (one, two)]
-        await until(lambda: one.neighbours.holds(Office.REAPER) != two.neighbours.holds(Office.REAPER))
+        await until(lambda: one.cluster.holds(LeaderRole.REAPER) != two.cluster.holds(LeaderRole.REAPER))
         for ledger in (one, two):
             await ledger.call(submission(new_task()))
         jobs = one.reader.jobs().items

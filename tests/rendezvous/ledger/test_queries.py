@@ -15,7 +15,7 @@ from rendezvous.ledger.reader import LedgerReader
 from swarm.errors import MalformedInput
 from swarm.model import Refusal, RefusalCode, Role, Status
 from swarm.wire import Requires
-from tests.rendezvous.ledger_harness import ALICE, BOB, CID, World, new_task, plans_of
+from tests.rendezvous.ledger_harness import ALICE, BOB, CID, World, new_task, query_plans
 
 
 @pytest.fixture
@@ -85,7 +85,7 @@ def test_another_owners_task_and_job_are_not_there(world: World) -> None:
 
 
 def test_the_stream_goes_on_after_any_event_and_shows_an_owner_its_own(world: World) -> None:
-    world.one()
+    world.submit_one()
     world.submit(new_task(), owner="another")
     (lease,) = world.claim(ALICE)
     everything = world.reader.events_after(0)
@@ -100,14 +100,14 @@ def test_the_stream_goes_on_after_any_event_and_shows_an_owner_its_own(world: Wo
 
 def test_a_task_shows_what_was_asked_and_who_has_it(world: World) -> None:
     requires = Requires(region="eu", labels=("b", "a"))
-    task = world.one(requires=requires, reward_wei=10**30, spec={"x": 1})
+    task = world.submit_one(requires=requires, reward_wei=10**30, spec={"x": 1})
     view = world.task(task)
     assert view.requires == Requires(region="eu", labels=("a", "b"))
     assert (view.reward_wei, view.spec, view.host, view.assignee) == (str(10**30), {"x": 1}, "site.test", None)
 
 
 def test_a_lease_shows_what_is_left_of_it(world: World) -> None:
-    task = world.one()
+    task = world.submit_one()
     world.claim(ALICE)
     world.now += 20.0
     assert world.task(task).lease_s == 40.0
@@ -116,9 +116,9 @@ def test_a_lease_shows_what_is_left_of_it(world: World) -> None:
 
 
 def test_what_waits_is_exported_as_it_was_submitted(world: World) -> None:
-    world.one(priority=8, requires=Requires(region="eu"), spec={"a": [1]})
-    world.one(not_before_s=10.0)
-    world.one()
+    world.submit_one(priority=8, requires=Requires(region="eu"), spec={"a": [1]})
+    world.submit_one(not_before_s=10.0)
+    world.submit_one()
     world.claim(ALICE)
     exported, more = world.reader.export_pending(0, now=world.now)
     assert more is None
@@ -131,7 +131,7 @@ def test_what_waits_is_exported_as_it_was_submitted(world: World) -> None:
 
 
 def test_results_and_inline_manifests_are_found(world: World) -> None:
-    world.one()
+    world.submit_one()
     (lease,) = world.claim(ALICE)
     world.complete(ALICE, lease, manifest=b"\0\xff")
     assert list(world.reader.result_cids()) == [CID]
@@ -155,9 +155,9 @@ def enrolment(**changes: object) -> Enrol:
 
 
 def test_a_key_is_found_by_its_hash_and_a_new_one_replaces_it(world: World) -> None:
-    assert world.do(PutKey(digest=b"old", role=Role.REQUESTER, owner="carol")) is False
-    assert world.do(PutKey(digest=b"new", role=Role.REQUESTER, owner="carol")) is True
-    assert world.do(PutKey(digest=b"other role", role=Role.OPERATOR, owner="carol")) is False
+    assert world.apply(PutKey(digest=b"old", role=Role.REQUESTER, owner="carol")) is False
+    assert world.apply(PutKey(digest=b"new", role=Role.REQUESTER, owner="carol")) is True
+    assert world.apply(PutKey(digest=b"other role", role=Role.OPERATOR, owner="carol")) is False
     rows = {digest: world.reader.key(digest) for digest in (b"old", b"new", b"other role")}
     assert {digest: row.revoked for digest, row in rows.items() if row} == {
         b"old": True,
@@ -165,39 +165,39 @@ def test_a_key_is_found_by_its_hash_and_a_new_one_replaces_it(world: World) -> N
         b"other role": False,
     }
     assert world.reader.key(b"unknown") is None
-    assert world.do(Revoke(owner="carol", who="operator", why="left")) == Revoked(keys=2)
-    assert world.do(Revoke(owner="carol", who="operator", why="left")) == Revoked(keys=0)
+    assert world.apply(Revoke(owner="carol", who="operator", why="left")) == Revoked(keys=2)
+    assert world.apply(Revoke(owner="carol", who="operator", why="left")) == Revoked(keys=0)
 
 
 def test_an_enrolment_binds_the_payout_address(world: World) -> None:
-    assert world.do(enrolment()) is None
+    assert world.apply(enrolment()) is None
     row = world.reader.key(b"key")
     assert row is not None
     assert (row.role, row.owner, row.instance, row.payout) == (Role.WORKER, ALICE.address, ALICE.instance, BOB.address)
 
 
 def test_a_challenge_serves_once_an_address(world: World) -> None:
-    world.do(enrolment())
-    again = world.do(enrolment(key_digest=b"another"))
+    world.apply(enrolment())
+    again = world.apply(enrolment(key_digest=b"another"))
     assert isinstance(again, Refusal)
     assert again.code is RefusalCode.CHALLENGE_USED
-    assert world.do(enrolment(worker=BOB, key_digest=b"bob's")) is None
+    assert world.apply(enrolment(worker=BOB, key_digest=b"bob's")) is None
 
 
 def test_an_invite_is_used_up_and_runs_out(world: World) -> None:
-    world.do(PutInvite(digest=b"invite", uses=1, expires_in_s=100.0))
-    assert world.do(enrolment(invite_digest=b"invite")) is None
-    second = world.do(enrolment(worker=BOB, key_digest=b"b", invite_digest=b"invite"))
+    world.apply(PutInvite(digest=b"invite", uses=1, expires_in_s=100.0))
+    assert world.apply(enrolment(invite_digest=b"invite")) is None
+    second = world.apply(enrolment(worker=BOB, key_digest=b"b", invite_digest=b"invite"))
     assert isinstance(second, Refusal)
     assert second.code is RefusalCode.INVITE_INVALID
-    world.do(PutInvite(digest=b"late", uses=5, expires_in_s=100.0))
+    world.apply(PutInvite(digest=b"late", uses=5, expires_in_s=100.0))
     world.now += 100.0
-    assert isinstance(world.do(enrolment(challenge="2", key_digest=b"c", invite_digest=b"late")), Refusal)
+    assert isinstance(world.apply(enrolment(challenge="2", key_digest=b"c", invite_digest=b"late")), Refusal)
 
 
 def test_a_refused_invite_takes_no_key_away(world: World) -> None:
-    world.do(enrolment())
-    world.do(enrolment(challenge="2", key_digest=b"second", invite_digest=b"no invite"))
+    world.apply(enrolment())
+    world.apply(enrolment(challenge="2", key_digest=b"second", invite_digest=b"no invite"))
     row = world.reader.key(b"key")
     assert row is not None
     assert not row.revoked
@@ -207,18 +207,18 @@ def test_workers_are_remembered_until_they_are_removed(world: World) -> None:
     seen = SeenWorker(
         worker=ALICE, payout=BOB.address, peer_id=None, boot="boot-boot", hello="{}", stats="{}", at=world.now
     )
-    world.do(SeeWorkers(seen=(seen,)))
+    world.apply(SeeWorkers(seen=(seen,)))
     assert world.reader.workers() == [seen]
-    world.do(RemoveWorker(worker=ALICE, who="operator"))
+    world.apply(RemoveWorker(worker=ALICE, who="operator"))
     assert world.reader.workers() == []
 
 
 def test_what_is_remembered_for_a_while_is_forgotten(world: World) -> None:
-    world.do(enrolment())
-    world.do(PutInvite(digest=b"invite", uses=1, expires_in_s=100.0))
+    world.apply(enrolment())
+    world.apply(PutInvite(digest=b"invite", uses=1, expires_in_s=100.0))
     world.submit(new_task(), idempotency_key="k", body_digest=b"d")
     world.now += 8 * 86_400.0
-    world.do(Sweep())
+    world.apply(Sweep())
     assert world.value("SELECT count(*) FROM challenges") == 0
     assert world.value("SELECT count(*) FROM invites") == 0
     assert world.value("SELECT count(*) FROM idempotency") == 0
@@ -227,21 +227,21 @@ def test_what_is_remembered_for_a_while_is_forgotten(world: World) -> None:
 def test_the_oldest_ready_task_is_told_whatever_was_finished_before_it(world: World) -> None:
     assert world.reader.oldest_ready_since() is None
     began = world.now
-    world.one(host="one.test")
-    world.later(10.0)
-    world.one(host="two.test")
+    world.submit_one(host="one.test")
+    world.advance(10.0)
+    world.submit_one(host="two.test")
     assert world.reader.oldest_ready_since() == began
     assert len(world.claim(ALICE, 2)) == 2
     assert world.reader.oldest_ready_since() is None
-    world.later(10.0)
-    world.one(host="one.test")
+    world.advance(10.0)
+    world.submit_one(host="one.test")
     assert world.reader.oldest_ready_since() == world.now
 
 
 @pytest.mark.parametrize(
     "read",
     [
-        lambda reader: reader.may_end(ALICE, [LeaseRef("task", 1)]),
+        lambda reader: reader.completable_leases(ALICE, [LeaseRef("task", 1)]),
         lambda reader: reader.manifest(CID),
         lambda reader: reader.inline_manifests(0, 100),
         lambda reader: reader.key(b"key"),
@@ -261,7 +261,7 @@ def test_the_oldest_ready_task_is_told_whatever_was_finished_before_it(world: Wo
 )
 def test_what_is_often_asked_is_found_by_an_index(read: Callable[[LedgerReader], Any], tmp_path: Path) -> None:
     world = World(tmp_path / "ledger.sqlite")
-    world.one()
-    for plan in plans_of(world, read):
+    world.submit_one()
+    for plan in query_plans(world, read):
         assert "SCAN" not in plan.replace("SCAN CONSTANT ROW", ""), plan
     world.close()

@@ -32,13 +32,13 @@ from rendezvous.ledger.models.ops import (
     FailedItem,
     LeaseRef,
     Op,
+    PollResult,
     RemoveWorker,
     Replay,
     Submit,
     SubmitResult,
     Sweep,
     TakeTurn,
-    TurnResult,
 )
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.policy.pauses import Scope
@@ -95,17 +95,17 @@ class Race:
         for _ in range(GROUPS):
             ops = [self._chosen(rng, held, number) for _ in range(rng.randint(1, 4))]
             began = time.monotonic()
-            answers = core.apply(ops, now=self._now()).answers
+            answers = core.apply(ops, now=self._now()).results
             self.said += [Said(began, time.monotonic(), *one) for one in zip(ops, answers, strict=True)]
             for op, answer in zip(ops, answers, strict=True):
                 if isinstance(answer, SubmitResult):
                     self.tasks += [task for task, _ in answer.tasks]
-                elif isinstance(answer, TurnResult):
+                elif isinstance(answer, PollResult):
                     self._follow(held[op.worker], answer)  # type: ignore[union-attr]
         core.close()
 
     @staticmethod
-    def _follow(held: dict[str, int], answer: TurnResult) -> None:
+    def _follow(held: dict[str, int], answer: PollResult) -> None:
         gone = {ended.task for ended in answer.ended} | set(answer.cancelled)
         gone |= {task for task, fence in held.items() if fence in answer.lost}
         for task in gone:
@@ -231,15 +231,15 @@ def test_a_turn_that_the_door_let_in_before_its_worker_was_revoked_is_granted_no
     world = World(database)
     first, second = world.submit(new_task(), new_task())
     assert [lease.task for lease in world.claim(ALICE)] == [first]
-    assert world.do(Revoke(owner=ALICE.address, **BY)).requeued == 1
-    refusal = world.turn(ALICE, offers=(second,), want=5, explain=True).refused[second]
+    assert world.apply(Revoke(owner=ALICE.address, **BY)).requeued == 1
+    refusal = world.poll(ALICE, offers=(second,), want=5, explain=True).refused[second]
     assert (refusal.code, refusal.message) == (
         RefusalCode.KEY_REVOKED,
         f"operator revoked {ALICE.address}: a race",
     )
     assert len(world.claim(BOB, 5)) == 2
-    world.do(Admit(owner=ALICE.address, **BY))
-    third = world.one()
+    world.apply(Admit(owner=ALICE.address, **BY))
+    third = world.submit_one()
     assert [lease.task for lease in world.claim(ALICE)] == [third]
     check_consistency(world)
     world.close()

@@ -84,8 +84,8 @@ def test_money_is_read_by_a_connection_of_the_callers(database: str) -> None:
     world = World(database)
     signer, payee = "0x" + "1" * 40, "0x" + "2" * 40
     anchor = {"chain_id": 1, "contract": "0x" + "3" * 40, "nonce": 7, "anchor_number": 5, "anchor_hash": "0x5"}
-    sender = world.do(ClaimSender(address=signer, holder="a root", balance_wei=2**90, **anchor))
-    world.do(AdoptVoucher(payer=signer, payee=payee, cumulative_wei=2**80, tasks_root=b"r" * 32))
+    sender = world.apply(ClaimSender(address=signer, holder="a root", balance_wei=2**90, **anchor))
+    world.apply(AdoptVoucher(payer=signer, payee=payee, cumulative_wei=2**80, tasks_root=b"r" * 32))
     with world.reading.connect() as connection:
         assert read_sender(lambda statement: connection.execute(statement).fetchall(), signer) == sender
         (channel,) = read_channels(lambda statement: connection.execute(statement).fetchall(), signer)

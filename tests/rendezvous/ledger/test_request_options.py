@@ -10,7 +10,7 @@ import uuid_utils
 
 from rendezvous.ledger.models.ops import LeaseRef, Submit
 from rendezvous.ledger.tasks.request_options import HoldsProxy
-from swarm.wire import REQUEST, RequestOptions, TaskBody
+from swarm.wire import REQUEST_DIGEST_KEY, RequestOptions, TaskBody
 from tests.rendezvous.ledger_harness import ALICE, World, check_consistency, new_task
 
 PROXY = "http://proxy.example"
@@ -26,19 +26,19 @@ def world(database: str) -> Iterator[World]:
 
 
 def submit(world: World, job: str, *, digest: str = "aa", job_named: bool = False) -> str:
-    task = new_task(spec={REQUEST: digest})
+    task = new_task(spec={REQUEST_DIGEST_KEY: digest})
     request = (digest, msgspec.json.encode(OPTIONS).decode())
-    world.do(Submit(owner="owner", job=job, job_named=job_named, name=None, tasks=(task,), request=request))
+    world.apply(Submit(owner="owner", job=job, job_named=job_named, name=None, tasks=(task,), request=request))
     return task.id
 
 
 def held(world: World) -> list[LeaseRef]:
     """What Alice has: a whole turn is told again what it doesn't speak of."""
-    return [LeaseRef(grant.task.id, grant.fence) for grant in world.turn(ALICE).granted]
+    return [LeaseRef(grant.task.id, grant.fence) for grant in world.poll(ALICE).granted]
 
 
 def granted(world: World) -> TaskBody:
-    (grant,) = world.turn(ALICE, want=1, partial=True).granted
+    (grant,) = world.poll(ALICE, want=1, partial=True).granted
     return grant.task
 
 
@@ -60,14 +60,14 @@ def test_each_grant_has_them_until_the_job_has_ended(world: World) -> None:
     world.replay(lease.task)
     again = granted(world)
     assert again.request is None
-    assert REQUEST in again.spec  # by which the worker knows that something is missing
+    assert REQUEST_DIGEST_KEY in again.spec  # by which the worker knows that something is missing
 
 
 def test_another_job_has_its_own(world: World) -> None:
     submit(world, str(uuid_utils.uuid7()))
-    foreign = new_task(spec={REQUEST: "aa"})
+    foreign = new_task(spec={REQUEST_DIGEST_KEY: "aa"})
     world.submit(foreign)
-    requests = {grant.task.id: grant.task.request for grant in world.turn(ALICE, want=2).granted}
+    requests = {grant.task.id: grant.task.request for grant in world.poll(ALICE, want=2).granted}
 
     assert requests.pop(foreign.id) is None
     assert list(requests.values()) == [OPTIONS]
@@ -76,7 +76,7 @@ def test_another_job_has_its_own(world: World) -> None:
 
 def test_worker_can_use_only_the_proxy_of_a_task_that_it_holds(world: World) -> None:
     submit(world, str(uuid_utils.uuid7()))
-    assert not world.do(HoldsProxy(worker=ALICE, proxy=PROXY))
+    assert not world.apply(HoldsProxy(worker=ALICE, proxy=PROXY))
     granted(world)
-    assert world.do(HoldsProxy(worker=ALICE, proxy=PROXY))
-    assert not world.do(HoldsProxy(worker=ALICE, proxy="http://other.example"))
+    assert world.apply(HoldsProxy(worker=ALICE, proxy=PROXY))
+    assert not world.apply(HoldsProxy(worker=ALICE, proxy="http://other.example"))

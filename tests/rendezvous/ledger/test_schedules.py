@@ -23,7 +23,7 @@ from rendezvous.ledger.models.ops import LeaseRef, Submit
 from rendezvous.policy.schedules import Timing
 from swarm.model import Refusal, RefusalCode, Role
 from swarm.protocol.schedules import AfterDowntime, Overlap, RunView, ScheduleView
-from swarm.wire import REQUEST, NewTask, RequestOptions, Submission, encode
+from swarm.wire import REQUEST_DIGEST_KEY, NewTask, RequestOptions, Submission, encode
 from tests.rendezvous.ledger_harness import ALICE, World, check_consistency, new_task
 
 HOUR_S = 3600.0
@@ -33,7 +33,7 @@ SUBMISSION = encode(Submission(tasks=(NewTask(kind="noop", urls=("https://site.t
 @pytest.fixture
 def world(database: str) -> Iterator[World]:
     world = World(database)
-    world.do(PutKey(digest=b"key", role=Role.REQUESTER, owner="owner"))
+    world.apply(PutKey(digest=b"key", role=Role.REQUESTER, owner="owner"))
     yield world
     check_consistency(world)
     world.close()
@@ -52,7 +52,7 @@ def add(world: World, name: str = "hourly", *, request: tuple[str, str] | None =
         submission=SUBMISSION,
         request=request,
     )
-    return world.do(op)  # type: ignore[no-any-return]
+    return world.apply(op)  # type: ignore[no-any-return]
 
 
 def start_of(run: DueRun, **changes: Any) -> StartRun:
@@ -66,7 +66,7 @@ def start_of(run: DueRun, **changes: Any) -> StartRun:
 def look(world: World) -> list[Any]:
     """Start what is due, as a root does."""
     runs = world.reader.due_runs(world.now)
-    return world.all(*map(start_of, runs)) if runs else []
+    return world.apply_group(*map(start_of, runs)) if runs else []
 
 
 def view(world: World, name: str = "hourly") -> ScheduleView:
@@ -94,7 +94,7 @@ def test_a_run_that_is_due_becomes_a_job_once_however_many_roots_see_it(world: W
     world.now = due_at
     (seen,) = world.reader.due_runs(world.now)
 
-    job, again, third = *world.all(start_of(seen), start_of(seen)), world.do(start_of(seen))
+    job, again, third = *world.apply_group(start_of(seen), start_of(seen)), world.apply(start_of(seen))
 
     assert again is third is NotStarted.NOT_DUE
     assert world.value("SELECT count(*) FROM jobs") == 1
@@ -168,7 +168,7 @@ def test_a_run_that_was_seen_going_is_made_with_tasks_once_it_has_ended(world: W
     (seen,) = world.reader.due_runs(world.now)
     assert seen.last_goes
     end_job(world)
-    assert world.do(start_of(seen, submit=None)) is NotStarted.READY
+    assert world.apply(start_of(seen, submit=None)) is NotStarted.READY
     assert isinstance(look(world)[0], str)
 
 
@@ -176,11 +176,11 @@ def test_a_run_of_many_parts_is_one_job_with_all_of_them(world: World) -> None:
     add(world, overlap=Overlap.ALLOW)
     (number,) = (world.value("SELECT n FROM schedules"),)
     for part in (1, 2):
-        world.do(PutPart(schedule=number, part=part, submission=SUBMISSION))
+        world.apply(PutPart(schedule=number, part=part, submission=SUBMISSION))
     world.now += HOUR_S
     first = look(world)
     (seen,) = world.reader.due_runs(world.now)
-    assert world.all(start_of(seen), start_of(seen)) == [*first, NotStarted.NOT_DUE]
+    assert world.apply_group(start_of(seen), start_of(seen)) == [*first, NotStarted.NOT_DUE]
     assert look(world) == first
     assert look(world) == []
     (job,) = world.reader.jobs("owner").items
@@ -192,11 +192,11 @@ def test_a_run_of_many_parts_is_one_job_with_all_of_them(world: World) -> None:
 def test_a_paused_schedule_rests_and_goes_on_with_its_next_run(world: World) -> None:
     add(world)
     number = world.value("SELECT n FROM schedules")
-    world.do(ChangeSchedule(schedule=number, paused=True))
+    world.apply(ChangeSchedule(schedule=number, paused=True))
     world.now += 5 * HOUR_S
     assert look(world) == []
     assert (view(world).next_at, view(world).paused_at) == (None, world.now - 5 * HOUR_S)
-    world.do(ChangeSchedule(schedule=number, paused=False))
+    world.apply(ChangeSchedule(schedule=number, paused=False))
     assert look(world) == []
     assert 0 < (view(world).next_at or 0.0) - world.now <= HOUR_S
 
@@ -204,14 +204,14 @@ def test_a_paused_schedule_rests_and_goes_on_with_its_next_run(world: World) -> 
 def test_a_run_by_hand_comes_besides_the_others_and_once_for_a_key(world: World) -> None:
     add(world)
     next_at = view(world).next_at
-    by_hand = world.reader.run_by_hand(world.value("SELECT n FROM schedules"))
+    by_hand = world.reader.manual_run(world.value("SELECT n FROM schedules"))
     assert by_hand is not None
     asked = start_of(by_hand, by_hand=True)
     assert isinstance(asked.submit, Submit)
     asked = msgspec.structs.replace(asked, submit=msgspec.structs.replace(asked.submit, idempotency_key="k"))
-    job = world.do(asked)
-    assert world.do(asked) == job
-    refused = world.do(start_of(by_hand, by_hand=True))
+    job = world.apply(asked)
+    assert world.apply(asked) == job
+    refused = world.apply(start_of(by_hand, by_hand=True))
     assert (refused.code, view(world).next_at) == (RefusalCode.WRONG_STATUS, next_at)
     assert "hasn't ended" in refused.message
 
@@ -220,21 +220,21 @@ def test_a_run_by_hand_comes_besides_the_others_and_once_for_a_key(world: World)
 def test_a_run_that_comes_while_another_is_submitted_takes_no_part_of_it(world: World, how: str) -> None:
     add(world, overlap=Overlap.ALLOW)
     number = world.value("SELECT n FROM schedules")
-    world.do(PutPart(schedule=number, part=1, submission=SUBMISSION))
+    world.apply(PutPart(schedule=number, part=1, submission=SUBMISSION))
     world.now += HOUR_S
-    (due,), by_hand = world.reader.due_runs(world.now), world.reader.run_by_hand(number)
+    (due,), by_hand = world.reader.due_runs(world.now), world.reader.manual_run(number)
     assert by_hand is not None
     both = [start_of(by_hand, by_hand=True), start_of(due)]
     if how == "due first":
-        assert world.all(*reversed(both))[1].code == RefusalCode.WRONG_STATUS
-        world.do(start_of(due))
+        assert world.apply_group(*reversed(both))[1].code == RefusalCode.WRONG_STATUS
+        world.apply(start_of(due))
     elif how == "one by one":
-        assert [world.do(op) for op in both][1] is NotStarted.NOT_DUE
-        third = world.reader.run_by_hand(number)
+        assert [world.apply(op) for op in both][1] is NotStarted.NOT_DUE
+        third = world.reader.manual_run(number)
         assert third is not None
-        assert world.do(start_of(third, by_hand=True)).code == RefusalCode.WRONG_STATUS
+        assert world.apply(start_of(third, by_hand=True)).code == RefusalCode.WRONG_STATUS
     else:
-        assert world.all(*both)[1] is NotStarted.NOT_DUE
+        assert world.apply_group(*both)[1] is NotStarted.NOT_DUE
     while look(world):
         pass
     assert {job.total for job in world.reader.jobs("owner").items} == {2}
@@ -242,19 +242,19 @@ def test_a_run_that_comes_while_another_is_submitted_takes_no_part_of_it(world: 
 
 def test_what_cannot_be_started_is_told_until_a_run_starts(world: World) -> None:
     add(world)
-    world.do(Revoke(owner="owner", who="operator", why="gone"))
+    world.apply(Revoke(owner="owner", who="operator", why="gone"))
     world.now += HOUR_S
     (refused,) = look(world)
     assert refused.code == RefusalCode.KEY_REVOKED
     assert world.reader.failing_schedules() == [("owner", "hourly", "owner has no key any more")]
     for paused, failing in ((True, 0), (False, 1)):  # nobody has to mend what was paused
-        world.do(ChangeSchedule(schedule=world.value("SELECT n FROM schedules"), paused=paused))
+        world.apply(ChangeSchedule(schedule=world.value("SELECT n FROM schedules"), paused=paused))
         assert len(world.reader.failing_schedules()) == failing
     last = view(world).last_run
     assert last is not None
     assert (last.reason, last.detail, last.job) == ("key_revoked", "owner has no key any more", None)
 
-    world.do(PutKey(digest=b"other", role=Role.REQUESTER, owner="owner"))
+    world.apply(PutKey(digest=b"other", role=Role.REQUESTER, owner="owner"))
     world.now += HOUR_S
     assert isinstance(look(world)[0], str)
     assert world.reader.failing_schedules() == []
@@ -272,10 +272,10 @@ def test_what_requests_carry_outlasts_each_run_and_is_kept_encrypted(world: Worl
             job=str(uuid_utils.uuid7()),
             job_named=False,
             name=None,
-            tasks=(new_task(spec={REQUEST: "aa"}),),
+            tasks=(new_task(spec={REQUEST_DIGEST_KEY: "aa"}),),
         )
-        world.do(start_of(run, submit=submit))
-        (grant,) = world.turn(ALICE, want=1, partial=True).granted
+        world.apply(start_of(run, submit=submit))
+        (grant,) = world.poll(ALICE, want=1, partial=True).granted
         assert grant.task.request == options
         world.complete(ALICE, LeaseRef(grant.task.id, grant.fence))
         world.sweep()
@@ -287,19 +287,19 @@ def test_a_run_whose_headers_were_changed_since_it_was_read_is_read_again(world:
     add(world, request=("aa", options), overlap=Overlap.ALLOW)
     number = world.value("SELECT n FROM schedules")
     world.now += HOUR_S
-    (run,), by_hand = world.reader.due_runs(world.now), world.reader.run_by_hand(number)
+    (run,), by_hand = world.reader.due_runs(world.now), world.reader.manual_run(number)
     assert by_hand is not None
-    world.do(ChangeSchedule(schedule=number, submission=SUBMISSION, request=("bb", options.replace("old", "new"))))
+    world.apply(ChangeSchedule(schedule=number, submission=SUBMISSION, request=("bb", options.replace("old", "new"))))
 
     def submit(digest: str) -> Submit:
-        tasks = (new_task(spec={REQUEST: digest}),)
+        tasks = (new_task(spec={REQUEST_DIGEST_KEY: digest}),)
         return Submit(owner="owner", job=str(uuid_utils.uuid7()), job_named=False, name=None, tasks=tasks)
 
-    assert world.do(start_of(run, submit=submit("aa"))) is NotStarted.NOT_DUE
-    assert world.do(start_of(by_hand, submit=submit("aa"), by_hand=True)) is NotStarted.NOT_DUE
+    assert world.apply(start_of(run, submit=submit("aa"))) is NotStarted.NOT_DUE
+    assert world.apply(start_of(by_hand, submit=submit("aa"), by_hand=True)) is NotStarted.NOT_DUE
     (again,) = world.reader.due_runs(world.now)
-    assert isinstance(world.do(start_of(again, submit=submit("bb"))), str)
-    (grant,) = world.turn(ALICE, want=1, partial=True).granted
+    assert isinstance(world.apply(start_of(again, submit=submit("bb"))), str)
+    (grant,) = world.poll(ALICE, want=1, partial=True).granted
     assert grant.task.request == RequestOptions(headers={"Authorization": "new"})
 
 
@@ -311,7 +311,7 @@ def test_a_name_is_taken_once_and_free_again_when_its_schedule_is_removed(world:
     assert "there is a schedule hourly" in refused.message
     world.now += HOUR_S
     look(world)
-    world.do(RemoveSchedule(schedule=world.value("SELECT n FROM schedules")))
+    world.apply(RemoveSchedule(schedule=world.value("SELECT n FROM schedules")))
     assert world.reader.schedule("hourly", caller="owner", owner=None) is None
     assert world.value("SELECT (SELECT count(*) FROM schedule_parts) + (SELECT count(*) FROM schedule_runs)") == 0
     assert world.value("SELECT count(*) FROM jobs") == 1

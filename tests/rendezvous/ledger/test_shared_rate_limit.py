@@ -14,13 +14,13 @@ from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.ledger import open_ledger
 from rendezvous.ledger.models.ops import Submit, TakeTurn
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.state.shared_rate_limit import AWAY_S, SharedPace, open_shared_pace
+from rendezvous.ledger.state.shared_rate_limit import RETRY_AFTER_S, SharedRateLimiter, open_shared_rate_limiter
 from swarm.errors import QueueUnreachable
 from swarm.model import RefusalCode, Status
-from swarm.queue.rate_limit import Ask, Given, open_pace
+from swarm.queue.rate_limit import TokenGrant, TokenRequest, open_rate_limiter
 from tests.free_port import free_port
 from tests.redis_server import RedisServer, running_redis
-from tests.rendezvous.api_harness import door
+from tests.rendezvous.api_harness import running_api
 from tests.rendezvous.ledger_harness import ALICE, BOB, NOOP, World, new_task
 
 PACED = LedgerSettings(host_rate_per_s=1.0, host_burst=5.0)
@@ -31,10 +31,10 @@ class FakePace:
 
     def __init__(self) -> None:
         self.tokens: dict[str, float] = {}
-        self.asked: list[list[Ask]] = []
+        self.asked: list[list[TokenRequest]] = []
         self.fault: QueueUnreachable | None = None
 
-    def take(self, asks: list[Ask]) -> list[Given]:
+    def take(self, asks: list[TokenRequest]) -> list[TokenGrant]:
         self.asked.append(list(asks))
         if self.fault is not None:
             raise self.fault
@@ -43,7 +43,7 @@ class FakePace:
             tokens = self.tokens.setdefault(ask.host, ask.burst)
             taken = min(ask.wanted, int(tokens))
             self.tokens[ask.host] = tokens - taken
-            given.append(Given(taken=taken, left=tokens - taken, at=0.0))
+            given.append(TokenGrant(taken=taken, left=tokens - taken, at=0.0))
         return given
 
 
@@ -75,7 +75,7 @@ def shared(tmp_path: Path) -> Iterator[Shared]:
         world.engine,
         rng=random.Random(7),
         settings=PACED,
-        pace=SharedPace(pace, where="redis://shared:6379", clock=clock),
+        shared_limiter=SharedRateLimiter(pace, where="redis://shared:6379", clock=clock),
     )
     yield Shared(world, pace, clock)
     world.close()
@@ -83,7 +83,7 @@ def shared(tmp_path: Path) -> Iterator[Shared]:
 
 def test_grants_take_shared_tokens_once_a_group_with_the_ledgers_own_numbers(shared: Shared) -> None:
     for host in ("a.test", "a.test", "b.test"):
-        shared.world.one(host=host)
+        shared.world.submit_one(host=host)
     assert len(shared.world.claim(ALICE, want=8)) == 3
     (asks,) = shared.pace.asked
     assert {(ask.host, ask.wanted, ask.rate_per_s, ask.burst) for ask in asks} == {
@@ -113,9 +113,9 @@ def test_what_others_took_isnt_granted_and_comes_when_its_time_has_come(shared: 
 
 
 def test_a_task_that_is_asked_for_by_its_name_is_refused_as_paced(shared: Shared) -> None:
-    task = shared.world.one(host="a.test")
+    task = shared.world.submit_one(host="a.test")
     shared.pace.tokens["a.test"] = 0.5
-    result = shared.world.turn(ALICE, offers=(task,), explain=True, partial=True)
+    result = shared.world.poll(ALICE, offers=(task,), explain=True, partial=True)
     assert not result.granted
     assert result.refused[task].code is RefusalCode.HOST_PACED
 
@@ -123,8 +123,10 @@ def test_a_task_that_is_asked_for_by_its_name_is_refused_as_paced(shared: Shared
 def test_hosts_without_a_limit_ask_nobody(tmp_path: Path) -> None:
     world, pace = World(tmp_path / "ledger.db"), FakePace()
     world.core.close()
-    world.core = LedgerCore(world.engine, settings=world.settings, pace=SharedPace(pace, where="redis://x"))
-    world.one()
+    world.core = LedgerCore(
+        world.engine, settings=world.settings, shared_limiter=SharedRateLimiter(pace, where="redis://x")
+    )
+    world.submit_one()
     assert len(world.claim(ALICE)) == 1
     assert pace.asked == []
     world.close()
@@ -132,21 +134,21 @@ def test_hosts_without_a_limit_ask_nobody(tmp_path: Path) -> None:
 
 def test_nothing_is_granted_while_the_shared_pace_is_away_and_it_is_asked_once_a_second(shared: Shared) -> None:
     world = shared.world
-    task = world.one(host="a.test")
-    world.one(host="b.test")
+    task = world.submit_one(host="a.test")
+    world.submit_one(host="b.test")
     shared.pace.fault = QueueUnreachable("redis://shared:6379", "connection refused")
     assert world.claim(ALICE, want=2) == []
     ((_, refusal),) = world.reader.refusals(task, [(BOB, NOOP)], now=world.now)
     assert refusal is not None
     assert refusal.code is RefusalCode.HOST_HELD
     assert "the shared pace at redis://shared:6379 doesn't answer" in refusal.message
-    world.one(host="c.test")
+    world.submit_one(host="c.test")
     assert world.claim(ALICE, want=2) == []
     assert len(shared.pace.asked) == 1
 
     shared.pace.fault = None
-    world.now += AWAY_S + 0.01
-    shared.clock.now += AWAY_S + 0.01
+    world.now += RETRY_AFTER_S + 0.01
+    shared.clock.now += RETRY_AFTER_S + 0.01
     assert len(world.claim(ALICE, want=8)) == 3
 
 
@@ -159,15 +161,15 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
 async def test_two_swarms_and_a_crawler_keep_one_pace_together(server: RedisServer, tmp_path: Path) -> None:
     location = f"{server.url}?prefix=together"
     async with (
-        open_shared_pace(location) as one_pace,
-        open_shared_pace(location) as other_pace,
-        open_ledger(str(tmp_path / "one.db"), PACED, pace=one_pace) as one,
-        open_ledger(str(tmp_path / "other.db"), PACED, pace=other_pace) as other,
+        open_shared_rate_limiter(location) as one_pace,
+        open_shared_rate_limiter(location) as other_pace,
+        open_ledger(str(tmp_path / "one.db"), PACED, shared_limiter=one_pace) as one,
+        open_ledger(str(tmp_path / "other.db"), PACED, shared_limiter=other_pace) as other,
     ):
         granted = []
         began = time.monotonic()
-        with open_pace(location) as crawler:
-            (mine,) = crawler.take([Ask(host="site.test", wanted=2, rate_per_s=1.0, burst=5.0)])
+        with open_rate_limiter(location) as crawler:
+            (mine,) = crawler.take([TokenRequest(host="site.test", wanted=2, rate_per_s=1.0, burst=5.0)])
             assert mine.taken == 2
         for ledger in (one, other):
             await ledger.call(
@@ -187,13 +189,13 @@ async def test_two_swarms_and_a_crawler_keep_one_pace_together(server: RedisServ
 
 async def test_a_root_grants_no_more_of_a_host_than_a_crawler_left_of_it(server: RedisServer, tmp_path: Path) -> None:
     location = f"{server.url}?prefix=root"
-    async with door(tmp_path, pacing=location, host_rate=0.01) as stage:
-        with open_pace(location) as crawler:
-            crawler.take([Ask(host="site.test", wanted=4, rate_per_s=0.01, burst=5.0)])
+    async with running_api(tmp_path, pacing=location, host_rate=0.01) as stage:
+        with open_rate_limiter(location) as crawler:
+            crawler.take([TokenRequest(host="site.test", wanted=4, rate_per_s=0.01, burst=5.0)])
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         for path in range(3):
             await stage.submit(carol, urls=(f"http://site.test/{path}",))
-        assert len((await alice.take(want=8))["grants"]) == 1
+        assert len((await alice.poll(want=8))["grants"]) == 1
         (waiting, *_) = (await carol.get("/v1/tasks?status=pending")).data["items"]
         why = (await carol.get(f"/v1/tasks/{waiting['id']}/why")).data
         assert [row["refusal"]["code"] for row in why["workers"]] == ["host_paced"]
@@ -202,7 +204,7 @@ async def test_a_root_grants_no_more_of_a_host_than_a_crawler_left_of_it(server:
 async def test_a_root_doesnt_start_without_its_pacing(tmp_path: Path) -> None:
     port = free_port()
     with pytest.raises(QueueUnreachable, match=f"redis://127.0.0.1:{port}.*refused"):
-        async with door(tmp_path, pacing=f"redis://127.0.0.1:{port}"):
+        async with running_api(tmp_path, pacing=f"redis://127.0.0.1:{port}"):
             raise AssertionError("it started")
 
 
@@ -210,8 +212,8 @@ async def test_a_frozen_redis_holds_the_ledger_up_for_no_longer_than_its_deadlin
     (tmp_path / "redis").mkdir()
     with running_redis(tmp_path / "redis") as own:
         async with (
-            open_shared_pace(own.url) as pace,
-            open_ledger(str(tmp_path / "ledger.db"), PACED, pace=pace) as ledger,
+            open_shared_rate_limiter(own.url) as pace,
+            open_ledger(str(tmp_path / "ledger.db"), PACED, shared_limiter=pace) as ledger,
         ):
             submission = Submit(
                 owner="owner", job="0" * 36, job_named=False, name=None, tasks=(new_task(), new_task(host="b.test"))

@@ -17,19 +17,19 @@ from structlog.testing import capture_logs
 
 from rendezvous.ledger import ledger as ledger_module
 from rendezvous.ledger.cluster import election as neighbours
-from rendezvous.ledger.cluster.election import Office
+from rendezvous.ledger.cluster.election import LeaderRole
 from rendezvous.ledger.db import postgres
 from rendezvous.ledger.db.engine import open_engine
-from rendezvous.ledger.db.errors import is_everybodys
-from rendezvous.ledger.db.postgres import WRITING, end_silent_sessions, lock_key
+from rendezvous.ledger.db.errors import is_database_failure
+from rendezvous.ledger.db.postgres import WRITE_LOCK, end_silent_sessions, lock_key
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import Probe
 from rendezvous.ledger.reader import LedgerReader
 from swarm.errors import LedgerUnavailable
 from swarm.model import Status
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.postgres import Postgres
-from tests.rendezvous.api_harness import door
+from tests.rendezvous.api_harness import running_api
 from tests.rendezvous.ledger.test_cluster import opened, submission, turn, until
 from tests.rendezvous.ledger_harness import ALICE, new_task
 
@@ -65,7 +65,7 @@ async def left_by_hand(location: str) -> AsyncIterator[tuple[Ledger, Callable[[]
 
 
 def read_for_long(reader: LedgerReader) -> None:
-    reader._database.rows("SELECT pg_sleep(:for_s)", for_s=PATIENCE_S)
+    reader._database.rows("SELECT pg_sleep(:for_s)", for_s=TEST_TIMEOUT_S)
 
 
 LONG_READS = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
@@ -96,11 +96,11 @@ async def test_a_root_that_is_gone_in_the_middle_of_its_turn_holds_the_others_up
     postgres_database: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(postgres, "IDLE_IN_TRANSACTION_S", 0.5)  # the server's own limit is 5 s, and wouldn't be kept
-    monkeypatch.setattr(neighbours, "BEAT_S", 0.1)
-    turn_taken = f"BEGIN; SELECT pg_advisory_xact_lock({lock_key(WRITING)})"
+    monkeypatch.setattr(neighbours, "HEARTBEAT_INTERVAL_S", 0.1)
+    turn_taken = f"BEGIN; SELECT pg_advisory_xact_lock({lock_key(WRITE_LOCK)})"
     async with opened(postgres_database) as ledger:
         with left_open(postgres_database, turn_taken, pipeline=True), capture_logs() as logs:
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TEST_TIMEOUT_S):
                 await ledger.call(submission(new_task()))
             await until(logged(logs, "silent_sessions_ended"))
 
@@ -108,21 +108,21 @@ async def test_a_root_that_is_gone_in_the_middle_of_its_turn_holds_the_others_up
 async def test_an_office_whose_holder_says_nothing_is_taken_over(
     postgres_database: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(neighbours, "BEAT_S", 0.1)
+    monkeypatch.setattr(neighbours, "HEARTBEAT_INTERVAL_S", 0.1)
     monkeypatch.setattr(neighbours, "SILENT_S", 1.0)
-    held = [f"SELECT pg_advisory_lock({lock_key(office)})" for office in Office]
+    held = [f"SELECT pg_advisory_lock({lock_key(office)})" for office in LeaderRole]
     with left_open(postgres_database, *held):
         async with opened(postgres_database) as ledger:
-            await until(lambda: all(ledger.neighbours.holds(office) for office in Office))
+            await until(lambda: all(ledger.cluster.holds(office) for office in LeaderRole))
 
 
 def test_who_spoke_a_moment_ago_keeps_what_it_holds(postgres_database: str) -> None:
-    turn_taken = f"BEGIN; SELECT pg_advisory_xact_lock({lock_key(WRITING)})"
-    office_held = f"SELECT pg_advisory_lock({lock_key(Office.REAPER)})"
+    turn_taken = f"BEGIN; SELECT pg_advisory_xact_lock({lock_key(WRITE_LOCK)})"
+    office_held = f"SELECT pg_advisory_lock({lock_key(LeaderRole.REAPER)})"
     engine = open_engine(postgres_database)
     with left_open(postgres_database, turn_taken) as one, left_open(postgres_database, office_held) as two:
         with engine.connect() as connection:
-            assert end_silent_sessions(connection, Office, silent_s=60.0) == 0
+            assert end_silent_sessions(connection, LeaderRole, silent_s=60.0) == 0
         assert one.execute("SELECT 1").fetchone() == two.execute("SELECT 1").fetchone() == (1,)
     engine.dispose()
 
@@ -135,7 +135,7 @@ async def test_a_database_that_doesnt_answer_is_said_and_calls_are_refused_until
 
     def hold() -> None:
         with psycopg.connect(postgres_database) as other:
-            other.execute(f"SELECT pg_advisory_xact_lock({lock_key(WRITING)})".encode())
+            other.execute(f"SELECT pg_advisory_xact_lock({lock_key(WRITE_LOCK)})".encode())
             holds.set()
             while not released.wait(0.05):
                 other.execute("SELECT 1")  # it works: nobody may end it
@@ -144,7 +144,7 @@ async def test_a_database_that_doesnt_answer_is_said_and_calls_are_refused_until
         with capture_logs() as logs:
             holding = asyncio.create_task(asyncio.to_thread(hold))
             try:
-                assert await asyncio.to_thread(holds.wait, PATIENCE_S)
+                assert await asyncio.to_thread(holds.wait, TEST_TIMEOUT_S)
                 logs.clear()  # a busy machine may have been silent before
                 waiting = asyncio.create_task(ledger.call(submission(new_task())))
                 await until(logged(logs, "ledger_unavailable"))
@@ -169,8 +169,8 @@ async def test_a_database_that_doesnt_answer_is_said_and_calls_are_refused_until
 async def test_a_ledger_on_a_server_that_is_frozen_can_be_closed_and_whoever_waits_is_told(
     postgres: Postgres, postgres_database: str, monkeypatch: pytest.MonkeyPatch, module: Any, limit: str
 ) -> None:
-    monkeypatch.setattr(ledger_module, "SILENT_S", PATIENCE_S)
-    monkeypatch.setattr(neighbours, "STOP_TIMEOUT_S", PATIENCE_S)
+    monkeypatch.setattr(ledger_module, "SILENT_S", TEST_TIMEOUT_S)
+    monkeypatch.setattr(neighbours, "STOP_TIMEOUT_S", TEST_TIMEOUT_S)
     monkeypatch.setattr(module, limit, 0.5)
     with capture_logs() as logs:
         async with left_by_hand(postgres_database) as (ledger, close):
@@ -178,7 +178,7 @@ async def test_a_ledger_on_a_server_that_is_frozen_can_be_closed_and_whoever_wai
             await until(lambda: bool(postgres.execute(LONG_READS)))
             with postgres.frozen(postgres_database):
                 calling = asyncio.create_task(ledger.call(submission(new_task())))
-                async with asyncio.timeout(PATIENCE_S):
+                async with asyncio.timeout(TEST_TIMEOUT_S):
                     await close()
                     for waiting in (calling, reading):
                         with pytest.raises(LedgerUnavailable):
@@ -192,8 +192,8 @@ async def test_a_root_that_is_leaving_is_refused_by_a_server_that_is_frozen_inst
     monkeypatch.setattr(ledger_module, "SILENT_S", 0.5)
     async with left_by_hand(postgres_database) as (ledger, close):
         with postgres.frozen(postgres_database):
-            ledger.leave()
-            async with asyncio.timeout(PATIENCE_S):
+            ledger.begin_shutdown()
+            async with asyncio.timeout(TEST_TIMEOUT_S):
                 for _ in range(2):
                     with pytest.raises(LedgerUnavailable):
                         await ledger.call(submission(new_task()))
@@ -206,13 +206,13 @@ async def test_a_door_that_has_workers_to_save_can_be_closed_though_its_server_i
     monkeypatch.setattr(ledger_module, "SILENT_S", 0.5)
     with capture_logs() as logs:
         async with contextlib.AsyncExitStack() as stack:
-            stage = await stack.enter_async_context(door(tmp_path, ledger=postgres_database))
+            stage = await stack.enter_async_context(running_api(tmp_path, ledger=postgres_database))
             alice = await stage.worker("alice")
-            await alice.take(want=1)
+            await alice.poll(want=1)
             with postgres.frozen(postgres_database):
-                for worker in stage.door.fleet.all():
+                for worker in stage.server.fleet.all():
                     worker.unsaved = True
-                async with asyncio.timeout(PATIENCE_S):
+                async with asyncio.timeout(TEST_TIMEOUT_S):
                     await stack.aclose()
     assert logged(logs, "workers_not_saved")()
 
@@ -220,8 +220,8 @@ async def test_a_door_that_has_workers_to_save_can_be_closed_though_its_server_i
 async def test_a_server_that_answers_in_time_finishes_what_was_called_before_the_ledger_is_closed(
     postgres: Postgres, postgres_database: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(ledger_module, "SILENT_S", PATIENCE_S)
-    monkeypatch.setattr(neighbours, "STOP_TIMEOUT_S", PATIENCE_S)
+    monkeypatch.setattr(ledger_module, "SILENT_S", TEST_TIMEOUT_S)
+    monkeypatch.setattr(neighbours, "STOP_TIMEOUT_S", TEST_TIMEOUT_S)
     looks = 0
 
     def silent_s(ledger: Ledger) -> float:
@@ -239,7 +239,7 @@ async def test_a_server_that_answers_in_time_finishes_what_was_called_before_the
                 await until(lambda: looks > 2)
                 assert not waiting.done()
                 assert not closing.done()
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TEST_TIMEOUT_S):
                 await closing
                 await waiting
     assert not logged(logs, "ledger_hung_up")()
@@ -259,11 +259,11 @@ async def test_a_server_that_cant_be_written_is_unavailable_can_be_read_and_has_
             await until_refused(ledger, "read-only")
             assert (await ledger.read(lambda reader: reader.counts()))[Status.PENDING] == 1
             await until(logged(logs, "ledger_unavailable"))
-            await until(lambda: not ledger.neighbours.holds(Office.REAPER))
+            await until(lambda: not ledger.cluster.holds(LeaderRole.REAPER))
             assert not logged(logs, "office_taken")()
             postgres.execute(f"ALTER DATABASE {name} RESET default_transaction_read_only")
             await until(logged(logs, "ledger_available"))
-            await until(lambda: ledger.neighbours.holds(Office.REAPER))
+            await until(lambda: ledger.cluster.holds(LeaderRole.REAPER))
         assert len((await ledger.call(turn(ALICE, want=1))).granted) == 1
 
 
@@ -277,7 +277,7 @@ async def test_sessions_that_the_server_ends_cost_a_refusal_at_most(postgres: Po
                 with contextlib.suppress(LedgerUnavailable):
                     await ledger.call(op)
                 await ledger.call(op)
-            await until(lambda: one.neighbours.holds(Office.REAPER) or two.neighbours.holds(Office.REAPER))
+            await until(lambda: one.cluster.holds(LeaderRole.REAPER) or two.cluster.holds(LeaderRole.REAPER))
         assert sum((await one.read(lambda reader: reader.counts())).values()) == 6
 
 
@@ -319,7 +319,7 @@ def test_the_server_notices_a_root_whose_machine_is_gone_within_ten_seconds(post
     ids=lambda value: type(value).__name__,
 )
 def test_whose_fault_it_is_that_postgresql_says_no(fault: Exception, everybodys: bool) -> None:
-    assert is_everybodys(fault, psycopg) is everybodys
+    assert is_database_failure(fault, psycopg) is everybodys
 
 
 @pytest.mark.parametrize(
@@ -333,4 +333,4 @@ def test_whose_fault_it_is_that_postgresql_says_no(fault: Exception, everybodys:
     ids=lambda value: type(value).__name__,
 )
 def test_whose_fault_it_is_that_sqlite_says_no(fault: Exception, everybodys: bool) -> None:
-    assert is_everybodys(fault, sqlite3) is everybodys
+    assert is_database_failure(fault, sqlite3) is everybodys

@@ -26,7 +26,7 @@ def world(database: str) -> Iterator[World]:
 
 def fail(world: World, reason: str, host: str, tasks: int) -> list[TaskId]:
     made = world.submit(*(new_task(host=host) for _ in range(tasks)))
-    world.do(FailByHand(tasks=tuple(made), who="bob", reason=reason))
+    world.apply(FailByHand(tasks=tuple(made), who="bob", reason=reason))
     return made
 
 
@@ -43,7 +43,7 @@ def walk(world: World, reason: str, host: str | None = None) -> list[TaskId]:
 def test_dead_letters_are_counted_and_listed_by_reason_and_site(world: World) -> None:
     tea, milk = fail(world, "robots", "tea.test", 5), fail(world, "robots", "milk.test", 2)
     gone = fail(world, "tls", "tea.test", 1)
-    world.one(host="tea.test")
+    world.submit_one(host="tea.test")
 
     reader = world.reader
     assert reader.dead_letters() == [DeadLetters(reason="robots", tasks=7), DeadLetters(reason="tls", tasks=1)]
@@ -76,10 +76,10 @@ def test_sites_with_work_are_found_also_when_they_are_paused(world: World) -> No
         world.complete(ALICE, lease)
     world.submit(*(new_task(host="busy.test") for _ in range(3)))
     world.claim(ALICE, 2)
-    world.one(host="paused.test")
-    world.do(Pause(scope=Scope.HOST, name="paused.test", who="bob", why="asked"))
+    world.submit_one(host="paused.test")
+    world.apply(Pause(scope=Scope.HOST, name="paused.test", who="bob", why="asked"))
 
-    found = {site.host: site for site in world.reader.sites_at_work(5)}
+    found = {site.host: site for site in world.reader.active_sites(5)}
 
     assert set(found) == {"busy.test", "paused.test"}
     assert (found["busy.test"].active, found["busy.test"].ready) == (2, 1)
@@ -106,7 +106,7 @@ def test_the_list_of_sites_leaves_none_out_however_a_server_orders_names(postgre
 
 
 def test_running_jobs_are_those_with_tasks_that_havent_ended(world: World) -> None:
-    tasks = [world.one(), *world.submit(new_task(), new_task())]
+    tasks = [world.submit_one(), *world.submit(new_task(), new_task())]
     world.submit(new_task(not_before_s=99.0), name="late")
     world.cancel(tasks[0])
 

@@ -33,7 +33,7 @@ def world(database: str) -> Iterator[World]:
 
 def ask(world: World, worker: WorkerRef, held: Sequence[LeaseRef] = (), said: WorkerFacts = EIGHT) -> list[LeaseRef]:
     """A whole turn of a worker that asks for all its free slots; what it holds then."""
-    turn = world.turn(worker, facts=said, held=tuple(held), renew=tuple(held), want=said.slots - len(held))
+    turn = world.poll(worker, facts=said, held=tuple(held), renew=tuple(held), want=said.slots - len(held))
     return [*held, *(LeaseRef(grant.task.id, grant.fence) for grant in turn.granted)]
 
 
@@ -48,14 +48,14 @@ def submit(world: World, host: str, tasks: int = 40) -> list[TaskId]:
 def find_slow(world: World, worker: WorkerRef = CAROL) -> list[LeaseRef]:
     """Let a worker hold eight tasks of a host for long."""
     held = ask(world, worker)
-    world.later(SLOW_S + 1)
+    world.advance(SLOW_S + 1)
     return ask(world, worker, held)
 
 
 def fail_all(world: World, worker: WorkerRef, leases: Sequence[LeaseRef]) -> None:
     """Say that these failed in a way that isn't tried again."""
     failed = tuple(FailedItem(task=lease.task, fence=lease.fence, reason="tls") for lease in leases)
-    world.turn(worker, facts=EIGHT, failed=failed)
+    world.poll(worker, facts=EIGHT, failed=failed)
 
 
 def test_a_slow_host_gets_half_of_a_workers_slots_while_another_host_has_work(world: World) -> None:
@@ -79,14 +79,14 @@ def test_it_gets_them_all_where_no_other_host_has_work_that_the_worker_may_have(
 def test_slots_are_kept_for_a_host_that_opens_soon_and_not_for_one_that_doesnt(world: World) -> None:
     submit(world, "slow.test")
     find_slow(world)
-    world.do(SetHostPace(host="fast.test", rate_per_s=0.5, burst=1.0))
+    world.apply(SetHostPace(host="fast.test", rate_per_s=0.5, burst=1.0))
     submit(world, "fast.test", 5)
     alice = ask(world, ALICE)
     assert hosts_of(world, alice) == {"slow.test": 4, "fast.test": 1}
-    world.do(Pause(scope=Scope.HOST, name="fast.test", who="operator", why="its owner asked"))
-    world.later(slow_hosts.OTHER_WORK_TTL_S + 0.1)
+    world.apply(Pause(scope=Scope.HOST, name="fast.test", who="operator", why="its owner asked"))
+    world.advance(slow_hosts.OTHER_WORK_TTL_S + 0.1)
     assert hosts_of(world, ask(world, ALICE, alice)) == {"slow.test": 7, "fast.test": 1}
-    world.do(Resume(scope=Scope.HOST, name="fast.test", who="operator", why=""))
+    world.apply(Resume(scope=Scope.HOST, name="fast.test", who="operator", why=""))
 
 
 def test_several_slow_hosts_share_the_half(world: World) -> None:
@@ -106,7 +106,7 @@ def test_the_refusal_says_so_and_why_says_the_same(world: World) -> None:
     submit(world, "fast.test", 20)
     alice = ask(world, ALICE)
     pending = next(task for task in reversed(tasks) if world.task(task).status == "pending")
-    refusal = world.turn(ALICE, facts=EIGHT, offers=(pending,), explain=True, partial=True).refused[pending]
+    refusal = world.poll(ALICE, facts=EIGHT, offers=(pending,), explain=True, partial=True).refused[pending]
     assert isinstance(refusal, Refusal)
     assert refusal.code is RefusalCode.HOST_SLOW
     why: dict[WorkerRef, Refusal | None] = dict(
@@ -121,7 +121,7 @@ def test_a_host_whose_tasks_come_back_at_once_is_never_slow_whatever_one_of_them
     stuck, *quick = ask(world, ALICE)
     fail_all(world, ALICE, quick)
     for _ in range(5):
-        world.later(SLOW_S + 1)
+        world.advance(SLOW_S + 1)
         held = ask(world, ALICE, [stuck])
         fail_all(world, ALICE, [lease for lease in held if lease != stuck])
     assert world.value("SELECT count(*) FROM hosts WHERE slow_until IS NOT NULL") == 0
@@ -132,11 +132,11 @@ def test_a_slow_host_stays_slow_while_its_tasks_are_held_and_not_much_longer(wor
     held = find_slow(world)
     submit(world, "fast.test", 60)
     for _ in range(8):
-        world.later(20.0)
+        world.advance(20.0)
         held = ask(world, CAROL, held)
     assert hosts_of(world, ask(world, ALICE)) == {"slow.test": 4, "fast.test": 4}
     fail_all(world, CAROL, held)
-    world.later(SLOW_FOR_S + 1)
+    world.advance(SLOW_FOR_S + 1)
     assert hosts_of(world, ask(world, BOB))["slow.test"] > 4
 
 
@@ -155,7 +155,7 @@ def test_another_root_and_the_next_start_go_by_what_was_found(database: str) -> 
 def test_a_host_is_found_slow_however_many_others_had_a_slow_task_before(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(slow_hosts, "HOSTS_MOST", 3)
+    monkeypatch.setattr(slow_hosts, "MAX_TRACKED_HOSTS", 3)
     for number in range(4):
         submit(world, f"once-{number}.test", 1)
         find_slow(world, WorkerRef(CAROL.address, f"carol-{number}"))

@@ -12,7 +12,7 @@ from rendezvous.ledger.models.ops import LeaseRef, RemoveWorker, TakeTurn
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money.ops import IntentKind
 from rendezvous.policy.leases import FIRST_LEASE_S
-from rendezvous.policy.spot_checks import BARRED_S, WINDOW_S
+from rendezvous.policy.spot_checks import BAN_S, WINDOW_S
 from swarm.model import Refusal, RefusalCode, Settle, Status
 from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, CID, NOOP, OTHER_CID, World, check_consistency, new_task
 
@@ -25,7 +25,7 @@ VIEW = {"title": "a"}
 def world(database: str) -> Iterator[World]:
     made = World(database, LedgerSettings(host_rate_per_s=0, payer=PAYER))
     for worker in (ALICE, BOB, CAROL):
-        made.do(TakeTurn(worker=worker, boot="boot", facts=NOOP))
+        made.apply(TakeTurn(worker=worker, boot="boot", facts=NOOP))
     yield made
     check_consistency(made)
     made.close()
@@ -44,11 +44,11 @@ def test_a_task_is_paid_once_to_who_first_saw_the_page_that_a_second_worker_saw(
     assert refused.code is RefusalCode.RESULT_REFUTED
     first = claim(world, BOB)
     assert world.complete(BOB, first, is_right=True, waits=VIEW) is Status.PENDING
-    _, asked = world.reader.to_check(CAROL, [task])
+    _, asked = world.reader.spot_check_tasks(CAROL, [task])
     assert asked == {}  # nobody holds it
     last = claim(world, CAROL)
-    _, asked = world.reader.to_check(CAROL, [task])
-    assert asked[task].earlier == [(first.fence, BOB.address, VIEW)]
+    _, asked = world.reader.spot_check_tasks(CAROL, [task])
+    assert asked[task].previous == [(first.fence, BOB.address, VIEW)]
     assert world.complete(CAROL, last, OTHER_CID, is_right=True, agreed=(first.fence,)) is Status.PENDING
     view = world.task(task)
     assert (view.status, view.assignee, view.result) == (Status.COMPLETED, BOB.address, CID)
@@ -84,7 +84,7 @@ def test_who_was_taken_off_the_list_isnt_paid_at_an_address_that_it_didnt_give(w
     first = claim(world, ALICE)
     world.complete(ALICE, first, is_right=True, waits=VIEW)
     assert world.reader.is_owed(PAYER, ALICE.address)
-    world.do(RemoveWorker(worker=ALICE, who="olga"))  # with it goes where it wants to be paid
+    world.apply(RemoveWorker(worker=ALICE, who="olga"))  # with it goes where it wants to be paid
     assert not world.reader.is_owed(PAYER, ALICE.address)
     assert world.complete(BOB, claim(world, BOB), is_right=True, agreed=(first.fence,)) is Status.COMPLETED
     assert world.reader.channel(PAYER, ALICE.address) is None
@@ -97,7 +97,7 @@ def test_an_invented_result_of_a_task_that_is_called_off_isnt_paid_however_often
     (task,) = world.submit(new_task(reward_wei=REWARD), settle=Settle.CHANNEL, acceptance="spot-check")
     lease = claim(world, ALICE)
     world.cancel(task)
-    _, asked = world.reader.to_check(ALICE, [task])
+    _, asked = world.reader.spot_check_tasks(ALICE, [task])
     assert list(asked) == [task]
     for _ in range(2):  # its answer was lost
         refused = world.complete(ALICE, lease, refuted="no rows")
@@ -122,7 +122,7 @@ def test_nothing_is_kept_of_first_results_once_their_task_is_done(world: World) 
 
 
 def test_a_task_on_which_nobody_is_right_ends_as_a_dead_letter(world: World) -> None:
-    task = world.one(max_attempts=2)
+    task = world.submit_one(max_attempts=2)
     for worker in (ALICE, BOB):
         world.complete(worker, claim(world, worker), refuted="no rows")
     view = world.task(task)
@@ -145,8 +145,8 @@ def test_no_task_is_kept_for_a_worker_that_gets_no_more_work(world: World) -> No
     for _ in range(3):
         world.complete(ALICE, claim(world, ALICE), refuted="no rows")
     lost = claim(world, BOB)
-    world.later(FIRST_LEASE_S + 1)
-    world.do(TakeTurn(worker=ALICE, boot="boot", facts=NOOP))
+    world.advance(FIRST_LEASE_S + 1)
+    world.apply(TakeTurn(worker=ALICE, boot="boot", facts=NOOP))
     refusals = dict(world.reader.refusals(lost.task, [(ALICE, NOOP), (BOB, NOOP)], now=world.now))
     assert refusals[BOB] is None
     assert len(world.claim(BOB, want=3, boot="boot")) == 3  # the one that it lost, too
@@ -164,5 +164,5 @@ def test_refuted_results_of_more_than_a_week_ago_are_forgiven(world: World) -> N
     for _ in range(2):
         world.complete(ALICE, claim(world, ALICE), refuted="no rows")
     (quarantine,) = world.reader.quarantines(now=world.now)
-    assert (quarantine.worker, quarantine.host, quarantine.left_s) == (ALICE, "*", BARRED_S)
-    assert world.do(TakeTurn(worker=ALICE, boot="boot", facts=NOOP, want=1)).granted == ()
+    assert (quarantine.worker, quarantine.host, quarantine.left_s) == (ALICE, "*", BAN_S)
+    assert world.apply(TakeTurn(worker=ALICE, boot="boot", facts=NOOP, want=1)).granted == ()

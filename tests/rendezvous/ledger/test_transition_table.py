@@ -31,6 +31,7 @@ from rendezvous.ledger.models.ops import (
     FailedItem,
     HoldHost,
     LeaseRef,
+    PollResult,
     Rearm,
     RemoveWorker,
     Replay,
@@ -38,11 +39,10 @@ from rendezvous.ledger.models.ops import (
     Submit,
     Sweep,
     TakeTurn,
-    TurnResult,
 )
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.policy.pauses import Scope
-from swarm.model import MOVES, TERMINAL, Actor, Move, Reason, Refusal, RefusalCode, Status, is_retryable
+from swarm.model import TERMINAL, TRANSITIONS, Actor, Reason, Refusal, RefusalCode, Status, Transition, is_retryable
 from tests.postgres import Postgres
 from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, CID, NOOP, OTHER_CID, World, check_consistency, new_task
 
@@ -72,7 +72,7 @@ class Known:
     #: How often its holder started anew.
     restarts: int = 0
     result: str | None = None
-    history: list[Move] = attrs.Factory(list)
+    history: list[Transition] = attrs.Factory(list)
 
     def is_held(self, worker: WorkerRef, fence: int, now: float) -> bool:
         return self.status is Status.ACTIVE and self.holder == worker and self.fence == fence and self.lease_until > now
@@ -104,7 +104,7 @@ class LedgerMachine(RuleBasedStateMachine):
     # ── doing, and keeping the model ──────────────────────────────────────────────────────────────────────────────
 
     def do(self, *ops: Any) -> list[Any]:
-        answers = self.world.all(*ops)
+        answers = self.world.apply_group(*ops)
         for answer in answers:
             if isinstance(answer, Exception):
                 raise answer
@@ -114,42 +114,45 @@ class LedgerMachine(RuleBasedStateMachine):
     def follow(self) -> None:
         """Take the new events in: each must be a step of the table, from where the model knows the task to be."""
         for event in self.world.events[self.events :]:
-            rule_ = MOVES[event.move]
+            rule_ = TRANSITIONS[event.move]
             assert event.source in rule_.sources
             assert event.to in rule_.targets
             assert event.by in rule_.actors
-            if event.move is Move.SUBMIT:
+            if event.move is Transition.SUBMIT:
                 self.tasks[event.task] = Known(event.to)
             known = self.tasks[event.task]
             known.history.append(event.move)
             assert event.seq == len(known.history)
-            if event.move is not Move.SUBMIT:
+            if event.move is not Transition.SUBMIT:
                 assert event.source is known.status
             known.status = event.to
-            if event.move is Move.GRANT:
+            if event.move is Transition.GRANT:
                 assert event.fence is not None
                 assert event.fence > self.fence, "fences rise strictly over all grants"
                 self.fence = known.fence = event.fence
                 known.holder = event.worker
                 known.boot = self.boots[event.worker]
                 known.lease_until = self.world.now + LEASE_S
-            if event.move is Move.RENEW:
+            if event.move is Transition.RENEW:
                 known.lease_until = self.world.now + LEASE_S
-            failed_it = event.move is Move.FAIL and event.by is Actor.ASSIGNEE
-            if failed_it or event.move in (Move.COMPLETE, Move.RETRY, Move.FAIL_BY_HAND):
+            failed_it = event.move is Transition.FAIL and event.by is Actor.ASSIGNEE
+            if failed_it or event.move in (Transition.COMPLETE, Transition.RETRY, Transition.FAIL_BY_HAND):
                 known.attempts += 1
-            if event.by is Actor.LEDGER and event.move in (Move.RELEASE, Move.FAIL):  # its holder started anew
+            if event.by is Actor.LEDGER and event.move in (
+                Transition.RELEASE,
+                Transition.FAIL,
+            ):  # its holder started anew
                 known.restarts += 1
                 known.attempts += known.restarts > 1
                 assert event.reason == (Reason.WORKER_LOST if known.restarts > 1 else None)
                 assert (event.to is Status.FAILED) == (known.attempts >= known.max_attempts)
-            if event.move is Move.EXPIRE_LEASE:
+            if event.move is Transition.EXPIRE_LEASE:
                 assert known.lease_until <= self.world.now, "no lease is reaped early"
                 assert known.holder is not None
                 known.attempts += (known.holder, known.boot) not in known.lost
                 known.lost.add((known.holder, known.boot))
                 assert (event.to is Status.FAILED) == (known.attempts >= known.max_attempts)
-            if event.move is Move.REPLAY:
+            if event.move is Transition.REPLAY:
                 known.attempts = known.restarts = 0
                 known.lost = set()
         self.events = len(self.world.events)
@@ -229,7 +232,7 @@ class LedgerMachine(RuleBasedStateMachine):
                     self.tasks[ended.task].result = said[0]
             self.note_grants(op, result)
 
-    def note_grants(self, op: TakeTurn, result: TurnResult) -> None:
+    def note_grants(self, op: TakeTurn, result: PollResult) -> None:
         for grant in result.granted:
             known = self.tasks[grant.task.id]
             assert known.is_held(op.worker, grant.fence, self.world.now), "a grant is a live lease of the model's"
@@ -238,7 +241,7 @@ class LedgerMachine(RuleBasedStateMachine):
         fresh = [grant for grant in result.granted if not grant.again]
         assert len(fresh) <= min(op.want + len(set(op.offers)), 99 if op.room is None else op.room)
 
-    def check_turn(self, op: TakeTurn, result: TurnResult, before: dict[str, Known]) -> None:
+    def check_turn(self, op: TakeTurn, result: PollResult, before: dict[str, Known]) -> None:
         """What a single turn must be answered, from what was known before it."""
         now = self.world.now
         for item, ended in zip((*op.done, *op.failed, *op.released), result.ended, strict=True):
@@ -268,7 +271,7 @@ class LedgerMachine(RuleBasedStateMachine):
         spoken = {ref.task for ref in (*op.done, *op.failed, *op.released)}
         for ref in {*op.held, *op.renew}:
             known = before[ref.task]
-            if ref.task in spoken or (not op.partial and self.tasks[ref.task].history[-1] is Move.RELEASE):
+            if ref.task in spoken or (not op.partial and self.tasks[ref.task].history[-1] is Transition.RELEASE):
                 continue
             if not known.is_held(op.worker, ref.fence, now) and known.status not in TERMINAL:
                 assert ref.fence in result.lost
@@ -446,7 +449,7 @@ class LedgerMachine(RuleBasedStateMachine):
 
 
 def run_machine(new_ledger: Callable[[], str], monkeypatch: pytest.MonkeyPatch, *, examples: int) -> None:
-    monkeypatch.setattr("rendezvous.policy.leases.SAMPLES_NEEDED", 10**9)  # the model's leases are all of LEASE_S
+    monkeypatch.setattr("rendezvous.policy.leases.MIN_SAMPLES", 10**9)  # the model's leases are all of LEASE_S
     machine = type("Machine", (LedgerMachine,), {"new_ledger": staticmethod(new_ledger)})
     case = machine.TestCase  # type: ignore[attr-defined]
     case.settings = settings(

@@ -159,14 +159,14 @@ def test_a_root_learns_within_seconds_how_long_tasks_take_elsewhere(postgres: Po
     other = LedgerCore(world.engine, settings=FAST)
 
     def lease_s() -> float:
-        world.one()
+        world.submit_one()
         claim = TakeTurn(worker=BOB, boot="boot-boot", facts=NOOP, want=1, partial=True)
-        (answer,) = other.apply([claim], now=world.now).answers
+        (answer,) = other.apply([claim], now=world.now).results
         return float(answer.granted[0].lease_s)
 
     first = lease_s()
     for _ in range(20):
-        world.one()
+        world.submit_one()
         (lease,) = world.claim(ALICE)
         world.now += 5.0
         world.complete(ALICE, lease)
@@ -182,8 +182,8 @@ def test_what_fails_behind_the_commit_isnt_done_a_second_time(
     """As where the server's queue of notifications is full: its code speaks of a statement's values."""
     url = postgres.new_database()
     world = World(url)
-    monkeypatch.setattr("rendezvous.ledger.db.writer.closing", lambda *_, **__: ["COMMIT", "SELECT 1 / 0"])
-    answers = world.core.apply([submission(new_task()), submission(new_task())], now=world.now).answers
+    monkeypatch.setattr("rendezvous.ledger.db.writer.commit_statements", lambda *_, **__: ["COMMIT", "SELECT 1 / 0"])
+    answers = world.core.apply([submission(new_task()), submission(new_task())], now=world.now).results
     assert [type(answer) for answer in answers] == [LedgerUnavailable, LedgerUnavailable]
     assert world.reader.counts()[Status.PENDING] == 2
     world.close()
@@ -201,8 +201,8 @@ def test_a_server_keeps_no_more_statements_for_a_root_that_has_done_more(postgre
     kept = []
     for _ in range(3):
         for _ in range(20):
-            world.one()
-        world.core.take_turn()
+            world.submit_one()
+        world.core.acquire_write_lock()
         ((prepared,),) = world.core._connection.rows(Sql("SELECT count(*) FROM pg_prepared_statements"))
         kept.append(prepared)
         world.core._connection.rollback()

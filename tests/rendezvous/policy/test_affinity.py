@@ -11,12 +11,12 @@ from hypothesis import strategies as st
 
 from rendezvous.policy.affinity import (
     MATURE_AFTER,
-    MATURING_PACE_S,
+    MATURING_INTERVAL_S,
     RETIRED_AFTER,
-    SESSION_KEPT_S,
+    SESSION_IDLE_S,
     Context,
     ProfileState,
-    challenged,
+    add_challenge,
     check_profile,
     check_session,
     session_of,
@@ -36,7 +36,7 @@ def test_a_profile_matures_is_ready_and_is_retired() -> None:
     turned_away = READY
     for _ in range(RETIRED_AFTER):
         assert state_of(turned_away) is ProfileState.READY
-        turned_away = challenged(turned_away)
+        turned_away = add_challenge(turned_away)
     assert state_of(turned_away) is ProfileState.RETIRED
     refusal = check_profile("osaka", turned_away, 1, now=1e9)
     assert refusal is not None
@@ -49,13 +49,13 @@ def test_a_maturing_profile_has_a_task_a_while_and_a_ready_one_as_many_as_there_
     assert check_profile("osaka", None, 1, now=0.0) is None
     refusal = check_profile("osaka", OSAKA, 1, now=101.0)
     assert refusal is not None
-    assert (refusal.code, refusal.retry_after_s) == (RefusalCode.PROFILE_MATURING, MATURING_PACE_S - 1.0)
+    assert (refusal.code, refusal.retry_after_s) == (RefusalCode.PROFILE_MATURING, MATURING_INTERVAL_S - 1.0)
     assert refusal.message == (
         "the profile osaka is maturing (0 of 10 tasks accepted): one task in 60 s, the next in 59 s"
     )
     assert refusal.details == {"profile": "osaka", "accepted": 0}
-    assert check_profile("osaka", OSAKA, 1, now=99.5 + MATURING_PACE_S) is not None, "half a second too early"
-    assert check_profile("osaka", OSAKA, 1, now=100.0 + MATURING_PACE_S) is None
+    assert check_profile("osaka", OSAKA, 1, now=99.5 + MATURING_INTERVAL_S) is not None, "half a second too early"
+    assert check_profile("osaka", OSAKA, 1, now=100.0 + MATURING_INTERVAL_S) is None
     assert check_profile("osaka", READY, 1, now=100.0) is None
 
 
@@ -71,12 +71,12 @@ def test_a_session_stays_where_it_began_while_it_is_used() -> None:
     assert check_session("s", OSAKA, 1, now=1e9) is None
     refusal = check_session("s", OSAKA, 2, now=160.0)
     assert refusal is not None
-    assert (refusal.code, refusal.retry_after_s) == (RefusalCode.SESSION_ELSEWHERE, SESSION_KEPT_S - 60.0)
+    assert (refusal.code, refusal.retry_after_s) == (RefusalCode.SESSION_ELSEWHERE, SESSION_IDLE_S - 60.0)
     assert refusal.message == "another worker began the session s: its tasks stay there while it is used"
     assert refusal.details == {"session": "s"}
     lately = attrs.evolve(OSAKA, used_at=1e9)
     assert check_session("s", lately, 2, now=1e9 + 60.0) is not None
-    assert check_session("s", OSAKA, 2, now=100.0 + SESSION_KEPT_S) is None
+    assert check_session("s", OSAKA, 2, now=100.0 + SESSION_IDLE_S) is None
 
 
 def at(hour: int, minute: int = 0) -> float:

@@ -25,30 +25,30 @@ RULES = AlarmRules(success=0.5, queue_age_s=100.0, expiries=10, blocks=5)
 def test_a_dip_begins_below_the_share_and_ends_clearly_above_it(
     done: int, failed: int, lasts: bool, dips: bool
 ) -> None:
-    assert check_success(Counts(done=done, failed=failed), RULES, lasts=lasts) is dips
+    assert check_success(Counts(done=done, failed=failed), RULES, is_active=lasts) is dips
 
 
 @pytest.mark.parametrize(
     ("count", "lasts", "too_many"), [(9, False, False), (10, False, True), (8, True, True), (7, True, False)]
 )
 def test_a_count_ends_only_clearly_below_its_threshold(count: int, lasts: bool, too_many: bool) -> None:
-    assert check_count(count, 10, lasts=lasts) is too_many
+    assert check_count(count, 10, is_active=lasts) is too_many
 
 
 def test_one_is_a_threshold_too() -> None:
-    assert check_count(1, 1, lasts=False)
-    assert not check_count(0, 1, lasts=False)
+    assert check_count(1, 1, is_active=False)
+    assert not check_count(0, 1, is_active=False)
 
 
 def test_zero_turns_a_rule_off() -> None:
     off = AlarmRules(success=0.0, queue_age_s=0.0)
-    assert not check_success(Counts(failed=1_000), off, lasts=False)
-    assert not check_queue_age(1e9, off, lasts=False)
-    assert not check_count(1_000, 0, lasts=False)
+    assert not check_success(Counts(failed=1_000), off, is_active=False)
+    assert not check_queue_age(1e9, off, is_active=False)
+    assert not check_count(1_000, 0, is_active=False)
 
 
 def test_an_empty_queue_is_never_old() -> None:
-    assert not check_queue_age(None, RULES, lasts=True)
-    assert check_queue_age(100.0, RULES, lasts=False)
-    assert not check_queue_age(90.0, RULES, lasts=False)
-    assert check_queue_age(90.0, RULES, lasts=True), "shorter, but not clearly"
+    assert not check_queue_age(None, RULES, is_active=True)
+    assert check_queue_age(100.0, RULES, is_active=False)
+    assert not check_queue_age(90.0, RULES, is_active=False)
+    assert check_queue_age(90.0, RULES, is_active=True), "shorter, but not clearly"

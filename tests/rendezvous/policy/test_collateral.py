@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rendezvous.policy.budget import grown
+from rendezvous.policy.budget import grow_budget
 from rendezvous.policy.collateral import collateral_target_wei
 
 REWARD = 10**15
@@ -50,8 +50,8 @@ def test_two_hundred_tasks_of_a_worker_take_two_fundings() -> None:
     held, fundings, budget, accepted = 0, 0, 16, 0
     for done in range(1, 201):
         accepted += 1
-        if grown(budget, accepted) != budget:
-            budget, accepted = grown(budget, accepted), 0
+        if grow_budget(budget, accepted) != budget:
+            budget, accepted = grow_budget(budget, accepted), 0
         target = collateral_target_wei(owed_wei=done, held_wei=held, budget=budget, reward_wei=1, live=10_000)
         if target is not None:
             held, fundings = target, fundings + 1

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rendezvous.policy.budget import MOST, NEWCOMER_BUDGET, check_budget, grown, shrunk
-from rendezvous.policy.egress import Flag, check_apart, check_egress, differs, prefix_of
+from rendezvous.policy.budget import MAX_BUDGET, NEWCOMER_BUDGET, check_budget, grow_budget, shrink_budget
+from rendezvous.policy.egress import Flag, are_different_networks, check_anti_affinity, check_egress, prefix_of
 from swarm.model import RefusalCode
 
 
@@ -35,10 +35,10 @@ def test_no_address_breaks_it(address: str) -> None:
 
 
 def test_only_known_prefixes_differ() -> None:
-    assert differs("192.0.2.0/24", "198.51.100.0/24")
-    assert not differs("192.0.2.0/24", "192.0.2.0/24")
-    assert not differs(None, "192.0.2.0/24")
-    assert not differs(None, None)
+    assert are_different_networks("192.0.2.0/24", "198.51.100.0/24")
+    assert not are_different_networks("192.0.2.0/24", "192.0.2.0/24")
+    assert not are_different_networks(None, "192.0.2.0/24")
+    assert not are_different_networks(None, None)
 
 
 def test_a_flagged_network_is_refused_until_then() -> None:
@@ -55,30 +55,30 @@ def test_a_flagged_network_is_refused_until_then() -> None:
 
 
 def test_a_second_worker_of_a_network_is_refused_where_they_are_kept_apart() -> None:
-    refusal = check_apart("site.test", "192.0.2.0/24", crowded=True)
+    refusal = check_anti_affinity("site.test", "192.0.2.0/24", crowded=True)
     assert refusal is not None
     assert refusal.code is RefusalCode.PREFIX_TAKEN
     assert refusal.message == (
         "another worker of the network 192.0.2.0/24 has a task of site.test, where one at a time is wanted"
     )
     assert refusal.details == {"host": "site.test", "prefix": "192.0.2.0/24"}
-    assert check_apart("site.test", "192.0.2.0/24", crowded=False) is None
+    assert check_anti_affinity("site.test", "192.0.2.0/24", crowded=False) is None
 
 
 def test_a_budget_doubles_when_as_much_was_accepted_and_is_halved_by_losses() -> None:
-    assert grown(NEWCOMER_BUDGET, NEWCOMER_BUDGET - 1) == NEWCOMER_BUDGET
-    assert grown(NEWCOMER_BUDGET, NEWCOMER_BUDGET) == 2 * NEWCOMER_BUDGET
-    assert shrunk(NEWCOMER_BUDGET) == NEWCOMER_BUDGET // 2
-    assert shrunk(5) == 2, "tasks are counted by whole ones"
+    assert grow_budget(NEWCOMER_BUDGET, NEWCOMER_BUDGET - 1) == NEWCOMER_BUDGET
+    assert grow_budget(NEWCOMER_BUDGET, NEWCOMER_BUDGET) == 2 * NEWCOMER_BUDGET
+    assert shrink_budget(NEWCOMER_BUDGET) == NEWCOMER_BUDGET // 2
+    assert shrink_budget(5) == 2, "tasks are counted by whole ones"
 
 
 @given(st.lists(st.booleans(), max_size=200))
 def test_a_budget_stays_within_its_bounds_and_never_stops_growing(steps: list[bool]) -> None:
     budget = NEWCOMER_BUDGET
     for accepted in steps:
-        budget = grown(budget, budget) if accepted else shrunk(budget)
-        assert 1 <= budget <= MOST
-    assert grown(budget, budget) > budget or budget == MOST
+        budget = grow_budget(budget, budget) if accepted else shrink_budget(budget)
+        assert 1 <= budget <= MAX_BUDGET
+    assert grow_budget(budget, budget) > budget or budget == MAX_BUDGET
 
 
 def test_who_holds_as_much_as_it_may_is_refused_with_the_numbers() -> None:

@@ -12,18 +12,18 @@ from rendezvous.policy.egress import Flag
 from rendezvous.policy.eligibility import (
     Candidate,
     Contexts,
-    Demand,
-    Rules,
+    OperatorRules,
+    Requirements,
     WorkerFacts,
     check_contexts,
-    check_demand,
     check_passed_over,
+    check_requirements,
     check_suspect,
     decide,
 )
 from rendezvous.policy.hours import parse_hours
 from rendezvous.policy.pauses import Pause, Scope, pauses_of
-from rendezvous.policy.quarantine import CLEAN, Record, quarantined
+from rendezvous.policy.quarantine import CLEAN, HostRecord, start_quarantine
 from rendezvous.policy.rate_limit import Bucket, new_bucket
 from rendezvous.policy.retry import PASSED_OVER_S
 from swarm.model import RefusalCode
@@ -42,12 +42,12 @@ class Said:
     slots: int = 8
 
 
-def demand(**requires: Any) -> Demand:
-    return Demand(tier="bulk", kind="fetch", requires=Requires(**requires))
+def demand(**requires: Any) -> Requirements:
+    return Requirements(tier="bulk", kind="fetch", requires=Requires(**requires))
 
 
 def test_a_worker_without_the_kind_is_refused() -> None:
-    refusal = check_demand(demand(), Said(kinds=frozenset({"noop"})))
+    refusal = check_requirements(demand(), Said(kinds=frozenset({"noop"})))
     assert refusal is not None
     assert refusal.code is RefusalCode.KIND_UNSUPPORTED
     assert refusal.message == "this worker doesn't run tasks of the kind fetch"
@@ -65,8 +65,8 @@ def test_a_worker_without_the_kind_is_refused() -> None:
 def test_each_requirement_is_met_by_who_says_so_and_by_nobody_else(
     requires: dict[str, Any], said: dict[str, Any]
 ) -> None:
-    assert check_demand(demand(**requires), Said(**said)) is None
-    refusal = check_demand(demand(**requires), Said())
+    assert check_requirements(demand(**requires), Said(**said)) is None
+    refusal = check_requirements(demand(**requires), Said())
     assert refusal is not None
     assert refusal.code is (RefusalCode.PROFILE if "profile" in requires else RefusalCode.REQUIRES_UNMET)
 
@@ -81,7 +81,7 @@ def test_each_requirement_is_met_by_who_says_so_and_by_nobody_else(
     ],
 )
 def test_who_lacks_something_is_told_what(requires: dict[str, Any], message: str) -> None:
-    refusal = check_demand(demand(**requires), Said())
+    refusal = check_requirements(demand(**requires), Said())
     assert refusal is not None
     assert refusal.message == message
 
@@ -90,7 +90,7 @@ def test_a_profile_and_a_session_are_this_workers_to_use_or_it_is_refused() -> N
     both = demand(profile="osaka", session="s")
     mine, other = Context(worker=1, used_at=0.0), Context(worker=2, used_at=0.0)
 
-    def code(asked: Demand, **known: Context) -> RefusalCode | None:
+    def code(asked: Requirements, **known: Context) -> RefusalCode | None:
         refusal = check_contexts(asked, Contexts(**known), 1, now=100.0)
         return None if refusal is None else refusal.code
 
@@ -101,8 +101,10 @@ def test_a_profile_and_a_session_are_this_workers_to_use_or_it_is_refused() -> N
     assert code(demand(profile="osaka"), profile=mine, session=other) is None
     assert code(demand(session="s"), profile=other, session=mine) is None
     assert [each.has_context for each in (demand(), demand(profile="osaka"), demand(session="s"))] == [
-        False, True, True
-    ]  # fmt: skip
+        False,
+        True,
+        True,
+    ]
 
 
 def test_a_refused_context_is_named() -> None:
@@ -116,12 +118,12 @@ def test_a_refused_context_is_named() -> None:
 
 def test_who_lost_it_is_passed_over_only_while_another_can_run_it() -> None:
     lost = attrs.evolve(demand(), passed_over=frozenset({7}))
-    refusal = check_passed_over(lost, 7, another=True)
+    refusal = check_passed_over(lost, 7, has_other_worker=True)
     assert refusal is not None
     assert (refusal.code, refusal.retry_after_s) == (RefusalCode.PASSED_OVER, PASSED_OVER_S)
     assert refusal.message == "this worker had the task before; others are asked first for up to 10 min"
-    assert check_passed_over(lost, 7, another=False) is None
-    assert check_passed_over(lost, 8, another=True) is None
+    assert check_passed_over(lost, 7, has_other_worker=False) is None
+    assert check_passed_over(lost, 8, has_other_worker=True) is None
 
 
 def test_who_holds_a_suspect_task_gets_no_other_suspect() -> None:
@@ -139,10 +141,10 @@ def test_the_first_rule_that_refuses_is_the_one_that_is_said() -> None:
     lost = attrs.evolve(demand(region="eu"), passed_over=frozenset({1}), suspect=True)
     suspect = attrs.evolve(demand(), suspect=True)
     pause = Pause(scope=Scope.JOB, name="a-job", who="olga", why="a test", since=0.0)
-    quarantine = quarantined(CLEAN, for_s=60.0, by="olga", why="a test", now=0.0)
+    quarantine = start_quarantine(CLEAN, for_s=60.0, by="olga", why="a test", now=0.0)
 
-    def code(asked: Demand, said: Said, bucket: Bucket = empty, **known: Any) -> Any:
-        rules = Rules(**{name: known.pop(name) for name in ("pauses", "approved") if name in known})
+    def code(asked: Requirements, said: Said, bucket: Bucket = empty, **known: Any) -> Any:
+        rules = OperatorRules(**{name: known.pop(name) for name in ("pauses", "approved") if name in known})
         slow = known.pop("slow", False)
         refusal = decide(
             asked,
@@ -151,7 +153,7 @@ def test_the_first_rule_that_refuses_is_the_one_that_is_said() -> None:
             Candidate(number=1, facts=said, **{"holds_suspect": True, **known}),
             rules=rules,
             job="a-job",
-            another=True,
+            has_other_worker=True,
             slow=slow,
             now=0.0,
         )
@@ -162,7 +164,7 @@ def test_the_first_rule_that_refuses_is_the_one_that_is_said() -> None:
     europe = Said(region="eu")
     assert code(lost, europe, approved={"fetch": {"2"}}, record=quarantine) is RefusalCode.VERSION_NOT_APPROVED
     flag = Flag(until=60.0, why="a test")
-    careful = attrs.evolve(lost, careful=True)
+    careful = attrs.evolve(lost, from_quarantine=True)
     assert code(lost, europe, held=16, budget=16, troubled=100) is RefusalCode.CLAIM_BUDGET
     assert code(lost, europe, troubled=100, flag=flag) is RefusalCode.QUARANTINED
     assert code(lost, europe, flag=flag, record=quarantine) is RefusalCode.EGRESS_FLAGGED
@@ -178,8 +180,8 @@ def test_the_first_rule_that_refuses_is_the_one_that_is_said() -> None:
 
 
 NOW = 12 * 3_600.0  #: noon, UTC
-QUARANTINE = quarantined(CLEAN, for_s=60.0, by="olga", why="a test", now=NOW)
-WAITS = Record(held_until=NOW + 60.0, held_why="blocked", reports=(NOW,))
+QUARANTINE = start_quarantine(CLEAN, for_s=60.0, by="olga", why="a test", now=NOW)
+WAITS = HostRecord(held_until=NOW + 60.0, held_why="blocked", reports=(NOW,))
 EMPTY = attrs.evolve(BUCKET, tokens=0.0, refilled_at=NOW)
 ELSEWHERE = Contexts(session=Context(worker=2, used_at=NOW))
 
@@ -191,13 +193,21 @@ def pause(scope: Scope, name: str) -> Pause:
 @pytest.mark.parametrize(
     ("asked", "known", "said"),
     [
-        ({}, {"rules": Rules(pauses=pauses_of([pause(Scope.HOST, "site.test")]))}, "host site.test was paused by olga"),
-        ({}, {"rules": Rules(pauses=pauses_of([pause(Scope.JOB, "a-job")]))}, "job a-job was paused by olga"),
-        ({}, {"rules": Rules(pauses=pauses_of([pause(Scope.HOST, "other.test"), pause(Scope.JOB, "other")]))}, None),
-        ({}, {"rules": Rules(approved={"worker": {"2.0"}})}, "worker 1.0 isn't approved here; approved: 2.0"),
-        ({}, {"rules": Rules(approved={"fetch": {"2"}})}, "fetch of no known version isn't approved here"),
-        ({}, {"rules": Rules(hours=dict([parse_hours("eu=UTC,13:00-14:00")]))}, "it is 12:00 in eu"),
-        ({}, {"rules": Rules(hours=dict([parse_hours("eu=UTC,11:00-14:00")]))}, None),
+        (
+            {},
+            {"rules": OperatorRules(pauses=pauses_of([pause(Scope.HOST, "site.test")]))},
+            "host site.test was paused by olga",
+        ),
+        ({}, {"rules": OperatorRules(pauses=pauses_of([pause(Scope.JOB, "a-job")]))}, "job a-job was paused by olga"),
+        (
+            {},
+            {"rules": OperatorRules(pauses=pauses_of([pause(Scope.HOST, "other.test"), pause(Scope.JOB, "other")]))},
+            None,
+        ),
+        ({}, {"rules": OperatorRules(approved={"worker": {"2.0"}})}, "worker 1.0 isn't approved here; approved: 2.0"),
+        ({}, {"rules": OperatorRules(approved={"fetch": {"2"}})}, "fetch of no known version isn't approved here"),
+        ({}, {"rules": OperatorRules(hours=dict([parse_hours("eu=UTC,13:00-14:00")]))}, "it is 12:00 in eu"),
+        ({}, {"rules": OperatorRules(hours=dict([parse_hours("eu=UTC,11:00-14:00")]))}, None),
         ({"session": "s"}, {"contexts": ELSEWHERE}, "another worker began the session s"),
         ({"session": "s"}, {"contexts": Contexts(session=Context(worker=1, used_at=NOW))}, None),
         ({"session": "s"}, {}, None),
@@ -214,7 +224,7 @@ def pause(scope: Scope, name: str) -> Pause:
         ({"careful": True}, {}, None),
         ({"careful": True}, {"record": attrs.evolve(WAITS, held_until=None), "cleaner": True}, "with a clean record"),
         ({"careful": True}, {"record": attrs.evolve(WAITS, held_until=None)}, None),
-        ({"careful": True}, {"record": Record(reports=(NOW - 1_800.0,)), "cleaner": True}, None),
+        ({"careful": True}, {"record": HostRecord(reports=(NOW - 1_800.0,)), "cleaner": True}, None),
         ({}, {"proven": False, "record": attrs.evolve(WAITS, held_until=None), "cleaner": True}, None),
         ({"passed_over": frozenset({1})}, {"another": True}, "this worker had the task before"),
         ({"passed_over": frozenset({1})}, {}, None),
@@ -231,7 +241,7 @@ def pause(scope: Scope, name: str) -> Pause:
         ({}, {"bucket": EMPTY}, "site.test gets at most 1 request a second; the next turn is in 1.0 s"),
         ({}, {}, None),
     ],
-)  # fmt: skip
+)
 def test_each_rule_is_asked_of_what_is_known_and_says_so(
     asked: dict[str, Any], known: dict[str, Any], said: str | None
 ) -> None:
@@ -241,13 +251,13 @@ def test_each_rule_is_asked_of_what_is_known_and_says_so(
     own = ("rules", "contexts", "another", "cleaner", "slow", "swarm", "bucket")
     candidate = Candidate(number=1, facts=facts, **{name: known[name] for name in known if name not in own})
     refusal = decide(
-        Demand(tier="bulk", kind="fetch", requires=requires, **marks),
+        Requirements(tier="bulk", kind="fetch", requires=requires, **marks),
         "site.test",
         known.get("bucket", BUCKET),
         candidate,
-        rules=known.get("rules", Rules()),
+        rules=known.get("rules", OperatorRules()),
         job="a-job",
-        another=known.get("another", False),
+        has_other_worker=known.get("another", False),
         now=NOW,
         **{name: known[name] for name in ("contexts", "cleaner", "slow", "swarm") if name in known},
     )
@@ -260,19 +270,24 @@ def test_against_a_worker_of_whom_nothing_is_known_nothing_is_held() -> None:
     candidate = Candidate(number=1, facts=Said(), budget=1)
     assert (candidate.held, candidate.troubled, candidate.proven) == (0, 0, True)
     assert (candidate.slow_held, candidate.others) == (0, False)
-    marks = (candidate.crowded, candidate.holds_suspect, demand().suspect, demand().careful, demand().parked)
+    marks = (candidate.crowded, candidate.holds_suspect, demand().suspect, demand().from_quarantine, demand().parked)
     assert not any(marks)
-    assert decide(demand(), "site.test", BUCKET, candidate, rules=Rules(), job=None, another=True, now=0.0) is None
+    assert (
+        decide(
+            demand(), "site.test", BUCKET, candidate, rules=OperatorRules(), job=None, has_other_worker=True, now=0.0
+        )
+        is None
+    )
 
 
 def test_a_worker_that_never_said_how_many_slots_it_has_is_kept_from_no_slow_site() -> None:
     candidate = Candidate(number=1, facts=WorkerFacts(kinds=frozenset({"fetch"})), slow_held=4, others=True)
-    rules = {"rules": Rules(), "job": None, "another": True, "now": 0.0}
+    rules = {"rules": OperatorRules(), "job": None, "another": True, "now": 0.0}
     assert decide(demand(), "site.test", BUCKET, candidate, slow=True, **rules) is None
 
 
 def test_sessions_of_one_name_are_different_ones_for_each_requester() -> None:
     requires = Requires(session="shop")
-    mine, yours = (Demand(tier="bulk", kind="fetch", requires=requires, owner=owner) for owner in ("ann", "bob"))
+    mine, yours = (Requirements(tier="bulk", kind="fetch", requires=requires, owner=owner) for owner in ("ann", "bob"))
     assert mine.session is not None
     assert mine.session != yours.session

@@ -137,7 +137,7 @@ def test_another_selector_may_give_another_type() -> None:
     now = FieldCounts(asked={"extract": {"price": ".old::text"}}, series={KIND: {"price": "t" * 50}})
 
     ((_, _, drop),) = now.drops(before, [KIND])
-    assert (drop.letter, drop.gives) == ("n", "t")
+    assert (drop.letter, drop.new_letter) == ("n", "t")
     now.asked = {"extract": {"price": ".new::text"}}
     assert [*now.drops(before, [KIND])] == []
 
@@ -145,10 +145,10 @@ def test_another_selector_may_give_another_type() -> None:
 def test_how_often_pages_had_a_field_is_known_once_there_was_one() -> None:
     counts = FieldCounts(series={KIND: {"price": "n", "title": ""}})
 
-    assert counts.knows("price", KIND)
-    assert not counts.knows("title", KIND)
-    assert not counts.knows("sku", KIND)
-    assert not counts.knows("price", "shop.example/c/*")
+    assert counts.has_series("price", KIND)
+    assert not counts.has_series("title", KIND)
+    assert not counts.has_series("sku", KIND)
+    assert not counts.has_series("price", "shop.example/c/*")
 
 
 def test_pages_are_asked_for_once_more_but_not_all_the_time() -> None:

@@ -6,8 +6,8 @@ import attrs
 import pytest
 
 from rendezvous.policy.field_counts import FieldCounts
-from rendezvous.policy.fields import EMPTY, TYPES, find_drop, kind_of, letter_of, shortened
-from tests.simulation.field_sites import watch
+from rendezvous.policy.fields import EMPTY, TYPES, find_drop, trim_series, type_letter, url_pattern
+from tests.simulation.field_sites import pages_until_warning
 
 NORMAL = range(20)
 
@@ -40,7 +40,7 @@ NORMAL = range(20)
     ],
 )
 def test_what_a_field_gave_has_a_type(value: object, type_: str) -> None:
-    assert TYPES[letter_of(value)] == type_
+    assert TYPES[type_letter(value)] == type_
 
 
 @pytest.mark.parametrize(
@@ -54,7 +54,7 @@ def test_what_a_field_gave_has_a_type(value: object, type_: str) -> None:
     ],
 )  # fmt: skip
 def test_pages_of_one_kind_have_addresses_alike(alike: tuple[str, str]) -> None:
-    assert kind_of(alike[0]) == kind_of(alike[1])
+    assert url_pattern(alike[0]) == url_pattern(alike[1])
 
 
 @pytest.mark.parametrize(
@@ -67,7 +67,7 @@ def test_pages_of_one_kind_have_addresses_alike(alike: tuple[str, str]) -> None:
     ],
 )
 def test_pages_of_several_kinds_dont(others: tuple[str, str]) -> None:
-    assert kind_of(others[0]) != kind_of(others[1])
+    assert url_pattern(others[0]) != url_pattern(others[1])
 
 
 @pytest.mark.parametrize(
@@ -98,7 +98,7 @@ def test_pages_of_several_kinds_dont(others: tuple[str, str]) -> None:
     ],
 )
 def test_what_is_stored_of_a_kind_of_page_is_found_by_the_next_run(path: str, kind: str) -> None:
-    assert kind_of(f"https://a.example{path}") == f"a.example/{kind}"
+    assert url_pattern(f"https://a.example{path}") == f"a.example/{kind}"
 
 
 @pytest.mark.parametrize(
@@ -152,11 +152,11 @@ def test_a_field_that_half_of_the_last_pages_lack_is_noticed_by_stretches_of_man
 def test_what_another_selector_gives_is_compared_with_itself() -> None:
     drop = find_drop("u" * 50, "t" * 60 + "n" * 20, is_other_selector=True)
     assert drop is not None
-    assert (drop.letter, drop.gives, drop.is_sure) == ("t", "n", False)
+    assert (drop.letter, drop.new_letter, drop.is_sure) == ("t", "n", False)
 
 
 def test_a_long_series_keeps_how_it_began_and_how_it_goes_on() -> None:
-    series = shortened("-" * 100 + "n" * 2_000 + "t")
+    series = trim_series("-" * 100 + "n" * 2_000 + "t")
     assert len(series) == 600
     assert series.startswith("-" * 100)
     assert series.endswith("nt")
@@ -189,11 +189,11 @@ def test_a_few_pages_without_a_field_are_nothing() -> None:
 
 @pytest.mark.parametrize("earlier", [False, True])
 def test_no_site_that_is_as_it_was_gives_a_warning(earlier: bool) -> None:
-    assert {seed: found for seed in NORMAL if (found := watch(seed, earlier=earlier))} == {}
+    assert {seed: found for seed in NORMAL if (found := pages_until_warning(seed, has_baseline=earlier))} == {}
 
 
 @pytest.mark.parametrize("earlier", [False, True])
 @pytest.mark.parametrize("field", ["title", "price"])
 def test_a_selector_that_breaks_is_noticed_within_100_pages(field: str, earlier: bool) -> None:
-    found = {seed: watch(seed, earlier=earlier, breaks=field) for seed in NORMAL}
+    found = {seed: pages_until_warning(seed, has_baseline=earlier, breaks=field) for seed in NORMAL}
     assert {seed: pages for seed, pages in found.items() if pages is None or pages > 100} == {}

@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from rendezvous.policy.leases import (
     FIRST_LEASE_S,
-    LONGEST_LEASE_S,
-    SAMPLES_NEEDED,
-    SHORTEST_LEASE_S,
+    MAX_LEASE_S,
+    MIN_LEASE_S,
+    MIN_SAMPLES,
     bucket_of,
     lease_s,
     p95_s,
@@ -22,13 +22,13 @@ from rendezvous.policy.leases import (
 def test_without_samples_the_first_lease_applies() -> None:
     assert lease_s({}) == FIRST_LEASE_S == 60.0
     assert lease_s({}, first_s=7.0) == 7.0
-    assert lease_s({bucket_of(200.0): SAMPLES_NEEDED - 1}) == FIRST_LEASE_S
-    assert lease_s({bucket_of(200.0): SAMPLES_NEEDED}) > 3 * 200.0
+    assert lease_s({bucket_of(200.0): MIN_SAMPLES - 1}) == FIRST_LEASE_S
+    assert lease_s({bucket_of(200.0): MIN_SAMPLES}) > 3 * 200.0
 
 
 def test_the_lease_has_bounds() -> None:
-    assert lease_s({bucket_of(0.001): 1000}) == SHORTEST_LEASE_S == 15.0
-    assert lease_s({bucket_of(3000.0): 1000}) == LONGEST_LEASE_S == 900.0
+    assert lease_s({bucket_of(0.001): 1000}) == MIN_LEASE_S == 15.0
+    assert lease_s({bucket_of(3000.0): 1000}) == MAX_LEASE_S == 900.0
 
 
 def test_one_in_twenty_slow_tasks_lengthens_the_lease_and_one_in_thirty_does_not() -> None:

@@ -119,7 +119,7 @@ def test_a_task_never_outlives_a_dedupe_ttl_that_is_accepted(max_attempts: int, 
         elapsed_s += longest_hold_s(max_run_s)
         wait = retry_delay_s(
             "blocked",
-            said_retryable=None,
+            retry_hint=None,
             attempts=attempt,
             max_attempts=max_attempts,
             rules=RULES,

@@ -107,7 +107,7 @@ def step(
     """What is done with the run of hour 10, and the hour of the next one."""
     timing = Timing(cron="0 * * * *", timezone="UTC", after_downtime=after_downtime, overlap=overlap)
     due_at = 10 * HOUR_S
-    found, following = next_step(timing, due_at, waited=waited, last_goes=last_goes, now=due_at + late_s)
+    found, following = next_step(timing, due_at, waited=waited, is_running=last_goes, now=due_at + late_s)
     return found, None if following is None else following / HOUR_S
 
 

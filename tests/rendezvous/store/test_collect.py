@@ -24,26 +24,26 @@ from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.errors import LedgerUnavailable, StoreFull
 from swarm.storage.blocks import SMALL_FILE, BlockStore
-from tests.patience import PATIENCE_S
-from tests.rendezvous.api_harness import door
+from tests.patience import TEST_TIMEOUT_S
+from tests.rendezvous.api_harness import running_api
 
 
 async def test_what_is_put_after_the_ledger_was_read_is_not_collected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    read_ledger = collect_module.kept_contents
+    read_ledger = collect_module.referenced_roots
 
     async def read_then_put(reader: LedgerReader, store: RootStore) -> set[str]:
         kept = await read_ledger(reader, store)
         await store.put(raw_cid(b"just now"), b"just now")
         return kept
 
-    monkeypatch.setattr(collect_module, "kept_contents", read_then_put)
+    monkeypatch.setattr(collect_module, "referenced_roots", read_then_put)
     settings = RootSettings(data=tmp_path / "root", p2p=False)
-    async with door(tmp_path) as stage:
-        await stage.door.store.put(raw_cid(b"abandoned"), b"abandoned")
+    async with running_api(tmp_path) as stage:
+        await stage.server.store.put(raw_cid(b"abandoned"), b"abandoned")
         assert await collect(settings, find_directory(settings.data), min_age_s=0.0) == (1, 9)
-        assert await stage.door.store.get(raw_cid(b"just now")) == b"just now"
+        assert await stage.server.store.get(raw_cid(b"just now")) == b"just now"
 
 
 def age(directory: Path, *, by_s: float) -> None:
@@ -55,19 +55,19 @@ def age(directory: Path, *, by_s: float) -> None:
 
 
 async def test_a_full_store_frees_what_no_result_names_and_keeps_what_one_does(tmp_path: Path) -> None:
-    async with door(tmp_path, max_disk=3_000) as stage:
+    async with running_api(tmp_path, max_disk=3_000) as stage:
         alice, carol = await stage.worker("alice"), await stage.requester("carol")
         await stage.submit(carol, 1)
-        (grant,) = (await alice.take(want=1))["grants"]
+        (grant,) = (await alice.poll(want=1))["grants"]
         body = os.urandom(1_000)
         manifest = alice.manifest(
             grant["task"]["id"],
             outcomes=(UrlOutcome(url=grant["task"]["urls"][0], body=ContentRef(cid=raw_cid(body), size_bytes=1_000)),),
         )
-        store = stage.door.store
+        store = stage.server.store
         await store.put(raw_cid(body), body)
         done = {"task": grant["task"]["id"], "fence": grant["fence"], "cid": raw_cid(manifest), "manifest": manifest}
-        (outcome,) = (await alice.take(done=[done]))["outcomes"]
+        (outcome,) = (await alice.poll(done=[done]))["outcomes"]
         assert outcome["status"] == "completed"
         abandoned, fresh, late = (os.urandom(1_000) for _ in range(3))
         await store.put(raw_cid(abandoned), abandoned)
@@ -117,7 +117,7 @@ async def test_a_store_that_stays_full_is_collected_seldom(tmp_path: Path) -> No
 async def test_a_collection_that_itself_keeps_a_block_doesnt_wait_for_itself(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("rendezvous.store.when_full.WAIT_S", 10 * PATIENCE_S)
+    monkeypatch.setattr("rendezvous.store.when_full.WAIT_S", 10 * TEST_TIMEOUT_S)
     full = DirectoryStore(BlockStore(tmp_path, max_bytes=4))
 
     async def collect_and_keep() -> tuple[int, int]:
@@ -125,7 +125,7 @@ async def test_a_collection_that_itself_keeps_a_block_doesnt_wait_for_itself(
             await full.put(raw_cid(b"came back"), b"came back")
         return 0, 0
 
-    async with asyncio.timeout(PATIENCE_S), free_when_full(full, collect_and_keep) as store:
+    async with asyncio.timeout(TEST_TIMEOUT_S), free_when_full(full, collect_and_keep) as store:
         with pytest.raises(StoreFull):
             await store.put(raw_cid(b"12345"), b"12345")
 
@@ -172,7 +172,7 @@ async def test_who_is_cancelled_while_a_collection_ends_is_cancelled(tmp_path: P
             puts.append(asyncio.create_task(store.put(raw_cid(b"12345"), b"12345")))
             await begun.wait()
 
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TEST_TIMEOUT_S):
         serving = asyncio.create_task(serve())
         await ending.wait()
         serving.cancel()
@@ -187,7 +187,7 @@ async def test_the_ledger_is_read_for_a_collection_while_the_loop_goes_on(tmp_pa
 
     class SlowReader:
         def result_cids(self) -> Iterator[str]:
-            assert goes_on.wait(PATIENCE_S), "the loop stood still while the ledger was read"
+            assert goes_on.wait(TEST_TIMEOUT_S), "the loop stood still while the ledger was read"
             yield from ()
 
     store = DirectoryStore(BlockStore(tmp_path, max_bytes=None))

@@ -12,13 +12,13 @@ import pytest
 from structlog.testing import capture_logs
 
 from rendezvous.store import DirectoryStore, copies
-from rendezvous.store.copies import copy_manifests, waking
+from rendezvous.store.copies import copy_manifests, wake_on_completion
 from swarm.content.cid import raw_cid
 from swarm.errors import IpfsUnreachable
 from swarm.model import Cid
 from swarm.storage.blocks import BlockStore
-from tests.patience import PATIENCE_S
-from tests.rendezvous.api_harness import Stage, Worker, door
+from tests.patience import TEST_TIMEOUT_S
+from tests.rendezvous.api_harness import ApiHarness, Worker, running_api
 
 KUBO = "12D3KooWQYhTNQdmr3ArTeUHRYzFg94BKyTkoWBDWez9kSCVe2Xo"
 
@@ -39,10 +39,10 @@ class Away(DirectoryStore):
 
 
 @contextlib.asynccontextmanager
-async def copying(stage: Stage, store: Away, file: Path, *, kubo: str = KUBO) -> AsyncIterator[None]:
+async def copying(stage: ApiHarness, store: Away, file: Path, *, kubo: str = KUBO) -> AsyncIterator[None]:
     woken = asyncio.Event()
-    with waking(stage.door.ledger, woken):
-        job = asyncio.create_task(copy_manifests(stage.door.ledger, store, woken, file=file, kubo=kubo))
+    with wake_on_completion(stage.server.ledger, woken):
+        job = asyncio.create_task(copy_manifests(stage.server.ledger, store, woken, file=file, kubo=kubo))
         try:
             yield
         finally:
@@ -51,19 +51,19 @@ async def copying(stage: Stage, store: Away, file: Path, *, kubo: str = KUBO) ->
                 await job
 
 
-async def complete(stage: Stage, worker: Worker, number: int) -> list[Cid]:
+async def complete(stage: ApiHarness, worker: Worker, number: int) -> list[Cid]:
     """Complete tasks with their manifests inline; the CIDs."""
     requester = await stage.requester("alice")
     await stage.submit(requester, number)
-    grants = (await worker.take(want=number, free=number))["grants"]
+    grants = (await worker.poll(want=number, free=number))["grants"]
     done = [worker.done(grant) for grant in grants]
-    answer = await worker.take(done=done)
+    answer = await worker.poll(done=done)
     assert [one.get("error") for one in answer["outcomes"]] == [None] * number
     return [one["cid"] for one in done]
 
 
 async def eventually(holds: Callable[[], bool]) -> None:
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TEST_TIMEOUT_S):
         while not holds():  # noqa: ASYNC110 - it happens in a thread and a file
             await asyncio.sleep(0.01)
 
@@ -72,11 +72,11 @@ async def eventually(holds: Callable[[], bool]) -> None:
 def _fast(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(copies, "PAUSE_S", 0.0)
     monkeypatch.setattr(copies, "FIRST_RETRY_S", 0.01)
-    monkeypatch.setattr(copies, "LAST_RETRY_S", 0.01)
+    monkeypatch.setattr(copies, "MAX_RETRY_S", 0.01)
 
 
 async def test_manifests_from_before_the_start_and_of_a_moment_ago_are_copied(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         worker, store = await stage.worker("bob"), Away(tmp_path / "kubo")
         before = await complete(stage, worker, 3)
         async with copying(stage, store, tmp_path / "copies.json"):
@@ -92,7 +92,7 @@ async def test_manifests_from_before_the_start_and_of_a_moment_ago_are_copied(tm
 
 
 async def test_a_store_that_is_away_holds_up_no_turn_and_gets_all_later(tmp_path: Path) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         worker, store = await stage.worker("bob"), Away(tmp_path / "kubo")
         store.is_away = True
         with capture_logs() as logs:
@@ -108,13 +108,13 @@ async def test_a_store_that_is_away_holds_up_no_turn_and_gets_all_later(tmp_path
 
 
 async def test_the_next_start_goes_on_where_the_last_one_was(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(copies, "GO_BACK_EVENTS", 0)
+    monkeypatch.setattr(copies, "REWIND_EVENTS", 0)
     file = tmp_path / "copies.json"
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         worker, store = await stage.worker("bob"), Away(tmp_path / "kubo")
         async with copying(stage, store, file):
             first = await complete(stage, worker, 2)
-            last = await stage.door.ledger.read(lambda reader: reader.last_event_id())
+            last = await stage.server.ledger.read(lambda reader: reader.last_event_id())
             await eventually(lambda: file.exists() and json.loads(file.read_text())["event"] == last)
         second = await complete(stage, worker, 2)
         async with copying(stage, store, file):
@@ -130,7 +130,7 @@ async def test_a_new_kubo_gets_everything(tmp_path: Path, note: bytes | None) ->
     if note is not None:
         file.write_bytes(note)
         file.chmod(0o600)
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         worker, store = await stage.worker("bob"), Away(tmp_path / "kubo")
         made = await complete(stage, worker, 3)
         async with copying(stage, store, file):
@@ -138,16 +138,16 @@ async def test_a_new_kubo_gets_everything(tmp_path: Path, note: bytes | None) ->
 
 
 async def test_a_damaged_row_doesnt_hold_up_the_rest(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with door(tmp_path) as stage:
+    async with running_api(tmp_path) as stage:
         worker, store = await stage.worker("bob"), Away(tmp_path / "kubo")
         made = await complete(stage, worker, 2)
 
         class Damaged:
             async def read(self, query: Callable[..., object]) -> object:
-                found = await stage.door.ledger.read(query)  # type: ignore[arg-type]
+                found = await stage.server.ledger.read(query)  # type: ignore[arg-type]
                 return [(made[0], b"rotten"), *found] if isinstance(found, list) else found
 
-            subscribe = stage.door.ledger.subscribe
+            subscribe = stage.server.ledger.subscribe
 
         job = asyncio.create_task(
             copy_manifests(Damaged(), store, asyncio.Event(), file=tmp_path / "copies.json", kubo=KUBO)  # type: ignore[arg-type]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.api.address import door_address, key_line
+from swarm.api.address import normalize_root_url, parse_api_key
 from swarm.errors import ConfigurationError
 from swarm.urls.canonical import is_same
 
@@ -20,8 +20,8 @@ from swarm.urls.canonical import is_same
     ],
 )
 def test_an_address_has_one_form(given: str, address: str) -> None:
-    assert door_address(given) == address
-    assert door_address(address) == address
+    assert normalize_root_url(given) == address
+    assert normalize_root_url(address) == address
 
 
 @pytest.mark.parametrize(
@@ -41,7 +41,7 @@ def test_an_address_has_one_form(given: str, address: str) -> None:
 )
 def test_what_clients_would_read_in_several_ways_is_refused(given: str, why: str) -> None:
     with pytest.raises(ConfigurationError, match=why):
-        door_address(given)
+        normalize_root_url(given)
 
 
 def test_a_backslash_makes_no_address_the_same_as_another() -> None:
@@ -51,5 +51,5 @@ def test_a_backslash_makes_no_address_the_same_as_another() -> None:
 @pytest.mark.parametrize("text", ["", "two lines\nof it", "with space", "ключ", "nul\0"])
 def test_what_is_no_key_is_never_sent(text: str) -> None:
     with pytest.raises(ConfigurationError, match="isn't a key"):
-        key_line(text)
-    assert key_line(" sok_abc\n") == "sok_abc"
+        parse_api_key(text)
+    assert parse_api_key(" sok_abc\n") == "sok_abc"

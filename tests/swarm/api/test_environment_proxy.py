@@ -61,5 +61,5 @@ def test_command_reports_that_the_proxy_is_not_used_for_sites(
         monkeypatch.setenv("HTTP_PROXY", proxy.url)
         code, _, err = tried(capsys, site.url)
 
-    assert (code, proxy.asked) == (0, [])
+    assert (code, proxy.requests) == (0, [])
     assert err == 'HTTP_PROXY is not used for requests to sites; to use it, add --proxy "$HTTP_PROXY"\n'

@@ -17,7 +17,7 @@ from swarm.client import Client
 from swarm.content.cid import raw_cid
 from swarm.errors import SwarmError
 from swarm.storage.ipfs import IpfsUploader
-from swarm.worker.outbox.ipfs_address import door_multiaddr
+from swarm.worker.outbox.ipfs_address import url_to_multiaddr
 
 KEY = "key-of-alice"
 
@@ -58,7 +58,7 @@ def _a_requester(url: str) -> None:
 
 
 def _an_operator(url: str) -> None:
-    with operate.open_door(url, KEY) as door:
+    with operate.open_api(url, KEY) as door:
         door.send("GET", "/v1/admin/acts")
 
 
@@ -71,7 +71,7 @@ def _a_worker(url: str) -> None:
 
 
 def _an_upload(url: str) -> None:
-    with IpfsUploader(door_multiaddr(url), api_key=KEY) as uploader:
+    with IpfsUploader(url_to_multiaddr(url), api_key=KEY) as uploader:
         uploader.put_blocks([(raw_cid(b"block"), b"block")])
 
 

@@ -25,8 +25,8 @@ from swarm.net.certificates import plain_hint
 from swarm.profile import Profile, write_profile
 from swarm.wire import NewTask
 from tests.command import Swarm
-from tests.fake_api import KEY, FakeDoor
-from tests.patience import PATIENCE_S
+from tests.fake_api import KEY, FakeApi
+from tests.patience import TEST_TIMEOUT_S
 
 #: What moves a terminal's cursor and colours its text; and what takes a line away.
 ESCAPES = r"\x1b\[[0-9;?]*[A-Za-z]"
@@ -122,15 +122,15 @@ def test_login_without_a_key_or_a_terminal_says_how_to_give_one(
 
 
 @pytest.fixture
-def other() -> Iterator[tuple[FakeDoor, str]]:
+def other() -> Iterator[tuple[FakeApi, str]]:
     """Another door, and its address."""
-    door = FakeDoor()
+    door = FakeApi()
     with door.served() as served:
         yield door, served
 
 
 def test_the_key_of_the_profile_goes_to_its_own_door_alone(
-    swarm: Swarm, url: str, other: tuple[FakeDoor, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    swarm: Swarm, url: str, other: tuple[FakeApi, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "key").write_text(KEY)
     monkeypatch.delenv("SWARM_KEY")
@@ -149,7 +149,7 @@ def test_the_key_of_the_profile_goes_to_its_own_door_alone(
 
 
 def test_the_key_of_the_environment_does_not_go_to_the_door_of_the_profile(
-    swarm: Swarm, url: str, door: FakeDoor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    swarm: Swarm, url: str, door: FakeApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "key").write_text(KEY)
     assert swarm("login", url, "--key-file", "key").code == 0
@@ -167,7 +167,7 @@ def test_the_key_of_the_environment_does_not_go_to_the_door_of_the_profile(
 
 
 def test_login_gives_the_key_of_the_environment_to_no_other_door_than_the_environments(
-    swarm: Swarm, url: str, other: tuple[FakeDoor, str], monkeypatch: pytest.MonkeyPatch
+    swarm: Swarm, url: str, other: tuple[FakeApi, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stranger, elsewhere = other
 
@@ -257,7 +257,7 @@ def test_a_door_that_does_not_answer_is_exit_code_3(swarm: Swarm, monkeypatch: p
 # ── submit ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_submit_reads_files_and_urls_and_prints_the_jobs_id(swarm: Swarm, door: FakeDoor, tmp_path: Path) -> None:
+def test_submit_reads_files_and_urls_and_prints_the_jobs_id(swarm: Swarm, door: FakeApi, tmp_path: Path) -> None:
     (tmp_path / "urls.txt").write_text("# mine\n\nhttp://site/1\n  HTTP://Site:80/2  \n")
 
     said = swarm(
@@ -281,7 +281,7 @@ def test_a_job_of_urls_is_called_by_their_host(swarm: Swarm) -> None:
     assert "site:8000" in swarm("ls").out
 
 
-def test_the_helps_example_of_rows_finds_names_that_are_links(swarm: Swarm, door: FakeDoor) -> None:
+def test_the_helps_example_of_rows_finds_names_that_are_links(swarm: Swarm, door: FakeApi) -> None:
     (example,) = (line for line in swarm("submit", "--help").out.splitlines() if "--each 'tr" in line)
     page = b"<table><tr><th>Who</tr><tr><td><a href=/1>Ann <b>Lee</b></a><td>7</tr><tr><td>Bo<td>8</table>"
 
@@ -292,7 +292,7 @@ def test_the_helps_example_of_rows_finds_names_that_are_links(swarm: Swarm, door
     assert records == [{"name": "Ann Lee"}, {"name": "Bo"}]
 
 
-def test_submit_reads_stdin(swarm: Swarm, door: FakeDoor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_submit_reads_stdin(swarm: Swarm, door: FakeApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "in").write_text("http://site/1\nhttp://site/2\n")
     with (tmp_path / "in").open() as stdin:
         monkeypatch.setattr(sys, "stdin", stdin)
@@ -342,7 +342,7 @@ def test_submit_reads_stdin(swarm: Swarm, door: FakeDoor, tmp_path: Path, monkey
     ],
 )
 def test_submit_refuses_what_makes_no_sense_before_it_sends_anything(
-    swarm: Swarm, door: FakeDoor, tmp_path: Path, arguments: list[str], what: str
+    swarm: Swarm, door: FakeApi, tmp_path: Path, arguments: list[str], what: str
 ) -> None:
     (tmp_path / "urls.txt").write_text("http://site/1\nsite/2\n")
     (tmp_path / "empty.txt").write_text("# nothing\n")
@@ -356,9 +356,7 @@ def test_submit_refuses_what_makes_no_sense_before_it_sends_anything(
 
 
 @pytest.mark.parametrize(("kind", "spec"), [("noop", '{"sleep": 1}'), ("fetch", '{"ok": [200]}')])
-def test_what_a_newer_worker_may_know_of_a_spec_is_a_warning(
-    swarm: Swarm, door: FakeDoor, kind: str, spec: str
-) -> None:
+def test_what_a_newer_worker_may_know_of_a_spec_is_a_warning(swarm: Swarm, door: FakeApi, kind: str, spec: str) -> None:
     said = swarm("submit", "http://site/1", "--kind", kind, "--spec", spec)
 
     assert said.code == 0
@@ -366,15 +364,15 @@ def test_what_a_newer_worker_may_know_of_a_spec_is_a_warning(
     assert next(iter(door.tasks.values()))["spec"] == json.loads(spec)
 
 
-def test_a_plugins_kind_takes_any_spec(swarm: Swarm, door: FakeDoor) -> None:
+def test_a_plugins_kind_takes_any_spec(swarm: Swarm, door: FakeApi) -> None:
     assert swarm("submit", "http://site/1", "--kind", "crawl", "--spec", '{"depth": 2}').code == 0
     assert next(iter(door.tasks.values()))["spec"] == {"depth": 2}
 
 
-def test_a_submission_that_was_cut_off_goes_on_when_given_again(swarm: Swarm, door: FakeDoor, tmp_path: Path) -> None:
+def test_a_submission_that_was_cut_off_goes_on_when_given_again(swarm: Swarm, door: FakeApi, tmp_path: Path) -> None:
     (tmp_path / "urls.txt").write_text("".join(f"http://site/{number}\n" for number in range(1_500)))
     gone = (403, {"code": "forbidden", "message": "the allowance is used up"})
-    door.on_submit = lambda count: door.faults.append(gone) if count == 1_000 else None
+    door.on_submit = lambda count: door.errors.append(gone) if count == 1_000 else None
 
     first = swarm("submit", "urls.txt")
     door.on_submit = lambda count: None
@@ -385,17 +383,17 @@ def test_a_submission_that_was_cut_off_goes_on_when_given_again(swarm: Swarm, do
     assert "going on with the submission that was cut off" in second.err
     assert second.code == third.code == 0
     assert "going on" not in third.err
-    assert [door.answer_job(job)["total"] for job in door.jobs] == [1_500, 1_500]
+    assert [door.job_view(job)["total"] for job in door.jobs] == [1_500, 1_500]
 
 
 # ── watch, look, change ───────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_watch_tells_each_change_and_ends_with_the_job(swarm: Swarm, door: FakeDoor) -> None:
+def test_watch_tells_each_change_and_ends_with_the_job(swarm: Swarm, door: FakeApi) -> None:
     swarm("submit", "http://site/1", "http://site/2")
     one, two = door.tasks
     ends: list[Callable[[], object]] = [lambda: None, lambda: door.finish(one), lambda: door.fail(two, "http_4xx")]
-    door.on_look = lambda job: ends.pop(0)() if ends else None
+    door.on_job_request = lambda job: ends.pop(0)() if ends else None
 
     said = swarm("watch")
 
@@ -405,28 +403,28 @@ def test_watch_tells_each_change_and_ends_with_the_job(swarm: Swarm, door: FakeD
     assert "swarm results" in said.err
 
 
-def test_a_script_can_wait_and_learns_the_outcome_by_the_exit_code(swarm: Swarm, door: FakeDoor) -> None:
+def test_a_script_can_wait_and_learns_the_outcome_by_the_exit_code(swarm: Swarm, door: FakeApi) -> None:
     def end(reason: str | None) -> None:
         for task in list(door.tasks):
             door.fail(task, reason) if reason else door.finish(task)
 
-    door.on_look = lambda job: end(None)
+    door.on_job_request = lambda job: end(None)
     good = swarm("submit", "http://site/1", "http://site/2", "--wait")
     assert (good.code, good.err.count("2 completed")) == (0, 2)  # how far it is, and the summary
     assert len(good.out.split()) == 1
 
-    door.on_look = lambda job: end("http_4xx")
+    door.on_job_request = lambda job: end("http_4xx")
     assert swarm("submit", "http://site/3", "--wait", "--json").code == 4
     assert swarm("submit", "http://site/4").code == 0  # it has left before the end
     assert swarm("submit", "http://site/5", "--wait", "--detach").code == 2
 
 
-def test_watch_says_once_why_nothing_moves(swarm: Swarm, door: FakeDoor, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_says_once_why_nothing_moves(swarm: Swarm, door: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
     swarm("submit", "http://site/1")
     (task,) = door.tasks
     monkeypatch.setattr("swarm.cli.watch.STALLED_AFTER_S", 0.0)
     ends: list[Callable[[], object]] = [*[lambda: None] * 4, lambda: door.finish(task)]
-    door.on_look = lambda job: ends.pop(0)() if ends else None
+    door.on_job_request = lambda job: ends.pop(0)() if ends else None
 
     said = swarm("watch")
 
@@ -434,7 +432,7 @@ def test_watch_says_once_why_nothing_moves(swarm: Swarm, door: FakeDoor, monkeyp
 
 
 def test_a_terminal_shows_how_far_it_is_and_nothing_of_it_stays(
-    swarm: Swarm, door: FakeDoor, monkeypatch: pytest.MonkeyPatch
+    swarm: Swarm, door: FakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     swarm("submit", *(f"http://site/{number}" for number in range(1_200)))
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
@@ -442,7 +440,7 @@ def test_a_terminal_shows_how_far_it_is_and_nothing_of_it_stays(
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setenv("COLUMNS", "40")
     looks = iter(range(3))
-    door.on_look = lambda job: [door.finish(task) for task in list(door.tasks)] if next(looks, 3) == 2 else None
+    door.on_job_request = lambda job: [door.finish(task) for task in list(door.tasks)] if next(looks, 3) == 2 else None
 
     said = swarm("watch")
 
@@ -459,7 +457,7 @@ def test_without_a_job_watch_says_how_to_make_one(swarm: Swarm) -> None:
     assert "swarm submit" in said.err
 
 
-def test_ls_lists_jobs_and_tasks_for_users_and_scripts(swarm: Swarm, door: FakeDoor) -> None:
+def test_ls_lists_jobs_and_tasks_for_users_and_scripts(swarm: Swarm, door: FakeApi) -> None:
     job = swarm("submit", "http://site/1", "http://site/" + "long" * 50, "--name", "pages").out.strip()
     door.fail(next(iter(door.tasks)), "dns")
 
@@ -470,7 +468,7 @@ def test_ls_lists_jobs_and_tasks_for_users_and_scripts(swarm: Swarm, door: FakeD
     assert len(swarm("ls", job, "-n", "1", "--json").out.splitlines()) == 1
 
 
-def test_show_takes_a_job_or_a_task(swarm: Swarm, door: FakeDoor) -> None:
+def test_show_takes_a_job_or_a_task(swarm: Swarm, door: FakeApi) -> None:
     job = swarm("submit", "http://site/1").out.strip()
     task = next(iter(door.tasks))
 
@@ -485,7 +483,7 @@ def test_show_takes_a_job_or_a_task(swarm: Swarm, door: FakeDoor) -> None:
     assert "swarm ls lists your jobs" in unknown.err
 
 
-def test_cancel_and_retry_take_a_job_or_a_task(swarm: Swarm, door: FakeDoor) -> None:
+def test_cancel_and_retry_take_a_job_or_a_task(swarm: Swarm, door: FakeApi) -> None:
     job = swarm("submit", "http://site/1", "http://site/2", "http://site/3").out.strip()
     one, two, _ = door.tasks
     door.fail(one, "dns")
@@ -500,7 +498,7 @@ def test_cancel_and_retry_take_a_job_or_a_task(swarm: Swarm, door: FakeDoor) -> 
     assert (gone.code, "there is no job or task 0192 of yours" in gone.err) == (1, True)
 
 
-def test_why_says_what_each_worker_lacks(swarm: Swarm, door: FakeDoor) -> None:
+def test_why_says_what_each_worker_lacks(swarm: Swarm, door: FakeApi) -> None:
     swarm("submit", "http://site/1")
 
     said = swarm("why", next(iter(door.tasks)))
@@ -526,7 +524,7 @@ def test_one_column_and_one_duplicate_are_told_as_one(swarm: Swarm, tmp_path: Pa
     assert "1 task for 2 URLs: 1 duplicate\n" in said.err
 
 
-def test_a_task_without_a_receipt_is_told_by_the_doors_reason(swarm: Swarm, door: FakeDoor) -> None:
+def test_a_task_without_a_receipt_is_told_by_the_doors_reason(swarm: Swarm, door: FakeApi) -> None:
     swarm("submit", "http://site/1")
     task = next(iter(door.tasks))
 
@@ -538,7 +536,7 @@ def test_a_task_without_a_receipt_is_told_by_the_doors_reason(swarm: Swarm, door
     assert "swarm ls" not in said.err
 
 
-def test_an_id_that_is_unknown_or_of_the_other_sort_is_told(swarm: Swarm, door: FakeDoor) -> None:
+def test_an_id_that_is_unknown_or_of_the_other_sort_is_told(swarm: Swarm, door: FakeApi) -> None:
     job = swarm("submit", "http://site/1").out.strip()
     task = next(iter(door.tasks))
 
@@ -561,7 +559,7 @@ def test_an_id_that_is_unknown_or_of_the_other_sort_is_told(swarm: Swarm, door: 
 
 
 @pytest.fixture
-def finished(swarm: Swarm, door: FakeDoor) -> list[str]:
+def finished(swarm: Swarm, door: FakeApi) -> list[str]:
     """A job of three: two records, a failure, one record with other fields."""
     swarm("submit", "http://site/1", "http://site/2", "http://site/3", "--extract", "title=h1::text")
     tasks = list(door.tasks)
@@ -598,7 +596,7 @@ def test_results_as_csv_have_every_column(swarm: Swarm, finished: list[str], tmp
     assert sorted(os.listdir(tmp_path)) == ["out.csv", "state"]
 
 
-def test_results_into_a_file_wait_for_the_jobs_end(swarm: Swarm, door: FakeDoor, tmp_path: Path) -> None:
+def test_results_into_a_file_wait_for_the_jobs_end(swarm: Swarm, door: FakeApi, tmp_path: Path) -> None:
     swarm("submit", "http://site/1", "http://site/2", "--extract", "title=h1::text")
     one, two = door.tasks
     door.finish(one, {"title": "one"})
@@ -606,7 +604,7 @@ def test_results_into_a_file_wait_for_the_jobs_end(swarm: Swarm, door: FakeDoor,
 
     # Progress and rows are looked at side by side: the job ends when both have seen it under way.
     ends: list[Callable[[], object]] = [*([lambda: None] * 6), lambda: door.finish(two, {"title": "two"})]
-    door.on_look = lambda job: ends.pop(0)() if ends else None
+    door.on_job_request = lambda job: ends.pop(0)() if ends else None
     said = swarm("results", "-o", "out.csv")
 
     assert said.code == 0
@@ -619,7 +617,7 @@ def test_results_into_a_file_wait_for_the_jobs_end(swarm: Swarm, door: FakeDoor,
 
 
 def test_who_stops_waiting_for_results_is_told_that_nothing_was_written(
-    swarm: Swarm, door: FakeDoor, tmp_path: Path
+    swarm: Swarm, door: FakeApi, tmp_path: Path
 ) -> None:
     swarm("submit", "http://site/1")
 
@@ -648,24 +646,24 @@ def test_results_into_a_file_show_their_progress_on_a_terminal_alone(
 
 
 def test_a_door_that_is_slow_to_say_how_a_job_goes_holds_up_nobody_who_leaves(
-    door: FakeDoor, capsys: pytest.CaptureFixture[str]
+    door: FakeApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     asked, answers = threading.Event(), threading.Event()
     with door.served() as url:
         with Client(url, KEY) as client:
             job = client.submit([NewTask(kind="fetch", urls=("http://site/1",))]).job
-            door.on_look = lambda _: (asked.set(), answers.wait(PATIENCE_S))
+            door.on_job_request = lambda _: (asked.set(), answers.wait(TEST_TIMEOUT_S))
             with progress_shown(client, job):
-                asked.wait(PATIENCE_S)
+                asked.wait(TEST_TIMEOUT_S)
         answers.set()
         for thread in threading.enumerate():
             if thread.name == "progress":
-                thread.join(PATIENCE_S)
+                thread.join(TEST_TIMEOUT_S)
 
     assert capsys.readouterr().err == ""
 
 
-def test_a_crawl_says_in_the_end_what_came_of_its_pages(door: FakeDoor, swarm: Swarm) -> None:
+def test_a_crawl_says_in_the_end_what_came_of_its_pages(door: FakeApi, swarm: Swarm) -> None:
     def look(job: str) -> None:
         away, closed, page = door.tasks
         if not any(path.endswith("/results") for _, path in door.requests):
@@ -674,7 +672,7 @@ def test_a_crawl_says_in_the_end_what_came_of_its_pages(door: FakeDoor, swarm: S
         else:
             door.finish(away if door.tasks[away]["status"] == "failed" else page)
 
-    door.on_look = look
+    door.on_job_request = look
     said = swarm("crawl", "https://a.example/", "https://b.example/", "https://c.example/")
 
     assert (said.code, said.out.count('"_url"')) == (0, 2)
@@ -724,7 +722,7 @@ def test_bodies_are_saved_by_cid(swarm: Swarm, finished: list[str], tmp_path: Pa
 
 
 def test_bodies_are_saved_by_names_that_people_can_read(
-    swarm: Swarm, door: FakeDoor, finished: list[str], tmp_path: Path
+    swarm: Swarm, door: FakeApi, finished: list[str], tmp_path: Path
 ) -> None:
     door.tasks[finished[0]]["urls"] = ["https://shop.example/tea/../list.html?page=1"]
     door.finish(finished[0], body=b"<h1>tea</h1>")
@@ -745,7 +743,7 @@ def test_bodies_are_saved_of_results_whose_rows_were_written_before(
     assert [saved.read_bytes() for saved in (tmp_path / "pages").iterdir()] == [b"<h1>one</h1>"]
 
 
-def test_a_result_that_is_not_its_cid_is_left_out_and_told(swarm: Swarm, door: FakeDoor, finished: list[str]) -> None:
+def test_a_result_that_is_not_its_cid_is_left_out_and_told(swarm: Swarm, door: FakeApi, finished: list[str]) -> None:
     door.blocks[door.tasks[finished[0]]["result"]] = b"{}"
 
     said = swarm("results")
@@ -756,7 +754,7 @@ def test_a_result_that_is_not_its_cid_is_left_out_and_told(swarm: Swarm, door: F
     assert "it isn't in the output" in said.err
 
 
-def test_results_of_a_kind_without_records_are_urls(swarm: Swarm, door: FakeDoor) -> None:
+def test_results_of_a_kind_without_records_are_urls(swarm: Swarm, door: FakeApi) -> None:
     swarm("submit", "http://site/1")
     door.finish(next(iter(door.tasks)), body=b"hello")
 
@@ -764,7 +762,7 @@ def test_results_of_a_kind_without_records_are_urls(swarm: Swarm, door: FakeDoor
     assert (row["_url"], row["status"], row["size_bytes"]) == ("http://site/1", 200, 5)
 
 
-def test_fields_of_a_record_never_pass_for_the_results_own(swarm: Swarm, door: FakeDoor) -> None:
+def test_fields_of_a_record_never_pass_for_the_results_own(swarm: Swarm, door: FakeApi) -> None:
     swarm("submit", "http://site/1")
     record = {"_url": "http://elsewhere/", "_reason": "http_4xx", "_task": "1", "_id": 7, "title": "one"}
     door.finish(next(iter(door.tasks)), record)

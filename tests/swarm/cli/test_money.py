@@ -12,7 +12,7 @@ import pytest
 from swarm.cli.base import run
 from swarm.cli.swarm import cli
 from swarm.eth.gas import path_a_gas
-from tests.fake_api import KEY, FakeDoor
+from tests.fake_api import KEY, FakeApi
 
 GAS = json.loads((Path(__file__).parents[2] / "contracts" / "gas.json").read_text())
 PAID: dict[str, Any] = {
@@ -26,8 +26,8 @@ PAID: dict[str, Any] = {
 
 
 @pytest.fixture
-def door(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[FakeDoor]:
-    door = FakeDoor()
+def door(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[FakeApi]:
+    door = FakeApi()
     door.account = dict(PAID)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
@@ -44,7 +44,7 @@ def swarm(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, str
     return code, said.out, said.err
 
 
-def test_a_reward_and_a_budget_travel_with_the_submission(door: FakeDoor, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_reward_and_a_budget_travel_with_the_submission(door: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
     code, out, _ = swarm(capsys, "submit", "urls.txt", "--reward", "0.001eth", "--budget", "0.1eth", "--detach")
 
     assert code == 0
@@ -52,7 +52,7 @@ def test_a_reward_and_a_budget_travel_with_the_submission(door: FakeDoor, capsys
     assert door.jobs[out.strip()]["budget_wei"] == str(10**17)
 
 
-def test_how_a_job_is_settled_travels_with_the_submission(door: FakeDoor, capsys: pytest.CaptureFixture[str]) -> None:
+def test_how_a_job_is_settled_travels_with_the_submission(door: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
     options = ("--reward", "20gwei", "--settle", "channel", "--detach")
     code, out, _ = swarm(capsys, "submit", "urls.txt", *options)
 
@@ -70,7 +70,7 @@ def test_how_a_job_is_settled_travels_with_the_submission(door: FakeDoor, capsys
     ],
 )
 def test_rewards_that_do_not_fit_are_refused_before_anything_is_submitted(
-    door: FakeDoor,
+    door: FakeApi,
     capsys: pytest.CaptureFixture[str],
     options: tuple[str, ...],
     account: dict[str, Any],
@@ -85,7 +85,7 @@ def test_rewards_that_do_not_fit_are_refused_before_anything_is_submitted(
     assert ("POST", "/v1/tasks") not in door.requests
 
 
-def test_a_quote_sums_rewards_and_gas_and_submits_nothing(door: FakeDoor, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_quote_sums_rewards_and_gas_and_submits_nothing(door: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
     code, out, _ = swarm(capsys, "quote", "urls.txt", "--reward", "0.001eth", "--json")
 
     told = json.loads(out)
@@ -96,7 +96,7 @@ def test_a_quote_sums_rewards_and_gas_and_submits_nothing(door: FakeDoor, capsys
     assert door.requests == [("GET", "/v1/account")]
 
 
-def test_a_quote_on_a_terminal_names_amounts_with_units(door: FakeDoor, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_quote_on_a_terminal_names_amounts_with_units(door: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
     code, out, err = swarm(capsys, "quote", "urls.txt", "--reward", "0.2eth")
 
     assert code == 1
@@ -107,7 +107,7 @@ def test_a_quote_on_a_terminal_names_amounts_with_units(door: FakeDoor, capsys: 
 
 
 def test_a_quote_in_a_swarm_without_a_chain_says_that_nobody_is_paid(
-    door: FakeDoor, capsys: pytest.CaptureFixture[str]
+    door: FakeApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     door.account = {"owner": "alice", "role": "requester"}
     code, out, err = swarm(capsys, "quote", "urls.txt", "--reward", "0.2eth")
@@ -116,7 +116,7 @@ def test_a_quote_in_a_swarm_without_a_chain_says_that_nobody_is_paid(
 
 
 def test_a_quote_without_the_chains_price_still_tells_the_gas(
-    door: FakeDoor, capsys: pytest.CaptureFixture[str]
+    door: FakeApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     del door.account["base_fee_wei"]
     code, out, _ = swarm(capsys, "quote", "urls.txt", "--reward", "0.001eth")

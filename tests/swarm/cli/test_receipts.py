@@ -16,7 +16,7 @@ from swarm.cli.swarm import cli
 from swarm.protocol.receipts import accept_by_swarm_key, read_receipt
 from swarm.protocol.signing import peer_id_from_seed
 from swarm.wire import encode
-from tests.fake_api import KEY, FakeDoor
+from tests.fake_api import KEY, FakeApi
 
 VECTORS: dict[str, Any] = json.loads((Path(__file__).parents[2] / "vectors" / "receipts.json").read_text())
 PAID, _, UNPAID = (vector["receipt"] for vector in VECTORS["receipts"])
@@ -124,8 +124,8 @@ def test_what_is_no_receipt_is_told_in_one_line(verify: Verify, text: str) -> No
 
 
 @pytest.fixture
-def door(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[FakeDoor]:
-    door = FakeDoor()
+def door(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[FakeApi]:
+    door = FakeApi()
     monkeypatch.chdir(tmp_path)
     with door.served() as served:
         monkeypatch.setenv("SWARM_URL", served)
@@ -134,7 +134,7 @@ def door(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[FakeDoor]:
 
 
 def test_a_receipt_is_written_as_it_was_given_and_verifies(
-    door: FakeDoor, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    door: FakeApi, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     task = PAID["completion"]["task"]
     door.receipts[task] = PAID
@@ -147,7 +147,7 @@ def test_a_receipt_is_written_as_it_was_given_and_verifies(
 
 
 def test_the_receipts_of_a_job_come_one_a_line_and_those_that_lack_are_told(
-    door: FakeDoor, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    door: FakeApi, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(cli, ["submit", "http://site.test/1", "http://site.test/2", "http://site.test/3"], program="swarm") == 0
     (job,), (first, second, _) = door.jobs, door.tasks
@@ -165,7 +165,7 @@ def test_the_receipts_of_a_job_come_one_a_line_and_those_that_lack_are_told(
 
 @pytest.mark.parametrize("named", [[], ["TASK", "--job", "JOB"]])
 def test_receipts_are_of_a_task_or_of_a_job(
-    door: FakeDoor, capsys: pytest.CaptureFixture[str], named: list[str]
+    door: FakeApi, capsys: pytest.CaptureFixture[str], named: list[str]
 ) -> None:
     assert run(cli, ["receipt", *named], program="swarm") == 2
     assert "name a task or a job" in capsys.readouterr().err

@@ -19,10 +19,10 @@ import pytest
 
 from swarm.cli.results import rows_of, write_rows
 from swarm.client import Client
-from swarm.errors import DoorUnreachable
+from swarm.errors import ApiUnreachable
 from tests.command import Swarm
-from tests.fake_api import KEY, FakeDoor
-from tests.patience import PATIENCE_S
+from tests.fake_api import KEY, FakeApi
+from tests.patience import TEST_TIMEOUT_S
 
 #: A program heeds signals as one started by hand does, also where the tests run in the background.
 HEEDING = "import signal as s; s.signal(s.SIGINT, s.default_int_handler); s.signal(s.SIGHUP, s.SIG_DFL)"
@@ -40,7 +40,7 @@ def there(url: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
     return there
 
 
-def finish(swarm: Swarm, door: FakeDoor, count: int = 1, *, title: str = "new") -> None:
+def finish(swarm: Swarm, door: FakeApi, count: int = 1, *, title: str = "new") -> None:
     swarm("submit", *(f"http://site/{number}" for number in range(count)), "--extract", "title=h1::text")
     for task in door.tasks:
         door.finish(task, {"title": title})
@@ -53,7 +53,7 @@ def titles(written: str) -> list[str]:
 # ── what is there already ─────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_pipe_is_written_to(swarm: Swarm, door: FakeDoor, there: Path) -> None:
+def test_a_pipe_is_written_to(swarm: Swarm, door: FakeApi, there: Path) -> None:
     finish(swarm, door)
     os.mkfifo(there / "pipe")
     reader = os.open(there / "pipe", os.O_RDONLY | os.O_NONBLOCK)
@@ -67,7 +67,7 @@ def test_a_pipe_is_written_to(swarm: Swarm, door: FakeDoor, there: Path) -> None
     assert os.listdir() == ["pipe"]
 
 
-def test_a_device_stays_one(swarm: Swarm, door: FakeDoor, there: Path) -> None:
+def test_a_device_stays_one(swarm: Swarm, door: FakeApi, there: Path) -> None:
     """A terminal of one's own: to make a null device takes a superuser, and the real one is no place to try."""
     finish(swarm, door)
     controller, terminal = os.openpty()
@@ -78,7 +78,7 @@ def test_a_device_stays_one(swarm: Swarm, door: FakeDoor, there: Path) -> None:
         said = swarm("results", "-o", "device")
 
         assert said.code == 0
-        assert select.select([controller], [], [], PATIENCE_S)[0]
+        assert select.select([controller], [], [], TEST_TIMEOUT_S)[0]
         assert titles(os.read(controller, 65_536).decode()) == ["new"]
         assert stat.S_ISCHR(os.stat(name).st_mode)
         assert os.listdir() == ["device"]
@@ -87,7 +87,7 @@ def test_a_device_stays_one(swarm: Swarm, door: FakeDoor, there: Path) -> None:
         os.close(controller)
 
 
-def test_a_symlink_stays_one_and_its_target_has_the_rows(swarm: Swarm, door: FakeDoor, there: Path) -> None:
+def test_a_symlink_stays_one_and_its_target_has_the_rows(swarm: Swarm, door: FakeApi, there: Path) -> None:
     finish(swarm, door)
     (there / "elsewhere").mkdir()
     (there / "elsewhere" / "rows").write_text("old\n")
@@ -101,7 +101,7 @@ def test_a_symlink_stays_one_and_its_target_has_the_rows(swarm: Swarm, door: Fak
 
 
 @pytest.mark.parametrize("mode", [0o600, 0o640, 0o664])
-def test_a_file_keeps_its_mode(swarm: Swarm, door: FakeDoor, there: Path, mode: int) -> None:
+def test_a_file_keeps_its_mode(swarm: Swarm, door: FakeApi, there: Path, mode: int) -> None:
     finish(swarm, door)
     (there / "rows").write_text("old\n")
     (there / "rows").chmod(mode)
@@ -112,7 +112,7 @@ def test_a_file_keeps_its_mode(swarm: Swarm, door: FakeDoor, there: Path, mode: 
     assert stat.S_IMODE(os.stat("rows").st_mode) == mode
 
 
-def test_a_new_file_has_the_mode_that_the_umask_leaves(swarm: Swarm, door: FakeDoor, there: Path) -> None:
+def test_a_new_file_has_the_mode_that_the_umask_leaves(swarm: Swarm, door: FakeApi, there: Path) -> None:
     finish(swarm, door)
     umask = os.umask(0o027)
     try:
@@ -123,7 +123,7 @@ def test_a_new_file_has_the_mode_that_the_umask_leaves(swarm: Swarm, door: FakeD
     assert stat.S_IMODE(os.stat("rows").st_mode) == 0o640
 
 
-def test_files_of_ones_own_that_end_in_part_are_let_alone(swarm: Swarm, door: FakeDoor, there: Path) -> None:
+def test_files_of_ones_own_that_end_in_part_are_let_alone(swarm: Swarm, door: FakeApi, there: Path) -> None:
     finish(swarm, door)
     (there / "a.part").write_text("mine")
     (there / "victim").write_text("mine")
@@ -136,12 +136,12 @@ def test_files_of_ones_own_that_end_in_part_are_let_alone(swarm: Swarm, door: Fa
     assert sorted(os.listdir()) == ["a", "a.part", "b", "b.part", "c", "c.part", "victim"]
 
 
-def test_two_that_write_one_file_do_not_mix(swarm: Swarm, door: FakeDoor, there: Path) -> None:
+def test_two_that_write_one_file_do_not_mix(swarm: Swarm, door: FakeApi, there: Path) -> None:
     finish(swarm, door, MANY)
     commands = [subprocess.Popen([*PROGRAM, "results", "-o", "rows"], stderr=subprocess.PIPE) for _ in range(2)]
 
     for command in commands:
-        _, err = command.communicate(timeout=PATIENCE_S)
+        _, err = command.communicate(timeout=TEST_TIMEOUT_S)
         assert command.returncode == 0, err
 
     assert titles((there / "rows").read_text()) == ["new"] * MANY
@@ -166,7 +166,7 @@ def test_two_that_write_one_file_do_not_mix(swarm: Swarm, door: FakeDoor, there:
     ],
 )
 def test_what_can_not_be_written_is_refused_before_anybody_waits(
-    swarm: Swarm, door: FakeDoor, there: Path, output: str, why: str
+    swarm: Swarm, door: FakeApi, there: Path, output: str, why: str
 ) -> None:
     swarm("submit", "http://site/1")
     (there / "directory").mkdir()
@@ -174,7 +174,9 @@ def test_what_can_not_be_written_is_refused_before_anybody_waits(
     (there / "protected").write_text("mine")
     (there / "protected").chmod(0o444)
     door.requests.clear()
-    door.on_look = lambda job: door.fail(next(iter(door.tasks)), "dns")  # who waits nevertheless doesn't for ever
+    door.on_job_request = lambda job: door.fail(
+        next(iter(door.tasks)), "dns"
+    )  # who waits nevertheless doesn't for ever
 
     said = swarm("results", "-o", output)
 
@@ -188,7 +190,7 @@ def test_what_can_not_be_written_is_refused_before_anybody_waits(
 
 @pytest.mark.parametrize("shape", ["jsonl", "csv"])
 def test_a_full_disk_is_told_in_a_line_and_leaves_what_was_there(
-    swarm: Swarm, door: FakeDoor, there: Path, shape: str
+    swarm: Swarm, door: FakeApi, there: Path, shape: str
 ) -> None:
     finish(swarm, door, title="x" * 100_000)
     (there / "rows").write_text("old\n")
@@ -206,7 +208,7 @@ def test_a_full_disk_is_told_in_a_line_and_leaves_what_was_there(
 
 
 def test_a_body_that_the_disk_has_no_room_for_is_told_and_leaves_nothing(
-    swarm: Swarm, door: FakeDoor, there: Path
+    swarm: Swarm, door: FakeApi, there: Path
 ) -> None:
     swarm("submit", "http://site/1")
     door.finish(next(iter(door.tasks)), body=b"x" * 100_000)
@@ -231,7 +233,7 @@ def test_a_body_that_the_disk_has_no_room_for_is_told_and_leaves_nothing(
     ("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143), (signal.SIGHUP, 129)], ids=str
 )
 def test_who_is_told_to_end_ends_though_the_door_is_silent_and_leaves_nothing(
-    swarm: Swarm, door: FakeDoor, there: Path, number: signal.Signals, code: int
+    swarm: Swarm, door: FakeApi, there: Path, number: signal.Signals, code: int
 ) -> None:
     finish(swarm, door, MANY)
     (there / "rows").write_text("old\n")
@@ -249,9 +251,9 @@ def test_who_is_told_to_end_ends_though_the_door_is_silent_and_leaves_nothing(
     door.on_content = fall_silent
     command = subprocess.Popen([*PROGRAM, "results", "-o", "rows"], stderr=subprocess.PIPE, text=True)
     try:
-        assert silent.wait(PATIENCE_S)
+        assert silent.wait(TEST_TIMEOUT_S)
         command.send_signal(number)
-        _, err = command.communicate(timeout=PATIENCE_S)
+        _, err = command.communicate(timeout=TEST_TIMEOUT_S)
     finally:
         command.kill()
         over.set()
@@ -263,7 +265,7 @@ def test_who_is_told_to_end_ends_though_the_door_is_silent_and_leaves_nothing(
     assert os.listdir() == ["rows"]
 
 
-def test_a_lost_door_leaves_what_was_there(swarm: Swarm, door: FakeDoor, there: Path) -> None:
+def test_a_lost_door_leaves_what_was_there(swarm: Swarm, door: FakeApi, there: Path) -> None:
     finish(swarm, door, MANY)
     (there / "rows").write_text("old\n")
 
@@ -276,7 +278,7 @@ def test_a_lost_door_leaves_what_was_there(swarm: Swarm, door: FakeDoor, there: 
     door.on_content = lose
     with Client("http://door", KEY, transport=door.transport(), patience_s=0.0) as client:
         rows = (row for result in client.results(next(iter(door.jobs))) for row in rows_of(result))
-        with pytest.raises(DoorUnreachable):  # which is exit code 3
+        with pytest.raises(ApiUnreachable):  # which is exit code 3
             write_rows(rows, "jsonl", "rows")
 
     assert (there / "rows").read_text() == "old\n"

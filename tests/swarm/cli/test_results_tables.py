@@ -17,7 +17,7 @@ import pytest
 from swarm.content.manifest import Manifest, encode_manifest
 from swarm.outputs.csv_file import write_csv
 from tests.command import Swarm
-from tests.fake_api import WORKER, FakeDoor
+from tests.fake_api import WORKER, FakeApi
 
 PROGRAM = (sys.executable, "-c", "from swarm.cli.swarm import main; main()")
 
@@ -25,7 +25,7 @@ PROGRAM = (sys.executable, "-c", "from swarm.cli.swarm import main; main()")
 # ── a list's columns ──────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_the_other_columns_of_a_list_stand_beside_each_result(swarm: Swarm, door: FakeDoor, tmp_path: Path) -> None:
+def test_the_other_columns_of_a_list_stand_beside_each_result(swarm: Swarm, door: FakeApi, tmp_path: Path) -> None:
     (tmp_path / "shop.csv").write_text(
         "sku,url,title\n007,http://site/1,old\n008,http://site/1,older\n9,http://site/2,\n"
     )
@@ -45,9 +45,7 @@ def test_the_other_columns_of_a_list_stand_beside_each_result(swarm: Swarm, door
     ]
 
 
-def test_what_a_plugin_calls_as_the_list_does_takes_no_column_away(
-    swarm: Swarm, door: FakeDoor, tmp_path: Path
-) -> None:
+def test_what_a_plugin_calls_as_the_list_does_takes_no_column_away(swarm: Swarm, door: FakeApi, tmp_path: Path) -> None:
     (tmp_path / "shop.csv").write_text("price,url\n10,http://site/1\n")
     swarm("submit", "shop.csv", "--kind", "crawl")
     door.finish(next(iter(door.tasks)), {"price": 12})
@@ -55,14 +53,14 @@ def test_what_a_plugin_calls_as_the_list_does_takes_no_column_away(
     assert swarm("results").rows == [{"_url": "http://site/1", "list_price": "10", "price": 12}]
 
 
-def test_a_job_of_before_keeps_its_meta(swarm: Swarm, door: FakeDoor) -> None:
+def test_a_job_of_before_keeps_its_meta(swarm: Swarm, door: FakeApi) -> None:
     swarm("submit", "http://site/1", "--meta", "_rows=7", "--meta", "batch=2")
     door.finish(next(iter(door.tasks)), {"title": "new"})
 
     assert swarm("results").rows == [{"_url": "http://site/1", "_meta": {"_rows": "7", "batch": "2"}, "title": "new"}]
 
 
-def test_cells_that_do_not_fit_a_task_are_refused_with_what_to_do(swarm: Swarm, door: FakeDoor, tmp_path: Path) -> None:
+def test_cells_that_do_not_fit_a_task_are_refused_with_what_to_do(swarm: Swarm, door: FakeApi, tmp_path: Path) -> None:
     (tmp_path / "shop.csv").write_text(f"text,sku,url\n{'x' * 5_000},7,http://site/1\n")
 
     said = swarm("submit", "shop.csv")
@@ -74,7 +72,7 @@ def test_cells_that_do_not_fit_a_task_are_refused_with_what_to_do(swarm: Swarm, 
     assert swarm("submit", "shop.csv", "--columns", "SKU").code == 0
 
 
-def test_a_column_with_one_url_in_all_its_rows_is_refused_at_once(swarm: Swarm, door: FakeDoor, tmp_path: Path) -> None:
+def test_a_column_with_one_url_in_all_its_rows_is_refused_at_once(swarm: Swarm, door: FakeApi, tmp_path: Path) -> None:
     rows = "".join(f"http://site/,{number:01000}\n" for number in range(30_000))
     (tmp_path / "shop.csv").write_text(f"site,sku\n{rows}")
 
@@ -85,7 +83,7 @@ def test_a_column_with_one_url_in_all_its_rows_is_refused_at_once(swarm: Swarm, 
     assert door.requests == []
 
 
-def test_results_can_be_submitted_again(swarm: Swarm, door: FakeDoor) -> None:
+def test_results_can_be_submitted_again(swarm: Swarm, door: FakeApi) -> None:
     swarm("submit", "http://site/1", "--extract", "title=h1::text")
     door.finish(next(iter(door.tasks)), {"title": "new, or so"})
     swarm("results", "-o", "titles.csv")
@@ -95,7 +93,7 @@ def test_results_can_be_submitted_again(swarm: Swarm, door: FakeDoor) -> None:
     assert (task["urls"], task["meta"]) == (["http://site/1"], {"_rows": [{"title": "new, or so"}]})
 
 
-def test_a_result_that_tells_of_no_url_has_no_row(swarm: Swarm, door: FakeDoor) -> None:
+def test_a_result_that_tells_of_no_url_has_no_row(swarm: Swarm, door: FakeApi) -> None:
     swarm("submit", "http://site/1")
     (task,) = door.tasks
     made_by_hand = Manifest(task=task, worker=WORKER, kind="fetch")
@@ -104,10 +102,10 @@ def test_a_result_that_tells_of_no_url_has_no_row(swarm: Swarm, door: FakeDoor) 
     said = swarm("results")
 
     assert (said.code, said.rows) == (0, [])
-    assert made_by_hand.has_news  # so that it is paid for
+    assert made_by_hand.is_payable  # so that it is paid for
 
 
-def test_a_page_on_which_nothing_was_found_is_no_row_and_is_counted(swarm: Swarm, door: FakeDoor) -> None:
+def test_a_page_on_which_nothing_was_found_is_no_row_and_is_counted(swarm: Swarm, door: FakeApi) -> None:
     swarm("submit", "http://site/1", "http://site/2", "--each", "tr", "--extract", "name=td::text")
     one, two = door.tasks
     door.finish(one, {"name": "a"}, {"name": "b"})
@@ -156,7 +154,7 @@ def cells(rows: list[dict[str, Any]]) -> list[list[str]]:
     return [*csv.reader(io.StringIO(file.getvalue(), newline=""))]
 
 
-def test_json_lines_have_what_was_found(swarm: Swarm, door: FakeDoor) -> None:
+def test_json_lines_have_what_was_found(swarm: Swarm, door: FakeApi) -> None:
     swarm("submit", "http://site/1", "--extract", "title=h1::text")
     door.finish(next(iter(door.tasks)), {"title": "=1+1"})
 
@@ -164,7 +162,7 @@ def test_json_lines_have_what_was_found(swarm: Swarm, door: FakeDoor) -> None:
     assert "'=1+1" in swarm("results", "-f", "csv").out
 
 
-def test_excel_gets_the_format_that_it_reads_in_every_country(swarm: Swarm, door: FakeDoor, tmp_path: Path) -> None:
+def test_excel_gets_the_format_that_it_reads_in_every_country(swarm: Swarm, door: FakeApi, tmp_path: Path) -> None:
     swarm("submit", "http://site/1", "--extract", "title=h1::text", "--extract", "price=p::text")
     door.finish(next(iter(door.tasks)), {"title": "Café, groß", "price": "12,50"})
 
@@ -177,7 +175,7 @@ def test_excel_gets_the_format_that_it_reads_in_every_country(swarm: Swarm, door
 
 
 @pytest.mark.parametrize("name", ["titles.tsv", "TITLES.TSV"])
-def test_a_tsv_file_has_tabs_between_its_cells(swarm: Swarm, door: FakeDoor, tmp_path: Path, name: str) -> None:
+def test_a_tsv_file_has_tabs_between_its_cells(swarm: Swarm, door: FakeApi, tmp_path: Path, name: str) -> None:
     swarm("submit", "http://site/1", "--extract", "title=h1::text", "--extract", "price=p::text")
     door.finish(next(iter(door.tasks)), {"title": "Café, groß", "price": "12,50"})
 
@@ -190,7 +188,7 @@ def test_a_tsv_file_has_tabs_between_its_cells(swarm: Swarm, door: FakeDoor, tmp
 
 @pytest.mark.parametrize("name", ["titles.xlsx", "titles.XLS", "titles.ods"])
 def test_a_file_of_a_format_that_is_not_written_is_refused_at_once(
-    swarm: Swarm, door: FakeDoor, tmp_path: Path, name: str
+    swarm: Swarm, door: FakeApi, tmp_path: Path, name: str
 ) -> None:
     said = swarm("results", "-o", name)
 
@@ -208,7 +206,7 @@ def test_a_file_of_a_format_that_is_not_written_is_refused_at_once(
     [["results"], ["results", "-f", "csv"], ["ls"], ["ls", "--json"], ["--help"], ["show", "TASK"]],
     ids=str,
 )
-def test_a_full_disk_behind_stdout_is_one_line_and_no_success(swarm: Swarm, door: FakeDoor, command: list[str]) -> None:
+def test_a_full_disk_behind_stdout_is_one_line_and_no_success(swarm: Swarm, door: FakeApi, command: list[str]) -> None:
     swarm("submit", "http://site/1", "--extract", "title=h1::text")
     task = next(iter(door.tasks))
     door.finish(task, {"title": "x" * 100_000})
@@ -221,7 +219,7 @@ def test_a_full_disk_behind_stdout_is_one_line_and_no_success(swarm: Swarm, door
     assert ran.stderr == "error: the output can't be written: No space left on device\n"
 
 
-def test_a_reader_that_leaves_is_no_matter(swarm: Swarm, door: FakeDoor) -> None:
+def test_a_reader_that_leaves_is_no_matter(swarm: Swarm, door: FakeApi) -> None:
     swarm("submit", "http://site/1", "--extract", "title=h1::text")
     door.finish(next(iter(door.tasks)), {"title": "x" * 1_000_000})
 
@@ -234,7 +232,7 @@ def test_a_reader_that_leaves_is_no_matter(swarm: Swarm, door: FakeDoor) -> None
 
 
 def test_a_receipt_and_a_profile_that_the_disk_has_no_room_for_leave_the_old_ones(
-    swarm: Swarm, door: FakeDoor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    swarm: Swarm, door: FakeApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     swarm("submit", "http://site/1")
     task = next(iter(door.tasks))

@@ -11,7 +11,7 @@ import pytest
 
 from swarm.cli.base import run
 from swarm.cli.swarm import cli
-from swarm.extract.hints import MAX_CANDIDATES, is_made_by_scripts, near_selectors
+from swarm.extract.hints import MAX_CANDIDATES, near_selectors, needs_javascript
 from tests.sites import Site, open_site, reply
 
 HTML = {"Content-Type": "text/html; charset=utf-8"}
@@ -58,7 +58,7 @@ def test_rows_are_shown_without_a_root_and_without_a_worker(site: Site, capsys: 
     assert code == 0
     assert rows == [{"_url": url, "name": "Green tea", "price": "4.20"}]
     assert site.paths == ["/robots.txt", "/tea"]
-    assert site.asked[1].headers["user-agent"].startswith("task-swarm/")
+    assert site.requests[1].headers["user-agent"].startswith("task-swarm/")
 
 
 def test_a_page_is_described_where_no_field_is_named(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
@@ -111,7 +111,7 @@ def test_a_short_page_is_not_said_to_be_made_by_scripts(site: Site, capsys: pyte
     _, [row], said = tried(capsys, f"{site.url}/short", "-e", "title=h1::text")
 
     assert (row["title"], said) == ("Tea", "")  # it has what was asked for
-    assert not is_made_by_scripts("<h1>Tea</h1><script type='application/ld+json'>{}</script>")
+    assert not needs_javascript("<h1>Tea</h1><script type='application/ld+json'>{}</script>")
 
 
 def test_markdown_without_what_is_sought_is_shown(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
@@ -150,7 +150,7 @@ def test_markdown_without_its_extra_is_refused_with_the_way_to_it(
     monkeypatch.setitem(sys.modules, "trafilatura", None)  # as where it isn't installed
     code, _, said = tried(capsys, f"{site.url}/tea", "--markdown")
 
-    assert (code, site.asked) == (2, [])
+    assert (code, site.requests) == (2, [])
     assert "pip install 'task-swarm[markdown]'" in said
 
 
@@ -210,9 +210,9 @@ def test_the_first_pages_of_a_list_are_tried_with_its_columns(
 
 
 def test_text_that_is_there_isnt_brought_by_scripts() -> None:
-    assert not is_made_by_scripts("<script>1</script><p>" + "word " * 100)
-    assert is_made_by_scripts("<script>" + "word " * 100 + "</script><p>Loading")
-    assert not is_made_by_scripts("<p>short")
+    assert not needs_javascript("<script>1</script><p>" + "word " * 100)
+    assert needs_javascript("<script>" + "word " * 100 + "</script><p>Loading")
+    assert not needs_javascript("<p>short")
 
 
 def test_candidates_are_few_whatever_the_page() -> None:

@@ -254,7 +254,7 @@ def missing(root: str, blocks: Mapping[str, bytes]) -> list[str]:
         if walk.needs_bytes:
             walk.feed(blocks.get(wanted))
         else:
-            walk.found(len(blocks[wanted]) if wanted in blocks else None)
+            walk.feed_size(len(blocks[wanted]) if wanted in blocks else None)
     return walk.missing
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.content.manifest import SiteAnswer
+from swarm.content.manifest import ResponseHead
 from swarm.executors.base import Capture, TaskFailed
 from swarm.executors.login import check_login
 from swarm.wire import RequestOptions
@@ -14,7 +14,7 @@ FORM = '<form><input name="user"><INPUT name="pw" TYPE="password"></form>'
 
 
 def check(body: str, target: str = "", status: int = 302, *, path: str = "/orders/3") -> None:
-    responses = (SiteAnswer(SITE + path, f"HTTP/1.1 {status} X"), SiteAnswer(SITE + target, "HTTP/1.1 200 OK"))
+    responses = (ResponseHead(SITE + path, f"HTTP/1.1 {status} X"), ResponseHead(SITE + target, "HTTP/1.1 200 OK"))
     capture = Capture(
         url=SITE + path,
         final_url=SITE + (target or path),

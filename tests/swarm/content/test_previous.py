@@ -9,15 +9,15 @@ import pytest
 import trio
 
 from rendezvous.api.dispatch.since import _build_earlier
-from rendezvous.ledger.readers.crawls import PageBefore
+from rendezvous.ledger.readers.crawls import PreviousPageRow
 from swarm.content.manifest import Manifest, UrlOutcome
-from swarm.content.outlinks import Found
-from swarm.content.previous import Earlier
+from swarm.content.outlinks import Outlinks
+from swarm.content.previous import PreviousPage
 from swarm.executors.base import TaskFailed, Tools
 from swarm.executors.crawl import Crawl
 from swarm.web.fetcher import FetchSettings, open_fetcher
-from tests.patience import PATIENCE_S
-from tests.sites import Asked, Site, open_site, redirect, reply
+from tests.patience import TEST_TIMEOUT_S
+from tests.sites import ReceivedRequest, Site, open_site, redirect, reply
 from tests.swarm.executors.test_executors import ALICE, Store, no_rules, task
 
 SPEC = {"extract": {"price": ".price::text"}, "require": ["price"]}
@@ -31,7 +31,7 @@ class Day:
         self.note = ""
         self.status = 200
 
-    def page(self, asked: Asked) -> bytes:
+    def page(self, asked: ReceivedRequest) -> bytes:
         version = f'"{self.price}"'
         if self.status == 200 and asked.headers.get("if-none-match") == version:
             return reply(status=304, headers={"ETag": version})
@@ -42,11 +42,11 @@ class Day:
 
 async def crawl(site: Site, store: Store, earlier: UrlOutcome | None, **known: Any) -> UrlOutcome:
     """Fetch the page, as one that an earlier crawl had or hadn't."""
-    told = msgspec.to_builtins(Earlier(outcome=earlier, **known))
+    told = msgspec.to_builtins(PreviousPage(outcome=earlier, **known))
     async with open_fetcher(FetchSettings(allow_private=True), robots=no_rules, worker=ALICE) as fetcher:
         tools = Tools(fetch=fetcher.get, refetch=fetcher.get, store=store.put, worker=ALICE)
         granted = msgspec.structs.replace(task("crawl-page", f"{site.url}/tea", spec=SPEC), earlier=told)
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             (outcome,) = (await Crawl().run(granted, tools)).outcomes
     return outcome
 
@@ -93,7 +93,7 @@ async def test_a_page_is_fetched_whole_where_its_rows_cant_be_taken_over() -> No
         day.note = "for Ann"
         other_cookies = await crawl(site, store, first, is_asked_alike=False)
 
-        assert [asked.headers.get("if-none-match") for asked in site.asked] == [None] * 4
+        assert [asked.headers.get("if-none-match") for asked in site.requests] == [None] * 4
     assert other_fields.change == deleted.change == other_cookies.change == "unchanged"
     assert other_fields.taken_over == deleted.taken_over == other_cookies.taken_over == ()
     assert other_cookies.body != first.body
@@ -106,11 +106,11 @@ async def test_a_sitemap_is_trusted_where_the_site_cant_be_asked() -> None:
         plain = msgspec.structs.replace(versioned, headers={"content-type": "text/html"})
 
         kept = await crawl(site, store, plain, modified=1_000, begun_at=2_000.0)
-        assert len(site.asked) == 1
+        assert len(site.requests) == 1
         await crawl(site, store, plain, modified=3_000, begun_at=2_000.0)
         await crawl(site, store, plain, begun_at=2_000.0)
         await crawl(site, store, versioned, modified=1_000, begun_at=2_000.0)
-        assert len(site.asked) == 4
+        assert len(site.requests) == 4
 
     assert kept.change == "unchanged"
     assert kept.records == versioned.records
@@ -122,7 +122,7 @@ async def test_a_version_is_told_to_the_address_alone_that_said_it() -> None:
         first = await crawl(site, store, None)
         second = await crawl(site, store, first)
 
-        assert [asked.headers.get("if-none-match") for asked in site.asked] == [None, None, None, '"1"']
+        assert [asked.headers.get("if-none-match") for asked in site.requests] == [None, None, None, '"1"']
     assert second.change == "unchanged"
     assert second.final_url == f"{site.url}/teas/1"
 
@@ -138,7 +138,7 @@ async def test_a_page_is_gone_that_leads_to_another_one_now() -> None:
 
         assert second.change == "gone"
         assert second.records == first.records
-        assert msgspec.json.decode(store.read(second.links), type=Found) == Found(links=(f"{site.url}/teas",))
+        assert msgspec.json.decode(store.read(second.links), type=Outlinks) == Outlinks(links=(f"{site.url}/teas",))
 
 
 async def test_a_page_that_was_never_there_fails_as_ever() -> None:
@@ -153,6 +153,6 @@ def test_results_of_the_first_extractor_are_not_reused(version, is_reused):
     outcome = UrlOutcome(url="https://shop.example/", headers={"etag": "a"})
     manifest = Manifest(task="", worker="", kind="crawl-page", outcomes=(outcome,), versions={"crawl-page": version})
 
-    earlier = _build_earlier(PageBefore(result="", spec={}, begun_at=0.0), manifest, True, {})
+    earlier = _build_earlier(PreviousPageRow(result="", spec={}, started_at=0.0), manifest, True, {})
 
     assert bool(earlier.conditions) == is_reused

@@ -9,14 +9,22 @@ from typing import Any
 import httpx
 import pytest
 
-from swarm.errors import ConfigurationError, RpcSaid, RpcUnreachable
+from swarm.errors import ConfigurationError, RpcError, RpcUnreachable
 from swarm.eth import chain_reader, json_rpc
-from swarm.eth.chain_reader import ChainReader, open_chain_reader, shown_node
+from swarm.eth.chain_reader import ChainReader, display_node_url, open_chain_reader
 from swarm.wire import EthereumSettings
 from swarm.worker.payments import channel_watch
-from swarm.worker.payments.channel_watch import look
+from swarm.worker.payments.channel_watch import check_channel
 from swarm.worker.payments.earnings import account_of, open_earnings
-from tests.swarm.worker.test_voucher_checks import ACCOUNT, ESCROW, PAYEE, PAYER, key_of, taken, told
+from tests.swarm.worker.test_voucher_checks import (
+    ACCOUNT,
+    ESCROW,
+    PAYEE,
+    PAYER,
+    key_of,
+    signed_voucher,
+    verified_voucher,
+)
 
 URL = "http://user:secret@node.example:8545/path"
 WORD = "00" * 32
@@ -84,10 +92,10 @@ def test_a_channel_that_no_contract_can_have_is_refused() -> None:
 
 def test_a_nodes_own_words_are_cut_and_hold_no_control_characters() -> None:
     error = {"code": 10**30, "message": "\x1b[2J\nno" + "x" * 5_000, "data": {"data": {"data": "0xzz"}}}
-    with pytest.raises(RpcSaid) as said:
+    with pytest.raises(RpcError) as said:
         reader(lambda _: {"error": error}).ether(PAYEE)
     assert said.value.message.isprintable()
-    assert len(said.value.message) <= json_rpc.MAX_WORDS
+    assert len(said.value.message) <= json_rpc.MAX_MESSAGE_CHARS
     assert (said.value.code, said.value.data) == (0, b"")
 
 
@@ -121,7 +129,7 @@ def test_a_payment_is_waited_for_while_the_node_does_not_tell_of_it() -> None:
 
 
 def test_a_node_that_is_asked_too_much_is_not_taken_for_the_contract() -> None:
-    with pytest.raises(RpcSaid, match="compute units"):
+    with pytest.raises(RpcError, match="compute units"):
         reader(lambda _: {"error": CROWDED}).prepare(ESCROW.address, b"", sender=PAYEE, due_wei=1)
 
 
@@ -136,7 +144,7 @@ def test_a_node_that_suggests_no_tip_is_offered_none() -> None:
 
 
 def test_a_node_that_trickles_its_answer_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(chain_reader, "WHOLE_ANSWER_S", -1.0)
+    monkeypatch.setattr(chain_reader, "RESPONSE_DEADLINE_S", -1.0)
     with pytest.raises(RpcUnreachable, match="took more than"):
         reader(lambda _: {"result": "0x1"}).ether(PAYEE)
 
@@ -144,7 +152,7 @@ def test_a_node_that_trickles_its_answer_is_given_up(monkeypatch: pytest.MonkeyP
 @pytest.mark.parametrize("url", ["http://[::1", "http://node.example:99999999", "http://node.example:port/"])
 def test_a_url_that_is_none_is_a_configuration_error(url: str) -> None:
     with pytest.raises(ConfigurationError):
-        shown_node(url)
+        display_node_url(url)
     with pytest.raises(ConfigurationError), open_chain_reader(url):
         pass
 
@@ -158,18 +166,18 @@ async def test_settings_with_a_node_that_is_no_url_leave_the_worker_without_one(
         tmp_path / "vouchers.db",
         address=PAYEE,
         payout=None,
-        door_url="https://door.example",
+        root_url="https://door.example",
         seen=lambda _: None,
         max_unpaid=9,
     ) as earnings:
         assert earnings is not None
-        assert earnings.told_rpc is None
+        assert earnings.swarm_rpc is None
 
 
 def test_a_lying_node_cant_make_the_worker_burn_more_gas_than_its_voucher_is_worth(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    kept, sent = taken(told(0, 2)), []
+    kept, sent = verified_voucher(signed_voucher(0, 2)), []
 
     def answer(asked: dict[str, Any]) -> Any:
         method, params = asked["method"], asked["params"]
@@ -186,7 +194,7 @@ def test_a_lying_node_cant_make_the_worker_burn_more_gas_than_its_voucher_is_wor
     node = reader(answer)
     monkeypatch.setattr(channel_watch, "open_chain_reader", lambda _: _Opened(node))
     with pytest.raises(ConfigurationError, match="for the gas"):
-        look(URL, ACCOUNT, kept, key_of("alice"))
+        check_channel(URL, ACCOUNT, kept, key_of("alice"))
     assert sent == []
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
-from swarm.content.outlinks import Found
+from swarm.content.outlinks import Outlinks
 from swarm.executors.base import TaskFailed, Tools
 from swarm.executors.crawl import Crawl
 from swarm.executors.parser import open_parser
@@ -74,6 +74,6 @@ async def test_sitemap_lines_beyond_the_size_limit_of_robots_txt_are_read() -> N
             open_parser() as parser,
         ):
             tools = Tools(fetch=fetcher.get, sitemaps=fetcher.sitemaps, store=store, worker="alice")
-            found = await add_sitemaps(Found(), f"{site.url}/", tools, parser)
+            found = await add_sitemaps(Outlinks(), f"{site.url}/", tools, parser)
 
     assert found.sitemaps == (f"{site.url}/first.xml", f"{site.url}/last.xml")

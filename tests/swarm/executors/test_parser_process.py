@@ -20,7 +20,7 @@ from swarm.wire import TaskBody
 from swarm.worker.dispatch import Counters
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.tools import tools_for
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 
 TITLE = {"title": "h1::text"}
 
@@ -61,7 +61,7 @@ def _command(pid: int) -> bytes:
 
 
 async def extract(parser: Parser, capture: Capture, selectors: dict[str, str] = TITLE, **options: Any) -> Parsed:
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TEST_TIMEOUT_S):
         return await parser.extract(capture, selectors, **options)
 
 
@@ -199,7 +199,7 @@ async def test_a_page_that_is_parsed_again_has_nothing_beside_it(monkeypatch: py
     seen: set[bytes] = set()
     monkeypatch.setattr(Parser, "_request", watched)
     async with open_parser(max_processes=4) as parser:
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             async with trio.open_nursery() as nursery:
                 for number in range(8):
                     nursery.start_soon(extract, parser, page(b"<h1>%d</h1>" % number))
@@ -250,7 +250,7 @@ async def test_the_scrapes_of_a_worker_share_its_parser(tmp_path: Path) -> None:
             task = TaskBody(
                 id=task_id, job=task_id, kind="scrape", urls=("http://shop.example/",), spec={"extract": TITLE}
             )
-            with trio.fail_after(PATIENCE_S):
+            with trio.fail_after(TEST_TIMEOUT_S):
                 await Scrape().run(task, tools(Grant(task=task, fence=number, lease_s=60.0, via="want")))
         assert len(children()) == 1
     assert not children()

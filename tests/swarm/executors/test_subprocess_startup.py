@@ -14,7 +14,7 @@ import swarm
 from rendezvous.page_parser import PageParser
 from rendezvous.preview import Preview, Previews
 from swarm.executors.parser import open_parser
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.executors.test_parser_process import extract, page
 
 BREAK_INSTALLATION_AND_PARSE = """
@@ -69,7 +69,7 @@ async def test_the_roots_subprocesses_ignore_the_current_directory() -> None:
 def test_a_parser_that_cannot_start_is_reported_with_its_error(tmp_path: Path) -> None:
     shutil.copytree(Path(swarm.__file__).parent, tmp_path / "swarm")
     command = [sys.executable, "-c", BREAK_INSTALLATION_AND_PARSE]
-    output = subprocess.check_output(command, cwd=tmp_path, text=True, timeout=PATIENCE_S)
+    output = subprocess.check_output(command, cwd=tmp_path, text=True, timeout=TEST_TIMEOUT_S)
     error = "ModuleNotFoundError: No module named 'missing_library'"
     assert f"parser_unavailable: the parser cannot start: {error} True" in output
     assert output.count("parser_start_failed") == 2

@@ -197,7 +197,7 @@ def test_a_record_is_judged_with_its_numbers(record: dict[str, Any], price: obje
         "properties": {"price": {"type": "number", "minimum": 0}, "name": {"type": "string"}},
         "required": ["price"],
     }
-    judged = read_schema(schema).judged(record)
+    judged = read_schema(schema).validate(record)
 
     assert judged.get("price") == price
     assert judged.get("_detail") == detail

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.content.outlinks import Found
-from swarm.extract.links import find
+from swarm.content.outlinks import Outlinks
+from swarm.extract.links import extract_links
 from swarm.extract.parse import open_page
 
 URL = "https://shop.example/books/"
 
 
-def found(page: str, *, url: str = URL, records: bytes = b"", is_sitemap: bool = False) -> Found:
+def found(page: str, *, url: str = URL, records: bytes = b"", is_sitemap: bool = False) -> Outlinks:
     tree, text = open_page(page.encode(), None)
-    return find(tree, text, records, url=url, is_sitemap=is_sitemap)
+    return extract_links(tree, text, records, url=url, is_sitemap=is_sitemap)
 
 
 def test_links_are_absolute_folded_and_each_there_once() -> None:
@@ -55,7 +55,7 @@ def test_feeds_translations_and_the_next_page_are_followed_styles_arent() -> Non
 def test_a_query_is_sent_in_the_encoding_of_its_page_and_a_path_in_utf_8() -> None:
     tree, text = open_page('<a href="/Käse?q=Käse&amp;r=чай">x</a>'.encode(), None)
 
-    (link,) = find(tree, text, b"", url=URL, encoding=lambda: "cp1252").links
+    (link,) = extract_links(tree, text, b"", url=URL, encoding=lambda: "cp1252").links
 
     assert link == "https://shop.example/K%C3%A4se?q=K%E4se&r=%26%231095%3B%26%231072%3B%26%231081%3B"
 
@@ -64,7 +64,7 @@ def test_the_encoding_of_a_page_is_found_out_once_for_all_its_links() -> None:
     tree, text = open_page("".join(f'<a href="/é?q=é{number}">x</a>' for number in range(9)).encode(), None)
     encodings = iter(["cp1252"])  # finding it out reads the whole page
 
-    links = find(tree, text, b"", url=URL, encoding=lambda: next(encodings)).links
+    links = extract_links(tree, text, b"", url=URL, encoding=lambda: next(encodings)).links
 
     assert links == tuple(f"https://shop.example/%C3%A9?q=%E9{number}" for number in range(9))
 
@@ -83,10 +83,10 @@ def test_a_sitemap_names_pages_and_an_index_names_sitemaps() -> None:
         <image:image><image:loc>https://shop.example/1.jpg</image:loc></image:image></url></urlset>"""
     index = "<sitemapindex><sitemap><loc>https://shop.example/books.xml.gz</loc></sitemap></sitemapindex>"
 
-    assert found(sitemap) == Found(links=("https://shop.example/1",))
-    assert found(index) == Found(sitemaps=("https://shop.example/books.xml.gz",))
+    assert found(sitemap) == Outlinks(links=("https://shop.example/1",))
+    assert found(index) == Outlinks(sitemaps=("https://shop.example/books.xml.gz",))
     listed = found("https://shop.example/1\r\nhttps://shop.example/2\r\n", is_sitemap=True)
-    assert listed == Found(links=("https://shop.example/1", "https://shop.example/2"))
+    assert listed == Outlinks(links=("https://shop.example/1", "https://shop.example/2"))
 
 
 def test_a_sitemap_says_when_its_pages_changed_last() -> None:

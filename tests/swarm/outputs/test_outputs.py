@@ -25,11 +25,11 @@ from warcio.cli import main as warcio
 
 from swarm.cli.results import write_rows
 from swarm.client import Client
-from swarm.content.manifest import Manifest, SiteAnswer, UrlOutcome, encode_manifest
+from swarm.content.manifest import Manifest, ResponseHead, UrlOutcome, encode_manifest
 from swarm.outputs import save
 from tests.command import Swarm
-from tests.fake_api import KEY, WORKER, FakeDoor
-from tests.patience import PATIENCE_S
+from tests.fake_api import KEY, WORKER, FakeApi
+from tests.patience import TEST_TIMEOUT_S
 from tests.postgres import Postgres
 
 PROGRAM = (sys.executable, "-c", "from swarm.cli.swarm import main; main()")
@@ -46,7 +46,7 @@ def there(url: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
     return there
 
 
-def finish(swarm: Swarm, door: FakeDoor, *records: dict[str, Any]) -> None:
+def finish(swarm: Swarm, door: FakeApi, *records: dict[str, Any]) -> None:
     """A job with a page for each record."""
     before = len(door.tasks)
     swarm("submit", *(f"http://site/{number}" for number in range(len(records))), "-e", "title=h1::text")
@@ -84,7 +84,7 @@ def bucket(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Any]:
 # ── what was begun ────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_table_outlives_a_crawl_of_a_site_that_is_away(swarm: Swarm, door: FakeDoor) -> None:
+def test_a_table_outlives_a_crawl_of_a_site_that_is_away(swarm: Swarm, door: FakeApi) -> None:
     Path("pages.csv").write_text("title\nSencha\n")
     door.on_submit = lambda _: [door.fail(task, "connect") for task in door.tasks]
 
@@ -98,7 +98,7 @@ def test_a_table_outlives_a_crawl_of_a_site_that_is_away(swarm: Swarm, door: Fak
 
 
 @pytest.mark.parametrize("name", ["pages.jsonl", "pages.csv", "pages.parquet", "pages.sqlite"])
-def test_after_a_kill_the_same_command_goes_on_and_has_each_row_once(swarm: Swarm, door: FakeDoor, name: str) -> None:
+def test_after_a_kill_the_same_command_goes_on_and_has_each_row_once(swarm: Swarm, door: FakeApi, name: str) -> None:
     finish(swarm, door, *({"title": f"page {number}"} for number in range(MANY)))
     asked, silent, over = [0], threading.Event(), threading.Event()
     lock = threading.Lock()
@@ -113,7 +113,7 @@ def test_after_a_kill_the_same_command_goes_on_and_has_each_row_once(swarm: Swar
 
     door.on_content = fall_silent
     command = subprocess.Popen([*PROGRAM, "results", "-o", name], stderr=subprocess.DEVNULL)
-    assert silent.wait(PATIENCE_S)
+    assert silent.wait(TEST_TIMEOUT_S)
     command.send_signal(signal.SIGKILL)
     command.wait()
     over.set()
@@ -138,7 +138,7 @@ def _titles(name: str) -> list[tuple[Any, ...]]:
         return connection.execute(f"SELECT title FROM {kind}('{name}')").fetchall()  # noqa: S608
 
 
-def test_rows_stand_in_the_order_of_the_list_whenever_their_pages_were_done(swarm: Swarm, door: FakeDoor) -> None:
+def test_rows_stand_in_the_order_of_the_list_whenever_their_pages_were_done(swarm: Swarm, door: FakeApi) -> None:
     swarm("submit", *(f"http://site/{number}" for number in range(3)), "-e", "title=h1::text")
     left = [*door.tasks]
 
@@ -147,7 +147,7 @@ def test_rows_stand_in_the_order_of_the_list_whenever_their_pages_were_done(swar
             door.finish(left[-1], {"title": str(len(left))})
             left.pop()
 
-    door.on_look = end_the_last
+    door.on_job_request = end_the_last
     assert swarm("results", "-o", "pages.jsonl").code == 0
 
     rows = [json.loads(line) for line in Path("pages.jsonl").read_text().splitlines()]
@@ -157,7 +157,7 @@ def test_rows_stand_in_the_order_of_the_list_whenever_their_pages_were_done(swar
 @pytest.mark.parametrize("name", ["pages.jsonl", "pages.sqlite"])
 @pytest.mark.parametrize("options", [(), ("--failed",)])
 def test_a_task_that_is_tried_again_meanwhile_has_its_row(
-    swarm: Swarm, door: FakeDoor, name: str, options: tuple[str, ...]
+    swarm: Swarm, door: FakeApi, name: str, options: tuple[str, ...]
 ) -> None:
     finish(swarm, door, *({"title": str(number)} for number in range(MANY)))
     retried, last = [*door.tasks][7], [*door.tasks][-1]
@@ -171,13 +171,13 @@ def test_a_task_that_is_tried_again_meanwhile_has_its_row(
             door.finish(retried, {"title": "at last"})
             door.finish(last, {"title": "last"})
 
-    door.on_content, door.on_look = lambda _: is_read.set(), look
+    door.on_content, door.on_job_request = lambda _: is_read.set(), look
     said = swarm("results", "-o", name, *options)
 
     assert (said.code, f"{MANY} rows in {name}" in said.err) == (0, True), said.err
 
 
-def test_a_program_saves_a_job_as_the_command_does(swarm: Swarm, door: FakeDoor) -> None:
+def test_a_program_saves_a_job_as_the_command_does(swarm: Swarm, door: FakeApi) -> None:
     finish(swarm, door, {"title": "one"}, {"title": "two"})
 
     with Client("http://door", KEY, transport=door.transport()) as client:
@@ -189,7 +189,7 @@ def test_a_program_saves_a_job_as_the_command_does(swarm: Swarm, door: FakeDoor)
 # ── databases ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_table_has_the_rows_while_the_job_runs(swarm: Swarm, door: FakeDoor) -> None:
+def test_a_table_has_the_rows_while_the_job_runs(swarm: Swarm, door: FakeApi) -> None:
     swarm("submit", "http://site/1", "http://site/2", "-e", "title=h1::text")
     one, two = door.tasks
     door.finish(one, {"title": "one"})
@@ -204,14 +204,14 @@ def test_a_table_has_the_rows_while_the_job_runs(swarm: Swarm, door: FakeDoor) -
             if seen:
                 door.finish(two, {"title": "two"})
 
-    door.on_look = look
+    door.on_job_request = look
     assert swarm("results", "-o", "pages.sqlite").code == 0
 
     assert seen == [("one",)]
     assert in_sqlite("SELECT title FROM pages ORDER BY _url") == [("one",), ("two",)]
 
 
-def test_a_later_job_renews_its_pages_and_leaves_the_others(swarm: Swarm, door: FakeDoor) -> None:
+def test_a_later_job_renews_its_pages_and_leaves_the_others(swarm: Swarm, door: FakeApi) -> None:
     finish(swarm, door, {"title": "one"}, {"title": "two"})
     swarm("results", "-o", "pages.sqlite")
     finish(swarm, door, {"title": "one, again", "price": 7})
@@ -224,7 +224,7 @@ def test_a_later_job_renews_its_pages_and_leaves_the_others(swarm: Swarm, door: 
 
 @pytest.mark.parametrize("database", ["sqlite", "postgresql"])
 def test_a_page_without_rows_deletes_its_old_rows_and_a_failed_page_does_not(
-    swarm: Swarm, door: FakeDoor, postgres_database: str, database: str
+    swarm: Swarm, door: FakeApi, postgres_database: str, database: str
 ) -> None:
     output = "pages.sqlite" if database == "sqlite" else postgres_database
     finish(swarm, door, {"title": "one"}, {"title": "two"})
@@ -242,7 +242,7 @@ def test_a_page_without_rows_deletes_its_old_rows_and_a_failed_page_does_not(
 
 
 @pytest.mark.parametrize("name", ["pages.csv", "pages.json", "pages.parquet", "pages.sqlite"])
-def test_a_run_without_values_replaces_an_output_only_when_accepted(swarm: Swarm, door: FakeDoor, name: str) -> None:
+def test_a_run_without_values_replaces_an_output_only_when_accepted(swarm: Swarm, door: FakeApi, name: str) -> None:
     finish(swarm, door, *[{"title": "Sencha"}] * 5)
     swarm("results", "-o", name)
     good = Path(name).read_bytes()
@@ -258,14 +258,14 @@ def test_a_run_without_values_replaces_an_output_only_when_accepted(swarm: Swarm
 
 
 @pytest.mark.parametrize("name", ["pages.csv", "pages.json", "pages.parquet"])
-def test_an_empty_run_may_replace_an_empty_file(swarm: Swarm, door: FakeDoor, name: str) -> None:
+def test_an_empty_run_may_replace_an_empty_file(swarm: Swarm, door: FakeApi, name: str) -> None:
     swarm("submit", "http://site/0", "--each", "li", "-e", "title=::text")
     door.finish(next(iter(door.tasks)), record_count=0)
 
     assert [swarm("results", "-o", name).code for _ in range(2)] == [0, 0]
 
 
-def test_a_run_without_values_keeps_the_object_in_a_bucket(swarm: Swarm, door: FakeDoor, bucket: Any) -> None:
+def test_a_run_without_values_keeps_the_object_in_a_bucket(swarm: Swarm, door: FakeApi, bucket: Any) -> None:
     finish(swarm, door, {"title": "Sencha"})
     swarm("results", "-o", "s3://tea/pages.csv")
     finish(swarm, door, {"title": None})
@@ -275,7 +275,7 @@ def test_a_run_without_values_keeps_the_object_in_a_bucket(swarm: Swarm, door: F
     assert swarm("results", "-o", "s3://tea/new.csv").code == 0
 
 
-def test_a_table_keeps_the_ids_by_which_it_has_each_row_once(swarm: Swarm, door: FakeDoor) -> None:
+def test_a_table_keeps_the_ids_by_which_it_has_each_row_once(swarm: Swarm, door: FakeApi) -> None:
     finish(swarm, door, {"title": "Sencha"}, {"title": "Bancha"})
     for command in (("results",), ("parse", "-e", "title=h1::text")):
         said = swarm(*command, "-o", "pages.sqlite", "--no-ids")
@@ -283,13 +283,13 @@ def test_a_table_keeps_the_ids_by_which_it_has_each_row_once(swarm: Swarm, door:
     assert not Path("pages.sqlite").exists()
 
 
-def test_a_parse_that_finds_nothing_says_in_which_job(swarm: Swarm, door: FakeDoor) -> None:
+def test_a_parse_that_finds_nothing_says_in_which_job(swarm: Swarm, door: FakeApi) -> None:
     finish(swarm, door, {"title": "Sencha"})
     (job,) = door.jobs
     assert f"nothing of that is on the pages of the job {job};" in swarm("parse", "-e", "title=h9::text").err
 
 
-def test_other_fields_go_into_a_table_of_their_own(swarm: Swarm, door: FakeDoor) -> None:
+def test_other_fields_go_into_a_table_of_their_own(swarm: Swarm, door: FakeApi) -> None:
     finish(swarm, door, {"title": "one"})
 
     swarm("results", "-o", "pages.sqlite", "--table", 'my "tea"')
@@ -298,7 +298,7 @@ def test_other_fields_go_into_a_table_of_their_own(swarm: Swarm, door: FakeDoor)
 
 
 def test_values_keep_their_types_in_sqlite_and_names_that_differ_by_case_both_have_a_column(
-    swarm: Swarm, door: FakeDoor
+    swarm: Swarm, door: FakeApi
 ) -> None:
     finish(swarm, door, {"a": 1, "Title": "x", "title": "y"}, {"a": "n/a"}, {"a": [1, {"b": None}]}, {"a": 2**64 - 1})
 
@@ -309,7 +309,7 @@ def test_values_keep_their_types_in_sqlite_and_names_that_differ_by_case_both_ha
     assert {"x", "y"} <= {*first}
 
 
-def test_a_file_that_is_no_database_is_left_as_it_is(swarm: Swarm, door: FakeDoor) -> None:
+def test_a_file_that_is_no_database_is_left_as_it_is(swarm: Swarm, door: FakeApi) -> None:
     finish(swarm, door, {"title": "one"})
     Path("pages.sqlite").write_text("a diary, and a long one: more than a hundred characters " * 3)
 
@@ -321,7 +321,7 @@ def test_a_file_that_is_no_database_is_left_as_it_is(swarm: Swarm, door: FakeDoo
 
 
 def test_postgresql_gets_each_page_once_and_every_text(
-    swarm: Swarm, door: FakeDoor, postgres_database: str, monkeypatch: pytest.MonkeyPatch
+    swarm: Swarm, door: FakeApi, postgres_database: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PGPASSWORD", "tea-and-cake")
     long = "a" * 64
@@ -339,7 +339,7 @@ def test_postgresql_gets_each_page_once_and_every_text(
 
 
 def test_a_column_of_ones_own_type_is_filled_and_what_does_not_fit_is_told(
-    swarm: Swarm, door: FakeDoor, postgres_database: str
+    swarm: Swarm, door: FakeApi, postgres_database: str
 ) -> None:
     with psycopg.connect(postgres_database) as connection:
         connection.execute("CREATE TABLE shop (_url text, price numeric)")
@@ -357,7 +357,7 @@ def test_a_column_of_ones_own_type_is_filled_and_what_does_not_fit_is_told(
 
 
 def test_a_database_that_drops_its_connections_loses_no_row(
-    swarm: Swarm, door: FakeDoor, postgres: Postgres, postgres_database: str
+    swarm: Swarm, door: FakeApi, postgres: Postgres, postgres_database: str
 ) -> None:
     finish(swarm, door, *({"title": f"page {number}"} for number in range(MANY)))
     asked = itertools.count(1)
@@ -381,7 +381,7 @@ def test_a_database_that_drops_its_connections_loses_no_row(
 @pytest.mark.parametrize(
     "database", ["postgresql://alice:s3cret@127.0.0.1:1/shop", "postgresql://alice:s3cret@127.0.0.1:port/shop"]
 )
-def test_a_password_is_in_no_error(swarm: Swarm, door: FakeDoor, database: str) -> None:
+def test_a_password_is_in_no_error(swarm: Swarm, door: FakeApi, database: str) -> None:
     finish(swarm, door, {"title": "one"})
 
     said = swarm("results", "-o", database)
@@ -394,7 +394,7 @@ def test_a_password_is_in_no_error(swarm: Swarm, door: FakeDoor, database: str) 
 # ── Parquet ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_parquet_column_has_one_type_that_loses_nothing(swarm: Swarm, door: FakeDoor) -> None:
+def test_a_parquet_column_has_one_type_that_loses_nothing(swarm: Swarm, door: FakeApi) -> None:
     first = {"n": 1, "x": 1, "mixed": 7, "big": 2**64 - 1, "long": 2**60, "on": True, "day": "2020-01-01", 'a"b': "c"}
     finish(
         swarm, door, first, {"n": 2, "x": 0.5, "mixed": "7a", "big": 1, "long": 0, "tags": ["a", None], "none": None}
@@ -425,7 +425,7 @@ def test_what_has_no_text_is_not_printed(swarm: Swarm) -> None:
 
 
 @pytest.mark.parametrize("place", ["mysql://root@127.0.0.1/shop", "ftp://127.0.0.1/a.csv"])
-def test_a_place_that_nothing_is_written_to_is_refused_at_once(swarm: Swarm, door: FakeDoor, place: str) -> None:
+def test_a_place_that_nothing_is_written_to_is_refused_at_once(swarm: Swarm, door: FakeApi, place: str) -> None:
     said = swarm("results", "-o", place)
 
     assert said.code == 2
@@ -437,7 +437,7 @@ def test_a_place_that_nothing_is_written_to_is_refused_at_once(swarm: Swarm, doo
 
 
 @pytest.mark.parametrize("name", ["pages.csv", "pages.jsonl"])
-def test_an_object_in_a_bucket_has_what_a_file_has(swarm: Swarm, door: FakeDoor, bucket: Any, name: str) -> None:
+def test_an_object_in_a_bucket_has_what_a_file_has(swarm: Swarm, door: FakeApi, bucket: Any, name: str) -> None:
     finish(swarm, door, {"title": "one"}, {"title": "zwei €"})
     swarm("results", "-o", name)
 
@@ -449,7 +449,7 @@ def test_an_object_in_a_bucket_has_what_a_file_has(swarm: Swarm, door: FakeDoor,
 
 
 def test_nobody_waits_for_a_bucket_that_is_not_there_or_without_keys(
-    swarm: Swarm, door: FakeDoor, bucket: Any, monkeypatch: pytest.MonkeyPatch
+    swarm: Swarm, door: FakeApi, bucket: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     swarm("submit", "http://site/1")
 
@@ -477,7 +477,7 @@ def test_a_place_in_no_bucket_is_refused_and_not_repeated(swarm: Swarm) -> None:
 PAGE = "<title>Tea &amp; cake</title><h1>é</h1>".encode("latin-1")
 
 
-def finish_a_redirect(door: FakeDoor, task: str) -> None:
+def finish_a_redirect(door: FakeApi, task: str) -> None:
     """A page that came packed, from elsewhere than it was asked at."""
     moved = "HTTP/1.1 301 Moved Permanently\r\nLocation: /Tea/\r\nContent-Length: 9"
     head = "HTTP/1.1 200 Très bien\r\nContent-Type: text/html; charset=latin-1\r\nContent-Encoding: gzip\r\nX-Tea: é"
@@ -487,14 +487,14 @@ def finish_a_redirect(door: FakeDoor, task: str) -> None:
         status=200,
         headers={"content-type": "text/html; charset=latin-1"},
         body=door.store(PAGE),
-        answers=(SiteAnswer(url="http://site/old", head=moved), SiteAnswer(url="http://site/Tea/", head=head)),
+        answers=(ResponseHead(url="http://site/old", head=moved), ResponseHead(url="http://site/Tea/", head=head)),
     )
     manifest = encode_manifest(Manifest(task=task, worker=WORKER, kind="fetch", outcomes=(outcome,)))
     door.tasks[task] |= {"status": "completed", "result": door.store(manifest).cid, "finished_at": 1_766_000_000.0}
 
 
 @pytest.mark.parametrize("name", ["site.warc.gz", "site.warc", "site.wacz"])
-def test_a_web_archive_has_pages_and_the_redirects_to_them(swarm: Swarm, door: FakeDoor, name: str) -> None:
+def test_a_web_archive_has_pages_and_the_redirects_to_them(swarm: Swarm, door: FakeApi, name: str) -> None:
     swarm("submit", "http://site/old", "http://site/picture")
     moved, picture = door.tasks
     finish_a_redirect(door, moved)
@@ -534,7 +534,7 @@ def test_a_web_archive_has_pages_and_the_redirects_to_them(swarm: Swarm, door: F
     assert (third[0], third[1].get_statuscode(), third[2]) == ("http://site/picture", "200", b"\0\1")
 
 
-def test_a_page_that_can_not_be_had_is_told_and_the_others_are_in_the_archive(swarm: Swarm, door: FakeDoor) -> None:
+def test_a_page_that_can_not_be_had_is_told_and_the_others_are_in_the_archive(swarm: Swarm, door: FakeApi) -> None:
     swarm("submit", "http://site/1", "http://site/2")
     for task in door.tasks:
         door.finish(task, body=task.encode())
@@ -548,7 +548,7 @@ def test_a_page_that_can_not_be_had_is_told_and_the_others_are_in_the_archive(sw
     assert "(http://site/1)" in said.err
 
 
-def test_fields_have_no_place_in_a_web_archive(swarm: Swarm, door: FakeDoor) -> None:
+def test_fields_have_no_place_in_a_web_archive(swarm: Swarm, door: FakeApi) -> None:
     finish(swarm, door, {"title": "one"})
 
     assert "swarm results writes it" in swarm("parse", "-e", "title=h1::text", "-o", "site.warc.gz").err

@@ -31,7 +31,7 @@ from swarm.peer.node import PeerConfig
 from swarm.peer.patches.host import build_host, hang_up
 from swarm.peer.patches.pubsub import MESH_PROTOCOL, HardenedGossipSub, HardenedPubsub, build_pubsub
 from swarm.wire import Announcement
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 
 TOPIC = "/swarm/test/tasks/1"
 TAG = "/swarm/test"
@@ -58,18 +58,18 @@ def announcement(root: str, *, epoch: int = 1, seq: int = 1, **fields: Any) -> b
     return msgspec.json.encode(Announcement(v=1, root=root, epoch=epoch, seq=seq, **fields))
 
 
-async def eventually(condition: Callable[[], object], *, within_s: float = PATIENCE_S) -> None:
+async def eventually(condition: Callable[[], object], *, within_s: float = TEST_TIMEOUT_S) -> None:
     """Poll until a condition is true, or fail at the deadline."""
     with trio.fail_after(within_s):
         while not condition():  # noqa: ASYNC110 - libp2p has no event to wait for
             await trio.sleep(POLL_S)
 
 
-class Anyone:
+class AllowAll:
     """A permissive ``Admission`` policy that records violations."""
 
     def __init__(self) -> None:
-        self.faults: list[tuple[str, str]] = []
+        self.violations: list[tuple[str, str]] = []
         self.blocked: set[str] = set()
 
     def is_blocked(self, peer_id: str) -> bool:
@@ -82,16 +82,16 @@ class Anyone:
         pass
 
     def misbehaved(self, peer_id: str, what: str) -> None:
-        self.faults.append((peer_id, what))
+        self.violations.append((peer_id, what))
 
 
 @contextlib.asynccontextmanager
 async def open_host(
-    name: str | None = None, *, admission: Anyone | None = None, psk: bytes | None = None
+    name: str | None = None, *, admission: AllowAll | None = None, psk: bytes | None = None
 ) -> AsyncIterator[BasicHost]:
     """Run a patched host without any services."""
     key_pair = create_new_key_pair(seed_of(name or f"host {next(_names)}"))
-    host = build_host(key_pair, LOOPBACK, psk=psk, admission=admission or Anyone())
+    host = build_host(key_pair, LOOPBACK, psk=psk, admission=admission or AllowAll())
     async with host.run(LOOPBACK):
         try:
             yield host
@@ -101,10 +101,10 @@ async def open_host(
 
 @contextlib.asynccontextmanager
 async def open_pubsub(
-    name: str | None = None, *, admission: Anyone | None = None, subscribe: bool = True
+    name: str | None = None, *, admission: AllowAll | None = None, subscribe: bool = True
 ) -> AsyncIterator[tuple[BasicHost, HardenedPubsub, HardenedGossipSub]]:
     """Run a patched host with pubsub."""
-    admission = admission or Anyone()
+    admission = admission or AllowAll()
     async with open_host(name, admission=admission) as host:
         pubsub, router = build_pubsub(host, topic=TOPIC, admission=admission)
         async with background_trio_service(pubsub), background_trio_service(router):
@@ -118,7 +118,7 @@ async def open_pubsub(
 
 
 @contextlib.asynccontextmanager
-async def open_stranger(key_pair: KeyPair | None = None, **options: Any) -> AsyncIterator[IHost]:
+async def open_untrusted_host(key_pair: KeyPair | None = None, **options: Any) -> AsyncIterator[IHost]:
     """Run a stock libp2p host that acts as an untrusted peer. It uses only Noise by default."""
     key_pair = key_pair or create_new_key_pair(seed_of(f"stranger {next(_names)}"))
     options.setdefault("sec_opt", {NOISE: Noise(key_pair, noise_privkey=create_noise_key_pair().private_key)})
@@ -133,7 +133,7 @@ async def open_stranger(key_pair: KeyPair | None = None, **options: Any) -> Asyn
 async def connect(host: IHost, other: IHost | str) -> None:
     """Connect two hosts directly, bypassing the dialer."""
     address = other if isinstance(other, str) else str(other.get_addrs()[0])
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TEST_TIMEOUT_S):
         await host.connect(info_from_p2p_addr(Multiaddr(address)))
 
 
@@ -159,7 +159,7 @@ async def send_rpc(stranger: IHost, peer_id: str, *messages: rpc_pb2.Message) ->
 
 async def send_frame(stranger: IHost, peer_id: str, frame: bytes, *, protocol: str = MESH_PROTOCOL) -> None:
     """Send one length-prefixed frame over a new stream."""
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TEST_TIMEOUT_S):
         stream = await stranger.new_stream(ID.from_string(peer_id), [TProtocol(protocol)])
         await stream.write(encode_varint_prefixed(frame))
         await stream.close()

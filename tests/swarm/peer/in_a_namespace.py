@@ -15,9 +15,9 @@ from swarm.cli.worker import EXIT_UNREACHABLE, main
 from swarm.peer.addresses import parse_peer_id
 from swarm.peer.config import Advertised
 from swarm.peer.mdns import SERVICE, encode_txt, run_mdns, scope_of
-from swarm.peer.node import LEAVE_S, Peer, PeerConfig, open_peer
+from swarm.peer.node import SHUTDOWN_BUDGET_S, Peer, PeerConfig, open_peer
 from tests.kubo import running_kubo
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.peer.harness import TAG, config, eventually
 from tests.swarm.peer.test_kubo import Rpc
 
@@ -98,7 +98,7 @@ async def test_all_non_loopback_addresses_are_discovered() -> None:
         for peer, own, (send, _) in zip(ids, addresses, channels, strict=True):
             nursery.start_soon(partial(run_mdns, peer, own, send, scope=SCOPE))
         for (_, found), others in zip(channels, reversed(addresses), strict=True):
-            with trio.fail_after(PATIENCE_S):
+            with trio.fail_after(TEST_TIMEOUT_S):
                 assert list(await found.receive()) == others[1:]
         nursery.cancel_scope.cancel()
 
@@ -114,7 +114,7 @@ async def test_discover_option_lists_local_swarms(capsys: pytest.CaptureFixture[
         open_peer(lan_config("a worker")),
     ):
         lines: list[str] = []
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             while len(lines) < 2:  # they may still be announcing themselves
                 assert await trio.to_thread.run_sync(main, ["--discover"]) in {0, EXIT_UNREACHABLE}
                 lines = [line for line in capsys.readouterr().out.splitlines() if "/join#" in line]
@@ -151,7 +151,7 @@ async def test_malformed_records_do_not_prevent_discovery() -> None:
 async def test_shutdown_is_prompt() -> None:
     async with open_peer(lan_config("alice")):
         started_at = time.monotonic()  # registration is still in progress
-    assert time.monotonic() - started_at < LEAVE_S  # shutdown did not run into a timeout
+    assert time.monotonic() - started_at < SHUTDOWN_BUDGET_S  # shutdown did not run into a timeout
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from zeroconf import ServiceInfo
 
-from swarm.peer.advertised import SERVICE, heard_of, service_of
+from swarm.peer.advertised import SERVICE, parse_service, service_of
 from swarm.peer.config import Advertised
 from swarm.protocol.signing import format_join_link
 
@@ -28,14 +28,14 @@ def record(*ips: str, **properties: str | bytes) -> ServiceInfo:
     ],
 )
 def test_a_door_that_is_advertised_is_heard_as_a_link_with_its_key(url: str | None, ip: str, link: str) -> None:
-    heard = heard_of(service_of(Advertised(name="pages", key_id=KEY, port=8765, url=url), KEY, [ip]))
+    heard = parse_service(service_of(Advertised(name="pages", key_id=KEY, port=8765, url=url), KEY, [ip]))
 
     assert heard is not None
     assert (heard.name, format_join_link(heard.link), heard.by_invite) == ("pages", link, False)
 
 
 def test_the_longest_name_that_a_swarm_may_have_can_be_advertised() -> None:
-    heard = heard_of(service_of(Advertised(name="\N{SPIDER WEB}" * 64, key_id=KEY, port=8765), KEY, ["10.0.0.1"]))
+    heard = parse_service(service_of(Advertised(name="\N{SPIDER WEB}" * 64, key_id=KEY, port=8765), KEY, ["10.0.0.1"]))
 
     assert heard is not None
     assert heard.name.startswith("\N{SPIDER WEB}" * 62)
@@ -53,11 +53,11 @@ def test_the_longest_name_that_a_swarm_may_have_can_be_advertised() -> None:
     ],
 )
 def test_what_leads_to_no_door_isnt_listed(advertised: ServiceInfo) -> None:
-    assert heard_of(advertised) is None
+    assert parse_service(advertised) is None
 
 
 @given(st.dictionaries(st.sampled_from(["key", "url", "name", "admission"]), st.binary(max_size=200)))
 def test_any_bytes_are_a_door_or_none_and_harm_no_terminal(properties: dict[str, bytes]) -> None:
-    heard = heard_of(record("10.0.0.1", **({"key": KEY} | properties)))
+    heard = parse_service(record("10.0.0.1", **({"key": KEY} | properties)))
 
     assert heard is None or (heard.name + format_join_link(heard.link)).isprintable()

@@ -21,10 +21,10 @@ from swarm.content.cid import MAX_BLOCK_BYTES, build, cid_bytes, cid_from_bytes,
 from swarm.errors import MalformedInput, UnreachableError
 from swarm.model import Cid
 from swarm.peer.bitswap import MAX_BLOCKS_TAKEN, Bitswap
-from swarm.peer.block_server import MAX_WANTS_PER_PEER, PROTOCOLS, SENT_UNASKED_BYTES
+from swarm.peer.block_server import MAX_EAGER_BLOCK_BYTES, MAX_WANTS_PER_PEER, PROTOCOLS
 from swarm.peer.node import Peer, open_peer
-from tests.patience import PATIENCE_S
-from tests.swarm.peer.harness import config, connect, eventually, open_host, open_stranger, seed_of, send_frame
+from tests.patience import TEST_TIMEOUT_S
+from tests.swarm.peer.harness import config, connect, eventually, open_host, open_untrusted_host, seed_of, send_frame
 
 BLOCK = b"a result"
 CID = raw_cid(BLOCK)
@@ -51,7 +51,7 @@ async def open_pair(blocks: Mapping[Cid, bytes], **changes: object) -> AsyncIter
 
 async def test_a_root_gets_a_block_from_a_worker() -> None:
     async with open_pair({CID: BLOCK}) as (root, alice):
-        assert await root.fetch_block(alice.id, CID, timeout_s=PATIENCE_S) == BLOCK
+        assert await root.fetch_block(alice.id, CID, timeout_s=TEST_TIMEOUT_S) == BLOCK
 
 
 async def test_a_peer_that_isnt_connected_is_dialled_where_its_address_is_known() -> None:
@@ -59,13 +59,13 @@ async def test_a_peer_that_isnt_connected_is_dialled_where_its_address_is_known(
         await root.disconnect(alice.id)
         await eventually(lambda: not root.peers())
 
-        assert await root.fetch_block(alice.id, CID, timeout_s=PATIENCE_S) == BLOCK
+        assert await root.fetch_block(alice.id, CID, timeout_s=TEST_TIMEOUT_S) == BLOCK
 
 
 async def test_what_a_peer_doesnt_have_is_said_at_once() -> None:
     async with open_pair({}) as (root, alice):
-        with pytest.raises(UnreachableError, match="doesn't have"), trio.fail_after(PATIENCE_S):
-            await root.fetch_block(alice.id, CID, timeout_s=10 * PATIENCE_S)
+        with pytest.raises(UnreachableError, match="doesn't have"), trio.fail_after(TEST_TIMEOUT_S):
+            await root.fetch_block(alice.id, CID, timeout_s=10 * TEST_TIMEOUT_S)
 
 
 async def test_an_unknown_peer_gets_nothing() -> None:
@@ -81,7 +81,7 @@ async def test_whom_the_worker_names_gets_its_blocks() -> None:
             async with open_peer(config("alice", serve_to=serve_to)) as alice:
                 serving(alice, {CID: BLOCK})
                 assert await bob.dial(alice.addrs[0])
-                assert await bob.fetch_block(alice.id, CID, timeout_s=PATIENCE_S) == BLOCK
+                assert await bob.fetch_block(alice.id, CID, timeout_s=TEST_TIMEOUT_S) == BLOCK
 
 
 async def test_in_a_closed_network_every_peer_gets_blocks() -> None:
@@ -89,7 +89,7 @@ async def test_in_a_closed_network_every_peer_gets_blocks() -> None:
     async with open_peer(config("bob", psk=key)) as bob, open_peer(config("alice", psk=key)) as alice:
         serving(alice, {CID: BLOCK})
         assert await bob.dial(alice.addrs[0])
-        assert await bob.fetch_block(alice.id, CID, timeout_s=PATIENCE_S) == BLOCK
+        assert await bob.fetch_block(alice.id, CID, timeout_s=TEST_TIMEOUT_S) == BLOCK
 
 
 @pytest.mark.parametrize("size_bytes", [0, 1, 1024 * 1024, 1024 * 1024 + 1, 5_000_000])
@@ -97,7 +97,7 @@ async def test_a_content_of_any_size_arrives_whole(size_bytes: int) -> None:
     content = os.urandom(size_bytes)
     dag = build(content)
     async with open_pair(dag.blocks) as (root, alice):
-        assert await root.fetch(alice.id, dag.root, max_bytes=size_bytes, timeout_s=PATIENCE_S) == content
+        assert await root.fetch(alice.id, dag.root, max_bytes=size_bytes, timeout_s=TEST_TIMEOUT_S) == content
 
 
 async def test_a_content_with_a_missing_leaf_is_an_error_and_never_short() -> None:
@@ -116,10 +116,10 @@ async def test_blocks_that_come_when_nobody_waits_for_them_any_more_are_no_fault
         queues = alice._alive().bitswap._server._queues
         for _ in range(3):
             with pytest.raises(UnreachableError, match=first_leaf):
-                await root.fetch(alice.id, dag.root, max_bytes=10**7, timeout_s=PATIENCE_S)
+                await root.fetch(alice.id, dag.root, max_bytes=10**7, timeout_s=TEST_TIMEOUT_S)
             await eventually(lambda: not any(queue.wants or queue.in_flight for queue in queues.values()))
 
-        assert await root.fetch_block(alice.id, CID, timeout_s=PATIENCE_S) == BLOCK
+        assert await root.fetch_block(alice.id, CID, timeout_s=TEST_TIMEOUT_S) == BLOCK
         assert not root.blocked
 
 
@@ -150,11 +150,11 @@ async def test_a_content_of_too_many_blocks_is_refused_before_they_are_asked_for
         assert asked == [dag.root]
 
         monkeypatch.setattr("swarm.content.walk.MAX_DAG_BLOCKS", len(dag.blocks))
-        assert len(await root.fetch(alice.id, dag.root, max_bytes=10**7, timeout_s=PATIENCE_S)) == 3_000_000
+        assert len(await root.fetch(alice.id, dag.root, max_bytes=10**7, timeout_s=TEST_TIMEOUT_S)) == 3_000_000
 
 
 async def test_a_peer_that_sends_other_bytes_is_as_good_as_silent() -> None:
-    async with open_peer(config("root")) as root, open_stranger() as mallory:
+    async with open_peer(config("root")) as root, open_untrusted_host() as mallory:
 
         async def lie(stream) -> None:  # type: ignore[no-untyped-def]
             await stream.read(1)
@@ -169,7 +169,7 @@ async def test_a_peer_that_sends_other_bytes_is_as_good_as_silent() -> None:
 
 
 async def test_blocks_that_nobody_asked_for_are_dropped_and_their_sender_blocked() -> None:
-    async with open_pair({}) as (_, alice), open_stranger() as mallory:
+    async with open_pair({}) as (_, alice), open_untrusted_host() as mallory:
         await connect(mallory, alice.addrs[0])
         message = Message()
         message.payload.add(prefix=cid_bytes(CID)[:-32], data=BLOCK)
@@ -182,13 +182,13 @@ async def test_blocks_that_nobody_asked_for_are_dropped_and_their_sender_blocked
 
 @pytest.mark.parametrize("frame", [os.urandom(300), b"\x0a\x06\x0a\x04\x0a\x02\xff\xff", b"\xff" * 20, b""])
 async def test_malformed_messages_leave_the_peer_serving(frame: bytes) -> None:
-    async with open_pair({CID: BLOCK}) as (root, alice), open_stranger() as mallory:
+    async with open_pair({CID: BLOCK}) as (root, alice), open_untrusted_host() as mallory:
         await connect(mallory, alice.addrs[0])
         await send_frame(mallory, alice.id, frame, protocol=PROTOCOLS[0])
         stream = await mallory.new_stream(ID.from_string(alice.id), [TProtocol(PROTOCOLS[0])])
         await stream.write(b"\xff" * 30)  # no length at all
 
-        assert await root.fetch_block(alice.id, CID, timeout_s=PATIENCE_S) == BLOCK
+        assert await root.fetch_block(alice.id, CID, timeout_s=TEST_TIMEOUT_S) == BLOCK
 
 
 async def test_of_a_message_of_thousands_of_wants_or_blocks_only_a_bounded_part_is_looked_at() -> None:
@@ -208,7 +208,7 @@ async def test_of_a_message_of_thousands_of_wants_or_blocks_only_a_bounded_part_
                 "swarm.peer.block_server.cid_from_bytes", lambda cid: (looked_at.append("want"), cid_from_bytes(cid))[1]
             )
             bitswap._take_blocks(peer, made_up)
-            bitswap._server.take(peer, made_up.wantlist)
+            bitswap._server.handle_wantlist(peer, made_up.wantlist)
 
     assert looked_at.count("want") == MAX_WANTS_PER_PEER
     assert looked_at.count("block") == MAX_BLOCKS_TAKEN
@@ -231,7 +231,7 @@ async def test_the_wants_of_one_peer_are_capped() -> None:
     async def get(_: Cid) -> None:
         await gate.wait()
 
-    async with open_pair({}) as (_, alice), open_stranger() as mallory:
+    async with open_pair({}) as (_, alice), open_untrusted_host() as mallory:
         alice.serve_blocks(get)
         alice._alive().bitswap._server._may_have = lambda _: True
         await connect(mallory, alice.addrs[0])
@@ -248,10 +248,10 @@ async def test_the_wants_of_one_peer_are_capped() -> None:
 
 async def test_unknown_peers_leave_room_for_those_who_may_be_served(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("swarm.peer.block_server.MAX_PEERS_SERVED", 3)
-    monkeypatch.setattr("swarm.peer.block_server.MAX_UNKNOWN_ANSWERED", 2)
+    monkeypatch.setattr("swarm.peer.block_server.MAX_UNAUTHORISED_PEERS", 2)
     async with open_pair({CID: BLOCK}) as (root, alice), contextlib.AsyncExitStack() as stack:
         for _ in range(3):
-            mallory = await stack.enter_async_context(open_stranger())
+            mallory = await stack.enter_async_context(open_untrusted_host())
             for protocol in PROTOCOLS:
                 mallory.set_stream_handler(protocol, _never_read)
             await connect(mallory, alice.addrs[0])
@@ -261,12 +261,12 @@ async def test_unknown_peers_leave_room_for_those_who_may_be_served(monkeypatch:
         await trio.testing.wait_all_tasks_blocked(0.2)
         assert len(queues) == 2
 
-        assert await root.fetch_block(alice.id, CID, timeout_s=PATIENCE_S) == BLOCK
+        assert await root.fetch_block(alice.id, CID, timeout_s=TEST_TIMEOUT_S) == BLOCK
 
 
 async def test_a_peer_that_never_reads_its_blocks_doesnt_keep_others_from_theirs() -> None:
     content = {raw_cid(block): block for block in (os.urandom(1_000_000) for _ in range(8))}
-    async with open_pair(content, serve_to="any") as (root, alice), open_stranger() as mallory:
+    async with open_pair(content, serve_to="any") as (root, alice), open_untrusted_host() as mallory:
         for protocol in PROTOCOLS:
             mallory.set_stream_handler(protocol, _never_read)
         await connect(mallory, alice.addrs[0])
@@ -274,14 +274,14 @@ async def test_a_peer_that_never_reads_its_blocks_doesnt_keep_others_from_theirs
             await send_frame(mallory, alice.id, wants(list(content)), protocol=PROTOCOLS[0])
 
         for cid, block in content.items():
-            assert await root.fetch_block(alice.id, cid, timeout_s=PATIENCE_S) == block
+            assert await root.fetch_block(alice.id, cid, timeout_s=TEST_TIMEOUT_S) == block
 
 
 async def test_the_stream_to_a_peer_that_never_reads_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("swarm.peer.block_server.WRITE_S", 0.3)
+    monkeypatch.setattr("swarm.peer.block_server.WRITE_TIMEOUT_S", 0.3)
     block = os.urandom(MAX_BLOCK_BYTES)  # more than what one may send unread
     answers: list[Any] = []
-    async with open_pair({raw_cid(block): block}, serve_to="any") as (_, alice), open_stranger() as mallory:
+    async with open_pair({raw_cid(block): block}, serve_to="any") as (_, alice), open_untrusted_host() as mallory:
 
         async def never_read(stream: Any) -> None:
             answers.append(stream.muxed_stream)
@@ -296,19 +296,19 @@ async def test_the_stream_to_a_peer_that_never_reads_is_given_up(monkeypatch: py
 
 
 async def test_a_question_is_answered_with_a_small_block_and_of_a_big_one_with_a_yes() -> None:
-    small, big = b"a row", os.urandom(SENT_UNASKED_BYTES + 1)
+    small, big = b"a row", os.urandom(MAX_EAGER_BLOCK_BYTES + 1)
     async with open_pair({raw_cid(block): block for block in (small, big)}) as (root, alice):
         bitswap = root._alive().bitswap
         cids = [raw_cid(big), raw_cid(small), raw_cid(b"absent")]
 
-        sent, has = await bitswap.has_blocks(alice.id, cids, timeout_s=PATIENCE_S)
+        sent, has = await bitswap.has_blocks(alice.id, cids, timeout_s=TEST_TIMEOUT_S)
 
         assert (sent, has) == ({raw_cid(small): small}, [raw_cid(big)])
-        assert await root.fetch_block(alice.id, raw_cid(big), timeout_s=PATIENCE_S) == big
+        assert await root.fetch_block(alice.id, raw_cid(big), timeout_s=TEST_TIMEOUT_S) == big
 
 
 async def test_who_asks_whether_a_block_is_there_takes_it_from_nobody_who_waits_for_it() -> None:
-    first, big, absent = b"first", os.urandom(SENT_UNASKED_BYTES + 1), raw_cid(b"absent")
+    first, big, absent = b"first", os.urandom(MAX_EAGER_BLOCK_BYTES + 1), raw_cid(b"absent")
     gate, got = trio.Event(), dict[Cid, bytes]()
 
     async def get(cid: Cid) -> bytes | None:
@@ -325,7 +325,7 @@ async def test_who_asks_whether_a_block_is_there_takes_it_from_nobody_who_waits_
         async with trio.open_nursery() as nursery:
             nursery.start_soon(fetch)
             await eventually(lambda: any(raw_cid(big) in queue.wants for queue in queues.values()))
-            nursery.start_soon(partial(bitswap.has_blocks, alice.id, [raw_cid(big), absent], timeout_s=PATIENCE_S))
+            nursery.start_soon(partial(bitswap.has_blocks, alice.id, [raw_cid(big), absent], timeout_s=TEST_TIMEOUT_S))
             await eventually(lambda: any(absent in queue.wants for queue in queues.values()))
             gate.set()
 
@@ -337,13 +337,13 @@ async def test_what_is_wanted_beyond_the_cap_is_refused_at_once(monkeypatch: pyt
     blocks = {raw_cid(block): block for block in (b"%d" % n for n in range(15))}
     async with open_pair(blocks) as (root, alice):
         fetch = root._alive().bitswap.fetch_blocks
-        assert len(await fetch(alice.id, [*blocks], timeout_s=PATIENCE_S)) == 10
-        assert len(await fetch(alice.id, [*blocks][10:], timeout_s=PATIENCE_S)) == 5
+        assert len(await fetch(alice.id, [*blocks], timeout_s=TEST_TIMEOUT_S)) == 10
+        assert len(await fetch(alice.id, [*blocks][10:], timeout_s=TEST_TIMEOUT_S)) == 5
 
 
 async def test_blocks_on_their_way_are_bounded_and_who_takes_none_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("swarm.peer.block_server.MAX_BLOCKS_IN_FLIGHT", 3)
-    monkeypatch.setattr("swarm.peer.block_server.WRITE_S", 1.0)
+    monkeypatch.setattr("swarm.peer.block_server.WRITE_TIMEOUT_S", 1.0)
     blocks = {raw_cid(block): block for block in (os.urandom(MAX_BLOCK_BYTES) for _ in range(4))}
     read_at_first: list[Cid] = []
 
@@ -357,14 +357,14 @@ async def test_blocks_on_their_way_are_bounded_and_who_takes_none_is_dropped(mon
 
             alice.serve_blocks(get)
             for _ in range(3):
-                mallory = await stack.enter_async_context(open_stranger())
+                mallory = await stack.enter_async_context(open_untrusted_host())
                 for protocol in PROTOCOLS:
                     mallory.set_stream_handler(protocol, _never_read)
                 await connect(mallory, alice.addrs[0])
                 await send_frame(mallory, alice.id, wants([*blocks]), protocol=PROTOCOLS[0])
             await eventually(lambda: len(read_at_first) == 3)
             for cid, block in blocks.items():
-                assert await root.fetch_block(alice.id, cid, timeout_s=PATIENCE_S) == block
+                assert await root.fetch_block(alice.id, cid, timeout_s=TEST_TIMEOUT_S) == block
             await eventually(lambda: not alice._alive().bitswap._server._queues.keys() - {ID.from_string(root.id)})
 
     assert len(read_at_first) == 3
@@ -380,7 +380,7 @@ async def test_a_cancelled_want_is_not_answered() -> None:
         await gate.wait()
 
     first, second = raw_cid(b"1"), raw_cid(b"2")
-    async with open_pair({}, serve_to="any") as (_, alice), open_stranger() as bob:
+    async with open_pair({}, serve_to="any") as (_, alice), open_untrusted_host() as bob:
         alice.serve_blocks(get)
         await connect(bob, alice.addrs[0])
         stream = await bob.new_stream(ID.from_string(alice.id), [TProtocol(PROTOCOLS[0])])
@@ -399,12 +399,12 @@ async def test_a_cancelled_want_is_not_answered() -> None:
 
 async def test_a_block_is_fetched_after_the_connection_was_lost_and_came_back() -> None:
     async with open_pair({CID: BLOCK, raw_cid(b"2"): b"2"}) as (root, alice):
-        assert await root.fetch_block(alice.id, CID, timeout_s=PATIENCE_S) == BLOCK
+        assert await root.fetch_block(alice.id, CID, timeout_s=TEST_TIMEOUT_S) == BLOCK
         await root.disconnect(alice.id)
         await eventually(lambda: not root.peers() and not alice.peers())
         assert await root.dial(alice.addrs[0])
 
-        assert await root.fetch_block(alice.id, raw_cid(b"2"), timeout_s=PATIENCE_S) == b"2"
+        assert await root.fetch_block(alice.id, raw_cid(b"2"), timeout_s=TEST_TIMEOUT_S) == b"2"
 
 
 async def test_the_same_block_asked_for_twice_at_once_arrives_twice() -> None:
@@ -412,7 +412,7 @@ async def test_the_same_block_asked_for_twice_at_once_arrives_twice() -> None:
         got: list[bytes] = []
 
         async def fetch() -> None:
-            got.append(await root.fetch_block(alice.id, CID, timeout_s=PATIENCE_S))
+            got.append(await root.fetch_block(alice.id, CID, timeout_s=TEST_TIMEOUT_S))
 
         async with trio.open_nursery() as nursery:
             for _ in range(5):

@@ -17,8 +17,8 @@ from swarm.peer import block_finder
 from swarm.peer.bitswap import Bitswap
 from swarm.peer.block_server import PROTOCOLS
 from swarm.peer.node import Peer, open_peer
-from tests.patience import PATIENCE_S
-from tests.swarm.peer.harness import config, connect, eventually, open_stranger, send_frame
+from tests.patience import TEST_TIMEOUT_S
+from tests.swarm.peer.harness import config, connect, eventually, open_untrusted_host, send_frame
 from tests.swarm.peer.test_bitswap import serving
 from tests.swarm.peer.test_discovery import member
 from tests.swarm.peer.test_provided import known
@@ -37,7 +37,7 @@ async def test_what_several_workers_have_is_got_from_each_and_the_rest_is_left_o
             serving(worker, {cid: blocks[cid] for cid in cids[start : start + 2]})
             assert await root.dial(worker.addrs[0])
 
-        assert await root.find_blocks(cids, timeout_s=PATIENCE_S) == blocks
+        assert await root.find_blocks(cids, timeout_s=TEST_TIMEOUT_S) == blocks
 
 
 async def test_who_has_it_is_found_by_the_dht_where_there_is_no_connection() -> None:
@@ -54,16 +54,16 @@ async def test_who_has_it_is_found_by_the_dht_where_there_is_no_connection() -> 
             await eventually(lambda: root.id in bob.peers())
             await bob.disconnect(alice.id)
 
-            assert await bob.find_blocks([cid], timeout_s=PATIENCE_S) == blocks
+            assert await bob.find_blocks([cid], timeout_s=TEST_TIMEOUT_S) == blocks
 
 
 async def test_a_peer_that_promises_a_block_and_never_sends_it_doesnt_keep_it_away(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(block_finder, "SEND_S", 0.3)
+    monkeypatch.setattr(block_finder, "FETCH_TIMEOUT_S", 0.3)
     blocks = contents(1)
     (cid,) = blocks
-    async with open_peer(config("root")) as root, open_stranger() as mallory:
+    async with open_peer(config("root")) as root, open_untrusted_host() as mallory:
         promised = trio.Event()
 
         async def promise(stream) -> None:  # type: ignore[no-untyped-def]
@@ -83,7 +83,7 @@ async def test_a_peer_that_promises_a_block_and_never_sends_it_doesnt_keep_it_aw
             alice.serve_blocks(late)
             assert await root.dial(alice.addrs[0])
 
-            assert await root.find_blocks([cid], timeout_s=PATIENCE_S) == blocks
+            assert await root.find_blocks([cid], timeout_s=TEST_TIMEOUT_S) == blocks
 
 
 async def test_what_nobody_has_isnt_looked_up_block_after_block(autojump_clock: trio.testing.MockClock) -> None:
@@ -100,7 +100,7 @@ async def test_what_nobody_has_isnt_looked_up_block_after_block(autojump_clock: 
         assert await search.find([cid], timeout_s=15.0) == {}
     assert looked_up == cids[:1]
 
-    await trio.sleep(block_finder.IN_VAIN_S)
+    await trio.sleep(block_finder.LOOKUP_PAUSE_S)
     await search.find(cids[1:2], timeout_s=15.0)
     assert looked_up == cids[:2]
 
@@ -124,7 +124,7 @@ async def test_who_had_the_last_one_is_asked_first() -> None:
             noting(bob, "bob", blocks)
             for worker in (alice, bob):
                 assert await root.dial(worker.addrs[0])
-            assert await root.find_blocks([first], timeout_s=PATIENCE_S) == {first: blocks[first]}
-            assert await root.find_blocks([second], timeout_s=PATIENCE_S) == {second: blocks[second]}
+            assert await root.find_blocks([first], timeout_s=TEST_TIMEOUT_S) == {first: blocks[first]}
+            assert await root.find_blocks([second], timeout_s=TEST_TIMEOUT_S) == {second: blocks[second]}
 
     assert {name for name, cid in asked if cid == second} == {"bob"}

@@ -112,7 +112,7 @@ async def test_neither_we_ourselves_nor_who_is_blocked_is_dialled() -> None:
     address = Multiaddr("/ip4/8.8.8.8/tcp/4001")
     assert not alice.dialable(OURSELVES, [address])
     assert alice.dialable(BOB, [address])
-    reputation.note(BOB, LIMIT, now=trio.current_time())
+    reputation.penalise(BOB, LIMIT, now=trio.current_time())
 
     assert not alice.dialable(BOB, [address])
 
@@ -139,7 +139,10 @@ async def test_how_a_peer_was_found_is_written_down(tmp_path: Path) -> None:
     async with open_peer(config("bob")) as bob, open_peer(config("alice", known_peers=path)) as alice:
         node = alice._alive()
         address = parse_address(bob.addrs[0])
-        assert await node.dialer.consider(node.host, [(bob.id, [Multiaddr(address.transport)])], found_by="dht") == 1
+        assert (
+            await node.dialer.dial_discovered(node.host, [(bob.id, [Multiaddr(address.transport)])], found_by="dht")
+            == 1
+        )
         await eventually(lambda: bob.id in alice.peers())
         node.dialer.save(node.host)
         assert [(peer.id, peer.found_by) for peer in KnownPeers(path)] == [(bob.id, "dht")]

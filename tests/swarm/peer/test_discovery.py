@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 
 from swarm.peer.discovery import IDLE_INTERVAL_S, IDLE_ROUNDS, Interval, Rendezvous, key_of_tag
 from swarm.peer.node import Peer, PeerConfig, open_peer
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.peer.harness import TAG, announcement, config, eventually
 from tests.swarm.peer.test_dialer import open_trap
 
@@ -47,8 +47,8 @@ async def test_two_workers_of_one_root_meet_and_gossip_on_without_it() -> None:
         await eventually(lambda: second.mesh_size == 2)
         await second.publish(announcement(second.id, seq=4))
         for worker in (alice, bob):
-            with trio.fail_after(PATIENCE_S):
-                assert (await worker.heard.receive()).seq == 4
+            with trio.fail_after(TEST_TIMEOUT_S):
+                assert (await worker.announcements.receive()).seq == 4
 
 
 async def test_a_newcomer_meets_the_others_without_waiting_for_the_next_round() -> None:
@@ -78,7 +78,7 @@ async def test_peers_of_another_tag_are_not_found() -> None:
     ):
         await eventually(lambda: carol.id in alice.peers())
         await eventually(lambda: provided(bob))
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             found = dict(await rendezvous_of(alice).find())
 
         assert carol.id in found
@@ -105,7 +105,7 @@ async def test_a_provider_is_told_of_others_and_not_of_itself() -> None:
         open_peer(member(root)) as bob,
     ):
         await eventually(lambda: bob.id in alice.peers())
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             found = dict(await rendezvous_of(alice).find())
 
         assert bob.id in found
@@ -119,7 +119,7 @@ async def test_what_is_no_peer_id_in_an_answer_ends_no_round() -> None:
         with capture_logs() as logs:
             async with open_peer(member(root)) as alice, open_peer(member(root)) as bob:
                 await eventually(lambda: bob.id in alice.peers())
-                with trio.fail_after(PATIENCE_S):
+                with trio.fail_after(TEST_TIMEOUT_S):
                     found = dict(await rendezvous_of(alice).find())
 
         assert bob.id in found
@@ -169,6 +169,6 @@ def test_an_interval_longer_than_the_idle_one_is_never_shortened() -> None:
 
 
 async def test_a_round_that_took_longer_than_the_interval_is_followed_by_the_next_at_once() -> None:
-    async with open_peer(config("alone", dht=True, dht_interval_s=2 * PATIENCE_S)) as alone:
-        with trio.fail_after(PATIENCE_S):
+    async with open_peer(config("alone", dht=True, dht_interval_s=2 * TEST_TIMEOUT_S)) as alone:
+        with trio.fail_after(TEST_TIMEOUT_S):
             await rendezvous_of(alone)._wait(trio.current_time() - 3_600)

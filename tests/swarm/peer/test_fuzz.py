@@ -20,7 +20,7 @@ from swarm.peer.block_server import PROTOCOLS
 from swarm.peer.node import open_peer
 from swarm.peer.patches.dht import KAD_PROTOCOL
 from swarm.peer.patches.pubsub import MESH_PROTOCOL
-from tests.swarm.peer.harness import TOPIC, config, connect, open_stranger, send_frame
+from tests.swarm.peer.harness import TOPIC, config, connect, open_untrusted_host, send_frame
 
 FRAMES = 150
 
@@ -99,7 +99,7 @@ async def test_no_frame_ends_the_node(protocol: str, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr("swarm.peer.reputation.LIMIT", float("inf"))  # or it would be blocked after the first few
     rng = random.Random(protocol)
     frames = list(PROTOCOL_FRAMES[protocol]())
-    async with open_peer(config(dht=True, serve_to="any")) as alice, open_stranger() as mallory:
+    async with open_peer(config(dht=True, serve_to="any")) as alice, open_untrusted_host() as mallory:
         node = alice._alive()
         await connect(mallory, alice.addrs[0])
         for n in range(FRAMES):

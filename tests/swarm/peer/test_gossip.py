@@ -14,17 +14,17 @@ from libp2p.crypto.keys import KeyPair
 from libp2p.peer.id import ID
 from libp2p.pubsub.pb import rpc_pb2
 
-from swarm.peer.gossip import HEARD_CAPACITY, WINDOW, Gossip, ReplayWindow
+from swarm.peer.gossip import CHANNEL_CAPACITY, WINDOW, Gossip, ReplayWindow
 from swarm.peer.node import Peer, open_peer
 from swarm.wire import MAX_GOSSIP_BYTES
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.peer.harness import (
     TOPIC,
     announcement,
     config,
     connect,
     eventually,
-    open_stranger,
+    open_untrusted_host,
     seed_of,
     send_rpc,
     signed,
@@ -53,14 +53,14 @@ class Relay:
 
 @contextlib.asynccontextmanager
 async def alice_and_a_relay() -> AsyncIterator[Relay]:
-    async with open_peer(config("alice", roots=frozenset({ROOT}))) as alice, open_stranger() as stranger:
+    async with open_peer(config("alice", roots=frozenset({ROOT}))) as alice, open_untrusted_host() as stranger:
         await connect(stranger, alice.addrs[0])
         yield Relay(alice, stranger)
 
 
 async def next_seq(alice: Peer) -> int:
-    with trio.fail_after(PATIENCE_S):
-        return (await alice.heard.receive()).seq
+    with trio.fail_after(TEST_TIMEOUT_S):
+        return (await alice.announcements.receive()).seq
 
 
 async def test_what_the_root_says_is_heard_in_order() -> None:
@@ -144,7 +144,7 @@ async def test_a_late_message_is_relayed_but_is_no_news() -> None:
 
 
 async def test_the_same_message_from_two_peers_is_heard_once_and_blames_nobody() -> None:
-    async with alice_and_a_relay() as relay, open_stranger() as other:
+    async with alice_and_a_relay() as relay, open_untrusted_host() as other:
         await connect(other, relay.alice.addrs[0])
         first = signed(ROOT_KEY, announcement(ROOT, seq=1), seqno=1)
         await relay.send(first)
@@ -169,13 +169,13 @@ async def test_nobody_reading_costs_the_oldest_and_is_counted() -> None:
         changes = {"roots": frozenset({root.id}), "bootstrap": root.addrs}
         async with open_peer(config("alice", **changes)) as alice:
             await eventually(lambda: root.mesh_size and alice.mesh_size)
-            last = HEARD_CAPACITY + 50
+            last = CHANNEL_CAPACITY + 50
             for seq in range(1, last + 1):
                 await root.publish(announcement(root.id, seq=seq))
             await eventually(lambda: alice.gaps == 50)
 
             assert await next_seq(alice) == 51
-            assert alice.heard.statistics().current_buffer_used == HEARD_CAPACITY - 1
+            assert alice.announcements.statistics().current_buffer_used == CHANNEL_CAPACITY - 1
 
 
 async def test_a_root_that_a_turn_named_is_heard_and_one_it_left_out_is_not() -> None:

@@ -14,11 +14,11 @@ from swarm.model import Cid
 from swarm.peer import provided
 from swarm.peer.discovery import key_of_digest
 from swarm.peer.node import Peer, open_peer
-from swarm.peer.provided import AGAIN_S, Provided
+from swarm.peer.provided import REFRESH_INTERVAL_S, Provided
 from swarm.storage.blocks import BlockStore
 from swarm.worker.outbox.storage import Storage
-from swarm.worker.p2p import Part
-from tests.patience import PATIENCE_S
+from swarm.worker.p2p import PeerHandle
+from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.peer.harness import config, eventually
 from tests.swarm.peer.test_bitswap import serving
 from tests.swarm.peer.test_discovery import member, rendezvous_of
@@ -35,7 +35,7 @@ def test_the_newest_is_said_first_and_each_once() -> None:
         kept.add(cid)
 
     assert said_at(kept, 0.0) == [CIDS[2], CIDS[1], CIDS[0]]
-    assert said_at(kept, AGAIN_S - 1) == []
+    assert said_at(kept, REFRESH_INTERVAL_S - 1) == []
 
 
 def test_what_is_due_again_comes_before_what_is_new() -> None:
@@ -45,19 +45,19 @@ def test_what_is_due_again_comes_before_what_is_new() -> None:
     said_at(kept, 0.0)
     kept.add(CIDS[2])
 
-    assert sorted(said_at(kept, AGAIN_S)[:2]) == sorted(CIDS[:2])
+    assert sorted(said_at(kept, REFRESH_INTERVAL_S)[:2]) == sorted(CIDS[:2])
 
 
 def test_what_nobody_heard_stays_due() -> None:
     kept = Provided()
     kept.add(CIDS[0])
-    kept.said(CIDS[0], False, now=0.0)
+    kept.mark_advertised(CIDS[0], False, now=0.0)
 
     assert kept.next_due(now=1.0) == CIDS[0]
 
 
 def test_the_oldest_is_forgotten_at_the_cap_and_told_so_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(provided, "MAX_KEPT", 2)
+    monkeypatch.setattr(provided, "MAX_PROVIDED", 2)
     kept = Provided()
     kept.add(CIDS[0])
     said_at(kept, 0.0)
@@ -65,8 +65,8 @@ def test_the_oldest_is_forgotten_at_the_cap_and_told_so_once(monkeypatch: pytest
         kept.add(cid)
 
     assert len(kept) == 2
-    assert kept.take_forgotten() == [CIDS[0]]  # the others were never said
-    assert kept.take_forgotten() == []
+    assert kept.pop_removed() == [CIDS[0]]  # the others were never said
+    assert kept.pop_removed() == []
     assert said_at(kept, 0.0) == [CIDS[3], CIDS[2]]
 
 
@@ -74,7 +74,7 @@ def test_all_is_said_again_to_newcomers() -> None:
     kept = Provided()
     kept.add(CIDS[0])
     said_at(kept, 0.0)
-    kept.say_all_again()
+    kept.mark_all_due()
 
     assert said_at(kept, 1.0) == [CIDS[0]]
 
@@ -82,7 +82,7 @@ def test_all_is_said_again_to_newcomers() -> None:
 def said_at(kept: Provided, now: float) -> list[Cid]:
     said = []
     while (cid := kept.next_due(now=now)) is not None:
-        kept.said(cid, True, now=now)
+        kept.mark_advertised(cid, True, now=now)
         said.append(cid)
     return said
 
@@ -132,7 +132,7 @@ async def test_what_isnt_here_any_more_is_not_said() -> None:
 
 
 async def test_no_more_is_kept_in_the_dht_than_the_cap(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(provided, "MAX_KEPT", 2)
+    monkeypatch.setattr(provided, "MAX_PROVIDED", 2)
     blocks: Mapping[Cid, bytes] = {cid: b"content %d" % n for n, cid in enumerate(CIDS)}
     async with (
         open_peer(config("root", dht=True)) as root,
@@ -149,11 +149,13 @@ async def test_no_more_is_kept_in_the_dht_than_the_cap(monkeypatch: pytest.Monke
 async def test_what_a_worker_made_before_its_peer_was_open_is_said_once_it_is(tmp_path: Path) -> None:
     blocks = BlockStore(tmp_path, max_bytes=None)
     blocks.put(CIDS[0], b"content 0")
-    part, storage = Part(), Storage(blocks, owed=list)
+    part, storage = PeerHandle(), Storage(blocks, owed=list)
     part.provide([CIDS[0]])
     async with open_peer(config("root", dht=True)) as root, trio.open_nursery() as nursery:
         alice = member(root, provide_interval_s=0.01)
-        take = partial(part.take, alice, storage, root=lambda: None, heard=lambda _: None, opened=lambda _: None)
+        take = partial(
+            part.run, alice, storage, root=lambda: None, on_announcement=lambda _: None, opened=lambda _: None
+        )
         nursery.start_soon(take)
         await eventually(lambda: known(root, CIDS[0]))
         part.leave()
@@ -172,7 +174,7 @@ def known(peer: Peer, cid: Cid) -> bool:
 
 
 async def found(peer: Peer, cid: Cid) -> tuple[str, ...]:
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TEST_TIMEOUT_S):
         while not (providers := await peer.find_providers(cid)):  # noqa: ASYNC110 - libp2p has no event for it
             await trio.sleep(0.02)
     return providers

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import trio
 
-from swarm.process.exception_groups import faults_in, the_one_fault
+from swarm.process.exception_groups import leaf_exceptions, single_exception
 
 
 async def in_a_nursery(*faults: BaseException) -> BaseExceptionGroup[BaseException]:
@@ -26,16 +26,16 @@ async def in_a_nursery(*faults: BaseException) -> BaseExceptionGroup[BaseExcepti
 async def test_one_fault_is_found_however_deep_and_beside_cancellations() -> None:
     fault = OSError("no route")
     group = await in_a_nursery(fault)
-    assert the_one_fault(group) is fault
-    assert the_one_fault(BaseExceptionGroup("around", [group])) is fault
+    assert single_exception(group) is fault
+    assert single_exception(BaseExceptionGroup("around", [group])) is fault
 
 
 async def test_of_several_none_is_the_one() -> None:
     group = await in_a_nursery(OSError("no route"), ValueError("no number"))
-    assert the_one_fault(group) is None
-    assert {type(fault) for fault in faults_in(group)} == {OSError, ValueError}
+    assert single_exception(group) is None
+    assert {type(fault) for fault in leaf_exceptions(group)} == {OSError, ValueError}
 
 
 async def test_what_several_met_is_one() -> None:
     group = await in_a_nursery(OSError("no route"), OSError("no route"))
-    assert isinstance(the_one_fault(group), OSError)
+    assert isinstance(single_exception(group), OSError)

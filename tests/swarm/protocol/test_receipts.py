@@ -24,10 +24,10 @@ from swarm.protocol.receipts import (
     accept_by_chain_key,
     accept_by_swarm_key,
     acceptance_digest,
+    check_completion,
+    check_receipt,
     completion_digest,
-    completion_fault,
     read_receipt,
-    receipt_fault,
     sign_completion,
 )
 from swarm.protocol.signing import peer_id_from_seed, sign_digest
@@ -61,7 +61,7 @@ def test_digests_and_signatures_are_those_of_the_vectors(vector: dict[str, Any])
         assert accept_by_swarm_key(SEED, completion, blank) == acceptance
     else:
         assert accept_by_chain_key(lambda digest: sign_digest(ROOT_KEY, digest), completion, blank) == acceptance
-    assert receipt_fault(receipt) is None
+    assert check_receipt(receipt) is None
     assert json.loads(encode(receipt)) == vector["receipt"]
 
 
@@ -119,7 +119,7 @@ def test_another_implementation_of_eip_712_computes_the_same(  # noqa: PLR0917 -
 )
 def test_a_completion_that_was_changed_is_found(field: str, value: Any) -> None:
     changed = msgspec.structs.replace(PAID.completion, **{field: value})
-    fault = receipt_fault(Receipt(v=1, completion=changed, acceptance=PAID.acceptance))
+    fault = check_receipt(Receipt(v=1, completion=changed, acceptance=PAID.acceptance))
     assert fault is not None
     assert "completion isn't signed by its worker" in fault
 
@@ -141,30 +141,30 @@ def test_an_acceptance_that_was_changed_is_found(receipt: Receipt, field: str, v
     if getattr(receipt.acceptance, field) == value:
         return  # the payer is who it says already
     changed = msgspec.structs.replace(receipt.acceptance, **{field: value})
-    fault = receipt_fault(Receipt(v=1, completion=receipt.completion, acceptance=changed))
+    fault = check_receipt(Receipt(v=1, completion=receipt.completion, acceptance=changed))
     assert fault is not None
     assert "acceptance isn't signed by" in fault
 
 
 def test_an_acceptance_of_another_completion_is_found() -> None:
-    fault = receipt_fault(Receipt(v=1, completion=PAID.completion, acceptance=REPLAYED.acceptance))
+    fault = check_receipt(Receipt(v=1, completion=PAID.completion, acceptance=REPLAYED.acceptance))
     assert fault is not None
     assert "acceptance isn't signed by" in fault
 
 
 def test_a_receipt_by_somebody_else_than_expected_says_by_whom() -> None:
-    assert receipt_fault(PAID, signer=PAID.acceptance.signer) is None
-    fault = receipt_fault(PAID, signer=UNPAID.acceptance.signer)
+    assert check_receipt(PAID, signer=PAID.acceptance.signer) is None
+    fault = check_receipt(PAID, signer=UNPAID.acceptance.signer)
     assert fault == f"it was accepted by {PAID.acceptance.signer}, not by {UNPAID.acceptance.signer}"
 
 
 def test_a_malformed_part_is_told_and_raises_nothing() -> None:
     for changes in ({"result": "b" + "a" * 58}, {"worker": "0x" + "z" * 40}, {"task": "x" * 36}):
-        fault = completion_fault(msgspec.structs.replace(PAID.completion, **changes))
+        fault = check_completion(msgspec.structs.replace(PAID.completion, **changes))
         assert fault is not None
         assert "malformed" in fault
     newer = msgspec.structs.replace(PAID, v=2)
-    assert "version 2" in (receipt_fault(newer) or "")
+    assert "version 2" in (check_receipt(newer) or "")
 
 
 @given(st.binary(max_size=200))

@@ -55,7 +55,7 @@ def enrolment(**changes: object) -> Enrolment:
 
 
 def fault_of(request: Enrolment) -> str | None:
-    return signing.enrolment_fault(request, network_id=NETWORK, root_peer=signing.peer_id_from_seed(SEED))
+    return signing.check_enrolment(request, network_id=NETWORK, root_peer=signing.peer_id_from_seed(SEED))
 
 
 def settings() -> Settings:

@@ -426,7 +426,7 @@ def test_what_is_whole_in_a_damaged_file_can_be_read_and_the_rest_be_put_again(t
         damaged.write(bytes(100_000))
 
     store = BlockStore(tmp_path, max_bytes=10_000_000)
-    assert store.room().free_bytes > 5_000_000
+    assert store.capacity().free_bytes > 5_000_000
     assert 80 < len(store.get_many([*blocks])) < 100
     store.put_many([*blocks.items()])
     assert store.get_many([*blocks]) == blocks

@@ -13,7 +13,7 @@ from typing import Any
 import openpyxl
 import pytest
 
-from swarm.cli.options.sources import Reading, open_urls
+from swarm.cli.options.sources import InputOptions, open_urls
 from swarm.errors import ConfigurationError
 from swarm.urls.json_lists import CHUNK_CHARS, MAX_KEYS, MAX_RECORD_CHARS
 from swarm.urls.workbook import MAX_XML_BYTES
@@ -34,7 +34,7 @@ def read(tmp_path: Path) -> Read:
             path.write_bytes(content)
         else:
             content.save(path)
-        with open_urls([str(path)], Reading(**options)) as urls:
+        with open_urls([str(path)], InputOptions(**options)) as urls:
             return dict(urls)
 
     return call

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.errors import MalformedInput
-from swarm.urls.lists import Fault, Listed, Unlisted, read_list
+from swarm.urls.lists import InvalidLine, ListedUrl, SkippedRow, read_list
 from swarm.urls.plain_text import open_text
 
 URLS = st.from_regex(
@@ -24,16 +24,16 @@ LINE_ENDS = st.sampled_from(["\n", "\r\n", "\r", "\n\n", "\r\n# https://comment.
 CELLS = st.text(st.characters(codec="utf-8", exclude_categories=["Cc", "Cs"]) | st.sampled_from('\n",;\t'), max_size=12)
 
 
-def read(data: bytes) -> list[Listed | Fault]:
+def read(data: bytes) -> list[ListedUrl | InvalidLine]:
     with open_text(io.BytesIO(data)).lines as lines:
-        return [entry for entry in read_list(lines).entries if isinstance(entry, Listed | Fault)]
+        return [entry for entry in read_list(lines).entries if isinstance(entry, ListedUrl | InvalidLine)]
 
 
 @given(st.lists(st.tuples(URLS, AROUND), min_size=1, max_size=6), ENCODINGS, LINE_ENDS)
 def test_a_list_gives_the_urls_that_were_typed(lines: list[tuple[str, str]], encoding: str, end: str) -> None:
     found = read("".join(around.format(url) + end for url, around in lines).encode(encoding))
 
-    assert [entry.url for entry in found if isinstance(entry, Listed)] == [url for url, _ in lines]
+    assert [entry.url for entry in found if isinstance(entry, ListedUrl)] == [url for url, _ in lines]
     assert len(found) == len(lines)
 
 
@@ -52,7 +52,7 @@ def test_a_table_gives_its_urls_and_cells_as_typed(
 
     found = read(file.getvalue().encode(encoding))
 
-    assert [(entry.url, entry.columns) for entry in found if isinstance(entry, Listed)] == [
+    assert [(entry.url, entry.columns) for entry in found if isinstance(entry, ListedUrl)] == [
         (url, {"name": name, "note": note}) for url, name, note in rows
     ]
 
@@ -63,7 +63,7 @@ def test_a_table_gives_its_urls_and_cells_as_typed(
 def test_two_urls_that_run_together_are_a_fault_that_names_the_line(first: str) -> None:
     _, entry = read(f"http://a.example/0\n{first}http://b.example/2.html\n".encode())
 
-    assert isinstance(entry, Fault)
+    assert isinstance(entry, InvalidLine)
     assert (entry.line, entry.why) == (2, "two URLs without a line end between them")
     assert entry.hint is not None
     assert entry.hint.startswith("http://b.example/2.html goes on a line of its own")
@@ -81,7 +81,7 @@ def test_two_urls_that_run_together_are_a_fault_that_names_the_line(first: str) 
 def test_a_url_within_a_url_is_a_part_of_it(url: str) -> None:
     (entry,) = read(url.encode())
 
-    assert isinstance(entry, Listed)
+    assert isinstance(entry, ListedUrl)
     assert entry.url == url
 
 
@@ -90,22 +90,22 @@ def test_a_row_that_is_commented_out_is_left_out() -> None:
 
     listed, *others = read_list(io.StringIO(table)).entries
 
-    assert isinstance(listed, Listed)
+    assert isinstance(listed, ListedUrl)
     assert listed.url == "http://a.example/1"
-    assert others == [Unlisted(line=3, is_comment=True), Unlisted(line=4, is_comment=True)]
+    assert others == [SkippedRow(line=3, is_comment=True), SkippedRow(line=4, is_comment=True)]
 
 
 def test_rows_that_all_begin_with_a_number_sign_are_no_comments() -> None:
     found = read(b"rank,url\n#1,http://a.example/1\n#2,http://a.example/2\n")
 
-    assert [entry.columns for entry in found if isinstance(entry, Listed)] == [{"rank": "#1"}, {"rank": "#2"}]
+    assert [entry.columns for entry in found if isinstance(entry, ListedUrl)] == [{"rank": "#1"}, {"rank": "#2"}]
 
 
 @pytest.mark.parametrize("name", ["report.pdf", "index.html", "Photo.JPG", "index.php?id=7"])
 def test_the_name_of_a_file_is_no_host(name: str) -> None:
     (entry,) = read(name.encode())
 
-    assert isinstance(entry, Fault)
+    assert isinstance(entry, InvalidLine)
     assert entry.hint == f"write the whole URL, such as https://example.com/{name}"
 
 
@@ -113,7 +113,7 @@ def test_the_name_of_a_file_is_no_host(name: str) -> None:
 def test_a_host_needs_no_scheme(url: str) -> None:
     (entry,) = read(url.encode())
 
-    assert isinstance(entry, Listed)
+    assert isinstance(entry, ListedUrl)
     assert entry.url == f"https://{url}"
 
 
@@ -131,14 +131,14 @@ def test_a_host_needs_no_scheme(url: str) -> None:
 def test_what_is_suggested_is_the_url_that_was_meant(typed: str, hint: str) -> None:
     (entry,) = read(typed.encode())
 
-    assert isinstance(entry, Fault)
+    assert isinstance(entry, InvalidLine)
     assert entry.hint == hint
 
 
 def test_a_row_of_a_million_empty_cells_is_read() -> None:
     (entry,) = read(b"https://shop.example/a" + b"," * 1_000_000)
 
-    assert isinstance(entry, Listed)
+    assert isinstance(entry, ListedUrl)
     assert entry.url == "https://shop.example/a"
 
 
@@ -153,5 +153,5 @@ def test_a_file_of_many_comments_is_told_from_a_web_page() -> None:
 @given(st.text(max_size=60) | st.binary(max_size=60).map(lambda data: data.decode("latin-1")))
 def test_any_text_is_read_or_has_its_faults(text: str) -> None:
     for entry in read_list(io.StringIO(text, newline="")).entries:
-        if isinstance(entry, Listed):
+        if isinstance(entry, ListedUrl):
             assert entry.url.startswith(("http://", "https://"))

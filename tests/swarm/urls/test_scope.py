@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.urls.scope import Scope, folded, pattern_of
+from swarm.urls.scope import Scope, clean_url, pattern_of
 from swarm.wire import CrawlRules
 
 START = "https://shop.example/books/new.html"
@@ -23,8 +23,8 @@ START = "https://shop.example/books/new.html"
     ],
 )
 def test_what_tells_visitors_apart_makes_no_new_page(url: str, same: str) -> None:
-    assert folded(url) == same
-    assert folded(same) == same
+    assert clean_url(url) == same
+    assert clean_url(same) == same
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ def test_what_tells_visitors_apart_makes_no_new_page(url: str, same: str) -> Non
     ],
 )
 def test_what_may_tell_pages_apart_stays(url: str) -> None:
-    assert folded(url) == url
+    assert clean_url(url) == url
 
 
 @pytest.mark.parametrize(
@@ -68,7 +68,7 @@ def test_patterns_are_of_paths_or_whole_urls_and_the_start_is_always_in() -> Non
     rules = Scope(CrawlRules(start=(START,), include=("/books/*", "*?page=*", "/größe/*"), exclude=("*/reviews",)))
 
     def refuses(path: str) -> str | None:
-        return rules.refuses(folded(f"https://shop.example{path}"))
+        return rules.refuses(clean_url(f"https://shop.example{path}"))
 
     assert [refuses(path) for path in ("/books/1", "/list?page=2", "/größe/xl")] == [None] * 3
     assert [refuses(path) for path in ("/books/1/reviews", "/toys/1")] == ["excluded"] * 2

@@ -31,22 +31,22 @@ from swarm.web.cookies import Cookies
 )
 def test_a_cookie_goes_where_browsers_send_it(set_by: str, cookie: str, asked: str, sent: list[str]) -> None:
     cookies = Cookies()
-    cookies.learn(set_by, [cookie])
-    assert cookies.of(asked) == sent
-    assert Cookies(cookies.take_changes()).of(asked) == sent
+    cookies.extract(set_by, [cookie])
+    assert cookies.headers_for(asked) == sent
+    assert Cookies(cookies.take_changes()).headers_for(asked) == sent
 
 
 def test_a_cookie_that_is_set_again_is_sent_once() -> None:
     cookies = Cookies()
-    cookies.learn("http://shop.example/", ["a=1", "b=2"])
-    cookies.learn("http://shop.example/", ["a=3"])
-    assert cookies.of("http://shop.example/") == ["a=3; b=2"]
+    cookies.extract("http://shop.example/", ["a=1", "b=2"])
+    cookies.extract("http://shop.example/", ["a=3"])
+    assert cookies.headers_for("http://shop.example/") == ["a=3; b=2"]
 
 
 def test_of_thousands_of_cookies_some_are_kept() -> None:
     cookies = Cookies()
-    cookies.learn("http://shop.example/", [f"a{number}=1" for number in range(5_000)])
-    (cookie,) = cookies.of("http://shop.example/")
+    cookies.extract("http://shop.example/", [f"a{number}=1" for number in range(5_000)])
+    (cookie,) = cookies.headers_for("http://shop.example/")
     assert cookie.count("=") == 180
 
 
@@ -63,7 +63,7 @@ def test_of_thousands_of_cookies_some_are_kept() -> None:
 )
 def test_only_relevant_changes_are_reported(header: str, changes: list[tuple[str, bool]]) -> None:
     cookies = Cookies()
-    cookies.learn("http://shop.example/", ["a=1; Max-Age=600"])
+    cookies.extract("http://shop.example/", ["a=1; Max-Age=600"])
     cookies.take_changes()
-    cookies.learn("http://shop.example/", [header])
+    cookies.extract("http://shop.example/", [header])
     assert [(cookie.name, cookie.max_age_s > 0) for cookie in cookies.take_changes()] == changes

@@ -16,13 +16,13 @@ from hypothesis import strategies as st
 
 import swarm
 from swarm.content.manifest import MAX_HEADS_CHARS
-from swarm.errors import ConfigurationError, DoorRefused, DoorUnreachable
+from swarm.errors import ApiError, ApiUnreachable, ConfigurationError
 from swarm.model import Reason
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.web.fetcher import Fetcher, FetchSettings, open_fetcher, trusted_cas, user_agent
 from swarm.wire import RobotsAnswer
-from tests.patience import PATIENCE_S
-from tests.sites import Asked, certificate, head, open_site, redirect, reply
+from tests.patience import TEST_TIMEOUT_S
+from tests.sites import ReceivedRequest, certificate, head, open_site, redirect, reply
 
 ALICE = "0x71C7656EC7ab88b098defB751B7401B5f6d8976F"
 CAS = trusted_cas()  # reading them takes longer than most tests here
@@ -51,7 +51,7 @@ async def fetching(robots: Any = no_rules, **options: Any) -> AsyncIterator[Fetc
     limits = {"allow_private": True} | {name: options.pop(name) for name in names & options.keys()}
     options.setdefault("tls", CAS)
     async with open_fetcher(FetchSettings(**limits), robots=robots, worker=ALICE, **options) as fetcher:
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             yield fetcher
 
 
@@ -78,7 +78,7 @@ async def test_a_page_is_captured_with_its_facts() -> None:
     assert capture.final_url == f"{site.url}/a?b=1"
     assert capture.url == f"{site.url}/a?b=1#part"
     assert capture.headers == {"content-type": 'text/html; charset="ISO-8859-1"', "etag": '"1"'}
-    assert 0 < capture.took_s < PATIENCE_S
+    assert 0 < capture.took_s < TEST_TIMEOUT_S
 
 
 async def test_each_answer_keeps_its_head_as_it_was_sent_but_for_cookies() -> None:
@@ -110,7 +110,7 @@ async def test_we_say_who_we_are_and_nothing_else() -> None:
     with open_site({"/": reply()}) as site:
         await get(f"{site.url}/", contact="https://example.org/bot")
 
-    assert site.asked[0].headers == {
+    assert site.requests[0].headers == {
         "host": f"127.0.0.1:{site.port}",
         "user-agent": f"task-swarm/{swarm.__version__} (+https://example.org/bot; worker 0x71C7656E)",
         "accept": "*/*",
@@ -132,7 +132,7 @@ async def test_a_cookie_goes_to_no_other_fetch() -> None:
             for path in ("/", "/", "/to"):
                 await fetcher.get(site.url + path)
 
-    assert all("cookie" not in asked.headers for asked in site.asked)
+    assert all("cookie" not in asked.headers for asked in site.requests)
 
 
 async def test_a_proxy_of_the_environment_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -200,8 +200,8 @@ async def test_a_server_without_secure_renegotiation_is_spoken_to() -> None:
 async def test_a_site_that_says_nothing_fails_with_timeout() -> None:
     release = threading.Event()
 
-    def silent(asked: Asked) -> Iterator[bytes]:
-        release.wait(PATIENCE_S)
+    def silent(asked: ReceivedRequest) -> Iterator[bytes]:
+        release.wait(TEST_TIMEOUT_S)
         yield b""
 
     with open_site({"/": silent}) as site:
@@ -215,7 +215,7 @@ async def test_a_site_that_says_nothing_fails_with_timeout() -> None:
 async def test_a_site_that_drips_for_ever_fails_with_timeout() -> None:
     release = threading.Event()
 
-    def drip(asked: Asked) -> Iterator[bytes]:
+    def drip(asked: ReceivedRequest) -> Iterator[bytes]:
         yield head(200, {})
         while not release.wait(0.02):
             yield b"x"
@@ -228,12 +228,12 @@ async def test_a_site_that_drips_for_ever_fails_with_timeout() -> None:
 
 
 async def test_interim_answers_without_end_are_stopped_at_the_cap() -> None:
-    def interim(asked: Asked) -> Iterator[bytes]:
+    def interim(asked: ReceivedRequest) -> Iterator[bytes]:
         while True:
             yield b"HTTP/1.1 103 Early Hints\r\n\r\n" * 100
 
     with open_site({"/": interim}) as site:
-        failure = await failing(f"{site.url}/", timeout_s=PATIENCE_S, max_bytes=1_000_000)
+        failure = await failing(f"{site.url}/", timeout_s=TEST_TIMEOUT_S, max_bytes=1_000_000)
 
     assert failure.reason == "too_large"
 
@@ -251,7 +251,7 @@ async def test_a_declared_length_over_the_cap_is_refused_unread() -> None:
 async def test_an_endless_page_is_stopped_at_the_cap() -> None:
     sent = 0
 
-    def endless(asked: Asked) -> Iterator[bytes]:
+    def endless(asked: ReceivedRequest) -> Iterator[bytes]:
         nonlocal sent
         yield head(200, {})
         while True:
@@ -266,7 +266,7 @@ async def test_an_endless_page_is_stopped_at_the_cap() -> None:
 
 
 async def test_chunk_framing_counts_on_the_wire() -> None:
-    def padded(asked: Asked) -> Iterator[bytes]:
+    def padded(asked: ReceivedRequest) -> Iterator[bytes]:
         yield head(200, {"Transfer-Encoding": "chunked"})
         while True:
             yield b"1;" + b"p" * 5_000 + b"\r\nx\r\n"
@@ -348,7 +348,7 @@ async def test_a_redirect_without_a_target_is_an_answer() -> None:
 
 
 async def test_a_page_that_looks_for_its_cookie_first_is_had() -> None:
-    def page(asked: Asked) -> bytes:
+    def page(asked: ReceivedRequest) -> bytes:
         if asked.headers.get("cookie") == "seen=1; to=b":
             return reply(b"here")
         return b"HTTP/1.1 302 Found\r\nLocation: /\r\nSet-Cookie: seen=1; Path=/\r\nSet-Cookie: to=b\r\n\r\n"
@@ -357,7 +357,7 @@ async def test_a_page_that_looks_for_its_cookie_first_is_had() -> None:
         assert (await get(f"{site.url}/")).body == b"here"
         assert (await get(f"{site.url}/")).body == b"here"
 
-    assert ["cookie" in asked.headers for asked in site.asked] == [False, True] * 2
+    assert ["cookie" in asked.headers for asked in site.requests] == [False, True] * 2
 
 
 async def test_a_redirect_within_a_page_is_followed_and_counted() -> None:
@@ -405,7 +405,7 @@ async def test_all_hops_together_are_under_the_caps() -> None:
     ],
 )
 async def test_a_location_is_read_as_browsers_read_it(location: bytes, path: str) -> None:
-    def answer(asked: Asked) -> bytes:
+    def answer(asked: ReceivedRequest) -> bytes:
         here = location.replace(b"HERE", asked.headers["host"].encode())
         return b"HTTP/1.1 302 Found\r\nLocation: " + here + b"\r\n\r\n"
 
@@ -413,7 +413,7 @@ async def test_a_location_is_read_as_browsers_read_it(location: bytes, path: str
         capture = await get(f"{site.url}/a/b")
 
     assert (capture.body, capture.final_url) == (b"here", site.url + path)
-    assert "authorization" not in site.asked[-1].headers
+    assert "authorization" not in site.requests[-1].headers
 
 
 @pytest.mark.parametrize(
@@ -456,7 +456,7 @@ async def test_the_address_that_was_checked_is_the_one_that_is_dialled() -> None
         capture = await get(f"http://rebind.example:{site.port}/", resolve=rebinding)
 
     assert capture.body == b"first"
-    assert site.asked[0].headers["host"] == f"rebind.example:{site.port}"
+    assert site.requests[0].headers["host"] == f"rebind.example:{site.port}"
     assert next(answers) == ["10.0.0.1"]  # the name was resolved once
 
 
@@ -466,7 +466,7 @@ async def test_nothing_is_asked_of_an_address_that_is_refused() -> None:
         failure = await failing(f"{site.url}/", robots, allow_private=False)
 
     assert failure.reason == "address_refused"
-    assert site.asked == []
+    assert site.requests == []
     assert robots.asked == []  # the door isn't asked either
 
 
@@ -511,7 +511,7 @@ async def test_a_page_that_robots_txt_closes_is_not_asked_for() -> None:
         failure = await failing(f"{site.url}/private", rules(NO_PRIVATE))
 
     assert failure.reason == "robots"
-    assert site.asked == []
+    assert site.requests == []
 
 
 async def test_a_redirect_to_a_closed_page_is_not_followed() -> None:
@@ -560,7 +560,7 @@ async def test_rules_that_came_with_a_grant_spare_the_door() -> None:
     robots = rules("")
     with open_site({"/private": reply()}) as site:
         async with fetching(robots) as fetcher:
-            fetcher.learn(f"{site.url}/anything", NO_PRIVATE, fresh_s=60)
+            fetcher.cache_robots(f"{site.url}/anything", NO_PRIVATE, fresh_s=60)
             with pytest.raises(TaskFailed, match="robots"):
                 await fetcher.get(f"{site.url}/private")
 
@@ -569,7 +569,7 @@ async def test_rules_that_came_with_a_grant_spare_the_door() -> None:
 
 async def test_rules_that_cannot_be_read_yet_defer_the_task() -> None:
     async def refusing(origin: str) -> RobotsAnswer:
-        raise DoorRefused(
+        raise ApiError(
             "robots_unavailable", "robots.txt answers 503", retry_after_s=120, details={"reason": "http_5xx"}
         )
 
@@ -577,14 +577,14 @@ async def test_rules_that_cannot_be_read_yet_defer_the_task() -> None:
         await get(f"{site.url}/", refusing)
 
     assert deferred.value.retry_after_s == 120
-    assert site.asked == []
+    assert site.requests == []
 
 
 async def test_a_page_that_leads_to_a_site_without_readable_rules_is_tried_again_later_by_itself() -> None:
     async def robots(origin: str) -> RobotsAnswer:
         if origin == site.url:
             return RobotsAnswer(origin=origin, rules="", fresh_s=60)
-        raise DoorRefused(
+        raise ApiError(
             "robots_unavailable",
             f"robots.txt of {origin} can't be read",
             retry_after_s=120,
@@ -599,13 +599,13 @@ async def test_a_page_that_leads_to_a_site_without_readable_rules_is_tried_again
     assert (failure.reason, failure.retryable) == ("robots_unavailable", True)
     assert failure.detail == f"robots.txt of {other.url} can't be read"
     assert deferred.value.site_held
-    assert other.asked == []
+    assert other.requests == []
 
 
 @pytest.mark.parametrize("reason", ["connect", "tls", "address_refused", "dns"])
 async def test_an_origin_that_the_root_cannot_reach_at_all_fails_with_its_reason(reason: str) -> None:
     async def refusing(origin: str) -> RobotsAnswer:
-        raise DoorRefused("robots_unavailable", "no", retry_after_s=60, details={"reason": reason})
+        raise ApiError("robots_unavailable", "no", retry_after_s=60, details={"reason": reason})
 
     with open_site({"/": reply()}) as site:
         assert (await failing(f"{site.url}/", refusing)).reason == reason
@@ -613,8 +613,8 @@ async def test_an_origin_that_the_root_cannot_reach_at_all_fails_with_its_reason
 
 async def test_a_rate_limited_robots_query_is_repeated_and_a_lasting_outage_fails_the_task() -> None:
     errors = [
-        DoorRefused("rate_limited", "slow down", retry_after_s=0.001),
-        DoorRefused("robots_unavailable", "503", details={"reason": "connect", "final": True}),
+        ApiError("rate_limited", "slow down", retry_after_s=0.001),
+        ApiError("robots_unavailable", "503", details={"reason": "connect", "final": True}),
     ]
 
     async def refusing(origin: str) -> RobotsAnswer:
@@ -623,12 +623,12 @@ async def test_a_rate_limited_robots_query_is_repeated_and_a_lasting_outage_fail
     with open_site({"/": reply()}) as site:
         failure = await failing(f"{site.url}/", refusing)
 
-    assert (failure.reason, failure.retryable, site.asked) == ("robots_unavailable", False, [])
+    assert (failure.reason, failure.retryable, site.requests) == ("robots_unavailable", False, [])
 
 
 async def test_a_door_that_is_away_defers_the_task() -> None:
     async def away(origin: str) -> RobotsAnswer:
-        raise DoorUnreachable("http://door.example", "nobody answers")
+        raise ApiUnreachable("http://door.example", "nobody answers")
 
     with open_site({"/": reply()}) as site, pytest.raises(TaskDeferred):
         await get(f"{site.url}/", away)
@@ -668,7 +668,7 @@ async def test_an_origin_in_use_keeps_its_crawl_delay_when_many_others_come(monk
     async def robots(origin: str) -> RobotsAnswer:
         asked.append(origin)
         if len(asked) == 1:  # while the first request waits for this answer
-            fetcher.learn("http://other.example/", "", fresh_s=3600)
+            fetcher.cache_robots("http://other.example/", "", fresh_s=3600)
             nursery.start_soon(fetcher.get, f"{site.url}/")
             await trio.testing.wait_all_tasks_blocked()
         return RobotsAnswer(
@@ -685,7 +685,7 @@ async def test_an_origin_in_use_keeps_its_crawl_delay_when_many_others_come(monk
                 nursery.start_soon(fetcher.get, f"{site.url}/")
             took_s = trio.current_time() - began
 
-    assert len(site.asked) == 2
+    assert len(site.requests) == 2
     assert took_s >= delay_s
     assert len(fetcher._origins) == 1
 
@@ -735,7 +735,7 @@ async def test_a_challenge_page_is_a_block(answer: bytes) -> None:
 
     assert failure.reason == "blocked"
     assert "challenge" in failure.detail
-    assert len(site.asked) == 1  # no second try, no way round it
+    assert len(site.requests) == 1  # no second try, no way round it
 
 
 async def test_an_ordinary_page_that_speaks_of_challenges_is_a_page() -> None:

@@ -3,7 +3,7 @@ from __future__ import annotations
 import h11
 import pytest
 
-from swarm.web.head import mended
+from swarm.web.head import repair_head
 
 REQUEST = h11.Request(method="GET", target="/", headers=[("Host", "shop.example")])
 
@@ -13,7 +13,7 @@ def read(head: bytes) -> h11.Response:
     http = h11.Connection(h11.CLIENT)
     http.send(REQUEST)
     http.send(h11.EndOfMessage())
-    http.receive_data(mended(head))
+    http.receive_data(repair_head(head))
     answer = http.next_event()
     assert isinstance(answer, h11.Response)
     return answer
@@ -112,4 +112,4 @@ def test_what_is_not_http_stays_so(head: bytes) -> None:
 def test_a_head_of_spaces_takes_no_longer_than_another(before: bytes, behind: bytes, spaces: bytes) -> None:
     # as many as are taken; shared out in every way they would take years
     head = before + spaces * (65_000 // len(spaces)) + behind + b"\r\n\r\n"
-    assert mended(head) in (head, b"HTTP/1.1 200 OK\r\n\r\n")
+    assert repair_head(head) in (head, b"HTTP/1.1 200 OK\r\n\r\n")

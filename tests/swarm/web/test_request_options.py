@@ -19,9 +19,9 @@ from swarm.errors import MalformedInput
 from swarm.web.capture import TaskFailed
 from swarm.web.cookies import Cookies
 from swarm.web.fetcher import FetchSettings, open_fetcher
-from swarm.web.own_request import OwnRequest, read_options
+from swarm.web.own_request import RequestBuilder, read_options
 from swarm.wire import RobotsAnswer
-from tests.sites import Asked, Site, certificate, open_site, redirect, reply
+from tests.sites import ReceivedRequest, Site, certificate, open_site, redirect, reply
 
 ROBOTS = {"/robots.txt": reply(b"")}
 OWN = ("-H", "Accept-Language: de", "-H", "Authorization: Bearer s3cret", "--cookie", "session=4f2a; lang=de")
@@ -53,8 +53,8 @@ def tried(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, str
     return code, said.out, said.err
 
 
-def pages(site: Site) -> list[Asked]:
-    return [asked for asked in site.asked if asked.target != "/robots.txt"]
+def pages(site: Site) -> list[ReceivedRequest]:
+    return [asked for asked in site.requests if asked.target != "/robots.txt"]
 
 
 def test_a_site_gets_headers_and_cookies_of_ones_own(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
@@ -69,7 +69,7 @@ def test_a_site_gets_headers_and_cookies_of_ones_own(site: Site, capsys: pytest.
     assert first.headers["cookie"] == "session=4f2a; lang=de"
     assert second.headers["cookie"] == "session=new; lang=de"  # as the site says since
     assert first.headers["user-agent"].startswith("task-swarm/")
-    assert "authorization" not in site.asked[0].headers  # robots.txt is everybody's
+    assert "authorization" not in site.requests[0].headers  # robots.txt is everybody's
 
 
 @pytest.mark.parametrize(
@@ -105,7 +105,7 @@ def test_another_site_gets_none_of_it(site: Site, other: Site, capsys: pytest.Ca
 )
 def test_a_site_is_one_host_and_port_and_stays_encrypted(url: str, gets_it: bool) -> None:
     options = read_options({"headers": {"X-Key": "1"}, "cookies": {"session": "4f2a"}})
-    sent = OwnRequest(options, "https://shop.example/", Cookies()).of(url, {})
+    sent = RequestBuilder(options, "https://shop.example/", Cookies()).build(url, {})
 
     assert ("X-Key" in sent.headers, sent.cookies == ("session=4f2a",)) == (gets_it, gets_it)
 
@@ -138,9 +138,9 @@ def test_a_proxy_asks_for_us(site: Site, capsys: pytest.CaptureFixture[str]) -> 
         _, out, _ = tried(capsys, f"{site.url}/", "--proxy", where)
 
     assert json.loads(out)["h"] == "by proxy"
-    assert proxy.asked[0].headers["proxy-authorization"] == "Basic YW5uOnMzY3JldA=="
+    assert proxy.requests[0].headers["proxy-authorization"] == "Basic YW5uOnMzY3JldA=="
     assert proxy.paths == [f"{site.url}/robots.txt", f"{site.url}/"]
-    assert not site.asked
+    assert not site.requests
 
 
 def test_407_from_a_proxy_is_a_failure(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
@@ -270,7 +270,7 @@ async def test_a_proxy_reads_nothing_of_what_is_encrypted(tmp_path: Path) -> Non
                 await fetcher.get(url, options=read_options({"proxy": proxy}))
 
     assert pages(site)[0].headers["cookie"] == "session=4f2a"
-    assert "proxy-authorization" not in site.asked[0].headers
+    assert "proxy-authorization" not in site.requests[0].headers
     _robots, asked = heard
     assert asked.startswith(b"CONNECT shop.example:")
     assert b"4f2a" not in asked
@@ -292,8 +292,8 @@ def test_cookies_and_keys_are_for_one_site(site: Site, other: Site, capsys: pyte
 
     assert code == 2
     assert "for one site" in said
-    assert not site.asked
-    assert not other.asked
+    assert not site.requests
+    assert not other.requests
     assert tried(capsys, f"{site.url}/", f"{other.url}/", "-H", "Accept-Language: de")[0] == 0
 
 
@@ -323,7 +323,7 @@ def test_what_isnt_sent_is_refused_and_not_repeated(
     assert (code, out) == (2, "")
     assert hint in said
     assert "s3cret" not in said
-    assert not site.asked
+    assert not site.requests
 
 
 @pytest.mark.parametrize(

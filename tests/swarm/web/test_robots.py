@@ -6,18 +6,18 @@ from hypothesis import strategies as st
 from protego import Protego
 
 from swarm.urls.canonical import canonical
-from swarm.web.robots import MAX_ROBOTS_BYTES, Rules, cut, decode_robots
+from swarm.web.robots import MAX_ROBOTS_BYTES, RobotsRules, decode_robots, reduce_robots
 
 SITE = "https://shop.example"
 
 
 def allowed(text: str, path: str) -> bool:
     """What a worker makes of what the root has cut."""
-    return Rules(cut(text)).allowed(SITE + path)
+    return RobotsRules(reduce_robots(text)).allowed(SITE + path)
 
 
 def test_no_file_lets_everything_in() -> None:
-    assert cut("") == ""
+    assert reduce_robots("") == ""
     assert allowed("", "/anything")
 
 
@@ -80,14 +80,17 @@ def test_only_our_group_and_the_sites_lists_travel_to_the_workers() -> None:
         "User-agent: z\nDisallow: /z"
     )
 
-    assert cut(text) == "User-agent: task-swarm\nDisallow: /p\nCrawl-delay: 2\nSitemap: https://shop.example/map.xml\n"
+    assert (
+        reduce_robots(text)
+        == "User-agent: task-swarm\nDisallow: /p\nCrawl-delay: 2\nSitemap: https://shop.example/map.xml\n"
+    )
 
 
 def test_a_crawl_delay_is_read_and_capped() -> None:
-    assert Rules(cut("User-agent: *\nCrawl-delay: 2.5\n")).crawl_delay_s == 2.5
-    assert Rules(cut("User-agent: *\nCrawl-delay: 1e99\n")).crawl_delay_s == 86_400
-    assert Rules(cut("User-agent: *\nCrawl-delay: soon\n")).crawl_delay_s is None
-    assert Rules(cut("User-agent: *\nCrawl-delay: nan\n")).crawl_delay_s is None
+    assert RobotsRules(reduce_robots("User-agent: *\nCrawl-delay: 2.5\n")).crawl_delay_s == 2.5
+    assert RobotsRules(reduce_robots("User-agent: *\nCrawl-delay: 1e99\n")).crawl_delay_s == 86_400
+    assert RobotsRules(reduce_robots("User-agent: *\nCrawl-delay: soon\n")).crawl_delay_s is None
+    assert RobotsRules(reduce_robots("User-agent: *\nCrawl-delay: nan\n")).crawl_delay_s is None
 
 
 def test_the_file_itself_may_always_be_asked_for() -> None:
@@ -131,8 +134,8 @@ def test_only_a_rule_ends_the_list_of_agents(between: str) -> None:
 def test_a_crawl_delay_is_for_the_agents_right_above_it() -> None:
     text = "User-agent: slowbot\nCrawl-delay: 60\n\nUser-agent: x\nUser-agent: *\nDisallow: /a\nCrawl-delay: 2\n"
 
-    assert Rules(cut(text)).crawl_delay_s == 2
-    assert Rules(cut(text.removesuffix("Crawl-delay: 2\n"))).crawl_delay_s is None
+    assert RobotsRules(reduce_robots(text)).crawl_delay_s == 2
+    assert RobotsRules(reduce_robots(text.removesuffix("Crawl-delay: 2\n"))).crawl_delay_s is None
 
 
 TEXT = "User-agent: *\nDisallow: /ä\n"
@@ -196,12 +199,12 @@ def test_cutting_changes_no_answer_of_the_parser(chosen: list[str], path: str) -
     rules = Protego.parse("\n".join(line for line in chosen if line != DELAY))  # there, a delay ends a list of agents
 
     assert allowed(text, f"/{path}") == rules.can_fetch(f"{SITE}/{path}", "task-swarm")
-    assert Rules(cut(text)).crawl_delay_s == Protego.parse(text).crawl_delay("task-swarm")
+    assert RobotsRules(reduce_robots(text)).crawl_delay_s == Protego.parse(text).crawl_delay("task-swarm")
 
 
 @given(st.binary(max_size=400))
 def test_no_bytes_break_the_reading(body: bytes) -> None:
-    rules = Rules(cut(decode_robots(body)))
+    rules = RobotsRules(reduce_robots(decode_robots(body)))
 
     assert rules.allowed(f"{SITE}/a") in (True, False)
     assert rules.crawl_delay_s is None or 0 <= rules.crawl_delay_s <= 86_400
@@ -209,8 +212,8 @@ def test_no_bytes_break_the_reading(body: bytes) -> None:
 
 @given(st.text(max_size=200))
 def test_cutting_twice_is_cutting_once(text: str) -> None:
-    assert cut(cut(text)) == cut(text)
-    assert cut(cut(f"User-agent: *\n{text}")) == cut(f"User-agent: *\n{text}")
+    assert reduce_robots(reduce_robots(text)) == reduce_robots(text)
+    assert reduce_robots(reduce_robots(f"User-agent: *\n{text}")) == reduce_robots(f"User-agent: *\n{text}")
 
 
 def test_the_sites_lists_travel_with_its_rules() -> None:
@@ -218,9 +221,9 @@ def test_the_sites_lists_travel_with_its_rules() -> None:
         "Sitemap: https://shop.example/a.xml\r\nUser-agent: other\nDisallow: /\n sitemap:https://shop.example/b.xml \n"
     )
 
-    assert Rules(cut(text)).sitemaps == ("https://shop.example/a.xml", "https://shop.example/b.xml")
-    assert Rules(cut(text)).allowed("https://shop.example/x")
-    assert Rules(cut("Sitemap: /relative.xml\nSitemap: javascript:x\n")).sitemaps == ("/relative.xml",)
+    assert RobotsRules(reduce_robots(text)).sitemaps == ("https://shop.example/a.xml", "https://shop.example/b.xml")
+    assert RobotsRules(reduce_robots(text)).allowed("https://shop.example/x")
+    assert RobotsRules(reduce_robots("Sitemap: /relative.xml\nSitemap: javascript:x\n")).sitemaps == ("/relative.xml",)
 
 
 @pytest.mark.parametrize(
@@ -233,8 +236,11 @@ def test_the_sites_lists_travel_with_its_rules() -> None:
     ],
 )
 def test_sitemap_lines_are_parsed_like_other_lines(line: str, url: str) -> None:
-    assert Rules(cut(line)).sitemaps == (url,)
+    assert RobotsRules(reduce_robots(line)).sitemaps == (url,)
 
 
 def test_all_sitemap_lines_are_read() -> None:
-    assert len(Rules(cut("".join(f"Sitemap: /{number}.xml\n" for number in range(2_000)))).sitemaps) == 2_000
+    assert (
+        len(RobotsRules(reduce_robots("".join(f"Sitemap: /{number}.xml\n" for number in range(2_000)))).sitemaps)
+        == 2_000
+    )

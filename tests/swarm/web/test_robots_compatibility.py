@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from swarm.urls.canonical import canonical
-from swarm.web.robots import Rules, cut, decode_robots
+from swarm.web.robots import RobotsRules, decode_robots, reduce_robots
 
 SITE = "https://shop.example"
 
@@ -97,7 +97,7 @@ CASES = {
 
 @pytest.mark.parametrize("case", CASES.values(), ids=CASES)
 def test_what_others_stumbled_over(case: Case) -> None:
-    rules = Rules(cut(decode_robots(case.robots)))
+    rules = RobotsRules(reduce_robots(decode_robots(case.robots)))
 
     assert [path for path in case.open if not rules.allowed(canonical(SITE + path))] == []
     assert [path for path in case.closed if rules.allowed(canonical(SITE + path))] == []

@@ -14,9 +14,9 @@ from swarm.web.fetcher import FetchSettings, open_fetcher
 from swarm.web.own_request import read_options
 from swarm.web.signature import RequestSigner, base64url, is_proven, thumbprint
 from swarm.wire import RequestOptions, RobotsAnswer
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.signed import check_request
-from tests.sites import Asked, certificate, open_site, redirect, reply
+from tests.sites import ReceivedRequest, certificate, open_site, redirect, reply
 
 AGENT = "https://bots.example"
 SEED = b"s" * 32
@@ -32,7 +32,7 @@ async def get(
     url: str, signer: RequestSigner | None, options: RequestOptions, tls: ssl.SSLContext | None = None
 ) -> None:
     limits = FetchSettings(allow_private=True)
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TEST_TIMEOUT_S):
         async with open_fetcher(limits, robots=no_rules, worker="0x" + "0" * 40, tls=tls, signer=lambda: signer) as one:
             await one.get(url, options=options)
 
@@ -49,13 +49,17 @@ async def test_each_hop_is_signed_for_its_own_site(tmp_path: Path) -> None:
         await get(f"{first.url}/", signer, RequestOptions(), trusts)
 
         for site in (first, second):
-            (asked,) = site.asked
+            (asked,) = site.requests
             said = check_request(site.url, asked, published(signer))
             assert said["keyid"] == thumbprint(signer.public_key)
             assert 0 < said["expires"] - said["created"] <= 300
             assert asked.headers["signature-agent"] == f'sig1="{AGENT}"'
         with pytest.raises(InvalidSignature):  # shown to another site it says nothing
-            check_request(second.url, Asked("/", first.asked[0].headers | {"host": second.url[8:]}), published(signer))
+            check_request(
+                second.url,
+                ReceivedRequest("/", first.requests[0].headers | {"host": second.url[8:]}),
+                published(signer),
+            )
 
 
 async def test_a_job_cant_sign_in_the_swarms_stead() -> None:
@@ -70,7 +74,7 @@ async def test_a_job_cant_sign_in_the_swarms_stead() -> None:
         await get(f"{site.url}/", signer, options)
         await get(f"{site.url}/", None, options)
 
-        signed, unsigned = site.asked
+        signed, unsigned = site.requests
         check_request(site.url, signed, published(signer))
         assert unsigned.headers["signature"] == "sig1=:AA==:"  # where we sign nothing, it is a header like others
 
@@ -80,8 +84,8 @@ async def test_sites_that_want_the_earlier_form_get_it() -> None:
     with open_site({"/": reply(b"here")}) as site:
         await get(f"{site.url}/", signer, RequestOptions())
 
-        check_request(site.url, site.asked[0], published(signer), covered=('"@authority"', '"signature-agent"'))
-        assert site.asked[0].headers["signature-agent"] == f'"{AGENT}"'
+        check_request(site.url, site.requests[0], published(signer), covered=('"@authority"', '"signature-agent"'))
+        assert site.requests[0].headers["signature-agent"] == f'"{AGENT}"'
 
 
 def test_keys_are_named_as_json_web_keys_are() -> None:

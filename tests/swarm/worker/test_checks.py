@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 import pytest
 from trio.testing import MockClock
 
-from swarm.errors import DoorUnreachable
+from swarm.errors import ApiUnreachable
 from swarm.web.capture import Capture
 from swarm.web.guard import Guard
 from swarm.wire import RequestOptions, TaskBody
@@ -90,7 +90,7 @@ async def test_one_unreachable_site_stops_the_worker_only_briefly(
 async def test_a_new_worker_is_suspected_only_for_hosts_that_the_root_reaches(autojump_clock: MockClock) -> None:
     async def robots(origin: str) -> None:
         if "dead" in origin:
-            raise DoorUnreachable("http://root.test", "no response")
+            raise ApiUnreachable("http://root.test", "no response")
 
     check = NetworkCheck(unreachable, robots)
 

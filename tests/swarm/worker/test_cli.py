@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from swarm.cli.worker import main
-from swarm.errors import DirectoryLocked, DoorRefused, DoorUnreachable, UntrustedSettings
+from swarm.errors import ApiError, ApiUnreachable, DirectoryLocked, UntrustedSettings
 from swarm.protocol.identity import lock_directory
 from swarm.settings import declared
 from swarm.worker.settings import WorkerSettings
@@ -93,11 +93,11 @@ def test_a_locked_directory_ends_with_6(capsys: pytest.CaptureFixture[str], tmp_
 @pytest.mark.parametrize(
     ("fault", "code"),
     [
-        (DoorUnreachable("http://root", "refused"), 3),
-        (DoorRefused("version_unsupported", "no"), 4),
-        (DoorRefused("key_revoked", "no"), 5),
-        (DoorRefused("invite_invalid", "no"), 2),
-        (DoorRefused("a_code_of_a_later_version", "no"), 2),
+        (ApiUnreachable("http://root", "refused"), 3),
+        (ApiError("version_unsupported", "no"), 4),
+        (ApiError("key_revoked", "no"), 5),
+        (ApiError("invite_invalid", "no"), 2),
+        (ApiError("a_code_of_a_later_version", "no"), 2),
         (DirectoryLocked("used"), 6),
         (UntrustedSettings("another key"), 2),
     ],

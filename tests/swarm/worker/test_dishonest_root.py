@@ -12,12 +12,12 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from swarm.errors import DoorUnreachable, MalformedInput
+from swarm.errors import ApiUnreachable, MalformedInput
 from swarm.model import RefusalCode, Status
-from swarm.protocol.poll import Frame, Outcome, Turn, TurnAnswer, TurnRefused
-from swarm.testing import MemoryDoor, MemoryIpfs
+from swarm.protocol.poll import Frame, Outcome, PollRejected, PollRequest, PollResponse
+from swarm.testing import MemoryApi, MemoryIpfs
 from swarm.wire import MAX_SLOTS, ErrorBody, Hello, decode
-from swarm.worker.leasing.state_machine import Turns
+from swarm.worker.leasing.state_machine import StateMachine
 from tests.swarm.worker.test_work import Played, alice_at, jumping_clock
 
 __all__ = ["jumping_clock"]
@@ -27,31 +27,31 @@ WELL_AGAIN_S: Final = 1_800.0
 YEAR_S: Final = 31_536_000
 TASK: Final = "01920000-0000-7000-8000-000000000001"
 
-Lie = Callable[[Turn], bytes]
+Lie = Callable[[PollRequest], bytes]
 
 
-class LyingDoor(MemoryDoor):
+class LyingDoor(MemoryApi):
     """Says these before it says the truth; what can't be read ends the session, as the real client has it."""
 
     def __init__(self, *lies: Lie) -> None:
         super().__init__(clock=trio.current_time, ipfs=MemoryIpfs())
         self.lies = list(lies)
-        self.heard: list[Turn] = []
+        self.heard: list[PollRequest] = []
 
-    async def turn(self, turn: Turn) -> TurnAnswer | TurnRefused:
-        self.heard.append(turn)
+    async def poll(self, request: PollRequest) -> PollResponse | PollRejected:
+        self.heard.append(request)
         if not self.lies:
-            return await self._honest(turn)
+            return await self._honest(request)
         await trio.lowlevel.checkpoint()
         try:
-            frame = decode(self.lies.pop(0)(turn), Frame)  # type: ignore[arg-type,var-annotated]
+            frame = decode(self.lies.pop(0)(request), Frame)  # type: ignore[arg-type,var-annotated]
         except MalformedInput as fault:
-            raise DoorUnreachable(self.url, str(fault)) from fault
-        if not isinstance(frame, (TurnAnswer, TurnRefused)):
-            raise DoorUnreachable(self.url, "it pushed something")
+            raise ApiUnreachable(self.url, str(fault)) from fault
+        if not isinstance(frame, (PollResponse, PollRejected)):
+            raise ApiUnreachable(self.url, "it pushed something")
         return frame
 
-    async def _honest(self, turn: Turn) -> TurnAnswer | TurnRefused:
+    async def _honest(self, turn: PollRequest) -> PollResponse | PollRejected:
         """As a door answers that knows nothing of what the liar granted."""
         known = {
             name: tuple(entry for entry in getattr(turn, name) if entry.task in self.tasks)
@@ -59,8 +59,8 @@ class LyingDoor(MemoryDoor):
         }
         strange = [e for name in ("done", "failed", "released") for e in getattr(turn, name) if e not in known[name]]
         error = ErrorBody(code=RefusalCode.NOT_FOUND, message="no such task")
-        told = await super().turn(msgspec.structs.replace(turn, **known))
-        assert isinstance(told, TurnAnswer)
+        told = await super().poll(msgspec.structs.replace(turn, **known))
+        assert isinstance(told, PollResponse)
         return msgspec.structs.replace(
             told,
             outcomes=(*told.outcomes, *(Outcome(task=e.task, fence=e.fence, error=error) for e in strange)),
@@ -164,19 +164,19 @@ async def test_what_wasnt_asked_for_isnt_run(tmp_path: Path, jumping_clock: Mock
 
 
 def test_grants_beyond_what_is_free_are_given_back_and_a_flood_of_them_isnt_even_remembered() -> None:
-    turns = Turns(boot="b", hello=Hello(version="1", kinds={"noop": "1"}, slots=3), instance="i", now=0.0)
+    turns = StateMachine(boot="b", hello=Hello(version="1", kinds={"noop": "1"}, slots=3), instance="i", now=0.0)
     turns.hold("there is no room for more results")
-    turn = turns.take_turn(0.0)
+    turn = turns.next_poll(0.0)
     assert turn is not None
     assert turn.free == 0
     flood = [grant(fence=n, task={"id": f"{TASK[:-6]}{n:06}"}) for n in range(1, 5_000)]
     told = decode(answer(grants=flood)(turn), Frame)  # type: ignore[arg-type,var-annotated]
-    assert isinstance(told, TurnAnswer)
-    assert turns.answered(told, 0.1) == []
+    assert isinstance(told, PollResponse)
+    assert turns.handle_response(told, 0.1) == []
     assert turns.leases == ()
     said = 0
-    while (turn := turns.take_turn(0.2)) is not None:
+    while (turn := turns.next_poll(0.2)) is not None:
         said += len(turn.released)
         outcomes = tuple(Outcome(task=each.task, fence=each.fence, status="pending") for each in turn.released)
-        turns.answered(TurnAnswer(n=turn.n, outcomes=outcomes), 0.2)
+        turns.handle_response(PollResponse(n=turn.n, outcomes=outcomes), 0.2)
     assert said == 2 * MAX_SLOTS

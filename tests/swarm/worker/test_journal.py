@@ -15,8 +15,8 @@ import trio
 from swarm.errors import ConfigurationError
 from swarm.protocol.poll import Done, Failed
 from swarm.worker.outbox import journal as journal_module
-from swarm.worker.outbox.journal import FOLD_AFTER, KEEP_S, MAX_KEPT, open_journal
-from swarm.worker.outbox.records import Record, State
+from swarm.worker.outbox.journal import CHECKPOINT_AFTER, MAX_RETAINED, RETENTION_S, open_journal
+from swarm.worker.outbox.records import JournalRecord, State
 
 TASK = "0192a000-0000-7000-8000-000000000001"
 CID = "bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy"
@@ -35,17 +35,17 @@ def clock() -> Clock:
     return Clock()
 
 
-def ready(number: int = 1, *, state: State = State.READY) -> Record:
+def ready(number: int = 1, *, state: State = State.READY) -> JournalRecord:
     task = f"0192a000-0000-7000-8000-{number:012d}"
     report = Done(task=task, fence=number, cid=CID, manifest=b"{}")
-    return Record(task=task, fence=number, state=state, manifest=b"{}", report=report, ran_s=1.5, size_bytes=100)
+    return JournalRecord(task=task, fence=number, state=state, manifest=b"{}", report=report, ran_s=1.5, size_bytes=100)
 
 
 async def test_outcomes_are_there_after_a_restart(tmp_path: Path, clock: Clock) -> None:
     failed = Failed(task=TASK, fence=2, reason="dns", detail="no such host")
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
         await journal.put(ready(1))
-        await journal.put(Record(task=TASK, fence=2, state=State.READY, report=failed))
+        await journal.put(JournalRecord(task=TASK, fence=2, state=State.READY, report=failed))
         before = journal.records(State.READY)
 
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
@@ -57,7 +57,7 @@ async def test_outcomes_are_there_after_a_restart(tmp_path: Path, clock: Clock) 
 async def test_an_answered_outcome_is_gone_after_a_restart(tmp_path: Path, clock: Clock) -> None:
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
         await journal.put(ready(1))
-        journal.forget(ready(1).task, 1)
+        journal.delete(ready(1).task, 1)
         assert len(journal) == 0
 
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
@@ -70,22 +70,22 @@ async def test_what_a_root_took_is_there_for_one_of_a_later_term_until_that_took
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
         for number in (1, 2):
             await journal.put(ready(number))
-            journal.take(ready(number).task, number, term=5)
-        assert journal.taken_before(5) == []
-        assert [record.fence for record in journal.taken_before(6)] == [1, 2]
+            journal.mark_accepted(ready(number).task, number, term=5)
+        assert journal.accepted_before(5) == []
+        assert [record.fence for record in journal.accepted_before(6)] == [1, 2]
 
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
-        first, second = journal.taken_before(6)
+        first, second = journal.accepted_before(6)
         assert first == attrs.evolve(ready(1, state=State.STORED), ran_s=0.0, written_at=clock())
         await journal.put(first)
-        assert journal.taken_before(6) == [second]  # the other one is on its way
-        journal.take(first.task, first.fence, term=6)
+        assert journal.accepted_before(6) == [second]  # the other one is on its way
+        journal.mark_accepted(first.task, first.fence, term=6)
         await journal.put(second)
-        journal.forget(second.task, second.fence)  # refused
-        assert journal.taken_before(6) == []
+        journal.delete(second.task, second.fence)  # refused
+        assert journal.accepted_before(6) == []
 
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
-        assert [record.fence for record in journal.taken_before(7)] == [1]
+        assert [record.fence for record in journal.accepted_before(7)] == [1]
 
 
 async def test_a_result_that_an_earlier_version_kept_without_its_report_can_be_taken(
@@ -94,12 +94,12 @@ async def test_a_result_that_an_earlier_version_kept_without_its_report_can_be_t
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
         old = attrs.evolve(ready(1, state=State.STORED), report=None)
         await journal.put(old)
-        journal.take(old.task, old.fence, term=0)
+        journal.mark_accepted(old.task, old.fence, term=0)
         await journal.put(ready(2))
 
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
         assert [record.fence for record in journal.records(State.READY)] == [2]
-        assert journal.records(State.STORED) == journal.taken_before(1) == []
+        assert journal.records(State.STORED) == journal.accepted_before(1) == []
 
 
 async def test_a_taken_result_that_a_newer_version_wrote_otherwise_is_left_out(tmp_path: Path, clock: Clock) -> None:
@@ -107,24 +107,24 @@ async def test_a_taken_result_that_a_newer_version_wrote_otherwise_is_left_out(t
     async with open_journal(path, clock=clock) as journal:
         for number in (1, 2):
             await journal.put(ready(number))
-            journal.take(ready(number).task, number, term=0)
+            journal.mark_accepted(ready(number).task, number, term=0)
     with closing(sqlite3.connect(path)) as file, file:
         file.execute("""UPDATE taken SET report = '{"news": 1}' WHERE fence = 1""")
 
     async with open_journal(path, clock=clock) as journal:
-        assert [record.fence for record in journal.taken_before(1)] == [2]
+        assert [record.fence for record in journal.accepted_before(1)] == [2]
 
 
 async def test_the_last_results_that_were_taken_are_remembered(
     tmp_path: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(journal_module, "MAX_TAKEN", 2)
+    monkeypatch.setattr(journal_module, "MAX_ACCEPTED", 2)
     for _ in range(2):
         async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
             for number in range(1, 5):
                 await journal.put(ready(number))
-                journal.take(ready(number).task, number, term=0)
-            assert [record.fence for record in journal.taken_before(1)] == [3, 4]
+                journal.mark_accepted(ready(number).task, number, term=0)
+            assert [record.fence for record in journal.accepted_before(1)] == [3, 4]
 
 
 def test_an_outcome_survives_a_kill_as_soon_as_it_was_put(tmp_path: Path) -> None:
@@ -144,7 +144,7 @@ trio.run(main)
     ended = subprocess.run([sys.executable, "-c", program, str(path), TASK, CID], check=False)
     assert ended.returncode == -9
 
-    async def read() -> list[Record]:
+    async def read() -> list[JournalRecord]:
         async with open_journal(path, clock=lambda: 0.0) as journal:
             return journal.records(State.READY)
 
@@ -154,10 +154,10 @@ trio.run(main)
 
 async def test_the_log_doesnt_grow_with_what_was_answered(tmp_path: Path, clock: Clock) -> None:
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
-        for number in range(4 * FOLD_AFTER):
+        for number in range(4 * CHECKPOINT_AFTER):
             await journal.put(ready(number + 1))
-            journal.forget(ready(number + 1).task, number + 1)
-        assert (tmp_path / "journal.db-wal").stat().st_size < 3 * FOLD_AFTER * 4096
+            journal.delete(ready(number + 1).task, number + 1)
+        assert (tmp_path / "journal.db-wal").stat().st_size < 3 * CHECKPOINT_AFTER * 4096
         assert journal.owed_bytes == 0
 
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
@@ -167,7 +167,7 @@ async def test_the_log_doesnt_grow_with_what_was_answered(tmp_path: Path, clock:
 async def test_a_record_that_is_forgotten_and_put_again_stays(tmp_path: Path, clock: Clock) -> None:
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
         await journal.put(ready(1))
-        journal.forget(ready(1).task, 1)
+        journal.delete(ready(1).task, 1)
         await journal.put(ready(1))
 
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
@@ -187,7 +187,7 @@ async def test_a_result_whose_lease_is_over_is_found_by_its_task(tmp_path: Path,
 async def test_kept_results_go_after_their_time(tmp_path: Path, clock: Clock) -> None:
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
         await journal.keep(ready(1))
-        clock.now += KEEP_S + 1
+        clock.now += RETENTION_S + 1
         await journal.keep(ready(2))
 
         assert [record.fence for record in journal.records(State.KEPT)] == [2]
@@ -196,13 +196,13 @@ async def test_kept_results_go_after_their_time(tmp_path: Path, clock: Clock) ->
 async def test_kept_results_are_bounded(tmp_path: Path, clock: Clock) -> None:
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
         async with trio.open_nursery() as nursery:
-            for number in range(MAX_KEPT):
+            for number in range(MAX_RETAINED):
                 nursery.start_soon(journal.put, ready(number + 1, state=State.KEPT))
         clock.now += 1
-        await journal.keep(ready(MAX_KEPT + 1))
+        await journal.keep(ready(MAX_RETAINED + 1))
 
-        assert len(journal.records(State.KEPT)) == MAX_KEPT
-        assert journal.result_of(ready(MAX_KEPT + 1).task) is not None
+        assert len(journal.records(State.KEPT)) == MAX_RETAINED
+        assert journal.result_of(ready(MAX_RETAINED + 1).task) is not None
 
 
 async def test_owed_outcomes_are_never_dropped_for_their_age(tmp_path: Path, clock: Clock) -> None:

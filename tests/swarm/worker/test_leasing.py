@@ -14,16 +14,16 @@ from swarm.protocol.poll import (
     GrantPush,
     Held,
     Outcome,
+    PollRequest,
+    PollResponse,
     Released,
     Renewed,
     Stats,
-    Turn,
-    TurnAnswer,
 )
 from swarm.wire import MAX_SLOTS, Announcement, ErrorBody, Hello, Offer, TaskBody, decode, encode
 from swarm.worker.leasing.effects import Effect, Settled, Start, Stop, StopReason, Verdict
 from swarm.worker.leasing.lease_table import START_WITHIN_S
-from swarm.worker.leasing.state_machine import BEAT_S, BEGIN_AGAIN_S, Stage, Turns
+from swarm.worker.leasing.state_machine import BOOT_CHANGE_INTERVAL_S, HEARTBEAT_S, Stage, StateMachine
 
 ROOT = "12D3KooWGRUacmEmsDhdzQQ4RKPBoJSvLAjFVXUQzjKs1YeXKp3a"
 CID = "bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy"
@@ -58,29 +58,29 @@ class Alice:
     def __init__(self, *, want_limit: int | None = None) -> None:
         self.now = 1000.0
         hello = Hello(version="0.1.0", kinds={"noop": "1"}, slots=SLOTS)
-        self.turns = Turns(boot="boot-one", hello=hello, instance="alice", now=self.now, want_limit=want_limit)
+        self.turns = StateMachine(boot="boot-one", hello=hello, instance="alice", now=self.now, want_limit=want_limit)
 
     def pass_s(self, seconds: float) -> None:
         self.now += seconds
 
-    def take(self) -> Turn:
-        turn = self.turns.take_turn(self.now)
+    def take(self) -> PollRequest:
+        turn = self.turns.next_poll(self.now)
         assert turn is not None
         return turn
 
     def quiet(self) -> bool:
-        return self.turns.take_turn(self.now) is None
+        return self.turns.next_poll(self.now) is None
 
-    def say(self, **answer: Any) -> tuple[Turn, list[Effect]]:
+    def say(self, **answer: Any) -> tuple[PollRequest, list[Effect]]:
         turn = self.take()
         return turn, self.answer(turn, **answer)
 
-    def answer(self, turn: Turn, **answer: Any) -> list[Effect]:
-        return self.turns.answered(TurnAnswer(n=turn.n, **answer), self.now)
+    def answer(self, turn: PollRequest, **answer: Any) -> list[Effect]:
+        return self.turns.handle_response(PollResponse(n=turn.n, **answer), self.now)
 
     def given(self, *numbers: int, lease_s: float = 60.0) -> None:
         """Have tasks granted and started."""
-        self.turns.nudge()
+        self.turns.wake_up()
         self.say(grants=tuple(grant(number, lease_s=lease_s) for number in numbers))
         for number in numbers:
             assert self.turns.started(number)
@@ -108,10 +108,10 @@ def test_a_worker_of_which_the_door_heard_another_boot_since_begins_a_new_one_an
     turn, _ = alice.say(outdated=True)
     assert turn.boot != "boot-one"
     assert turn.hello is not None
-    alice.pass_s(BEAT_S)
+    alice.pass_s(HEARTBEAT_S)
     again, _ = alice.say(outdated=True)
     assert again.boot == turn.boot  # two machines with one identity would take each other's leases in turn
-    alice.pass_s(BEGIN_AGAIN_S)
+    alice.pass_s(BOOT_CHANGE_INTERVAL_S)
     alice.say(outdated=True)
     assert alice.take().boot not in ("boot-one", turn.boot)
 
@@ -129,9 +129,9 @@ def test_the_first_turn_leaves_at_once_says_hello_and_wants_all_slots(alice: Ali
 def test_an_idle_worker_says_something_every_ten_seconds_and_not_more_often(alice: Alice) -> None:
     alice.say()
     assert alice.quiet()
-    assert alice.turns.wait_s(alice.now) == BEAT_S
+    assert alice.turns.wait_s(alice.now) == HEARTBEAT_S
 
-    alice.pass_s(BEAT_S - 0.001)
+    alice.pass_s(HEARTBEAT_S - 0.001)
     assert alice.quiet()
     alice.pass_s(0.001)
     turn = alice.take()
@@ -169,28 +169,28 @@ def test_a_worker_composed_with_want_0_takes_only_what_it_heard_of() -> None:
 
 def test_a_nudge_makes_the_next_turn_leave_now(alice: Alice) -> None:
     alice.say()
-    alice.turns.nudge()
+    alice.turns.wake_up()
     assert alice.take().want == SLOTS
 
 
 def test_tasks_that_a_nudge_names_are_asked_for_before_all_others(alice: Alice) -> None:
     alice.say()
     alice.turns.announced(news(*range(1, 20)), alice.now)
-    alice.turns.nudge([task_id(30), task_id(31)], alice.now)
+    alice.turns.wake_up([task_id(30), task_id(31)], alice.now)
 
     assert alice.take().offers[:2] == (task_id(30), task_id(31))
 
 
 def test_a_task_that_is_held_already_is_not_asked_for_when_a_nudge_names_it(alice: Alice) -> None:
     alice.say(grants=(grant(1),))
-    alice.turns.nudge([task_id(1)], alice.now)
+    alice.turns.wake_up([task_id(1)], alice.now)
 
     assert alice.quiet()
 
 
 def test_a_nudge_during_a_turn_makes_another_one_leave_after_it(alice: Alice) -> None:
     turn = alice.take()
-    alice.turns.nudge()
+    alice.turns.wake_up()
     alice.answer(turn)
     assert alice.take().n == 2
 
@@ -215,10 +215,10 @@ def test_a_gap_that_many_idle_workers_see_hastens_each_at_another_time(alice: Al
 def test_without_free_slots_nothing_is_asked_and_nothing_hastens(alice: Alice) -> None:
     alice.given(1, 2, 3)
     alice.turns.announced(news(4), alice.now)
-    alice.turns.nudge()
+    alice.turns.wake_up()
 
     assert alice.quiet()
-    alice.pass_s(BEAT_S)
+    alice.pass_s(HEARTBEAT_S)
     turn = alice.take()
     assert (turn.free, turn.want, turn.offers) == (0, 0, ())
 
@@ -236,7 +236,7 @@ def test_gossip_that_is_silent_for_thirty_seconds_is_said_so(alice: Alice) -> No
 def test_hello_is_said_again_after_a_reconnection(alice: Alice) -> None:
     alice.say()
     alice.turns.reconnected()
-    alice.pass_s(BEAT_S)
+    alice.pass_s(HEARTBEAT_S)
     assert alice.take().hello is not None
 
 
@@ -244,12 +244,12 @@ def test_stats_travel_with_the_heartbeat_not_with_each_turn(alice: Alice) -> Non
     def stats() -> Stats:
         return Stats(items=7)
 
-    first = alice.turns.take_turn(alice.now, stats=stats)
+    first = alice.turns.next_poll(alice.now, stats=stats)
     assert first is not None
     assert first.stats == Stats(items=7)
     alice.answer(first)
-    alice.turns.nudge()
-    second = alice.turns.take_turn(alice.now, stats=stats)
+    alice.turns.wake_up()
+    second = alice.turns.next_poll(alice.now, stats=stats)
     assert second is not None
     assert second.stats is None
 
@@ -263,7 +263,7 @@ def test_an_unanswered_turn_is_repeated_with_the_same_number_and_content(alice: 
     alice.turns.report(done(1), alice.now)
     turn = alice.take()
 
-    alice.turns.unanswered(alice.now)
+    alice.turns.schedule_resend(alice.now)
     alice.turns.announced(news(2), alice.now)
     alice.pass_s(5.0)
 
@@ -272,23 +272,23 @@ def test_an_unanswered_turn_is_repeated_with_the_same_number_and_content(alice: 
 
 def test_a_late_answer_for_another_number_is_ignored(alice: Alice) -> None:
     turn = alice.take()
-    assert alice.turns.answered(TurnAnswer(n=7, grants=(grant(1),)), alice.now) == []
+    assert alice.turns.handle_response(PollResponse(n=7, grants=(grant(1),)), alice.now) == []
     assert alice.take() == turn
 
 
 def test_a_grant_that_is_sent_again_is_started_once(alice: Alice) -> None:
     _, effects = alice.say(grants=(grant(1),))
     assert effects == [Start(grant=grant(1))]
-    alice.turns.nudge()
+    alice.turns.wake_up()
     _, effects = alice.say(grants=(grant(1),))
     assert effects == []
 
 
 def test_a_grant_that_was_just_given_back_is_not_started_when_it_is_sent_again(alice: Alice) -> None:
     alice.given(1)
-    alice.turns.nudge()
+    alice.turns.wake_up()
     turn = alice.take()
-    alice.turns.give_back(1, alice.now)
+    alice.turns.release(1, alice.now)
 
     assert alice.answer(turn, grants=(grant(1),)) == []
     assert alice.take().released == (Released(task=task_id(1), fence=1),)
@@ -306,7 +306,9 @@ def test_an_outcome_the_answer_passes_over_is_said_again(alice: Alice) -> None:
 
 def test_a_refused_turn_is_repeated_after_the_wait_that_the_door_asked_for(alice: Alice) -> None:
     turn = alice.take()
-    alice.turns.refused(ErrorBody(code="ledger_unavailable", message="disk full", retry_after_s=4.0), alice.now)
+    alice.turns.handle_rejection(
+        ErrorBody(code="ledger_unavailable", message="disk full", retry_after_s=4.0), alice.now
+    )
 
     assert alice.quiet()
     assert alice.turns.wait_s(alice.now) == 4.0
@@ -322,11 +324,11 @@ def test_one_bad_outcome_is_dropped_alone_and_its_neighbours_are_taken(alice: Al
     dropped = []
 
     for _ in range(10):
-        turn = alice.turns.take_turn(alice.now)
+        turn = alice.turns.next_poll(alice.now)
         if turn is None:
             break
         if any(entry.fence == 2 for entry in turn.failed):
-            dropped += alice.turns.refused(bad, alice.now)
+            dropped += alice.turns.handle_rejection(bad, alice.now)
         else:
             alice.answer(turn, outcomes=tuple(taken(entry.fence) for entry in turn.failed))
 
@@ -342,7 +344,7 @@ def test_a_turn_with_a_stale_number_is_said_again_whole_with_a_newer_one(alice: 
     refused = alice.take()
 
     stale = ErrorBody(code="stale_turn", message="no", details={"n": 70})
-    assert alice.turns.refused(stale, alice.now) == []
+    assert alice.turns.handle_rejection(stale, alice.now) == []
     again = alice.take()
     assert (again.n, again.failed) == (71, refused.failed)
     alice.answer(again, outcomes=(taken(1, "failed"), taken(2, "failed")))
@@ -354,18 +356,18 @@ def test_a_stale_number_of_a_door_that_makes_no_sense_is_no_tight_loop(
     alice: Alice, details: dict[str, Any] | None
 ) -> None:
     turn = alice.take()
-    assert alice.turns.refused(ErrorBody(code="stale_turn", message="no", details=details), alice.now) == []
+    assert alice.turns.handle_rejection(ErrorBody(code="stale_turn", message="no", details=details), alice.now) == []
     assert alice.quiet()
-    alice.pass_s(BEAT_S)
+    alice.pass_s(HEARTBEAT_S)
     assert alice.take() == turn
 
 
 def test_a_malformed_turn_without_outcomes_is_no_tight_loop(alice: Alice) -> None:
     for _ in range(3):
         alice.take()
-        alice.turns.refused(ErrorBody(code="bad_request", message="no"), alice.now)
+        alice.turns.handle_rejection(ErrorBody(code="bad_request", message="no"), alice.now)
         assert alice.quiet()
-        alice.pass_s(BEAT_S)
+        alice.pass_s(HEARTBEAT_S)
 
 
 # ── leases ────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -392,7 +394,7 @@ def test_as_many_tasks_are_taken_ahead_as_the_slots_end_within_a_turn(alice: Ali
     alice.pass_s(0.2)
     alice.answer(turn, outcomes=tuple(map(taken, numbers)))
 
-    alice.turns.nudge()
+    alice.turns.wake_up()
     assert alice.take().want == SLOTS + ahead
 
 
@@ -403,13 +405,13 @@ def test_a_worker_that_had_little_to_do_leaves_the_rest_to_others(alice: Alice) 
     turn = alice.take()
     alice.pass_s(0.2)
     alice.answer(turn, outcomes=(taken(1),))
-    alice.turns.nudge()
+    alice.turns.wake_up()
     turn = alice.take()
     assert turn.want == SLOTS + 1
     alice.pass_s(0.2)
     alice.answer(turn)
 
-    alice.turns.nudge()
+    alice.turns.wake_up()
     assert alice.take().want == SLOTS
 
 
@@ -418,11 +420,11 @@ def test_nothing_is_taken_ahead_since_the_door_was_away(alice: Alice) -> None:
     alice.turns.executed(1)
     alice.turns.report(done(1), alice.now)
     turn = alice.take()
-    alice.turns.unanswered(alice.now)
+    alice.turns.schedule_resend(alice.now)
     alice.pass_s(20.0)
     alice.answer(turn, outcomes=(taken(1),))
 
-    alice.turns.nudge()
+    alice.turns.wake_up()
     assert alice.take().want == SLOTS
 
 
@@ -504,7 +506,7 @@ def test_a_cancelled_task_stops_at_once_and_is_said_no_more(alice: Alice) -> Non
 
     assert alice.turns.cancel([task_id(2)]) == [Stop(task=task_id(2), fence=2, why=StopReason.CANCELLED)]
 
-    alice.pass_s(BEAT_S)
+    alice.pass_s(HEARTBEAT_S)
     turn = alice.take()
     assert [held.fence for held in turn.held] == [1]
     assert turn.released == ()
@@ -536,12 +538,12 @@ def test_a_page_that_was_asked_for_in_time_is_finished_while_the_door_is_away_an
     alice: Alice,
 ) -> None:
     alice.given(1, 2, lease_s=15.0)
-    assert alice.turns.asks(1, alice.now) == alice.turns.asks(2, alice.now) == []
+    assert alice.turns.check_before_fetch(1, alice.now) == alice.turns.check_before_fetch(2, alice.now) == []
     alice.pass_s(15.0)
 
     assert alice.turns.overdue(alice.now) == []
     assert alice.turns.overdue_in_s(alice.now) == float("inf")
-    assert alice.turns.asks(2, alice.now) == [Stop(task=task_id(2), fence=2, why=StopReason.UNANSWERED)]
+    assert alice.turns.check_before_fetch(2, alice.now) == [Stop(task=task_id(2), fence=2, why=StopReason.UNANSWERED)]
     assert alice.turns.executed(1)
 
 
@@ -597,7 +599,7 @@ def test_more_grants_than_slots_are_given_back(alice: Alice) -> None:
 
 def test_a_new_grant_of_a_task_in_hand_replaces_the_old_one(alice: Alice) -> None:
     alice.given(1)
-    alice.turns.nudge()
+    alice.turns.wake_up()
     _, effects = alice.say(grants=(grant(1, fence=9),))
 
     assert effects == [
@@ -645,8 +647,8 @@ def test_what_cannot_be_put_down_is_not_picked_up(alice: Alice) -> None:
     for number in (1, 2, 3):
         alice.turns.report(done(number), alice.now)
     alice.say(outcomes=tuple(no(number, "store_full", retry_after_s=30.0) for number in (1, 2, 3)))
-    alice.turns.nudge()
-    alice.pass_s(BEAT_S)
+    alice.turns.wake_up()
+    alice.pass_s(HEARTBEAT_S)
 
     turn = alice.take()
     assert (turn.free, turn.want) == (0, 0)
@@ -674,7 +676,7 @@ def test_outcomes_of_an_earlier_boot_are_said_first_with_their_old_fence(alice: 
 
 
 def test_a_result_of_an_earlier_boot_that_is_still_uploaded_keeps_its_lease(alice: Alice) -> None:
-    alice.turns.holds(task_id(7), 42, alice.now)
+    alice.turns.restore_lease(task_id(7), 42, alice.now)
 
     turn, _ = alice.say(renewed=(Renewed(task=task_id(7), fence=42, lease_s=15.0),))
     assert turn.held == (Held(task=task_id(7), fence=42, renew=True),)
@@ -687,7 +689,7 @@ def test_a_result_of_an_earlier_boot_that_is_still_uploaded_keeps_its_lease(alic
 
 
 def test_a_result_of_an_earlier_boot_that_the_root_has_already_makes_no_turn_follow_another(alice: Alice) -> None:
-    alice.turns.holds(task_id(7), 42, alice.now)
+    alice.turns.restore_lease(task_id(7), 42, alice.now)
     alice.say()  # neither renewed nor lost: its task is completed
 
     assert alice.quiet()
@@ -696,16 +698,16 @@ def test_a_result_of_an_earlier_boot_that_the_root_has_already_makes_no_turn_fol
 
 def test_a_turn_names_no_more_leases_than_the_door_takes(alice: Alice) -> None:
     for number in range(1, 2 * MAX_SLOTS + 10):
-        alice.turns.holds(task_id(number), number, alice.now)
+        alice.turns.restore_lease(task_id(number), number, alice.now)
 
-    assert decode(encode(alice.take()), Turn)
+    assert decode(encode(alice.take()), PollRequest)
 
 
 def test_a_worker_whose_uploads_are_held_up_takes_no_more_than_a_turn_can_name(alice: Alice) -> None:
     for number in range(1, 3 * MAX_SLOTS):
-        alice.pass_s(BEAT_S)
+        alice.pass_s(HEARTBEAT_S)
         turn = alice.take()
-        assert decode(encode(turn), Turn)
+        assert decode(encode(turn), PollRequest)
         alice.answer(turn, grants=(grant(number, lease_s=1e6),) if turn.free else ())
         alice.turns.started(number)
         alice.turns.executed(number)
@@ -735,7 +737,7 @@ def test_a_turn_that_grants_all_it_wanted_forgets_nothing(alice: Alice) -> None:
 
 def test_retry_after_stops_asking_and_then_asks_again(alice: Alice) -> None:
     alice.say(retry_after_s=3.0)
-    alice.turns.nudge()
+    alice.turns.wake_up()
     alice.turns.announced(news(1), alice.now)
     assert alice.quiet()
     assert alice.turns.wait_s(alice.now) == 3.0
@@ -746,7 +748,7 @@ def test_retry_after_stops_asking_and_then_asks_again(alice: Alice) -> None:
 
 def test_retry_after_does_not_keep_outcomes_back(alice: Alice) -> None:
     alice.given(1)
-    alice.turns.nudge()
+    alice.turns.wake_up()
     alice.say(retry_after_s=30.0)
     alice.turns.report(done(1), alice.now)
 
@@ -769,13 +771,13 @@ def test_an_assigned_task_starts_and_its_lease_runs_from_the_turn_that_the_door_
     assert effects == [Start(grant=grant(7, lease_s=60.0))]
     (lease,) = alice.turns.leases
     assert lease.ends_at == alice.now - 5.0 + 4.0 + 60.0
-    alice.pass_s(BEAT_S)
+    alice.pass_s(HEARTBEAT_S)
     assert [held.fence for held in alice.take().held] == [7]
 
 
 def test_an_assigned_task_that_comes_again_in_an_answer_is_in_hand(alice: Alice) -> None:
     alice.say()
-    alice.pass_s(BEAT_S)
+    alice.pass_s(HEARTBEAT_S)
     turn = alice.take()  # left before the push came
     alice.turns.assigned(push(7), alice.now)
     assert alice.answer(turn, grants=(grant(7),)) == []
@@ -798,9 +800,9 @@ def test_an_assigned_task_that_cannot_be_dated_or_has_no_slot_is_given_back(alic
 
 def test_a_pause_stops_asking_until_it_is_lifted(alice: Alice) -> None:
     alice.say(paused="maintenance")
-    alice.turns.nudge()
+    alice.turns.wake_up()
     assert alice.quiet()
-    alice.pass_s(BEAT_S)
+    alice.pass_s(HEARTBEAT_S)
     turn, _ = alice.say(paused="maintenance")
     assert turn.want == 0
 
@@ -812,7 +814,7 @@ def test_a_hold_of_our_own_says_no_slot_is_free_until_it_is_resumed(alice: Alice
     alice.turns.hold("ipfs")
     turn, _ = alice.say()
     assert (turn.free, turn.want) == (0, 0)
-    assert alice.turns.holding(alice.now) == "ipfs"
+    assert alice.turns.throttle_reason(alice.now) == "ipfs"
 
     alice.turns.resume("ipfs")
     assert alice.take().want == SLOTS
@@ -823,16 +825,16 @@ def test_a_hold_with_an_end_ends_by_itself_once(alice: Alice) -> None:
     alice.say()
     alice.pass_s(2.0)
     assert alice.take().want == SLOTS
-    alice.turns.answered(TurnAnswer(n=2), alice.now)
+    alice.turns.handle_response(PollResponse(n=2), alice.now)
     assert alice.quiet()
 
 
 def test_on_probation_one_task_at_a_time_is_asked_for(alice: Alice) -> None:
-    alice.turns.ask_limit = 1
+    alice.turns.task_limit = 1
     turn, _ = alice.say(grants=(grant(1),))
     assert turn.want == 1
     alice.turns.started(1)
-    alice.pass_s(BEAT_S)
+    alice.pass_s(HEARTBEAT_S)
     turn, _ = alice.say()
     assert turn.want == 0
     assert alice.quiet()

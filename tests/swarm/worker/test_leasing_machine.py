@@ -9,10 +9,10 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from swarm.protocol.poll import Done, Grant, Outcome, Renewed, Turn, TurnAnswer
+from swarm.protocol.poll import Done, Grant, Outcome, PollRequest, PollResponse, Renewed
 from swarm.wire import Announcement, ErrorBody, Hello, Offer, TaskBody
 from swarm.worker.leasing.effects import Effect, Start, Stop
-from swarm.worker.leasing.state_machine import Stage, Turns
+from swarm.worker.leasing.state_machine import Stage, StateMachine
 
 ROOT = "12D3KooWGRUacmEmsDhdzQQ4RKPBoJSvLAjFVXUQzjKs1YeXKp3a"
 CID = "bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy"
@@ -36,8 +36,8 @@ class Door:
     def __init__(self) -> None:
         self.rows: dict[str, Row] = {}
         self.fence = 0
-        self.answers: dict[int, TurnAnswer] = {}
-        self.asked: dict[int, Turn] = {}
+        self.answers: dict[int, PollResponse] = {}
+        self.asked: dict[int, PollRequest] = {}
         self.seq = 0
 
     def submit(self) -> str:
@@ -54,7 +54,7 @@ class Door:
         row = self.rows[task]
         return row.active and row.fence == fence and now < row.lease_until
 
-    def turn(self, turn: Turn, now: float) -> TurnAnswer:
+    def turn(self, turn: PollRequest, now: float) -> PollResponse:
         if turn.n in self.answers:
             assert self.asked[turn.n] == turn, "a number was used for two contents"
             return self.answers[turn.n]
@@ -95,7 +95,7 @@ class Door:
                 self.fence += 1
                 row.active, row.fence, row.lease_until = True, self.fence, now + LEASE_S
                 grants.append(self.grant(task, row))
-        answer = TurnAnswer(
+        answer = PollResponse(
             n=turn.n, outcomes=tuple(outcomes), grants=tuple(grants), renewed=tuple(renewed), lost=tuple(lost)
         )
         self.answers[turn.n], self.asked[turn.n] = answer, turn
@@ -114,7 +114,7 @@ class WorkerAgainstDoor(RuleBasedStateMachine):
         self.now = 0.0
         self.door = Door()
         hello = Hello(version="0.1.0", kinds={"noop": "1"}, slots=SLOTS)
-        self.turns = Turns(boot="boot-one", hello=hello, instance="alice", now=self.now)
+        self.turns = StateMachine(boot="boot-one", hello=hello, instance="alice", now=self.now)
         self.waiting: dict[int, str] = {}
         self.running: dict[int, str] = {}
 
@@ -140,14 +140,14 @@ class WorkerAgainstDoor(RuleBasedStateMachine):
 
     @rule(fate=st.sampled_from(["answered", "answered", "answered", "turn lost", "answer lost"]))
     def exchange(self, fate: str) -> None:
-        turn = self.turns.take_turn(self.now)
+        turn = self.turns.next_poll(self.now)
         if turn is None:
             return
         answer = self.door.turn(turn, self.now) if fate != "turn lost" else None
         if answer is None or fate == "answer lost":
-            self.turns.unanswered(self.now)
+            self.turns.schedule_resend(self.now)
         else:
-            self.do(self.turns.answered(answer, self.now))
+            self.do(self.turns.handle_response(answer, self.now))
 
     @precondition(lambda self: self.waiting and len(self.running) < SLOTS)
     @rule()
@@ -165,7 +165,7 @@ class WorkerAgainstDoor(RuleBasedStateMachine):
 
     @rule()
     def nudge(self) -> None:
-        self.turns.nudge()
+        self.turns.wake_up()
 
     @invariant()
     def no_more_is_held_than_the_slots_and_as_many_ahead(self) -> None:
@@ -183,15 +183,15 @@ class WorkerAgainstDoor(RuleBasedStateMachine):
     @invariant()
     def it_never_spins_while_waiting(self) -> None:
         if self.turns.wait_s(self.now) == 0.0:
-            opened = self.turns.take_turn(self.now)
+            opened = self.turns.next_poll(self.now)
             assert opened is not None, "it says that there is something to say, and has nothing"
 
     def teardown(self) -> None:
         """With a network that works again, every task is completed once, and nothing is left in hand."""
         for _ in range(400):
-            turn = self.turns.take_turn(self.now)
+            turn = self.turns.next_poll(self.now)
             if turn is not None:
-                self.do(self.turns.answered(self.door.turn(turn, self.now), self.now))
+                self.do(self.turns.handle_response(self.door.turn(turn, self.now), self.now))
             while self.waiting or self.running:
                 if self.waiting and len(self.running) < SLOTS:
                     self.start()

@@ -10,11 +10,11 @@ from prometheus_client.parser import text_string_to_metric_families as families
 from swarm.errors import ConfigurationError
 from swarm.net.bind import Bind
 from swarm.protocol.poll import Stats
-from swarm.worker.metrics import METRICS, Heard, serve_metrics
+from swarm.worker.metrics import METRICS, GossipStats, serve_metrics
 
 
 def test_a_worker_tells_prometheus_by_which_way_tasks_came() -> None:
-    heard = Heard(grants={"offer": 3, "a way of a later version": 1}, announcements=9, missed=2, refused=1)
+    heard = GossipStats(grants={"offer": 3, "a way of a later version": 1}, announcements=9, missed=2, refused=1)
     with (
         serve_metrics(Bind(host="127.0.0.1", port=0), Stats, lambda: heard) as url,
         urllib.request.urlopen(url) as answer,  # noqa: S310 -- our own

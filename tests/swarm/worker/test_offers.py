@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarm.wire import Announcement, Hello, Offer, Requires
-from swarm.worker.leasing.offers import MAX_OFFERS, OfferBook, can_do, spread_share
+from swarm.worker.leasing.offers import MAX_OFFERS, OfferQueue, can_do, spread_share
 
 ROOT = "12D3KooWGRUacmEmsDhdzQQ4RKPBoJSvLAjFVXUQzjKs1YeXKp3a"
 HELLO = Hello(version="0.1.0", kinds={"noop": "1", "fetch": "2"}, labels=("fast",), region="eu")
@@ -38,8 +38,8 @@ def news(
     )
 
 
-def book() -> OfferBook:
-    return OfferBook(HELLO, instance="alice")
+def book() -> OfferQueue:
+    return OfferQueue(HELLO, instance="alice")
 
 
 def test_an_offer_is_asked_for_once() -> None:
@@ -136,7 +136,7 @@ def test_offers_heard_before_a_turn_that_got_less_are_forgotten() -> None:
     offers.announced(news(1), 1.0)
     offers.announced(news(2, seq=2), 2.0)
 
-    offers.forget_until(1.0)
+    offers.discard_until(1.0)
 
     assert offers.take(9.0, limit=8) == (task_id(2),)
 

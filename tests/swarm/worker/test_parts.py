@@ -26,13 +26,13 @@ from swarm.worker.embed import FunctionExecutor
 from swarm.worker.execute import clean, run_grant
 from swarm.worker.leasing.effects import StopReason
 from swarm.worker.leasing.executions import Executions, boottime
-from swarm.worker.leasing.state_machine import Turns
-from swarm.worker.notices import IDLE_EVERY_S, log_idle, why_idle
-from swarm.worker.outbox.ipfs_address import door_multiaddr, ipfs_address
+from swarm.worker.leasing.state_machine import StateMachine
+from swarm.worker.notices import IDLE_LOG_INTERVAL_S, log_idle, why_idle
+from swarm.worker.outbox.ipfs_address import ipfs_address, url_to_multiaddr
 from swarm.worker.outbox.storage import ContentLostError, Storage
 from swarm.worker.p2p import listen_by_default, peer_config
-from swarm.worker.results import Broken, Deferred, Executed
-from swarm.worker.selfcheck import FIRST_WAIT_S, LAST_WAIT_S, SelfCheck, relation
+from swarm.worker.results import Deferred, Executed, Failure
+from swarm.worker.selfcheck import FIRST_WAIT_S, MAX_WAIT_S, SelfCheck, host_group
 from swarm.worker.settings import WorkerSettings
 
 TASK = "0192a000-0000-7000-8000-000000000001"
@@ -51,7 +51,7 @@ async def test_the_roots_kubo_is_served_blocks_and_not_trusted(tmp_path: Path) -
     swarm = swarm_at(None, "http://127.0.0.1:1")
     swarm = msgspec.structs.replace(swarm, swarm=msgspec.structs.replace(swarm.swarm, stores=("kubo",)))
     with open_identity(tmp_path) as identity:
-        config = await peer_config(WorkerSettings(serve_to=("bob",)), identity, swarm, door_url="http://127.0.0.1:1")
+        config = await peer_config(WorkerSettings(serve_to=("bob",)), identity, swarm, root_url="http://127.0.0.1:1")
     assert config is not None
     assert config.serve_to == frozenset({"kubo", "bob"})
     assert config.roots == {"peer"}
@@ -91,7 +91,7 @@ def test_on_probation_each_failure_doubles_the_wait_and_a_success_ends_it() -> N
     check = SelfCheck()
     waits = [check.failed_at(f"{number}.test{number}", "connect") for number in range(10)]
     assert waits[2:5] == [FIRST_WAIT_S, 2 * FIRST_WAIT_S, 4 * FIRST_WAIT_S]
-    assert waits[-1] == LAST_WAIT_S
+    assert waits[-1] == MAX_WAIT_S
     assert check.succeeded()
     assert check.failed_at("one.test", "connect") is None
 
@@ -106,7 +106,7 @@ def test_on_probation_each_failure_doubles_the_wait_and_a_success_ends_it() -> N
     ],
 )
 def test_relation_is_the_address_or_the_end_of_the_name(host: str, expected: str) -> None:
-    assert relation(host) == expected
+    assert host_group(host) == expected
 
 
 # ── storage ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -199,7 +199,7 @@ def tools(storage: Storage | None = None) -> Tools:
 
 async def run(
     executor: object, executions: Executions | None = None, **more: object
-) -> Executed | Broken | Deferred | None:
+) -> Executed | Failure | Deferred | None:
     return await run_grant(
         grant(**more),
         {"mine": executor},
@@ -215,7 +215,7 @@ async def test_a_task_that_takes_longer_than_it_may_is_stopped(autojump_clock: o
         await trio.sleep(1000)
 
     result = await run(FunctionExecutor(slow), max_run_s=5.0)
-    assert isinstance(result, Broken)
+    assert isinstance(result, Failure)
     assert (result.reason, result.ran_s) == ("run_too_long", 5.0)
 
 
@@ -243,7 +243,7 @@ async def test_a_task_of_which_no_url_gave_data_fails_with_the_first_reason() ->
         )
 
     result = await run(FunctionExecutor(none))
-    assert isinstance(result, Broken)
+    assert isinstance(result, Failure)
     assert result.reason == "dns"
 
 
@@ -264,7 +264,7 @@ async def test_whatever_an_executor_says_of_its_failure_the_door_can_read(
         raise TaskFailed(said, "as it has it", retry_after_s=asked_s)
 
     result = await run(FunctionExecutor(fails))
-    assert isinstance(result, Broken)
+    assert isinstance(result, Failure)
     assert (result.reason, result.retry_after_s) == (reason, wait_s)
     assert said in result.detail or reason == said
     failed = Failed(
@@ -282,7 +282,7 @@ async def test_an_unknown_kind_is_a_failure_of_the_task() -> None:
     result = await run_grant(
         grant("alien"), {}, lambda _: tools(), versions={}, executions=Executions(), clock=trio.current_time
     )
-    assert isinstance(result, Broken)
+    assert isinstance(result, Failure)
     assert result.reason == "bad_spec"
 
 
@@ -365,7 +365,7 @@ async def test_a_sync_function_may_block() -> None:
 
 async def test_a_function_that_returns_something_else_breaks_its_own_task() -> None:
     result = await run(FunctionExecutor(lambda task, tools: 7))
-    assert isinstance(result, Broken)
+    assert isinstance(result, Failure)
     assert result.reason == "executor_error"
 
 
@@ -387,7 +387,7 @@ def test_a_worker_takes_functions_and_executors_and_nothing_else() -> None:
     ],
 )
 def test_a_doors_url_as_a_multiaddr(url: str, expected: str) -> None:
-    assert door_multiaddr(url) == expected
+    assert url_to_multiaddr(url) == expected
 
 
 def test_only_the_door_gets_our_key() -> None:
@@ -404,7 +404,7 @@ def test_a_worker_of_a_loopback_root_listens_on_the_loopback_alone() -> None:
 
 
 def test_an_idle_worker_knows_why() -> None:
-    turns = Turns(boot="boot-one", hello=Hello(version="1", kinds={}), instance="alice", now=0.0)
+    turns = StateMachine(boot="boot-one", hello=Hello(version="1", kinds={}), instance="alice", now=0.0)
     assert why_idle(turns, connected=False, now=0.0) == "the door doesn't answer"
     assert why_idle(turns, connected=True, now=0.0) == "there is no task for this worker"
     turns.hold("the disk is full")
@@ -412,9 +412,9 @@ def test_an_idle_worker_knows_why() -> None:
 
 
 async def test_an_idle_worker_whose_door_is_away_says_what_to_do(autojump_clock: MockClock) -> None:
-    turns = Turns(boot="boot-one", hello=Hello(version="1", kinds={}), instance="alice", now=0.0)
+    turns = StateMachine(boot="boot-one", hello=Hello(version="1", kinds={}), instance="alice", now=0.0)
     answers = iter([True, False])
-    with capture_logs() as lines, trio.move_on_after(2.5 * IDLE_EVERY_S):
+    with capture_logs() as lines, trio.move_on_after(2.5 * IDLE_LOG_INTERVAL_S):
         await log_idle(turns, lambda: next(answers), clock=trio.current_time)
     there, away = lines
     assert "todo" not in there

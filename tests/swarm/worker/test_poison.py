@@ -12,7 +12,7 @@ from rendezvous.ledger.models.ops import PreparedTask
 from swarm.content.manifest import Manifest, UrlOutcome, decode_manifest, encode_manifest
 from swarm.errors import MalformedInput
 from swarm.model import Refusal
-from swarm.protocol.poll import Grant, Renewed, TurnAnswer
+from swarm.protocol.poll import Grant, PollResponse, Renewed
 from swarm.wire import ErrorBody, NewTask, RobotsAnswer, decode
 
 TASK = "01a22951-e272-7215-a82d-0f11a41d9893"
@@ -56,8 +56,8 @@ def test_a_manifest_that_cannot_be_written_is_malformed_not_a_fault_of_ours() ->
     ("shape", "field", "answer"),
     [
         (ErrorBody, "retry_after_s", {"code": "paused", "message": "."}),
-        (TurnAnswer, "retry_after_s", {"frame": "turn", "n": 1}),
-        (TurnAnswer, "spread_s", {"frame": "turn", "n": 1}),
+        (PollResponse, "retry_after_s", {"frame": "turn", "n": 1}),
+        (PollResponse, "spread_s", {"frame": "turn", "n": 1}),
         (Renewed, "lease_s", {"task": TASK, "fence": 1}),
         (
             Grant,

@@ -14,7 +14,7 @@ from swarm.model import Status
 from swarm.protocol.poll import CompletionProof, Done, Outcome
 from swarm.protocol.receipts import completion_digest
 from swarm.protocol.signing import recover
-from swarm.testing import MemoryDoor, MemoryIpfs
+from swarm.testing import MemoryApi, MemoryIpfs
 from swarm.wire import Completion, ErrorBody
 from tests.swarm.worker.test_leasing import Alice, done, no, task_id
 from tests.swarm.worker.test_work import ALICE, alice_at
@@ -37,8 +37,8 @@ def signer_of(said: Done) -> str | None:
     return recover(completion_digest(completion), said.proof.signature)
 
 
-def said_by(door: MemoryDoor) -> list[Done]:
-    return [item for turn in (*door.unheard, *door.turns) for item in turn.done]
+def said_by(door: MemoryApi) -> list[Done]:
+    return [item for turn in (*door.failed_polls, *door.polls) for item in turn.done]
 
 
 class Refusing(MemoryIpfs):
@@ -57,7 +57,7 @@ class Refusing(MemoryIpfs):
 
 async def test_a_completion_is_signed_for_the_generation_that_the_grant_says(tmp_path: Path) -> None:
     ipfs = MemoryIpfs()
-    door = MemoryDoor(clock=trio.current_time, ipfs=ipfs)
+    door = MemoryApi(clock=trio.current_time, ipfs=ipfs)
     async with alice_at(tmp_path, door, ipfs):
         await door.until_status(door.submit(generation=3), Status.COMPLETED)
 
@@ -69,7 +69,7 @@ async def test_a_completion_is_signed_for_the_generation_that_the_grant_says(tmp
 
 async def test_a_root_that_names_no_generation_is_sent_no_signature(tmp_path: Path) -> None:
     ipfs = MemoryIpfs()
-    door = MemoryDoor(clock=trio.current_time, ipfs=ipfs)
+    door = MemoryApi(clock=trio.current_time, ipfs=ipfs)
     async with alice_at(tmp_path, door, ipfs):
         await door.until_status(door.submit(), Status.COMPLETED)
 
@@ -78,7 +78,7 @@ async def test_a_root_that_names_no_generation_is_sent_no_signature(tmp_path: Pa
 
 async def test_a_result_that_waited_for_its_upload_over_a_restart_is_signed_still(tmp_path: Path) -> None:
     ipfs = Refusing()
-    door = MemoryDoor(clock=trio.current_time, ipfs=ipfs)
+    door = MemoryApi(clock=trio.current_time, ipfs=ipfs)
     async with alice_at(tmp_path, door, ipfs):
         task = door.submit(spec={"size": 100_000}, generation=2)
         assert await trio.to_thread.run_sync(ipfs.refused.wait, 10.0)

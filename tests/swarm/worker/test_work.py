@@ -18,7 +18,7 @@ import trio
 from trio.testing import MockClock
 
 from swarm.content.manifest import UrlOutcome
-from swarm.errors import DoorRefused
+from swarm.errors import ApiError
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.parser import open_parser
 from swarm.executors.registry import load_executors
@@ -26,20 +26,20 @@ from swarm.model import Cid, Status
 from swarm.net.bind import Bind
 from swarm.protocol.identity import Identity
 from swarm.storage.blocks import BlockStore
-from swarm.testing import MemoryDoor, MemoryIpfs
+from swarm.testing import MemoryApi, MemoryIpfs
 from swarm.wire import ErrorBody, TaskBody
 from swarm.worker.dispatch import DEFERRED_WAIT_S
 from swarm.worker.leasing.executions import boottime
 from swarm.worker.network_check import NetworkCheck
 from swarm.worker.outbox.block_sender import SendBlocks, upload_all
 from swarm.worker.outbox.journal import Journal, open_journal
-from swarm.worker.outbox.records import Record
+from swarm.worker.outbox.records import JournalRecord
 from swarm.worker.outbox.upload import UPLOAD_EVERY_S
-from swarm.worker.run import Means, work
+from swarm.worker.run import Resources, work
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.site_check import CHECK_EVERY
 from tests.free_port import free_port
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 
 ALICE = Identity(
     directory=Path("/nonexistent"),
@@ -95,7 +95,7 @@ class Played:
 class Alice:
     """A worker that runs, and all that a test can reach of it."""
 
-    door: MemoryDoor
+    door: MemoryApi
     ipfs: MemoryIpfs
     played: Played
     stop: trio.MemorySendChannel[None]
@@ -109,7 +109,7 @@ Start = Callable[..., Any]
 @asynccontextmanager
 async def alice_at(
     path: Path,
-    door: MemoryDoor,
+    door: MemoryApi,
     ipfs: MemoryIpfs,
     *,
     played: Played | None = None,
@@ -134,9 +134,9 @@ async def alice_at(
 
     async def run() -> None:
         async with open_journal(path / "journal.db", clock=lambda: 0.0) as journal, open_parser() as parser:
-            means = Means(
+            means = Resources(
                 identity=ALICE,
-                door=door,
+                api=door,
                 journal=journal,
                 blocks=BlockStore(path / "blocks", max_bytes=settings.get("max_disk_bytes", 10**9)),
                 executors=load_executors({"played": played}, plugins=()),
@@ -156,7 +156,7 @@ async def alice_at(
         nursery.start_soon(run)
         # Where time jumps, pytest counts the seconds.
         jumps = isinstance(trio.lowlevel.current_clock(), MockClock)
-        with trio.fail_after(math.inf if jumps else PATIENCE_S):
+        with trio.fail_after(math.inf if jumps else TEST_TIMEOUT_S):
             yield Alice(door=door, ipfs=ipfs, played=played, stop=stop, gone=gone, said=said)
         nursery.cancel_scope.cancel()
 
@@ -171,8 +171,8 @@ def ipfs() -> MemoryIpfs:
 
 
 @pytest.fixture
-def door(ipfs: MemoryIpfs) -> MemoryDoor:
-    return MemoryDoor(clock=trio.current_time, ipfs=ipfs)
+def door(ipfs: MemoryIpfs) -> MemoryApi:
+    return MemoryApi(clock=trio.current_time, ipfs=ipfs)
 
 
 @pytest.fixture
@@ -196,9 +196,7 @@ def jumping_clock(monkeypatch: pytest.MonkeyPatch) -> MockClock:
     return clock
 
 
-async def test_a_task_is_run_and_its_result_is_with_the_door(
-    tmp_path: Path, door: MemoryDoor, ipfs: MemoryIpfs
-) -> None:
+async def test_a_task_is_run_and_its_result_is_with_the_door(tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs) -> None:
     async with alice_at(tmp_path, door, ipfs):
         task = await door.until_status(door.submit(), Status.COMPLETED)
 
@@ -207,7 +205,7 @@ async def test_a_task_is_run_and_its_result_is_with_the_door(
     assert task.result.versions == {"swarm": "0.1.0", "noop": "1"}
 
 
-async def test_what_was_done_is_in_the_workers_metrics(tmp_path: Path, door: MemoryDoor, ipfs: MemoryIpfs) -> None:
+async def test_what_was_done_is_in_the_workers_metrics(tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs) -> None:
     bind = Bind(host="127.0.0.1", port=free_port())
     async with alice_at(tmp_path, door, ipfs, clock=boottime, metrics_bind=bind):
         await door.until_status(door.submit(), Status.COMPLETED)
@@ -217,7 +215,7 @@ async def test_what_was_done_is_in_the_workers_metrics(tmp_path: Path, door: Mem
 
 
 async def test_contents_that_the_door_lost_on_their_way_with_the_turn_are_uploaded(
-    tmp_path: Path, door: MemoryDoor, ipfs: MemoryIpfs, jumping_clock: MockClock
+    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs, jumping_clock: MockClock
 ) -> None:
     async def lose(read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_bytes: int) -> bool:
         (block,) = await trio.to_thread.run_sync(read)
@@ -228,12 +226,12 @@ async def test_contents_that_the_door_lost_on_their_way_with_the_turn_are_upload
         task = await door.until_status(door.submit(spec={"size": 1_000}), Status.COMPLETED)
 
     assert task.result is not None
-    (ref,) = task.result.named()
+    (ref,) = task.result.content_refs()
     assert ref.cid in ipfs.blocks
 
 
 async def test_no_slot_stays_idle_so_that_results_gather(
-    tmp_path: Path, door: MemoryDoor, ipfs: MemoryIpfs, jumping_clock: MockClock
+    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs, jumping_clock: MockClock
 ) -> None:
     async with alice_at(tmp_path, door, ipfs, slots=2):
         tasks = [door.submit(spec={"size": 1_000}) for _ in range(40)]
@@ -244,18 +242,18 @@ async def test_no_slot_stays_idle_so_that_results_gather(
 
 
 async def test_contents_are_uploaded_before_the_result_is_said(
-    tmp_path: Path, door: MemoryDoor, ipfs: MemoryIpfs
+    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     async with alice_at(tmp_path, door, ipfs):
         task = await door.until_status(door.submit(spec={"size": 3_000_000}), Status.COMPLETED)
 
     assert task.result is not None
-    (ref,) = task.result.named()
+    (ref,) = task.result.content_refs()
     assert ref.size_bytes == 3_000_000
     assert ref.cid in ipfs.blocks
 
 
-async def test_no_more_tasks_run_than_there_are_slots(tmp_path: Path, door: MemoryDoor, ipfs: MemoryIpfs) -> None:
+async def test_no_more_tasks_run_than_there_are_slots(tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs) -> None:
     async with alice_at(tmp_path, door, ipfs) as alice:
         tasks = [door.submit("played") for _ in range(30)]
         await alice.played.until(lambda: len(alice.played.running) == 3)
@@ -267,12 +265,12 @@ async def test_no_more_tasks_run_than_there_are_slots(tmp_path: Path, door: Memo
             await door.until_status(task, Status.COMPLETED)
 
     assert alice.played.most_at_once == 3  # also of short tasks, which are taken ahead
-    assert all(turn.want + len(turn.offers) <= turn.free for turn in door.turns)
+    assert all(turn.want + len(turn.offers) <= turn.free for turn in door.polls)
     assert all(row.completions == 1 for row in door.tasks.values())
 
 
 async def test_results_that_are_ready_together_are_said_in_one_turn(
-    tmp_path: Path, door: MemoryDoor, ipfs: MemoryIpfs
+    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     async with alice_at(tmp_path, door, ipfs, slots=8) as alice:
         tasks = [door.submit("played") for _ in range(8)]
@@ -282,17 +280,17 @@ async def test_results_that_are_ready_together_are_said_in_one_turn(
         for task in tasks:
             await door.until_status(task, Status.COMPLETED)
 
-    assert [len(turn.done) for turn in door.turns if turn.done] == [8]
+    assert [len(turn.done) for turn in door.polls if turn.done] == [8]
 
 
-async def test_a_failure_is_reported_with_its_reason(tmp_path: Path, door: MemoryDoor, ipfs: MemoryIpfs) -> None:
+async def test_a_failure_is_reported_with_its_reason(tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs) -> None:
     async with alice_at(tmp_path, door, ipfs):
         task = await door.until_status(door.submit(spec={"fail": "http_4xx"}), Status.FAILED)
     assert task.reason == "http_4xx"
 
 
 async def test_an_executor_that_breaks_costs_its_own_task_alone(
-    tmp_path: Path, door: MemoryDoor, ipfs: MemoryIpfs
+    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     async def act(task: TaskBody, tools: Tools) -> None:
         raise ZeroDivisionError("lone \ud800 surrogate")
@@ -308,11 +306,11 @@ async def test_an_executor_that_breaks_costs_its_own_task_alone(
 async def test_a_lost_lease_stops_its_execution_at_once(
     tmp_path: Path, jumping_clock: MockClock, ipfs: MemoryIpfs
 ) -> None:
-    door = MemoryDoor(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
+    door = MemoryApi(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
     async with alice_at(tmp_path, door, ipfs) as alice:
         lost, other = door.submit("played"), door.submit("played")
         await alice.played.until(lambda: len(alice.played.running) == 2)
-        door.take_away(lost)
+        door.revoke(lost)
         await alice.played.until(lambda: alice.played.cancelled == [lost])
         alice.played.cue.set()
         await door.until_status(other, Status.COMPLETED)
@@ -320,7 +318,7 @@ async def test_a_lost_lease_stops_its_execution_at_once(
     assert door.tasks[lost].completions == 0
 
 
-async def test_a_cancelled_task_is_stopped_at_once(tmp_path: Path, door: MemoryDoor, ipfs: MemoryIpfs) -> None:
+async def test_a_cancelled_task_is_stopped_at_once(tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs) -> None:
     async with alice_at(tmp_path, door, ipfs) as alice:
         task = door.submit("played")
         await alice.played.until(lambda: alice.played.running == [task])
@@ -330,7 +328,7 @@ async def test_a_cancelled_task_is_stopped_at_once(tmp_path: Path, door: MemoryD
 
 
 async def test_leases_are_renewed_while_a_task_runs(tmp_path: Path, jumping_clock: MockClock, ipfs: MemoryIpfs) -> None:
-    door = MemoryDoor(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
+    door = MemoryApi(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
     async with alice_at(tmp_path, door, ipfs) as alice:
         task = door.submit("played", max_run_s=1000.0)
         await alice.played.until(lambda: len(alice.played.running) == 1)
@@ -343,7 +341,7 @@ async def test_leases_are_renewed_while_a_task_runs(tmp_path: Path, jumping_cloc
 async def test_while_the_door_is_silent_work_stops_with_its_lease_and_nothing_more_is_sent_to_the_site(
     tmp_path: Path, jumping_clock: MockClock, ipfs: MemoryIpfs
 ) -> None:
-    door = MemoryDoor(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
+    door = MemoryApi(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
     async with alice_at(tmp_path, door, ipfs) as alice:
         task = door.submit("played", max_run_s=1000.0)
         await alice.played.until(lambda: len(alice.played.running) == 1)
@@ -361,7 +359,7 @@ async def test_while_the_door_is_silent_work_stops_with_its_lease_and_nothing_mo
 async def test_after_the_machine_slept_no_request_leaves_for_a_lease_that_ran_out_meanwhile(
     tmp_path: Path, ipfs: MemoryIpfs
 ) -> None:
-    door = MemoryDoor(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
+    door = MemoryApi(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
     slept_s = 0.0
     asked: list[str] = []
     played = Played()
@@ -384,7 +382,7 @@ async def test_after_the_machine_slept_no_request_leaves_for_a_lease_that_ran_ou
 async def test_a_result_that_missed_its_lease_is_used_for_a_new_grant_without_running_again(
     tmp_path: Path, jumping_clock: MockClock, ipfs: MemoryIpfs
 ) -> None:
-    door = MemoryDoor(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
+    door = MemoryApi(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
     async with alice_at(tmp_path, door, ipfs) as alice:
         task = door.submit("played")
         await alice.played.until(lambda: len(alice.played.running) == 1)
@@ -398,7 +396,7 @@ async def test_a_result_that_missed_its_lease_is_used_for_a_new_grant_without_ru
 
 
 async def test_a_lost_answer_is_made_good_by_repeating_the_turn(
-    tmp_path: Path, door: MemoryDoor, ipfs: MemoryIpfs
+    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     async with alice_at(tmp_path, door, ipfs):
         await door.until_status(door.submit(), Status.COMPLETED)
@@ -406,14 +404,14 @@ async def test_a_lost_answer_is_made_good_by_repeating_the_turn(
         await door.until_status(door.submit(), Status.COMPLETED)
         await door.until_status(door.submit(), Status.COMPLETED)
 
-    said = [(turn.n, turn) for turn in door.turns]
+    said = [(turn.n, turn) for turn in door.polls]
     assert len(said) > len(dict(said))  # some were repeated
     assert all(turn == dict(said)[n] for n, turn in said)  # with the same content
     assert all(row.completions == 1 for row in door.tasks.values())
 
 
 async def test_a_killed_worker_says_its_results_after_the_restart_with_their_old_fence(
-    tmp_path: Path, door: MemoryDoor, ipfs: MemoryIpfs
+    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     async with alice_at(tmp_path, door, ipfs) as alice:
         task = door.submit("played")
@@ -421,8 +419,8 @@ async def test_a_killed_worker_says_its_results_after_the_restart_with_their_old
         await trio.testing.wait_all_tasks_blocked()  # no turn is under way, so the next one says the result
         door.down = True
         alice.played.cue.set()
-        await door.until(lambda: any(turn.done for turn in door.unheard))
-    unheard = next(turn.done for turn in door.unheard if turn.done)
+        await door.until(lambda: any(turn.done for turn in door.failed_polls))
+    unheard = next(turn.done for turn in door.failed_polls if turn.done)
     fence = door.tasks[task].fence
     door.down = False
 
@@ -430,11 +428,11 @@ async def test_a_killed_worker_says_its_results_after_the_restart_with_their_old
         await door.until_status(task, Status.COMPLETED)
         assert alice.played.runs == []
     assert door.tasks[task].fence == fence
-    assert [turn.done for turn in door.turns if turn.done] == [unheard]  # in the words that an older root knows, too
+    assert [turn.done for turn in door.polls if turn.done] == [unheard]  # in the words that an older root knows, too
 
 
 async def test_what_was_done_for_one_swarm_is_not_told_to_another(
-    tmp_path: Path, door: MemoryDoor, ipfs: MemoryIpfs
+    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     async with alice_at(tmp_path, door, ipfs) as alice:
         for _ in range(2):
@@ -444,9 +442,9 @@ async def test_what_was_done_for_one_swarm_is_not_told_to_another(
         await trio.testing.wait_all_tasks_blocked()  # no turn is under way, so the next one says the result
         door.down = True
         alice.played.cue.set()
-        await door.until(lambda: any(turn.done for turn in door.unheard))
+        await door.until(lambda: any(turn.done for turn in door.failed_polls))
     theirs = MemoryIpfs()
-    other = MemoryDoor(clock=trio.current_time, ipfs=theirs)
+    other = MemoryApi(clock=trio.current_time, ipfs=theirs)
     other.key_id = "other"
     swarm = msgspec.structs.replace(other.settings.swarm, term=1)  # what a predecessor took is handed in to it again
     other.settings = msgspec.structs.replace(other.settings, swarm=swarm)
@@ -455,11 +453,11 @@ async def test_what_was_done_for_one_swarm_is_not_told_to_another(
         async with alice_at(tmp_path, other, theirs):
             await other.until_status(other.submit(), Status.COMPLETED)
     assert theirs.blocks == {}
-    assert {done.task for turn in other.turns for done in turn.done} == set(other.tasks)
+    assert {done.task for turn in other.polls for done in turn.done} == set(other.tasks)
 
 
 async def test_a_killed_worker_gives_back_what_it_was_running(
-    tmp_path: Path, door: MemoryDoor, ipfs: MemoryIpfs
+    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     async with alice_at(tmp_path, door, ipfs) as alice:
         task = door.submit("played")
@@ -473,15 +471,15 @@ async def test_a_killed_worker_gives_back_what_it_was_running(
 
 
 async def test_while_ipfs_is_down_results_wait_wanting_stops_and_nothing_is_lost(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryDoor, ipfs: MemoryIpfs
+    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     ipfs.down = True
     async with alice_at(tmp_path, door, ipfs):
         tasks = [door.submit(spec={"size": 100}) for _ in range(3)]
-        await door.until(lambda: any(turn.free == 0 for turn in door.turns))
+        await door.until(lambda: any(turn.free == 0 for turn in door.polls))
         later = door.submit()
         await trio.sleep(20)  # of the jumping clock
-        assert door.turns[-1].free == 0
+        assert door.polls[-1].free == 0
         assert door.tasks[later].status is Status.PENDING
 
         ipfs.down = False
@@ -499,14 +497,14 @@ async def test_an_upload_that_hangs_since_the_door_went_begins_anew_when_it_is_b
                 super().put_blocks(blocks)
             else:
                 hangs.set()
-                ends.wait(PATIENCE_S)
+                ends.wait(TEST_TIMEOUT_S)
 
     ipfs = Cut()
-    door = MemoryDoor(clock=trio.current_time, ipfs=ipfs)
+    door = MemoryApi(clock=trio.current_time, ipfs=ipfs)
     try:
         async with alice_at(tmp_path, door, ipfs):
             task = door.submit(spec={"size": 100})
-            await trio.to_thread.run_sync(hangs.wait, PATIENCE_S)
+            await trio.to_thread.run_sync(hangs.wait, TEST_TIMEOUT_S)
             door.sessions += 1
             door.submit()  # of which the worker is told
             await door.until_status(task, Status.COMPLETED)
@@ -515,7 +513,7 @@ async def test_an_upload_that_hangs_since_the_door_went_begins_anew_when_it_is_b
 
 
 async def test_results_that_were_not_uploaded_are_uploaded_after_a_restart(
-    tmp_path: Path, door: MemoryDoor, ipfs: MemoryIpfs
+    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     ipfs.down = True
     async with alice_at(tmp_path, door, ipfs):
@@ -530,7 +528,7 @@ async def test_results_that_were_not_uploaded_are_uploaded_after_a_restart(
 
 
 async def test_blocks_that_the_root_cannot_read_are_uploaded_again(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryDoor, ipfs: MemoryIpfs
+    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     class Forgetful(MemoryIpfs):
         def put_blocks(self, blocks: Any) -> None:
@@ -557,14 +555,14 @@ async def test_a_result_that_is_neither_with_the_root_nor_here_is_given_back_and
             else:
                 lost.append(True)  # says that it took them
 
-    def lose(self: Journal, task: str, fence: int) -> Record | None:
+    def lose(self: Journal, task: str, fence: int) -> JournalRecord | None:
         monkeypatch.undo()
-        self.forget(task, fence)
+        self.delete(task, fence)
         return None
 
     lost: list[bool] = []
     uploader = Forgetful()
-    door = MemoryDoor(clock=trio.current_time, ipfs=uploader)
+    door = MemoryApi(clock=trio.current_time, ipfs=uploader)
     monkeypatch.setattr(Journal, "get", lose)
     with trio.fail_after(300):
         async with alice_at(tmp_path, door, uploader, slots=1):
@@ -574,7 +572,7 @@ async def test_a_result_that_is_neither_with_the_root_nor_here_is_given_back_and
 
 
 async def test_a_deferred_task_is_given_back_uncounted_and_others_run(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryDoor, ipfs: MemoryIpfs
+    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     async def act(task: TaskBody, tools: Tools) -> None:
         if len(alice.played.runs) < 4:
@@ -592,11 +590,11 @@ async def test_a_deferred_task_is_given_back_uncounted_and_others_run(
 
 
 async def test_while_the_root_holds_one_site_the_tasks_of_nine_others_run_without_a_pause(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryDoor, ipfs: MemoryIpfs
+    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     async def act(task: TaskBody, tools: Tools) -> None:
         if "//broken.test/" in task.urls[0]:
-            door.take_away(task.id)  # as the root does, from when it was asked for that robots.txt
+            door.revoke(task.id)  # as the root does, from when it was asked for that robots.txt
             raise TaskDeferred("robots.txt of http://broken.test can't be read", retry_after_s=60.0, site_held=True)
 
     async with alice_at(tmp_path, door, ipfs, slots=1) as alice:
@@ -624,7 +622,7 @@ async def fail_by_host(task: TaskBody, tools: Tools) -> None:
 
 @pytest.mark.parametrize("first", ["live", "dead"])
 async def test_dead_hosts_do_not_stop_the_worker(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryDoor, ipfs: MemoryIpfs, first: str
+    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs, first: str
 ) -> None:
     async with alice_at(tmp_path, door, ipfs) as alice:
         alice.played.act = fail_by_host
@@ -633,12 +631,12 @@ async def test_dead_hosts_do_not_stop_the_worker(
             door.submit("played", url=f"http://{name}.test/")
         await door.until(lambda: all(row.failures for row in door.tasks.values()))
 
-    assert not any(turn.released for turn in door.turns)
+    assert not any(turn.released for turn in door.polls)
 
 
 @pytest.mark.parametrize(("home_page", "last_reason"), [("blocked", "blocked"), ("http_4xx", "forbidden")])
 async def test_forbidden_pages_are_a_block_only_if_the_home_page_is_refused(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryDoor, ipfs: MemoryIpfs, *, home_page: str, last_reason: str
+    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs, *, home_page: str, last_reason: str
 ) -> None:
     def refuse(url: str) -> None:
         raise TaskFailed(home_page if url == "http://site.test/" else "forbidden", url)
@@ -651,12 +649,12 @@ async def test_forbidden_pages_are_a_block_only_if_the_home_page_is_refused(
             task.body = msgspec.structs.replace(task.body, job="shared")
         await door.until(lambda: all(row.failures for row in door.tasks.values()))
 
-    reasons = [failed.reason for turn in door.turns for failed in turn.failed]
+    reasons = [failed.reason for turn in door.polls for failed in turn.failed]
     assert reasons == ["forbidden"] * (CHECK_EVERY - 1) + [last_reason]
 
 
 async def test_a_worker_that_loses_its_network_uses_no_attempts_and_recovers_even_on_a_dead_host(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryDoor, ipfs: MemoryIpfs
+    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     online = False
     async with alice_at(tmp_path, door, ipfs, is_online=lambda: online) as alice:
@@ -664,36 +662,36 @@ async def test_a_worker_that_loses_its_network_uses_no_attempts_and_recovers_eve
         alice.played.cue.set()
         await door.until_status(door.submit("played", url="http://live.test/"), Status.FAILED)
         tasks = [door.submit("played", url=f"http://dead{number}.test/") for number in range(4)]
-        await door.until(lambda: sum(len(turn.released) for turn in door.turns) > len(tasks))
-        assert door.turns[-1].free == 0
+        await door.until(lambda: sum(len(turn.released) for turn in door.polls) > len(tasks))
+        assert door.polls[-1].free == 0
         assert not any(door.tasks[task].failures for task in tasks)
 
         online = True
-        await door.until(lambda: all(door.tasks[task].failures for task in tasks) and door.turns[-1].free == 3)
+        await door.until(lambda: all(door.tasks[task].failures for task in tasks) and door.polls[-1].free == 3)
 
 
-async def test_a_pause_is_kept(tmp_path: Path, jumping_clock: MockClock, door: MemoryDoor, ipfs: MemoryIpfs) -> None:
+async def test_a_pause_is_kept(tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs) -> None:
     door.paused = "maintenance"
     async with alice_at(tmp_path, door, ipfs):
         task = door.submit()
-        await door.until(lambda: len(door.turns) >= 3)
+        await door.until(lambda: len(door.polls) >= 3)
         assert door.tasks[task].status is Status.PENDING
         door.paused = None
         await door.until_status(task, Status.COMPLETED)
 
 
 async def test_a_worker_with_want_off_takes_nothing_it_has_not_heard_of(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryDoor, ipfs: MemoryIpfs
+    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     async with alice_at(tmp_path, door, ipfs, want=False):
         task = door.submit()
-        await door.until(lambda: len(door.turns) >= 3)
+        await door.until(lambda: len(door.polls) >= 3)
         assert door.tasks[task].status is Status.PENDING
 
 
-async def test_a_worker_that_was_turned_away_ends(tmp_path: Path, door: MemoryDoor, ipfs: MemoryIpfs) -> None:
+async def test_a_worker_that_was_turned_away_ends(tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs) -> None:
     door.refuse = ErrorBody(code="key_revoked", message="no")
-    with pytest.RaisesGroup(pytest.RaisesExc(DoorRefused), flatten_subgroups=True):
+    with pytest.RaisesGroup(pytest.RaisesExc(ApiError), flatten_subgroups=True):
         async with alice_at(tmp_path, door, ipfs) as alice:
             await alice.gone.wait()
 
@@ -702,14 +700,14 @@ async def test_a_worker_that_was_turned_away_ends(tmp_path: Path, door: MemoryDo
 
 
 async def test_the_first_signal_lets_running_tasks_finish_and_takes_no_more(
-    tmp_path: Path, door: MemoryDoor, ipfs: MemoryIpfs
+    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     async with alice_at(tmp_path, door, ipfs) as alice:
         running = [door.submit("played") for _ in range(3)]
         await alice.played.until(lambda: len(alice.played.running) == 3)
         waiting = door.submit()
         await alice.stop.send(None)
-        await door.until(lambda: door.turns[-1].free == 0 and door.turns[-1].want == 0)
+        await door.until(lambda: door.polls[-1].free == 0 and door.polls[-1].want == 0)
         alice.played.cue.set()
         await alice.gone.wait()
 
@@ -717,16 +715,16 @@ async def test_the_first_signal_lets_running_tasks_finish_and_takes_no_more(
     assert door.tasks[waiting].status is Status.PENDING
 
 
-async def test_an_idle_worker_leaves_at_once(tmp_path: Path, door: MemoryDoor, ipfs: MemoryIpfs) -> None:
+async def test_an_idle_worker_leaves_at_once(tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs) -> None:
     async with alice_at(tmp_path, door, ipfs) as alice:
-        await door.until(lambda: len(door.turns) == 1)
+        await door.until(lambda: len(door.polls) == 1)
         await alice.stop.send(None)
         with trio.fail_after(WorkerSettings().grace_s - 1):
             await alice.gone.wait()
 
 
 async def test_after_the_grace_the_rest_is_given_back(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryDoor, ipfs: MemoryIpfs
+    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     async with alice_at(tmp_path, door, ipfs) as alice:
         task = door.submit("played")
@@ -745,7 +743,7 @@ async def test_after_the_grace_the_rest_is_given_back(
     ]
 
 
-async def test_the_second_signal_gives_everything_back_now(tmp_path: Path, door: MemoryDoor, ipfs: MemoryIpfs) -> None:
+async def test_the_second_signal_gives_everything_back_now(tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs) -> None:
     async with alice_at(tmp_path, door, ipfs) as alice:
         task = door.submit("played")
         await alice.played.until(lambda: len(alice.played.running) == 1)
@@ -759,7 +757,7 @@ async def test_the_second_signal_gives_everything_back_now(tmp_path: Path, door:
 
 
 async def test_with_the_door_down_it_leaves_all_the_same(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryDoor, ipfs: MemoryIpfs
+    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     async with alice_at(tmp_path, door, ipfs) as alice:
         door.submit("played")

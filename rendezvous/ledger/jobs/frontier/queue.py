@@ -258,14 +258,14 @@ class Frontier:
             spec[MODIFIED] = link.modified
         return PreparedTask(
             id=str(uuid7()),
-            kind=parent.demand.kind,
+            kind=parent.requirements.kind,
             urls=(link.url,),
             host=link.url.split("/", 3)[2],
             spec=spec,
             meta=self.body.get("meta", {}),
             priority=self._priority - link.trail.is_demoted,
-            tier=parent.demand.tier,
-            requires=parent.demand.requires,
+            tier=parent.requirements.tier,
+            requires=parent.requirements.requires,
             reward_wei=int(parent.reward_wei),
             max_attempts=parent.max_attempts,
             max_run_s=parent.max_run_s,

@@ -19,7 +19,7 @@ from rendezvous.ledger.jobs.frontier.quotas import Quota, kind_of
 from rendezvous.ledger.models.ops import Follow
 from swarm.errors import MalformedInput
 from swarm.model import TERMINAL, TaskId
-from swarm.urls.scope import folded, strip_visitor_parameters
+from swarm.urls.scope import clean_url, strip_visitor_parameters
 from swarm.urls.skips import Skip
 
 #: These skips depend on the linking page, so a link from another page may still be followed.
@@ -39,14 +39,14 @@ class Visit:
         self._nofollow, self._actions = set(report.nofollow), set(report.actions)
         self._modified = dict(zip(report.links, report.modified, strict=False))
         try:
-            self._final_url = folded(report.names[0] if report.names else self._url)
+            self._final_url = clean_url(report.names[0] if report.names else self._url)
         except MalformedInput:  # worker input is untrusted
             self._final_url = self._url
 
     def process(self) -> TaskId | None:
         """Record the page and admit its links. See ``Follow`` for the return value."""
         frontier, report = self._frontier, self._report
-        if self._final_url != folded(self._url) and not frontier.spec.get("is_sitemap"):
+        if self._final_url != clean_url(self._url) and not frontier.spec.get("is_sitemap"):
             if self._depth == 0:
                 frontier.add_start(self._final_url)
             elif frontier.scope.refuses_redirect(self._final_url):

@@ -24,15 +24,15 @@ from swarm.peer.patches.dht import (
     KAD_PROTOCOL,
     MAX_CLOSER,
     MAX_PROVIDER_ADDRESSES,
-    MAX_PROVIDERS_TOLD,
+    MAX_PROVIDERS_SENT,
     MAX_STREAMS_PER_PEER,
-    QUESTIONS_AT_ONCE,
-    QUESTIONS_PER_S,
+    REQUEST_BURST,
+    REQUESTS_PER_S,
     TOLD,
     build_dht,
 )
-from tests.patience import PATIENCE_S
-from tests.swarm.peer.harness import connect, eventually, open_host, open_stranger
+from tests.patience import TEST_TIMEOUT_S
+from tests.swarm.peer.harness import connect, eventually, open_host, open_untrusted_host
 
 KEY = b"\x12\x20" + bytes(32)
 PING = Message(type=Message.MessageType.PING).SerializeToString()
@@ -50,14 +50,14 @@ async def ask(stranger: IHost, victim: BasicHost, *questions: bytes) -> list[Mes
 
 
 async def test_of_one_provider_a_bounded_number_of_addresses_is_kept() -> None:
-    async with open_host() as alice, open_stranger() as mallory:
+    async with open_host() as alice, open_untrusted_host() as mallory:
         dht = build_dht(alice)
         await connect(mallory, alice)
         record = Message(type=Message.MessageType.ADD_PROVIDER, key=KEY)
         provider = record.providerPeers.add(id=mallory.get_id().to_bytes())
         provider.addrs.append(Multiaddr("/dns4/" + ".".join(["a" * 60] * 3) + "/tcp/1").to_bytes())
         provider.addrs.extend(Multiaddr(f"/ip4/10.0.{n // 250}.{n % 250}/tcp/1").to_bytes() for n in range(1000))
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             await ask(mallory, alice, record.SerializeToString())
 
         (kept,) = dht.provider_store.get_providers(KEY)
@@ -66,7 +66,7 @@ async def test_of_one_provider_a_bounded_number_of_addresses_is_kept() -> None:
 
 
 async def test_an_answer_names_some_of_many_providers_and_another_answer_others() -> None:
-    async with open_host() as alice, open_stranger() as mallory:
+    async with open_host() as alice, open_untrusted_host() as mallory:
         dht = build_dht(alice)
         providers = [PeerInfo(ID(b"\x00\x02%02d" % n), [Multiaddr("/ip4/10.0.0.1/tcp/1")]) for n in range(99)]
         providers += [PeerInfo(ID(b"\x00\x03%03d" % n), [Multiaddr("/ip4/10.0.0.1/tcp/1")]) for n in range(200)]
@@ -74,10 +74,10 @@ async def test_an_answer_names_some_of_many_providers_and_another_answer_others(
             dht.provider_store.add_provider(KEY, provider)
         await connect(mallory, alice)
         question = Message(type=Message.MessageType.GET_PROVIDERS, key=KEY).SerializeToString()
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             one, other = await ask(mallory, alice, question, question)
 
-        assert len(one.providerPeers) == len(other.providerPeers) == MAX_PROVIDERS_TOLD
+        assert len(one.providerPeers) == len(other.providerPeers) == MAX_PROVIDERS_SENT
         assert {peer.id for peer in one.providerPeers} != {peer.id for peer in other.providerPeers}
 
 
@@ -94,10 +94,10 @@ async def test_all_records_together_are_bounded_and_our_own_stay(monkeypatch: py
 
 
 async def test_a_question_longer_than_any_honest_one_ends_its_stream() -> None:
-    async with open_host() as alice, open_stranger() as mallory:
+    async with open_host() as alice, open_untrusted_host() as mallory:
         build_dht(alice)
         await connect(mallory, alice)
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             (answer,) = await ask(mallory, alice, PING)
             assert answer.type == Message.MessageType.PING
             with pytest.raises(StreamError):
@@ -105,7 +105,7 @@ async def test_a_question_longer_than_any_honest_one_ends_its_stream() -> None:
 
 
 async def test_a_peer_that_opens_many_streams_and_says_nothing_keeps_nobody_out() -> None:
-    async with open_host() as alice, open_stranger() as mallory, open_stranger() as bob:
+    async with open_host() as alice, open_untrusted_host() as mallory, open_untrusted_host() as bob:
         dht = build_dht(alice)
         await connect(mallory, alice)
         await connect(bob, alice)
@@ -113,20 +113,20 @@ async def test_a_peer_that_opens_many_streams_and_says_nothing_keeps_nobody_out(
             with contextlib.suppress(StreamFailure):  # most are reset at once
                 await mallory.new_stream(alice.get_id(), [TProtocol(KAD_PROTOCOL)])
         await eventually(lambda: dht._streams[mallory.get_id()] == MAX_STREAMS_PER_PEER)
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             assert await ask(bob, alice, PING)
 
 
 async def test_a_flood_of_questions_is_answered_at_the_pace() -> None:
-    async with open_host() as alice, open_stranger() as mallory:
+    async with open_host() as alice, open_untrusted_host() as mallory:
         build_dht(alice)
         await connect(mallory, alice)
-        questions = 2 * int(QUESTIONS_AT_ONCE)
+        questions = 2 * int(REQUEST_BURST)
         started_at = time.monotonic()
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             await ask(mallory, alice, *[PING] * questions)
 
-        assert time.monotonic() - started_at >= (questions - QUESTIONS_AT_ONCE) / QUESTIONS_PER_S - 0.1
+        assert time.monotonic() - started_at >= (questions - REQUEST_BURST) / REQUESTS_PER_S - 0.1
 
 
 async def test_a_stream_on_which_nothing_is_asked_is_closed(
@@ -134,7 +134,7 @@ async def test_a_stream_on_which_nothing_is_asked_is_closed(
 ) -> None:
     monkeypatch.setattr(hardened_dht, "IDLE_S", 0.1)
     assert IDLE_S > 10
-    async with open_host() as alice, open_stranger() as mallory:
+    async with open_host() as alice, open_untrusted_host() as mallory:
         dht = build_dht(alice)
         await connect(mallory, alice)
         await mallory.new_stream(alice.get_id(), [TProtocol(KAD_PROTOCOL)])
@@ -142,7 +142,7 @@ async def test_a_stream_on_which_nothing_is_asked_is_closed(
 
 
 async def test_of_an_answer_that_names_thousands_of_others_few_are_noted() -> None:
-    async with open_host() as alice, open_stranger() as mallory:
+    async with open_host() as alice, open_untrusted_host() as mallory:
         dht = build_dht(alice)
 
         async def answer(stream: INetStream) -> None:
@@ -154,7 +154,7 @@ async def test_of_an_answer_that_names_thousands_of_others_few_are_noted() -> No
 
         mallory.set_stream_handler(TProtocol(KAD_PROTOCOL), answer)
         await connect(alice, mallory)
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             named = await dht.peer_routing._query_peer_for_closest(mallory.get_id(), KEY)
 
         assert len(named) == MAX_CLOSER
@@ -178,7 +178,7 @@ async def test_of_a_result_the_nearest_few_servers_are_told_and_we_know_it_ourse
 
         assert set(told) == set(near[:TOLD])
         assert [provider.peer_id for provider in store.get_providers(KEY)] == [alice.get_id()]
-        dht.forget(KEY)
+        dht.stop_providing(KEY)
         assert store.get_providers(KEY) == []
         assert KEY not in store.providing_keys
 

@@ -37,15 +37,15 @@ from swarm.peer.patches import dht as hardened_dht
 from swarm.peer.patches import host as hardened
 from swarm.peer.patches.dht import build_dht
 from swarm.peer.patches.host import MAX_BUFFERED_BYTES, MAX_STREAMS_PER_PEER
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.peer.harness import (
     TOPIC,
-    Anyone,
+    AllowAll,
     connect,
     eventually,
     open_host,
     open_pubsub,
-    open_stranger,
+    open_untrusted_host,
     seed_of,
     send_frame,
     send_rpc,
@@ -58,9 +58,9 @@ LIBP2PS_OWN = "ignore:websockets.legacy is deprecated:DeprecationWarning"
 
 async def answers(victim: str) -> None:
     """The victim takes a new connection, and a stream on it."""
-    async with open_stranger() as witness:
+    async with open_untrusted_host() as witness:
         await connect(witness, victim)
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             stream = await witness.new_stream(ID.from_string(victim.rsplit("/", 1)[1]), [TProtocol("/ipfs/ping/1.0.0")])
             await stream.write(bytes(32))
             assert await stream.read(32) == bytes(32)
@@ -71,54 +71,54 @@ async def answers(victim: str) -> None:
 
 
 async def test_bytes_that_arent_utf8_end_the_stream_and_not_the_node() -> None:
-    admission = Anyone()
-    async with open_host(admission=admission) as victim, open_stranger() as mallory:
+    admission = AllowAll()
+    async with open_host(admission=admission) as victim, open_untrusted_host() as mallory:
         await connect(mallory, victim)
         stream = await mallory.get_network().new_stream(victim.get_id())
         await stream.write(b"\x03\xff\xfe\n")
-        await eventually(lambda: admission.faults)
+        await eventually(lambda: admission.violations)
 
         await answers(str(victim.get_addrs()[0]))
-        assert admission.faults == [(str(mallory.get_id()), "stream: UnicodeDecodeError")]
+        assert admission.violations == [(str(mallory.get_id()), "stream: UnicodeDecodeError")]
 
 
 async def test_a_malformed_rpc_ends_the_stream_and_not_the_node() -> None:
-    admission = Anyone()
-    async with open_pubsub(admission=admission) as (victim, pubsub, _), open_stranger() as mallory:
+    admission = AllowAll()
+    async with open_pubsub(admission=admission) as (victim, pubsub, _), open_untrusted_host() as mallory:
         await connect(mallory, victim)
         await send_frame(mallory, str(victim.get_id()), b"\xff\xff\xff\xff")
-        await eventually(lambda: admission.faults)
+        await eventually(lambda: admission.violations)
 
         await answers(str(victim.get_addrs()[0]))
         assert pubsub.manager.is_running
-        assert admission.faults == [(str(mallory.get_id()), "stream: DecodeError")]
+        assert admission.violations == [(str(mallory.get_id()), "stream: DecodeError")]
 
 
 async def test_a_malformed_signer_key_drops_the_message_and_not_the_node() -> None:
-    admission = Anyone()
-    async with open_pubsub(admission=admission) as (victim, pubsub, _), open_stranger() as mallory:
+    admission = AllowAll()
+    async with open_pubsub(admission=admission) as (victim, pubsub, _), open_untrusted_host() as mallory:
         await connect(mallory, victim)
         forged = rpc_pb2.Message(
             data=b"x", topicIDs=[TOPIC], from_id=b"\1\2\3", seqno=bytes(8), signature=b"zz", key=b"\xff\xff\xff"
         )
         await send_rpc(mallory, str(victim.get_id()), forged)
-        await eventually(lambda: admission.faults)
+        await eventually(lambda: admission.violations)
 
         await answers(str(victim.get_addrs()[0]))
         assert pubsub.manager.is_running
 
 
 async def test_a_bad_signature_counts_against_who_sent_it() -> None:
-    admission = Anyone()
-    async with open_pubsub(admission=admission) as (victim, _, _), open_stranger() as mallory:
+    admission = AllowAll()
+    async with open_pubsub(admission=admission) as (victim, _, _), open_untrusted_host() as mallory:
         await connect(mallory, victim)
         key_pair = create_new_key_pair(seed_of("mallory"))
         message = signed(key_pair, b"x", seqno=1)
         message.signature = bytes(64)
         await send_rpc(mallory, str(victim.get_id()), message)
-        await eventually(lambda: admission.faults)
+        await eventually(lambda: admission.violations)
 
-        assert admission.faults == [(str(mallory.get_id()), "signature")]
+        assert admission.violations == [(str(mallory.get_id()), "signature")]
 
 
 async def test_an_exception_in_a_stream_handler_ends_that_stream_alone() -> None:
@@ -128,12 +128,12 @@ async def test_an_exception_in_a_stream_handler_ends_that_stream_alone() -> None
         reached.set()
         raise KeyError("a defect of ours")
 
-    async with open_host() as victim, open_stranger() as bob:
+    async with open_host() as victim, open_untrusted_host() as bob:
         victim.set_stream_handler(TProtocol("/broken/1"), broken)
         await connect(bob, victim)
         with contextlib.suppress(StreamFailure):  # the reset may be faster than the answer
             await bob.new_stream(victim.get_id(), [TProtocol("/broken/1")])
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             await reached.wait()
 
         await answers(str(victim.get_addrs()[0]))
@@ -146,11 +146,11 @@ async def test_an_exception_in_the_validator_drops_the_message_alone() -> None:
         reached.set()
         raise ZeroDivisionError
 
-    async with open_pubsub() as (victim, pubsub, _), open_stranger() as bob:
+    async with open_pubsub() as (victim, pubsub, _), open_untrusted_host() as bob:
         pubsub.set_topic_validator(TOPIC, broken, is_async_validator=False)
         await connect(bob, victim)
         await send_rpc(bob, str(victim.get_id()), signed(create_new_key_pair(seed_of("b")), b"x", seqno=1))
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             await reached.wait()
 
         await answers(str(victim.get_addrs()[0]))
@@ -161,7 +161,7 @@ async def test_a_negotiation_of_an_absurd_length_costs_no_memory() -> None:
     async with open_host() as victim:
         port = int(str(victim.get_transport_addrs()[0]).rsplit("/", 1)[1])
         for length in (10**9, 2**62):
-            with trio.fail_after(PATIENCE_S):
+            with trio.fail_after(TEST_TIMEOUT_S):
                 async with await trio.open_tcp_stream("127.0.0.1", port) as mallory:
                     await mallory.send_all(b"\x13/multistream/1.0.0\n" + encode_uvarint(length) + bytes(1000))
                     with contextlib.suppress(trio.BrokenResourceError):
@@ -183,7 +183,7 @@ async def test_whoever_answers_a_dial_cant_end_the_node_that_dialled(answer: byt
         address = Multiaddr(f"/ip4/127.0.0.1/tcp/{listener.socket.getsockname()[1]}")
         mallory = ID.from_pubkey(create_new_key_pair(seed_of("mallory")).public_key)
         alice.get_peerstore().add_addrs(mallory, [address], 60)
-        with pytest.raises(SwarmException), trio.fail_after(PATIENCE_S):
+        with pytest.raises(SwarmException), trio.fail_after(TEST_TIMEOUT_S):
             await alice.get_network().dial_peer(mallory)
         nursery.cancel_scope.cancel()
 
@@ -196,7 +196,7 @@ async def test_plaintext_is_refused_so_nobody_connects_as_somebody_else() -> Non
     alice = create_new_key_pair(seed_of("alice"))
     disguised = InsecureTransport(KeyPair(private_key=mallory.private_key, public_key=alice.public_key))
     options = {"sec_opt": {TProtocol(PLAINTEXT_PROTOCOL_ID): disguised}}
-    async with open_host() as victim, open_stranger(mallory, **options) as stranger:
+    async with open_host() as victim, open_untrusted_host(mallory, **options) as stranger:
         with pytest.raises(SwarmException):
             await connect(stranger, victim)
 
@@ -204,8 +204,8 @@ async def test_plaintext_is_refused_so_nobody_connects_as_somebody_else() -> Non
 
 
 async def test_a_blocked_peer_gets_no_connection() -> None:
-    admission = Anyone()
-    async with open_host(admission=admission) as victim, open_stranger() as mallory:
+    admission = AllowAll()
+    async with open_host(admission=admission) as victim, open_untrusted_host() as mallory:
         admission.blocked.add(str(mallory.get_id()))
         try:
             await connect(mallory, victim)
@@ -222,14 +222,14 @@ async def test_connections_of_the_past_take_no_inbound_slot(monkeypatch: pytest.
     monkeypatch.setattr(hardened, "HIGH_WATERMARK", 3)
     async with open_host() as victim:
         for _ in range(6):
-            async with open_stranger() as bob:
+            async with open_untrusted_host() as bob:
                 await connect(bob, victim)
                 await eventually(lambda: victim.get_network().connections)
             await eventually(lambda: not victim.get_network().connections)
 
 
 async def test_unknown_peers_cant_fill_the_memory_with_subscriptions() -> None:
-    async with open_pubsub() as (victim, pubsub, _), open_stranger() as mallory:
+    async with open_pubsub() as (victim, pubsub, _), open_untrusted_host() as mallory:
         await connect(mallory, victim)
         topics = [rpc_pb2.RPC.SubOpts(subscribe=True, topicid=f"/junk/{n}") for n in range(100)]
         topics.append(rpc_pb2.RPC.SubOpts(subscribe=True, topicid=TOPIC))
@@ -247,7 +247,7 @@ async def test_one_peer_cant_use_up_the_streams_of_all() -> None:
         held += 1
         await trio.sleep_forever()
 
-    async with open_host() as victim, open_stranger() as mallory:
+    async with open_host() as victim, open_untrusted_host() as mallory:
         victim.set_stream_handler(TProtocol("/hold/1"), hold)
         await connect(mallory, victim)
         for _ in range(MAX_STREAMS_PER_PEER + 20):
@@ -261,12 +261,12 @@ async def test_one_peer_cant_use_up_the_streams_of_all() -> None:
 
 
 async def test_a_peer_that_opens_stream_after_stream_is_served_at_a_pace(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hardened, "STREAMS_AT_ONCE", 5.0)
+    monkeypatch.setattr(hardened, "STREAM_BURST", 5.0)
     monkeypatch.setattr(hardened, "STREAMS_PER_S", 20.0)
-    async with open_host() as victim, open_stranger() as mallory:
+    async with open_host() as victim, open_untrusted_host() as mallory:
         await connect(mallory, victim)
         started_at = time.monotonic()
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             for _ in range(25):
                 stream = await mallory.new_stream(victim.get_id(), [TProtocol("/ipfs/id/1.0.0")])
                 await stream.reset()
@@ -279,7 +279,7 @@ async def test_a_peer_that_ignores_the_window_fills_no_memory() -> None:
     async def never_read(_: object) -> None:
         await trio.sleep_forever()
 
-    async with open_host() as victim, open_stranger() as mallory:
+    async with open_host() as victim, open_untrusted_host() as mallory:
         victim.set_stream_handler(TProtocol("/hold/1"), never_read)
         await connect(mallory, victim)
         stream = await mallory.new_stream(victim.get_id(), [TProtocol("/hold/1")])
@@ -322,7 +322,7 @@ async def test_a_frame_travels_in_one_message_of_the_encryption(monkeypatch: pyt
 
 async def test_streams_that_we_are_done_with_are_reset_and_hold_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hardened, "LINGER_S", 0.3)
-    async with open_host() as victim, open_stranger() as mallory:
+    async with open_host() as victim, open_untrusted_host() as mallory:
         await connect(mallory, victim)
         (connection,) = victim.get_network().get_connections(mallory.get_id())
         before = len(connection.muxed_conn.streams)
@@ -350,7 +350,7 @@ def _syn(stream_id: int) -> bytes:
 
 async def test_a_peer_that_opens_streams_without_end_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hardened, "MAX_STREAMS_PER_CONNECTION", 20)
-    async with open_host() as victim, open_stranger() as mallory:
+    async with open_host() as victim, open_untrusted_host() as mallory:
         await connect(mallory, victim)
         (connection,) = mallory.get_network().get_connections(victim.get_id())
         with contextlib.suppress(RawConnError):
@@ -365,7 +365,7 @@ async def test_streams_that_each_keep_to_their_window_fill_no_memory_together(mo
         await trio.sleep_forever()
 
     monkeypatch.setattr(hardened, "MAX_BUFFERED_PER_CONNECTION_BYTES", 150_000)
-    async with open_host() as victim, open_stranger() as mallory:
+    async with open_host() as victim, open_untrusted_host() as mallory:
         victim.set_stream_handler(TProtocol("/hold/1"), never_read)
         await connect(mallory, victim)
         for _ in range(20):
@@ -386,7 +386,7 @@ async def test_reading_small_messages_costs_no_frame_each() -> None:
             read.append(1)
 
     read: list[int] = []
-    async with open_host() as victim, open_stranger() as bob:
+    async with open_host() as victim, open_untrusted_host() as bob:
         victim.set_stream_handler(TProtocol("/swallow/1"), swallow)
         await connect(bob, victim)
         stream = await bob.new_stream(victim.get_id(), [TProtocol("/swallow/1")])
@@ -419,10 +419,10 @@ async def test_a_peer_that_says_a_megabyte_of_itself_isnt_listened_to() -> None:
         boasted.set()
 
     boasted = trio.Event()
-    async with open_host() as victim, open_stranger() as mallory:
+    async with open_host() as victim, open_untrusted_host() as mallory:
         mallory.set_stream_handler(TProtocol("/ipfs/id/1.0.0"), boast)
         await connect(mallory, victim)
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             await boasted.wait()
         await answers(str(victim.get_addrs()[0]))
 
@@ -441,7 +441,7 @@ async def test_a_large_transfer_isnt_held_up_by_the_window() -> None:
         bob.set_stream_handler(TProtocol("/receive/1"), receive)
         await connect(alice, bob)
         stream = await alice.new_stream(bob.get_id(), [TProtocol("/receive/1")])
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             await stream.write(content)
             await eventually(lambda: len(received) == len(content))
 
@@ -458,7 +458,7 @@ def _dead_address() -> Multiaddr:
 async def test_a_peer_is_reached_by_its_second_address_when_the_first_is_dead() -> None:
     async with open_host() as alice, open_host() as bob:
         alice.get_peerstore().add_addrs(bob.get_id(), [_dead_address(), bob.get_transport_addrs()[0]], 60)
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             await alice.get_network().dial_peer(bob.get_id())
 
         assert bob.get_id() in alice.get_network().connections
@@ -470,7 +470,7 @@ async def test_a_peer_that_was_down_is_reached_as_soon_as_it_is_up() -> None:
         with pytest.raises(SwarmException):
             await alice.get_network().dial_peer(bob.get_id())
         alice.get_peerstore().add_addrs(bob.get_id(), bob.get_transport_addrs(), 60)
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             await alice.get_network().dial_peer(bob.get_id())
 
         assert bob.get_id() in alice.get_network().connections
@@ -480,7 +480,7 @@ async def test_loopback_is_dialled_although_another_address_is_known() -> None:
     async with open_host() as alice, open_host() as bob:
         elsewhere = Multiaddr("/ip4/0.0.0.1/tcp/1")  # refused by the kernel at once
         alice.get_peerstore().add_addrs(bob.get_id(), [elsewhere, bob.get_transport_addrs()[0]], 60)
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             await alice.get_network().dial_peer(bob.get_id())
 
         assert bob.get_id() in alice.get_network().connections
@@ -505,7 +505,7 @@ async def test_a_burst_of_two_hundred_messages_arrives_whole() -> None:
         await eventually(lambda: router.mesh.get(TOPIC))
         for n in range(200):
             await sender.publish(TOPIC, b"%d" % n)
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             heard = {(await subscription.get()).data for _ in range(200)}
 
         assert len(heard) == 200
@@ -516,7 +516,7 @@ async def test_messages_wait_for_a_reader_that_is_busy() -> None:
         subscription = await pubsub.subscribe(TOPIC)
         for n in range(200):
             await pubsub.publish(TOPIC, b"%d" % n)
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             heard = [(await subscription.get()).data for _ in range(200)]
 
         assert heard == [b"%d" % n for n in range(200)]
@@ -532,13 +532,13 @@ async def test_messages_wait_for_a_reader_that_is_busy() -> None:
     ids=["messages", "ids", "control"],
 )
 async def test_an_rpc_of_more_parts_than_any_honest_one_is_malformed(flood: rpc_pb2.RPC) -> None:
-    admission = Anyone()
-    async with open_pubsub(admission=admission) as (alice, _, _), open_stranger() as mallory:
+    admission = AllowAll()
+    async with open_pubsub(admission=admission) as (alice, _, _), open_untrusted_host() as mallory:
         await connect(mallory, alice)
         await send_frame(mallory, str(alice.get_id()), flood.SerializeToString())
-        await eventually(lambda: admission.faults)
+        await eventually(lambda: admission.violations)
 
-        assert admission.faults == [(str(mallory.get_id()), "stream: MalformedInput")]
+        assert admission.violations == [(str(mallory.get_id()), "stream: MalformedInput")]
 
 
 async def test_nothing_is_kept_of_topics_that_an_unknown_peer_makes_up_and_no_peer_dialled_that_it_recommends() -> None:
@@ -548,7 +548,7 @@ async def test_nothing_is_kept_of_topics_that_an_unknown_peer_makes_up_and_no_pe
         graft=[rpc_pb2.ControlGraft(topicID=topic) for topic in made_up],
         prune=[rpc_pb2.ControlPrune(topicID=TOPIC, backoff=5, peers=[rpc_pb2.PeerInfo(peerID=b"\x00\x01a")])],
     )
-    async with open_pubsub() as (alice, _, router), open_stranger() as mallory:
+    async with open_pubsub() as (alice, _, router), open_untrusted_host() as mallory:
         recommended = []
         router._do_px = recommended.append  # type: ignore[method-assign, assignment]
         await connect(mallory, alice)

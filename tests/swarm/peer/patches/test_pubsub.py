@@ -12,7 +12,7 @@ from libp2p.peer.peer_record import PeerRecord
 from multiaddr import Multiaddr
 
 from swarm.peer.patches.pubsub import HardenedPubsub
-from tests.patience import PATIENCE_S
+from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.peer.harness import TOPIC, connect, eventually, open_pubsub
 
 
@@ -50,7 +50,7 @@ async def test_one_of_two_connections_may_close_and_nothing_is_lost(who_closes: 
         await eventually(lambda: len(connections(root, worker_id)) == len(connections(worker, root_id)) == 1)
         for message in (b"first", b"second"):
             await root_pubsub.publish(TOPIC, message)
-            with trio.fail_after(PATIENCE_S):
+            with trio.fail_after(TEST_TIMEOUT_S):
                 assert (await heard.get()).data == message
 
 
@@ -73,5 +73,5 @@ async def test_a_peer_whose_clock_was_set_back_is_heard() -> None:
         assert worker.get_peerstore().consume_peer_record(seal_record(before, root.get_private_key()), 7200)
 
         await root_pubsub.publish(TOPIC, b"news")
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TEST_TIMEOUT_S):
             assert (await heard.get()).data == b"news"
