@@ -31,11 +31,11 @@ CONFIGURATION: Final = (
 
 
 def find_kubo() -> Path:
-    """Return the ``ipfs`` binary named by $SWARM_KUBO or installed by ``scripts/kubo``."""
+    """Return the ``ipfs`` binary named by $SWARM_KUBO or installed by ``scripts/dev/kubo``."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
     binary = Path(os.environ.get("SWARM_KUBO") or cache / "task-swarm" / "kubo" / "bin" / "ipfs")
     if not os.access(binary, os.X_OK):
-        raise FileNotFoundError(f"{binary} not found: run scripts/kubo, or set SWARM_KUBO to the ipfs binary")
+        raise FileNotFoundError(f"{binary} not found: run scripts/dev/kubo, or set SWARM_KUBO to the ipfs binary")
     return binary
 
 

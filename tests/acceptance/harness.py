@@ -372,7 +372,7 @@ class Scene:
 
     def site(self, *options: str) -> str:
         """Start the demo site and return its URL."""
-        site = self.start("site", [sys.executable, str(PROJECT / "scripts" / "site"), *options])
+        site = self.start("site", [sys.executable, str(PROJECT / "scripts/examples/site"), *options])
         return until(lambda: site.out.read_text().partition("\n")[0], "the site's URL", guard=[site])
 
     def swarm(self, *arguments: str) -> str:

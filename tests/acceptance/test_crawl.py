@@ -22,7 +22,7 @@ FIELDS = ("-e", "title=h1::text", "-e", "price=.price::text", "--require", "pric
 
 def _shop(scene: Scene, *more: str, products: int = PRODUCTS) -> tuple[str, Path]:
     log = scene.directory / "requests.log"
-    program = str(PROJECT / "scripts" / "shop_site.py")
+    program = str(PROJECT / "scripts/examples/shop_site.py")
     shop = scene.start("shop", [sys.executable, program, str(products), str(log), *more])
     return until(lambda: shop.out.read_text().partition("\n")[0], "the shop's URL", guard=[shop]), log
 

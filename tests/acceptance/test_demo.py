@@ -34,7 +34,7 @@ def _installed() -> None:
 def start(directory: Path, out: Path, *options: str) -> subprocess.Popen[bytes]:
     with out.open("wb") as file:
         return subprocess.Popen(
-            tied([sys.executable, "scripts/demo.py", *options], death_signal=signal.SIGTERM),
+            tied([sys.executable, "scripts/examples/demo.py", *options], death_signal=signal.SIGTERM),
             cwd=PROJECT,
             env={**os.environ, "TMPDIR": str(directory), "PYTHONUNBUFFERED": "1"},
             stdin=subprocess.DEVNULL,

@@ -162,7 +162,7 @@ def test_kubo_with_a_secret_refuses_who_does_not_know_it(tmp_path: Path) -> None
 
 def test_a_missing_binary_is_an_error_that_says_what_to_run(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("SWARM_KUBO", str(tmp_path / "ipfs"))
-    with pytest.raises(FileNotFoundError, match="scripts/kubo"):
+    with pytest.raises(FileNotFoundError, match="scripts/dev/kubo"):
         find_kubo()
 
 

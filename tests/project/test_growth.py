@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from scripts.growth import Sample, find_superlinear, measure_storage, sample_process, trend
+from scripts.checks.growth import Sample, find_superlinear, measure_storage, sample_process, trend
 
 
 def make_samples(memory_mb: Callable[[int], float], *, count: int = 60) -> list[Sample]:

@@ -30,7 +30,12 @@ def run_help(script: str, venv: Path | str) -> subprocess.CompletedProcess[str]:
 
 
 def test_scripts_are_discovered() -> None:
-    assert {"scripts/simulate", "scripts/simulate_chain", "scripts/mutate", "scripts/bench/ledger"} < set(SCRIPTS)
+    assert {
+        "scripts/checks/simulate",
+        "scripts/checks/simulate_chain",
+        "scripts/checks/mutate",
+        "scripts/bench/ledger",
+    } < set(SCRIPTS)
 
 
 @pytest.mark.parametrize("script", SCRIPTS)
@@ -47,7 +52,7 @@ def test_incomplete_environment_is_tried_once(tmp_path: Path) -> None:
     python = tmp_path / "bin" / "python"
     python.write_text(f'#!/bin/sh\necho entered >>"{tmp_path}/calls"\nexec {sys.executable} -I -S "$@"\n')
     python.chmod(0o755)
-    result = run_help("scripts/simulate", f"{tmp_path}/../{tmp_path.name}")
+    result = run_help("scripts/checks/simulate", f"{tmp_path}/../{tmp_path.name}")
     assert (result.returncode, (tmp_path / "calls").read_text()) == (1, "entered\n")
     assert "./scripts/setup dev to install" in result.stderr
 
@@ -55,7 +60,7 @@ def test_incomplete_environment_is_tried_once(tmp_path: Path) -> None:
 def test_broken_interpreter_prints_setup_hint(tmp_path: Path) -> None:
     (tmp_path / "bin").mkdir()
     (tmp_path / "bin" / "python").write_text("no program")
-    result = run_help("scripts/simulate", tmp_path)
+    result = run_help("scripts/checks/simulate", tmp_path)
     assert result.returncode == 1
     assert "./scripts/setup dev to install" in result.stderr
     assert "Traceback" not in result.stderr
@@ -64,7 +69,7 @@ def test_broken_interpreter_prints_setup_hint(tmp_path: Path) -> None:
 def test_restart_marker_is_not_passed_to_children(tmp_path: Path) -> None:
     script = tmp_path / "script"
     script.write_text(
-        f"import os, sys; sys.path.insert(0, {str(ROOT)!r})\nfrom scripts.in_venv import need\nneed('orjson')\n"
+        f"import os, sys; sys.path.insert(0, {str(ROOT)!r})\nfrom scripts.dev.in_venv import need\nneed('orjson')\n"
         "print([name for name in os.environ if name.startswith('SWARM_')])\n"
     )
     result = subprocess.run(

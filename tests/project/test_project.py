@@ -33,7 +33,7 @@ def test_readme_commands_are_executable() -> None:
     commands = re.findall(r"^(?:    |\$ )?(\./scripts/\w+)", (ROOT / "README.md").read_text(), flags=re.MULTILINE)
 
     assert {"./scripts/demo", "./scripts/test"} <= set(commands)
-    for command in [*commands, ".ci/run", "scripts/setup", "scripts/kubo"]:
+    for command in [*commands, ".ci/run", "scripts/setup", "scripts/dev/kubo"]:
         assert os.access(ROOT / command, os.X_OK), command
 
 

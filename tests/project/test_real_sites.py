@@ -1,9 +1,9 @@
-"""Scoring in scripts/real_sites."""
+"""Scoring in scripts/checks/real_sites."""
 
 import pytest
 
-from scripts.site_suite.crawlers import parse_suggested_options
-from scripts.site_suite.scoring import Crawl, find_missed_targets, score_crawl
+from scripts.checks.site_suite.crawlers import parse_suggested_options
+from scripts.checks.site_suite.scoring import Crawl, find_missed_targets, score_crawl
 
 ITEMS = [f"Item {number}" for number in range(98)]
 

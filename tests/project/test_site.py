@@ -36,7 +36,16 @@ class RunningSite:
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningSite]:
     log = tmp_path_factory.mktemp("site") / "requests.jsonl"
-    command = [sys.executable, str(ROOT / "scripts" / "site"), "--pages", "5", "--crawl-delay", "2", "--log", str(log)]
+    command = [
+        sys.executable,
+        str(ROOT / "scripts/examples/site"),
+        "--pages",
+        "5",
+        "--crawl-delay",
+        "2",
+        "--log",
+        str(log),
+    ]
     with subprocess.Popen(tied(command), stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         yield RunningSite(process.stdout.readline().strip(), log)

@@ -1,4 +1,4 @@
-"""Fixtures that unpack the data recorded by ``scripts/old_data``."""
+"""Fixtures that unpack the data recorded by ``scripts/dev/old_data``."""
 
 from __future__ import annotations
 

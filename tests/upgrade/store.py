@@ -2,7 +2,7 @@
 
     PYTHONPATH=CHECKOUT python store.py DIRECTORY TASKS [LEDGER]
 
-``scripts/old_data`` runs this with an older release's code, so it uses the names of the first release. It writes
+``scripts/dev/old_data`` runs this with an older release's code, so it uses the names of the first release. It writes
 DIRECTORY, and that release's view of the data to ``DIRECTORY.snapshot.jsonl.gz``.
 """
 

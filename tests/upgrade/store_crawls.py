@@ -2,7 +2,7 @@
 
     PYTHONPATH=CHECKOUT python store_crawls.py HOME [LEDGER]
 
-``scripts/old_data`` runs this with an older release's code. Without LEDGER, the crawls run in the local swarm.
+``scripts/dev/old_data`` runs this with an older release's code. Without LEDGER, the crawls run in the local swarm.
 ``HOME/responses.json`` holds that release's API responses. The tests import the site and the command from here.
 """
 

@@ -1,4 +1,4 @@
-"""Released modules, names, signatures, flags, routes and metrics keep working (see scripts/api_snapshot.py)."""
+"""Released modules, names, signatures, flags, routes and metrics keep working (see scripts/dev/api_snapshot.py)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 from sqlalchemy import create_engine
 
 from rendezvous.ledger.reader import LedgerReader
-from scripts.api_snapshot import PROGRAMS, PROJECT, SNAPSHOTS, list_routes_and_metrics
+from scripts.dev.api_snapshot import PROGRAMS, PROJECT, SNAPSHOTS, list_routes_and_metrics
 
 RELEASES = sorted(file.name.partition(".")[0] for file in SNAPSHOTS.iterdir())
 #: The only release with documented removals. Never raise their number.

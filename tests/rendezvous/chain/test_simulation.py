@@ -1,4 +1,4 @@
-"""A few seeds of the simulation with every run of the tests; ``scripts/simulate_chain`` lives many more."""
+"""A few seeds of the simulation with every run of the tests; ``scripts/checks/simulate_chain`` lives many more."""
 
 from __future__ import annotations
 

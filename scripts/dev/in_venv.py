@@ -8,7 +8,7 @@ import os
 import sys
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 #: Records the interpreter that was tried, to prevent an endless loop.
 ENTERED = "SWARM_SCRIPT_PYTHON"
 

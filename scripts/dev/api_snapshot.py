@@ -1,4 +1,4 @@
-"""Record the API of a released commit for tests/upgrade/test_api.py.  Usage: python scripts/api_snapshot.py COMMIT
+"""Record the API of a released commit for tests/upgrade/test_api.py.  Usage: python scripts/dev/api_snapshot.py COMMIT
 
 A snapshot is compressed text with one entry per line; ``xzless`` shows it:
 
@@ -30,7 +30,7 @@ from typing import Final, Protocol
 
 import click
 
-PROJECT: Final = Path(__file__).resolve().parents[1]
+PROJECT: Final = Path(__file__).resolve().parents[2]
 SNAPSHOTS: Final = PROJECT / "tests" / "upgrade" / "api"
 PACKAGES: Final = ("swarm", "rendezvous")
 ROUTE_TABLES: Final = ("rendezvous.door.routes:ROUTES", "rendezvous.dashboard.app:PAGES")

@@ -25,7 +25,7 @@ from swarm.eth.vouchers import chain_task_id
 from swarm.model import Address, TaskId, Wei
 from swarm.wire import TaskView
 
-PROJECT = Path(__file__).resolve().parent.parent
+PROJECT = Path(__file__).resolve().parents[2]
 BLOCK_MS = 1_000
 #: Two confirmations are enough, because this chain has one miner and no forks.
 FINALITY = "2"

@@ -1,0 +1,1 @@
+"""The sites, crawlers and scoring of scripts/checks/real_sites."""

@@ -1,1 +1,0 @@
-"""The sites, crawlers and scoring of scripts/real_sites."""
