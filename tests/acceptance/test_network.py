@@ -1,4 +1,4 @@
-"""A swarm on a network that loses and delays packets, and falls in two. ``scripts/checks/network`` does it at length."""
+"""A swarm on a network that loses and delays packets, and falls in two. ``scripts/network`` does it at length."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whoever invents rows is out of paid work soon, and nobody else ever: a few seeds of ``scripts/checks/simulate_liars``."""
+"""Whoever invents rows is out of paid work soon, and nobody else ever: a few seeds of ``scripts/simulate_liars``."""
 
 from __future__ import annotations
 

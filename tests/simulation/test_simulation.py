@@ -1,4 +1,4 @@
-"""A simulated swarm in virtual time: a few seeds, planted bugs, and a forecast. ``scripts/checks/simulate`` runs more."""
+"""A simulated swarm in virtual time: a few seeds, planted bugs, and a forecast. ``scripts/simulate`` runs more."""
 
 from __future__ import annotations
 

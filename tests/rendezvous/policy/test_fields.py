@@ -1,4 +1,4 @@
-"""When has a field dropped? Over sites that are made by seeds; ``scripts/checks/simulate_fields`` tries more of them."""
+"""When has a field dropped? Over sites that are made by seeds; ``scripts/simulate_fields`` tries more of them."""
 
 from __future__ import annotations
 
