@@ -1,4 +1,4 @@
-"""Memory and Redis are the same queue: whatever is done to both, in any order, both give the same."""
+"""A property test that the memory and Redis queues behave identically."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
         yield opened
 
 
-def shown(delivery: Delivery | None) -> object:
+def summarise(delivery: Delivery | None) -> object:
     return None if delivery is None else (delivery.id, delivery.task, delivery.deliveries)
 
 
-def do(queue: Queue, step: tuple[object, ...], number: int, had: list[Delivery]) -> object:
-    """Do one step; what a consumer sees of it. Deliveries that were ended stay in ``had``: late words are tried too."""
+def run_step(queue: Queue, step: tuple[object, ...], number: int, deliveries: list[Delivery]) -> object:
+    """Run one step and return its result. Finished deliveries stay in the list, so stale calls are tested too."""
     match step:
         case ("push", int(priority), key):
             dedupe = Dedupe(key=str(key), ttl_s=1_000_000.0) if key is not None else None
@@ -42,17 +42,17 @@ def do(queue: Queue, step: tuple[object, ...], number: int, had: list[Delivery])
         case ("pop",):
             delivery = queue.pop()
             if delivery is not None:
-                had.append(delivery)
-            return shown(delivery)
-        case (str(word), int(which)) if had:
-            delivery = had[which % len(had)]
-            refused = {
+                deliveries.append(delivery)
+            return summarise(delivery)
+        case (str(action), int(index)) if deliveries:
+            delivery = deliveries[index % len(deliveries)]
+            refusal = {
                 "ack": lambda: queue.ack(delivery),
                 "nack": lambda: queue.nack(delivery),
                 "fail": lambda: queue.nack(delivery, reason="timeout"),
                 "extend": lambda: queue.extend(delivery),
-            }[word]()
-            return None if refused is None else refused.code
+            }[action]()
+            return None if refusal is None else refusal.code
     return None
 
 
@@ -60,11 +60,11 @@ def do(queue: Queue, step: tuple[object, ...], number: int, had: list[Delivery])
 @settings(
     max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow, HealthCheck.function_scoped_fixture]
 )
-def test_the_same_steps_have_the_same_outcomes(server: RedisServer, steps: list[tuple[object, ...]]) -> None:
+def test_same_operations_give_same_results(server: RedisServer, steps: list[tuple[object, ...]]) -> None:
     with MemoryQueue() as memory, open_queue(f"{server.url}?queue=alike{next(_numbers)}") as redis:
         in_memory: list[Delivery] = []
         in_redis: list[Delivery] = []
         for number, step in enumerate(steps):
-            assert do(memory, step, number, in_memory) == do(redis, step, number, in_redis), (number, step)
+            assert run_step(memory, step, number, in_memory) == run_step(redis, step, number, in_redis), (number, step)
             assert memory.stats() == redis.stats()
         assert list(memory.export()) == list(redis.export())

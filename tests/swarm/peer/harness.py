@@ -122,12 +122,12 @@ async def open_untrusted_host(key_pair: KeyPair | None = None, **options: Any) -
     """Run a stock libp2p host that acts as an untrusted peer. It uses only Noise by default."""
     key_pair = key_pair or create_new_key_pair(seed_of(f"stranger {next(_names)}"))
     options.setdefault("sec_opt", {NOISE: Noise(key_pair, noise_privkey=create_noise_key_pair().private_key)})
-    stranger = new_host(key_pair=key_pair, listen_addrs=LOOPBACK, muxer_preference="YAMUX", **options)
-    async with stranger.run(LOOPBACK):
+    host = new_host(key_pair=key_pair, listen_addrs=LOOPBACK, muxer_preference="YAMUX", **options)
+    async with host.run(LOOPBACK):
         try:
-            yield stranger
+            yield host
         finally:
-            await hang_up(stranger)  # type: ignore[arg-type]
+            await hang_up(host)  # type: ignore[arg-type]
 
 
 async def connect(host: IHost, other: IHost | str) -> None:
@@ -152,14 +152,14 @@ def signed(
     return message
 
 
-async def send_rpc(stranger: IHost, peer_id: str, *messages: rpc_pb2.Message) -> None:
+async def send_rpc(host: IHost, peer_id: str, *messages: rpc_pb2.Message) -> None:
     """Send messages in one RPC over a new pubsub stream."""
-    await send_frame(stranger, peer_id, rpc_pb2.RPC(publish=messages).SerializeToString())
+    await send_frame(host, peer_id, rpc_pb2.RPC(publish=messages).SerializeToString())
 
 
-async def send_frame(stranger: IHost, peer_id: str, frame: bytes, *, protocol: str = MESH_PROTOCOL) -> None:
+async def send_frame(host: IHost, peer_id: str, frame: bytes, *, protocol: str = MESH_PROTOCOL) -> None:
     """Send one length-prefixed frame over a new stream."""
     with trio.fail_after(TEST_TIMEOUT_S):
-        stream = await stranger.new_stream(ID.from_string(peer_id), [TProtocol(protocol)])
+        stream = await host.new_stream(ID.from_string(peer_id), [TProtocol(protocol)])
         await stream.write(encode_varint_prefixed(frame))
         await stream.close()

@@ -1,4 +1,4 @@
-"""Which addresses are dialled, and which ones are listened on."""
+"""Tests for address parsing, listen addresses and the dial policy."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ LAN = AddressRule([ipaddress.ip_network("192.168.7.0/24")])
 LOCAL = AddressRule([ipaddress.ip_network("127.0.0.0/8"), ipaddress.ip_network("::1/128")])
 
 
-def test_an_address_is_taken_apart() -> None:
+def test_parse_address() -> None:
     parsed = parse_address(f"/ip4/192.0.2.7/tcp/4001/p2p/{PEER}")
 
     assert parsed.transport == "/ip4/192.0.2.7/tcp/4001"
@@ -40,14 +40,14 @@ def test_an_address_is_taken_apart() -> None:
         "/dns4/" + "a" * 300 + "/tcp/1",
     ],
 )
-def test_what_isnt_plain_tcp_is_no_address(text: str) -> None:
+def test_only_plain_tcp_addresses_are_accepted(text: str) -> None:
     with pytest.raises(MalformedInput):
         parse_address(text)
     assert not LAN.may_dial(text)
 
 
 @given(st.text(max_size=80))
-def test_any_text_is_an_address_or_is_refused(text: str) -> None:
+def test_may_dial_never_raises(text: str) -> None:
     for candidate in (text, f"/ip4/1.2.3.4/{text}", f"/dns4/{text}/tcp/1"):
         LAN.may_dial(candidate)
 
@@ -76,18 +76,18 @@ def test_a_public_address_may_be_dialled(ip: str) -> None:
         "/dns4/router.lan/tcp/80",
     ],
 )
-def test_an_unknown_peers_private_address_or_name_is_not_dialled(address: str) -> None:
+def test_unvouched_private_address_or_name_is_not_dialled(address: str) -> None:
     assert not LAN.may_dial(address)
 
 
-def test_an_address_in_our_own_private_network_may_be_dialled() -> None:
+def test_address_on_local_network_may_be_dialled() -> None:
     assert LAN.may_dial("/ip4/192.168.7.9/tcp/4001")
     assert LOCAL.may_dial("/ip4/127.0.0.2/tcp/4001")
     assert LOCAL.may_dial("/ip6/::1/tcp/4001")
     assert not LOCAL.may_dial("/ip4/192.168.7.9/tcp/4001")
 
 
-def test_a_vouched_address_may_be_dialled_whatever_it_is() -> None:
+def test_vouched_address_may_be_dialled() -> None:
     rule = AddressRule()
     rule.vouch(f"/ip4/10.0.0.7/tcp/4001/p2p/{PEER}")
     rule.vouch("/dns4/root.example/tcp/4001")
@@ -106,7 +106,7 @@ def test_vouched_addresses_are_bounded() -> None:
     assert rule.is_vouched(f"/ip4/10.0.0.7/tcp/{MAX_VOUCHED + 1}")
 
 
-def test_a_wildcard_becomes_the_addresses_of_every_interface() -> None:
+def test_wildcard_expands_to_interface_addresses() -> None:
     expanded = {str(address) for address in expand_listen(["/ip4/0.0.0.0/tcp/0"])}
 
     assert "/ip4/127.0.0.1/tcp/0" in expanded
@@ -114,21 +114,21 @@ def test_a_wildcard_becomes_the_addresses_of_every_interface() -> None:
 
 
 @pytest.mark.parametrize("text", ["/dns4/localhost/tcp/0", "/ip4/127.0.0.1/udp/0/quic-v1", "here", "/ip4/127.0.0.1"])
-def test_what_cant_be_listened_on_is_refused_with_its_text(text: str) -> None:
-    with pytest.raises(ConfigurationError, match="can't listen on"):
+def test_invalid_listen_address_is_rejected(text: str) -> None:
+    with pytest.raises(ConfigurationError, match="cannot listen on"):
         expand_listen([text])
 
 
-def test_nothing_to_listen_on_is_refused() -> None:
+def test_empty_listen_list_is_rejected() -> None:
     with pytest.raises(ConfigurationError, match="no address to listen on"):
         expand_listen([])
 
 
-def test_our_networks_are_those_of_our_interfaces(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_local_networks_come_from_interfaces(monkeypatch: pytest.MonkeyPatch) -> None:
     interface = ipaddress.ip_interface("192.168.7.4/24")
     monkeypatch.setattr(addresses, "_interfaces", lambda: [(interface.ip, interface.network)])
-    ours = networks_of([Multiaddr("/ip4/192.168.7.4/tcp/1"), Multiaddr("/ip4/127.0.0.1/tcp/1")])
+    networks = networks_of([Multiaddr("/ip4/192.168.7.4/tcp/1"), Multiaddr("/ip4/127.0.0.1/tcp/1")])
 
-    assert interface.network in ours
-    assert ipaddress.ip_network("127.0.0.0/8") in ours
-    assert ipaddress.ip_network("10.0.0.0/8") not in ours
+    assert interface.network in networks
+    assert ipaddress.ip_network("127.0.0.0/8") in networks
+    assert ipaddress.ip_network("10.0.0.0/8") not in networks

@@ -1,4 +1,4 @@
-"""What others say on the local network of swarms to join is read with care."""
+"""Tests for encoding and parsing DNS-SD swarm advertisements."""
 
 from __future__ import annotations
 
@@ -27,18 +27,18 @@ def record(*ips: str, **properties: str | bytes) -> ServiceInfo:
         ("http://127.0.0.1:8765", "127.0.0.1", f"http://127.0.0.1:8765/join#.{KEY}"),
     ],
 )
-def test_a_door_that_is_advertised_is_heard_as_a_link_with_its_key(url: str | None, ip: str, link: str) -> None:
-    heard = parse_service(service_of(Advertised(name="pages", key_id=KEY, port=8765, url=url), KEY, [ip]))
+def test_advertisement_parses_to_join_link_with_key(url: str | None, ip: str, link: str) -> None:
+    swarm = parse_service(service_of(Advertised(name="pages", key_id=KEY, port=8765, url=url), KEY, [ip]))
 
-    assert heard is not None
-    assert (heard.name, format_join_link(heard.link), heard.by_invite) == ("pages", link, False)
+    assert swarm is not None
+    assert (swarm.name, format_join_link(swarm.link), swarm.by_invite) == ("pages", link, False)
 
 
-def test_the_longest_name_that_a_swarm_may_have_can_be_advertised() -> None:
-    heard = parse_service(service_of(Advertised(name="\N{SPIDER WEB}" * 64, key_id=KEY, port=8765), KEY, ["10.0.0.1"]))
+def test_longest_swarm_name_can_be_advertised() -> None:
+    swarm = parse_service(service_of(Advertised(name="\N{SPIDER WEB}" * 64, key_id=KEY, port=8765), KEY, ["10.0.0.1"]))
 
-    assert heard is not None
-    assert heard.name.startswith("\N{SPIDER WEB}" * 62)
+    assert swarm is not None
+    assert swarm.name.startswith("\N{SPIDER WEB}" * 62)
 
 
 @pytest.mark.parametrize(
@@ -52,12 +52,12 @@ def test_the_longest_name_that_a_swarm_may_have_can_be_advertised() -> None:
         record("10.0.0.1", key=KEY, url="http://127.0.0.1:8765"),  # another machine's loopback
     ],
 )
-def test_what_leads_to_no_door_isnt_listed(advertised: ServiceInfo) -> None:
+def test_unusable_advertisement_is_ignored(advertised: ServiceInfo) -> None:
     assert parse_service(advertised) is None
 
 
 @given(st.dictionaries(st.sampled_from(["key", "url", "name", "admission"]), st.binary(max_size=200)))
-def test_any_bytes_are_a_door_or_none_and_harm_no_terminal(properties: dict[str, bytes]) -> None:
-    heard = parse_service(record("10.0.0.1", **({"key": KEY} | properties)))
+def test_arbitrary_bytes_parse_to_printable_text_or_none(properties: dict[str, bytes]) -> None:
+    swarm = parse_service(record("10.0.0.1", **({"key": KEY} | properties)))
 
-    assert heard is None or (heard.name + format_join_link(heard.link)).isprintable()
+    assert swarm is None or (swarm.name + format_join_link(swarm.link)).isprintable()

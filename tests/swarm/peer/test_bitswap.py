@@ -1,4 +1,4 @@
-"""Blocks go to whom they are due, come whole or not at all, and a hostile peer costs little."""
+"""Tests for Bitswap authorisation, integrity and resource limits."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from structlog.testing import capture_logs
 from swarm.content.cid import MAX_BLOCK_BYTES, build, cid_bytes, cid_from_bytes, raw_cid
 from swarm.errors import MalformedInput, UnreachableError
 from swarm.model import Cid
-from swarm.peer.bitswap import MAX_BLOCKS_TAKEN, Bitswap
+from swarm.peer.bitswap import MAX_BLOCKS_PER_MESSAGE, Bitswap
 from swarm.peer.block_server import MAX_EAGER_BLOCK_BYTES, MAX_WANTS_PER_PEER, PROTOCOLS
 from swarm.peer.node import Peer, open_peer
 from tests.patience import TEST_TIMEOUT_S
@@ -40,7 +40,7 @@ def serving(peer: Peer, blocks: Mapping[Cid, bytes]) -> Peer:
 
 @contextlib.asynccontextmanager
 async def open_pair(blocks: Mapping[Cid, bytes], **changes: object) -> AsyncIterator[tuple[Peer, Peer]]:
-    """A root, and alice who serves these blocks; they are connected."""
+    """Yield a root and a connected peer that serves these blocks."""
     async with open_peer(config("root")) as root:
         changes = {"roots": frozenset({root.id})} | changes
         async with open_peer(config("alice", **changes)) as alice:
@@ -49,12 +49,12 @@ async def open_pair(blocks: Mapping[Cid, bytes], **changes: object) -> AsyncIter
             yield root, alice
 
 
-async def test_a_root_gets_a_block_from_a_worker() -> None:
+async def test_root_fetches_block_from_worker() -> None:
     async with open_pair({CID: BLOCK}) as (root, alice):
         assert await root.fetch_block(alice.id, CID, timeout_s=TEST_TIMEOUT_S) == BLOCK
 
 
-async def test_a_peer_that_isnt_connected_is_dialled_where_its_address_is_known() -> None:
+async def test_fetch_dials_disconnected_peer() -> None:
     async with open_pair({CID: BLOCK}) as (root, alice):
         await root.disconnect(alice.id)
         await eventually(lambda: not root.peers())
@@ -62,20 +62,20 @@ async def test_a_peer_that_isnt_connected_is_dialled_where_its_address_is_known(
         assert await root.fetch_block(alice.id, CID, timeout_s=TEST_TIMEOUT_S) == BLOCK
 
 
-async def test_what_a_peer_doesnt_have_is_said_at_once() -> None:
+async def test_missing_block_fails_immediately() -> None:
     async with open_pair({}) as (root, alice):
-        with pytest.raises(UnreachableError, match="doesn't have"), trio.fail_after(TEST_TIMEOUT_S):
+        with pytest.raises(UnreachableError, match="does not have"), trio.fail_after(TEST_TIMEOUT_S):
             await root.fetch_block(alice.id, CID, timeout_s=10 * TEST_TIMEOUT_S)
 
 
-async def test_an_unknown_peer_gets_nothing() -> None:
+async def test_unauthorised_peer_is_not_served() -> None:
     async with open_pair({CID: BLOCK}) as (_, alice), open_peer(config("mallory")) as mallory:
         assert await mallory.dial(alice.addrs[0])
-        with pytest.raises(UnreachableError, match="or not for us"):
+        with pytest.raises(UnreachableError, match="or will not serve it"):
             await mallory.fetch_block(alice.id, CID, timeout_s=5)
 
 
-async def test_whom_the_worker_names_gets_its_blocks() -> None:
+async def test_peers_in_serve_to_are_served() -> None:
     async with open_peer(config("bob")) as bob:
         for serve_to in (frozenset({bob.id}), "any"):
             async with open_peer(config("alice", serve_to=serve_to)) as alice:
@@ -84,7 +84,7 @@ async def test_whom_the_worker_names_gets_its_blocks() -> None:
                 assert await bob.fetch_block(alice.id, CID, timeout_s=TEST_TIMEOUT_S) == BLOCK
 
 
-async def test_in_a_closed_network_every_peer_gets_blocks() -> None:
+async def test_private_network_serves_all_peers() -> None:
     key = seed_of("psk")
     async with open_peer(config("bob", psk=key)) as bob, open_peer(config("alice", psk=key)) as alice:
         serving(alice, {CID: BLOCK})
@@ -93,14 +93,14 @@ async def test_in_a_closed_network_every_peer_gets_blocks() -> None:
 
 
 @pytest.mark.parametrize("size_bytes", [0, 1, 1024 * 1024, 1024 * 1024 + 1, 5_000_000])
-async def test_a_content_of_any_size_arrives_whole(size_bytes: int) -> None:
+async def test_fetch_returns_complete_content(size_bytes: int) -> None:
     content = os.urandom(size_bytes)
     dag = build(content)
     async with open_pair(dag.blocks) as (root, alice):
         assert await root.fetch(alice.id, dag.root, max_bytes=size_bytes, timeout_s=TEST_TIMEOUT_S) == content
 
 
-async def test_a_content_with_a_missing_leaf_is_an_error_and_never_short() -> None:
+async def test_missing_leaf_raises_instead_of_truncating() -> None:
     dag = build(os.urandom(3_000_000))
     leaf = next(cid for cid in dag.blocks if cid != dag.root)
     async with open_pair({cid: block for cid, block in dag.blocks.items() if cid != leaf}) as (root, alice):
@@ -108,7 +108,7 @@ async def test_a_content_with_a_missing_leaf_is_an_error_and_never_short() -> No
             await root.fetch(alice.id, dag.root, max_bytes=10**7, timeout_s=20)
 
 
-async def test_blocks_that_come_when_nobody_waits_for_them_any_more_are_no_fault_of_their_sender() -> None:
+async def test_late_blocks_do_not_penalise_sender() -> None:
     dag = build(os.urandom(10_000_000))
     first_leaf = next(cid for cid in dag.blocks if cid != dag.root)
     blocks = {cid: block for cid, block in dag.blocks.items() if cid != first_leaf}
@@ -123,23 +123,23 @@ async def test_blocks_that_come_when_nobody_waits_for_them_any_more_are_no_fault
         assert not root.blocked
 
 
-async def test_a_content_longer_than_asked_for_is_refused() -> None:
+async def test_content_over_max_bytes_is_rejected() -> None:
     big, small = build(os.urandom(3_000_000)), build(b"12345")
     async with open_pair({**big.blocks, **small.blocks}) as (root, alice):
-        with pytest.raises(MalformedInput, match="3000000 bytes where at most 2999999 are taken"):
+        with pytest.raises(MalformedInput, match="3000000 bytes; the limit is 2999999"):
             await root.fetch(alice.id, big.root, max_bytes=2_999_999, timeout_s=20)
-        with pytest.raises(MalformedInput, match="5 bytes where at most 4 are taken"):
+        with pytest.raises(MalformedInput, match="5 bytes; the limit is 4"):
             await root.fetch(alice.id, small.root, max_bytes=4, timeout_s=20)
 
 
-async def test_a_content_of_too_many_blocks_is_refused_before_they_are_asked_for(
+async def test_content_with_too_many_blocks_is_rejected_before_download(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     dag = build(os.urandom(3_000_000))
-    asked: list[Cid] = []
+    requested: list[Cid] = []
 
     async def get(cid: Cid) -> bytes | None:
-        asked.append(cid)
+        requested.append(cid)
         return dag.blocks.get(cid)
 
     async with open_pair({}) as (root, alice):
@@ -147,13 +147,13 @@ async def test_a_content_of_too_many_blocks_is_refused_before_they_are_asked_for
         monkeypatch.setattr("swarm.content.walk.MAX_DAG_BLOCKS", len(dag.blocks) - 1)
         with pytest.raises(MalformedInput, match="more than 3 blocks"):
             await root.fetch(alice.id, dag.root, max_bytes=10**7, timeout_s=20)
-        assert asked == [dag.root]
+        assert requested == [dag.root]
 
         monkeypatch.setattr("swarm.content.walk.MAX_DAG_BLOCKS", len(dag.blocks))
         assert len(await root.fetch(alice.id, dag.root, max_bytes=10**7, timeout_s=TEST_TIMEOUT_S)) == 3_000_000
 
 
-async def test_a_peer_that_sends_other_bytes_is_as_good_as_silent() -> None:
+async def test_block_with_wrong_hash_is_ignored() -> None:
     async with open_peer(config("root")) as root, open_untrusted_host() as mallory:
 
         async def lie(stream) -> None:  # type: ignore[no-untyped-def]
@@ -164,16 +164,16 @@ async def test_a_peer_that_sends_other_bytes_is_as_good_as_silent() -> None:
 
         mallory.set_stream_handler(PROTOCOLS[0], lie)
         await connect(mallory, root.addrs[0])
-        with pytest.raises(UnreachableError, match="didn't send"):
+        with pytest.raises(UnreachableError, match="did not send"):
             await root.fetch_block(str(mallory.get_id()), CID, timeout_s=1)
 
 
-async def test_blocks_that_nobody_asked_for_are_dropped_and_their_sender_blocked() -> None:
+async def test_unsolicited_blocks_get_sender_blocked() -> None:
     async with open_pair({}) as (_, alice), open_untrusted_host() as mallory:
         await connect(mallory, alice.addrs[0])
         message = Message()
         message.payload.add(prefix=cid_bytes(CID)[:-32], data=BLOCK)
-        with contextlib.suppress(StreamFailure):  # it is hung up on
+        with contextlib.suppress(StreamFailure):  # alice disconnects
             for _ in range(10):
                 await send_frame(mallory, alice.id, message.SerializeToString(), protocol=PROTOCOLS[0])
 
@@ -181,37 +181,37 @@ async def test_blocks_that_nobody_asked_for_are_dropped_and_their_sender_blocked
 
 
 @pytest.mark.parametrize("frame", [os.urandom(300), b"\x0a\x06\x0a\x04\x0a\x02\xff\xff", b"\xff" * 20, b""])
-async def test_malformed_messages_leave_the_peer_serving(frame: bytes) -> None:
+async def test_malformed_messages_do_not_stop_server(frame: bytes) -> None:
     async with open_pair({CID: BLOCK}) as (root, alice), open_untrusted_host() as mallory:
         await connect(mallory, alice.addrs[0])
         await send_frame(mallory, alice.id, frame, protocol=PROTOCOLS[0])
         stream = await mallory.new_stream(ID.from_string(alice.id), [TProtocol(PROTOCOLS[0])])
-        await stream.write(b"\xff" * 30)  # no length at all
+        await stream.write(b"\xff" * 30)  # an invalid length prefix
 
         assert await root.fetch_block(alice.id, CID, timeout_s=TEST_TIMEOUT_S) == BLOCK
 
 
-async def test_of_a_message_of_thousands_of_wants_or_blocks_only_a_bounded_part_is_looked_at() -> None:
-    looked_at: list[str] = []
-    made_up = Message()
+async def test_entries_processed_per_message_are_limited() -> None:
+    processed: list[str] = []
+    flood = Message()
     for n in range(20 * MAX_WANTS_PER_PEER):
-        made_up.wantlist.entries.add(block=b"%d" % n)
-    for n in range(20 * MAX_BLOCKS_TAKEN):
-        made_up.payload.add(prefix=b"%d" % n)
+        flood.wantlist.entries.add(block=b"%d" % n)
+    for n in range(20 * MAX_BLOCKS_PER_MESSAGE):
+        flood.payload.add(prefix=b"%d" % n)
     async with open_host() as alice, open_host() as mallory:
         bitswap = Bitswap(alice, may_have=lambda _: True, get=_never_read, misbehaved=lambda *_: None)
         peer = mallory.get_id()
-        bitswap._asked_peers[peer] = 1
-        bitswap._take_block = lambda *_: looked_at.append("block")  # type: ignore[method-assign]
+        bitswap._sessions[peer] = 1
+        bitswap._handle_block = lambda *_: processed.append("block")  # type: ignore[method-assign]
         with pytest.MonkeyPatch.context() as patched:
             patched.setattr(
-                "swarm.peer.block_server.cid_from_bytes", lambda cid: (looked_at.append("want"), cid_from_bytes(cid))[1]
+                "swarm.peer.block_server.cid_from_bytes", lambda cid: (processed.append("want"), cid_from_bytes(cid))[1]
             )
-            bitswap._take_blocks(peer, made_up)
-            bitswap._server.handle_wantlist(peer, made_up.wantlist)
+            bitswap._handle_blocks(peer, flood)
+            bitswap._server.handle_wantlist(peer, flood.wantlist)
 
-    assert looked_at.count("want") == MAX_WANTS_PER_PEER
-    assert looked_at.count("block") == MAX_BLOCKS_TAKEN
+    assert processed.count("want") == MAX_WANTS_PER_PEER
+    assert processed.count("block") == MAX_BLOCKS_PER_MESSAGE
 
 
 def wants(cids: list[Cid]) -> bytes:
@@ -225,7 +225,7 @@ async def _never_read(_: object) -> None:
     await trio.sleep_forever()
 
 
-async def test_the_wants_of_one_peer_are_capped() -> None:
+async def test_wants_per_peer_are_limited() -> None:
     gate = trio.Event()
 
     async def get(_: Cid) -> None:
@@ -246,7 +246,7 @@ async def test_the_wants_of_one_peer_are_capped() -> None:
         gate.set()
 
 
-async def test_unknown_peers_leave_room_for_those_who_may_be_served(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unauthorised_peers_do_not_displace_authorised_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("swarm.peer.block_server.MAX_PEERS_SERVED", 3)
     monkeypatch.setattr("swarm.peer.block_server.MAX_UNAUTHORISED_PEERS", 2)
     async with open_pair({CID: BLOCK}) as (root, alice), contextlib.AsyncExitStack() as stack:
@@ -264,7 +264,7 @@ async def test_unknown_peers_leave_room_for_those_who_may_be_served(monkeypatch:
         assert await root.fetch_block(alice.id, CID, timeout_s=TEST_TIMEOUT_S) == BLOCK
 
 
-async def test_a_peer_that_never_reads_its_blocks_doesnt_keep_others_from_theirs() -> None:
+async def test_stalled_reader_does_not_block_other_peers() -> None:
     content = {raw_cid(block): block for block in (os.urandom(1_000_000) for _ in range(8))}
     async with open_pair(content, serve_to="any") as (root, alice), open_untrusted_host() as mallory:
         for protocol in PROTOCOLS:
@@ -277,14 +277,14 @@ async def test_a_peer_that_never_reads_its_blocks_doesnt_keep_others_from_theirs
             assert await root.fetch_block(alice.id, cid, timeout_s=TEST_TIMEOUT_S) == block
 
 
-async def test_the_stream_to_a_peer_that_never_reads_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stream_to_stalled_reader_is_reset(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("swarm.peer.block_server.WRITE_TIMEOUT_S", 0.3)
-    block = os.urandom(MAX_BLOCK_BYTES)  # more than what one may send unread
-    answers: list[Any] = []
+    block = os.urandom(MAX_BLOCK_BYTES)  # larger than the stream window
+    streams: list[Any] = []
     async with open_pair({raw_cid(block): block}, serve_to="any") as (_, alice), open_untrusted_host() as mallory:
 
         async def never_read(stream: Any) -> None:
-            answers.append(stream.muxed_stream)
+            streams.append(stream.muxed_stream)
             await trio.sleep_forever()
 
         for protocol in PROTOCOLS:
@@ -292,10 +292,10 @@ async def test_the_stream_to_a_peer_that_never_reads_is_given_up(monkeypatch: py
         await connect(mallory, alice.addrs[0])
         await send_frame(mallory, alice.id, wants([raw_cid(block)]), protocol=PROTOCOLS[0])
 
-        await eventually(lambda: answers and answers[0].reset_received)
+        await eventually(lambda: streams and streams[0].reset_received)
 
 
-async def test_a_question_is_answered_with_a_small_block_and_of_a_big_one_with_a_yes() -> None:
+async def test_want_have_returns_small_block_but_only_presence_of_large_one() -> None:
     small, big = b"a row", os.urandom(MAX_EAGER_BLOCK_BYTES + 1)
     async with open_pair({raw_cid(block): block for block in (small, big)}) as (root, alice):
         bitswap = root._alive().bitswap
@@ -307,9 +307,9 @@ async def test_a_question_is_answered_with_a_small_block_and_of_a_big_one_with_a
         assert await root.fetch_block(alice.id, raw_cid(big), timeout_s=TEST_TIMEOUT_S) == big
 
 
-async def test_who_asks_whether_a_block_is_there_takes_it_from_nobody_who_waits_for_it() -> None:
+async def test_want_have_does_not_downgrade_pending_want_block() -> None:
     first, big, absent = b"first", os.urandom(MAX_EAGER_BLOCK_BYTES + 1), raw_cid(b"absent")
-    gate, got = trio.Event(), dict[Cid, bytes]()
+    gate, received = trio.Event(), dict[Cid, bytes]()
 
     async def get(cid: Cid) -> bytes | None:
         await gate.wait()
@@ -320,7 +320,7 @@ async def test_who_asks_whether_a_block_is_there_takes_it_from_nobody_who_waits_
         bitswap, queues = root._alive().bitswap, alice._alive().bitswap._server._queues
 
         async def fetch() -> None:
-            got.update(await bitswap.fetch_blocks(alice.id, [raw_cid(first), raw_cid(big)], timeout_s=5.0))
+            received.update(await bitswap.fetch_blocks(alice.id, [raw_cid(first), raw_cid(big)], timeout_s=5.0))
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(fetch)
@@ -329,10 +329,10 @@ async def test_who_asks_whether_a_block_is_there_takes_it_from_nobody_who_waits_
             await eventually(lambda: any(absent in queue.wants for queue in queues.values()))
             gate.set()
 
-    assert got == {raw_cid(first): first, raw_cid(big): big}
+    assert received == {raw_cid(first): first, raw_cid(big): big}
 
 
-async def test_what_is_wanted_beyond_the_cap_is_refused_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_wants_over_limit_are_rejected_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("swarm.peer.block_server.MAX_WANTS", 10)
     blocks = {raw_cid(block): block for block in (b"%d" % n for n in range(15))}
     async with open_pair(blocks) as (root, alice):
@@ -341,18 +341,18 @@ async def test_what_is_wanted_beyond_the_cap_is_refused_at_once(monkeypatch: pyt
         assert len(await fetch(alice.id, [*blocks][10:], timeout_s=TEST_TIMEOUT_S)) == 5
 
 
-async def test_blocks_on_their_way_are_bounded_and_who_takes_none_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_blocks_in_flight_are_limited_and_stalled_readers_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("swarm.peer.block_server.MAX_BLOCKS_IN_FLIGHT", 3)
     monkeypatch.setattr("swarm.peer.block_server.WRITE_TIMEOUT_S", 1.0)
     blocks = {raw_cid(block): block for block in (os.urandom(MAX_BLOCK_BYTES) for _ in range(4))}
-    read_at_first: list[Cid] = []
+    early_reads: list[Cid] = []
 
     async with open_pair({}, serve_to="any") as (root, alice), contextlib.AsyncExitStack() as stack:
         with capture_logs() as logs:
 
             async def get(cid: Cid) -> bytes | None:
                 if not any(line["event"] == "slow_reader_dropped" for line in logs):
-                    read_at_first.append(cid)
+                    early_reads.append(cid)
                 return blocks.get(cid)
 
             alice.serve_blocks(get)
@@ -362,21 +362,21 @@ async def test_blocks_on_their_way_are_bounded_and_who_takes_none_is_dropped(mon
                     mallory.set_stream_handler(protocol, _never_read)
                 await connect(mallory, alice.addrs[0])
                 await send_frame(mallory, alice.id, wants([*blocks]), protocol=PROTOCOLS[0])
-            await eventually(lambda: len(read_at_first) == 3)
+            await eventually(lambda: len(early_reads) == 3)
             for cid, block in blocks.items():
                 assert await root.fetch_block(alice.id, cid, timeout_s=TEST_TIMEOUT_S) == block
             await eventually(lambda: not alice._alive().bitswap._server._queues.keys() - {ID.from_string(root.id)})
 
-    assert len(read_at_first) == 3
+    assert len(early_reads) == 3
     assert len([line for line in logs if line["event"] == "slow_reader_dropped"]) == 3
 
 
-async def test_a_cancelled_want_is_not_answered() -> None:
-    asked: list[Cid] = []
+async def test_cancelled_want_is_not_served() -> None:
+    requested: list[Cid] = []
     gate = trio.Event()
 
     async def get(cid: Cid) -> None:
-        asked.append(cid)
+        requested.append(cid)
         await gate.wait()
 
     first, second = raw_cid(b"1"), raw_cid(b"2")
@@ -385,7 +385,7 @@ async def test_a_cancelled_want_is_not_answered() -> None:
         await connect(bob, alice.addrs[0])
         stream = await bob.new_stream(ID.from_string(alice.id), [TProtocol(PROTOCOLS[0])])
         await stream.write(encode_varint_prefixed(wants([first, second])))
-        await eventually(lambda: asked == [first])
+        await eventually(lambda: requested == [first])
         cancel = Message()
         cancel.wantlist.entries.add(block=cid_bytes(second), cancel=True)
         await stream.write(encode_varint_prefixed(cancel.SerializeToString()))
@@ -394,10 +394,10 @@ async def test_a_cancelled_want_is_not_answered() -> None:
         gate.set()
         await eventually(lambda: alice._alive().bitswap._server._queues)
 
-        assert asked == [first]
+        assert requested == [first]
 
 
-async def test_a_block_is_fetched_after_the_connection_was_lost_and_came_back() -> None:
+async def test_fetch_works_after_reconnect() -> None:
     async with open_pair({CID: BLOCK, raw_cid(b"2"): b"2"}) as (root, alice):
         assert await root.fetch_block(alice.id, CID, timeout_s=TEST_TIMEOUT_S) == BLOCK
         await root.disconnect(alice.id)
@@ -407,22 +407,22 @@ async def test_a_block_is_fetched_after_the_connection_was_lost_and_came_back() 
         assert await root.fetch_block(alice.id, raw_cid(b"2"), timeout_s=TEST_TIMEOUT_S) == b"2"
 
 
-async def test_the_same_block_asked_for_twice_at_once_arrives_twice() -> None:
+async def test_concurrent_fetches_of_same_block_all_succeed() -> None:
     async with open_pair({CID: BLOCK}) as (root, alice):
-        got: list[bytes] = []
+        received: list[bytes] = []
 
         async def fetch() -> None:
-            got.append(await root.fetch_block(alice.id, CID, timeout_s=TEST_TIMEOUT_S))
+            received.append(await root.fetch_block(alice.id, CID, timeout_s=TEST_TIMEOUT_S))
 
         async with trio.open_nursery() as nursery:
             for _ in range(5):
                 nursery.start_soon(fetch)
 
-        assert got == [BLOCK] * 5
-        assert not root._alive().bitswap._asked
+        assert received == [BLOCK] * 5
+        assert not root._alive().bitswap._requests
 
 
-async def test_what_isnt_a_cid_is_refused_before_anybody_is_asked() -> None:
+async def test_invalid_cid_is_rejected() -> None:
     async with open_pair({}) as (root, alice):
         with pytest.raises(MalformedInput):
             await root.fetch_block(alice.id, "bafynonsense", timeout_s=5)

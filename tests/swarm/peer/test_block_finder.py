@@ -1,4 +1,4 @@
-"""Blocks are found wherever they are, come once, and nobody who promises them in vain keeps them away."""
+"""Tests for finding blocks among connected peers and DHT providers."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.peer.harness import config, connect, eventually, open_untrusted_host, send_frame
 from tests.swarm.peer.test_bitswap import serving
 from tests.swarm.peer.test_discovery import member
-from tests.swarm.peer.test_provided import known
+from tests.swarm.peer.test_provided import has_provider
 
 
 def contents(number: int, size_bytes: int = 300_000) -> dict[Cid, bytes]:
     return {raw_cid(block): block for block in (os.urandom(size_bytes) for _ in range(number))}
 
 
-async def test_what_several_workers_have_is_got_from_each_and_the_rest_is_left_out() -> None:
+async def test_blocks_are_collected_from_several_peers() -> None:
     blocks = contents(6)
     cids = [*blocks, raw_cid(b"nobody has it")]
     async with open_peer(config("root")) as root, AsyncExitStack() as stack:
@@ -40,7 +40,7 @@ async def test_what_several_workers_have_is_got_from_each_and_the_rest_is_left_o
         assert await root.find_blocks(cids, timeout_s=TEST_TIMEOUT_S) == blocks
 
 
-async def test_who_has_it_is_found_by_the_dht_where_there_is_no_connection() -> None:
+async def test_unconnected_provider_is_found_through_dht() -> None:
     blocks = contents(1)
     (cid,) = blocks
     async with (
@@ -49,7 +49,7 @@ async def test_who_has_it_is_found_by_the_dht_where_there_is_no_connection() -> 
     ):
         serving(alice, blocks)
         alice.keep_providing(blocks)
-        await eventually(lambda: known(root, cid))
+        await eventually(lambda: has_provider(root, cid))
         async with open_peer(member(root, dht_interval_s=1000.0)) as bob:
             await eventually(lambda: root.id in bob.peers())
             await bob.disconnect(alice.id)
@@ -57,7 +57,7 @@ async def test_who_has_it_is_found_by_the_dht_where_there_is_no_connection() -> 
             assert await bob.find_blocks([cid], timeout_s=TEST_TIMEOUT_S) == blocks
 
 
-async def test_a_peer_that_promises_a_block_and_never_sends_it_doesnt_keep_it_away(
+async def test_falls_back_if_peer_never_sends_promised_block(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(block_finder, "FETCH_TIMEOUT_S", 0.3)
@@ -86,7 +86,7 @@ async def test_a_peer_that_promises_a_block_and_never_sends_it_doesnt_keep_it_aw
             assert await root.find_blocks([cid], timeout_s=TEST_TIMEOUT_S) == blocks
 
 
-async def test_what_nobody_has_isnt_looked_up_block_after_block(autojump_clock: trio.testing.MockClock) -> None:
+async def test_dht_lookups_pause_after_finding_nothing(autojump_clock: trio.testing.MockClock) -> None:
     looked_up: list[Cid] = []
 
     async def providers(cid: Cid) -> tuple[str, ...]:
@@ -105,26 +105,26 @@ async def test_what_nobody_has_isnt_looked_up_block_after_block(autojump_clock: 
     assert looked_up == cids[:2]
 
 
-async def test_who_had_the_last_one_is_asked_first() -> None:
+async def test_recent_source_is_queried_first() -> None:
     blocks = contents(2)
     first, second = blocks
-    asked: list[tuple[str, Cid]] = []
+    queries: list[tuple[str, Cid]] = []
 
-    def noting(peer: Peer, name: str, had: dict[Cid, bytes]) -> None:
+    def serve_and_record(peer: Peer, name: str, available: dict[Cid, bytes]) -> None:
         async def get(cid: Cid) -> bytes | None:
-            asked.append((name, cid))
-            return had.get(cid)
+            queries.append((name, cid))
+            return available.get(cid)
 
         peer.serve_blocks(get)
 
     async with open_peer(config("root")) as root:
         changes = {"roots": frozenset({root.id})}
         async with open_peer(config("alice", **changes)) as alice, open_peer(config("bob", **changes)) as bob:
-            noting(alice, "alice", {})
-            noting(bob, "bob", blocks)
+            serve_and_record(alice, "alice", {})
+            serve_and_record(bob, "bob", blocks)
             for worker in (alice, bob):
                 assert await root.dial(worker.addrs[0])
             assert await root.find_blocks([first], timeout_s=TEST_TIMEOUT_S) == {first: blocks[first]}
             assert await root.find_blocks([second], timeout_s=TEST_TIMEOUT_S) == {second: blocks[second]}
 
-    assert {name for name, cid in asked if cid == second} == {"bob"}
+    assert {name for name, cid in queries if cid == second} == {"bob"}

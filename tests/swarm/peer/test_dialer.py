@@ -1,4 +1,4 @@
-"""Whom a peer dials, and how often."""
+"""Tests for the dialer's policy, backoff and use of known peers."""
 
 from __future__ import annotations
 
@@ -14,37 +14,37 @@ import trio.testing
 from structlog.testing import capture_logs
 
 from swarm.peer.addresses import AddressRule, Multiaddr, parse_address
-from swarm.peer.dialer import LINES, PEER_BACKOFF_MAX_S, PEER_BACKOFF_S, Dialer
+from swarm.peer.dialer import MAX_LOG_LINES, PEER_BACKOFF_MAX_S, PEER_BACKOFF_S, Dialer
 from swarm.peer.known import KnownPeers
 from swarm.peer.node import open_peer
 from swarm.peer.reputation import LIMIT, Reputation
 from tests.swarm.peer.harness import config, eventually, open_host
 
 BOB = "12D3KooWQYhTNQdmr3ArTeUHRYzFg94BKyTkoWBDWez9kSCVe2Xo"
-OURSELVES = "12D3KooWDMCQbZZvLgHiHntG1KwcHoqHPAxL37KvhgibWqFtpqUY"
+LOCAL_ID = "12D3KooWDMCQbZZvLgHiHntG1KwcHoqHPAxL37KvhgibWqFtpqUY"
 
 
-def dialer(*, rule: AddressRule | None = None, known: KnownPeers | None = None, **more: object) -> Dialer:
+def dialer(*, rule: AddressRule | None = None, known: KnownPeers | None = None, **kwargs: object) -> Dialer:
     return Dialer(
-        OURSELVES,
+        LOCAL_ID,
         rule=rule or AddressRule(),
         reputation=Reputation(),
         known=known or KnownPeers(None),
         bootstrap=(),
         rng=lambda: 0.5,
-        **more,  # type: ignore[arg-type]
+        **kwargs,  # type: ignore[arg-type]
     )
 
 
 class Trap:
-    """A port that counts who knocks, and lets nobody in."""
+    """A listener that counts connections and closes them immediately."""
 
     def __init__(self, address: str) -> None:
         self.address = address
-        self.knocks = 0
+        self.connections = 0
 
-    async def knocked(self, stream: trio.SocketStream) -> None:
-        self.knocks += 1
+    async def handle(self, stream: trio.SocketStream) -> None:
+        self.connections += 1
         await stream.aclose()
 
 
@@ -53,32 +53,32 @@ async def open_trap() -> AsyncIterator[Trap]:
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     trap = Trap(f"/ip4/127.0.0.1/tcp/{listener.socket.getsockname()[1]}")
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(trio.serve_listeners, trap.knocked, [listener])
+        nursery.start_soon(trio.serve_listeners, trap.handle, [listener])
         yield trap
         nursery.cancel_scope.cancel()
 
 
-async def test_a_flood_of_unknown_peers_that_are_refused_fills_no_log() -> None:
+async def test_blocked_peer_logging_is_rate_limited() -> None:
     alice = dialer()
     with capture_logs() as logs:
-        for n in range(10 * LINES):
-            alice.misbehaved(f"stranger {n}", "nonsense", LIMIT)
+        for n in range(10 * MAX_LOG_LINES):
+            alice.misbehaved(f"peer {n}", "nonsense", LIMIT)
 
-    assert len([line for line in logs if line["event"] == "peer_blocked"]) == LINES
-    assert alice.is_blocked(f"stranger {10 * LINES - 1}")
+    assert len([line for line in logs if line["event"] == "peer_blocked"]) == MAX_LOG_LINES
+    assert alice.is_blocked(f"peer {10 * MAX_LOG_LINES - 1}")
 
 
-async def test_an_unknown_peers_private_address_is_not_dialled() -> None:
+async def test_unvouched_private_address_is_not_dialled() -> None:
     alice = dialer()
     async with open_trap() as trap, open_host(admission=alice) as host:  # type: ignore[arg-type]
         assert not await alice.dial(host, f"{trap.address}/p2p/{BOB}")
-        assert trap.knocks == 0
+        assert trap.connections == 0
 
         assert not await alice.dial(host, f"{trap.address}/p2p/{BOB}", vouched=True)
-        assert trap.knocks == 1
+        assert trap.connections == 1
 
 
-async def test_a_dead_peer_is_dialled_ever_more_rarely(autojump_clock: trio.testing.MockClock) -> None:
+async def test_unreachable_peer_is_dialled_with_backoff(autojump_clock: trio.testing.MockClock) -> None:
     alice = dialer()
     address = Multiaddr("/ip4/8.8.8.8/tcp/4001")
     dials = []
@@ -95,7 +95,7 @@ async def test_a_dead_peer_is_dialled_ever_more_rarely(autojump_clock: trio.test
     assert len(dials) < 60
 
 
-async def test_a_peer_that_answers_again_is_as_good_as_new(autojump_clock: trio.testing.MockClock) -> None:
+async def test_successful_dial_resets_backoff(autojump_clock: trio.testing.MockClock) -> None:
     alice = dialer()
     address = Multiaddr("/ip4/8.8.8.8/tcp/4001")
     for _ in range(5):
@@ -106,20 +106,20 @@ async def test_a_peer_that_answers_again_is_as_good_as_new(autojump_clock: trio.
     assert alice.dialable(BOB, [address]) == [address]
 
 
-async def test_neither_we_ourselves_nor_who_is_blocked_is_dialled() -> None:
+async def test_self_and_blocked_peers_are_not_dialled() -> None:
     reputation = Reputation()
-    alice = Dialer(OURSELVES, rule=AddressRule(), reputation=reputation, known=KnownPeers(None), bootstrap=())
+    alice = Dialer(LOCAL_ID, rule=AddressRule(), reputation=reputation, known=KnownPeers(None), bootstrap=())
     address = Multiaddr("/ip4/8.8.8.8/tcp/4001")
-    assert not alice.dialable(OURSELVES, [address])
+    assert not alice.dialable(LOCAL_ID, [address])
     assert alice.dialable(BOB, [address])
     reputation.penalise(BOB, LIMIT, now=trio.current_time())
 
     assert not alice.dialable(BOB, [address])
 
 
-async def test_peers_that_met_find_each_other_again_without_root_and_door(tmp_path: Path) -> None:
+async def test_known_peers_reconnect_without_root(tmp_path: Path) -> None:
     async with open_peer(config("bob")) as bob:
-        for _ in range(2):  # the second time alice knows nobody but whom the file names
+        for _ in range(2):  # on the second start, alice has only the file
             async with open_peer(config("alice", known_peers=tmp_path / "peers.json")) as alice:
                 if not (tmp_path / "peers.json").exists():
                     assert await alice.dial(bob.addrs[0])
@@ -134,7 +134,7 @@ async def test_peers_that_met_find_each_other_again_without_root_and_door(tmp_pa
             await eventually(lambda: not bob.peers())
 
 
-async def test_how_a_peer_was_found_is_written_down(tmp_path: Path) -> None:
+async def test_discovery_method_is_saved(tmp_path: Path) -> None:
     path = tmp_path / "peers.json"
     async with open_peer(config("bob")) as bob, open_peer(config("alice", known_peers=path)) as alice:
         node = alice._alive()
@@ -148,7 +148,7 @@ async def test_how_a_peer_was_found_is_written_down(tmp_path: Path) -> None:
         assert [(peer.id, peer.found_by) for peer in KnownPeers(path)] == [(bob.id, "dht")]
 
 
-async def test_a_file_of_known_peers_that_somebody_wrote_harms_nobody(tmp_path: Path) -> None:
+async def test_invalid_known_peers_do_not_crash_node(tmp_path: Path) -> None:
     path = tmp_path / "peers.json"
     peers = [{"id": "x" * 45, "addrs": ["/ip4/127.0.0.1/tcp/1"]}, {"id": BOB, "addrs": ["nonsense"], "vouched": True}]
     path.write_text(json.dumps(peers))
@@ -159,7 +159,7 @@ async def test_a_file_of_known_peers_that_somebody_wrote_harms_nobody(tmp_path: 
         assert alice._node is node
 
 
-async def test_a_peer_dialled_by_two_at_once_has_one_connection() -> None:
+async def test_concurrent_dials_share_one_connection() -> None:
     async with open_peer(config("alice")) as alice, open_peer(config("bob")) as bob:
         async with trio.open_nursery() as nursery:
             for _ in range(5):

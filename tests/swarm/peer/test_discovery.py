@@ -1,4 +1,4 @@
-"""Peers of one swarm meet by the DHT, and an idle swarm looks rarely."""
+"""Tests for the DHT discovery loop and its adaptive interval."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def provided(peer: Peer) -> bool:
     return bool(rendezvous_of(peer)._provided_to)
 
 
-async def test_two_workers_of_one_root_meet_and_gossip_on_without_it() -> None:
+async def test_workers_discover_each_other_and_gossip_after_root_stops() -> None:
     async with (
         open_peer(config("second root", dht=True, dht_interval_s=0.2)) as second,
         open_peer(config("root", dht=True)) as root,
@@ -43,7 +43,7 @@ async def test_two_workers_of_one_root_meet_and_gossip_on_without_it() -> None:
         await eventually(lambda: bob.id in alice.peers() and second.id in alice.peers())
         await eventually(lambda: second.id in bob.peers())
         root.close()
-        await eventually(lambda: not any(root.id in one.peers() for one in (second, alice, bob)))
+        await eventually(lambda: not any(root.id in peer.peers() for peer in (second, alice, bob)))
         await eventually(lambda: second.mesh_size == 2)
         await second.publish(announcement(second.id, seq=4))
         for worker in (alice, bob):
@@ -51,14 +51,14 @@ async def test_two_workers_of_one_root_meet_and_gossip_on_without_it() -> None:
                 assert (await worker.announcements.receive()).seq == 4
 
 
-async def test_a_newcomer_meets_the_others_without_waiting_for_the_next_round() -> None:
+async def test_new_peer_runs_discovery_immediately() -> None:
     async with open_peer(config("root", dht=True)) as root, open_peer(member(root, dht_interval_s=60)) as alice:
         await eventually(lambda: provided(alice))
         async with open_peer(member(root, dht_interval_s=60)) as bob:
             await eventually(lambda: alice.id in bob.peers())
 
 
-async def test_a_root_that_is_back_without_its_records_is_told_the_tag_again() -> None:
+async def test_tag_is_advertised_again_after_reconnect() -> None:
     async with open_peer(config("root", dht=True)) as root, open_peer(member(root)) as alice:
         records = rendezvous_of(root)._dht.provider_store.providers
         key = bytes.fromhex(key_of_tag(TAG))
@@ -79,26 +79,26 @@ async def test_peers_of_another_tag_are_not_found() -> None:
         await eventually(lambda: carol.id in alice.peers())
         await eventually(lambda: provided(bob))
         with trio.fail_after(TEST_TIMEOUT_S):
-            found = dict(await rendezvous_of(alice).find())
+            providers = dict(await rendezvous_of(alice).find())
 
-        assert carol.id in found
-        assert bob.id not in found
+        assert carol.id in providers
+        assert bob.id not in providers
 
 
-async def test_a_dead_provider_is_knocked_at_only_once_however_often_it_is_found() -> None:
+async def test_dead_provider_is_not_redialled_every_round() -> None:
     dead = ID.from_string("12D3KooWQYhTNQdmr3ArTeUHRYzFg94BKyTkoWBDWez9kSCVe2Xo")
     async with open_peer(config("root", dht=True)) as root, open_trap() as trap:
         record = PeerInfo(dead, [Multiaddr(trap.address)])
         rendezvous_of(root)._dht.provider_store.add_provider(bytes.fromhex(key_of_tag(TAG)), record)
         async with open_peer(member(root, dht_interval_s=0.05)) as alice:
-            await eventually(lambda: trap.knocks == 2)  # the root's, and ours
+            await eventually(lambda: trap.connections == 2)  # once by the root and once by alice
             rounds = rendezvous_of(alice)._interval
             await eventually(lambda: rounds._idle_rounds > 10)
 
-            assert trap.knocks == 2
+            assert trap.connections == 2
 
 
-async def test_a_provider_is_told_of_others_and_not_of_itself() -> None:
+async def test_lookup_excludes_local_peer() -> None:
     async with (
         open_peer(config("root", dht=True)) as root,
         open_peer(member(root)) as alice,
@@ -106,28 +106,28 @@ async def test_a_provider_is_told_of_others_and_not_of_itself() -> None:
     ):
         await eventually(lambda: bob.id in alice.peers())
         with trio.fail_after(TEST_TIMEOUT_S):
-            found = dict(await rendezvous_of(alice).find())
+            providers = dict(await rendezvous_of(alice).find())
 
-        assert bob.id in found
-        assert alice.id not in found
+        assert bob.id in providers
+        assert alice.id not in providers
 
 
-async def test_what_is_no_peer_id_in_an_answer_ends_no_round() -> None:
-    nobody = ProviderRecord(PeerInfo(ID(b""), [Multiaddr("/ip4/127.0.0.1/tcp/1")]))
+async def test_invalid_peer_id_in_response_does_not_abort_round() -> None:
+    invalid = ProviderRecord(PeerInfo(ID(b""), [Multiaddr("/ip4/127.0.0.1/tcp/1")]))
     async with open_peer(config("root", dht=True)) as root:
-        rendezvous_of(root)._dht.provider_store.providers[bytes.fromhex(key_of_tag(TAG))] = {"": nobody}
+        rendezvous_of(root)._dht.provider_store.providers[bytes.fromhex(key_of_tag(TAG))] = {"": invalid}
         with capture_logs() as logs:
             async with open_peer(member(root)) as alice, open_peer(member(root)) as bob:
                 await eventually(lambda: bob.id in alice.peers())
                 with trio.fail_after(TEST_TIMEOUT_S):
-                    found = dict(await rendezvous_of(alice).find())
+                    providers = dict(await rendezvous_of(alice).find())
 
-        assert bob.id in found
-        assert "" not in found
+        assert bob.id in providers
+        assert "" not in providers
         assert not [line for line in logs if line["event"] == "dht_round_failed"]
 
 
-def test_look_ups_become_rare_after_thirty_idle_rounds_and_frequent_at_a_loss() -> None:
+def test_interval_grows_when_idle_and_resets_on_disconnect() -> None:
     interval = Interval(10.0)
     for _ in range(IDLE_ROUNDS - 1):
         interval.round_done(met=0)
@@ -138,7 +138,7 @@ def test_look_ups_become_rare_after_thirty_idle_rounds_and_frequent_at_a_loss() 
     assert interval.wait_s == 10.0
 
 
-def test_one_in_six_look_ups_that_find_nobody_new_asks_everybody() -> None:
+def test_every_sixth_idle_round_runs_full_lookup() -> None:
     interval = Interval(10.0)
     thorough = []
     for _ in range(12):
@@ -152,7 +152,7 @@ def test_one_in_six_look_ups_that_find_nobody_new_asks_everybody() -> None:
     assert interval.is_thorough
 
 
-def test_a_new_peer_keeps_the_look_ups_frequent() -> None:
+def test_new_peers_keep_base_interval() -> None:
     interval = Interval(10.0)
     for n in range(5 * IDLE_ROUNDS):
         interval.round_done(met=n % (IDLE_ROUNDS - 1) == 0)
@@ -160,7 +160,7 @@ def test_a_new_peer_keeps_the_look_ups_frequent() -> None:
     assert interval.wait_s == 10.0
 
 
-def test_an_interval_longer_than_the_idle_one_is_never_shortened() -> None:
+def test_long_base_interval_is_not_shortened_when_idle() -> None:
     interval = Interval(100.0)
     for _ in range(IDLE_ROUNDS):
         interval.round_done(met=0)
@@ -168,7 +168,7 @@ def test_an_interval_longer_than_the_idle_one_is_never_shortened() -> None:
     assert interval.wait_s == pytest.approx(100.0)
 
 
-async def test_a_round_that_took_longer_than_the_interval_is_followed_by_the_next_at_once() -> None:
+async def test_next_round_starts_immediately_after_overrun() -> None:
     async with open_peer(config("alone", dht=True, dht_interval_s=2 * TEST_TIMEOUT_S)) as alone:
         with trio.fail_after(TEST_TIMEOUT_S):
             await rendezvous_of(alone)._wait(trio.current_time() - 3_600)

@@ -1,4 +1,4 @@
-"""Whatever bytes a stranger sends on any of our protocols, the node it sends them to is the same one afterwards."""
+"""Fuzz tests that no frame on any supported protocol crashes the node."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ PROTOCOL_FRAMES = {
 
 
 def mutated(frame: bytes, rng: random.Random) -> bytes:
-    """The same frame with a few bytes changed, cut off, doubled or put in."""
+    """Randomly change, delete, insert or duplicate a few bytes."""
     result = bytearray(frame)
     for _ in range(rng.randint(0, 4)):
         at = rng.randrange(len(result) + 1)
@@ -95,8 +95,8 @@ def mutated(frame: bytes, rng: random.Random) -> bytes:
 
 
 @pytest.mark.parametrize("protocol", PROTOCOL_FRAMES)
-async def test_no_frame_ends_the_node(protocol: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("swarm.peer.reputation.LIMIT", float("inf"))  # or it would be blocked after the first few
+async def test_mutated_frames_do_not_crash_node(protocol: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("swarm.peer.reputation.LIMIT", float("inf"))  # keep the sender from being blocked
     rng = random.Random(protocol)
     frames = list(PROTOCOL_FRAMES[protocol]())
     async with open_peer(config(dht=True, serve_to="any")) as alice, open_untrusted_host() as mallory:
@@ -104,7 +104,7 @@ async def test_no_frame_ends_the_node(protocol: str, monkeypatch: pytest.MonkeyP
         await connect(mallory, alice.addrs[0])
         for n in range(FRAMES):
             frame = frames[n] if n < len(frames) else mutated(rng.choice(frames), rng)
-            with contextlib.suppress(BaseLibp2pError):  # the stream is reset, or the connection gone
+            with contextlib.suppress(BaseLibp2pError):  # the stream was reset or the connection closed
                 await send_frame(mallory, alice.id, frame, protocol=protocol)
             if not mallory.get_network().get_connections(ID.from_string(alice.id)):
                 await connect(mallory, alice.addrs[0])

@@ -1,4 +1,4 @@
-"""Only what a root says once, in order, and in the right shape is heard; whatever else the topic carries."""
+"""Tests for the validation, deduplication and ordering of announcements."""
 
 from __future__ import annotations
 
@@ -35,27 +35,27 @@ ROOT = str(ID.from_pubkey(ROOT_KEY.public_key))
 
 
 class Relay:
-    """A stranger that sends alice whatever it is given, as if it had relayed it."""
+    """An untrusted host that sends arbitrary messages to alice as if it were relaying them."""
 
-    def __init__(self, alice: Peer, stranger) -> None:  # type: ignore[no-untyped-def]
+    def __init__(self, alice: Peer, host) -> None:  # type: ignore[no-untyped-def]
         self.alice = alice
-        self.id = str(stranger.get_id())
-        self._stranger = stranger
+        self.id = str(host.get_id())
+        self._host = host
         self._seqno = 0
 
     async def send(self, *messages: rpc_pb2.Message) -> None:
-        await send_rpc(self._stranger, self.alice.id, *messages)
+        await send_rpc(self._host, self.alice.id, *messages)
 
-    async def say(self, data: bytes, *, key: KeyPair = ROOT_KEY, topic: str = TOPIC) -> None:
+    async def publish(self, data: bytes, *, key: KeyPair = ROOT_KEY, topic: str = TOPIC) -> None:
         self._seqno += 1
         await self.send(signed(key, data, seqno=self._seqno, topic=topic))
 
 
 @contextlib.asynccontextmanager
-async def alice_and_a_relay() -> AsyncIterator[Relay]:
-    async with open_peer(config("alice", roots=frozenset({ROOT}))) as alice, open_untrusted_host() as stranger:
-        await connect(stranger, alice.addrs[0])
-        yield Relay(alice, stranger)
+async def open_relay() -> AsyncIterator[Relay]:
+    async with open_peer(config("alice", roots=frozenset({ROOT}))) as alice, open_untrusted_host() as host:
+        await connect(host, alice.addrs[0])
+        yield Relay(alice, host)
 
 
 async def next_seq(alice: Peer) -> int:
@@ -63,7 +63,7 @@ async def next_seq(alice: Peer) -> int:
         return (await alice.announcements.receive()).seq
 
 
-async def test_what_the_root_says_is_heard_in_order() -> None:
+async def test_announcements_are_delivered_in_order() -> None:
     async with open_peer(config("root")) as root:
         changes = {"roots": frozenset({root.id}), "bootstrap": root.addrs}
         async with open_peer(config("alice", **changes)) as alice:
@@ -75,36 +75,36 @@ async def test_what_the_root_says_is_heard_in_order() -> None:
             assert alice.gaps == 0
 
 
-async def test_gossip_of_an_unknown_peer_that_claims_to_be_the_root_is_dropped() -> None:
+async def test_message_impersonating_root_is_dropped() -> None:
     mallory = create_new_key_pair(seed_of("mallory"))
-    async with alice_and_a_relay() as relay:
+    async with open_relay() as relay:
         claimed = ID.from_pubkey(ROOT_KEY.public_key).to_bytes()
         await relay.send(signed(mallory, announcement(ROOT), seqno=1, origin=claimed))
-        await relay.say(announcement(ROOT), key=mallory)  # its own signature, the root's name inside
+        await relay.publish(announcement(ROOT), key=mallory)  # names the root, but is signed by mallory
         await eventually(lambda: relay.alice.refused)
-        await relay.say(announcement(ROOT, seq=7))
+        await relay.publish(announcement(ROOT, seq=7))
 
         assert await next_seq(relay.alice) == 7
 
 
-async def test_a_replayed_message_is_not_heard_again() -> None:
-    async with alice_and_a_relay() as relay:
-        await relay.say(announcement(ROOT, seq=1))
-        await relay.say(announcement(ROOT, seq=1))  # the same under a fresh pubsub number
+async def test_replayed_message_is_dropped() -> None:
+    async with open_relay() as relay:
+        await relay.publish(announcement(ROOT, seq=1))
+        await relay.publish(announcement(ROOT, seq=1))  # the same payload with a new pubsub seqno
         await eventually(lambda: relay.alice.refused == 1)
-        await relay.say(announcement(ROOT, epoch=0, seq=9))  # of an epoch before
+        await relay.publish(announcement(ROOT, epoch=0, seq=9))  # from an earlier epoch
         await eventually(lambda: relay.alice.refused == 2)
-        await relay.say(announcement(ROOT, seq=2))
+        await relay.publish(announcement(ROOT, seq=2))
 
         assert [await next_seq(relay.alice) for _ in range(2)] == [1, 2]
 
 
-async def test_an_oversized_message_is_not_heard() -> None:
-    async with alice_and_a_relay() as relay:
+async def test_oversized_message_is_dropped() -> None:
+    async with open_relay() as relay:
         big = announcement(ROOT, seq=1)
-        await relay.say(big[:-1] + b" " * (MAX_GOSSIP_BYTES - len(big) + 1) + b"}")
+        await relay.publish(big[:-1] + b" " * (MAX_GOSSIP_BYTES - len(big) + 1) + b"}")
         await eventually(lambda: relay.alice.refused)
-        await relay.say(announcement(ROOT, seq=2))
+        await relay.publish(announcement(ROOT, seq=2))
 
         assert await next_seq(relay.alice) == 2
 
@@ -113,17 +113,17 @@ async def test_an_oversized_message_is_not_heard() -> None:
     "data",
     [b"", b"\xff\xfe", b"{}", b"[]", b'{"v":0}', b"[" * 50_000, announcement(ROOT).replace(b'"seq":1', b'"seq":-1')],
 )
-async def test_a_malformed_message_of_the_root_itself_is_not_heard(data: bytes) -> None:
-    async with alice_and_a_relay() as relay:
-        await relay.say(data)
+async def test_malformed_message_from_root_is_dropped(data: bytes) -> None:
+    async with open_relay() as relay:
+        await relay.publish(data)
         await eventually(lambda: relay.alice.refused)
-        await relay.say(announcement(ROOT, seq=2))
+        await relay.publish(announcement(ROOT, seq=2))
 
         assert await next_seq(relay.alice) == 2
 
 
-async def test_a_message_for_two_topics_is_not_heard() -> None:
-    async with alice_and_a_relay() as relay:
+async def test_message_with_two_topics_is_dropped() -> None:
+    async with open_relay() as relay:
         message = rpc_pb2.Message(
             data=announcement(ROOT), topicIDs=[TOPIC, "/other"], from_id=ID.from_string(ROOT).to_bytes(), seqno=bytes(8)
         )
@@ -132,19 +132,19 @@ async def test_a_message_for_two_topics_is_not_heard() -> None:
         await eventually(lambda: relay.alice.refused)
 
 
-async def test_a_late_message_is_relayed_but_is_no_news() -> None:
-    async with alice_and_a_relay() as relay:
-        await relay.say(announcement(ROOT, seq=5))
+async def test_late_message_is_relayed_but_not_delivered() -> None:
+    async with open_relay() as relay:
+        await relay.publish(announcement(ROOT, seq=5))
         assert await next_seq(relay.alice) == 5
-        await relay.say(announcement(ROOT, seq=4))
-        await relay.say(announcement(ROOT, seq=6))
+        await relay.publish(announcement(ROOT, seq=4))
+        await relay.publish(announcement(ROOT, seq=6))
 
         assert await next_seq(relay.alice) == 6
         assert relay.alice.refused == 0
 
 
-async def test_the_same_message_from_two_peers_is_heard_once_and_blames_nobody() -> None:
-    async with alice_and_a_relay() as relay, open_untrusted_host() as other:
+async def test_duplicate_from_second_peer_is_ignored_without_penalty() -> None:
+    async with open_relay() as relay, open_untrusted_host() as other:
         await connect(other, relay.alice.addrs[0])
         first = signed(ROOT_KEY, announcement(ROOT, seq=1), seqno=1)
         await relay.send(first)
@@ -155,16 +155,16 @@ async def test_the_same_message_from_two_peers_is_heard_once_and_blames_nobody()
         assert relay.alice.refused == 0
 
 
-async def test_a_hole_in_the_sequence_and_a_new_epoch_are_counted() -> None:
-    async with alice_and_a_relay() as relay:
+async def test_sequence_gap_and_new_epoch_are_counted() -> None:
+    async with open_relay() as relay:
         for epoch, seq in ((1, 1), (1, 2), (1, 5), (1, 6), (2, 1), (2, 2)):
-            await relay.say(announcement(ROOT, epoch=epoch, seq=seq))
+            await relay.publish(announcement(ROOT, epoch=epoch, seq=seq))
             assert await next_seq(relay.alice) == seq
 
         assert relay.alice.gaps == 2
 
 
-async def test_nobody_reading_costs_the_oldest_and_is_counted() -> None:
+async def test_full_channel_drops_oldest_and_counts_gaps() -> None:
     async with open_peer(config("root")) as root:
         changes = {"roots": frozenset({root.id}), "bootstrap": root.addrs}
         async with open_peer(config("alice", **changes)) as alice:
@@ -178,21 +178,21 @@ async def test_nobody_reading_costs_the_oldest_and_is_counted() -> None:
             assert alice.announcements.statistics().current_buffer_used == CHANNEL_CAPACITY - 1
 
 
-async def test_a_root_that_a_turn_named_is_heard_and_one_it_left_out_is_not() -> None:
+async def test_set_roots_replaces_trusted_roots() -> None:
     other_key = create_new_key_pair(seed_of("second root"))
     other = str(ID.from_pubkey(other_key.public_key))
-    async with alice_and_a_relay() as relay:
+    async with open_relay() as relay:
         relay.alice.set_roots(frozenset({other}))
-        await relay.say(announcement(ROOT, seq=1))
+        await relay.publish(announcement(ROOT, seq=1))
         await eventually(lambda: relay.alice.refused == 1)
-        await relay.say(announcement(other, seq=2), key=other_key)
+        await relay.publish(announcement(other, seq=2), key=other_key)
 
         assert await next_seq(relay.alice) == 2
 
 
-async def test_a_flood_of_forgeries_ends_with_its_sender_blocked() -> None:
+async def test_flood_of_forgeries_blocks_sender() -> None:
     mallory = create_new_key_pair(seed_of("mallory"))
-    async with alice_and_a_relay() as relay:
+    async with open_relay() as relay:
         forgeries = [signed(mallory, announcement(ROOT, seq=n), seqno=n) for n in range(1, 600)]
         await relay.send(*forgeries)
         await eventually(lambda: relay.alice.blocked)
@@ -201,25 +201,25 @@ async def test_a_flood_of_forgeries_ends_with_its_sender_blocked() -> None:
         await eventually(lambda: relay.id not in relay.alice.peers())
 
 
-async def test_a_few_refused_messages_dont_block_who_relayed_them() -> None:
+async def test_few_rejected_messages_do_not_block_relay() -> None:
     unknown_root = create_new_key_pair(seed_of("a root we don't know yet"))
-    async with alice_and_a_relay() as relay:
+    async with open_relay() as relay:
         for seq in range(1, 101):
-            await relay.say(announcement(ROOT, seq=seq), key=unknown_root)
+            await relay.publish(announcement(ROOT, seq=seq), key=unknown_root)
         await eventually(lambda: relay.alice.refused == 100)
 
         assert not relay.alice.blocked
 
 
-# ── the window ────────────────────────────────────────────────────────────────────────────────────────────────────
+# Replay window
 
 positions = st.tuples(st.integers(0, 3), st.integers(0, 3 * WINDOW))
 
 
 @given(st.lists(positions, max_size=60))
-def test_no_position_is_admitted_twice(heard: list[tuple[int, int]]) -> None:
+def test_no_position_is_admitted_twice(received: list[tuple[int, int]]) -> None:
     window = ReplayWindow()
-    admitted = [position for position in heard if window.admit(*position)]
+    admitted = [position for position in received if window.admit(*position)]
 
     assert len(admitted) == len(set(admitted))
 
@@ -232,17 +232,17 @@ def test_any_order_within_the_window_is_admitted(order: list[int], start: int) -
 
 
 @given(st.lists(positions, min_size=1, max_size=60))
-def test_what_is_newer_than_everything_is_always_admitted(heard: list[tuple[int, int]]) -> None:
+def test_newest_position_is_always_admitted(received: list[tuple[int, int]]) -> None:
     window = ReplayWindow()
-    for position in heard:
+    for position in received:
         window.admit(*position)
-    epoch, seq = max(heard)
+    epoch, seq = max(received)
 
     assert window.admit(epoch, seq + 1)
     assert window.admit(epoch + 1, 0)
 
 
-def test_an_old_copy_of_a_restored_root_is_not_heard_however_late_it_starts() -> None:
+def test_earlier_term_is_rejected_despite_later_epoch() -> None:
     window = ReplayWindow()
 
     assert window.admit(1, 7, term=1)
@@ -250,7 +250,7 @@ def test_an_old_copy_of_a_restored_root_is_not_heard_however_late_it_starts() ->
     assert window.admit(1, 8, term=1)
 
 
-def test_what_is_older_than_the_window_is_a_replay() -> None:
+def test_position_older_than_window_is_rejected() -> None:
     window = ReplayWindow()
     window.admit(1, WINDOW)
 

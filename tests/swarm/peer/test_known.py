@@ -1,4 +1,4 @@
-"""The peers we met are found again after a restart."""
+"""Tests for the known peers file."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def name(n: int) -> str:
     return f"12D3KooW{n:044d}"
 
 
-def test_who_was_noted_is_known_after_a_restart(tmp_path: Path) -> None:
+def test_peers_persist_across_restart(tmp_path: Path) -> None:
     known = KnownPeers(tmp_path / "deep" / "peers.json")
     known.note(BOB, (ADDRESS,), vouched=True)
     known.save()
@@ -27,9 +27,9 @@ def test_who_was_noted_is_known_after_a_restart(tmp_path: Path) -> None:
     assert (peer.id, peer.addrs, peer.vouched) == (BOB, (ADDRESS,), True)
 
 
-def test_how_a_peer_was_found_at_first_stays_known(tmp_path: Path) -> None:
+def test_first_discovery_method_is_retained(tmp_path: Path) -> None:
     path = tmp_path / "peers.json"
-    path.write_text(json.dumps([{"id": BOB, "addrs": [ADDRESS]}]))  # as earlier versions wrote it
+    path.write_text(json.dumps([{"id": BOB, "addrs": [ADDRESS]}]))  # the format of older releases
     known = KnownPeers(path)
     for found_by in (None, "dht", None, "mdns"):
         known.note(BOB, (ADDRESS,), vouched=False, found_by=found_by)
@@ -39,33 +39,33 @@ def test_how_a_peer_was_found_at_first_stays_known(tmp_path: Path) -> None:
     assert peer.found_by == "dht"
 
 
-def test_the_peer_met_last_comes_first_and_the_oldest_is_forgotten(tmp_path: Path) -> None:
+def test_newest_peer_comes_first_and_oldest_is_evicted(tmp_path: Path) -> None:
     known = KnownPeers(tmp_path / "peers.json")
     for n in range(MAX_KNOWN + 1):
         known.note(name(n), (ADDRESS,), vouched=False)
     known.save()
 
-    again = [peer.id for peer in KnownPeers(tmp_path / "peers.json")]
-    assert len(again) == MAX_KNOWN
-    assert again[0] == name(MAX_KNOWN)
-    assert name(0) not in again
+    reloaded = [peer.id for peer in KnownPeers(tmp_path / "peers.json")]
+    assert len(reloaded) == MAX_KNOWN
+    assert reloaded[0] == name(MAX_KNOWN)
+    assert name(0) not in reloaded
 
 
-def test_who_wasnt_met_for_a_month_is_forgotten(tmp_path: Path) -> None:
+def test_peers_expire_after_30_days(tmp_path: Path) -> None:
     path = tmp_path / "peers.json"
-    path.write_text(json.dumps([{"id": name(1), "addrs": [ADDRESS]}]))  # as earlier versions wrote it
+    path.write_text(json.dumps([{"id": name(1), "addrs": [ADDRESS]}]))  # the format of older releases
     known = KnownPeers(path, wall=lambda: 0.0)
     known.note(BOB, (ADDRESS,), vouched=False)
     known.save()
 
-    def kept_after(days: int) -> set[str]:
+    def peers_after(days: int) -> set[str]:
         return {peer.id for peer in KnownPeers(path, wall=lambda: days * 86_400.0)}
 
-    assert kept_after(30) == {BOB, name(1)}
-    assert kept_after(31) == set()
+    assert peers_after(30) == {BOB, name(1)}
+    assert peers_after(31) == set()
 
 
-def test_a_peer_of_many_addresses_is_read_back(tmp_path: Path) -> None:
+def test_addresses_are_truncated_to_limit(tmp_path: Path) -> None:
     known = KnownPeers(tmp_path / "peers.json")
     known.note(BOB, (ADDRESS,) * (MAX_ADDRESSES + 5), vouched=False)
     known.save()
@@ -75,7 +75,7 @@ def test_a_peer_of_many_addresses_is_read_back(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"\xff", b"{}", b'[{"id":1}]', b"[" * 100_000, b" " * 2_000_000])
-def test_a_file_that_doesnt_parse_is_as_good_as_none(tmp_path: Path, content: bytes) -> None:
+def test_invalid_file_is_ignored(tmp_path: Path, content: bytes) -> None:
     path = tmp_path / "peers.json"
     path.write_bytes(content)
 
@@ -101,7 +101,7 @@ def test_a_crash_while_saving_leaves_the_old_file(tmp_path: Path, monkeypatch: p
     assert len(json.loads(path.read_bytes())) == 2
 
 
-def test_without_a_file_nothing_is_written() -> None:
+def test_persistence_can_be_disabled() -> None:
     known = KnownPeers(None)
     known.note(BOB, (ADDRESS,), vouched=False)
     known.save()

@@ -1,4 +1,4 @@
-"""A real Kubo: it connects, fetches results from a worker, and takes part in the DHT, also in a closed network."""
+"""Interoperability tests with a real Kubo: Bitswap, the DHT, gossip and private networks."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ KEY = seed_of("a pre-shared key")
 
 @attrs.define
 class Rpc:
-    """Calls to one daemon."""
+    """A client for one Kubo daemon's RPC API."""
 
     kubo: Kubo
 
@@ -40,9 +40,9 @@ class Rpc:
         files = None if data is None else {"file": data}
         parameters: Any = [("arg", argument) for argument in arguments] + list(options.items())
         async with httpx.AsyncClient(timeout=TEST_TIMEOUT_S) as client:
-            answer = await client.post(f"{self.kubo.url}/api/v0/{path}", params=parameters, files=files)
-        assert answer.is_success, answer.text
-        return answer.content
+            response = await client.post(f"{self.kubo.url}/api/v0/{path}", params=parameters, files=files)
+        assert response.is_success, response.text
+        return response.content
 
     async def address(self) -> str:
         addresses = json.loads(await self.call("id"))["Addresses"]
@@ -53,8 +53,8 @@ class Rpc:
 
     async def providers(self, cid: Cid) -> set[str]:
         lines = (await self.call("routing/findprovs", cid, **{"num-providers": "5"})).splitlines()
-        answers = [json.loads(line) for line in lines]
-        return {peer["ID"] for answer in answers if answer["Type"] == 4 for peer in answer["Responses"]}
+        responses = [json.loads(line) for line in lines]
+        return {peer["ID"] for response in responses if response["Type"] == 4 for peer in response["Responses"]}
 
 
 @pytest.fixture(scope="module")
@@ -80,7 +80,7 @@ async def test_kubo_connects_to_a_peer(kubo: Rpc) -> None:
 
 
 @pytest.mark.parametrize("size_bytes", [1_000, 1024 * 1024, 8_000_000])
-async def test_kubo_fetches_a_result_from_the_worker_itself(kubo: Rpc, size_bytes: int) -> None:
+async def test_kubo_fetches_result_directly_from_worker(kubo: Rpc, size_bytes: int) -> None:
     content = os.urandom(size_bytes)
     dag = build(content)
     kubo_id = await kubo.id()
@@ -100,7 +100,7 @@ async def test_kubo_fetches_one_block(kubo: Rpc) -> None:
             assert await kubo.call("block/get", raw_cid(block)) == block
 
 
-async def test_kubo_pins_a_result_and_keeps_it_when_the_worker_is_gone(kubo: Rpc) -> None:
+async def test_result_pinned_by_kubo_outlives_worker(kubo: Rpc) -> None:
     content = os.urandom(3_000_000)
     dag = build(content)
     async with open_peer(config(serve_to="any")) as alice:
@@ -122,7 +122,7 @@ async def test_a_peer_fetches_from_kubo(kubo: Rpc) -> None:
         assert await alice.fetch(await kubo.id(), root, max_bytes=len(content), timeout_s=TEST_TIMEOUT_S) == content
 
 
-async def test_a_kubo_that_isnt_connected_finds_the_worker_by_the_dht(kubo: Rpc, tmp_path: Path) -> None:
+async def test_unconnected_kubo_finds_worker_through_dht(kubo: Rpc, tmp_path: Path) -> None:
     block = os.urandom(2_000)
     make = partial(running_kubo, tmp_path / "second", routing="dhtserver")
     with make() as daemon:
@@ -136,7 +136,7 @@ async def test_a_kubo_that_isnt_connected_finds_the_worker_by_the_dht(kubo: Rpc,
                 assert await second.call("block/get", raw_cid(block)) == block
 
 
-async def test_a_peer_finds_by_the_dht_what_a_kubo_has_and_fetches_it(kubo: Rpc, tmp_path: Path) -> None:
+async def test_peer_finds_kubo_content_through_dht(kubo: Rpc, tmp_path: Path) -> None:
     content = os.urandom(100_000)
     with running_kubo(tmp_path / "second", routing="dhtserver") as daemon:
         second = Rpc(daemon)
@@ -146,13 +146,13 @@ async def test_a_peer_finds_by_the_dht_what_a_kubo_has_and_fetches_it(kubo: Rpc,
         async with open_peer(config(dht=True, dht_interval_s=0.2, bootstrap=(await kubo.address(),))) as alice:
             await eventually(alice.peers)
             with trio.fail_after(TEST_TIMEOUT_S):
-                while not (found := await alice.find_blocks([cid])):  # noqa: ASYNC110 - it happens in Kubo
+                while not (found := await alice.find_blocks([cid])):  # noqa: ASYNC110 - polls Kubo
                     await trio.sleep(0.05)
 
     assert found == {cid: content}
 
 
-async def test_a_kubo_that_subscribes_to_the_topic_relays_the_roots_gossip(kubo: Rpc) -> None:
+async def test_subscribed_kubo_relays_gossip(kubo: Rpc) -> None:
     topic = "u" + base64.urlsafe_b64encode(TOPIC.encode()).decode().rstrip("=")
     url = f"{kubo.kubo.url}/api/v0/pubsub/sub"
     async with (
@@ -170,7 +170,7 @@ async def test_a_kubo_that_subscribes_to_the_topic_relays_the_roots_gossip(kubo:
         assert root.id not in alice.peers()
 
 
-async def test_kubo_knows_the_members_of_the_swarm_and_introduces_them(kubo: Rpc) -> None:
+async def test_peers_discover_each_other_through_kubo(kubo: Rpc) -> None:
     tag_cid = format_cid(Codec.RAW, hashlib.sha256(TAG.encode()).digest())
     changes = {"dht": True, "dht_interval_s": 0.2, "bootstrap": (await kubo.address(),)}
     async with open_peer(config(**changes)) as alice, open_peer(config(**changes)) as bob:
@@ -181,7 +181,7 @@ async def test_kubo_knows_the_members_of_the_swarm_and_introduces_them(kubo: Rpc
         assert {alice.id, bob.id} <= found
 
 
-async def test_in_a_closed_network_kubo_connects_fetches_and_finds(closed_kubo: Rpc) -> None:
+async def test_kubo_interoperates_in_private_network(closed_kubo: Rpc) -> None:
     content = os.urandom(3_000_000)
     dag = build(content)
     async with open_peer(config(psk=KEY, dht=True, dht_interval_s=0.2)) as alice:
@@ -194,7 +194,7 @@ async def test_in_a_closed_network_kubo_connects_fetches_and_finds(closed_kubo: 
             assert alice.id in await closed_kubo.providers(dag.root)
 
 
-async def test_kubo_without_the_key_gets_no_connection(kubo: Rpc) -> None:
+async def test_kubo_without_psk_cannot_connect(kubo: Rpc) -> None:
     async with open_peer(config(psk=KEY)) as alice:
         with trio.fail_after(TEST_TIMEOUT_S):
             assert not await alice.dial(await kubo.address())
@@ -202,13 +202,13 @@ async def test_kubo_without_the_key_gets_no_connection(kubo: Rpc) -> None:
 
 
 async def until_provided(peer: Peer, cid: Cid) -> None:
-    """Provide once Kubo's answer to identify has come: until then it is no DHT server to us."""
+    """Retry ``provide`` until identify has shown that Kubo is a DHT server."""
     with trio.fail_after(TEST_TIMEOUT_S):
-        while not await peer.provide(cid):  # noqa: ASYNC110 - what is waited for happens in Kubo
+        while not await peer.provide(cid):  # noqa: ASYNC110 - polls Kubo
             await trio.sleep(0.05)
 
 
-async def test_a_kubo_that_isnt_connected_finds_a_result_that_is_kept_provided(kubo: Rpc, tmp_path: Path) -> None:
+async def test_unconnected_kubo_finds_periodically_advertised_result(kubo: Rpc, tmp_path: Path) -> None:
     content = os.urandom(2_000_000)
     dag = build(content)
     with running_kubo(tmp_path / "second", routing="dhtserver") as daemon:
@@ -219,12 +219,12 @@ async def test_a_kubo_that_isnt_connected_finds_a_result_that_is_kept_provided(k
             serving(alice, dag.blocks)
             alice.keep_providing([dag.root])
             with trio.fail_after(TEST_TIMEOUT_S):
-                while alice.id not in await second.providers(dag.root):  # noqa: ASYNC110 - it happens in Kubo
+                while alice.id not in await second.providers(dag.root):  # noqa: ASYNC110 - polls Kubo
                     await trio.sleep(0.05)
                 assert await second.call("cat", dag.root) == content
 
 
-async def test_a_kubo_without_dht_as_a_root_is_said_once_and_asked_nothing(
+async def test_bootstrap_kubo_without_dht_is_logged_once_and_not_queried(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.WARNING, logger="libp2p")
@@ -234,16 +234,16 @@ async def test_a_kubo_without_dht_as_a_root_is_said_once_and_asked_nothing(
         async with open_peer(config(**changes)) as alice:
             await eventually(alice.peers)
             interval = rendezvous_of(alice)._interval
-            await eventually(lambda: said(logs, "root_without_dht"))
-            begun = interval._idle_rounds
-            await eventually(lambda: interval._idle_rounds > begun + 1)  # the round that was under way is over
+            await eventually(lambda: log_events(logs, "root_without_dht"))
+            initial_rounds = interval._idle_rounds
+            await eventually(lambda: interval._idle_rounds > initial_rounds + 1)  # let the current round finish
             caplog.clear()
-            await eventually(lambda: interval._idle_rounds > begun + 10)
+            await eventually(lambda: interval._idle_rounds > initial_rounds + 10)
 
     assert not caplog.records
-    assert [line["log_level"] for line in said(logs, "root_without_dht")] == ["info"]
+    assert [line["log_level"] for line in log_events(logs, "root_without_dht")] == ["info"]
     assert not [line for line in logs if line["log_level"] in {"warning", "error"}]
 
 
-def said(logs: list[MutableMapping[str, Any]], event: str) -> list[MutableMapping[str, Any]]:
+def log_events(logs: list[MutableMapping[str, Any]], event: str) -> list[MutableMapping[str, Any]]:
     return [line for line in logs if line["event"] == event]

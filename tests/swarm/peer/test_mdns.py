@@ -1,4 +1,4 @@
-"""Meeting on the local network. zeroconf binds port 5353 on all addresses, so it runs in a network of its own."""
+"""mDNS tests. zeroconf binds port 5353 on all addresses, so it only runs in a network namespace."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ exec "$@"
 """
 
 
-def test_peers_and_kubo_meet_in_a_network_of_their_own(request: pytest.FixtureRequest) -> None:
+def test_discovery_in_network_namespace(request: pytest.FixtureRequest) -> None:
     inside = Path(__file__).with_name("in_a_namespace.py")
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", str(inside)]
     done = subprocess.run(
@@ -41,7 +41,7 @@ def test_peers_and_kubo_meet_in_a_network_of_their_own(request: pytest.FixtureRe
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_every_address_has_a_string_of_its_own_as_go_libp2p_reads_it() -> None:
+def test_txt_record_has_one_string_per_address() -> None:
     record = encode_txt(ADDRESSES, scope=SCOPE)
 
     assert record.count(b"dnsaddr=") == 3
@@ -50,25 +50,25 @@ def test_every_address_has_a_string_of_its_own_as_go_libp2p_reads_it() -> None:
     assert parse_txt(record, scope=SCOPE) == ADDRESSES
 
 
-def test_the_record_of_another_swarm_or_of_none_names_nobody() -> None:
-    unscoped = b"".join(bytes([len(text)]) + text for text in (f"dnsaddr={one}".encode() for one in ADDRESSES))
+def test_record_with_other_or_missing_scope_is_ignored() -> None:
+    unscoped = b"".join(bytes([len(text)]) + text for text in (f"dnsaddr={addr}".encode() for addr in ADDRESSES))
 
     assert parse_txt(encode_txt(ADDRESSES, scope=scope_of("/swarm/theirs")), scope=SCOPE) == ()
     assert parse_txt(unscoped, scope=SCOPE) == ()
 
 
-def test_the_record_doesnt_tell_the_swarms_tag() -> None:
+def test_record_does_not_reveal_tag() -> None:
     assert TAG.encode() not in encode_txt(ADDRESSES, scope=SCOPE)
     assert scope_of(TAG + "2") != SCOPE
 
 
-def test_what_fits_no_string_is_left_out() -> None:
+def test_overlong_address_is_omitted() -> None:
     long = "/dns4/" + "a" * 250 + f"/tcp/1/p2p/{PEER}"
 
     assert parse_txt(encode_txt([long, *ADDRESSES], scope=SCOPE), scope=SCOPE) == ADDRESSES
 
 
-def test_addresses_without_a_peer_are_ignored_and_their_number_is_bounded() -> None:
+def test_addresses_need_peer_id_and_are_limited() -> None:
     assert parse_txt(encode_txt(["/ip4/10.0.0.1/tcp/4001"], scope=SCOPE), scope=SCOPE) == ()
     strings = f"dnsaddr={ADDRESSES[0]}".encode()
     many = encode_txt([], scope=SCOPE) + (bytes([len(strings)]) + strings) * 1000
@@ -76,7 +76,7 @@ def test_addresses_without_a_peer_are_ignored_and_their_number_is_bounded() -> N
 
 
 @given(st.binary(max_size=600))
-def test_any_bytes_are_a_record_or_none(record: bytes) -> None:
-    ours = encode_txt([], scope=SCOPE)
-    for hostile in (record, ours + record, ours + b"\x10dnsaddr=" + record):
+def test_parse_txt_never_raises(record: bytes) -> None:
+    scope_record = encode_txt([], scope=SCOPE)
+    for hostile in (record, scope_record + record, scope_record + b"\x10dnsaddr=" + record):
         assert isinstance(parse_txt(hostile, scope=SCOPE), tuple)

@@ -1,4 +1,4 @@
-"""A peer's life: it joins, rejoins, is replaced when libp2p dies, and leaves nothing behind."""
+"""Tests for a peer's lifecycle: startup, reconnection, crash recovery and shutdown."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.swarm.peer.harness import announcement, config, eventually, seed_of
 WILDCARD = "/ip4/0.0.0.0/"
 
 
-def following(root: Peer, **changes: object) -> PeerConfig:
+def worker_config(root: Peer, **changes: object) -> PeerConfig:
     return config(roots=frozenset({root.id}), bootstrap=root.addrs, **changes)
 
 
@@ -28,7 +28,7 @@ def port_of(peer: Peer) -> int:
     return int(peer.addrs[0].split("/")[4])
 
 
-async def test_the_peer_id_follows_from_the_seed() -> None:
+async def test_peer_id_is_derived_from_seed() -> None:
     async with open_peer(config("alice")) as alice:
         first = alice.id
     async with open_peer(config("alice")) as alice:
@@ -36,10 +36,10 @@ async def test_the_peer_id_follows_from_the_seed() -> None:
         assert alice.addrs[0].endswith(f"/p2p/{first}")
 
 
-async def test_a_worker_rejoins_within_seconds_of_its_roots_restart() -> None:
+async def test_worker_reconnects_soon_after_root_restart() -> None:
     async with open_peer(config("root")) as root:
         port = port_of(root)
-        worker = following(root)
+        worker = worker_config(root)
     with trio.CancelScope() as scope:
         async with open_peer(worker) as alice:  # the root is down
             await eventually(lambda: alice.addrs)
@@ -55,19 +55,19 @@ async def test_a_worker_rejoins_within_seconds_of_its_roots_restart() -> None:
             scope.cancel()
 
 
-async def test_a_root_that_is_back_is_dialled_at_once_where_there_is_a_sign_of_it() -> None:
+async def test_redial_skips_backoff() -> None:
     async with open_peer(config("root")) as root:
-        port, worker = port_of(root), following(root)
+        port, worker = port_of(root), worker_config(root)
     async with open_peer(worker) as alice:
-        alice._alive().dialer._rng = lambda: 1e6  # it would wait for days
-        await eventually(lambda: alice._alive().dialer._hurried.statistics().tasks_waiting)
+        alice._alive().dialer._rng = lambda: 1e6  # makes the backoff last for days
+        await eventually(lambda: alice._alive().dialer._redial_requested.statistics().tasks_waiting)
         async with open_peer(config("root", listen=(f"/ip4/127.0.0.1/tcp/{port}",))) as root:
             alice.redial()
             await eventually(lambda: root.id in alice.peers())
 
 
-async def test_what_is_no_peer_id_is_no_root_and_harms_nobody() -> None:
-    async with open_peer(config("root")) as root, open_peer(following(root)) as alice:
+async def test_invalid_root_ids_are_ignored() -> None:
+    async with open_peer(config("root")) as root, open_peer(worker_config(root)) as alice:
         alice.set_roots(frozenset({root.id, "nonsense", "", "0OIl"}))
         await eventually(lambda: root.mesh_size and alice.mesh_size)
         await root.publish(announcement(root.id, seq=1))
@@ -75,9 +75,9 @@ async def test_what_is_no_peer_id_is_no_root_and_harms_nobody() -> None:
             assert (await alice.announcements.receive()).seq == 1
 
 
-async def test_a_message_that_nobody_would_take_is_not_sent() -> None:
+async def test_oversized_message_is_not_published() -> None:
     async with open_peer(config("root")) as root:
-        with pytest.raises(MalformedInput, match="60001 bytes where at most 60000 are taken"):
+        with pytest.raises(MalformedInput, match="60001 bytes long; at most 60000 are allowed"):
             await root.publish(bytes(60_001))
 
 
@@ -88,16 +88,16 @@ async def test_each_address_of_a_root_is_tried() -> None:
             await eventually(lambda: root.id in alice.peers())
 
 
-async def test_where_libp2p_dies_a_fresh_node_takes_its_place(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_node_restarts_after_libp2p_crash(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("swarm.peer.node.RESTART_S", 0.05)
-    async with open_peer(config("root")) as root, open_peer(following(root)) as alice:
+    async with open_peer(config("root")) as root, open_peer(worker_config(root)) as alice:
         await eventually(lambda: alice.mesh_size)
         addresses = alice.addrs
         first = alice._node
         assert first is not None
 
         async def die() -> None:
-            raise RuntimeError("a defect of libp2p")
+            raise RuntimeError("simulated libp2p bug")
 
         first.pubsub.manager.run_task(die)
         await eventually(lambda: alice._node not in (None, first))
@@ -108,20 +108,20 @@ async def test_where_libp2p_dies_a_fresh_node_takes_its_place(monkeypatch: pytes
         assert alice.addrs == addresses
 
 
-async def test_two_peers_that_cant_share_a_port_say_so() -> None:
+async def test_port_conflict_is_reported() -> None:
     async with open_peer(config()) as alice:
         with pytest.raises(ConfigurationError, match=rf"127\.0\.0\.1 port {port_of(alice)}: Address already in use"):
             async with open_peer(config(listen=(f"/ip4/127.0.0.1/tcp/{port_of(alice)}",))):
                 pass
 
 
-async def test_an_address_of_another_machine_cant_be_listened_on() -> None:
-    with pytest.raises(ConfigurationError, match=r"can't listen on 192\.0\.2\.1 port 0"):
+async def test_non_local_listen_address_is_rejected() -> None:
+    with pytest.raises(ConfigurationError, match=r"cannot listen on 192\.0\.2\.1 port 0"):
         async with open_peer(config(listen=("/ip4/192.0.2.1/tcp/0",))):
             pass
 
 
-async def test_a_wildcard_is_announced_as_addresses_that_others_can_dial() -> None:
+async def test_wildcard_is_announced_as_dialable_addresses() -> None:
     async with open_peer(config(listen=("/ip4/0.0.0.0/tcp/0",))) as alice, open_peer(config()) as bob:
         assert alice.addrs
         assert not any(WILDCARD in address for address in alice.addrs)
@@ -132,37 +132,37 @@ async def test_a_wildcard_is_announced_as_addresses_that_others_can_dial() -> No
         assert not any(WILDCARD in str(address) for address in identified.addrs(ID.from_string(alice.id)))
 
 
-async def test_a_seed_of_another_length_is_refused() -> None:
+async def test_wrong_seed_length_is_rejected() -> None:
     with pytest.raises(ConfigurationError, match="32 bytes, not 3"):
         config(seed=b"abc")
 
 
-async def test_a_bootstrap_address_without_a_peer_id_is_refused() -> None:
-    with pytest.raises(MalformedInput, match="names no peer"):
+async def test_bootstrap_address_requires_peer_id() -> None:
+    with pytest.raises(MalformedInput, match="has no peer ID"):
         async with open_peer(config(bootstrap=("/ip4/127.0.0.1/tcp/4001",))):
             pass
 
 
-async def test_an_address_without_a_peer_id_cant_be_dialled() -> None:
+async def test_dial_requires_peer_id() -> None:
     async with open_peer(config()) as alice:
-        with pytest.raises(MalformedInput, match="without a peer id"):
+        with pytest.raises(MalformedInput, match="without a peer ID"):
             await alice.dial("/ip4/127.0.0.1/tcp/4001")
 
 
-async def test_secrets_dont_show_in_the_configuration() -> None:
-    shown = repr(config("alice", psk=seed_of("psk")))
+async def test_config_repr_hides_secrets() -> None:
+    text = repr(config("alice", psk=seed_of("psk")))
 
-    assert str(seed_of("alice")) not in shown
-    assert str(seed_of("psk")) not in shown
+    assert str(seed_of("alice")) not in text
+    assert str(seed_of("psk")) not in text
 
 
-async def test_a_fault_of_the_block_leaves_it_as_it_was_raised() -> None:
+async def test_exception_in_with_block_is_not_wrapped() -> None:
     with pytest.raises(ZeroDivisionError):
         async with open_peer(config()):
             raise ZeroDivisionError
 
 
-async def test_a_closed_peer_says_that_it_is_closed() -> None:
+async def test_closed_peer_raises_closed_error() -> None:
     async with open_peer(config()) as alice:
         pass
     with pytest.raises(ClosedError):
@@ -173,7 +173,7 @@ async def test_a_closed_peer_says_that_it_is_closed() -> None:
     assert alice.peers() == ()
 
 
-async def test_a_peer_that_is_cancelled_while_it_starts_is_gone_in_a_moment() -> None:
+async def test_cancellation_during_startup_leaks_no_sockets() -> None:
     sockets = _sockets()
     with trio.fail_after(2 * SHUTDOWN_BUDGET_S):
         for delay_s in (0.0, 0.001, 0.01):
@@ -185,18 +185,21 @@ async def test_a_peer_that_is_cancelled_while_it_starts_is_gone_in_a_moment() ->
 
 
 @pytest.mark.parametrize("how", ["left", "cancelled"])
-async def test_leaving_takes_a_moment_and_leaves_no_socket_and_no_thread(how: str) -> None:
+async def test_shutdown_is_prompt_and_leaks_no_sockets_or_threads(how: str) -> None:
     threads = threading.active_count()
     sockets = _sockets()
     async with open_peer(config("root")) as root:
         with trio.CancelScope() as scope:
-            async with open_peer(following(root, dht=True)) as alice, open_peer(following(root, dht=True)) as bob:
+            async with (
+                open_peer(worker_config(root, dht=True)) as alice,
+                open_peer(worker_config(root, dht=True)) as bob,
+            ):
                 await eventually(lambda: alice.mesh_size and bob.mesh_size)
                 started_at = trio.current_time()
                 if how == "cancelled":
                     scope.cancel()
                     await trio.lowlevel.checkpoint()
-        assert trio.current_time() - started_at < SHUTDOWN_BUDGET_S  # nobody was waited for until the time was over
+        assert trio.current_time() - started_at < SHUTDOWN_BUDGET_S  # shutdown did not run into a timeout
         await eventually(lambda: not root.peers())
     gc.collect()
     assert _sockets() == sockets
@@ -208,17 +211,17 @@ def _sockets() -> int:
 
 
 def _open_fds() -> list[str]:
-    found = []
+    fds = []
     for fd in os.listdir("/proc/self/fd"):
         try:
             os.readlink(f"/proc/self/fd/{fd}")
         except FileNotFoundError:
             continue
-        found.append(fd)
-    return found
+        fds.append(fd)
+    return fds
 
 
-async def test_a_taken_port_is_found_out_although_its_owner_shares_it() -> None:
+async def test_port_conflict_is_detected_despite_so_reuseport() -> None:
     with socket.socket() as owner:
         owner.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         owner.bind(("127.0.0.1", 0))

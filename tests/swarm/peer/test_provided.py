@@ -1,4 +1,4 @@
-"""Who has a content is found by the DHT, and how much is said of it is bounded."""
+"""Tests for advertising content in the DHT."""
 
 from __future__ import annotations
 
@@ -26,71 +26,71 @@ from tests.swarm.peer.test_discovery import member, rendezvous_of
 CIDS = [raw_cid(b"content %d" % n) for n in range(6)]
 
 
-# ── what is said next ─────────────────────────────────────────────────────────────────────────────────────────────
+# Scheduling
 
 
-def test_the_newest_is_said_first_and_each_once() -> None:
-    kept = Provided()
+def test_new_cids_are_advertised_once_newest_first() -> None:
+    schedule = Provided()
     for cid in CIDS[:3]:
-        kept.add(cid)
+        schedule.add(cid)
 
-    assert said_at(kept, 0.0) == [CIDS[2], CIDS[1], CIDS[0]]
-    assert said_at(kept, REFRESH_INTERVAL_S - 1) == []
+    assert advertise_due(schedule, 0.0) == [CIDS[2], CIDS[1], CIDS[0]]
+    assert advertise_due(schedule, REFRESH_INTERVAL_S - 1) == []
 
 
-def test_what_is_due_again_comes_before_what_is_new() -> None:
-    kept = Provided()
+def test_refreshes_take_priority_over_new_cids() -> None:
+    schedule = Provided()
     for cid in CIDS[:2]:
-        kept.add(cid)
-    said_at(kept, 0.0)
-    kept.add(CIDS[2])
+        schedule.add(cid)
+    advertise_due(schedule, 0.0)
+    schedule.add(CIDS[2])
 
-    assert sorted(said_at(kept, REFRESH_INTERVAL_S)[:2]) == sorted(CIDS[:2])
-
-
-def test_what_nobody_heard_stays_due() -> None:
-    kept = Provided()
-    kept.add(CIDS[0])
-    kept.mark_advertised(CIDS[0], False, now=0.0)
-
-    assert kept.next_due(now=1.0) == CIDS[0]
+    assert sorted(advertise_due(schedule, REFRESH_INTERVAL_S)[:2]) == sorted(CIDS[:2])
 
 
-def test_the_oldest_is_forgotten_at_the_cap_and_told_so_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreceived_advertisement_stays_due() -> None:
+    schedule = Provided()
+    schedule.add(CIDS[0])
+    schedule.mark_advertised(CIDS[0], False, now=0.0)
+
+    assert schedule.next_due(now=1.0) == CIDS[0]
+
+
+def test_oldest_cid_is_evicted_and_reported_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(provided, "MAX_PROVIDED", 2)
-    kept = Provided()
-    kept.add(CIDS[0])
-    said_at(kept, 0.0)
+    schedule = Provided()
+    schedule.add(CIDS[0])
+    advertise_due(schedule, 0.0)
     for cid in CIDS[1:4]:
-        kept.add(cid)
+        schedule.add(cid)
 
-    assert len(kept) == 2
-    assert kept.pop_removed() == [CIDS[0]]  # the others were never said
-    assert kept.pop_removed() == []
-    assert said_at(kept, 0.0) == [CIDS[3], CIDS[2]]
-
-
-def test_all_is_said_again_to_newcomers() -> None:
-    kept = Provided()
-    kept.add(CIDS[0])
-    said_at(kept, 0.0)
-    kept.mark_all_due()
-
-    assert said_at(kept, 1.0) == [CIDS[0]]
+    assert len(schedule) == 2
+    assert schedule.pop_removed() == [CIDS[0]]  # the others were never advertised
+    assert schedule.pop_removed() == []
+    assert advertise_due(schedule, 0.0) == [CIDS[3], CIDS[2]]
 
 
-def said_at(kept: Provided, now: float) -> list[Cid]:
-    said = []
-    while (cid := kept.next_due(now=now)) is not None:
-        kept.mark_advertised(cid, True, now=now)
-        said.append(cid)
-    return said
+def test_mark_all_due_advertises_again() -> None:
+    schedule = Provided()
+    schedule.add(CIDS[0])
+    advertise_due(schedule, 0.0)
+    schedule.mark_all_due()
+
+    assert advertise_due(schedule, 1.0) == [CIDS[0]]
 
 
-# ── in a swarm ────────────────────────────────────────────────────────────────────────────────────────────────────
+def advertise_due(schedule: Provided, now: float) -> list[Cid]:
+    advertised = []
+    while (cid := schedule.next_due(now=now)) is not None:
+        schedule.mark_advertised(cid, True, now=now)
+        advertised.append(cid)
+    return advertised
 
 
-async def test_a_second_peer_finds_who_has_a_result_and_fetches_it_from_there() -> None:
+# With real peers
+
+
+async def test_peer_finds_provider_and_fetches_result() -> None:
     content = bytes(3_000_000)
     dag = build(content)
     async with (
@@ -101,11 +101,11 @@ async def test_a_second_peer_finds_who_has_a_result_and_fetches_it_from_there() 
         serving(alice, dag.blocks)
         alice.keep_providing([dag.root])
 
-        assert await found(bob, dag.root) == (alice.id,)
+        assert await wait_for_providers(bob, dag.root) == (alice.id,)
         assert await bob.fetch(alice.id, dag.root, max_bytes=len(content)) == content
 
 
-async def test_a_root_that_comes_back_without_its_records_is_told_again() -> None:
+async def test_content_is_advertised_again_after_root_restart() -> None:
     blocks = {CIDS[0]: b"content 0"}
     async with open_peer(config("root", dht=True)) as root:
         listen, worker = (root.addrs[0].split("/p2p/")[0],), member(root, provide_interval_s=0.01)
@@ -114,24 +114,24 @@ async def test_a_root_that_comes_back_without_its_records_is_told_again() -> Non
         alice.keep_providing(blocks)
         for _ in range(2):
             async with open_peer(config("root", dht=True, listen=listen)) as root:
-                await eventually(lambda root=root: known(root, CIDS[0]))  # type: ignore[misc]
+                await eventually(lambda root=root: has_provider(root, CIDS[0]))  # type: ignore[misc]
 
 
-async def test_what_isnt_here_any_more_is_not_said() -> None:
+async def test_missing_content_is_not_advertised() -> None:
     blocks = {CIDS[0]: b"content 0", CIDS[1]: b"content 1"}
     async with (
         open_peer(config("root", dht=True)) as root,
         open_peer(member(root, provide_interval_s=0.01)) as alice,
     ):
         serving(alice, {CIDS[0]: b"content 0"})
-        alice.keep_providing(blocks)  # the one that is missing is the newest
-        await eventually(lambda: known(root, CIDS[0]))
+        alice.keep_providing(blocks)  # the missing CID is the newest, so it is tried first
+        await eventually(lambda: has_provider(root, CIDS[0]))
 
-        assert not known(root, CIDS[1])
+        assert not has_provider(root, CIDS[1])
         assert len(alice._provided) == 1
 
 
-async def test_no_more_is_kept_in_the_dht_than_the_cap(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_provided_keys_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(provided, "MAX_PROVIDED", 2)
     blocks: Mapping[Cid, bytes] = {cid: b"content %d" % n for n, cid in enumerate(CIDS)}
     async with (
@@ -141,39 +141,39 @@ async def test_no_more_is_kept_in_the_dht_than_the_cap(monkeypatch: pytest.Monke
         serving(alice, blocks)
         for cid in CIDS:
             alice.keep_providing([cid])
-            await eventually(lambda cid=cid: known(root, cid))  # type: ignore[misc]
+            await eventually(lambda cid=cid: has_provider(root, cid))  # type: ignore[misc]
         keys = rendezvous_of(alice)._dht.provider_store.providing_keys
-        await eventually(lambda: len(keys) <= 3)  # and the swarm's tag
+        await eventually(lambda: len(keys) <= 3)  # two CIDs and the swarm's tag
 
 
-async def test_what_a_worker_made_before_its_peer_was_open_is_said_once_it_is(tmp_path: Path) -> None:
+async def test_content_added_before_peer_starts_is_advertised(tmp_path: Path) -> None:
     blocks = BlockStore(tmp_path, max_bytes=None)
     blocks.put(CIDS[0], b"content 0")
-    part, storage = PeerHandle(), Storage(blocks, owed=list)
-    part.provide([CIDS[0]])
+    handle, storage = PeerHandle(), Storage(blocks, owed=list)
+    handle.provide([CIDS[0]])
     async with open_peer(config("root", dht=True)) as root, trio.open_nursery() as nursery:
         alice = member(root, provide_interval_s=0.01)
-        take = partial(
-            part.run, alice, storage, root=lambda: None, on_announcement=lambda _: None, opened=lambda _: None
+        run = partial(
+            handle.run, alice, storage, root=lambda: None, on_announcement=lambda _: None, opened=lambda _: None
         )
-        nursery.start_soon(take)
-        await eventually(lambda: known(root, CIDS[0]))
-        part.leave()
+        nursery.start_soon(run)
+        await eventually(lambda: has_provider(root, CIDS[0]))
+        handle.leave()
 
 
-async def test_without_a_dht_nobody_is_told_and_nobody_found() -> None:
+async def test_no_providers_are_found_without_dht() -> None:
     async with open_peer(config()) as alice:
         alice.keep_providing(CIDS)
 
         assert await alice.find_providers(CIDS[0]) == ()
 
 
-def known(peer: Peer, cid: Cid) -> bool:
+def has_provider(peer: Peer, cid: Cid) -> bool:
     store = rendezvous_of(peer)._dht.provider_store
     return bool(store.get_providers(bytes.fromhex(key_of_digest(parse_cid(cid).digest))))
 
 
-async def found(peer: Peer, cid: Cid) -> tuple[str, ...]:
+async def wait_for_providers(peer: Peer, cid: Cid) -> tuple[str, ...]:
     with trio.fail_after(TEST_TIMEOUT_S):
         while not (providers := await peer.find_providers(cid)):  # noqa: ASYNC110 - libp2p has no event for it
             await trio.sleep(0.02)

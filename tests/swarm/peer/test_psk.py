@@ -1,4 +1,4 @@
-"""A closed network: only who has the key takes part."""
+"""Tests for private networks with a pre-shared key."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.swarm.peer.harness import announcement, config, eventually, seed_of
 KEY = seed_of("a pre-shared key")
 
 
-def test_the_key_derivation_is_that_of_nacl() -> None:
+def test_key_derivation_matches_nacl() -> None:
     # Bernstein, "Cryptography in NaCl", §8: firstkey, nonceprefix and secondkey.
     first = bytes.fromhex("1b27556473e985d462cd51197a9a46c76009549eac6474f206c4ee0844f68389")
     nonce = bytes.fromhex("69696ee955b62b73cd62bda875fc73d6")
@@ -25,7 +25,7 @@ def test_the_key_derivation_is_that_of_nacl() -> None:
 
 
 def test_the_cipher_is_xsalsa20() -> None:
-    # The same paper, §9: the stream of firstkey and the 24-byte nonce begins so.
+    # The same paper, §9: the start of the keystream for firstkey and the 24-byte nonce.
     first = bytes.fromhex("1b27556473e985d462cd51197a9a46c76009549eac6474f206c4ee0844f68389")
     nonce = bytes.fromhex("69696ee955b62b73cd62bda875fc73d68219e0036b7a0b37")
 
@@ -34,7 +34,7 @@ def test_the_cipher_is_xsalsa20() -> None:
     )
 
 
-async def test_peers_with_the_same_key_hear_each_other() -> None:
+async def test_peers_with_same_key_exchange_gossip() -> None:
     async with open_peer(config("root", psk=KEY)) as root:
         changes = {"roots": frozenset({root.id}), "bootstrap": root.addrs, "psk": KEY}
         async with open_peer(config("alice", **changes)) as alice:
@@ -44,15 +44,15 @@ async def test_peers_with_the_same_key_hear_each_other() -> None:
                 assert (await alice.announcements.receive()).seq == 3
 
 
-@pytest.mark.parametrize("theirs", [None, seed_of("another key")], ids=["no key", "another key"])
-async def test_who_lacks_the_key_gets_no_connection(theirs: bytes | None) -> None:
-    async with open_peer(config("root", psk=KEY)) as root, open_peer(config("mallory", psk=theirs)) as mallory:
+@pytest.mark.parametrize("other_key", [None, seed_of("another key")], ids=["no key", "another key"])
+async def test_peer_without_key_cannot_connect(other_key: bytes | None) -> None:
+    async with open_peer(config("root", psk=KEY)) as root, open_peer(config("mallory", psk=other_key)) as mallory:
         with trio.fail_after(TEST_TIMEOUT_S):
             assert not await mallory.dial(root.addrs[0])
         assert not root.peers()
 
 
-def test_kubos_key_file_is_read(tmp_path: Path) -> None:
+def test_kubo_key_file_is_parsed(tmp_path: Path) -> None:
     path = tmp_path / "swarm.key"
     path.write_text(f"/key/swarm/psk/1.0.0/\n/base16/\n{KEY.hex()}\n")
 
@@ -62,13 +62,13 @@ def test_kubos_key_file_is_read(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "text",
     ["", "/key/swarm/psk/1.0.0/\n/base16/\nabc\n", "/key/swarm/psk/2.0.0/\n/base16/\n" + "a" * 64],
-    ids=["empty", "short", "of another version"],
+    ids=["empty", "short", "wrong version"],
 )
-def test_another_key_file_is_refused_without_showing_it(tmp_path: Path, text: str) -> None:
+def test_invalid_key_file_is_rejected(tmp_path: Path, text: str) -> None:
     path = tmp_path / "swarm.key"
     path.write_text(text)
 
-    with pytest.raises(ConfigurationError, match=r"can't use the pre-shared key in .*swarm\.key"):
+    with pytest.raises(ConfigurationError, match=r"cannot use the pre-shared key in .*swarm\.key"):
         read_swarm_key(path)
     with pytest.raises(ConfigurationError):
         read_swarm_key(tmp_path / "missing")

@@ -1,11 +1,11 @@
-"""Who is blocked, and for how long."""
+"""Tests for penalising and blocking peers."""
 
 from __future__ import annotations
 
 from swarm.peer.reputation import BLOCK_S, LIMIT, MALFORMED, MAX_TRACKED_PEERS, UNWANTED, Reputation
 
 
-def test_a_handful_of_malformed_messages_blocks_their_sender() -> None:
+def test_five_malformed_messages_block_sender() -> None:
     reputation = Reputation()
     blocked = [reputation.penalise("mallory", MALFORMED, now=0.0) for _ in range(5)]
 
@@ -14,7 +14,7 @@ def test_a_handful_of_malformed_messages_blocks_their_sender() -> None:
     assert reputation.blocked(now=1.0) == {"mallory"}
 
 
-def test_a_block_ends() -> None:
+def test_block_expires() -> None:
     reputation = Reputation()
     for _ in range(5):
         reputation.penalise("mallory", MALFORMED, now=0.0)
@@ -23,13 +23,13 @@ def test_a_block_ends() -> None:
     assert not reputation.penalise("mallory", MALFORMED, now=BLOCK_S + 1)
 
 
-def test_a_peer_that_errs_now_and_then_is_never_blocked() -> None:
+def test_occasional_errors_do_not_block_peer() -> None:
     reputation = Reputation()
 
     assert not any(reputation.penalise("bob", MALFORMED, now=30.0 * n) for n in range(1000))
 
 
-def test_a_new_root_that_we_dont_know_yet_blocks_nobody_for_the_time_of_a_turn() -> None:
+def test_relaying_unknown_root_until_next_poll_does_not_block_peer() -> None:
     reputation = Reputation()
     messages = [reputation.penalise("bob", UNWANTED, now=n / 20) for n in range(20 * 20)]
 
@@ -50,7 +50,7 @@ def test_a_root_is_never_blocked() -> None:
     assert not reputation.is_blocked("root", now=0.0)
 
 
-def test_what_is_remembered_is_bounded() -> None:
+def test_tracked_peers_are_limited() -> None:
     reputation = Reputation()
     for n in range(MAX_TRACKED_PEERS + 10):
         reputation.penalise(f"peer {n}", LIMIT, now=0.0)

@@ -1,4 +1,4 @@
-"""What a worker owes the door outlives it."""
+"""Tests for the worker's journal."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def ready(number: int = 1, *, state: State = State.READY) -> JournalRecord:
     return JournalRecord(task=task, fence=number, state=state, manifest=b"{}", report=report, ran_s=1.5, size_bytes=100)
 
 
-async def test_outcomes_are_there_after_a_restart(tmp_path: Path, clock: Clock) -> None:
+async def test_outcomes_persist_across_restart(tmp_path: Path, clock: Clock) -> None:
     failed = Failed(task=TASK, fence=2, reason="dns", detail="no such host")
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
         await journal.put(ready(1))
@@ -54,7 +54,7 @@ async def test_outcomes_are_there_after_a_restart(tmp_path: Path, clock: Clock) 
         assert journal.owed_bytes == 100
 
 
-async def test_an_answered_outcome_is_gone_after_a_restart(tmp_path: Path, clock: Clock) -> None:
+async def test_deleted_outcome_stays_deleted_after_restart(tmp_path: Path, clock: Clock) -> None:
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
         await journal.put(ready(1))
         journal.delete(ready(1).task, 1)
@@ -64,9 +64,7 @@ async def test_an_answered_outcome_is_gone_after_a_restart(tmp_path: Path, clock
         assert len(journal) == 0
 
 
-async def test_what_a_root_took_is_there_for_one_of_a_later_term_until_that_took_it_too(
-    tmp_path: Path, clock: Clock
-) -> None:
+async def test_accepted_result_is_available_to_later_term_until_settled(tmp_path: Path, clock: Clock) -> None:
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
         for number in (1, 2):
             await journal.put(ready(number))
@@ -78,19 +76,17 @@ async def test_what_a_root_took_is_there_for_one_of_a_later_term_until_that_took
         first, second = journal.accepted_before(6)
         assert first == attrs.evolve(ready(1, state=State.STORED), ran_s=0.0, written_at=clock())
         await journal.put(first)
-        assert journal.accepted_before(6) == [second]  # the other one is on its way
+        assert journal.accepted_before(6) == [second]  # the first is pending again
         journal.mark_accepted(first.task, first.fence, term=6)
         await journal.put(second)
-        journal.delete(second.task, second.fence)  # refused
+        journal.delete(second.task, second.fence)  # rejected
         assert journal.accepted_before(6) == []
 
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
         assert [record.fence for record in journal.accepted_before(7)] == [1]
 
 
-async def test_a_result_that_an_earlier_version_kept_without_its_report_can_be_taken(
-    tmp_path: Path, clock: Clock
-) -> None:
+async def test_legacy_record_without_report_can_be_accepted(tmp_path: Path, clock: Clock) -> None:
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
         old = attrs.evolve(ready(1, state=State.STORED), report=None)
         await journal.put(old)
@@ -102,7 +98,7 @@ async def test_a_result_that_an_earlier_version_kept_without_its_report_can_be_t
         assert journal.records(State.STORED) == journal.accepted_before(1) == []
 
 
-async def test_a_taken_result_that_a_newer_version_wrote_otherwise_is_left_out(tmp_path: Path, clock: Clock) -> None:
+async def test_accepted_result_in_newer_format_is_skipped(tmp_path: Path, clock: Clock) -> None:
     path = tmp_path / "journal.db"
     async with open_journal(path, clock=clock) as journal:
         for number in (1, 2):
@@ -115,7 +111,7 @@ async def test_a_taken_result_that_a_newer_version_wrote_otherwise_is_left_out(t
         assert [record.fence for record in journal.accepted_before(1)] == [2]
 
 
-async def test_the_last_results_that_were_taken_are_remembered(
+async def test_only_recent_accepted_results_are_retained(
     tmp_path: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(journal_module, "MAX_ACCEPTED", 2)
@@ -127,7 +123,7 @@ async def test_the_last_results_that_were_taken_are_remembered(
             assert [record.fence for record in journal.accepted_before(1)] == [3, 4]
 
 
-def test_an_outcome_survives_a_kill_as_soon_as_it_was_put(tmp_path: Path) -> None:
+def test_outcome_survives_sigkill_after_put(tmp_path: Path) -> None:
     program = """
 import os, pathlib, sys, trio
 from swarm.protocol.poll import Done
@@ -141,8 +137,8 @@ async def main():
 trio.run(main)
 """
     path = tmp_path / "journal.db"
-    ended = subprocess.run([sys.executable, "-c", program, str(path), TASK, CID], check=False)
-    assert ended.returncode == -9
+    process = subprocess.run([sys.executable, "-c", program, str(path), TASK, CID], check=False)
+    assert process.returncode == -9
 
     async def read() -> list[JournalRecord]:
         async with open_journal(path, clock=lambda: 0.0) as journal:
@@ -152,7 +148,7 @@ trio.run(main)
     assert (record.task, record.fence) == (TASK, 7)
 
 
-async def test_the_log_doesnt_grow_with_what_was_answered(tmp_path: Path, clock: Clock) -> None:
+async def test_write_ahead_log_is_bounded(tmp_path: Path, clock: Clock) -> None:
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
         for number in range(4 * CHECKPOINT_AFTER):
             await journal.put(ready(number + 1))
@@ -164,7 +160,7 @@ async def test_the_log_doesnt_grow_with_what_was_answered(tmp_path: Path, clock:
         assert len(journal) == 0
 
 
-async def test_a_record_that_is_forgotten_and_put_again_stays(tmp_path: Path, clock: Clock) -> None:
+async def test_record_survives_delete_followed_by_put(tmp_path: Path, clock: Clock) -> None:
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
         await journal.put(ready(1))
         journal.delete(ready(1).task, 1)
@@ -174,17 +170,17 @@ async def test_a_record_that_is_forgotten_and_put_again_stays(tmp_path: Path, cl
         assert journal.get(ready(1).task, 1) is not None
 
 
-async def test_a_result_whose_lease_is_over_is_found_by_its_task(tmp_path: Path, clock: Clock) -> None:
+async def test_retained_result_is_found_by_task(tmp_path: Path, clock: Clock) -> None:
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
         assert journal.result_of(ready(1).task) is None
         await journal.keep(ready(1))
-        kept = journal.result_of(ready(1).task)
+        retained = journal.result_of(ready(1).task)
 
-    assert kept is not None
-    assert kept.state is State.KEPT
+    assert retained is not None
+    assert retained.state is State.KEPT
 
 
-async def test_kept_results_go_after_their_time(tmp_path: Path, clock: Clock) -> None:
+async def test_retained_results_expire(tmp_path: Path, clock: Clock) -> None:
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
         await journal.keep(ready(1))
         clock.now += RETENTION_S + 1
@@ -193,7 +189,7 @@ async def test_kept_results_go_after_their_time(tmp_path: Path, clock: Clock) ->
         assert [record.fence for record in journal.records(State.KEPT)] == [2]
 
 
-async def test_kept_results_are_bounded(tmp_path: Path, clock: Clock) -> None:
+async def test_retained_results_are_limited(tmp_path: Path, clock: Clock) -> None:
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
         async with trio.open_nursery() as nursery:
             for number in range(MAX_RETAINED):
@@ -205,7 +201,7 @@ async def test_kept_results_are_bounded(tmp_path: Path, clock: Clock) -> None:
         assert journal.result_of(ready(MAX_RETAINED + 1).task) is not None
 
 
-async def test_owed_outcomes_are_never_dropped_for_their_age(tmp_path: Path, clock: Clock) -> None:
+async def test_unreported_outcomes_never_expire(tmp_path: Path, clock: Clock) -> None:
     async with open_journal(tmp_path / "journal.db", clock=clock) as journal:
         await journal.put(ready(1))
         await journal.put(ready(2, state=State.STORED))
@@ -215,7 +211,7 @@ async def test_owed_outcomes_are_never_dropped_for_their_age(tmp_path: Path, clo
         assert len(journal) == 2
 
 
-async def test_a_damaged_journal_is_named_and_left_alone(tmp_path: Path, clock: Clock) -> None:
+async def test_corrupt_journal_is_reported_and_not_modified(tmp_path: Path, clock: Clock) -> None:
     path = tmp_path / "journal.db"
     path.write_bytes(b"not a database, but long enough to be looked at" * 30)
     before = path.read_bytes()
@@ -227,6 +223,6 @@ async def test_a_damaged_journal_is_named_and_left_alone(tmp_path: Path, clock: 
     assert path.read_bytes() == before
 
 
-async def test_the_journal_is_private(tmp_path: Path, clock: Clock) -> None:
+async def test_journal_files_are_owner_only(tmp_path: Path, clock: Clock) -> None:
     async with open_journal(tmp_path / "journal.db", clock=clock):
         assert {path.stat().st_mode & 0o077 for path in list(tmp_path.iterdir())} == {0}  # noqa: ASYNC240

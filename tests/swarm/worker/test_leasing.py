@@ -1,4 +1,4 @@
-"""What a worker says to the door, holds, renews, repeats and drops: the state machine, with a clock of its own."""
+"""Unit tests for the worker's state machine, using a fake clock."""
 
 from __future__ import annotations
 
@@ -47,560 +47,558 @@ def failed(number: int) -> Failed:
     return Failed(task=task_id(number), fence=number, reason="dns")
 
 
-def news(*numbers: int, seq: int = 1, **more: Any) -> Announcement:
+def announcement(*numbers: int, seq: int = 1, **fields: Any) -> Announcement:
     offers = tuple(Offer(id=task_id(number), kind="noop", host="site") for number in numbers)
-    return Announcement(v=1, root=ROOT, epoch=1, seq=seq, offers=offers, **more)
+    return Announcement(v=1, root=ROOT, epoch=1, seq=seq, offers=offers, **fields)
 
 
-class Alice:
-    """A worker's machine and its clock; ``say`` takes a turn and has it answered."""
+class Harness:
+    """A state machine with a fake clock. ``exchange`` sends a poll and feeds back a response."""
 
     def __init__(self, *, want_limit: int | None = None) -> None:
         self.now = 1000.0
         hello = Hello(version="0.1.0", kinds={"noop": "1"}, slots=SLOTS)
-        self.turns = StateMachine(boot="boot-one", hello=hello, instance="alice", now=self.now, want_limit=want_limit)
+        self.machine = StateMachine(boot="boot-one", hello=hello, instance="alice", now=self.now, want_limit=want_limit)
 
-    def pass_s(self, seconds: float) -> None:
+    def advance(self, seconds: float) -> None:
         self.now += seconds
 
-    def take(self) -> PollRequest:
-        turn = self.turns.next_poll(self.now)
-        assert turn is not None
-        return turn
+    def next_poll(self) -> PollRequest:
+        request = self.machine.next_poll(self.now)
+        assert request is not None
+        return request
 
-    def quiet(self) -> bool:
-        return self.turns.next_poll(self.now) is None
+    def is_idle(self) -> bool:
+        return self.machine.next_poll(self.now) is None
 
-    def say(self, **answer: Any) -> tuple[PollRequest, list[Effect]]:
-        turn = self.take()
-        return turn, self.answer(turn, **answer)
+    def exchange(self, **fields: Any) -> tuple[PollRequest, list[Effect]]:
+        request = self.next_poll()
+        return request, self.respond(request, **fields)
 
-    def answer(self, turn: PollRequest, **answer: Any) -> list[Effect]:
-        return self.turns.handle_response(PollResponse(n=turn.n, **answer), self.now)
+    def respond(self, request: PollRequest, **fields: Any) -> list[Effect]:
+        return self.machine.handle_response(PollResponse(n=request.n, **fields), self.now)
 
-    def given(self, *numbers: int, lease_s: float = 60.0) -> None:
-        """Have tasks granted and started."""
-        self.turns.wake_up()
-        self.say(grants=tuple(grant(number, lease_s=lease_s) for number in numbers))
+    def start_tasks(self, *numbers: int, lease_s: float = 60.0) -> None:
+        """Grant and start tasks."""
+        self.machine.wake_up()
+        self.exchange(grants=tuple(grant(number, lease_s=lease_s) for number in numbers))
         for number in numbers:
-            assert self.turns.started(number)
+            assert self.machine.started(number)
 
 
 @pytest.fixture
-def alice() -> Alice:
-    return Alice()
+def alice() -> Harness:
+    return Harness()
 
 
-def taken(number: int, status: str = "completed") -> Outcome:
+def accepted(number: int, status: str = "completed") -> Outcome:
     return Outcome(task=task_id(number), fence=number, status=status)
 
 
-def no(number: int, code: str, *, retry_after_s: float | None = None) -> Outcome:
+def rejected(number: int, code: str, *, retry_after_s: float | None = None) -> Outcome:
     error = ErrorBody(code=code, message="no", retry_after_s=retry_after_s)
     return Outcome(task=task_id(number), fence=number, error=error)
 
 
-# ── boots ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+# Boots
 
 
-def test_a_worker_of_which_the_door_heard_another_boot_since_begins_a_new_one_and_no_loop(alice: Alice) -> None:
-    alice.say(outdated=True)
-    turn, _ = alice.say(outdated=True)
-    assert turn.boot != "boot-one"
-    assert turn.hello is not None
-    alice.pass_s(HEARTBEAT_S)
-    again, _ = alice.say(outdated=True)
-    assert again.boot == turn.boot  # two machines with one identity would take each other's leases in turn
-    alice.pass_s(BOOT_CHANGE_INTERVAL_S)
-    alice.say(outdated=True)
-    assert alice.take().boot not in ("boot-one", turn.boot)
+def test_outdated_boot_id_is_replaced_at_limited_rate(alice: Harness) -> None:
+    alice.exchange(outdated=True)
+    request, _ = alice.exchange(outdated=True)
+    assert request.boot != "boot-one"
+    assert request.hello is not None
+    alice.advance(HEARTBEAT_S)
+    again, _ = alice.exchange(outdated=True)
+    assert again.boot == request.boot  # otherwise two machines with one identity would keep displacing each other
+    alice.advance(BOOT_CHANGE_INTERVAL_S)
+    alice.exchange(outdated=True)
+    assert alice.next_poll().boot not in ("boot-one", request.boot)
 
 
-# ── when a turn leaves ────────────────────────────────────────────────────────────────────────────────────────────
+# Poll scheduling
 
 
-def test_the_first_turn_leaves_at_once_says_hello_and_wants_all_slots(alice: Alice) -> None:
-    turn = alice.take()
+def test_first_poll_is_immediate_and_includes_hello(alice: Harness) -> None:
+    request = alice.next_poll()
 
-    assert (turn.n, turn.free, turn.want, turn.offers) == (1, SLOTS, SLOTS, ())
-    assert turn.hello is not None
-
-
-def test_an_idle_worker_says_something_every_ten_seconds_and_not_more_often(alice: Alice) -> None:
-    alice.say()
-    assert alice.quiet()
-    assert alice.turns.wait_s(alice.now) == HEARTBEAT_S
-
-    alice.pass_s(HEARTBEAT_S - 0.001)
-    assert alice.quiet()
-    alice.pass_s(0.001)
-    turn = alice.take()
-    assert (turn.n, turn.hello) == (2, None)
+    assert (request.n, request.free, request.want, request.offers) == (1, SLOTS, SLOTS, ())
+    assert request.hello is not None
 
 
-def test_a_heard_offer_is_asked_for_at_once_and_others_in_its_stead(alice: Alice) -> None:
-    alice.say()
-    alice.turns.announced(news(1), alice.now)
+def test_idle_worker_polls_every_ten_seconds(alice: Harness) -> None:
+    alice.exchange()
+    assert alice.is_idle()
+    assert alice.machine.wait_s(alice.now) == HEARTBEAT_S
 
-    turn = alice.take()
-
-    assert (turn.offers, turn.want, turn.gossip) == ((task_id(1),), SLOTS, True)
-
-
-def test_no_more_is_asked_for_than_slots_are_free(alice: Alice) -> None:
-    alice.say()
-    alice.turns.announced(news(*range(1, 20)), alice.now)
-
-    turn = alice.take()
-
-    assert len(turn.offers) == SLOTS
-    assert (turn.free, turn.want) == (SLOTS, SLOTS)  # no more is granted than is free
+    alice.advance(HEARTBEAT_S - 0.001)
+    assert alice.is_idle()
+    alice.advance(0.001)
+    request = alice.next_poll()
+    assert (request.n, request.hello) == (2, None)
 
 
-def test_a_worker_composed_with_want_0_takes_only_what_it_heard_of() -> None:
-    alice = Alice(want_limit=0)
-    turn, _ = alice.say()
-    assert (turn.free, turn.want) == (SLOTS, 0)
+def test_offer_triggers_poll_that_also_requests_other_tasks(alice: Harness) -> None:
+    alice.exchange()
+    alice.machine.announced(announcement(1), alice.now)
 
-    alice.turns.announced(news(1), alice.now)
-    turn = alice.take()
-    assert (turn.offers, turn.want) == ((task_id(1),), 0)
+    request = alice.next_poll()
 
-
-def test_a_nudge_makes_the_next_turn_leave_now(alice: Alice) -> None:
-    alice.say()
-    alice.turns.wake_up()
-    assert alice.take().want == SLOTS
+    assert (request.offers, request.want, request.gossip) == ((task_id(1),), SLOTS, True)
 
 
-def test_tasks_that_a_nudge_names_are_asked_for_before_all_others(alice: Alice) -> None:
-    alice.say()
-    alice.turns.announced(news(*range(1, 20)), alice.now)
-    alice.turns.wake_up([task_id(30), task_id(31)], alice.now)
+def test_claims_are_limited_to_free_slots(alice: Harness) -> None:
+    alice.exchange()
+    alice.machine.announced(announcement(*range(1, 20)), alice.now)
 
-    assert alice.take().offers[:2] == (task_id(30), task_id(31))
+    request = alice.next_poll()
 
-
-def test_a_task_that_is_held_already_is_not_asked_for_when_a_nudge_names_it(alice: Alice) -> None:
-    alice.say(grants=(grant(1),))
-    alice.turns.wake_up([task_id(1)], alice.now)
-
-    assert alice.quiet()
+    assert len(request.offers) == SLOTS
+    assert (request.free, request.want) == (SLOTS, SLOTS)  # ``free`` caps the total number of grants
 
 
-def test_a_nudge_during_a_turn_makes_another_one_leave_after_it(alice: Alice) -> None:
-    turn = alice.take()
-    alice.turns.wake_up()
-    alice.answer(turn)
-    assert alice.take().n == 2
+def test_zero_want_limit_claims_only_offers() -> None:
+    alice = Harness(want_limit=0)
+    request, _ = alice.exchange()
+    assert (request.free, request.want) == (SLOTS, 0)
+
+    alice.machine.announced(announcement(1), alice.now)
+    request = alice.next_poll()
+    assert (request.offers, request.want) == ((task_id(1),), 0)
 
 
-def test_a_gap_in_gossip_hastens_the_next_turn(alice: Alice) -> None:
-    alice.say()
-    alice.turns.announced(news(seq=1), alice.now)
-    assert alice.quiet()
-    alice.turns.announced(news(seq=3), alice.now)
-    assert alice.take().n == 2
+def test_wake_up_triggers_poll(alice: Harness) -> None:
+    alice.exchange()
+    alice.machine.wake_up()
+    assert alice.next_poll().want == SLOTS
 
 
-def test_a_gap_that_many_idle_workers_see_hastens_each_at_another_time(alice: Alice) -> None:
-    alice.say()
-    alice.turns.announced(news(seq=1), alice.now)
-    alice.turns.announced(news(seq=3, spread_s=5.0), alice.now)
-    assert 0 < alice.turns.wait_s(alice.now) < 5
+def test_tasks_named_in_wake_up_are_claimed_first(alice: Harness) -> None:
+    alice.exchange()
+    alice.machine.announced(announcement(*range(1, 20)), alice.now)
+    alice.machine.wake_up([task_id(30), task_id(31)], alice.now)
+
+    assert alice.next_poll().offers[:2] == (task_id(30), task_id(31))
+
+
+def test_wake_up_for_held_task_is_ignored(alice: Harness) -> None:
+    alice.exchange(grants=(grant(1),))
+    alice.machine.wake_up([task_id(1)], alice.now)
+
+    assert alice.is_idle()
+
+
+def test_wake_up_during_poll_triggers_another_poll(alice: Harness) -> None:
+    request = alice.next_poll()
+    alice.machine.wake_up()
+    alice.respond(request)
+    assert alice.next_poll().n == 2
+
+
+def test_gossip_gap_triggers_poll(alice: Harness) -> None:
+    alice.exchange()
+    alice.machine.announced(announcement(seq=1), alice.now)
+    assert alice.is_idle()
+    alice.machine.announced(announcement(seq=3), alice.now)
+    assert alice.next_poll().n == 2
+
+
+def test_poll_after_gossip_gap_is_jittered(alice: Harness) -> None:
+    alice.exchange()
+    alice.machine.announced(announcement(seq=1), alice.now)
+    alice.machine.announced(announcement(seq=3, spread_s=5.0), alice.now)
+    assert 0 < alice.machine.wait_s(alice.now) < 5
     alice.now += 5.0
-    assert alice.take().n == 2
+    assert alice.next_poll().n == 2
 
 
-def test_without_free_slots_nothing_is_asked_and_nothing_hastens(alice: Alice) -> None:
-    alice.given(1, 2, 3)
-    alice.turns.announced(news(4), alice.now)
-    alice.turns.wake_up()
+def test_busy_worker_ignores_offers_and_wake_ups(alice: Harness) -> None:
+    alice.start_tasks(1, 2, 3)
+    alice.machine.announced(announcement(4), alice.now)
+    alice.machine.wake_up()
 
-    assert alice.quiet()
-    alice.pass_s(HEARTBEAT_S)
-    turn = alice.take()
-    assert (turn.free, turn.want, turn.offers) == (0, 0, ())
-
-
-def test_gossip_that_is_silent_for_thirty_seconds_is_said_so(alice: Alice) -> None:
-    alice.say()
-    alice.turns.announced(news(), alice.now)
-    alice.pass_s(29.0)
-    turn, _ = alice.say()
-    assert turn.gossip
-    alice.pass_s(10.0)
-    assert not alice.take().gossip
+    assert alice.is_idle()
+    alice.advance(HEARTBEAT_S)
+    request = alice.next_poll()
+    assert (request.free, request.want, request.offers) == (0, 0, ())
 
 
-def test_hello_is_said_again_after_a_reconnection(alice: Alice) -> None:
-    alice.say()
-    alice.turns.reconnected()
-    alice.pass_s(HEARTBEAT_S)
-    assert alice.take().hello is not None
+def test_gossip_is_reported_down_after_30_seconds(alice: Harness) -> None:
+    alice.exchange()
+    alice.machine.announced(announcement(), alice.now)
+    alice.advance(29.0)
+    request, _ = alice.exchange()
+    assert request.gossip
+    alice.advance(10.0)
+    assert not alice.next_poll().gossip
 
 
-def test_stats_travel_with_the_heartbeat_not_with_each_turn(alice: Alice) -> None:
+def test_hello_is_resent_after_reconnect(alice: Harness) -> None:
+    alice.exchange()
+    alice.machine.reconnected()
+    alice.advance(HEARTBEAT_S)
+    assert alice.next_poll().hello is not None
+
+
+def test_stats_are_sent_once_per_heartbeat(alice: Harness) -> None:
     def stats() -> Stats:
         return Stats(items=7)
 
-    first = alice.turns.next_poll(alice.now, stats=stats)
+    first = alice.machine.next_poll(alice.now, stats=stats)
     assert first is not None
     assert first.stats == Stats(items=7)
-    alice.answer(first)
-    alice.turns.wake_up()
-    second = alice.turns.next_poll(alice.now, stats=stats)
+    alice.respond(first)
+    alice.machine.wake_up()
+    second = alice.machine.next_poll(alice.now, stats=stats)
     assert second is not None
     assert second.stats is None
 
 
-# ── repeating ─────────────────────────────────────────────────────────────────────────────────────────────────────
+# Retries
 
 
-def test_an_unanswered_turn_is_repeated_with_the_same_number_and_content(alice: Alice) -> None:
-    alice.given(1)
-    alice.turns.executed(1)
-    alice.turns.report(done(1), alice.now)
-    turn = alice.take()
+def test_unanswered_poll_is_resent_unchanged(alice: Harness) -> None:
+    alice.start_tasks(1)
+    alice.machine.executed(1)
+    alice.machine.report(done(1), alice.now)
+    request = alice.next_poll()
 
-    alice.turns.schedule_resend(alice.now)
-    alice.turns.announced(news(2), alice.now)
-    alice.pass_s(5.0)
+    alice.machine.schedule_resend(alice.now)
+    alice.machine.announced(announcement(2), alice.now)
+    alice.advance(5.0)
 
-    assert alice.take() == turn
-
-
-def test_a_late_answer_for_another_number_is_ignored(alice: Alice) -> None:
-    turn = alice.take()
-    assert alice.turns.handle_response(PollResponse(n=7, grants=(grant(1),)), alice.now) == []
-    assert alice.take() == turn
+    assert alice.next_poll() == request
 
 
-def test_a_grant_that_is_sent_again_is_started_once(alice: Alice) -> None:
-    _, effects = alice.say(grants=(grant(1),))
+def test_response_to_another_poll_is_ignored(alice: Harness) -> None:
+    request = alice.next_poll()
+    assert alice.machine.handle_response(PollResponse(n=7, grants=(grant(1),)), alice.now) == []
+    assert alice.next_poll() == request
+
+
+def test_duplicate_grant_is_started_once(alice: Harness) -> None:
+    _, effects = alice.exchange(grants=(grant(1),))
     assert effects == [Start(grant=grant(1))]
-    alice.turns.wake_up()
-    _, effects = alice.say(grants=(grant(1),))
+    alice.machine.wake_up()
+    _, effects = alice.exchange(grants=(grant(1),))
     assert effects == []
 
 
-def test_a_grant_that_was_just_given_back_is_not_started_when_it_is_sent_again(alice: Alice) -> None:
-    alice.given(1)
-    alice.turns.wake_up()
-    turn = alice.take()
-    alice.turns.release(1, alice.now)
+def test_duplicate_of_released_grant_is_not_started(alice: Harness) -> None:
+    alice.start_tasks(1)
+    alice.machine.wake_up()
+    request = alice.next_poll()
+    alice.machine.release(1, alice.now)
 
-    assert alice.answer(turn, grants=(grant(1),)) == []
-    assert alice.take().released == (Released(task=task_id(1), fence=1),)
-
-
-def test_an_outcome_the_answer_passes_over_is_said_again(alice: Alice) -> None:
-    alice.given(1)
-    alice.turns.report(failed(1), alice.now)
-    turn, _ = alice.say()
-    assert turn.failed == (failed(1),)
-
-    alice.pass_s(2.0)
-    assert alice.take().failed == (failed(1),)
+    assert alice.respond(request, grants=(grant(1),)) == []
+    assert alice.next_poll().released == (Released(task=task_id(1), fence=1),)
 
 
-def test_a_refused_turn_is_repeated_after_the_wait_that_the_door_asked_for(alice: Alice) -> None:
-    turn = alice.take()
-    alice.turns.handle_rejection(
+def test_unacknowledged_report_is_resent(alice: Harness) -> None:
+    alice.start_tasks(1)
+    alice.machine.report(failed(1), alice.now)
+    request, _ = alice.exchange()
+    assert request.failed == (failed(1),)
+
+    alice.advance(2.0)
+    assert alice.next_poll().failed == (failed(1),)
+
+
+def test_rejected_poll_is_resent_after_retry_after(alice: Harness) -> None:
+    request = alice.next_poll()
+    alice.machine.handle_rejection(
         ErrorBody(code="ledger_unavailable", message="disk full", retry_after_s=4.0), alice.now
     )
 
-    assert alice.quiet()
-    assert alice.turns.wait_s(alice.now) == 4.0
-    alice.pass_s(4.0)
-    assert alice.take() == turn
+    assert alice.is_idle()
+    assert alice.machine.wait_s(alice.now) == 4.0
+    alice.advance(4.0)
+    assert alice.next_poll() == request
 
 
-def test_one_bad_outcome_is_dropped_alone_and_its_neighbours_are_taken(alice: Alice) -> None:
-    alice.given(1, 2, 3)
+def test_malformed_report_does_not_block_others(alice: Harness) -> None:
+    alice.start_tasks(1, 2, 3)
     for number in (1, 2, 3):
-        alice.turns.report(failed(number), alice.now)
+        alice.machine.report(failed(number), alice.now)
     bad = ErrorBody(code="bad_request", message="no")
     dropped = []
 
     for _ in range(10):
-        turn = alice.turns.next_poll(alice.now)
-        if turn is None:
+        request = alice.machine.next_poll(alice.now)
+        if request is None:
             break
-        if any(entry.fence == 2 for entry in turn.failed):
-            dropped += alice.turns.handle_rejection(bad, alice.now)
+        if any(entry.fence == 2 for entry in request.failed):
+            dropped += alice.machine.handle_rejection(bad, alice.now)
         else:
-            alice.answer(turn, outcomes=tuple(taken(entry.fence) for entry in turn.failed))
+            alice.respond(request, outcomes=tuple(accepted(entry.fence) for entry in request.failed))
 
     assert dropped == [Settled(entry=failed(2), verdict=Verdict.REFUSED, error=bad)]
-    assert alice.turns.settled
+    assert alice.machine.settled
 
 
-def test_a_turn_with_a_stale_number_is_said_again_whole_with_a_newer_one(alice: Alice) -> None:
-    """As after a machine was set back to an earlier image: no outcome is dropped, and no other turn is lost for it."""
-    alice.given(1, 2)
+def test_stale_poll_is_resent_with_higher_number(alice: Harness) -> None:
+    """This happens after a machine is restored from a snapshot. No report may be lost."""
+    alice.start_tasks(1, 2)
     for number in (1, 2):
-        alice.turns.report(failed(number), alice.now)
-    refused = alice.take()
+        alice.machine.report(failed(number), alice.now)
+    refused = alice.next_poll()
 
     stale = ErrorBody(code="stale_turn", message="no", details={"n": 70})
-    assert alice.turns.handle_rejection(stale, alice.now) == []
-    again = alice.take()
+    assert alice.machine.handle_rejection(stale, alice.now) == []
+    again = alice.next_poll()
     assert (again.n, again.failed) == (71, refused.failed)
-    alice.answer(again, outcomes=(taken(1, "failed"), taken(2, "failed")))
-    assert alice.turns.settled
+    alice.respond(again, outcomes=(accepted(1, "failed"), accepted(2, "failed")))
+    assert alice.machine.settled
 
 
 @pytest.mark.parametrize("details", [None, {"n": 0}, {"n": "70"}, {"n": 2**63}])
-def test_a_stale_number_of_a_door_that_makes_no_sense_is_no_tight_loop(
-    alice: Alice, details: dict[str, Any] | None
-) -> None:
-    turn = alice.take()
-    assert alice.turns.handle_rejection(ErrorBody(code="stale_turn", message="no", details=details), alice.now) == []
-    assert alice.quiet()
-    alice.pass_s(HEARTBEAT_S)
-    assert alice.take() == turn
+def test_invalid_stale_poll_details_cause_no_busy_loop(alice: Harness, details: dict[str, Any] | None) -> None:
+    request = alice.next_poll()
+    assert alice.machine.handle_rejection(ErrorBody(code="stale_turn", message="no", details=details), alice.now) == []
+    assert alice.is_idle()
+    alice.advance(HEARTBEAT_S)
+    assert alice.next_poll() == request
 
 
-def test_a_malformed_turn_without_outcomes_is_no_tight_loop(alice: Alice) -> None:
+def test_malformed_poll_without_reports_causes_no_busy_loop(alice: Harness) -> None:
     for _ in range(3):
-        alice.take()
-        alice.turns.handle_rejection(ErrorBody(code="bad_request", message="no"), alice.now)
-        assert alice.quiet()
-        alice.pass_s(HEARTBEAT_S)
+        alice.next_poll()
+        alice.machine.handle_rejection(ErrorBody(code="bad_request", message="no"), alice.now)
+        assert alice.is_idle()
+        alice.advance(HEARTBEAT_S)
 
 
-# ── leases ────────────────────────────────────────────────────────────────────────────────────────────────────────
+# Leases
 
 
-def test_a_slot_is_taken_from_the_grant_until_the_result_is_ready(alice: Alice) -> None:
-    alice.say(grants=(grant(1),))
-    assert alice.turns.free == SLOTS - 1
-    alice.turns.started(1)
-    alice.turns.executed(1)
-    assert alice.turns.free == SLOTS - 1
-    alice.turns.report(done(1), alice.now)
-    assert alice.turns.free == SLOTS
+def test_slot_is_occupied_from_grant_until_report(alice: Harness) -> None:
+    alice.exchange(grants=(grant(1),))
+    assert alice.machine.free == SLOTS - 1
+    alice.machine.started(1)
+    alice.machine.executed(1)
+    assert alice.machine.free == SLOTS - 1
+    alice.machine.report(done(1), alice.now)
+    assert alice.machine.free == SLOTS
 
 
 @pytest.mark.parametrize(("ran_s", "ahead"), [(0.001, SLOTS), (0.4, SLOTS // 2), (30.0, 0)])
-def test_as_many_tasks_are_taken_ahead_as_the_slots_end_within_a_turn(alice: Alice, ran_s: float, ahead: int) -> None:
+def test_prefetch_matches_tasks_finished_per_round_trip(alice: Harness, ran_s: float, ahead: int) -> None:
     numbers = range(1, 1 + SLOTS)
-    alice.given(*numbers)
+    alice.start_tasks(*numbers)
     for number in numbers:
-        alice.turns.executed(number)
-        alice.turns.report(Done(task=task_id(number), fence=number, cid=CID, ran_s=ran_s / number), alice.now)
-    turn = alice.take()
-    alice.pass_s(0.2)
-    alice.answer(turn, outcomes=tuple(map(taken, numbers)))
+        alice.machine.executed(number)
+        alice.machine.report(Done(task=task_id(number), fence=number, cid=CID, ran_s=ran_s / number), alice.now)
+    request = alice.next_poll()
+    alice.advance(0.2)
+    alice.respond(request, outcomes=tuple(map(accepted, numbers)))
 
-    alice.turns.wake_up()
-    assert alice.take().want == SLOTS + ahead
-
-
-def test_a_worker_that_had_little_to_do_leaves_the_rest_to_others(alice: Alice) -> None:
-    alice.given(1)
-    alice.turns.executed(1)
-    alice.turns.report(done(1), alice.now)
-    turn = alice.take()
-    alice.pass_s(0.2)
-    alice.answer(turn, outcomes=(taken(1),))
-    alice.turns.wake_up()
-    turn = alice.take()
-    assert turn.want == SLOTS + 1
-    alice.pass_s(0.2)
-    alice.answer(turn)
-
-    alice.turns.wake_up()
-    assert alice.take().want == SLOTS
+    alice.machine.wake_up()
+    assert alice.next_poll().want == SLOTS + ahead
 
 
-def test_nothing_is_taken_ahead_since_the_door_was_away(alice: Alice) -> None:
-    alice.given(1)
-    alice.turns.executed(1)
-    alice.turns.report(done(1), alice.now)
-    turn = alice.take()
-    alice.turns.schedule_resend(alice.now)
-    alice.pass_s(20.0)
-    alice.answer(turn, outcomes=(taken(1),))
+def test_prefetch_is_limited_to_tasks_reported(alice: Harness) -> None:
+    alice.start_tasks(1)
+    alice.machine.executed(1)
+    alice.machine.report(done(1), alice.now)
+    request = alice.next_poll()
+    alice.advance(0.2)
+    alice.respond(request, outcomes=(accepted(1),))
+    alice.machine.wake_up()
+    request = alice.next_poll()
+    assert request.want == SLOTS + 1
+    alice.advance(0.2)
+    alice.respond(request)
 
-    alice.turns.wake_up()
-    assert alice.take().want == SLOTS
+    alice.machine.wake_up()
+    assert alice.next_poll().want == SLOTS
 
 
-def test_what_was_taken_ahead_is_given_back_where_the_slots_take_longer_than_before(alice: Alice) -> None:
-    alice.given(1, 2)
+def test_outage_does_not_increase_prefetch(alice: Harness) -> None:
+    alice.start_tasks(1)
+    alice.machine.executed(1)
+    alice.machine.report(done(1), alice.now)
+    request = alice.next_poll()
+    alice.machine.schedule_resend(alice.now)
+    alice.advance(20.0)
+    alice.respond(request, outcomes=(accepted(1),))
+
+    alice.machine.wake_up()
+    assert alice.next_poll().want == SLOTS
+
+
+def test_prefetched_tasks_are_released_if_slots_slow_down(alice: Harness) -> None:
+    alice.start_tasks(1, 2)
     for number in (1, 2):
-        alice.turns.executed(number)
-        alice.turns.report(done(number), alice.now)
-    turn = alice.take()
-    alice.pass_s(0.2)
+        alice.machine.executed(number)
+        alice.machine.report(done(number), alice.now)
+    request = alice.next_poll()
+    alice.advance(0.2)
     granted = range(3, 5 + SLOTS)
-    alice.answer(turn, outcomes=(taken(1), taken(2)), grants=tuple(map(grant, granted)))
+    alice.respond(request, outcomes=(accepted(1), accepted(2)), grants=tuple(map(grant, granted)))
     for number in granted[:SLOTS]:
-        alice.turns.started(number)
+        alice.machine.started(number)
 
-    alice.pass_s(START_WITHIN_S)
-    assert len(alice.turns.overdue(alice.now)) == 2
-    turn = alice.take()
-    assert [each.fence for each in turn.released] == [*granted[SLOTS:]]
-    assert turn.free == 0
-
-
-def test_a_turn_reports_and_asks_at_once(alice: Alice) -> None:
-    alice.given(1, 2, 3)
-    alice.turns.executed(2)
-    alice.turns.report(done(2), alice.now)
-
-    turn = alice.take()
-
-    assert (turn.done, turn.free, turn.want) == ((done(2),), 1, 1)
-    assert {held.fence for held in turn.held} == {1, 3}
+    alice.advance(START_WITHIN_S)
+    assert len(alice.machine.overdue(alice.now)) == 2
+    request = alice.next_poll()
+    assert [entry.fence for entry in request.released] == [*granted[SLOTS:]]
+    assert request.free == 0
 
 
-def test_a_lease_is_renewed_at_a_third_counted_from_when_the_asking_turn_was_sent(alice: Alice) -> None:
-    turn = alice.take()
-    alice.pass_s(2.0)
-    alice.answer(turn, grants=(grant(1, lease_s=15.0),))
-    alice.turns.started(1)
+def test_one_poll_both_reports_and_claims(alice: Harness) -> None:
+    alice.start_tasks(1, 2, 3)
+    alice.machine.executed(2)
+    alice.machine.report(done(2), alice.now)
 
-    alice.pass_s(2.999)
-    assert alice.quiet()
-    alice.pass_s(0.001)
-    assert alice.take().held == (Held(task=task_id(1), fence=1, renew=True),)
+    request = alice.next_poll()
+
+    assert (request.done, request.free, request.want) == ((done(2),), 1, 1)
+    assert {held.fence for held in request.held} == {1, 3}
 
 
-def test_a_renewal_runs_from_when_it_was_asked_for(alice: Alice) -> None:
-    alice.given(1, lease_s=15.0)
-    alice.pass_s(5.0)
-    turn = alice.take()
-    alice.pass_s(4.0)
-    alice.answer(turn, renewed=(Renewed(task=task_id(1), fence=1, lease_s=15.0),))
+def test_lease_is_renewed_after_one_third_from_send_time(alice: Harness) -> None:
+    request = alice.next_poll()
+    alice.advance(2.0)
+    alice.respond(request, grants=(grant(1, lease_s=15.0),))
+    alice.machine.started(1)
 
-    (lease,) = alice.turns.leases
+    alice.advance(2.999)
+    assert alice.is_idle()
+    alice.advance(0.001)
+    assert alice.next_poll().held == (Held(task=task_id(1), fence=1, renew=True),)
+
+
+def test_renewal_is_timed_from_send_time(alice: Harness) -> None:
+    alice.start_tasks(1, lease_s=15.0)
+    alice.advance(5.0)
+    request = alice.next_poll()
+    alice.advance(4.0)
+    alice.respond(request, renewed=(Renewed(task=task_id(1), fence=1, lease_s=15.0),))
+
+    (lease,) = alice.machine.leases
     assert lease.ends_at == alice.now - 4.0 + 15.0
 
 
-def test_a_renewal_that_is_passed_over_is_asked_again_but_not_in_a_loop(alice: Alice) -> None:
-    alice.given(1, lease_s=12.0)
-    alice.pass_s(4.0)
-    turn, _ = alice.say()
-    assert turn.held[0].renew
-    assert alice.quiet()
-    alice.pass_s(1.0)
-    assert alice.take().held[0].renew
+def test_ignored_renewal_is_retried_after_delay(alice: Harness) -> None:
+    alice.start_tasks(1, lease_s=12.0)
+    alice.advance(4.0)
+    request, _ = alice.exchange()
+    assert request.held[0].renew
+    assert alice.is_idle()
+    alice.advance(1.0)
+    assert alice.next_poll().held[0].renew
 
 
-def test_a_lost_lease_stops_its_execution_at_once(alice: Alice) -> None:
-    alice.given(1, 2)
-    alice.pass_s(20.0)
-    _, effects = alice.say(lost=(1,))
+def test_lost_lease_stops_execution(alice: Harness) -> None:
+    alice.start_tasks(1, 2)
+    alice.advance(20.0)
+    _, effects = alice.exchange(lost=(1,))
 
     assert effects == [Stop(task=task_id(1), fence=1, why=StopReason.LOST)]
-    assert [lease.fence for lease in alice.turns.leases] == [2]
-    assert not alice.turns.report(done(1), alice.now)
+    assert [lease.fence for lease in alice.machine.leases] == [2]
+    assert not alice.machine.report(done(1), alice.now)
 
 
-def test_a_cancelled_task_stops_at_once_and_is_said_no_more(alice: Alice) -> None:
-    alice.given(1, 2)
+def test_cancelled_task_is_stopped_and_not_reported(alice: Harness) -> None:
+    alice.start_tasks(1, 2)
 
-    assert alice.turns.cancel([task_id(2)]) == [Stop(task=task_id(2), fence=2, why=StopReason.CANCELLED)]
+    assert alice.machine.cancel([task_id(2)]) == [Stop(task=task_id(2), fence=2, why=StopReason.CANCELLED)]
 
-    alice.pass_s(HEARTBEAT_S)
-    turn = alice.take()
-    assert [held.fence for held in turn.held] == [1]
-    assert turn.released == ()
-
-
-def test_a_result_that_is_ready_is_reported_although_the_task_was_cancelled(alice: Alice) -> None:
-    alice.given(1)
-    alice.turns.executed(1)
-    alice.turns.report(done(1), alice.now)
-
-    assert alice.turns.cancel([task_id(1)]) == []
-    assert alice.take().done == (done(1),)
+    alice.advance(HEARTBEAT_S)
+    request = alice.next_poll()
+    assert [held.fence for held in request.held] == [1]
+    assert request.released == ()
 
 
-def test_a_lease_unanswered_for_its_whole_length_is_stopped(alice: Alice) -> None:
-    alice.given(1, lease_s=15.0)
-    alice.pass_s(5.0)
-    alice.take()  # asks for the renewal, and no answer comes
-    assert alice.turns.overdue_in_s(alice.now) == 10.0
-    alice.pass_s(9.999)
-    assert alice.turns.overdue(alice.now) == []
-    alice.pass_s(0.001)
+def test_queued_result_is_reported_despite_cancellation(alice: Harness) -> None:
+    alice.start_tasks(1)
+    alice.machine.executed(1)
+    alice.machine.report(done(1), alice.now)
 
-    assert alice.turns.overdue(alice.now) == [Stop(task=task_id(1), fence=1, why=StopReason.UNANSWERED)]
-    assert not alice.turns.executed(1)
+    assert alice.machine.cancel([task_id(1)]) == []
+    assert alice.next_poll().done == (done(1),)
 
 
-def test_a_page_that_was_asked_for_in_time_is_finished_while_the_door_is_away_and_no_other_is_begun(
-    alice: Alice,
+def test_unrenewed_lease_expires(alice: Harness) -> None:
+    alice.start_tasks(1, lease_s=15.0)
+    alice.advance(5.0)
+    alice.next_poll()  # requests a renewal, but gets no response
+    assert alice.machine.overdue_in_s(alice.now) == 10.0
+    alice.advance(9.999)
+    assert alice.machine.overdue(alice.now) == []
+    alice.advance(0.001)
+
+    assert alice.machine.overdue(alice.now) == [Stop(task=task_id(1), fence=1, why=StopReason.UNANSWERED)]
+    assert not alice.machine.executed(1)
+
+
+def test_expired_lease_allows_current_fetch_but_no_new_one(
+    alice: Harness,
 ) -> None:
-    alice.given(1, 2, lease_s=15.0)
-    assert alice.turns.check_before_fetch(1, alice.now) == alice.turns.check_before_fetch(2, alice.now) == []
-    alice.pass_s(15.0)
+    alice.start_tasks(1, 2, lease_s=15.0)
+    assert alice.machine.check_before_fetch(1, alice.now) == alice.machine.check_before_fetch(2, alice.now) == []
+    alice.advance(15.0)
 
-    assert alice.turns.overdue(alice.now) == []
-    assert alice.turns.overdue_in_s(alice.now) == float("inf")
-    assert alice.turns.check_before_fetch(2, alice.now) == [Stop(task=task_id(2), fence=2, why=StopReason.UNANSWERED)]
-    assert alice.turns.executed(1)
-
-
-def test_a_result_that_could_not_be_said_before_its_lease_ended_is_said_when_the_door_is_back(alice: Alice) -> None:
-    alice.given(1, 2, lease_s=15.0)
-    alice.pass_s(5.0)
-    turn = alice.take()  # under way, unanswered
-    alice.turns.executed(1)
-    alice.turns.report(done(1), alice.now)
-    alice.pass_s(3600.0)
-
-    assert alice.turns.overdue(alice.now) == [Stop(task=task_id(2), fence=2, why=StopReason.UNANSWERED)]
-    alice.answer(turn)
-    assert alice.take().done == (done(1),)
+    assert alice.machine.overdue(alice.now) == []
+    assert alice.machine.overdue_in_s(alice.now) == float("inf")
+    assert alice.machine.check_before_fetch(2, alice.now) == [Stop(task=task_id(2), fence=2, why=StopReason.UNANSWERED)]
+    assert alice.machine.executed(1)
 
 
-def test_an_outcome_in_the_turn_under_way_is_decided_by_its_answer(alice: Alice) -> None:
-    alice.given(1, lease_s=15.0)
-    alice.turns.executed(1)
-    alice.turns.report(done(1), alice.now)
-    turn = alice.take()
-    alice.pass_s(60.0)
+def test_result_of_expired_lease_is_reported_after_outage(alice: Harness) -> None:
+    alice.start_tasks(1, 2, lease_s=15.0)
+    alice.advance(5.0)
+    request = alice.next_poll()  # stays in flight
+    alice.machine.executed(1)
+    alice.machine.report(done(1), alice.now)
+    alice.advance(3600.0)
 
-    assert alice.turns.overdue(alice.now) == []
-    assert alice.turns.overdue_in_s(alice.now) == float("inf")
-    assert alice.answer(turn, outcomes=(taken(1),)) == [
+    assert alice.machine.overdue(alice.now) == [Stop(task=task_id(2), fence=2, why=StopReason.UNANSWERED)]
+    alice.respond(request)
+    assert alice.next_poll().done == (done(1),)
+
+
+def test_lease_with_in_flight_report_does_not_expire(alice: Harness) -> None:
+    alice.start_tasks(1, lease_s=15.0)
+    alice.machine.executed(1)
+    alice.machine.report(done(1), alice.now)
+    request = alice.next_poll()
+    alice.advance(60.0)
+
+    assert alice.machine.overdue(alice.now) == []
+    assert alice.machine.overdue_in_s(alice.now) == float("inf")
+    assert alice.respond(request, outcomes=(accepted(1),)) == [
         Settled(entry=done(1), verdict=Verdict.TAKEN, status="completed")
     ]
 
 
-def test_a_grant_that_no_slot_began_in_time_is_given_back(alice: Alice) -> None:
-    alice.say(grants=(grant(1, lease_s=15.0),))
-    alice.pass_s(5.0)
+def test_grant_not_started_in_time_is_released(alice: Harness) -> None:
+    alice.exchange(grants=(grant(1, lease_s=15.0),))
+    alice.advance(5.0)
 
-    assert alice.turns.overdue(alice.now) == [Stop(task=task_id(1), fence=1, why=StopReason.NOT_STARTED)]
-    assert alice.take().released == (Released(task=task_id(1), fence=1),)
-
-
-def test_a_grant_whose_lease_is_over_on_arrival_is_given_back(alice: Alice) -> None:
-    turn = alice.take()
-    alice.pass_s(61.0)
-
-    assert alice.answer(turn, grants=(grant(1),)) == []
-    assert alice.take().released == (Released(task=task_id(1), fence=1),)
+    assert alice.machine.overdue(alice.now) == [Stop(task=task_id(1), fence=1, why=StopReason.NOT_STARTED)]
+    assert alice.next_poll().released == (Released(task=task_id(1), fence=1),)
 
 
-def test_more_grants_than_slots_are_given_back(alice: Alice) -> None:
-    _, effects = alice.say(grants=tuple(grant(number) for number in range(1, 6)))
+def test_grant_expired_on_arrival_is_released(alice: Harness) -> None:
+    request = alice.next_poll()
+    alice.advance(61.0)
+
+    assert alice.respond(request, grants=(grant(1),)) == []
+    assert alice.next_poll().released == (Released(task=task_id(1), fence=1),)
+
+
+def test_surplus_grants_are_released(alice: Harness) -> None:
+    _, effects = alice.exchange(grants=tuple(grant(number) for number in range(1, 6)))
 
     assert [effect.grant.fence for effect in effects if isinstance(effect, Start)] == [1, 2, 3]
-    assert {entry.fence for entry in alice.take().released} == {4, 5}
+    assert {entry.fence for entry in alice.next_poll().released} == {4, 5}
 
 
-def test_a_new_grant_of_a_task_in_hand_replaces_the_old_one(alice: Alice) -> None:
-    alice.given(1)
-    alice.turns.wake_up()
-    _, effects = alice.say(grants=(grant(1, fence=9),))
+def test_new_grant_supersedes_old_lease(alice: Harness) -> None:
+    alice.start_tasks(1)
+    alice.machine.wake_up()
+    _, effects = alice.exchange(grants=(grant(1, fence=9),))
 
     assert effects == [
         Stop(task=task_id(1), fence=1, why=StopReason.SUPERSEDED),
@@ -608,270 +606,270 @@ def test_a_new_grant_of_a_task_in_hand_replaces_the_old_one(alice: Alice) -> Non
     ]
 
 
-# ── outcomes ──────────────────────────────────────────────────────────────────────────────────────────────────────
+# Reports
 
 
 @pytest.mark.parametrize("code", ["invalid_assignee", "lease_expired"])
-def test_a_result_refused_for_its_lease_is_stale(alice: Alice, code: str) -> None:
-    alice.given(1)
-    alice.turns.report(done(1), alice.now)
-    _, effects = alice.say(outcomes=(no(1, code),))
+def test_result_rejected_for_ended_lease_is_stale(alice: Harness, code: str) -> None:
+    alice.start_tasks(1)
+    alice.machine.report(done(1), alice.now)
+    _, effects = alice.exchange(outcomes=(rejected(1, code),))
 
     (settled,) = effects
     assert isinstance(settled, Settled)
     assert settled.verdict is Verdict.STALE
-    assert alice.turns.settled
+    assert alice.machine.settled
 
 
-def test_a_result_that_differs_is_refused_for_good(alice: Alice) -> None:
-    alice.given(1)
-    alice.turns.report(done(1), alice.now)
-    _, (settled,) = alice.say(outcomes=(no(1, "result_differs"),))
+def test_differing_result_is_permanently_rejected(alice: Harness) -> None:
+    alice.start_tasks(1)
+    alice.machine.report(done(1), alice.now)
+    _, (settled,) = alice.exchange(outcomes=(rejected(1, "result_differs"),))
     assert isinstance(settled, Settled)
     assert settled.verdict is Verdict.REFUSED
 
 
-def test_an_outcome_the_door_cannot_take_now_is_said_again_with_growing_waits(alice: Alice) -> None:
-    alice.given(1, lease_s=900.0)
-    alice.turns.report(done(1), alice.now)
+def test_transient_error_is_retried_with_backoff(alice: Harness) -> None:
+    alice.start_tasks(1, lease_s=900.0)
+    alice.machine.report(done(1), alice.now)
     waits = []
     for _ in range(4):
-        alice.say(outcomes=(no(1, "ledger_unavailable"),))
-        waits.append(alice.turns.wait_s(alice.now))
-        alice.pass_s(waits[-1])
+        alice.exchange(outcomes=(rejected(1, "ledger_unavailable"),))
+        waits.append(alice.machine.wait_s(alice.now))
+        alice.advance(waits[-1])
     assert waits == [1.0, 2.0, 4.0, 8.0]
 
 
-def test_what_cannot_be_put_down_is_not_picked_up(alice: Alice) -> None:
-    alice.given(1, 2, 3, lease_s=900.0)
+def test_retrying_reports_reduce_capacity(alice: Harness) -> None:
+    alice.start_tasks(1, 2, 3, lease_s=900.0)
     for number in (1, 2, 3):
-        alice.turns.report(done(number), alice.now)
-    alice.say(outcomes=tuple(no(number, "store_full", retry_after_s=30.0) for number in (1, 2, 3)))
-    alice.turns.wake_up()
-    alice.pass_s(HEARTBEAT_S)
+        alice.machine.report(done(number), alice.now)
+    alice.exchange(outcomes=tuple(rejected(number, "store_full", retry_after_s=30.0) for number in (1, 2, 3)))
+    alice.machine.wake_up()
+    alice.advance(HEARTBEAT_S)
 
-    turn = alice.take()
-    assert (turn.free, turn.want) == (0, 0)
+    request = alice.next_poll()
+    assert (request.free, request.want) == (0, 0)
 
 
-def test_a_result_the_root_cannot_read_keeps_its_lease_while_it_is_uploaded_again(alice: Alice) -> None:
-    alice.given(1)
-    alice.turns.executed(1)
-    alice.turns.report(done(1), alice.now)
-    _, (settled,) = alice.say(outcomes=(no(1, "result_unreadable"),))
+def test_unreadable_result_keeps_lease_for_another_upload(alice: Harness) -> None:
+    alice.start_tasks(1)
+    alice.machine.executed(1)
+    alice.machine.report(done(1), alice.now)
+    _, (settled,) = alice.exchange(outcomes=(rejected(1, "result_unreadable"),))
 
     assert isinstance(settled, Settled)
     assert settled.verdict is Verdict.UNREADABLE
-    assert alice.turns.leases[0].stage is Stage.STORING
-    assert alice.turns.report(done(1), alice.now)
+    assert alice.machine.leases[0].stage is Stage.STORING
+    assert alice.machine.report(done(1), alice.now)
 
 
-def test_outcomes_of_an_earlier_boot_are_said_first_with_their_old_fence(alice: Alice) -> None:
-    alice.turns.adopt(done(7, fence=42), alice.now)
+def test_recovered_outcomes_are_reported_first_with_old_fence(alice: Harness) -> None:
+    alice.machine.adopt(done(7, fence=42), alice.now)
 
-    turn, effects = alice.say(outcomes=(Outcome(task=task_id(7), fence=42, status="completed"),))
+    request, effects = alice.exchange(outcomes=(Outcome(task=task_id(7), fence=42, status="completed"),))
 
-    assert (turn.n, turn.done) == (1, (done(7, fence=42),))
+    assert (request.n, request.done) == (1, (done(7, fence=42),))
     assert effects == [Settled(entry=done(7, fence=42), verdict=Verdict.TAKEN, status="completed")]
 
 
-def test_a_result_of_an_earlier_boot_that_is_still_uploaded_keeps_its_lease(alice: Alice) -> None:
-    alice.turns.restore_lease(task_id(7), 42, alice.now)
+def test_recovered_result_keeps_lease_during_upload(alice: Harness) -> None:
+    alice.machine.restore_lease(task_id(7), 42, alice.now)
 
-    turn, _ = alice.say(renewed=(Renewed(task=task_id(7), fence=42, lease_s=15.0),))
-    assert turn.held == (Held(task=task_id(7), fence=42, renew=True),)
-    assert turn.free == SLOTS
+    request, _ = alice.exchange(renewed=(Renewed(task=task_id(7), fence=42, lease_s=15.0),))
+    assert request.held == (Held(task=task_id(7), fence=42, renew=True),)
+    assert request.free == SLOTS
 
-    alice.turns.adopt(done(7, fence=42), alice.now)
-    turn, _ = alice.say(outcomes=(Outcome(task=task_id(7), fence=42, status="completed"),))
-    assert (turn.held, turn.done) == ((), (done(7, fence=42),))
-    assert alice.turns.settled
-
-
-def test_a_result_of_an_earlier_boot_that_the_root_has_already_makes_no_turn_follow_another(alice: Alice) -> None:
-    alice.turns.restore_lease(task_id(7), 42, alice.now)
-    alice.say()  # neither renewed nor lost: its task is completed
-
-    assert alice.quiet()
-    assert alice.turns.wait_s(alice.now) > 0
+    alice.machine.adopt(done(7, fence=42), alice.now)
+    request, _ = alice.exchange(outcomes=(Outcome(task=task_id(7), fence=42, status="completed"),))
+    assert (request.held, request.done) == ((), (done(7, fence=42),))
+    assert alice.machine.settled
 
 
-def test_a_turn_names_no_more_leases_than_the_door_takes(alice: Alice) -> None:
+def test_recovered_lease_of_completed_task_causes_no_busy_loop(alice: Harness) -> None:
+    alice.machine.restore_lease(task_id(7), 42, alice.now)
+    alice.exchange()  # neither renewed nor lost, because the task is complete
+
+    assert alice.is_idle()
+    assert alice.machine.wait_s(alice.now) > 0
+
+
+def test_recovered_leases_stay_within_protocol_limit(alice: Harness) -> None:
     for number in range(1, 2 * MAX_SLOTS + 10):
-        alice.turns.restore_lease(task_id(number), number, alice.now)
+        alice.machine.restore_lease(task_id(number), number, alice.now)
 
-    assert decode(encode(alice.take()), PollRequest)
+    assert decode(encode(alice.next_poll()), PollRequest)
 
 
-def test_a_worker_whose_uploads_are_held_up_takes_no_more_than_a_turn_can_name(alice: Alice) -> None:
+def test_stalled_uploads_stay_within_protocol_limit(alice: Harness) -> None:
     for number in range(1, 3 * MAX_SLOTS):
-        alice.pass_s(HEARTBEAT_S)
-        turn = alice.take()
-        assert decode(encode(turn), PollRequest)
-        alice.answer(turn, grants=(grant(number, lease_s=1e6),) if turn.free else ())
-        alice.turns.started(number)
-        alice.turns.executed(number)
-        alice.turns.uploading(number)
+        alice.advance(HEARTBEAT_S)
+        request = alice.next_poll()
+        assert decode(encode(request), PollRequest)
+        alice.respond(request, grants=(grant(number, lease_s=1e6),) if request.free else ())
+        alice.machine.started(number)
+        alice.machine.executed(number)
+        alice.machine.uploading(number)
 
 
-# ── asking less ───────────────────────────────────────────────────────────────────────────────────────────────────
+# Throttling
 
 
-def test_a_turn_that_grants_less_than_it_wanted_forgets_the_offers_heard_before(alice: Alice) -> None:
-    alice.say()
-    alice.turns.announced(news(1, 2, 3, 4, 5), alice.now)
-    turn = alice.take()
-    alice.pass_s(0.1)
-    alice.turns.announced(news(6, seq=2), alice.now)
-    alice.answer(turn, grants=(grant(1),))
+def test_partly_granted_poll_discards_older_offers(alice: Harness) -> None:
+    alice.exchange()
+    alice.machine.announced(announcement(1, 2, 3, 4, 5), alice.now)
+    request = alice.next_poll()
+    alice.advance(0.1)
+    alice.machine.announced(announcement(6, seq=2), alice.now)
+    alice.respond(request, grants=(grant(1),))
 
-    assert alice.take().offers == (task_id(6),)
-
-
-def test_a_turn_that_grants_all_it_wanted_forgets_nothing(alice: Alice) -> None:
-    alice.say()
-    alice.turns.announced(news(1, 2, 3, 4, 5), alice.now)
-    alice.say(grants=(grant(1), grant(2), grant(3)))
-    assert len(alice.turns.offers) == 2
+    assert alice.next_poll().offers == (task_id(6),)
 
 
-def test_retry_after_stops_asking_and_then_asks_again(alice: Alice) -> None:
-    alice.say(retry_after_s=3.0)
-    alice.turns.wake_up()
-    alice.turns.announced(news(1), alice.now)
-    assert alice.quiet()
-    assert alice.turns.wait_s(alice.now) == 3.0
-
-    alice.pass_s(3.0)
-    assert alice.take().offers == (task_id(1),)
+def test_fully_granted_poll_keeps_offers(alice: Harness) -> None:
+    alice.exchange()
+    alice.machine.announced(announcement(1, 2, 3, 4, 5), alice.now)
+    alice.exchange(grants=(grant(1), grant(2), grant(3)))
+    assert len(alice.machine.offers) == 2
 
 
-def test_retry_after_does_not_keep_outcomes_back(alice: Alice) -> None:
-    alice.given(1)
-    alice.turns.wake_up()
-    alice.say(retry_after_s=30.0)
-    alice.turns.report(done(1), alice.now)
+def test_retry_after_delays_claims(alice: Harness) -> None:
+    alice.exchange(retry_after_s=3.0)
+    alice.machine.wake_up()
+    alice.machine.announced(announcement(1), alice.now)
+    assert alice.is_idle()
+    assert alice.machine.wait_s(alice.now) == 3.0
 
-    turn = alice.take()
-    assert (turn.done, turn.want) == ((done(1),), 0)
+    alice.advance(3.0)
+    assert alice.next_poll().offers == (task_id(1),)
 
 
-# ── what the door assigns ─────────────────────────────────────────────────────────────────────────────────────────
+def test_retry_after_does_not_delay_reports(alice: Harness) -> None:
+    alice.start_tasks(1)
+    alice.machine.wake_up()
+    alice.exchange(retry_after_s=30.0)
+    alice.machine.report(done(1), alice.now)
+
+    request = alice.next_poll()
+    assert (request.done, request.want) == ((done(1),), 0)
+
+
+# Pushes and holds
 
 
 def push(*numbers: int, n: int = 1, after_s: float = 0.0, boot: str = "boot-one") -> GrantPush:
     return GrantPush(boot=boot, n=n, after_s=after_s, grants=tuple(grant(number, lease_s=60.0) for number in numbers))
 
 
-def test_an_assigned_task_starts_and_its_lease_runs_from_the_turn_that_the_door_speaks_of(alice: Alice) -> None:
-    alice.say()  # n = 1
-    alice.pass_s(5.0)
-    effects = alice.turns.assigned(push(7, n=1, after_s=4.0), alice.now)
+def test_pushed_lease_is_timed_from_referenced_poll(alice: Harness) -> None:
+    alice.exchange()  # n = 1
+    alice.advance(5.0)
+    effects = alice.machine.assigned(push(7, n=1, after_s=4.0), alice.now)
 
     assert effects == [Start(grant=grant(7, lease_s=60.0))]
-    (lease,) = alice.turns.leases
+    (lease,) = alice.machine.leases
     assert lease.ends_at == alice.now - 5.0 + 4.0 + 60.0
-    alice.pass_s(HEARTBEAT_S)
-    assert [held.fence for held in alice.take().held] == [7]
+    alice.advance(HEARTBEAT_S)
+    assert [held.fence for held in alice.next_poll().held] == [7]
 
 
-def test_an_assigned_task_that_comes_again_in_an_answer_is_in_hand(alice: Alice) -> None:
-    alice.say()
-    alice.pass_s(HEARTBEAT_S)
-    turn = alice.take()  # left before the push came
-    alice.turns.assigned(push(7), alice.now)
-    assert alice.answer(turn, grants=(grant(7),)) == []
-    assert alice.turns.working == 1
+def test_pushed_grant_repeated_in_response_is_ignored(alice: Harness) -> None:
+    alice.exchange()
+    alice.advance(HEARTBEAT_S)
+    request = alice.next_poll()  # sent before the push arrived
+    alice.machine.assigned(push(7), alice.now)
+    assert alice.respond(request, grants=(grant(7),)) == []
+    assert alice.machine.working == 1
 
 
-def test_an_assigned_task_of_an_earlier_boot_is_none_of_ours(alice: Alice) -> None:
-    alice.say()
-    assert alice.turns.assigned(push(7, boot="boot-old"), alice.now) == []
-    assert alice.turns.leases == ()
+def test_pushed_grant_for_previous_boot_is_ignored(alice: Harness) -> None:
+    alice.exchange()
+    assert alice.machine.assigned(push(7, boot="boot-old"), alice.now) == []
+    assert alice.machine.leases == ()
 
 
-def test_an_assigned_task_that_cannot_be_dated_or_has_no_slot_is_given_back(alice: Alice) -> None:
-    alice.say()
-    assert alice.turns.assigned(push(7, n=99), alice.now) == []
-    alice.given(*range(1, SLOTS + 1))
-    assert alice.turns.assigned(push(50, n=2), alice.now) == []
-    assert [released.fence for released in alice.take().released] == [50]
+def test_pushed_grant_with_unknown_poll_or_no_slot_is_released(alice: Harness) -> None:
+    alice.exchange()
+    assert alice.machine.assigned(push(7, n=99), alice.now) == []
+    alice.start_tasks(*range(1, SLOTS + 1))
+    assert alice.machine.assigned(push(50, n=2), alice.now) == []
+    assert [released.fence for released in alice.next_poll().released] == [50]
 
 
-def test_a_pause_stops_asking_until_it_is_lifted(alice: Alice) -> None:
-    alice.say(paused="maintenance")
-    alice.turns.wake_up()
-    assert alice.quiet()
-    alice.pass_s(HEARTBEAT_S)
-    turn, _ = alice.say(paused="maintenance")
-    assert turn.want == 0
+def test_pause_stops_claims_until_lifted(alice: Harness) -> None:
+    alice.exchange(paused="maintenance")
+    alice.machine.wake_up()
+    assert alice.is_idle()
+    alice.advance(HEARTBEAT_S)
+    request, _ = alice.exchange(paused="maintenance")
+    assert request.want == 0
 
-    alice.turns.pause(None)
-    assert alice.take().want == SLOTS
-
-
-def test_a_hold_of_our_own_says_no_slot_is_free_until_it_is_resumed(alice: Alice) -> None:
-    alice.turns.hold("ipfs")
-    turn, _ = alice.say()
-    assert (turn.free, turn.want) == (0, 0)
-    assert alice.turns.throttle_reason(alice.now) == "ipfs"
-
-    alice.turns.resume("ipfs")
-    assert alice.take().want == SLOTS
+    alice.machine.pause(None)
+    assert alice.next_poll().want == SLOTS
 
 
-def test_a_hold_with_an_end_ends_by_itself_once(alice: Alice) -> None:
-    alice.turns.hold("deferred", until=alice.now + 2.0)
-    alice.say()
-    alice.pass_s(2.0)
-    assert alice.take().want == SLOTS
-    alice.turns.handle_response(PollResponse(n=2), alice.now)
-    assert alice.quiet()
+def test_local_hold_reports_no_free_slots_until_resumed(alice: Harness) -> None:
+    alice.machine.hold("ipfs")
+    request, _ = alice.exchange()
+    assert (request.free, request.want) == (0, 0)
+    assert alice.machine.throttle_reason(alice.now) == "ipfs"
+
+    alice.machine.resume("ipfs")
+    assert alice.next_poll().want == SLOTS
 
 
-def test_on_probation_one_task_at_a_time_is_asked_for(alice: Alice) -> None:
-    alice.turns.task_limit = 1
-    turn, _ = alice.say(grants=(grant(1),))
-    assert turn.want == 1
-    alice.turns.started(1)
-    alice.pass_s(HEARTBEAT_S)
-    turn, _ = alice.say()
-    assert turn.want == 0
-    assert alice.quiet()
+def test_expired_hold_triggers_one_poll(alice: Harness) -> None:
+    alice.machine.hold("deferred", until=alice.now + 2.0)
+    alice.exchange()
+    alice.advance(2.0)
+    assert alice.next_poll().want == SLOTS
+    alice.machine.handle_response(PollResponse(n=2), alice.now)
+    assert alice.is_idle()
 
 
-# ── leaving ───────────────────────────────────────────────────────────────────────────────────────────────────────
+def test_task_limit_restricts_claims(alice: Harness) -> None:
+    alice.machine.task_limit = 1
+    request, _ = alice.exchange(grants=(grant(1),))
+    assert request.want == 1
+    alice.machine.started(1)
+    alice.advance(HEARTBEAT_S)
+    request, _ = alice.exchange()
+    assert request.want == 0
+    assert alice.is_idle()
 
 
-def test_a_drain_asks_for_no_more_gives_back_what_has_not_begun_and_lets_the_rest_finish(alice: Alice) -> None:
-    alice.say(grants=(grant(1), grant(2)))
-    alice.turns.started(1)
-
-    assert alice.turns.drain(alice.now) == [Stop(task=task_id(2), fence=2, why=StopReason.RELEASED)]
-    turn, _ = alice.say(outcomes=(taken(2, "pending"),))
-    assert (turn.free, turn.want, turn.released) == (0, 0, (Released(task=task_id(2), fence=2),))
-    assert not alice.turns.settled
-
-    alice.turns.executed(1)
-    alice.turns.report(done(1), alice.now)
-    alice.say(outcomes=(taken(1),))
-    assert alice.turns.settled
+# Shutdown
 
 
-def test_after_the_grace_everything_else_is_given_back(alice: Alice) -> None:
-    alice.given(1, 2)
-    alice.turns.drain(alice.now)
+def test_drain_releases_unstarted_tasks_and_finishes_running_ones(alice: Harness) -> None:
+    alice.exchange(grants=(grant(1), grant(2)))
+    alice.machine.started(1)
 
-    effects = alice.turns.release_all(alice.now)
+    assert alice.machine.drain(alice.now) == [Stop(task=task_id(2), fence=2, why=StopReason.RELEASED)]
+    request, _ = alice.exchange(outcomes=(accepted(2, "pending"),))
+    assert (request.free, request.want, request.released) == (0, 0, (Released(task=task_id(2), fence=2),))
+    assert not alice.machine.settled
+
+    alice.machine.executed(1)
+    alice.machine.report(done(1), alice.now)
+    alice.exchange(outcomes=(accepted(1),))
+    assert alice.machine.settled
+
+
+def test_release_all_stops_running_tasks(alice: Harness) -> None:
+    alice.start_tasks(1, 2)
+    alice.machine.drain(alice.now)
+
+    effects = alice.machine.release_all(alice.now)
 
     assert {effect.fence for effect in effects if isinstance(effect, Stop)} == {1, 2}
-    turn, _ = alice.say(outcomes=(taken(1, "pending"), taken(2, "pending")))
-    assert {entry.fence for entry in turn.released} == {1, 2}
-    assert alice.turns.settled
+    request, _ = alice.exchange(outcomes=(accepted(1, "pending"), accepted(2, "pending")))
+    assert {entry.fence for entry in request.released} == {1, 2}
+    assert alice.machine.settled
 
 
-def test_grants_that_arrive_during_a_drain_are_given_back(alice: Alice) -> None:
-    turn = alice.take()
-    alice.turns.drain(alice.now)
-    assert alice.answer(turn, grants=(grant(1),)) == []
-    assert alice.take().released == (Released(task=task_id(1), fence=1),)
+def test_grants_received_while_draining_are_released(alice: Harness) -> None:
+    request = alice.next_poll()
+    alice.machine.drain(alice.now)
+    assert alice.respond(request, grants=(grant(1),)) == []
+    assert alice.next_poll().released == (Released(task=task_id(1), fence=1),)

@@ -1,4 +1,4 @@
-"""Which announced offers a worker asks for, and when."""
+"""Tests for the offer queue."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def offer(number: int, *, kind: str = "noop", priority: int = 5, requires: Requi
     return Offer(id=task_id(number), kind=kind, host="site", priority=priority, requires=requires or Requires())
 
 
-def news(
+def announcement(
     *numbers: int, seq: int = 1, epoch: int = 1, closed: tuple[int, ...] = (), spread_s: float = 0.0, root: str = ROOT
 ) -> Announcement:
     return Announcement(
@@ -38,30 +38,30 @@ def news(
     )
 
 
-def book() -> OfferQueue:
+def make_queue() -> OfferQueue:
     return OfferQueue(HELLO, instance="alice")
 
 
-def test_an_offer_is_asked_for_once() -> None:
-    offers = book()
-    offers.announced(news(1), 0.0)
+def test_offer_is_claimed_once() -> None:
+    offers = make_queue()
+    offers.announced(announcement(1), 0.0)
 
     assert offers.take(0.0, limit=8) == (task_id(1),)
     assert offers.take(9.0, limit=8) == ()
 
 
-def test_no_more_are_asked_for_than_there_are_free_slots() -> None:
-    offers = book()
-    offers.announced(news(*range(10)), 0.0)
+def test_take_respects_limit() -> None:
+    offers = make_queue()
+    offers.announced(announcement(*range(10)), 0.0)
 
     assert len(offers.take(0.0, limit=3)) == 3
     assert offers.take(0.0, limit=0) == ()
     assert len(offers) == 7
 
 
-def test_an_offer_waits_its_share_of_the_spread() -> None:
-    offers = book()
-    offers.announced(news(1, spread_s=10.0), 100.0)
+def test_offer_is_delayed_by_its_share_of_spread() -> None:
+    offers = make_queue()
+    offers.announced(announcement(1, spread_s=10.0), 100.0)
     due_at = 100.0 + 10.0 * spread_share("alice", task_id(1))
 
     assert offers.take(due_at - 0.001, limit=8) == ()
@@ -69,21 +69,21 @@ def test_an_offer_waits_its_share_of_the_spread() -> None:
     assert offers.take(due_at, limit=8) == (task_id(1),)
 
 
-def test_the_most_urgent_is_asked_for_first() -> None:
-    offers = book()
+def test_highest_priority_is_claimed_first() -> None:
+    offers = make_queue()
     urgent = Announcement(v=1, root=ROOT, epoch=1, seq=1, offers=(offer(1, priority=1), offer(2, priority=9)))
     offers.announced(urgent, 0.0)
 
     assert offers.take(0.0, limit=1) == (task_id(2),)
 
 
-def test_what_is_closed_is_dropped_and_may_be_offered_again() -> None:
-    offers = book()
-    offers.announced(news(1, 2), 0.0)
-    offers.announced(news(seq=2, closed=(1,)), 0.0)
+def test_closed_offer_is_dropped_and_can_be_offered_again() -> None:
+    offers = make_queue()
+    offers.announced(announcement(1, 2), 0.0)
+    offers.announced(announcement(seq=2, closed=(1,)), 0.0)
     assert offers.take(0.0, limit=8) == (task_id(2),)
 
-    offers.announced(news(1, seq=3), 0.0)
+    offers.announced(announcement(1, seq=3), 0.0)
     assert offers.take(0.0, limit=8) == (task_id(1),)
 
 
@@ -96,61 +96,61 @@ def test_what_is_closed_is_dropped_and_may_be_offered_again() -> None:
         offer(1, requires=Requires(versions={"fetch": "3"})),
     ],
 )
-def test_what_the_root_would_certainly_refuse_is_not_asked_for(unfit: Offer) -> None:
+def test_ineligible_offer_is_ignored(unfit: Offer) -> None:
     assert not can_do(HELLO, unfit)
-    offers = book()
+    offers = make_queue()
     offers.announced(Announcement(v=1, root=ROOT, epoch=1, seq=1, offers=(unfit,)), 0.0)
     assert len(offers) == 0
 
 
-def test_what_fits_is_asked_for() -> None:
+def test_offer_with_matching_requirements_is_eligible() -> None:
     fit = Requires(labels=("fast",), region="eu", versions={"fetch": "2"})
     assert can_do(HELLO, offer(1, kind="fetch", requires=fit))
 
 
-def test_a_task_in_hand_is_not_asked_for() -> None:
-    offers = book()
-    offers.announced(news(1), 0.0, held={task_id(1)})
+def test_offer_for_held_task_is_ignored() -> None:
+    offers = make_queue()
+    offers.announced(announcement(1), 0.0, held={task_id(1)})
     assert len(offers) == 0
 
 
-def test_a_gap_and_a_new_epoch_are_told() -> None:
-    offers = book()
-    assert not offers.announced(news(seq=5), 0.0)  # the first one heard is no gap
-    assert not offers.announced(news(seq=6), 0.0)
-    assert offers.announced(news(seq=8), 0.0)
-    assert offers.announced(news(seq=1, epoch=2), 0.0)
-    assert not offers.announced(news(seq=2, epoch=2), 0.0)
+def test_sequence_gap_and_new_epoch_are_detected() -> None:
+    offers = make_queue()
+    assert not offers.announced(announcement(seq=5), 0.0)  # the first message is never a gap
+    assert not offers.announced(announcement(seq=6), 0.0)
+    assert offers.announced(announcement(seq=8), 0.0)
+    assert offers.announced(announcement(seq=1, epoch=2), 0.0)
+    assert not offers.announced(announcement(seq=2, epoch=2), 0.0)
 
 
-def test_each_root_counts_for_itself() -> None:
+def test_sequences_are_tracked_per_root() -> None:
     other = "12D3KooWPjceQrSwdWXPyLLeABRXmuqt69Rg3sBYbU1Nft9HyQ6X"
-    offers = book()
-    offers.announced(news(seq=5), 0.0)
-    assert not offers.announced(news(seq=50, root=other), 0.0)
-    assert not offers.announced(news(seq=6), 0.0)
+    offers = make_queue()
+    offers.announced(announcement(seq=5), 0.0)
+    assert not offers.announced(announcement(seq=50, root=other), 0.0)
+    assert not offers.announced(announcement(seq=6), 0.0)
 
 
-def test_offers_heard_before_a_turn_that_got_less_are_forgotten() -> None:
-    offers = book()
-    offers.announced(news(1), 1.0)
-    offers.announced(news(2, seq=2), 2.0)
+def test_discard_until_drops_older_offers() -> None:
+    offers = make_queue()
+    offers.announced(announcement(1), 1.0)
+    offers.announced(announcement(2, seq=2), 2.0)
 
     offers.discard_until(1.0)
 
     assert offers.take(9.0, limit=8) == (task_id(2),)
 
 
-def test_the_book_is_bounded_and_the_oldest_go_first() -> None:
-    offers = book()
+def test_full_queue_evicts_oldest_offers() -> None:
+    offers = make_queue()
     for seq in range(MAX_OFFERS // 100 + 2):
-        offers.announced(news(*range(seq * 100, seq * 100 + 100), seq=seq + 1), float(seq))
+        offers.announced(announcement(*range(seq * 100, seq * 100 + 100), seq=seq + 1), float(seq))
 
     assert len(offers) == MAX_OFFERS
     assert task_id(0) not in offers.take(1e9, limit=MAX_OFFERS)
 
 
-def test_shares_are_even_and_differ_between_workers() -> None:
+def test_shares_are_uniform_across_workers() -> None:
     shares = [spread_share(f"instance-{number}", task_id(1)) for number in range(2_000)]
 
     assert statistics.mean(shares) == pytest.approx(0.5, abs=0.03)
@@ -158,7 +158,7 @@ def test_shares_are_even_and_differ_between_workers() -> None:
 
 
 @given(st.text(max_size=40), st.text(max_size=40))
-def test_a_share_is_a_number_from_0_to_1_and_always_the_same(instance: str, task: str) -> None:
+def test_share_is_deterministic_and_in_unit_interval(instance: str, task: str) -> None:
     share = spread_share(instance, task)
     assert 0.0 <= share < 1.0
     assert share == spread_share(instance, task)

@@ -1,8 +1,9 @@
-"""The smaller parts of a worker, each by itself."""
+"""Unit tests for the worker's smaller components."""
 
 from __future__ import annotations
 
 import threading
+import time
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -38,16 +39,16 @@ from swarm.worker.settings import WorkerSettings
 TASK = "0192a000-0000-7000-8000-000000000001"
 
 
-def swarm_at(ipfs: str | None, *doors: str) -> Settings:
+def swarm_at(ipfs: str | None, *urls: str) -> Settings:
     peer = PeerSettings(id="peer", addrs=(), ipfs=ipfs, topic="topic")
-    swarm = SwarmSettings(name="s", network_id="n", rendezvous_tag="t", admission="open", roots=(), doors=doors)
+    swarm = SwarmSettings(name="s", network_id="n", rendezvous_tag="t", admission="open", roots=(), doors=urls)
     return Settings(peer=peer, ethereum=None, swarm=swarm, challenge="")
 
 
-# ── whom our peer believes and serves ─────────────────────────────────────────────────────────────────────────────
+# Peer configuration
 
 
-async def test_the_roots_kubo_is_served_blocks_and_not_trusted(tmp_path: Path) -> None:
+async def test_swarm_store_may_fetch_blocks_but_is_not_a_trusted_root(tmp_path: Path) -> None:
     swarm = swarm_at(None, "http://127.0.0.1:1")
     swarm = msgspec.structs.replace(swarm, swarm=msgspec.structs.replace(swarm.swarm, stores=("kubo",)))
     with open_identity(tmp_path) as identity:
@@ -57,10 +58,10 @@ async def test_the_roots_kubo_is_served_blocks_and_not_trusted(tmp_path: Path) -
     assert config.roots == {"peer"}
 
 
-# ── is it the sites, or is it us? ─────────────────────────────────────────────────────────────────────────────────
+# Network backoff
 
 
-def test_three_unrelated_hosts_in_a_row_are_our_own_fault() -> None:
+def test_failures_on_three_unrelated_hosts_start_backoff() -> None:
     check = SelfCheck()
     assert check.failed_at("a.one.test", "connect") is None
     assert check.failed_at("two.test", "dns") is None
@@ -73,7 +74,7 @@ def test_related_hosts_count_once() -> None:
         assert check.failed_at(host, "connect") is None
 
 
-def test_a_success_in_between_begins_anew() -> None:
+def test_success_resets_failure_count() -> None:
     check = SelfCheck()
     check.failed_at("one.test", "connect")
     check.failed_at("two.test", "connect")
@@ -81,13 +82,13 @@ def test_a_success_in_between_begins_anew() -> None:
     assert check.failed_at("three.test", "connect") is None
 
 
-def test_a_sites_own_answers_are_no_fault_of_ours() -> None:
+def test_http_errors_do_not_start_backoff() -> None:
     check = SelfCheck()
     for host in ("one.test", "two.test", "three.test", "four.test"):
         assert check.failed_at(host, "http_5xx") is None
 
 
-def test_on_probation_each_failure_doubles_the_wait_and_a_success_ends_it() -> None:
+def test_backoff_doubles_until_success() -> None:
     check = SelfCheck()
     waits = [check.failed_at(f"{number}.test{number}", "connect") for number in range(10)]
     assert waits[2:5] == [FIRST_WAIT_S, 2 * FIRST_WAIT_S, 4 * FIRST_WAIT_S]
@@ -105,14 +106,14 @@ def test_on_probation_each_failure_doubles_the_wait_and_a_success_ends_it() -> N
         ("localhost", "localhost"),
     ],
 )
-def test_relation_is_the_address_or_the_end_of_the_name(host: str, expected: str) -> None:
+def test_host_group_is_ip_address_or_domain(host: str, expected: str) -> None:
     assert host_group(host) == expected
 
 
-# ── storage ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# Storage
 
 
-async def test_contents_of_many_blocks_are_read_back_block_by_block(tmp_path: Path) -> None:
+async def test_multi_block_content_is_read_back(tmp_path: Path) -> None:
     storage = Storage(BlockStore(tmp_path / "blocks", max_bytes=None), owed=list)
     ref = await storage.store(1, bytes(2 * LEAF_BYTES + 1))
 
@@ -122,7 +123,7 @@ async def test_contents_of_many_blocks_are_read_back_block_by_block(tmp_path: Pa
     assert sum(len(block) for block in blocks.values()) > LEAF_BYTES
 
 
-async def test_contents_that_are_stored_together_are_all_there_long_or_short(tmp_path: Path) -> None:
+async def test_store_all_handles_small_and_large_content(tmp_path: Path) -> None:
     blocks = BlockStore(tmp_path, max_bytes=None)
     storage = Storage(blocks, owed=list)
     for contents in ([b"page", b"rows", b"page"], [b"rows", bytes(2 * LEAF_BYTES + 1)]):
@@ -131,23 +132,23 @@ async def test_contents_that_are_stored_together_are_all_there_long_or_short(tmp
         assert [ref.size_bytes for ref in refs] == [len(data) for data in contents]
 
 
-async def test_at_its_cap_it_evicts_what_nothing_owed_needs(tmp_path: Path) -> None:
+async def test_full_store_evicts_unreferenced_blocks(tmp_path: Path) -> None:
     owed: list[str] = []
     storage = Storage(BlockStore(tmp_path / "blocks", max_bytes=250), owed=lambda: owed)
     accepted = await storage.store(1, b"a" * 100)
     storage.release(1)
-    kept = await storage.store(2, b"b" * 100)
+    pending = await storage.store(2, b"b" * 100)
     storage.release(2)
-    owed.append(kept.cid)
+    owed.append(pending.cid)
 
     fresh = await storage.store(3, b"c" * 100)
 
     assert await storage.get(accepted.cid) is None
-    assert await storage.get(kept.cid) is not None
+    assert await storage.get(pending.cid) is not None
     assert await storage.get(fresh.cid) is not None
 
 
-async def test_what_an_execution_under_way_has_stored_is_not_evicted(tmp_path: Path) -> None:
+async def test_content_of_running_execution_is_not_evicted(tmp_path: Path) -> None:
     storage = Storage(BlockStore(tmp_path / "blocks", max_bytes=250), owed=list)
     first = await storage.store(1, b"a" * 100)
     await storage.store(1, b"b" * 100)
@@ -156,7 +157,7 @@ async def test_what_an_execution_under_way_has_stored_is_not_evicted(tmp_path: P
     assert await storage.get(first.cid) is not None
 
 
-async def test_what_another_slot_stores_while_room_is_made_is_not_evicted(tmp_path: Path) -> None:
+async def test_content_stored_during_eviction_is_not_evicted(tmp_path: Path) -> None:
     blocks = BlockStore(tmp_path / "blocks", max_bytes=None)
     (cid,) = build(b"stored meanwhile").blocks
 
@@ -168,7 +169,7 @@ async def test_what_another_slot_stores_while_room_is_made_is_not_evicted(tmp_pa
     assert blocks.has(cid)
 
 
-async def test_a_content_with_a_block_missing_is_lost(tmp_path: Path) -> None:
+async def test_missing_block_raises_content_lost(tmp_path: Path) -> None:
     blocks = BlockStore(tmp_path / "blocks", max_bytes=None)
     storage = Storage(blocks, owed=list)
     ref = await storage.store(1, bytes(range(256)) * 8192)
@@ -178,11 +179,11 @@ async def test_a_content_with_a_block_missing_is_lost(tmp_path: Path) -> None:
         list(storage.blocks_of(ref.cid))
 
 
-# ── executing ─────────────────────────────────────────────────────────────────────────────────────────────────────
+# Execution
 
 
-def grant(kind: str = "mine", **more: object) -> Grant:
-    body = TaskBody(id=TASK, job=TASK, kind=kind, urls=("http://site/", "http://site/2"), **more)  # type: ignore[arg-type]
+def grant(kind: str = "mine", **fields: object) -> Grant:
+    body = TaskBody(id=TASK, job=TASK, kind=kind, urls=("http://site/", "http://site/2"), **fields)  # type: ignore[arg-type]
     return Grant(task=body, fence=1, lease_s=60.0, via="want")
 
 
@@ -198,10 +199,10 @@ def tools(storage: Storage | None = None) -> Tools:
 
 
 async def run(
-    executor: object, executions: Executions | None = None, **more: object
+    executor: object, executions: Executions | None = None, **fields: object
 ) -> Executed | Failure | Deferred | None:
     return await run_grant(
-        grant(**more),
+        grant(**fields),
         {"mine": executor},
         lambda _: tools(),
         versions={},
@@ -210,7 +211,7 @@ async def run(
     )
 
 
-async def test_a_task_that_takes_longer_than_it_may_is_stopped(autojump_clock: object) -> None:
+async def test_task_exceeding_max_run_time_fails(autojump_clock: object) -> None:
     async def slow(task: TaskBody, tools: Tools) -> None:
         await trio.sleep(1000)
 
@@ -229,14 +230,14 @@ async def test_a_stopped_task_has_no_result() -> None:
     assert await run(FunctionExecutor(stopped), executions=executions) is None
 
 
-async def test_a_task_completes_if_any_url_gave_data() -> None:
+async def test_task_succeeds_if_any_url_succeeds() -> None:
     async def half(task: TaskBody, tools: Tools) -> Execution:
         return Execution(outcomes=(UrlOutcome(url=task.urls[0], reason="dns"), UrlOutcome(url=task.urls[1])))
 
     assert isinstance(await run(FunctionExecutor(half)), Executed)
 
 
-async def test_a_task_of_which_no_url_gave_data_fails_with_the_first_reason() -> None:
+async def test_task_fails_with_first_reason_if_all_urls_fail() -> None:
     async def none(task: TaskBody, tools: Tools) -> Execution:
         return Execution(
             outcomes=(UrlOutcome(url=task.urls[0], reason="dns"), UrlOutcome(url=task.urls[1], reason="tls"))
@@ -248,7 +249,7 @@ async def test_a_task_of_which_no_url_gave_data_fails_with_the_first_reason() ->
 
 
 @pytest.mark.parametrize(
-    ("said", "reason", "asked_s", "wait_s"),
+    ("raised", "reason", "requested_s", "wait_s"),
     [
         ("blocked", "blocked", 1e9, 86_400.0),
         ("blocked", "blocked", -5.0, 0.0),
@@ -257,16 +258,16 @@ async def test_a_task_of_which_no_url_gave_data_fails_with_the_first_reason() ->
         ("x" * 41, "executor_error", None, None),
     ],
 )
-async def test_whatever_an_executor_says_of_its_failure_the_door_can_read(
-    said: str, reason: str, asked_s: float | None, wait_s: float | None
+async def test_executor_failure_is_sanitised_for_report(
+    raised: str, reason: str, requested_s: float | None, wait_s: float | None
 ) -> None:
     async def fails(task: TaskBody, tools: Tools) -> None:
-        raise TaskFailed(said, "as it has it", retry_after_s=asked_s)
+        raise TaskFailed(raised, "details", retry_after_s=requested_s)
 
     result = await run(FunctionExecutor(fails))
     assert isinstance(result, Failure)
     assert (result.reason, result.retry_after_s) == (reason, wait_s)
-    assert said in result.detail or reason == said
+    assert raised in result.detail or reason == raised
     failed = Failed(
         task=result.grant.task.id,
         fence=1,
@@ -278,7 +279,7 @@ async def test_whatever_an_executor_says_of_its_failure_the_door_can_read(
     assert decode(encode(failed), Failed) == failed
 
 
-async def test_an_unknown_kind_is_a_failure_of_the_task() -> None:
+async def test_unknown_kind_fails_task() -> None:
     result = await run_grant(
         grant("alien"), {}, lambda _: tools(), versions={}, executions=Executions(), clock=trio.current_time
     )
@@ -286,7 +287,7 @@ async def test_an_unknown_kind_is_a_failure_of_the_task() -> None:
     assert result.reason == "bad_spec"
 
 
-async def test_a_full_disk_gives_the_task_back() -> None:
+async def test_full_disk_defers_task() -> None:
     async def full(task: TaskBody, tools: Tools) -> None:
         raise StoreFull("here")
 
@@ -295,29 +296,38 @@ async def test_a_full_disk_gives_the_task_back() -> None:
     assert result.disk_full
 
 
-def test_a_detail_can_always_be_stored() -> None:
+def test_clean_makes_detail_storable() -> None:
     assert clean("a\0b\ud800c" + "x" * 1000).startswith("a�b?c")
     assert len(clean("x" * 1000)) == 500
 
 
-async def test_a_stopped_execution_says_why() -> None:
+async def test_stopped_execution_records_reason() -> None:
     executions = Executions()
     with executions.scope(7) as execution:
         executions.stop(7, StopReason.LOST)
         await trio.sleep_forever()
     assert execution.stopped is StopReason.LOST
     assert len(executions) == 0
-    executions.stop(7, StopReason.LOST)  # an unknown one is left alone
+    executions.stop(7, StopReason.LOST)  # an unknown fence is ignored
 
 
-def test_the_clock_of_leases_goes_on_while_the_machine_sleeps() -> None:
-    assert boottime() > 0
+def test_lease_clock_advances_during_system_suspend(monkeypatch: pytest.MonkeyPatch) -> None:
+    clocks = {time.CLOCK_BOOTTIME: 100.0, time.CLOCK_MONOTONIC: 100.0, time.CLOCK_REALTIME: 1.7e9}
+    monkeypatch.setattr(time, "clock_gettime", clocks.__getitem__)
+    before = boottime()
+
+    clocks[time.CLOCK_BOOTTIME] += 3600  # a suspend advances every clock except the monotonic one
+    clocks[time.CLOCK_REALTIME] += 3600
+    assert boottime() - before == 3600
+
+    clocks[time.CLOCK_REALTIME] -= 86_400  # setting the system time has no effect
+    assert boottime() - before == 3600
 
 
-# ── a function as an executor ─────────────────────────────────────────────────────────────────────────────────────
+# FunctionExecutor
 
 
-async def test_records_of_a_function_are_stored_as_json_lines(tmp_path: Path) -> None:
+async def test_returned_records_are_stored_as_json_lines(tmp_path: Path) -> None:
     async def crawl(task: TaskBody, tools: Tools) -> list[dict[str, str]]:
         return [{"title": "one"}, {"title": "two"}]
 
@@ -340,13 +350,13 @@ async def _crawl(depth: int, task: TaskBody, tools: Tools) -> list[dict[str, int
     [partial(_crawl, 1), partial(partial(_crawl), 1), lambda task, tools: _crawl(1, task, tools)],
     ids=["partial", "partial of a partial", "lambda"],
 )
-async def test_what_makes_a_coroutine_is_awaited(function: Any, tmp_path: Path) -> None:
+async def test_returned_coroutine_is_awaited(function: Any, tmp_path: Path) -> None:
     blocks = BlockStore(tmp_path / "blocks", max_bytes=None)
     execution = await FunctionExecutor(function).run(grant().task, tools(Storage(blocks, owed=list)))
     assert execution.outcomes[0].record_count == 1
 
 
-async def test_an_async_callable_object_runs_on_the_loop_as_an_async_function_does() -> None:
+async def test_async_callable_object_runs_on_event_loop() -> None:
     loop_thread, threads = threading.get_ident(), []
 
     class Crawler:
@@ -358,24 +368,24 @@ async def test_an_async_callable_object_runs_on_the_loop_as_an_async_function_do
     assert threads == [loop_thread]
 
 
-async def test_a_sync_function_may_block() -> None:
+async def test_sync_function_is_supported() -> None:
     execution = await FunctionExecutor(lambda task, tools: None).run(grant().task, tools())
     assert [outcome.url for outcome in execution.outcomes] == ["http://site/", "http://site/2"]
 
 
-async def test_a_function_that_returns_something_else_breaks_its_own_task() -> None:
+async def test_invalid_return_value_fails_task() -> None:
     result = await run(FunctionExecutor(lambda task, tools: 7))
     assert isinstance(result, Failure)
     assert result.reason == "executor_error"
 
 
-def test_a_worker_takes_functions_and_executors_and_nothing_else() -> None:
+def test_worker_accepts_only_functions_and_executors() -> None:
     Worker("http://root", crawl=lambda task, tools: None, other=FunctionExecutor(lambda task, tools: None))
     with pytest.raises(ConfigurationError, match="neither a function nor an executor"):
         Worker("http://root", crawl=7)  # type: ignore[arg-type]
 
 
-# ── addresses, words ──────────────────────────────────────────────────────────────────────────────────────────────
+# Addresses and status messages
 
 
 @pytest.mark.parametrize(
@@ -386,38 +396,38 @@ def test_a_worker_takes_functions_and_executors_and_nothing_else() -> None:
         ("http://[::1]:80/swarm", "/ip6/::1/tcp/80/http"),
     ],
 )
-def test_a_doors_url_as_a_multiaddr(url: str, expected: str) -> None:
+def test_url_to_multiaddr(url: str, expected: str) -> None:
     assert url_to_multiaddr(url) == expected
 
 
-def test_only_the_door_gets_our_key() -> None:
+def test_only_root_receives_api_key() -> None:
     url = "http://127.0.0.1:8765"
     assert ipfs_address(swarm_at(None), url) == ("/ip4/127.0.0.1/tcp/8765/http", True)
     assert ipfs_address(swarm_at("/ip4/127.0.0.1/tcp/8765/http", url), url)[1]
     assert ipfs_address(swarm_at("/dns4/ipfs.example/tcp/5001", url), url) == ("/dns4/ipfs.example/tcp/5001", False)
 
 
-def test_a_worker_of_a_loopback_root_listens_on_the_loopback_alone() -> None:
+def test_worker_listens_on_loopback_if_root_does() -> None:
     assert listen_by_default("http://127.0.0.2:8765") == ("/ip4/127.0.0.1/tcp/0",)
     assert listen_by_default("http://localhost:8765") == ("/ip4/127.0.0.1/tcp/0",)
     assert listen_by_default("https://root.example") == ("/ip4/0.0.0.0/tcp/0",)
 
 
-def test_an_idle_worker_knows_why() -> None:
-    turns = StateMachine(boot="boot-one", hello=Hello(version="1", kinds={}), instance="alice", now=0.0)
-    assert why_idle(turns, connected=False, now=0.0) == "the door doesn't answer"
-    assert why_idle(turns, connected=True, now=0.0) == "there is no task for this worker"
-    turns.hold("the disk is full")
-    assert why_idle(turns, connected=True, now=0.0) == "the disk is full"
+def test_idle_reason() -> None:
+    machine = StateMachine(boot="boot-one", hello=Hello(version="1", kinds={}), instance="alice", now=0.0)
+    assert why_idle(machine, connected=False, now=0.0) == "the root is not responding"
+    assert why_idle(machine, connected=True, now=0.0) == "there is no task for this worker"
+    machine.hold("the disk is full")
+    assert why_idle(machine, connected=True, now=0.0) == "the disk is full"
 
 
-async def test_an_idle_worker_whose_door_is_away_says_what_to_do(autojump_clock: MockClock) -> None:
-    turns = StateMachine(boot="boot-one", hello=Hello(version="1", kinds={}), instance="alice", now=0.0)
-    answers = iter([True, False])
+async def test_idle_log_suggests_doctor_if_root_is_unreachable(autojump_clock: MockClock) -> None:
+    machine = StateMachine(boot="boot-one", hello=Hello(version="1", kinds={}), instance="alice", now=0.0)
+    states = iter([True, False])
     with capture_logs() as lines, trio.move_on_after(2.5 * IDLE_LOG_INTERVAL_S):
-        await log_idle(turns, lambda: next(answers), clock=trio.current_time)
-    there, away = lines
-    assert "todo" not in there
-    assert "swarm doctor" in away["todo"]
-    turns.pause("maintenance")
-    assert why_idle(turns, connected=True, now=0.0) == "paused: maintenance"
+        await log_idle(machine, lambda: next(states), clock=trio.current_time)
+    online, offline = lines
+    assert "todo" not in online
+    assert "swarm doctor" in offline["todo"]
+    machine.pause("maintenance")
+    assert why_idle(machine, connected=True, now=0.0) == "paused: maintenance"

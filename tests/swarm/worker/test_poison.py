@@ -1,4 +1,4 @@
-"""One task, or one wrong answer of a door, doesn't end a worker."""
+"""Tests that a single bad task or response cannot crash a worker."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ WORKER = "0x5f8a62F049d5ff6ccADf21B143F6c5A4A118DeA3"
 
 
 def nested(depth: int) -> dict[str, Any]:
-    found: dict[str, Any] = {}
+    value: dict[str, Any] = {}
     for _ in range(depth - 1):
-        found = {"x": found}
-    return found
+        value = {"x": value}
+    return value
 
 
 def manifest(**changes: Any) -> Manifest:
@@ -31,16 +31,16 @@ def manifest(**changes: Any) -> Manifest:
 
 
 @pytest.mark.parametrize("depth", [1, 250, 251, 252, 253, 254, 255, 256, 900])
-def test_a_meta_that_is_taken_fits_a_manifest(depth: int) -> None:
-    taken = prepare(NewTask(kind="noop", urls=("http://h.example/",), meta=nested(depth)), job=TASK)
-    if isinstance(taken, PreparedTask):
-        assert decode_manifest(encode_manifest(manifest(meta=taken.meta))).meta == taken.meta
+def test_accepted_meta_can_be_encoded_in_manifest(depth: int) -> None:
+    prepared = prepare(NewTask(kind="noop", urls=("http://h.example/",), meta=nested(depth)), job=TASK)
+    if isinstance(prepared, PreparedTask):
+        assert decode_manifest(encode_manifest(manifest(meta=prepared.meta))).meta == prepared.meta
     else:
-        assert isinstance(taken, Refusal)
+        assert isinstance(prepared, Refusal)
         assert depth > 250
 
 
-def test_a_manifest_that_cannot_be_written_is_malformed_not_a_fault_of_ours() -> None:
+def test_unencodable_manifest_raises_malformed_input() -> None:
     for bad in (
         manifest(meta=nested(255)),
         manifest(meta={"x": "\ud800"}),
@@ -53,7 +53,7 @@ def test_a_manifest_that_cannot_be_written_is_malformed_not_a_fault_of_ours() ->
 
 @pytest.mark.parametrize("seconds", [-1, -1e300, 1e300])
 @pytest.mark.parametrize(
-    ("shape", "field", "answer"),
+    ("shape", "field", "payload"),
     [
         (ErrorBody, "retry_after_s", {"code": "paused", "message": "."}),
         (PollResponse, "retry_after_s", {"frame": "turn", "n": 1}),
@@ -68,9 +68,9 @@ def test_a_manifest_that_cannot_be_written_is_malformed_not_a_fault_of_ours() ->
         (RobotsAnswer, "crawl_delay_s", {"origin": "http://h.example", "rules": "", "fresh_s": 1}),
     ],
 )
-def test_a_time_that_nobody_can_wait_is_malformed(
-    shape: type[Any], field: str, answer: dict[str, Any], seconds: float
+def test_out_of_range_duration_is_rejected(
+    shape: type[Any], field: str, payload: dict[str, Any], seconds: float
 ) -> None:
-    assert decode(orjson.dumps({**answer, field: 5}), shape)
+    assert decode(orjson.dumps({**payload, field: 5}), shape)
     with pytest.raises(MalformedInput):
-        decode(orjson.dumps({**answer, field: seconds}), shape)
+        decode(orjson.dumps({**payload, field: seconds}), shape)

@@ -1,4 +1,4 @@
-"""A worker signs what it completes, where its root knows receipts; also what waits for an upload over a restart."""
+"""Tests for signing completion proofs."""
 
 from __future__ import annotations
 
@@ -16,33 +16,33 @@ from swarm.protocol.receipts import completion_digest
 from swarm.protocol.signing import recover
 from swarm.testing import MemoryApi, MemoryIpfs
 from swarm.wire import Completion, ErrorBody
-from tests.swarm.worker.test_leasing import Alice, done, no, task_id
-from tests.swarm.worker.test_work import ALICE, alice_at
+from tests.swarm.worker.test_leasing import Harness, done, rejected, task_id
+from tests.swarm.worker.test_work import ALICE, running_worker
 
 SIGNER = Account.from_key(ALICE.eth_key).address
 
 
-def signer_of(said: Done) -> str | None:
-    """Who signed a completion as alice reports it."""
-    assert said.proof is not None
+def signer_of(report: Done) -> str | None:
+    """Recover the signer of one of alice's reports."""
+    assert report.proof is not None
     completion = Completion(
         network="memory",
-        task=said.task,
-        generation=said.proof.generation,
-        result=said.cid,
-        fence=said.fence,
+        task=report.task,
+        generation=report.proof.generation,
+        result=report.cid,
+        fence=report.fence,
         worker=ALICE.address,
         payout=ALICE.address,
     )
-    return recover(completion_digest(completion), said.proof.signature)
+    return recover(completion_digest(completion), report.proof.signature)
 
 
-def said_by(door: MemoryApi) -> list[Done]:
-    return [item for turn in (*door.failed_polls, *door.polls) for item in turn.done]
+def sent_reports(api: MemoryApi) -> list[Done]:
+    return [item for request in (*api.failed_polls, *api.polls) for item in request.done]
 
 
-class Refusing(MemoryIpfs):
-    """An IPFS address that is down at first, and says when somebody noticed."""
+class FailingIpfs(MemoryIpfs):
+    """An IPFS API that starts out down, and signals the first failed upload."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -55,60 +55,60 @@ class Refusing(MemoryIpfs):
         super().put_blocks(blocks)
 
 
-async def test_a_completion_is_signed_for_the_generation_that_the_grant_says(tmp_path: Path) -> None:
+async def test_completion_is_signed_for_granted_generation(tmp_path: Path) -> None:
     ipfs = MemoryIpfs()
-    door = MemoryApi(clock=trio.current_time, ipfs=ipfs)
-    async with alice_at(tmp_path, door, ipfs):
-        await door.until_status(door.submit(generation=3), Status.COMPLETED)
+    api = MemoryApi(clock=trio.current_time, ipfs=ipfs)
+    async with running_worker(tmp_path, api, ipfs):
+        await api.until_status(api.submit(generation=3), Status.COMPLETED)
 
-    (said,) = said_by(door)
-    assert said.proof is not None
-    assert said.proof.generation == 3
-    assert signer_of(said) == SIGNER
+    (report,) = sent_reports(api)
+    assert report.proof is not None
+    assert report.proof.generation == 3
+    assert signer_of(report) == SIGNER
 
 
-async def test_a_root_that_names_no_generation_is_sent_no_signature(tmp_path: Path) -> None:
+async def test_grant_without_generation_gets_no_proof(tmp_path: Path) -> None:
     ipfs = MemoryIpfs()
-    door = MemoryApi(clock=trio.current_time, ipfs=ipfs)
-    async with alice_at(tmp_path, door, ipfs):
-        await door.until_status(door.submit(), Status.COMPLETED)
+    api = MemoryApi(clock=trio.current_time, ipfs=ipfs)
+    async with running_worker(tmp_path, api, ipfs):
+        await api.until_status(api.submit(), Status.COMPLETED)
 
-    assert [said.proof for said in said_by(door)] == [None]
+    assert [report.proof for report in sent_reports(api)] == [None]
 
 
-async def test_a_result_that_waited_for_its_upload_over_a_restart_is_signed_still(tmp_path: Path) -> None:
-    ipfs = Refusing()
-    door = MemoryApi(clock=trio.current_time, ipfs=ipfs)
-    async with alice_at(tmp_path, door, ipfs):
-        task = door.submit(spec={"size": 100_000}, generation=2)
+async def test_proof_survives_restart_before_upload(tmp_path: Path) -> None:
+    ipfs = FailingIpfs()
+    api = MemoryApi(clock=trio.current_time, ipfs=ipfs)
+    async with running_worker(tmp_path, api, ipfs):
+        task = api.submit(spec={"size": 100_000}, generation=2)
         assert await trio.to_thread.run_sync(ipfs.refused.wait, 10.0)
     ipfs.down = False
-    async with alice_at(tmp_path, door, ipfs):
-        await door.until_status(task, Status.COMPLETED)
+    async with running_worker(tmp_path, api, ipfs):
+        await api.until_status(task, Status.COMPLETED)
 
-    assert {signer_of(said) for said in said_by(door)} == {SIGNER}
+    assert {signer_of(report) for report in sent_reports(api)} == {SIGNER}
 
 
-def test_a_signature_that_the_door_does_not_take_is_left_out_and_the_work_is_not_lost() -> None:
-    alice = Alice()
-    alice.given(1)
+def test_result_with_rejected_proof_is_resent_unsigned() -> None:
+    alice = Harness()
+    alice.start_tasks(1)
     proof = CompletionProof(generation=1, signature="0x" + "11" * 65)
-    alice.turns.executed(1)
-    alice.turns.report(msgspec.structs.replace(done(1), proof=proof), alice.now)
+    alice.machine.executed(1)
+    alice.machine.report(msgspec.structs.replace(done(1), proof=proof), alice.now)
 
-    turn, effects = alice.say(outcomes=(no(1, "signature_invalid"),))
-    assert turn.done[0].proof == proof
+    request, effects = alice.exchange(outcomes=(rejected(1, "signature_invalid"),))
+    assert request.done[0].proof == proof
     assert effects == []
-    turn, effects = alice.say(outcomes=(Outcome(task=task_id(1), fence=1, status="completed"),))
-    assert turn.done == (done(1),)
+    request, effects = alice.exchange(outcomes=(Outcome(task=task_id(1), fence=1, status="completed"),))
+    assert request.done == (done(1),)
     assert len(effects) == 1
 
 
-def test_a_refusal_of_an_unsigned_result_is_final() -> None:
-    alice = Alice()
-    alice.given(1)
-    alice.turns.executed(1)
-    alice.turns.report(done(1), alice.now)
+def test_rejection_of_unsigned_result_is_final() -> None:
+    alice = Harness()
+    alice.start_tasks(1)
+    alice.machine.executed(1)
+    alice.machine.report(done(1), alice.now)
     error = ErrorBody(code="signature_invalid", message="no")
-    _, effects = alice.say(outcomes=(Outcome(task=task_id(1), fence=1, error=error),))
+    _, effects = alice.exchange(outcomes=(Outcome(task=task_id(1), fence=1, error=error),))
     assert len(effects) == 1

@@ -1,4 +1,4 @@
-"""A voucher is taken if it is signed by who pays, rises, and pays what this worker did as it was promised."""
+"""Tests for verifying and storing vouchers."""
 
 from __future__ import annotations
 
@@ -42,23 +42,23 @@ TASKS = tuple(
     )
     for number in range(5)
 )
-DONE = {(each.task, each.generation): Expected(result=each.result, reward_wei=int(each.reward_wei)) for each in TASKS}
+DONE = {(item.task, item.generation): Expected(result=item.result, reward_wei=int(item.reward_wei)) for item in TASKS}
 
 
 def root_over(tasks: tuple[VoucherTask, ...], root: bytes = EMPTY_TASKS_ROOT) -> bytes:
-    for each in tasks:
+    for item in tasks:
         root = next_tasks_root(
             root,
-            chain_task=chain_task_id(each.task, each.generation),
-            output=parse_cid(each.result).digest,
-            reward_wei=int(each.reward_wei),
+            chain_task=chain_task_id(item.task, item.generation),
+            output=parse_cid(item.result).digest,
+            reward_wei=int(item.reward_wei),
         )
     return root
 
 
 def signed_voucher(first: int, last: int, *, key: str = "payer", **changes: Any) -> SignedVoucher:
-    """What an honest root says of the tasks from one to another, or with changes."""
-    amount_wei = sum(int(each.reward_wei) for each in TASKS[:last])
+    """Build a valid voucher for ``TASKS[first:last]``, and then apply any changes."""
+    amount_wei = sum(int(item.reward_wei) for item in TASKS[:last])
     root = root_over(TASKS[:last])
     signed = sign_voucher(
         ESCROW, Voucher(requester=PAYER, worker=PAYEE, cumulative_wei=amount_wei, tasks_root=root), key_of(key)
@@ -71,7 +71,7 @@ def signed_voucher(first: int, last: int, *, key: str = "payer", **changes: Any)
         "cumulative_wei": str(amount_wei),
         "tasks_root": "0x" + root.hex(),
         "signature": "0x" + signed.hex(),
-        "since_wei": str(sum(int(each.reward_wei) for each in TASKS[:first])),
+        "since_wei": str(sum(int(item.reward_wei) for item in TASKS[:first])),
         "tasks": TASKS[first:last],
     }
     return SignedVoucher(**{**values, **changes})
@@ -83,80 +83,80 @@ def check(
     return check_voucher(voucher, account, last=last, expected=lambda task, generation: done.get((task, generation)))
 
 
-def verified_voucher(voucher: SignedVoucher, last: VerifiedVoucher | None = None, **given: Any) -> VerifiedVoucher:
-    kept = check(voucher, last, **given)
-    assert isinstance(kept, VerifiedVoucher), kept
-    return kept
+def verified_voucher(voucher: SignedVoucher, last: VerifiedVoucher | None = None, **kwargs: Any) -> VerifiedVoucher:
+    verified = check(voucher, last, **kwargs)
+    assert isinstance(verified, VerifiedVoucher), verified
+    return verified
 
 
-def test_vouchers_of_an_honest_root_are_taken_one_after_another() -> None:
+def test_consecutive_valid_vouchers_are_accepted() -> None:
     first = verified_voucher(signed_voucher(0, 2))
     assert (first.cumulative_wei, first.tasks) == (2 * REWARD + 1, 2)
     second = verified_voucher(signed_voucher(2, 5), first)
     assert (second.tasks, second.voucher.tasks_root) == (5, root_over(TASKS))
 
 
-def test_a_lost_voucher_is_no_gap() -> None:
-    first = verified_voucher(signed_voucher(0, 1))  # the one of 3 is lost on its way
+def test_lost_voucher_is_covered_by_next() -> None:
+    first = verified_voucher(signed_voucher(0, 1))  # the voucher for three tasks never arrives
     assert verified_voucher(signed_voucher(1, 4), first).tasks == 4
 
 
-def test_a_list_from_the_beginning_serves_too() -> None:
+def test_voucher_may_list_all_tasks_from_start() -> None:
     first = verified_voucher(signed_voucher(0, 2))
     assert verified_voucher(signed_voucher(0, 4), first).tasks == 4
 
 
-def test_a_list_from_the_beginning_has_to_begin_with_what_was_paid_for_already() -> None:
+def test_full_task_list_must_start_with_paid_tasks() -> None:
     last = verified_voucher(signed_voucher(0, 2))
-    rest = {key: value for key, value in DONE.items() if key[0] in {each.task for each in TASKS[2:]}}
-    assert verified_voucher(signed_voucher(0, 4), last, done=rest).tasks == 4  # what was paid for is forgotten
+    rest = {key: value for key, value in DONE.items() if key[0] in {item.task for item in TASKS[2:]}}
+    assert verified_voucher(signed_voucher(0, 4), last, done=rest).tasks == 4  # paid tasks are no longer stored
     other = (TASKS[1], TASKS[0], *TASKS[2:4])
     objection = check(signed_voucher(0, 4, tasks=other), last, done=rest)
     assert isinstance(objection, Objection)
     assert "first tasks" in objection.why
 
 
-def test_one_that_was_said_before_the_last_one_was_known_waits_for_the_next_turn() -> None:
+def test_voucher_based_on_older_one_is_ignored() -> None:
     last = verified_voucher(signed_voucher(1, 3), verified_voucher(signed_voucher(0, 1)))
     assert check(signed_voucher(1, 4), last) is None
     assert verified_voucher(signed_voucher(3, 4), last).tasks == 4
 
 
-def test_what_is_no_more_than_the_last_one_changes_nothing() -> None:
+def test_voucher_without_increase_is_ignored() -> None:
     first = verified_voucher(signed_voucher(0, 3))
     assert check(signed_voucher(0, 3), first) is None
     assert check(signed_voucher(0, 1), first) is None
 
 
 @pytest.mark.parametrize(
-    ("voucher", "why"),
+    ("voucher", "message"),
     [
-        (signed_voucher(1, 3, key="mallory"), "isn't signed by"),
-        (signed_voucher(1, 3, contract=PAYER), "another contract"),
-        (signed_voucher(1, 3, chain_id=1), "another contract"),
-        (signed_voucher(1, 3, payee=OTHER), "another contract"),
-        (signed_voucher(1, 3, payer=OTHER), "another contract"),
-        (signed_voucher(1, 3, cumulative_wei=str(10 * REWARD)), "its tasks come to"),
-        (signed_voucher(1, 3, tasks=TASKS[1:2]), "its tasks come to"),
-        (signed_voucher(1, 3, tasks=TASKS[1:4]), "its tasks come to"),
-        (signed_voucher(1, 3, tasks_root="0x" + "00" * 32), "signed over"),
-        (signed_voucher(2, 3), "doesn't have"),
-        (signed_voucher(1, 3, signature="0x" + "00" * 64), "isn't signed by"),
-        (signed_voucher(1, 3, signature="0x" + "ff" * 64), "isn't signed by"),
+        (signed_voucher(1, 3, key="mallory"), "is not signed by"),
+        (signed_voucher(1, 3, contract=PAYER), "contract, payer or payee does not match"),
+        (signed_voucher(1, 3, chain_id=1), "contract, payer or payee does not match"),
+        (signed_voucher(1, 3, payee=OTHER), "contract, payer or payee does not match"),
+        (signed_voucher(1, 3, payer=OTHER), "contract, payer or payee does not match"),
+        (signed_voucher(1, 3, cumulative_wei=str(10 * REWARD)), "the rewards add up to"),
+        (signed_voucher(1, 3, tasks=TASKS[1:2]), "the rewards add up to"),
+        (signed_voucher(1, 3, tasks=TASKS[1:4]), "the rewards add up to"),
+        (signed_voucher(1, 3, tasks_root="0x" + "00" * 32), "signed hash does not match"),
+        (signed_voucher(2, 3), "is unknown to this worker"),
+        (signed_voucher(1, 3, signature="0x" + "00" * 64), "is not signed by"),
+        (signed_voucher(1, 3, signature="0x" + "ff" * 64), "is not signed by"),
         (signed_voucher(1, 2, tasks=(msgspec.structs.replace(TASKS[1], reward_wei=str(REWARD)),)), "for"),
         (signed_voucher(1, 2, tasks=(msgspec.structs.replace(TASKS[1], result=TASKS[0].result),)), "with"),
-        (signed_voucher(1, 2, tasks=(msgspec.structs.replace(TASKS[1], generation=2),)), "didn't do"),
-        (signed_voucher(1, 2, tasks=(msgspec.structs.replace(TASKS[1], task="x" * 36),)), "didn't do"),
+        (signed_voucher(1, 2, tasks=(msgspec.structs.replace(TASKS[1], generation=2),)), "did not complete"),
+        (signed_voucher(1, 2, tasks=(msgspec.structs.replace(TASKS[1], task="x" * 36),)), "did not complete"),
     ],
 )
-def test_what_isnt_right_is_refused_with_its_reason(voucher: SignedVoucher, why: str) -> None:
+def test_invalid_voucher_is_rejected_with_reason(voucher: SignedVoucher, message: str) -> None:
     last = verified_voucher(signed_voucher(0, 1))
     objection = check(voucher, last)
     assert isinstance(objection, Objection)
-    assert why in objection.why
+    assert message in objection.why
 
 
-def test_a_malformed_task_is_an_objection_not_a_fault() -> None:
+def test_malformed_task_is_rejected_without_raising() -> None:
     shared = Account(escrow=ESCROW, payer=PAYER, payee=PAYEE, shared=True)
     for task in (
         msgspec.structs.replace(TASKS[0], task="x" * 36),
@@ -165,7 +165,7 @@ def test_a_malformed_task_is_an_objection_not_a_fault() -> None:
         assert isinstance(check(signed_voucher(0, 1, tasks=(task,)), None, shared), Objection)
 
 
-def test_tasks_of_others_are_listed_where_a_payee_is_shared() -> None:
+def test_shared_payee_allows_unknown_tasks() -> None:
     known = dict(list(DONE.items())[:1])
     last = verified_voucher(signed_voucher(0, 1), done=known)
     assert isinstance(check(signed_voucher(1, 3), last, done=known), Objection)
@@ -173,11 +173,11 @@ def test_tasks_of_others_are_listed_where_a_payee_is_shared() -> None:
     assert verified_voucher(signed_voucher(1, 3), last, account=shared, done=known).tasks == 3
 
 
-def test_a_worker_whose_journal_is_lost_is_paid_for_what_it_did_before() -> None:
+def test_worker_without_records_accepts_payment_for_earlier_work() -> None:
     assert verified_voucher(signed_voucher(0, 4), done={}).tasks == 4
 
 
-# ── kept ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+# Storage
 
 
 def grant(task: VoucherTask, **changes: Any) -> Grant:
@@ -185,57 +185,66 @@ def grant(task: VoucherTask, **changes: Any) -> Grant:
     return Grant(task=TaskBody(**{**body, **changes}), fence=1, lease_s=60.0, via="offer")
 
 
-async def test_what_was_taken_is_there_after_a_restart_and_readable_beside_a_running_worker(tmp_path: Path) -> None:
+async def test_vouchers_persist_and_are_readable_while_store_is_open(tmp_path: Path) -> None:
     seen: dict[str, int] = {}
     path = tmp_path / "vouchers.db"
 
-    async with open_voucher_store(path, clock=lambda: 1_000.0) as book:
+    async with open_voucher_store(path, clock=lambda: 1_000.0) as store:
         earnings = Earnings(
-            book, ACCOUNT, max_unpaid=16, seen=lambda said: seen.update({said.payer: int(said.cumulative_wei)})
+            store,
+            ACCOUNT,
+            max_unpaid=16,
+            seen=lambda voucher: seen.update({voucher.payer: int(voucher.cumulative_wei)}),
         )
-        for each in TASKS:
-            await earnings.expect(grant(each), each.result)
+        for item in TASKS:
+            await earnings.expect(grant(item), item.result)
         with trio.fail_after(TEST_TIMEOUT_S):
             await earnings.take([signed_voucher(0, 1), signed_voucher(0, 2), signed_voucher(1, 3, key="mallory")])
         assert seen == {PAYER: 2 * REWARD + 1}
-        await book.note_account(ACCOUNT, rpc="http://127.0.0.1:8545")
-        ((account, noted),) = read_voucher_store(path)
-        assert noted is not None
-        assert (noted.verified, account.rpc) == (earnings.last, "http://127.0.0.1:8545")
+        await store.note_account(ACCOUNT, rpc="http://127.0.0.1:8545")
+        ((account, stored),) = read_voucher_store(path)
+        assert stored is not None
+        assert (stored.verified, account.rpc) == (earnings.last, "http://127.0.0.1:8545")
 
     seen.clear()
-    async with open_voucher_store(path, clock=lambda: 2_000.0) as book:
+    async with open_voucher_store(path, clock=lambda: 2_000.0) as store:
         earnings = Earnings(
-            book, ACCOUNT, max_unpaid=16, seen=lambda said: seen.update({said.payer: int(said.cumulative_wei)})
+            store,
+            ACCOUNT,
+            max_unpaid=16,
+            seen=lambda voucher: seen.update({voucher.payer: int(voucher.cumulative_wei)}),
         )
         assert seen == {PAYER: 2 * REWARD + 1}
         with trio.fail_after(TEST_TIMEOUT_S):
-            await earnings.take([signed_voucher(2, 5)])  # what was done before the restart is known still
+            await earnings.take([signed_voucher(2, 5)])  # expected rewards survive the restart
         assert earnings.last is not None
         assert earnings.last.tasks == 5
-    with contextlib.closing(sqlite3.connect(path)) as file:  # one voucher is worth all before it
+    with contextlib.closing(sqlite3.connect(path)) as file:  # only the latest voucher is stored
         assert file.execute("SELECT count(*), max(tasks) FROM vouchers").fetchall() == [(1, 5)]
-    assert [noted.verified.tasks for _, noted in read_voucher_store(path) if noted is not None] == [5]
+    assert [stored.verified.tasks for _, stored in read_voucher_store(path) if stored is not None] == [5]
 
 
-async def test_a_full_disk_keeps_the_last_voucher_and_the_next_one_makes_up(tmp_path: Path) -> None:
+async def test_voucher_lost_to_full_disk_is_covered_by_next(tmp_path: Path) -> None:
     seen: dict[str, int] = {}
-    async with open_voucher_store(tmp_path / "vouchers.db", clock=lambda: 1_000.0) as book:
+    async with open_voucher_store(tmp_path / "vouchers.db", clock=lambda: 1_000.0) as store:
         full = True
 
         class Disk:
-            last_voucher, expected, expect = book.last_voucher, book.expected, book.expect
+            last_voucher, expected, expect = store.last_voucher, store.expected, store.expect
 
-            async def keep_voucher(self, kept: VerifiedVoucher, **given: Any) -> None:
+            async def keep_voucher(self, verified: VerifiedVoucher, **kwargs: Any) -> None:
                 if full:
                     raise StoreFull("disk")
-                await book.save_voucher(kept, **given)
+                await store.save_voucher(verified, **kwargs)
 
         earnings = Earnings(
-            Disk(), ACCOUNT, max_unpaid=16, seen=lambda said: seen.update({said.payer: int(said.cumulative_wei)})
+            Disk(),
+            ACCOUNT,
+            max_unpaid=16,
+            seen=lambda voucher: seen.update({voucher.payer: int(voucher.cumulative_wei)}),
         )
-        for each in TASKS:
-            await earnings.expect(grant(each), each.result)
+        for item in TASKS:
+            await earnings.expect(grant(item), item.result)
         with trio.fail_after(TEST_TIMEOUT_S):
             await earnings.take([signed_voucher(0, 1)])
             assert seen == {}
@@ -244,27 +253,27 @@ async def test_a_full_disk_keeps_the_last_voucher_and_the_next_one_makes_up(tmp_
         assert seen == {PAYER: 2 * REWARD + 1}
 
 
-async def test_what_no_voucher_has_paid_for_is_known_after_a_restart(tmp_path: Path) -> None:
+async def test_unpaid_tasks_persist_across_restart(tmp_path: Path) -> None:
     proof = CompletionProof(generation=1, signature="0x" + "1" * 130)
-    first, second = (Done(task=each.task, fence=1, cid=each.result, proof=proof) for each in TASKS[:2])
-    async with open_voucher_store(tmp_path / "vouchers.db", clock=lambda: 1_000.0) as book:
-        earnings = Earnings(book, ACCOUNT, max_unpaid=16, seen=lambda said: None)
-        for each in TASKS[:2]:
-            await earnings.expect(grant(each), each.result)
+    first, second = (Done(task=item.task, fence=1, cid=item.result, proof=proof) for item in TASKS[:2])
+    async with open_voucher_store(tmp_path / "vouchers.db", clock=lambda: 1_000.0) as store:
+        earnings = Earnings(store, ACCOUNT, max_unpaid=16, seen=lambda voucher: None)
+        for item in TASKS[:2]:
+            await earnings.expect(grant(item), item.result)
         await earnings.take([signed_voucher(0, 1)])
-    async with open_voucher_store(tmp_path / "vouchers.db", clock=lambda: 1_000.0) as book:
-        earnings = Earnings(book, ACCOUNT, max_unpaid=16, seen=lambda said: None)
+    async with open_voucher_store(tmp_path / "vouchers.db", clock=lambda: 1_000.0) as store:
+        earnings = Earnings(store, ACCOUNT, max_unpaid=16, seen=lambda voucher: None)
         assert (earnings.awaits(first), earnings.awaits(second)) == (False, True)
 
 
-async def test_tasks_that_are_paid_another_way_are_not_expected(tmp_path: Path) -> None:
-    async with open_voucher_store(tmp_path / "vouchers.db", clock=lambda: 1_000.0) as book:
-        earnings = Earnings(book, ACCOUNT, max_unpaid=16, seen=lambda said: None)
+async def test_task_without_voucher_reward_is_not_tracked(tmp_path: Path) -> None:
+    async with open_voucher_store(tmp_path / "vouchers.db", clock=lambda: 1_000.0) as store:
+        earnings = Earnings(store, ACCOUNT, max_unpaid=16, seen=lambda voucher: None)
         await earnings.expect(grant(TASKS[0], voucher_wei=None), TASKS[0].result)
-        assert book.expected(TASKS[0].task, 1) is None
+        assert store.expected(TASKS[0].task, 1) is None
 
 
-def test_a_swarm_that_names_no_payer_has_no_vouchers() -> None:
+def test_account_requires_payer() -> None:
     paid = EthereumSettings(network="hardhat", chain_id=31337, contract=OTHER, payer=PAYER)
     assert account_of(None, address=PAYEE, payout=None) is None
     assert account_of(msgspec.structs.replace(paid, payer=None), address=PAYEE, payout=None) is None
@@ -274,20 +283,20 @@ def test_a_swarm_that_names_no_payer_has_no_vouchers() -> None:
     assert (pooled.payee, pooled.shared) == (PAYEE, True)
 
 
-def test_a_directory_without_a_book_has_no_vouchers(tmp_path: Path) -> None:
+def test_missing_store_has_no_vouchers(tmp_path: Path) -> None:
     assert read_voucher_store(tmp_path / "vouchers.db") == []
 
 
-async def test_a_worker_asks_for_no_more_while_too_much_is_unpaid(tmp_path: Path) -> None:
+async def test_worker_stops_claiming_at_max_unpaid(tmp_path: Path) -> None:
     trusted: list[bool] = []
-    async with open_voucher_store(tmp_path / "vouchers.db", clock=lambda: 1_000.0) as book:
-        earnings = Earnings(book, ACCOUNT, seen=lambda said: None, max_unpaid=3, trust=trusted.append)
-        for each in TASKS:
-            await earnings.expect(grant(each), each.result)
-        earnings.settled(TASKS[4].task, accepted=False)  # refused: nobody owes it
-        for each in TASKS[:2]:
-            earnings.settled(each.task, accepted=True)
-            earnings.settled(each.task, accepted=True)
+    async with open_voucher_store(tmp_path / "vouchers.db", clock=lambda: 1_000.0) as store:
+        earnings = Earnings(store, ACCOUNT, seen=lambda voucher: None, max_unpaid=3, trust=trusted.append)
+        for item in TASKS:
+            await earnings.expect(grant(item), item.result)
+        earnings.settled(TASKS[4].task, accepted=False)  # a rejected result earns nothing
+        for item in TASKS[:2]:
+            earnings.settled(item.task, accepted=True)
+            earnings.settled(item.task, accepted=True)
         assert trusted == []
         earnings.settled(TASKS[2].task, accepted=True)
         assert trusted == [False]
@@ -297,7 +306,7 @@ async def test_a_worker_asks_for_no_more_while_too_much_is_unpaid(tmp_path: Path
 
 
 @pytest.mark.parametrize(
-    ("rpc", "door", "kept"),
+    ("rpc", "root_url", "allowed"),
     [
         ("http://127.0.0.1:8545", "http://127.0.0.1:8765", True),
         ("https://node.example/v3", "https://root.example", True),
@@ -308,14 +317,12 @@ async def test_a_worker_asks_for_no_more_while_too_much_is_unpaid(tmp_path: Path
         ("file:///etc/passwd", "http://127.0.0.1:8765", False),
     ],
 )
-async def test_a_swarm_elsewhere_names_no_node_in_this_machines_network(
-    tmp_path: Path, rpc: str, door: str, kept: bool
-) -> None:
+async def test_public_root_cannot_set_private_rpc_url(tmp_path: Path, rpc: str, root_url: str, allowed: bool) -> None:
     paid = EthereumSettings(network="hardhat", chain_id=31337, contract=OTHER, payer=PAYER, rpc=rpc)
     path = tmp_path / "vouchers.db"
     async with open_earnings(
-        paid, path, address=PAYEE, payout=None, max_unpaid=16, root_url=door, seen=lambda said: None
+        paid, path, address=PAYEE, payout=None, max_unpaid=16, root_url=root_url, seen=lambda voucher: None
     ) as earnings:
         assert earnings is not None
-    ((account, noted),) = read_voucher_store(path)
-    assert (account.rpc, noted) == (rpc if kept else None, None)
+    ((account, stored),) = read_voucher_store(path)
+    assert (account.rpc, stored) == (rpc if allowed else None, None)

@@ -1,4 +1,4 @@
-"""A whole worker against a door in memory: what a user of the swarm can see of it."""
+"""End-to-end tests of a worker against an in-memory root."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from swarm.worker.network_check import NetworkCheck
 from swarm.worker.outbox.block_sender import SendBlocks, upload_all
 from swarm.worker.outbox.journal import Journal, open_journal
 from swarm.worker.outbox.records import JournalRecord
-from swarm.worker.outbox.upload import UPLOAD_EVERY_S
+from swarm.worker.outbox.upload import UPLOAD_INTERVAL_S
 from swarm.worker.run import Resources, work
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.site_check import CHECK_EVERY
@@ -51,14 +51,14 @@ ALICE = Identity(
 )
 
 
-class Played:
-    """An executor played by the test: each run waits for its cue."""
+class ScriptedExecutor:
+    """An executor whose runs block until the test sets ``cue``."""
 
     version = "1"
 
     def __init__(self) -> None:
         self.running: list[str] = []
-        self.most_at_once = 0
+        self.max_concurrent = 0
         self.runs: list[str] = []
         self.cancelled: list[str] = []
         self.cue = trio.Event()
@@ -68,21 +68,21 @@ class Played:
     async def run(self, task: TaskBody, tools: Tools) -> Execution:
         self.runs.append(task.id)
         self.running.append(task.id)
-        self.most_at_once = max(self.most_at_once, len(self.running))
-        self._tell()
+        self.max_concurrent = max(self.max_concurrent, len(self.running))
+        self._notify()
         try:
             await self.cue.wait()
             if self.act is not None:
                 await self.act(task, tools)
         except trio.Cancelled:
             self.cancelled.append(task.id)
-            self._tell()
+            self._notify()
             raise
         finally:
             self.running.remove(task.id)
         return Execution(outcomes=(UrlOutcome(url=task.urls[0]),))
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         self.changed.set()
         self.changed = trio.Event()
 
@@ -92,38 +92,38 @@ class Played:
 
 
 @attrs.define
-class Alice:
-    """A worker that runs, and all that a test can reach of it."""
+class RunningWorker:
+    """A handle to a running worker and its fakes."""
 
-    door: MemoryApi
+    api: MemoryApi
     ipfs: MemoryIpfs
-    played: Played
+    executor: ScriptedExecutor
     stop: trio.MemorySendChannel[None]
-    gone: trio.Event
-    said: list[str]
+    exited: trio.Event
+    output: list[str]
 
 
 Start = Callable[..., Any]
 
 
 @asynccontextmanager
-async def alice_at(
+async def running_worker(
     path: Path,
-    door: MemoryApi,
+    api: MemoryApi,
     ipfs: MemoryIpfs,
     *,
-    played: Played | None = None,
+    executor: ScriptedExecutor | None = None,
     clock: Callable[[], float] = trio.current_time,
     fetched: Callable[[str], None] = lambda _: None,
     send_blocks: SendBlocks = upload_all,
     is_online: Callable[[], bool] = lambda: True,
     **settings: Any,
-) -> AsyncIterator[Alice]:
-    """Run a worker while the block is open; leaving it kills the worker, as a power cut would."""
-    played = played or Played()
+) -> AsyncIterator[RunningWorker]:
+    """Run a worker for the duration of the context, and then cancel it without a graceful shutdown."""
+    executor = executor or ScriptedExecutor()
     stop, stops = trio.open_memory_channel[None](8)
-    gone = trio.Event()
-    said: list[str] = []
+    exited = trio.Event()
+    output: list[str] = []
 
     async def fetch(url: str, **_: object) -> Capture:
         fetched(url)
@@ -134,12 +134,12 @@ async def alice_at(
 
     async def run() -> None:
         async with open_journal(path / "journal.db", clock=lambda: 0.0) as journal, open_parser() as parser:
-            means = Resources(
+            resources = Resources(
                 identity=ALICE,
-                api=door,
+                api=api,
                 journal=journal,
                 blocks=BlockStore(path / "blocks", max_bytes=settings.get("max_disk_bytes", 10**9)),
-                executors=load_executors({"played": played}, plugins=()),
+                executors=load_executors({"scripted": executor}, plugins=()),
                 fetch=fetch,
                 learn=lambda _: None,
                 parser=parser,
@@ -148,20 +148,20 @@ async def alice_at(
                 rng=random.Random(1),
                 network=NetworkCheck(probe),
             )
-            chosen = WorkerSettings(**({"p2p": False, "slots": 3} | settings))
-            await work(chosen, means, stops=stops, say=said.append, clock=clock)
-        gone.set()
+            worker_settings = WorkerSettings(**({"p2p": False, "slots": 3} | settings))
+            await work(worker_settings, resources, stops=stops, say=output.append, clock=clock)
+        exited.set()
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(run)
-        # Where time jumps, pytest counts the seconds.
+        # With a mock clock, rely on pytest's real-time timeout.
         jumps = isinstance(trio.lowlevel.current_clock(), MockClock)
         with trio.fail_after(math.inf if jumps else TEST_TIMEOUT_S):
-            yield Alice(door=door, ipfs=ipfs, played=played, stop=stop, gone=gone, said=said)
+            yield RunningWorker(api=api, ipfs=ipfs, executor=executor, stop=stop, exited=exited, output=output)
         nursery.cancel_scope.cancel()
 
 
-#: How long nobody could do anything when a jumping clock jumps to the next deadline.
+#: The idle time after which the mock clock jumps to the next deadline.
 QUIET_S = 0.005
 
 
@@ -171,81 +171,79 @@ def ipfs() -> MemoryIpfs:
 
 
 @pytest.fixture
-def door(ipfs: MemoryIpfs) -> MemoryApi:
+def api(ipfs: MemoryIpfs) -> MemoryApi:
     return MemoryApi(clock=trio.current_time, ipfs=ipfs)
 
 
 @pytest.fixture
 def jumping_clock(monkeypatch: pytest.MonkeyPatch) -> MockClock:
-    """Time passes when nobody can do anything, in no thread either."""
+    """Return an autojump clock that stands still while any worker thread is running."""
     clock = MockClock(autojump_threshold=QUIET_S)
-    in_a_thread = trio.to_thread.run_sync
+    run_sync = trio.to_thread.run_sync
     threads = 0
 
-    async def standing_still(*args: Any, **how: Any) -> Any:
+    async def run_with_clock_stopped(*args: Any, **kwargs: Any) -> Any:
         nonlocal threads
         threads += 1
         clock.autojump_threshold = math.inf
         try:
-            return await in_a_thread(*args, **how)
+            return await run_sync(*args, **kwargs)
         finally:
             threads -= 1
             clock.autojump_threshold = math.inf if threads else QUIET_S
 
-    monkeypatch.setattr(trio.to_thread, "run_sync", standing_still)
+    monkeypatch.setattr(trio.to_thread, "run_sync", run_with_clock_stopped)
     return clock
 
 
-async def test_a_task_is_run_and_its_result_is_with_the_door(tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs) -> None:
-    async with alice_at(tmp_path, door, ipfs):
-        task = await door.until_status(door.submit(), Status.COMPLETED)
+async def test_task_is_executed_and_reported(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:
+    async with running_worker(tmp_path, api, ipfs):
+        task = await api.until_status(api.submit(), Status.COMPLETED)
 
     assert task.result is not None
     assert (task.result.task, task.result.worker) == (task.body.id, ALICE.address)
     assert task.result.versions == {"swarm": "0.1.0", "noop": "1"}
 
 
-async def test_what_was_done_is_in_the_workers_metrics(tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs) -> None:
+async def test_completed_task_appears_in_metrics(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:
     bind = Bind(host="127.0.0.1", port=free_port())
-    async with alice_at(tmp_path, door, ipfs, clock=boottime, metrics_bind=bind):
-        await door.until_status(door.submit(), Status.COMPLETED)
-        answer = await trio.to_thread.run_sync(urllib.request.urlopen, f"{bind.url(tls=False)}/metrics")
-        with answer:
-            assert b"\nswarm_worker_tasks_done_total 1.0\n" in answer.read()
+    async with running_worker(tmp_path, api, ipfs, clock=boottime, metrics_bind=bind):
+        await api.until_status(api.submit(), Status.COMPLETED)
+        response = await trio.to_thread.run_sync(urllib.request.urlopen, f"{bind.url(tls=False)}/metrics")
+        with response:
+            assert b"\nswarm_worker_tasks_done_total 1.0\n" in response.read()
 
 
-async def test_contents_that_the_door_lost_on_their_way_with_the_turn_are_uploaded(
-    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs, jumping_clock: MockClock
+async def test_blocks_lost_in_session_are_uploaded_through_ipfs(
+    tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs, jumping_clock: MockClock
 ) -> None:
     async def lose(read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_bytes: int) -> bool:
         (block,) = await trio.to_thread.run_sync(read)
         assert len(block[1]) == 1_000 < size_bytes
         return True
 
-    async with alice_at(tmp_path, door, ipfs, send_blocks=lose):
-        task = await door.until_status(door.submit(spec={"size": 1_000}), Status.COMPLETED)
+    async with running_worker(tmp_path, api, ipfs, send_blocks=lose):
+        task = await api.until_status(api.submit(spec={"size": 1_000}), Status.COMPLETED)
 
     assert task.result is not None
     (ref,) = task.result.content_refs()
     assert ref.cid in ipfs.blocks
 
 
-async def test_no_slot_stays_idle_so_that_results_gather(
-    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs, jumping_clock: MockClock
+async def test_upload_batching_does_not_leave_slots_idle(
+    tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs, jumping_clock: MockClock
 ) -> None:
-    async with alice_at(tmp_path, door, ipfs, slots=2):
-        tasks = [door.submit(spec={"size": 1_000}) for _ in range(40)]
-        began_at = trio.current_time()
+    async with running_worker(tmp_path, api, ipfs, slots=2):
+        tasks = [api.submit(spec={"size": 1_000}) for _ in range(40)]
+        started_at = trio.current_time()
         for task in tasks:
-            await door.until_status(task, Status.COMPLETED)
-        assert trio.current_time() - began_at < len(tasks) / 2 * UPLOAD_EVERY_S / 2
+            await api.until_status(task, Status.COMPLETED)
+        assert trio.current_time() - started_at < len(tasks) / 2 * UPLOAD_INTERVAL_S / 2
 
 
-async def test_contents_are_uploaded_before_the_result_is_said(
-    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs
-) -> None:
-    async with alice_at(tmp_path, door, ipfs):
-        task = await door.until_status(door.submit(spec={"size": 3_000_000}), Status.COMPLETED)
+async def test_content_is_uploaded_before_report(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:
+    async with running_worker(tmp_path, api, ipfs):
+        task = await api.until_status(api.submit(spec={"size": 3_000_000}), Status.COMPLETED)
 
     assert task.result is not None
     (ref,) = task.result.content_refs()
@@ -253,245 +251,233 @@ async def test_contents_are_uploaded_before_the_result_is_said(
     assert ref.cid in ipfs.blocks
 
 
-async def test_no_more_tasks_run_than_there_are_slots(tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs) -> None:
-    async with alice_at(tmp_path, door, ipfs) as alice:
-        tasks = [door.submit("played") for _ in range(30)]
-        await alice.played.until(lambda: len(alice.played.running) == 3)
+async def test_concurrency_is_limited_to_slots(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:
+    async with running_worker(tmp_path, api, ipfs) as alice:
+        tasks = [api.submit("scripted") for _ in range(30)]
+        await alice.executor.until(lambda: len(alice.executor.running) == 3)
         await trio.testing.wait_all_tasks_blocked(0.05)
-        assert len(alice.played.running) == 3
+        assert len(alice.executor.running) == 3
 
-        alice.played.cue.set()
+        alice.executor.cue.set()
         for task in tasks:
-            await door.until_status(task, Status.COMPLETED)
+            await api.until_status(task, Status.COMPLETED)
 
-    assert alice.played.most_at_once == 3  # also of short tasks, which are taken ahead
-    assert all(turn.want + len(turn.offers) <= turn.free for turn in door.polls)
-    assert all(row.completions == 1 for row in door.tasks.values())
+    assert alice.executor.max_concurrent == 3  # even with prefetching
+    assert all(poll.want + len(poll.offers) <= poll.free for poll in api.polls)
+    assert all(row.completions == 1 for row in api.tasks.values())
 
 
-async def test_results_that_are_ready_together_are_said_in_one_turn(
-    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs
-) -> None:
-    async with alice_at(tmp_path, door, ipfs, slots=8) as alice:
-        tasks = [door.submit("played") for _ in range(8)]
-        await alice.played.until(lambda: len(alice.played.running) == 8)
-        await trio.testing.wait_all_tasks_blocked()  # the door's nudges have been heard
-        alice.played.cue.set()
+async def test_simultaneous_results_share_one_poll(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:
+    async with running_worker(tmp_path, api, ipfs, slots=8) as alice:
+        tasks = [api.submit("scripted") for _ in range(8)]
+        await alice.executor.until(lambda: len(alice.executor.running) == 8)
+        await trio.testing.wait_all_tasks_blocked()  # let the worker process all wake-ups
+        alice.executor.cue.set()
         for task in tasks:
-            await door.until_status(task, Status.COMPLETED)
+            await api.until_status(task, Status.COMPLETED)
 
-    assert [len(turn.done) for turn in door.polls if turn.done] == [8]
+    assert [len(poll.done) for poll in api.polls if poll.done] == [8]
 
 
-async def test_a_failure_is_reported_with_its_reason(tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs) -> None:
-    async with alice_at(tmp_path, door, ipfs):
-        task = await door.until_status(door.submit(spec={"fail": "http_4xx"}), Status.FAILED)
+async def test_a_failure_is_reported_with_its_reason(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:
+    async with running_worker(tmp_path, api, ipfs):
+        task = await api.until_status(api.submit(spec={"fail": "http_4xx"}), Status.FAILED)
     assert task.reason == "http_4xx"
 
 
-async def test_an_executor_that_breaks_costs_its_own_task_alone(
-    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs
-) -> None:
+async def test_executor_exception_fails_only_its_task(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:
     async def act(task: TaskBody, tools: Tools) -> None:
         raise ZeroDivisionError("lone \ud800 surrogate")
 
-    async with alice_at(tmp_path, door, ipfs) as alice:
-        alice.played.act = act
-        alice.played.cue.set()
-        broken = await door.until_status(door.submit("played"), Status.WAITING)
-        await door.until_status(door.submit(), Status.COMPLETED)
+    async with running_worker(tmp_path, api, ipfs) as alice:
+        alice.executor.act = act
+        alice.executor.cue.set()
+        broken = await api.until_status(api.submit("scripted"), Status.WAITING)
+        await api.until_status(api.submit(), Status.COMPLETED)
     assert broken.reason == "executor_error"
 
 
-async def test_a_lost_lease_stops_its_execution_at_once(
-    tmp_path: Path, jumping_clock: MockClock, ipfs: MemoryIpfs
-) -> None:
-    door = MemoryApi(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
-    async with alice_at(tmp_path, door, ipfs) as alice:
-        lost, other = door.submit("played"), door.submit("played")
-        await alice.played.until(lambda: len(alice.played.running) == 2)
-        door.revoke(lost)
-        await alice.played.until(lambda: alice.played.cancelled == [lost])
-        alice.played.cue.set()
-        await door.until_status(other, Status.COMPLETED)
+async def test_lost_lease_cancels_execution(tmp_path: Path, jumping_clock: MockClock, ipfs: MemoryIpfs) -> None:
+    api = MemoryApi(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
+    async with running_worker(tmp_path, api, ipfs) as alice:
+        lost, other = api.submit("scripted"), api.submit("scripted")
+        await alice.executor.until(lambda: len(alice.executor.running) == 2)
+        api.revoke(lost)
+        await alice.executor.until(lambda: alice.executor.cancelled == [lost])
+        alice.executor.cue.set()
+        await api.until_status(other, Status.COMPLETED)
 
-    assert door.tasks[lost].completions == 0
+    assert api.tasks[lost].completions == 0
 
 
-async def test_a_cancelled_task_is_stopped_at_once(tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs) -> None:
-    async with alice_at(tmp_path, door, ipfs) as alice:
-        task = door.submit("played")
-        await alice.played.until(lambda: alice.played.running == [task])
-        door.cancel(task)
-        await alice.played.until(lambda: alice.played.cancelled == [task])
-        await door.until_status(door.submit(), Status.COMPLETED)
+async def test_cancelled_task_is_stopped(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:
+    async with running_worker(tmp_path, api, ipfs) as alice:
+        task = api.submit("scripted")
+        await alice.executor.until(lambda: alice.executor.running == [task])
+        api.cancel(task)
+        await alice.executor.until(lambda: alice.executor.cancelled == [task])
+        await api.until_status(api.submit(), Status.COMPLETED)
 
 
 async def test_leases_are_renewed_while_a_task_runs(tmp_path: Path, jumping_clock: MockClock, ipfs: MemoryIpfs) -> None:
-    door = MemoryApi(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
-    async with alice_at(tmp_path, door, ipfs) as alice:
-        task = door.submit("played", max_run_s=1000.0)
-        await alice.played.until(lambda: len(alice.played.running) == 1)
-        await trio.sleep(100)  # of the jumping clock
-        alice.played.cue.set()
-        await door.until_status(task, Status.COMPLETED)
-        assert alice.played.runs == [task]
+    api = MemoryApi(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
+    async with running_worker(tmp_path, api, ipfs) as alice:
+        task = api.submit("scripted", max_run_s=1000.0)
+        await alice.executor.until(lambda: len(alice.executor.running) == 1)
+        await trio.sleep(100)  # mock time
+        alice.executor.cue.set()
+        await api.until_status(task, Status.COMPLETED)
+        assert alice.executor.runs == [task]
 
 
-async def test_while_the_door_is_silent_work_stops_with_its_lease_and_nothing_more_is_sent_to_the_site(
+async def test_execution_stops_when_lease_expires_during_outage(
     tmp_path: Path, jumping_clock: MockClock, ipfs: MemoryIpfs
 ) -> None:
-    door = MemoryApi(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
-    async with alice_at(tmp_path, door, ipfs) as alice:
-        task = door.submit("played", max_run_s=1000.0)
-        await alice.played.until(lambda: len(alice.played.running) == 1)
-        last_said = trio.current_time()
-        door.down = True
-        await alice.played.until(lambda: alice.played.cancelled == [task])
-        assert trio.current_time() - last_said <= 16.0
+    api = MemoryApi(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
+    async with running_worker(tmp_path, api, ipfs) as alice:
+        task = api.submit("scripted", max_run_s=1000.0)
+        await alice.executor.until(lambda: len(alice.executor.running) == 1)
+        outage_at = trio.current_time()
+        api.down = True
+        await alice.executor.until(lambda: alice.executor.cancelled == [task])
+        assert trio.current_time() - outage_at <= 16.0
 
-        door.down = False
-        alice.played.cue.set()
-        await door.until_status(task, Status.COMPLETED)
-    assert door.tasks[task].completions == 1
+        api.down = False
+        alice.executor.cue.set()
+        await api.until_status(task, Status.COMPLETED)
+    assert api.tasks[task].completions == 1
 
 
-async def test_after_the_machine_slept_no_request_leaves_for_a_lease_that_ran_out_meanwhile(
-    tmp_path: Path, ipfs: MemoryIpfs
-) -> None:
-    door = MemoryApi(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
+async def test_no_request_is_sent_if_lease_expired_during_suspend(tmp_path: Path, ipfs: MemoryIpfs) -> None:
+    api = MemoryApi(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
     slept_s = 0.0
-    asked: list[str] = []
-    played = Played()
-    played.act = lambda task, tools: tools.fetch(task.urls[0])
+    requested: list[str] = []
+    executor = ScriptedExecutor()
+    executor.act = lambda task, tools: tools.fetch(task.urls[0])
 
     def boottime() -> float:
         return trio.current_time() + slept_s
 
-    async with alice_at(tmp_path, door, ipfs, played=played, clock=boottime, fetched=asked.append):
-        task = door.submit("played")
-        await played.until(lambda: played.running == [task])
-        door.down = True  # under a new lease it may ask again
+    async with running_worker(tmp_path, api, ipfs, executor=executor, clock=boottime, fetched=requested.append):
+        task = api.submit("scripted")
+        await executor.until(lambda: executor.running == [task])
+        api.down = True  # prevents a new lease, which would allow the request
         slept_s = 20.0
-        played.cue.set()  # whatever the execution waited for is there at once
-        await played.until(lambda: played.cancelled == [task])
-        assert not asked
-        door.down = False
+        executor.cue.set()  # the execution resumes before the periodic expiry check
+        await executor.until(lambda: executor.cancelled == [task])
+        assert not requested
+        api.down = False
 
 
-async def test_a_result_that_missed_its_lease_is_used_for_a_new_grant_without_running_again(
+async def test_result_of_expired_lease_is_reused_for_new_grant(
     tmp_path: Path, jumping_clock: MockClock, ipfs: MemoryIpfs
 ) -> None:
-    door = MemoryApi(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
-    async with alice_at(tmp_path, door, ipfs) as alice:
-        task = door.submit("played")
-        await alice.played.until(lambda: len(alice.played.running) == 1)
-        door.down = True
-        alice.played.cue.set()
+    api = MemoryApi(clock=trio.current_time, ipfs=ipfs, lease_s=15.0)
+    async with running_worker(tmp_path, api, ipfs) as alice:
+        task = api.submit("scripted")
+        await alice.executor.until(lambda: len(alice.executor.running) == 1)
+        api.down = True
+        alice.executor.cue.set()
         await trio.sleep(60)
-        door.down = False
-        await door.until_status(task, Status.COMPLETED)
+        api.down = False
+        await api.until_status(task, Status.COMPLETED)
 
-        assert alice.played.runs == [task]
+        assert alice.executor.runs == [task]
 
 
-async def test_a_lost_answer_is_made_good_by_repeating_the_turn(
-    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs
+async def test_poll_is_resent_after_lost_response(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:
+    async with running_worker(tmp_path, api, ipfs):
+        await api.until_status(api.submit(), Status.COMPLETED)
+        api.lose_answers = 2
+        await api.until_status(api.submit(), Status.COMPLETED)
+        await api.until_status(api.submit(), Status.COMPLETED)
+
+    sent = [(poll.n, poll) for poll in api.polls]
+    assert len(sent) > len(dict(sent))  # some were repeated
+    assert all(poll == dict(sent)[n] for n, poll in sent)  # with the same content
+    assert all(row.completions == 1 for row in api.tasks.values())
+
+
+async def test_killed_worker_reports_results_with_old_fence_after_restart(
+    tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
-    async with alice_at(tmp_path, door, ipfs):
-        await door.until_status(door.submit(), Status.COMPLETED)
-        door.lose_answers = 2
-        await door.until_status(door.submit(), Status.COMPLETED)
-        await door.until_status(door.submit(), Status.COMPLETED)
+    async with running_worker(tmp_path, api, ipfs) as alice:
+        task = api.submit("scripted")
+        await alice.executor.until(lambda: len(alice.executor.running) == 1)
+        await trio.testing.wait_all_tasks_blocked()  # no poll is in flight, so the next one has the result
+        api.down = True
+        alice.executor.cue.set()
+        await api.until(lambda: any(poll.done for poll in api.failed_polls))
+    undelivered = next(poll.done for poll in api.failed_polls if poll.done)
+    fence = api.tasks[task].fence
+    api.down = False
 
-    said = [(turn.n, turn) for turn in door.polls]
-    assert len(said) > len(dict(said))  # some were repeated
-    assert all(turn == dict(said)[n] for n, turn in said)  # with the same content
-    assert all(row.completions == 1 for row in door.tasks.values())
-
-
-async def test_a_killed_worker_says_its_results_after_the_restart_with_their_old_fence(
-    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs
-) -> None:
-    async with alice_at(tmp_path, door, ipfs) as alice:
-        task = door.submit("played")
-        await alice.played.until(lambda: len(alice.played.running) == 1)
-        await trio.testing.wait_all_tasks_blocked()  # no turn is under way, so the next one says the result
-        door.down = True
-        alice.played.cue.set()
-        await door.until(lambda: any(turn.done for turn in door.failed_polls))
-    unheard = next(turn.done for turn in door.failed_polls if turn.done)
-    fence = door.tasks[task].fence
-    door.down = False
-
-    async with alice_at(tmp_path, door, ipfs) as alice:
-        await door.until_status(task, Status.COMPLETED)
-        assert alice.played.runs == []
-    assert door.tasks[task].fence == fence
-    assert [turn.done for turn in door.polls if turn.done] == [unheard]  # in the words that an older root knows, too
+    async with running_worker(tmp_path, api, ipfs) as alice:
+        await api.until_status(task, Status.COMPLETED)
+        assert alice.executor.runs == []
+    assert api.tasks[task].fence == fence
+    assert [poll.done for poll in api.polls if poll.done] == [undelivered]  # no fields that older roots reject
 
 
-async def test_what_was_done_for_one_swarm_is_not_told_to_another(
-    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs
-) -> None:
-    async with alice_at(tmp_path, door, ipfs) as alice:
+async def test_results_do_not_leak_to_another_swarm(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:
+    async with running_worker(tmp_path, api, ipfs) as alice:
         for _ in range(2):
-            await door.until_status(door.submit(spec={"size": 100}), Status.COMPLETED)
-        door.submit("played")
-        await alice.played.until(lambda: len(alice.played.running) == 1)
-        await trio.testing.wait_all_tasks_blocked()  # no turn is under way, so the next one says the result
-        door.down = True
-        alice.played.cue.set()
-        await door.until(lambda: any(turn.done for turn in door.failed_polls))
-    theirs = MemoryIpfs()
-    other = MemoryApi(clock=trio.current_time, ipfs=theirs)
+            await api.until_status(api.submit(spec={"size": 100}), Status.COMPLETED)
+        api.submit("scripted")
+        await alice.executor.until(lambda: len(alice.executor.running) == 1)
+        await trio.testing.wait_all_tasks_blocked()  # no poll is in flight, so the next one has the result
+        api.down = True
+        alice.executor.cue.set()
+        await api.until(lambda: any(poll.done for poll in api.failed_polls))
+    other_ipfs = MemoryIpfs()
+    other = MemoryApi(clock=trio.current_time, ipfs=other_ipfs)
     other.key_id = "other"
-    swarm = msgspec.structs.replace(other.settings.swarm, term=1)  # what a predecessor took is handed in to it again
+    swarm = msgspec.structs.replace(other.settings.swarm, term=1)  # a later term would trigger resubmission
     other.settings = msgspec.structs.replace(other.settings, swarm=swarm)
 
-    for _ in range(2):  # from the second start on it is the worker's own swarm
-        async with alice_at(tmp_path, other, theirs):
+    for _ in range(2):  # by the second start, the journal belongs to the new swarm
+        async with running_worker(tmp_path, other, other_ipfs):
             await other.until_status(other.submit(), Status.COMPLETED)
-    assert theirs.blocks == {}
-    assert {done.task for turn in other.polls for done in turn.done} == set(other.tasks)
+    assert other_ipfs.blocks == {}
+    assert {done.task for poll in other.polls for done in poll.done} == set(other.tasks)
 
 
-async def test_a_killed_worker_gives_back_what_it_was_running(
-    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs
+async def test_tasks_of_killed_worker_are_retried_without_failure(
+    tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
-    async with alice_at(tmp_path, door, ipfs) as alice:
-        task = door.submit("played")
-        await alice.played.until(lambda: len(alice.played.running) == 1)
-    played = Played()
-    played.cue.set()
+    async with running_worker(tmp_path, api, ipfs) as alice:
+        task = api.submit("scripted")
+        await alice.executor.until(lambda: len(alice.executor.running) == 1)
+    executor = ScriptedExecutor()
+    executor.cue.set()
 
-    async with alice_at(tmp_path, door, ipfs, played=played):
-        await door.until_status(task, Status.COMPLETED)
-    assert door.tasks[task].failures == 0
+    async with running_worker(tmp_path, api, ipfs, executor=executor):
+        await api.until_status(task, Status.COMPLETED)
+    assert api.tasks[task].failures == 0
 
 
-async def test_while_ipfs_is_down_results_wait_wanting_stops_and_nothing_is_lost(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs
+async def test_ipfs_outage_pauses_claims_and_loses_no_results(
+    tmp_path: Path, jumping_clock: MockClock, api: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     ipfs.down = True
-    async with alice_at(tmp_path, door, ipfs):
-        tasks = [door.submit(spec={"size": 100}) for _ in range(3)]
-        await door.until(lambda: any(turn.free == 0 for turn in door.polls))
-        later = door.submit()
-        await trio.sleep(20)  # of the jumping clock
-        assert door.polls[-1].free == 0
-        assert door.tasks[later].status is Status.PENDING
+    async with running_worker(tmp_path, api, ipfs):
+        tasks = [api.submit(spec={"size": 100}) for _ in range(3)]
+        await api.until(lambda: any(poll.free == 0 for poll in api.polls))
+        later = api.submit()
+        await trio.sleep(20)  # mock time
+        assert api.polls[-1].free == 0
+        assert api.tasks[later].status is Status.PENDING
 
         ipfs.down = False
         for task in (*tasks, later):
-            await door.until_status(task, Status.COMPLETED)
-    assert all(row.completions == 1 for row in door.tasks.values())
+            await api.until_status(task, Status.COMPLETED)
+    assert all(row.completions == 1 for row in api.tasks.values())
 
 
-async def test_an_upload_that_hangs_since_the_door_went_begins_anew_when_it_is_back(tmp_path: Path) -> None:
+async def test_hanging_upload_restarts_after_reconnect(tmp_path: Path) -> None:
     hangs, ends = threading.Event(), threading.Event()
 
-    class Cut(MemoryIpfs):
+    class HangingIpfs(MemoryIpfs):
         def put_blocks(self, blocks: Any) -> None:
             if hangs.is_set():
                 super().put_blocks(blocks)
@@ -499,61 +485,59 @@ async def test_an_upload_that_hangs_since_the_door_went_begins_anew_when_it_is_b
                 hangs.set()
                 ends.wait(TEST_TIMEOUT_S)
 
-    ipfs = Cut()
-    door = MemoryApi(clock=trio.current_time, ipfs=ipfs)
+    ipfs = HangingIpfs()
+    api = MemoryApi(clock=trio.current_time, ipfs=ipfs)
     try:
-        async with alice_at(tmp_path, door, ipfs):
-            task = door.submit(spec={"size": 100})
+        async with running_worker(tmp_path, api, ipfs):
+            task = api.submit(spec={"size": 100})
             await trio.to_thread.run_sync(hangs.wait, TEST_TIMEOUT_S)
-            door.sessions += 1
-            door.submit()  # of which the worker is told
-            await door.until_status(task, Status.COMPLETED)
+            api.sessions += 1
+            api.submit()  # wakes the poll loop
+            await api.until_status(task, Status.COMPLETED)
     finally:
         ends.set()
 
 
-async def test_results_that_were_not_uploaded_are_uploaded_after_a_restart(
-    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs
-) -> None:
+async def test_pending_uploads_resume_after_restart(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:
     ipfs.down = True
-    async with alice_at(tmp_path, door, ipfs):
-        task = door.submit(spec={"size": 100})
-        await door.until(lambda: door.tasks[task].status is Status.ACTIVE)
+    async with running_worker(tmp_path, api, ipfs):
+        task = api.submit(spec={"size": 100})
+        await api.until(lambda: api.tasks[task].status is Status.ACTIVE)
         await trio.testing.wait_all_tasks_blocked(0.2)
     ipfs.down = False
 
-    async with alice_at(tmp_path, door, ipfs):
-        await door.until_status(task, Status.COMPLETED)
-    assert door.tasks[task].completions == 1
+    async with running_worker(tmp_path, api, ipfs):
+        await api.until_status(task, Status.COMPLETED)
+    assert api.tasks[task].completions == 1
 
 
 async def test_blocks_that_the_root_cannot_read_are_uploaded_again(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs
+    tmp_path: Path, jumping_clock: MockClock, api: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
-    class Forgetful(MemoryIpfs):
+    class LossyIpfs(MemoryIpfs):
         def put_blocks(self, blocks: Any) -> None:
             super().put_blocks(blocks)
-            if not forgotten:
-                forgotten.extend(ipfs.blocks)
+            if not dropped:
+                dropped.extend(ipfs.blocks)
                 ipfs.blocks.clear()
 
-    forgotten: list[str] = []
-    uploader = Forgetful()
+    dropped: list[str] = []
+    uploader = LossyIpfs()
     uploader.blocks = ipfs.blocks
-    async with alice_at(tmp_path, door, uploader):
-        await door.until_status(door.submit(spec={"size": 100}), Status.COMPLETED)
-    assert forgotten
+    async with running_worker(tmp_path, api, uploader):
+        await api.until_status(api.submit(spec={"size": 100}), Status.COMPLETED)
+    assert dropped
 
 
-async def test_a_result_that_is_neither_with_the_root_nor_here_is_given_back_and_frees_its_slot(
+async def test_lost_result_releases_task_and_frees_slot(
     tmp_path: Path, jumping_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    class Forgetful(MemoryIpfs):
+    class LossyIpfs(MemoryIpfs):
         def put_blocks(self, blocks: Any) -> None:
             if lost:
                 super().put_blocks(blocks)
             else:
-                lost.append(True)  # says that it took them
+                lost.append(True)  # reports success without storing anything
 
     def lose(self: Journal, task: str, fence: int) -> JournalRecord | None:
         monkeypatch.undo()
@@ -561,56 +545,56 @@ async def test_a_result_that_is_neither_with_the_root_nor_here_is_given_back_and
         return None
 
     lost: list[bool] = []
-    uploader = Forgetful()
-    door = MemoryApi(clock=trio.current_time, ipfs=uploader)
+    uploader = LossyIpfs()
+    api = MemoryApi(clock=trio.current_time, ipfs=uploader)
     monkeypatch.setattr(Journal, "get", lose)
     with trio.fail_after(300):
-        async with alice_at(tmp_path, door, uploader, slots=1):
-            task = door.submit(spec={"size": 100})
-            await door.until_status(task, Status.COMPLETED)
-    assert door.tasks[task].completions == 1
+        async with running_worker(tmp_path, api, uploader, slots=1):
+            task = api.submit(spec={"size": 100})
+            await api.until_status(task, Status.COMPLETED)
+    assert api.tasks[task].completions == 1
 
 
-async def test_a_deferred_task_is_given_back_uncounted_and_others_run(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs
+async def test_deferred_task_is_released_with_backoff_and_no_failure(
+    tmp_path: Path, jumping_clock: MockClock, api: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     async def act(task: TaskBody, tools: Tools) -> None:
-        if len(alice.played.runs) < 4:
+        if len(alice.executor.runs) < 4:
             raise TaskDeferred("robots.txt can't be read", retry_after_s=30.0)
 
-    async with alice_at(tmp_path, door, ipfs) as alice:
-        alice.played.act = act
-        alice.played.cue.set()
-        began = trio.current_time()
-        task = await door.until_status(door.submit("played"), Status.COMPLETED)
-        took_s = trio.current_time() - began
+    async with running_worker(tmp_path, api, ipfs) as alice:
+        alice.executor.act = act
+        alice.executor.cue.set()
+        started_at = trio.current_time()
+        task = await api.until_status(api.submit("scripted"), Status.COMPLETED)
+        elapsed_s = trio.current_time() - started_at
 
     assert task.failures == 0
-    assert took_s > 3.0  # it wasn't taken again and again in a loop
+    assert elapsed_s > 3.0  # no busy loop
 
 
-async def test_while_the_root_holds_one_site_the_tasks_of_nine_others_run_without_a_pause(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs
+async def test_paused_site_does_not_delay_other_sites(
+    tmp_path: Path, jumping_clock: MockClock, api: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     async def act(task: TaskBody, tools: Tools) -> None:
         if "//broken.test/" in task.urls[0]:
-            door.revoke(task.id)  # as the root does, from when it was asked for that robots.txt
+            api.revoke(task.id)  # the root pauses a site whose robots.txt is unavailable
             raise TaskDeferred("robots.txt of http://broken.test can't be read", retry_after_s=60.0, site_held=True)
 
-    async with alice_at(tmp_path, door, ipfs, slots=1) as alice:
-        alice.played.act = act
-        alice.played.cue.set()
-        await door.until_status(door.submit("played"), Status.COMPLETED)  # it has settled in
-        began = trio.current_time()
+    async with running_worker(tmp_path, api, ipfs, slots=1) as alice:
+        alice.executor.act = act
+        alice.executor.cue.set()
+        await api.until_status(api.submit("scripted"), Status.COMPLETED)  # warm up
+        started_at = trio.current_time()
         names = [name for number in range(9) for name in ("broken", f"good{number}")]
-        tasks = {door.submit("played", url=f"http://{name}.test/"): name for name in names}
+        tasks = {api.submit("scripted", url=f"http://{name}.test/"): name for name in names}
         for task, name in tasks.items():
             if name != "broken":
-                await door.until_status(task, Status.COMPLETED)
-        took_s = trio.current_time() - began
+                await api.until_status(task, Status.COMPLETED)
+        elapsed_s = trio.current_time() - started_at
 
-    assert took_s < DEFERRED_WAIT_S
-    assert all(door.tasks[task].failures == 0 for task in tasks)
+    assert elapsed_s < DEFERRED_WAIT_S
+    assert all(api.tasks[task].failures == 0 for task in tasks)
 
 
 async def fail_by_host(task: TaskBody, tools: Tools) -> None:
@@ -622,148 +606,148 @@ async def fail_by_host(task: TaskBody, tools: Tools) -> None:
 
 @pytest.mark.parametrize("first", ["live", "dead"])
 async def test_dead_hosts_do_not_stop_the_worker(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs, first: str
+    tmp_path: Path, jumping_clock: MockClock, api: MemoryApi, ipfs: MemoryIpfs, first: str
 ) -> None:
-    async with alice_at(tmp_path, door, ipfs) as alice:
-        alice.played.act = fail_by_host
-        alice.played.cue.set()
+    async with running_worker(tmp_path, api, ipfs) as alice:
+        alice.executor.act = fail_by_host
+        alice.executor.cue.set()
         for name in (first, *(f"dead{number}" for number in range(8))):
-            door.submit("played", url=f"http://{name}.test/")
-        await door.until(lambda: all(row.failures for row in door.tasks.values()))
+            api.submit("scripted", url=f"http://{name}.test/")
+        await api.until(lambda: all(row.failures for row in api.tasks.values()))
 
-    assert not any(turn.released for turn in door.polls)
+    assert not any(poll.released for poll in api.polls)
 
 
 @pytest.mark.parametrize(("home_page", "last_reason"), [("blocked", "blocked"), ("http_4xx", "forbidden")])
 async def test_forbidden_pages_are_a_block_only_if_the_home_page_is_refused(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs, *, home_page: str, last_reason: str
+    tmp_path: Path, jumping_clock: MockClock, api: MemoryApi, ipfs: MemoryIpfs, *, home_page: str, last_reason: str
 ) -> None:
     def refuse(url: str) -> None:
         raise TaskFailed(home_page if url == "http://site.test/" else "forbidden", url)
 
-    async with alice_at(tmp_path, door, ipfs, fetched=refuse, slots=1) as alice:
-        alice.played.act = lambda task, tools: tools.fetch(task.urls[0])
-        alice.played.cue.set()
+    async with running_worker(tmp_path, api, ipfs, fetched=refuse, slots=1) as alice:
+        alice.executor.act = lambda task, tools: tools.fetch(task.urls[0])
+        alice.executor.cue.set()
         for number in range(CHECK_EVERY):
-            task = door.tasks[door.submit("played", url=f"http://site.test/{number}")]
+            task = api.tasks[api.submit("scripted", url=f"http://site.test/{number}")]
             task.body = msgspec.structs.replace(task.body, job="shared")
-        await door.until(lambda: all(row.failures for row in door.tasks.values()))
+        await api.until(lambda: all(row.failures for row in api.tasks.values()))
 
-    reasons = [failed.reason for turn in door.polls for failed in turn.failed]
+    reasons = [failed.reason for poll in api.polls for failed in poll.failed]
     assert reasons == ["forbidden"] * (CHECK_EVERY - 1) + [last_reason]
 
 
-async def test_a_worker_that_loses_its_network_uses_no_attempts_and_recovers_even_on_a_dead_host(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs
+async def test_network_outage_uses_no_attempts_and_recovers_on_dead_host(
+    tmp_path: Path, jumping_clock: MockClock, api: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
     online = False
-    async with alice_at(tmp_path, door, ipfs, is_online=lambda: online) as alice:
-        alice.played.act = fail_by_host
-        alice.played.cue.set()
-        await door.until_status(door.submit("played", url="http://live.test/"), Status.FAILED)
-        tasks = [door.submit("played", url=f"http://dead{number}.test/") for number in range(4)]
-        await door.until(lambda: sum(len(turn.released) for turn in door.polls) > len(tasks))
-        assert door.polls[-1].free == 0
-        assert not any(door.tasks[task].failures for task in tasks)
+    async with running_worker(tmp_path, api, ipfs, is_online=lambda: online) as alice:
+        alice.executor.act = fail_by_host
+        alice.executor.cue.set()
+        await api.until_status(api.submit("scripted", url="http://live.test/"), Status.FAILED)
+        tasks = [api.submit("scripted", url=f"http://dead{number}.test/") for number in range(4)]
+        await api.until(lambda: sum(len(poll.released) for poll in api.polls) > len(tasks))
+        assert api.polls[-1].free == 0
+        assert not any(api.tasks[task].failures for task in tasks)
 
         online = True
-        await door.until(lambda: all(door.tasks[task].failures for task in tasks) and door.polls[-1].free == 3)
+        await api.until(lambda: all(api.tasks[task].failures for task in tasks) and api.polls[-1].free == 3)
 
 
-async def test_a_pause_is_kept(tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs) -> None:
-    door.paused = "maintenance"
-    async with alice_at(tmp_path, door, ipfs):
-        task = door.submit()
-        await door.until(lambda: len(door.polls) >= 3)
-        assert door.tasks[task].status is Status.PENDING
-        door.paused = None
-        await door.until_status(task, Status.COMPLETED)
+async def test_pause_is_respected(tmp_path: Path, jumping_clock: MockClock, api: MemoryApi, ipfs: MemoryIpfs) -> None:
+    api.paused = "maintenance"
+    async with running_worker(tmp_path, api, ipfs):
+        task = api.submit()
+        await api.until(lambda: len(api.polls) >= 3)
+        assert api.tasks[task].status is Status.PENDING
+        api.paused = None
+        await api.until_status(task, Status.COMPLETED)
 
 
-async def test_a_worker_with_want_off_takes_nothing_it_has_not_heard_of(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs
+async def test_want_off_ignores_unannounced_tasks(
+    tmp_path: Path, jumping_clock: MockClock, api: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
-    async with alice_at(tmp_path, door, ipfs, want=False):
-        task = door.submit()
-        await door.until(lambda: len(door.polls) >= 3)
-        assert door.tasks[task].status is Status.PENDING
+    async with running_worker(tmp_path, api, ipfs, want=False):
+        task = api.submit()
+        await api.until(lambda: len(api.polls) >= 3)
+        assert api.tasks[task].status is Status.PENDING
 
 
-async def test_a_worker_that_was_turned_away_ends(tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs) -> None:
-    door.refuse = ErrorBody(code="key_revoked", message="no")
+async def test_revoked_worker_exits(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:
+    api.refuse = ErrorBody(code="key_revoked", message="no")
     with pytest.RaisesGroup(pytest.RaisesExc(ApiError), flatten_subgroups=True):
-        async with alice_at(tmp_path, door, ipfs) as alice:
-            await alice.gone.wait()
+        async with running_worker(tmp_path, api, ipfs) as alice:
+            await alice.exited.wait()
 
 
-# ── leaving ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# Shutdown
 
 
-async def test_the_first_signal_lets_running_tasks_finish_and_takes_no_more(
-    tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs
+async def test_first_signal_finishes_running_tasks_and_claims_no_more(
+    tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
-    async with alice_at(tmp_path, door, ipfs) as alice:
-        running = [door.submit("played") for _ in range(3)]
-        await alice.played.until(lambda: len(alice.played.running) == 3)
-        waiting = door.submit()
+    async with running_worker(tmp_path, api, ipfs) as alice:
+        running = [api.submit("scripted") for _ in range(3)]
+        await alice.executor.until(lambda: len(alice.executor.running) == 3)
+        waiting = api.submit()
         await alice.stop.send(None)
-        await door.until(lambda: door.polls[-1].free == 0 and door.polls[-1].want == 0)
-        alice.played.cue.set()
-        await alice.gone.wait()
+        await api.until(lambda: api.polls[-1].free == 0 and api.polls[-1].want == 0)
+        alice.executor.cue.set()
+        await alice.exited.wait()
 
-    assert [door.tasks[task].status for task in running] == [Status.COMPLETED] * 3
-    assert door.tasks[waiting].status is Status.PENDING
+    assert [api.tasks[task].status for task in running] == [Status.COMPLETED] * 3
+    assert api.tasks[waiting].status is Status.PENDING
 
 
-async def test_an_idle_worker_leaves_at_once(tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs) -> None:
-    async with alice_at(tmp_path, door, ipfs) as alice:
-        await door.until(lambda: len(door.polls) == 1)
+async def test_idle_worker_exits_immediately(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:
+    async with running_worker(tmp_path, api, ipfs) as alice:
+        await api.until(lambda: len(api.polls) == 1)
         await alice.stop.send(None)
         with trio.fail_after(WorkerSettings().grace_s - 1):
-            await alice.gone.wait()
+            await alice.exited.wait()
 
 
-async def test_after_the_grace_the_rest_is_given_back(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs
+async def test_tasks_are_released_after_grace_period(
+    tmp_path: Path, jumping_clock: MockClock, api: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
-    async with alice_at(tmp_path, door, ipfs) as alice:
-        task = door.submit("played")
-        await alice.played.until(lambda: len(alice.played.running) == 1)
-        began = trio.current_time()
+    async with running_worker(tmp_path, api, ipfs) as alice:
+        task = api.submit("scripted")
+        await alice.executor.until(lambda: len(alice.executor.running) == 1)
+        started_at = trio.current_time()
         await alice.stop.send(None)
-        await alice.gone.wait()
-        took_s = trio.current_time() - began
+        await alice.exited.wait()
+        elapsed_s = trio.current_time() - started_at
 
-    assert 8.0 <= took_s < 9.0
-    assert door.tasks[task].status is Status.PENDING
-    assert [line.split(",")[1].strip() for line in alice.said if "Finishing" in line][:3] == [
-        "8 s left; once more Ctrl-C gives them back now.",
-        "7 s left; once more Ctrl-C gives them back now.",
-        "6 s left; once more Ctrl-C gives them back now.",
+    assert 8.0 <= elapsed_s < 9.0
+    assert api.tasks[task].status is Status.PENDING
+    assert [line.split(",")[1].strip() for line in alice.output if "Finishing" in line][:3] == [
+        "8 s left. Press Ctrl-C again to stop now.",
+        "7 s left. Press Ctrl-C again to stop now.",
+        "6 s left. Press Ctrl-C again to stop now.",
     ]
 
 
-async def test_the_second_signal_gives_everything_back_now(tmp_path: Path, door: MemoryApi, ipfs: MemoryIpfs) -> None:
-    async with alice_at(tmp_path, door, ipfs) as alice:
-        task = door.submit("played")
-        await alice.played.until(lambda: len(alice.played.running) == 1)
+async def test_second_signal_releases_tasks_immediately(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:
+    async with running_worker(tmp_path, api, ipfs) as alice:
+        task = api.submit("scripted")
+        await alice.executor.until(lambda: len(alice.executor.running) == 1)
         await alice.stop.send(None)
         await alice.stop.send(None)
         with trio.fail_after(WorkerSettings().grace_s - 1):
-            await alice.gone.wait()
+            await alice.exited.wait()
 
-    assert door.tasks[task].status is Status.PENDING
-    assert alice.played.cancelled == [task]
+    assert api.tasks[task].status is Status.PENDING
+    assert alice.executor.cancelled == [task]
 
 
-async def test_with_the_door_down_it_leaves_all_the_same(
-    tmp_path: Path, jumping_clock: MockClock, door: MemoryApi, ipfs: MemoryIpfs
+async def test_worker_exits_even_if_root_is_down(
+    tmp_path: Path, jumping_clock: MockClock, api: MemoryApi, ipfs: MemoryIpfs
 ) -> None:
-    async with alice_at(tmp_path, door, ipfs) as alice:
-        door.submit("played")
-        await alice.played.until(lambda: len(alice.played.running) == 1)
-        door.down = True
-        began = trio.current_time()
+    async with running_worker(tmp_path, api, ipfs) as alice:
+        api.submit("scripted")
+        await alice.executor.until(lambda: len(alice.executor.running) == 1)
+        api.down = True
+        started_at = trio.current_time()
         await alice.stop.send(None)
-        await alice.gone.wait()
-        assert trio.current_time() - began < 12.0
+        await alice.exited.wait()
+        assert trio.current_time() - started_at < 12.0

@@ -1,4 +1,4 @@
-"""What a stranger can make a DHT server keep, do and wait for."""
+"""Tests for the DHT's resource limits."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from libp2p.peer.peerinfo import PeerInfo
 from libp2p.utils.varint import encode_varint_prefixed, read_varint_prefixed_bytes_limited
 from multiaddr import Multiaddr
 
-from swarm.peer.patches import dht as hardened_dht
+from swarm.peer.patches import dht as dht_patches
 from swarm.peer.patches.dht import (
     IDLE_S,
     KAD_PROTOCOL,
@@ -26,9 +26,9 @@ from swarm.peer.patches.dht import (
     MAX_PROVIDER_ADDRESSES,
     MAX_PROVIDERS_SENT,
     MAX_STREAMS_PER_PEER,
+    PROVIDE_FANOUT,
     REQUEST_BURST,
     REQUESTS_PER_S,
-    TOLD,
     build_dht,
 )
 from tests.patience import TEST_TIMEOUT_S
@@ -38,18 +38,18 @@ KEY = b"\x12\x20" + bytes(32)
 PING = Message(type=Message.MessageType.PING).SerializeToString()
 
 
-async def ask(stranger: IHost, victim: BasicHost, *questions: bytes) -> list[Message]:
-    """Ask on one stream; the answers."""
-    stream = await stranger.new_stream(victim.get_id(), [TProtocol(KAD_PROTOCOL)])
-    answers = []
-    for question in questions:
-        await stream.write(encode_varint_prefixed(question))
-        answers.append(Message.FromString(await read_varint_prefixed_bytes_limited(stream, 1024 * 1024)))
+async def send_requests(client: IHost, victim: BasicHost, *requests: bytes) -> list[Message]:
+    """Send requests on one stream and return the responses."""
+    stream = await client.new_stream(victim.get_id(), [TProtocol(KAD_PROTOCOL)])
+    responses = []
+    for request in requests:
+        await stream.write(encode_varint_prefixed(request))
+        responses.append(Message.FromString(await read_varint_prefixed_bytes_limited(stream, 1024 * 1024)))
     await stream.close()
-    return answers
+    return responses
 
 
-async def test_of_one_provider_a_bounded_number_of_addresses_is_kept() -> None:
+async def test_addresses_per_provider_are_limited() -> None:
     async with open_host() as alice, open_untrusted_host() as mallory:
         dht = build_dht(alice)
         await connect(mallory, alice)
@@ -58,14 +58,14 @@ async def test_of_one_provider_a_bounded_number_of_addresses_is_kept() -> None:
         provider.addrs.append(Multiaddr("/dns4/" + ".".join(["a" * 60] * 3) + "/tcp/1").to_bytes())
         provider.addrs.extend(Multiaddr(f"/ip4/10.0.{n // 250}.{n % 250}/tcp/1").to_bytes() for n in range(1000))
         with trio.fail_after(TEST_TIMEOUT_S):
-            await ask(mallory, alice, record.SerializeToString())
+            await send_requests(mallory, alice, record.SerializeToString())
 
-        (kept,) = dht.provider_store.get_providers(KEY)
-        assert len(kept.addrs) == MAX_PROVIDER_ADDRESSES
-        assert not any("dns4" in str(address) for address in kept.addrs)
+        (stored,) = dht.provider_store.get_providers(KEY)
+        assert len(stored.addrs) == MAX_PROVIDER_ADDRESSES
+        assert not any("dns4" in str(address) for address in stored.addrs)
 
 
-async def test_an_answer_names_some_of_many_providers_and_another_answer_others() -> None:
+async def test_response_contains_random_sample_of_providers() -> None:
     async with open_host() as alice, open_untrusted_host() as mallory:
         dht = build_dht(alice)
         providers = [PeerInfo(ID(b"\x00\x02%02d" % n), [Multiaddr("/ip4/10.0.0.1/tcp/1")]) for n in range(99)]
@@ -73,16 +73,16 @@ async def test_an_answer_names_some_of_many_providers_and_another_answer_others(
         for provider in providers:
             dht.provider_store.add_provider(KEY, provider)
         await connect(mallory, alice)
-        question = Message(type=Message.MessageType.GET_PROVIDERS, key=KEY).SerializeToString()
+        request = Message(type=Message.MessageType.GET_PROVIDERS, key=KEY).SerializeToString()
         with trio.fail_after(TEST_TIMEOUT_S):
-            one, other = await ask(mallory, alice, question, question)
+            first, second = await send_requests(mallory, alice, request, request)
 
-        assert len(one.providerPeers) == len(other.providerPeers) == MAX_PROVIDERS_SENT
-        assert {peer.id for peer in one.providerPeers} != {peer.id for peer in other.providerPeers}
+        assert len(first.providerPeers) == len(second.providerPeers) == MAX_PROVIDERS_SENT
+        assert {peer.id for peer in first.providerPeers} != {peer.id for peer in second.providerPeers}
 
 
-async def test_all_records_together_are_bounded_and_our_own_stay(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hardened_dht, "MAX_PROVIDER_RECORDS", 10)
+async def test_record_limit_does_not_evict_local_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dht_patches, "MAX_PROVIDER_RECORDS", 10)
     async with open_host() as alice:
         store = build_dht(alice).provider_store
         store.providing_keys.add(b"ours")
@@ -93,18 +93,18 @@ async def test_all_records_together_are_bounded_and_our_own_stay(monkeypatch: py
         assert set(store.providers) == {b"ours", b"third"}
 
 
-async def test_a_question_longer_than_any_honest_one_ends_its_stream() -> None:
+async def test_oversized_request_closes_stream() -> None:
     async with open_host() as alice, open_untrusted_host() as mallory:
         build_dht(alice)
         await connect(mallory, alice)
         with trio.fail_after(TEST_TIMEOUT_S):
-            (answer,) = await ask(mallory, alice, PING)
-            assert answer.type == Message.MessageType.PING
+            (response,) = await send_requests(mallory, alice, PING)
+            assert response.type == Message.MessageType.PING
             with pytest.raises(StreamError):
-                await ask(mallory, alice, Message(key=bytes(100_000)).SerializeToString())
+                await send_requests(mallory, alice, Message(key=bytes(100_000)).SerializeToString())
 
 
-async def test_a_peer_that_opens_many_streams_and_says_nothing_keeps_nobody_out() -> None:
+async def test_idle_streams_do_not_lock_out_other_peers() -> None:
     async with open_host() as alice, open_untrusted_host() as mallory, open_untrusted_host() as bob:
         dht = build_dht(alice)
         await connect(mallory, alice)
@@ -114,25 +114,25 @@ async def test_a_peer_that_opens_many_streams_and_says_nothing_keeps_nobody_out(
                 await mallory.new_stream(alice.get_id(), [TProtocol(KAD_PROTOCOL)])
         await eventually(lambda: dht._streams[mallory.get_id()] == MAX_STREAMS_PER_PEER)
         with trio.fail_after(TEST_TIMEOUT_S):
-            assert await ask(bob, alice, PING)
+            assert await send_requests(bob, alice, PING)
 
 
-async def test_a_flood_of_questions_is_answered_at_the_pace() -> None:
+async def test_requests_are_rate_limited() -> None:
     async with open_host() as alice, open_untrusted_host() as mallory:
         build_dht(alice)
         await connect(mallory, alice)
-        questions = 2 * int(REQUEST_BURST)
+        requests = 2 * int(REQUEST_BURST)
         started_at = time.monotonic()
         with trio.fail_after(TEST_TIMEOUT_S):
-            await ask(mallory, alice, *[PING] * questions)
+            await send_requests(mallory, alice, *[PING] * requests)
 
-        assert time.monotonic() - started_at >= (questions - REQUEST_BURST) / REQUESTS_PER_S - 0.1
+        assert time.monotonic() - started_at >= (requests - REQUEST_BURST) / REQUESTS_PER_S - 0.1
 
 
-async def test_a_stream_on_which_nothing_is_asked_is_closed(
+async def test_idle_stream_is_closed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(hardened_dht, "IDLE_S", 0.1)
+    monkeypatch.setattr(dht_patches, "IDLE_S", 0.1)
     assert IDLE_S > 10
     async with open_host() as alice, open_untrusted_host() as mallory:
         dht = build_dht(alice)
@@ -141,32 +141,32 @@ async def test_a_stream_on_which_nothing_is_asked_is_closed(
         await eventually(lambda: not dht._streams)
 
 
-async def test_of_an_answer_that_names_thousands_of_others_few_are_noted() -> None:
+async def test_peer_list_in_response_is_truncated() -> None:
     async with open_host() as alice, open_untrusted_host() as mallory:
         dht = build_dht(alice)
 
-        async def answer(stream: INetStream) -> None:
+        async def response(stream: INetStream) -> None:
             await read_varint_prefixed_bytes_limited(stream, 100_000)
             many = Message(type=Message.MessageType.FIND_NODE)
             for n in range(5000):
                 many.closerPeers.add(id=b"\x00\x04%04d" % n, addrs=[Multiaddr("/ip4/192.0.2.1/tcp/1").to_bytes()])
             await stream.write(encode_varint_prefixed(many.SerializeToString()))
 
-        mallory.set_stream_handler(TProtocol(KAD_PROTOCOL), answer)
+        mallory.set_stream_handler(TProtocol(KAD_PROTOCOL), response)
         await connect(alice, mallory)
         with trio.fail_after(TEST_TIMEOUT_S):
-            named = await dht.peer_routing._query_peer_for_closest(mallory.get_id(), KEY)
+            closest = await dht.peer_routing._query_peer_for_closest(mallory.get_id(), KEY)
 
-        assert len(named) == MAX_CLOSER
+        assert len(closest) == MAX_CLOSER
         assert len(alice.get_peerstore().peer_ids()) < MAX_CLOSER + 5
 
 
-async def test_of_a_result_the_nearest_few_servers_are_told_and_we_know_it_ourselves() -> None:
+async def test_provide_nearby_notifies_closest_servers_and_stores_locally() -> None:
     near = [ID(b"\x00\x04%04d" % n) for n in range(20)]
-    told: list[ID] = []
+    notified: list[ID] = []
 
     async def send(peer: ID, _: bytes) -> bool:
-        told.append(peer)
+        notified.append(peer)
         return True
 
     async with open_host() as alice:
@@ -176,13 +176,13 @@ async def test_of_a_result_the_nearest_few_servers_are_told_and_we_know_it_ourse
         store._send_add_provider = send  # type: ignore[method-assign]
         assert await dht.provide_nearby(KEY)
 
-        assert set(told) == set(near[:TOLD])
+        assert set(notified) == set(near[:PROVIDE_FANOUT])
         assert [provider.peer_id for provider in store.get_providers(KEY)] == [alice.get_id()]
         dht.stop_providing(KEY)
         assert store.get_providers(KEY) == []
         assert KEY not in store.providing_keys
 
 
-async def test_where_nobody_is_near_nobody_is_told() -> None:
+async def test_provide_nearby_returns_false_without_servers() -> None:
     async with open_host() as alice:
         assert not await build_dht(alice).provide_nearby(KEY)

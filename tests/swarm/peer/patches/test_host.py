@@ -1,4 +1,4 @@
-"""Each override of libp2p 0.8.1, by what a peer would suffer without it."""
+"""Tests that reproduce the py-libp2p 0.8.1 problems that the patches fix."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ from multiaddr import Multiaddr
 
 import swarm.peer
 from swarm.errors import ConfigurationError
-from swarm.peer.patches import dht as hardened_dht
-from swarm.peer.patches import host as hardened
+from swarm.peer.patches import dht as dht_patches
+from swarm.peer.patches import host as host_patches
 from swarm.peer.patches.dht import build_dht
 from swarm.peer.patches.host import MAX_BUFFERED_BYTES, MAX_STREAMS_PER_PEER
 from tests.patience import TEST_TIMEOUT_S
@@ -52,12 +52,12 @@ from tests.swarm.peer.harness import (
     signed,
 )
 
-#: A warning at libp2p's import where websockets is installed, as in ``pyproject.toml``.
-LIBP2PS_OWN = "ignore:websockets.legacy is deprecated:DeprecationWarning"
+#: Importing libp2p triggers this warning if websockets is installed. ``pyproject.toml`` ignores it too.
+LIBP2P_WARNING_FILTER = "ignore:websockets.legacy is deprecated:DeprecationWarning"
 
 
-async def answers(victim: str) -> None:
-    """The victim takes a new connection, and a stream on it."""
+async def assert_responsive(victim: str) -> None:
+    """Assert that a node accepts a new connection and responds to a ping."""
     async with open_untrusted_host() as witness:
         await connect(witness, victim)
         with trio.fail_after(TEST_TIMEOUT_S):
@@ -67,10 +67,10 @@ async def answers(victim: str) -> None:
             await stream.reset()
 
 
-# ── remote kill ───────────────────────────────────────────────────────────────────────────────────────────────────
+# Remote crashes
 
 
-async def test_bytes_that_arent_utf8_end_the_stream_and_not_the_node() -> None:
+async def test_invalid_utf8_does_not_crash_node() -> None:
     admission = AllowAll()
     async with open_host(admission=admission) as victim, open_untrusted_host() as mallory:
         await connect(mallory, victim)
@@ -78,23 +78,23 @@ async def test_bytes_that_arent_utf8_end_the_stream_and_not_the_node() -> None:
         await stream.write(b"\x03\xff\xfe\n")
         await eventually(lambda: admission.violations)
 
-        await answers(str(victim.get_addrs()[0]))
+        await assert_responsive(str(victim.get_addrs()[0]))
         assert admission.violations == [(str(mallory.get_id()), "stream: UnicodeDecodeError")]
 
 
-async def test_a_malformed_rpc_ends_the_stream_and_not_the_node() -> None:
+async def test_malformed_rpc_does_not_crash_node() -> None:
     admission = AllowAll()
     async with open_pubsub(admission=admission) as (victim, pubsub, _), open_untrusted_host() as mallory:
         await connect(mallory, victim)
         await send_frame(mallory, str(victim.get_id()), b"\xff\xff\xff\xff")
         await eventually(lambda: admission.violations)
 
-        await answers(str(victim.get_addrs()[0]))
+        await assert_responsive(str(victim.get_addrs()[0]))
         assert pubsub.manager.is_running
         assert admission.violations == [(str(mallory.get_id()), "stream: DecodeError")]
 
 
-async def test_a_malformed_signer_key_drops_the_message_and_not_the_node() -> None:
+async def test_malformed_signer_key_does_not_crash_node() -> None:
     admission = AllowAll()
     async with open_pubsub(admission=admission) as (victim, pubsub, _), open_untrusted_host() as mallory:
         await connect(mallory, victim)
@@ -104,11 +104,11 @@ async def test_a_malformed_signer_key_drops_the_message_and_not_the_node() -> No
         await send_rpc(mallory, str(victim.get_id()), forged)
         await eventually(lambda: admission.violations)
 
-        await answers(str(victim.get_addrs()[0]))
+        await assert_responsive(str(victim.get_addrs()[0]))
         assert pubsub.manager.is_running
 
 
-async def test_a_bad_signature_counts_against_who_sent_it() -> None:
+async def test_bad_signature_penalises_sender() -> None:
     admission = AllowAll()
     async with open_pubsub(admission=admission) as (victim, _, _), open_untrusted_host() as mallory:
         await connect(mallory, victim)
@@ -121,25 +121,25 @@ async def test_a_bad_signature_counts_against_who_sent_it() -> None:
         assert admission.violations == [(str(mallory.get_id()), "signature")]
 
 
-async def test_an_exception_in_a_stream_handler_ends_that_stream_alone() -> None:
+async def test_stream_handler_exception_does_not_crash_node() -> None:
     reached = trio.Event()
 
     async def broken(_: object) -> None:
         reached.set()
-        raise KeyError("a defect of ours")
+        raise KeyError("simulated bug")
 
     async with open_host() as victim, open_untrusted_host() as bob:
         victim.set_stream_handler(TProtocol("/broken/1"), broken)
         await connect(bob, victim)
-        with contextlib.suppress(StreamFailure):  # the reset may be faster than the answer
+        with contextlib.suppress(StreamFailure):  # the reset may arrive before the response
             await bob.new_stream(victim.get_id(), [TProtocol("/broken/1")])
         with trio.fail_after(TEST_TIMEOUT_S):
             await reached.wait()
 
-        await answers(str(victim.get_addrs()[0]))
+        await assert_responsive(str(victim.get_addrs()[0]))
 
 
-async def test_an_exception_in_the_validator_drops_the_message_alone() -> None:
+async def test_validator_exception_does_not_crash_node() -> None:
     reached = trio.Event()
 
     def broken(*_: object) -> bool:
@@ -153,11 +153,11 @@ async def test_an_exception_in_the_validator_drops_the_message_alone() -> None:
         with trio.fail_after(TEST_TIMEOUT_S):
             await reached.wait()
 
-        await answers(str(victim.get_addrs()[0]))
+        await assert_responsive(str(victim.get_addrs()[0]))
         assert pubsub.manager.is_running
 
 
-async def test_a_negotiation_of_an_absurd_length_costs_no_memory() -> None:
+async def test_huge_negotiation_length_is_not_allocated() -> None:
     async with open_host() as victim:
         port = int(str(victim.get_transport_addrs()[0]).rsplit("/", 1)[1])
         for length in (10**9, 2**62):
@@ -168,18 +168,18 @@ async def test_a_negotiation_of_an_absurd_length_costs_no_memory() -> None:
                         while await mallory.receive_some(4096):
                             pass
 
-        await answers(str(victim.get_addrs()[0]))
+        await assert_responsive(str(victim.get_addrs()[0]))
 
 
-@pytest.mark.parametrize("answer", [encode_uvarint(2**62) + bytes(1000), b"\x03\xff\xfe\n", b"\x00" * 100])
-async def test_whoever_answers_a_dial_cant_end_the_node_that_dialled(answer: bytes) -> None:
-    async def absurd(stream: trio.SocketStream) -> None:
-        await stream.send_all(answer)
+@pytest.mark.parametrize("response", [encode_uvarint(2**62) + bytes(1000), b"\x03\xff\xfe\n", b"\x00" * 100])
+async def test_malformed_handshake_does_not_crash_dialling_node(response: bytes) -> None:
+    async def respond(stream: trio.SocketStream) -> None:
+        await stream.send_all(response)
         await trio.sleep_forever()
 
     async with open_host() as alice, trio.open_nursery() as nursery:
         (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
-        nursery.start_soon(trio.serve_listeners, absurd, [listener])
+        nursery.start_soon(trio.serve_listeners, respond, [listener])
         address = Multiaddr(f"/ip4/127.0.0.1/tcp/{listener.socket.getsockname()[1]}")
         mallory = ID.from_pubkey(create_new_key_pair(seed_of("mallory")).public_key)
         alice.get_peerstore().add_addrs(mallory, [address], 60)
@@ -188,22 +188,22 @@ async def test_whoever_answers_a_dial_cant_end_the_node_that_dialled(answer: byt
         nursery.cancel_scope.cancel()
 
 
-# ── who may connect ───────────────────────────────────────────────────────────────────────────────────────────────
+# Admission and resource limits
 
 
-async def test_plaintext_is_refused_so_nobody_connects_as_somebody_else() -> None:
+async def test_plaintext_impersonation_is_rejected() -> None:
     mallory = create_new_key_pair(seed_of("mallory"))
     alice = create_new_key_pair(seed_of("alice"))
     disguised = InsecureTransport(KeyPair(private_key=mallory.private_key, public_key=alice.public_key))
     options = {"sec_opt": {TProtocol(PLAINTEXT_PROTOCOL_ID): disguised}}
-    async with open_host() as victim, open_untrusted_host(mallory, **options) as stranger:
+    async with open_host() as victim, open_untrusted_host(mallory, **options) as impostor:
         with pytest.raises(SwarmException):
-            await connect(stranger, victim)
+            await connect(impostor, victim)
 
         assert not victim.get_network().connections
 
 
-async def test_a_blocked_peer_gets_no_connection() -> None:
+async def test_blocked_peer_cannot_connect() -> None:
     admission = AllowAll()
     async with open_host(admission=admission) as victim, open_untrusted_host() as mallory:
         admission.blocked.add(str(mallory.get_id()))
@@ -211,15 +211,15 @@ async def test_a_blocked_peer_gets_no_connection() -> None:
             await connect(mallory, victim)
         except SwarmException:
             pass
-        else:  # it sees the connection end as soon as it would use it
+        else:  # the dial may succeed just before the connection is closed
             await eventually(lambda: not mallory.get_network().get_connections(victim.get_id()))
 
         assert not victim.get_network().connections
 
 
-async def test_connections_of_the_past_take_no_inbound_slot(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hardened, "MAX_CONNECTIONS", 3)
-    monkeypatch.setattr(hardened, "HIGH_WATERMARK", 3)
+async def test_closed_connections_free_inbound_slots(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(host_patches, "MAX_CONNECTIONS", 3)
+    monkeypatch.setattr(host_patches, "HIGH_WATERMARK", 3)
     async with open_host() as victim:
         for _ in range(6):
             async with open_untrusted_host() as bob:
@@ -228,7 +228,7 @@ async def test_connections_of_the_past_take_no_inbound_slot(monkeypatch: pytest.
             await eventually(lambda: not victim.get_network().connections)
 
 
-async def test_unknown_peers_cant_fill_the_memory_with_subscriptions() -> None:
+async def test_subscriptions_to_other_topics_are_ignored() -> None:
     async with open_pubsub() as (victim, pubsub, _), open_untrusted_host() as mallory:
         await connect(mallory, victim)
         topics = [rpc_pb2.RPC.SubOpts(subscribe=True, topicid=f"/junk/{n}") for n in range(100)]
@@ -239,7 +239,7 @@ async def test_unknown_peers_cant_fill_the_memory_with_subscriptions() -> None:
         assert set(pubsub.peer_topics) == {TOPIC}
 
 
-async def test_one_peer_cant_use_up_the_streams_of_all() -> None:
+async def test_streams_per_peer_are_limited() -> None:
     held = 0
 
     async def hold(_: object) -> None:
@@ -251,18 +251,18 @@ async def test_one_peer_cant_use_up_the_streams_of_all() -> None:
         victim.set_stream_handler(TProtocol("/hold/1"), hold)
         await connect(mallory, victim)
         for _ in range(MAX_STREAMS_PER_PEER + 20):
-            with contextlib.suppress(StreamFailure):  # it is reset
+            with contextlib.suppress(StreamFailure):  # excess streams are reset
                 await mallory.new_stream(victim.get_id(), [TProtocol("/hold/1")])
 
         await trio.testing.wait_all_tasks_blocked(0.1)
 
         assert 0 < held <= MAX_STREAMS_PER_PEER
-        await answers(str(victim.get_addrs()[0]))
+        await assert_responsive(str(victim.get_addrs()[0]))
 
 
-async def test_a_peer_that_opens_stream_after_stream_is_served_at_a_pace(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hardened, "STREAM_BURST", 5.0)
-    monkeypatch.setattr(hardened, "STREAMS_PER_S", 20.0)
+async def test_new_streams_are_rate_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(host_patches, "STREAM_BURST", 5.0)
+    monkeypatch.setattr(host_patches, "STREAMS_PER_S", 20.0)
     async with open_host() as victim, open_untrusted_host() as mallory:
         await connect(mallory, victim)
         started_at = time.monotonic()
@@ -272,10 +272,10 @@ async def test_a_peer_that_opens_stream_after_stream_is_served_at_a_pace(monkeyp
                 await stream.reset()
 
         assert time.monotonic() - started_at > 0.9
-        await answers(str(victim.get_addrs()[0]))
+        await assert_responsive(str(victim.get_addrs()[0]))
 
 
-async def test_a_peer_that_ignores_the_window_fills_no_memory() -> None:
+async def test_buffer_is_bounded_if_peer_ignores_window() -> None:
     async def never_read(_: object) -> None:
         await trio.sleep_forever()
 
@@ -292,10 +292,10 @@ async def test_a_peer_that_ignores_the_window_fills_no_memory() -> None:
         await eventually(lambda: sum(map(len, buffers.values())) > MAX_BUFFERED_BYTES / 2)
 
         assert sum(map(len, buffers.values())) <= MAX_BUFFERED_BYTES
-        await answers(str(victim.get_addrs()[0]))
+        await assert_responsive(str(victim.get_addrs()[0]))
 
 
-async def test_a_frame_travels_in_one_message_of_the_encryption(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_frame_fits_in_one_noise_message(monkeypatch: pytest.MonkeyPatch) -> None:
     messages: list[int] = []
     encrypt = NoiseTransportReadWriter.encrypt
 
@@ -317,16 +317,16 @@ async def test_a_frame_travels_in_one_message_of_the_encryption(monkeypatch: pyt
 
     full = [size for size in messages if size > 60_000]
     assert sum(full) > 2_500_000
-    assert not [size for size in messages if 12 < size < 100]  # a frame's rest; its head alone is an update
+    assert not [size for size in messages if 12 < size < 100]  # no frame tails; 12 bytes is a window update
 
 
-async def test_streams_that_we_are_done_with_are_reset_and_hold_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hardened, "LINGER_S", 0.3)
+async def test_finished_streams_are_drained_and_reset(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(host_patches, "LINGER_S", 0.3)
     async with open_host() as victim, open_untrusted_host() as mallory:
         await connect(mallory, victim)
         (connection,) = victim.get_network().get_connections(mallory.get_id())
         before = len(connection.muxed_conn.streams)
-        for _ in range(30):  # each is answered and half closed by the victim, and kept open by mallory
+        for _ in range(30):  # the victim responds and half-closes each stream, but mallory keeps it open
             stream = await mallory.new_stream(victim.get_id(), [TProtocol("/ipfs/id/1.0.0")])
             await stream.write(bytes(200_000))
         buffers = connection.muxed_conn.stream_buffers
@@ -334,7 +334,7 @@ async def test_streams_that_we_are_done_with_are_reset_and_hold_nothing(monkeypa
         await eventually(lambda: len(connection.muxed_conn.streams) <= before)
 
 
-async def test_connections_that_are_gone_leave_no_task_behind() -> None:
+async def test_closed_connections_leak_no_tasks() -> None:
     async with open_host() as hub:
         tasks = trio.lowlevel.current_statistics().tasks_living
         for _ in range(10):
@@ -344,12 +344,12 @@ async def test_connections_that_are_gone_leave_no_task_behind() -> None:
 
 
 def _syn(stream_id: int) -> bytes:
-    """The frame that opens a stream; by frames alone, since mallory's own libp2p keeps to the caps as well."""
+    """Build a raw SYN frame, because the patches also limit the streams of mallory's libp2p."""
     return struct.pack(YAMUX_HEADER_FORMAT, 0, 1, 1, stream_id, 0)
 
 
-async def test_a_peer_that_opens_streams_without_end_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hardened, "MAX_STREAMS_PER_CONNECTION", 20)
+async def test_too_many_streams_close_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(host_patches, "MAX_STREAMS_PER_CONNECTION", 20)
     async with open_host() as victim, open_untrusted_host() as mallory:
         await connect(mallory, victim)
         (connection,) = mallory.get_network().get_connections(victim.get_id())
@@ -357,14 +357,14 @@ async def test_a_peer_that_opens_streams_without_end_is_cut_off(monkeypatch: pyt
             for n in range(30):
                 await connection.muxed_conn._write_frame(_syn(1001 + 2 * n))
         await eventually(lambda: not victim.get_network().connections)
-        await answers(str(victim.get_addrs()[0]))
+        await assert_responsive(str(victim.get_addrs()[0]))
 
 
-async def test_streams_that_each_keep_to_their_window_fill_no_memory_together(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_total_buffer_per_connection_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     async def never_read(_: object) -> None:
         await trio.sleep_forever()
 
-    monkeypatch.setattr(hardened, "MAX_BUFFERED_PER_CONNECTION_BYTES", 150_000)
+    monkeypatch.setattr(host_patches, "MAX_BUFFERED_PER_CONNECTION_BYTES", 150_000)
     async with open_host() as victim, open_untrusted_host() as mallory:
         victim.set_stream_handler(TProtocol("/hold/1"), never_read)
         await connect(mallory, victim)
@@ -376,10 +376,10 @@ async def test_streams_that_each_keep_to_their_window_fill_no_memory_together(mo
         await eventually(lambda: sum(map(len, buffers.values())) > 60_000)
 
         assert sum(map(len, buffers.values())) <= 150_000
-        await answers(str(victim.get_addrs()[0]))
+        await assert_responsive(str(victim.get_addrs()[0]))
 
 
-async def test_reading_small_messages_costs_no_frame_each() -> None:
+async def test_small_reads_do_not_each_send_window_update() -> None:
     async def swallow(stream) -> None:  # type: ignore[no-untyped-def]
         while True:
             await stream.read(1)
@@ -411,25 +411,25 @@ def _count_frames(yamux) -> list[int]:  # type: ignore[no-untyped-def]
     return sent
 
 
-async def test_a_peer_that_says_a_megabyte_of_itself_isnt_listened_to() -> None:
-    said = Identify(agent_version="x" * 100_000, protocols=["/junk/1"]).SerializeToString()
+async def test_oversized_identify_message_is_ignored() -> None:
+    identify = Identify(agent_version="x" * 100_000, protocols=["/junk/1"]).SerializeToString()
 
-    async def boast(stream) -> None:  # type: ignore[no-untyped-def]
-        await stream.write(encode_uvarint(len(said)) + said)
-        boasted.set()
+    async def send_identify(stream) -> None:  # type: ignore[no-untyped-def]
+        await stream.write(encode_uvarint(len(identify)) + identify)
+        sent.set()
 
-    boasted = trio.Event()
+    sent = trio.Event()
     async with open_host() as victim, open_untrusted_host() as mallory:
-        mallory.set_stream_handler(TProtocol("/ipfs/id/1.0.0"), boast)
+        mallory.set_stream_handler(TProtocol("/ipfs/id/1.0.0"), send_identify)
         await connect(mallory, victim)
         with trio.fail_after(TEST_TIMEOUT_S):
-            await boasted.wait()
-        await answers(str(victim.get_addrs()[0]))
+            await sent.wait()
+        await assert_responsive(str(victim.get_addrs()[0]))
 
         assert mallory.get_id() not in victim.get_peerstore().peer_ids()
 
 
-async def test_a_large_transfer_isnt_held_up_by_the_window() -> None:
+async def test_large_transfer_does_not_stall_on_window() -> None:
     content = os.urandom(8_000_000)
     received = bytearray()
 
@@ -448,14 +448,14 @@ async def test_a_large_transfer_isnt_held_up_by_the_window() -> None:
         assert bytes(received) == content
 
 
-# ── dialling ──────────────────────────────────────────────────────────────────────────────────────────────────────
+# Dialling
 
 
 def _dead_address() -> Multiaddr:
     return Multiaddr("/ip4/127.0.0.1/tcp/1")
 
 
-async def test_a_peer_is_reached_by_its_second_address_when_the_first_is_dead() -> None:
+async def test_dial_falls_back_to_second_address() -> None:
     async with open_host() as alice, open_host() as bob:
         alice.get_peerstore().add_addrs(bob.get_id(), [_dead_address(), bob.get_transport_addrs()[0]], 60)
         with trio.fail_after(TEST_TIMEOUT_S):
@@ -464,7 +464,7 @@ async def test_a_peer_is_reached_by_its_second_address_when_the_first_is_dead() 
         assert bob.get_id() in alice.get_network().connections
 
 
-async def test_a_peer_that_was_down_is_reached_as_soon_as_it_is_up() -> None:
+async def test_failed_dial_does_not_block_next_attempt() -> None:
     async with open_host() as alice, open_host() as bob:
         alice.get_peerstore().add_addrs(bob.get_id(), [_dead_address()], 60)
         with pytest.raises(SwarmException):
@@ -486,7 +486,7 @@ async def test_loopback_is_dialled_although_another_address_is_known() -> None:
         assert bob.get_id() in alice.get_network().connections
 
 
-async def test_nobody_is_dialled_only_because_an_address_is_known() -> None:
+async def test_auto_connector_is_disabled() -> None:
     async with open_host() as alice, open_host() as bob:
         alice.get_peerstore().add_addrs(bob.get_id(), bob.get_transport_addrs(), 60)
         await alice.get_network().auto_connector.maybe_connect()
@@ -495,10 +495,10 @@ async def test_nobody_is_dialled_only_because_an_address_is_known() -> None:
         assert not bob.get_network().connections
 
 
-# ── messages ──────────────────────────────────────────────────────────────────────────────────────────────────────
+# Pubsub
 
 
-async def test_a_burst_of_two_hundred_messages_arrives_whole() -> None:
+async def test_burst_of_200_messages_is_delivered() -> None:
     async with open_pubsub() as (alice, sender, router), open_pubsub() as (bob, receiver, _):
         subscription = await receiver.subscribe(TOPIC)
         await connect(alice, bob)
@@ -506,20 +506,20 @@ async def test_a_burst_of_two_hundred_messages_arrives_whole() -> None:
         for n in range(200):
             await sender.publish(TOPIC, b"%d" % n)
         with trio.fail_after(TEST_TIMEOUT_S):
-            heard = {(await subscription.get()).data for _ in range(200)}
+            received = {(await subscription.get()).data for _ in range(200)}
 
-        assert len(heard) == 200
+        assert len(received) == 200
 
 
-async def test_messages_wait_for_a_reader_that_is_busy() -> None:
+async def test_messages_are_buffered_for_slow_subscriber() -> None:
     async with open_pubsub() as (_, pubsub, _):
         subscription = await pubsub.subscribe(TOPIC)
         for n in range(200):
             await pubsub.publish(TOPIC, b"%d" % n)
         with trio.fail_after(TEST_TIMEOUT_S):
-            heard = [(await subscription.get()).data for _ in range(200)]
+            received = [(await subscription.get()).data for _ in range(200)]
 
-        assert heard == [b"%d" % n for n in range(200)]
+        assert received == [b"%d" % n for n in range(200)]
 
 
 @pytest.mark.parametrize(
@@ -531,7 +531,7 @@ async def test_messages_wait_for_a_reader_that_is_busy() -> None:
     ],
     ids=["messages", "ids", "control"],
 )
-async def test_an_rpc_of_more_parts_than_any_honest_one_is_malformed(flood: rpc_pb2.RPC) -> None:
+async def test_rpc_with_too_many_entries_is_rejected(flood: rpc_pb2.RPC) -> None:
     admission = AllowAll()
     async with open_pubsub(admission=admission) as (alice, _, _), open_untrusted_host() as mallory:
         await connect(mallory, alice)
@@ -541,7 +541,7 @@ async def test_an_rpc_of_more_parts_than_any_honest_one_is_malformed(flood: rpc_
         assert admission.violations == [(str(mallory.get_id()), "stream: MalformedInput")]
 
 
-async def test_nothing_is_kept_of_topics_that_an_unknown_peer_makes_up_and_no_peer_dialled_that_it_recommends() -> None:
+async def test_unknown_topics_and_suggested_peers_are_ignored() -> None:
     made_up = [f"topic {n}" for n in range(100)]
     control = rpc_pb2.ControlMessage(
         ihave=[rpc_pb2.ControlIHave(topicID=topic, messageIDs=[b"00"]) for topic in made_up],
@@ -555,12 +555,12 @@ async def test_nothing_is_kept_of_topics_that_an_unknown_peer_makes_up_and_no_pe
         await send_frame(mallory, str(alice.get_id()), rpc_pb2.RPC(control=control).SerializeToString())
         await eventually(lambda: router.back_off.get(TOPIC))
 
-        kept = (
+        state = (
             router.back_off,
             router.ihave_message_limits[mallory.get_id()],
             router.graft_flood_tracking[mallory.get_id()],
         )
-        assert not {topic for records in kept for topic in records} & set(made_up)
+        assert not {topic for records in state for topic in records} & set(made_up)
         assert not recommended
 
 
@@ -576,7 +576,7 @@ class _SlowStream:
             self.sent += data[start : start + 65536]
 
 
-async def test_two_writers_of_one_stream_dont_mix_their_frames() -> None:
+async def test_concurrent_writes_do_not_interleave() -> None:
     async with open_pubsub() as (_, pubsub, _):
         stream = _SlowStream()
         async with trio.open_nursery() as nursery:
@@ -584,22 +584,22 @@ async def test_two_writers_of_one_stream_dont_mix_their_frames() -> None:
                 message = rpc_pb2.RPC(publish=[rpc_pb2.Message(data=letter * 200_000)])
                 nursery.start_soon(pubsub.write_msg, stream, message)
 
-    rest, heard = stream.sent, set()
+    rest, received = stream.sent, set()
     while rest:
         length, prefix = decode_varint_with_size(rest)
         frame, rest = rest[prefix : prefix + length], rest[prefix + length :]
-        heard.add(rpc_pb2.RPC.FromString(frame).publish[0].data)
-    assert heard == {b"a" * 200_000, b"b" * 200_000, b"c" * 200_000}
+        received.add(rpc_pb2.RPC.FromString(frame).publish[0].data)
+    assert received == {b"a" * 200_000, b"b" * 200_000, b"c" * 200_000}
 
 
-async def test_a_restart_repeats_no_sequence_number() -> None:
+async def test_sequence_numbers_are_not_reused_after_restart() -> None:
     async with open_pubsub("root") as (_, first, _):
         used = {first._next_seqno() for _ in range(5_000)}
     async with open_pubsub("root") as (_, second, _):
         assert not used & {second._next_seqno() for _ in range(5_000)}
 
 
-async def test_what_only_the_adaptive_mode_reads_is_forgotten() -> None:
+async def test_adaptive_gossip_history_is_cleared() -> None:
     async with open_pubsub() as (_, pubsub, router):
         for n in range(20):
             await pubsub.publish(TOPIC, b"%d" % n)
@@ -608,7 +608,7 @@ async def test_what_only_the_adaptive_mode_reads_is_forgotten() -> None:
         await eventually(lambda: not any(router.recent_message_deliveries.values()))
 
 
-async def test_the_heartbeat_stays_at_a_second_in_a_small_swarm() -> None:
+async def test_heartbeat_stays_at_one_second_in_small_swarm() -> None:
     async with open_pubsub() as (alice, _, router), open_pubsub() as (bob, _, _):
         await connect(alice, bob)
         await eventually(lambda: router.mesh.get(TOPIC))
@@ -619,10 +619,10 @@ async def test_the_heartbeat_stays_at_a_second_in_a_small_swarm() -> None:
         assert router.heartbeat_interval == 1
 
 
-# ── the DHT ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# DHT
 
 
-async def test_the_dht_speaks_the_lan_protocol_that_kubo_speaks() -> None:
+async def test_dht_uses_kubo_lan_protocol() -> None:
     async with open_host() as host:
         build_dht(host)
 
@@ -630,7 +630,7 @@ async def test_the_dht_speaks_the_lan_protocol_that_kubo_speaks() -> None:
         assert "/ipfs/kad/1.0.0" not in host.get_mux().get_protocols()
 
 
-async def test_a_key_has_room_for_more_than_twenty_providers() -> None:
+async def test_key_can_have_more_than_twenty_providers() -> None:
     async with open_host() as host:
         store = build_dht(host).provider_store
         for n in range(60):
@@ -639,8 +639,8 @@ async def test_a_key_has_room_for_more_than_twenty_providers() -> None:
         assert len(store.get_providers(b"key")) == 60
 
 
-async def test_what_unknown_peers_store_is_bounded_and_our_own_keys_stay(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hardened_dht, "MAX_PROVIDER_KEYS", 10)
+async def test_key_limit_does_not_evict_local_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dht_patches, "MAX_PROVIDER_KEYS", 10)
     async with open_host() as host:
         dht = build_dht(host)
         dht.provider_store.providing_keys.add(b"ours")
@@ -658,15 +658,15 @@ def _provider(n: int):  # type: ignore[no-untyped-def]
     return PeerInfo(ID.from_pubkey(create_new_key_pair(seed_of(f"provider {n}")).public_key), [])
 
 
-async def test_two_nodes_of_one_data_centre_are_both_in_the_table() -> None:
+async def test_per_subnet_peer_limit_is_disabled() -> None:
     async with open_host() as host:
         assert build_dht(host).routing_table.max_peers_per_subnet == 0
 
 
-# ── the process ───────────────────────────────────────────────────────────────────────────────────────────────────
+# Process lifecycle
 
 
-async def test_leaving_closes_every_socket_in_parallel() -> None:
+async def test_shutdown_closes_all_sockets_concurrently() -> None:
     async with open_host() as hub:
         async with trio.open_nursery() as nursery:
             for _ in range(8):
@@ -681,15 +681,15 @@ async def _visit(hub) -> None:  # type: ignore[no-untyped-def]
         await connect(visitor, hub)
 
 
-def test_another_version_of_libp2p_is_refused_by_name() -> None:
-    with pytest.raises(ConfigurationError, match=r"libp2p 0\.9\.0 is installed") as refused:
+def test_unsupported_libp2p_version_is_rejected() -> None:
+    with pytest.raises(ConfigurationError, match=r"libp2p 0\.9\.0 is installed") as excinfo:
         swarm.peer.check_version("0.9.0")
 
-    assert refused.value.hint is not None
-    assert "0.8.1" in refused.value.hint
+    assert excinfo.value.hint is not None
+    assert "0.8.1" in excinfo.value.hint
 
 
-def test_libp2p_logs_to_our_handlers_and_never_to_stderr_by_itself() -> None:
+def test_libp2p_logs_propagate_instead_of_going_to_stderr() -> None:
     program = """
         import logging, trio
         import swarm.peer.patches.host
@@ -707,7 +707,7 @@ def test_libp2p_logs_to_our_handlers_and_never_to_stderr_by_itself() -> None:
         assert not logging.getLogger().handlers
     """
     done = subprocess.run(
-        [sys.executable, "-W", "error", "-W", LIBP2PS_OWN, "-c", textwrap.dedent(program)],
+        [sys.executable, "-W", "error", "-W", LIBP2P_WARNING_FILTER, "-c", textwrap.dedent(program)],
         capture_output=True,
         text=True,
         check=False,
@@ -717,9 +717,9 @@ def test_libp2p_logs_to_our_handlers_and_never_to_stderr_by_itself() -> None:
     assert done.stderr == ""
 
 
-async def test_a_peer_that_froze_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_frozen_peer_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("HEALTH_DELAY_S", "HEALTH_INTERVAL_S", "PING_S"):
-        monkeypatch.setattr(hardened, name, 0.3)
+        monkeypatch.setattr(host_patches, name, 0.3)
     program = """
         import trio
         from tests.swarm.peer.harness import open_host

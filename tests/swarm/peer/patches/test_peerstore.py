@@ -1,4 +1,4 @@
-"""What strangers can make us remember of peers, and what stays whatever they do."""
+"""Tests for the peer store's resource limits."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from libp2p.peer.id import ID
 from libp2p.peer.peer_record import PeerRecord
 from multiaddr import Multiaddr
 
-from swarm.peer.patches import peerstore as hardened_peerstore
+from swarm.peer.patches import peerstore
 from swarm.peer.patches.peerstore import MAX_ADDRESSES, MAX_PROTOCOLS, HardenedPeerStore
 from tests.swarm.peer.harness import connect, open_host, seed_of
 
-SOMEBODY = ID(b"\x00\x02no")
+REMOTE_PEER = ID(b"\x00\x02no")
 ADDRESS = Multiaddr("/ip4/192.0.2.1/tcp/1")
 
 
@@ -32,10 +32,10 @@ def store_of(host: BasicHost) -> HardenedPeerStore:
     return store
 
 
-async def test_a_flood_of_made_up_peers_evicts_neither_our_key_nor_who_is_connected(
+async def test_flood_does_not_evict_local_key_or_connected_peers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(hardened_peerstore, "MAX_PEERS", 20)
+    monkeypatch.setattr(peerstore, "MAX_PEERS", 20)
     async with open_host() as alice, open_host() as bob:
         await connect(alice, bob)
         store = store_of(alice)
@@ -48,44 +48,44 @@ async def test_a_flood_of_made_up_peers_evicts_neither_our_key_nor_who_is_connec
         assert store.addrs(ID(b"\x00\x03199"))
 
 
-async def test_thousands_of_addresses_of_one_peer_cost_no_time_and_little_room() -> None:
+async def test_address_flood_uses_bounded_time_and_memory() -> None:
     async with open_host() as alice:
         store, flood = store_of(alice), addresses(6000)
         started_at = time.process_time()
-        store.add_addrs(SOMEBODY, flood, 60)
+        store.add_addrs(REMOTE_PEER, flood, 60)
 
-        assert len(store.addrs(SOMEBODY)) == MAX_ADDRESSES
-        assert time.process_time() - started_at < 1  # four seconds where each is compared with all others
+        assert len(store.addrs(REMOTE_PEER)) == MAX_ADDRESSES
+        assert time.process_time() - started_at < 1  # the quadratic algorithm takes 4 s
 
 
 async def test_the_newest_addresses_are_kept() -> None:
     async with open_host() as alice:
         store = store_of(alice)
-        store.add_addrs(SOMEBODY, addresses(MAX_ADDRESSES), 60)
-        store.add_addrs(SOMEBODY, [ADDRESS], 60)
+        store.add_addrs(REMOTE_PEER, addresses(MAX_ADDRESSES), 60)
+        store.add_addrs(REMOTE_PEER, [ADDRESS], 60)
 
-        assert store.addrs(SOMEBODY)[-1] == ADDRESS
+        assert store.addrs(REMOTE_PEER)[-1] == ADDRESS
 
 
-async def test_what_a_peer_says_of_itself_is_kept_in_part() -> None:
-    said = Identify(
+async def test_identify_data_is_truncated() -> None:
+    identify = Identify(
         protocols=["/" + "a" * 1000, *(f"/protocol/{n}" for n in range(1000))],
         listen_addrs=[address.to_bytes() for address in addresses(900)],
     )
     async with open_host() as alice:
         store = store_of(alice)
-        await update_peerstore_from_identify(store, SOMEBODY, said)
-        store.add_protocols(SOMEBODY, [f"/more/{n}" for n in range(1000)])
+        await update_peerstore_from_identify(store, REMOTE_PEER, identify)
+        store.add_protocols(REMOTE_PEER, [f"/more/{n}" for n in range(1000)])
 
-        assert len(store.get_protocols(SOMEBODY)) <= MAX_PROTOCOLS
-        assert all(len(one) < 300 for one in store.get_protocols(SOMEBODY))
-        assert len(store.addrs(SOMEBODY)) <= MAX_ADDRESSES
+        assert len(store.get_protocols(REMOTE_PEER)) <= MAX_PROTOCOLS
+        assert all(len(protocol) < 300 for protocol in store.get_protocols(REMOTE_PEER))
+        assert len(store.addrs(REMOTE_PEER)) <= MAX_ADDRESSES
 
 
-@pytest.mark.parametrize(("number", "is_taken"), [(10, True), (3000, False)])
-async def test_a_signed_record_longer_than_any_honest_one_is_refused(number: int, is_taken: bool) -> None:
+@pytest.mark.parametrize(("number", "is_accepted"), [(10, True), (3000, False)])
+async def test_oversized_signed_record_is_rejected(number: int, is_accepted: bool) -> None:
     keys = create_new_key_pair(seed_of("mallory"))
     peer = ID.from_pubkey(keys.public_key)
     record = seal_record(PeerRecord(peer_id=peer, addrs=addresses(number), seq=1), keys.private_key)
     async with open_host() as alice:
-        assert store_of(alice).consume_peer_record(record, 60) is is_taken
+        assert store_of(alice).consume_peer_record(record, 60) is is_accepted

@@ -1,4 +1,4 @@
-"""Whoever is connected hears what is published, however connections come and go, and whatever a clock says."""
+"""Tests that pubsub keeps delivering across reconnects and clock changes."""
 
 from __future__ import annotations
 
@@ -17,56 +17,56 @@ from tests.swarm.peer.harness import TOPIC, connect, eventually, open_pubsub
 
 
 def connections(host: BasicHost, peer: ID) -> list[INetConn]:
-    found: list[INetConn] = host.get_network().connections.get(peer, [])
-    return found
+    conns: list[INetConn] = host.get_network().connections.get(peer, [])
+    return conns
 
 
-async def connect_once_more(one: BasicHost, other: BasicHost) -> None:
-    """Make another connection, as two have that dialled one another at once."""
+async def connect_once_more(host: BasicHost, other: BasicHost) -> None:
+    """Open a second connection, as happens when two peers dial each other simultaneously."""
     address = Multiaddr(str(other.get_addrs()[0]).partition("/p2p/")[0])
-    await one.get_network()._dial_addr_single_attempt(address, other.get_id())  # type: ignore[attr-defined]
+    await host.get_network()._dial_addr_single_attempt(address, other.get_id())  # type: ignore[attr-defined]
 
 
-def carrier(host: BasicHost, pubsub: HardenedPubsub, peer: ID) -> INetConn:
-    """The connection that what we publish takes."""
+def pubsub_connection(host: BasicHost, pubsub: HardenedPubsub, peer: ID) -> INetConn:
+    """Return the connection that carries the outbound pubsub stream."""
     muxed = pubsub.peers[peer].muxed_conn
-    return next(one for one in connections(host, peer) if one.muxed_conn is muxed)
+    return next(conn for conn in connections(host, peer) if conn.muxed_conn is muxed)
 
 
-@pytest.mark.parametrize("who_closes", ["the root", "the worker"])
-async def test_one_of_two_connections_may_close_and_nothing_is_lost(who_closes: str) -> None:
+@pytest.mark.parametrize("closed_by", ["root", "worker"])
+async def test_closing_one_of_two_connections_loses_no_messages(closed_by: str) -> None:
     async with open_pubsub("root") as (root, root_pubsub, router), open_pubsub("worker") as (worker, worker_pubsub, _):
-        heard = await worker_pubsub.subscribe(TOPIC)
+        subscription = await worker_pubsub.subscribe(TOPIC)
         root_id, worker_id = root.get_id(), worker.get_id()
         await connect(root, worker)
         await eventually(lambda: worker_id in router.mesh[TOPIC] and root_id in worker_pubsub.peers)
         await connect_once_more(worker, root)
         await eventually(lambda: len(connections(root, worker_id)) == 2)
 
-        if who_closes == "the root":
-            await carrier(root, root_pubsub, worker_id).close()
+        if closed_by == "root":
+            await pubsub_connection(root, root_pubsub, worker_id).close()
         else:
-            await carrier(worker, worker_pubsub, root_id).close()
+            await pubsub_connection(worker, worker_pubsub, root_id).close()
         await eventually(lambda: len(connections(root, worker_id)) == len(connections(worker, root_id)) == 1)
         for message in (b"first", b"second"):
             await root_pubsub.publish(TOPIC, message)
             with trio.fail_after(TEST_TIMEOUT_S):
-                assert (await heard.get()).data == message
+                assert (await subscription.get()).data == message
 
 
-async def test_nothing_is_kept_for_a_peer_that_doesnt_listen() -> None:
-    async with open_pubsub("root") as (root, pubsub, router), open_pubsub("deaf", subscribe=False) as (deaf, _, _):
-        await connect(root, deaf)
-        await eventually(lambda: deaf.get_id() in pubsub.peers)
+async def test_messages_do_not_accumulate_for_unsubscribed_peer() -> None:
+    async with open_pubsub("root") as (root, pubsub, router), open_pubsub("deaf", subscribe=False) as (bob, _, _):
+        await connect(root, bob)
+        await eventually(lambda: bob.get_id() in pubsub.peers)
         for n in range(20):
             await pubsub.publish(TOPIC, b"%d" % n)
 
-        assert len(router._pending_messages[deaf.get_id()]) <= 1
+        assert len(router._pending_messages[bob.get_id()]) <= 1
 
 
-async def test_a_peer_whose_clock_was_set_back_is_heard() -> None:
+async def test_messages_are_delivered_after_sender_clock_is_set_back() -> None:
     async with open_pubsub("root") as (root, root_pubsub, router), open_pubsub("worker") as (worker, worker_pubsub, _):
-        heard = await worker_pubsub.subscribe(TOPIC)
+        subscription = await worker_pubsub.subscribe(TOPIC)
         await connect(root, worker)
         await eventually(lambda: worker.get_id() in router.mesh[TOPIC])
         before = PeerRecord(peer_id=root.get_id(), addrs=root.get_addrs(), seq=2**62)  # a century ahead
@@ -74,4 +74,4 @@ async def test_a_peer_whose_clock_was_set_back_is_heard() -> None:
 
         await root_pubsub.publish(TOPIC, b"news")
         with trio.fail_after(TEST_TIMEOUT_S):
-            assert (await heard.get()).data == b"news"
+            assert (await subscription.get()).data == b"news"
