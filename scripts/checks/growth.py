@@ -119,7 +119,7 @@ def measure_storage(directory: Path) -> Mapping[str, float]:
 def _rows(path: Path) -> dict[str, int]:
     with contextlib.closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True, timeout=60)) as database:
         tables = [name for (name,) in database.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")]
-        return {name: database.execute(f'SELECT count(*) FROM "{name}"').fetchone()[0] for name in tables}  # noqa: S608
+        return {name: database.execute(f'SELECT count(*) FROM "{name}"').fetchone()[0] for name in tables}
 
 
 def find_superlinear(stored: Sequence[StorageSample]) -> dict[str, tuple[float, float]]:

@@ -122,8 +122,8 @@ def metrics() -> Iterator[str]:
     for name, metric in METRICS.items():
         yield f"| `{name}` | {metric.kind} | {', '.join(metric.labels)} | {metric.help} |"
     yield "\n## Worker"
-    yield "\nA worker serves `/metrics` if it is started with `--metrics`. It also exports `swarm_worker_build_info`,"
-    yield "and `swarm_worker_grants_total` by delivery method (`via`)."
+    yield "\nA worker serves `/metrics` if it is started with `--metrics-bind`. It also exports"
+    yield "`swarm_worker_build_info`, and `swarm_worker_grants_total` by delivery method (`via`)."
     yield "\n| Metric | Type | Description |\n|---|---|---|"
     yield from (f"| `{name}` | {kind} | {text} |" for name, kind, text in worker_metrics.METRICS.values())
     yield from (f"| `{name}` | counter | {text} |" for name, text in worker_metrics.GOSSIP_METRICS.values())
@@ -210,7 +210,7 @@ def _to_markdown(value: Any) -> str:
             body = re.sub(r"(?m)^(\S.*?): ", r"- `\1`: ", body)
         return f"**{match[1]}**\n\n{body}"
 
-    text = (inspect.getdoc(value) or "").replace("``", "`").replace("::\n", ":\n")
+    text = (inspect.getdoc(value) or "").replace("``", "`").replace("    ::\n", "").replace("::\n", ":\n")
     text = re.sub(r"(?m)^(Examples?:)\n(?= )", r"\1\n\n", text)
     return re.sub(r"(?m)^(Args|Attributes|Returns|Yields|Raises):\n((?: .*\n?)+)", format_section, text)
 

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 import attrs
 import msgspec
-from rendezvous.ledger.engine import open_reading_engine
 
+from rendezvous.ledger.db.engine import open_reading_engine
 from rendezvous.ledger.reader import LedgerReader
 
 #: Fields that change when a task's retry becomes due.

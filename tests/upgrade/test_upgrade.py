@@ -27,6 +27,6 @@ def test_upgrade_creates_a_restorable_backup(
     connection.close()
 
     assert run(upgrade) == 0
-    assert "nothing is to be done" in capsys.readouterr().out
+    assert "nothing to do" in capsys.readouterr().out
     assert run(["restore", str(backup), "--data", str(new)]) == 0
     check(snapshot, str(new / "ledger.sqlite"))
