@@ -108,7 +108,7 @@ def setting_option(setting: Declared) -> Callable[[Decorated], Decorated]:
         metavar="|".join(setting.choices) if setting.choices else setting.option.rpartition("-")[2].upper(),
         multiple=setting.many,
         hidden=setting.hidden,
-        help=f"{setting.help}  [{default}{setting.variable}]",
+        help=f"{setting.help[:1].upper()}{setting.help[1:].removesuffix('.')}.  [{default}{setting.variable}]",
     )
 
 

@@ -14,18 +14,18 @@ from tests.fake_api import KEY, FakeApi
 
 
 @pytest.fixture
-def door() -> FakeApi:
+def api() -> FakeApi:
     return FakeApi()
 
 
 @pytest.fixture
-def url(door: FakeApi, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[str]:
+def url(api: FakeApi, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[str]:
     """Serve the fake API, log in as alice through the environment, and keep all files in ``tmp_path``."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "data"))
-    with door.served() as served:
+    with api.served() as served:
         monkeypatch.setenv("SWARM_URL", served)
         monkeypatch.setenv("SWARM_KEY", KEY)
         yield served

@@ -1,4 +1,4 @@
-"""The client against a door in memory: submit once, watch to the end, hand out nothing unverified."""
+"""The synchronous client, tested against a fake API."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from tests.patience import TEST_TIMEOUT_S
 BUSY = (503, {"code": "ledger_unavailable", "message": "the disk is full", "retry_after_s": 7.0})
 
 
-class Time:
-    """A clock that moves only when somebody sleeps."""
+class FakeClock:
+    """A clock that advances only on ``sleep``."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -33,18 +33,18 @@ class Time:
 
 
 @pytest.fixture
-def door() -> FakeApi:
+def api() -> FakeApi:
     return FakeApi()
 
 
 @pytest.fixture
-def time() -> Time:
-    return Time()
+def time() -> FakeClock:
+    return FakeClock()
 
 
 @pytest.fixture
-def client(door: FakeApi, time: Time) -> Iterator[Client]:
-    with Client("http://door", KEY, transport=door.transport(), sleep=time.sleep, clock=lambda: time.now) as opened:
+def client(api: FakeApi, time: FakeClock) -> Iterator[Client]:
+    with Client("http://root", KEY, transport=api.transport(), sleep=time.sleep, clock=lambda: time.now) as opened:
         yield opened
 
 
@@ -56,53 +56,53 @@ def pages(count: int, *, spec_bytes: int = 0) -> list[NewTask]:
 # ── submit ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_many_tasks_become_one_job_in_chunks_that_the_door_takes(client: Client, door: FakeApi) -> None:
+def test_tasks_are_chunked_into_one_job(client: Client, api: FakeApi) -> None:
     progress: list[int] = []
 
     receipt = client.submit(pages(2_500), name="pages", on_progress=progress.append)
 
     assert progress == [MAX_TASKS_PER_SUBMISSION, 2 * MAX_TASKS_PER_SUBMISSION, 2_500]
     assert (receipt.created, receipt.duplicates) == (2_500, 0)
-    assert list(door.jobs) == [receipt.job]
+    assert list(api.jobs) == [receipt.job]
     assert client.job(receipt.job).total == 2_500
     assert client.job(receipt.job).name == "pages"
 
 
-def test_big_tasks_are_chunked_by_length(client: Client, door: FakeApi) -> None:
+def test_big_tasks_are_chunked_by_length(client: Client, api: FakeApi) -> None:
     receipt = client.submit(pages(100, spec_bytes=60_000))
 
-    assert len(door.requests) == 100 * 60_000 // MAX_SUBMISSION_BYTES + 1
+    assert len(api.requests) == 100 * 60_000 // MAX_SUBMISSION_BYTES + 1
     assert receipt.created == 100
 
 
-def test_a_task_that_no_door_takes_is_refused_before_it_is_sent(client: Client, door: FakeApi) -> None:
-    with pytest.raises(MalformedInput, match=r"the task of http://site/0 has .* bytes"):
+def test_oversized_task_is_rejected_before_sending(client: Client, api: FakeApi) -> None:
+    with pytest.raises(MalformedInput, match=r"the task for http://site/0 is .* bytes"):
         client.submit(pages(1, spec_bytes=70_000))
 
-    assert door.requests == []
+    assert api.requests == []
 
 
-def test_a_submission_that_was_cut_off_goes_on_where_it_stopped(client: Client, door: FakeApi) -> None:
-    class CutOff(Exception):
+def test_token_resumes_interrupted_submission(client: Client, api: FakeApi) -> None:
+    class Interrupted(Exception):
         pass
 
-    def cut_off(sent: int) -> None:
+    def interrupt(sent: int) -> None:
         if sent == 2_000:
-            raise CutOff
+            raise Interrupted
 
-    with pytest.raises(CutOff):
-        client.submit(pages(2_500), token="t", on_progress=cut_off)
+    with pytest.raises(Interrupted):
+        client.submit(pages(2_500), token="t", on_progress=interrupt)
     receipt = client.submit(pages(2_500), token="t")
 
-    assert len(door.jobs) == 1
+    assert len(api.jobs) == 1
     assert (receipt.created, receipt.duplicates) == (2_500, 0)
 
 
-def test_the_same_submission_made_twice_on_purpose_is_two_jobs(client: Client) -> None:
+def test_repeated_submission_creates_new_job(client: Client) -> None:
     assert client.submit(pages(1)).job != client.submit(pages(1)).job
 
 
-def test_tasks_that_the_swarm_knows_are_counted_as_duplicates(client: Client) -> None:
+def test_existing_tasks_count_as_duplicates(client: Client) -> None:
     job = client.submit(pages(3)).job
 
     receipt = client.submit(pages(5), job=job)
@@ -110,28 +110,28 @@ def test_tasks_that_the_swarm_knows_are_counted_as_duplicates(client: Client) ->
     assert (receipt.job, receipt.created, receipt.duplicates) == (job, 2, 3)
 
 
-def test_a_submission_without_tasks_is_refused(client: Client) -> None:
-    with pytest.raises(MalformedInput, match="without tasks"):
+def test_empty_submission_is_rejected(client: Client) -> None:
+    with pytest.raises(MalformedInput, match="at least one task"):
         client.submit([])
 
 
-# ── a door that falters ───────────────────────────────────────────────────────────────────────────────────────────
+# Retries and errors
 
 
-def test_a_door_that_never_answered_is_not_waited_for(client: Client, door: FakeApi, time: Time) -> None:
-    door.errors = [httpx.ConnectError("refused")]
+def test_first_connection_error_is_not_retried(client: Client, api: FakeApi, time: FakeClock) -> None:
+    api.errors = [httpx.ConnectError("refused")]
 
-    with pytest.raises(ApiUnreachable) as told:
+    with pytest.raises(ApiUnreachable) as caught:
         client.status()
 
-    assert told.value.address == "http://door"
-    assert told.value.hint is not None
+    assert caught.value.address == "http://root"
+    assert caught.value.hint is not None
     assert time.slept == []
 
 
-def test_a_door_that_goes_away_during_a_submission_is_waited_for(client: Client, door: FakeApi, time: Time) -> None:
+def test_submission_is_retried_during_outage(client: Client, api: FakeApi, time: FakeClock) -> None:
     client.submit(pages(1))
-    door.errors = [httpx.ConnectError("refused"), httpx.ReadTimeout("late"), BUSY]
+    api.errors = [httpx.ConnectError("refused"), httpx.ReadTimeout("late"), BUSY]
 
     receipt = client.submit(pages(2))
 
@@ -139,9 +139,9 @@ def test_a_door_that_goes_away_during_a_submission_is_waited_for(client: Client,
     assert time.slept[-1] >= 7.0
 
 
-def test_patience_with_a_door_ends(client: Client, door: FakeApi, time: Time) -> None:
+def test_retries_stop_at_deadline(client: Client, api: FakeApi, time: FakeClock) -> None:
     client.submit(pages(1))
-    door.errors = [httpx.ConnectError("refused")] * 1_000
+    api.errors = [httpx.ConnectError("refused")] * 1_000
 
     with pytest.raises(ApiUnreachable):
         client.job("any")
@@ -149,43 +149,46 @@ def test_patience_with_a_door_ends(client: Client, door: FakeApi, time: Time) ->
     assert 50 < time.now <= 60
 
 
-def test_a_refusal_keeps_its_code_and_sentence(client: Client) -> None:
-    with pytest.raises(ApiError) as told:
+def test_api_error_has_code_and_status(client: Client) -> None:
+    with pytest.raises(ApiError) as caught:
         client.task(task_id(99))
 
-    assert (told.value.code, told.value.status) == ("not_found", 404)
+    assert (caught.value.code, caught.value.status) == ("not_found", 404)
 
 
-def test_a_server_that_is_no_door_is_told_as_such() -> None:
+def test_foreign_server_is_detected() -> None:
     transport = httpx.MockTransport(lambda request: httpx.Response(404, html="<h1>nginx</h1>"))
 
-    with Client("http://door", KEY, transport=transport) as client, pytest.raises(ApiError) as told:
+    with Client("http://root", KEY, transport=transport) as client, pytest.raises(ApiError) as caught:
         client.status()
 
-    assert told.value.code == "not_a_door"
+    assert caught.value.code == "not_a_door"
 
 
-def test_an_answer_without_an_envelope_is_malformed() -> None:
+def test_response_without_envelope_is_malformed() -> None:
     transport = httpx.MockTransport(lambda request: httpx.Response(200, json={"hello": 1}))
 
-    with Client("http://door", KEY, transport=transport) as client, pytest.raises(MalformedInput, match="swarm's door"):
+    with (
+        Client("http://root", KEY, transport=transport) as client,
+        pytest.raises(MalformedInput, match="not from a swarm root"),
+    ):
         client.status()
 
 
 # ── watch, results ────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_watching_ends_with_the_last_task(client: Client, door: FakeApi, time: Time) -> None:
+def test_watching_ends_with_the_last_task(client: Client, api: FakeApi, time: FakeClock) -> None:
     job = client.submit(pages(3)).job
-    left = list(door.tasks)
-    looks: list[str] = []
+    left = list(api.tasks)
+    polls: list[str] = []
 
-    def one_ends_between_looks(asked: str) -> None:
-        looks.append(asked)
-        if len(looks) > 1 and left:
-            door.finish(left.pop(0))
+    def finish_one_per_poll(job_id: str) -> None:
+        polls.append(job_id)
+        if len(polls) > 1 and left:
+            api.finish(left.pop(0))
 
-    door.on_job_request = one_ends_between_looks
+    api.on_job_request = finish_one_per_poll
 
     counts = [view.counts.get("completed", 0) for view in client.watch(job)]
 
@@ -193,100 +196,98 @@ def test_watching_ends_with_the_last_task(client: Client, door: FakeApi, time: T
     assert len(time.slept) == 3
 
 
-@pytest.mark.parametrize("gives_many", [True, False], ids=["many at once", "an older door"])
-def test_results_come_in_order_with_records_and_reasons(client: Client, door: FakeApi, gives_many: bool) -> None:
-    door.supports_batches = gives_many
+@pytest.mark.parametrize("supports_batches", [True, False], ids=["batched", "older-root"])
+def test_results_come_in_order_with_records_and_reasons(client: Client, api: FakeApi, supports_batches: bool) -> None:
+    api.supports_batches = supports_batches
     job = client.submit(pages(50)).job
-    for number, task in enumerate(door.tasks):
+    for number, task in enumerate(api.tasks):
         if number == 7:
-            door.fail(task, "http_4xx")
+            api.fail(task, "http_4xx")
         else:
-            door.finish(task, {"title": f"page {number}"})
+            api.finish(task, {"title": f"page {number}"})
 
     results = list(client.results(job))
 
-    assert [result.task for result in results] == list(door.tasks)
+    assert [result.task for result in results] == list(api.tasks)
     assert results[3].records == ({"title": "page 3"},)
     assert results[3].manifest is not None
     assert (results[7].status, results[7].reason, results[7].records) == (Status.FAILED, "http_4xx", ())
     assert not any(result.problem for result in results)
 
 
-def test_results_page_on_beyond_the_first_page(client: Client, door: FakeApi) -> None:
+def test_results_are_paginated(client: Client, api: FakeApi) -> None:
     job = client.submit(pages(450)).job
-    for task in door.tasks:
-        door.fail(task, "dns")
+    for task in api.tasks:
+        api.fail(task, "dns")
 
     assert len(list(client.results(job))) == 450
     assert len(list(client.tasks(job=job, status=Status.FAILED))) == 450
 
 
-def test_a_door_that_is_lost_ends_the_results_by_the_first_fetch_that_gives_up(door: FakeApi) -> None:
-    """The other fetches wait for ever here: nobody waits for them, nor for those not begun."""
-    time, over = Time(), threading.Event()
+def test_first_failed_download_ends_results(api: FakeApi) -> None:
+    """The other downloads hang, so the client must not wait for them or for queued ones."""
+    time, release = FakeClock(), threading.Event()
     first: set[int] = set()
 
     def sleep(seconds: float) -> None:
         if threading.get_ident() in first:
             time.sleep(seconds)
         else:
-            over.wait()
+            release.wait()
 
     def lose(cid: str) -> None:
-        move = first.add if cid == door.tasks[task_id(0)]["result"] else first.discard
-        move(threading.get_ident())
+        update = first.add if cid == api.tasks[task_id(0)]["result"] else first.discard
+        update(threading.get_ident())
         raise httpx.ConnectError("refused")
 
-    opened = Client("http://door", KEY, transport=door.transport(), sleep=sleep, clock=lambda: time.now)
+    opened = Client("http://root", KEY, transport=api.transport(), sleep=sleep, clock=lambda: time.now)
     job = opened.submit(pages(190)).job
-    for number, task in enumerate(door.tasks):
-        door.finish(task, {"title": f"page {number}"})
-    door.on_content = lose
+    for number, task in enumerate(api.tasks):
+        api.finish(task, {"title": f"page {number}"})
+    api.on_content = lose
     ended: queue.SimpleQueue[BaseException | None] = queue.SimpleQueue()
 
     def read() -> None:
         try:
             list(opened.results(job))
             ended.put(None)
-        except ApiUnreachable as fault:
-            ended.put(fault)
+        except ApiUnreachable as exc:
+            ended.put(exc)
 
     with opened:
         threading.Thread(target=read, daemon=True).start()
         try:
             assert isinstance(ended.get(timeout=TEST_TIMEOUT_S), ApiUnreachable)
         finally:
-            over.set()
+            release.set()
     assert 50 < time.now <= 60
 
 
-def test_many_results_take_few_requests(client: Client, door: FakeApi) -> None:
+def test_results_are_downloaded_in_batches(client: Client, api: FakeApi) -> None:
     job = client.submit(pages(200)).job
-    for number, task in enumerate(door.tasks):
-        door.finish(task, {"title": f"page {number}"})
-    door.requests.clear()
+    for number, task in enumerate(api.tasks):
+        api.finish(task, {"title": f"page {number}"})
+    api.requests.clear()
 
     assert [result.records for result in client.results(job)] == [({"title": f"page {n}"},) for n in range(200)]
-    assert len(door.requests) < 20
+    assert len(api.requests) < 20
 
 
-@pytest.mark.parametrize("what", ["changed", "gone", "another task's", "no manifest"])
-def test_a_result_that_is_not_what_its_cid_promises_is_never_handed_out(
-    client: Client, door: FakeApi, what: str
-) -> None:
+@pytest.mark.parametrize("damage", ["changed", "gone", "another task's", "no manifest"])
+def test_unverified_result_is_never_returned(client: Client, api: FakeApi, damage: str) -> None:
     job = client.submit(pages(2)).job
-    bad, good = door.tasks
-    cid = door.finish(bad, {"title": "true"})
-    other = door.finish(good, {"title": "other"})
-    match what:
+    bad, good = api.tasks
+    cid = api.finish(bad, {"title": "true"})
+    other = api.finish(good, {"title": "other"})
+    match damage:
         case "changed":
-            door.blocks[cid] = door.blocks[cid].replace(b"http", b"HTTP")
+            api.blocks[cid] = api.blocks[cid].replace(b"http", b"HTTP")
         case "gone":
-            del door.blocks[cid]
+            del api.blocks[cid]
         case "another task's":
-            door.tasks[bad]["result"] = other
+            api.tasks[bad]["result"] = other
         case "no manifest":
-            door.tasks[bad]["result"] = door.store(b"[1, 2]").cid
+            api.tasks[bad]["result"] = api.store(b"[1, 2]").cid
 
     first, second = client.results(job)
 
@@ -296,58 +297,58 @@ def test_a_result_that_is_not_what_its_cid_promises_is_never_handed_out(
     assert second.records == ({"title": "other"},)
 
 
-def test_a_big_content_is_read_block_by_block(client: Client, door: FakeApi) -> None:
+def test_multi_block_content_is_assembled(client: Client, api: FakeApi) -> None:
     data = bytes(range(256)) * (3 * LEAF_BYTES // 256) + b"tail"
-    ref = door.store(data)
+    ref = api.store(data)
 
     assert client.content(ref.cid) == data
 
 
-def test_a_content_above_the_cap_is_refused_by_its_first_block(client: Client, door: FakeApi) -> None:
-    ref = door.store(b"x" * (2 * LEAF_BYTES))
+def test_oversized_content_is_rejected_after_first_block(client: Client, api: FakeApi) -> None:
+    ref = api.store(b"x" * (2 * LEAF_BYTES))
 
-    with pytest.raises(MalformedInput, match="at most 1000"):
+    with pytest.raises(MalformedInput, match="the limit is 1000"):
         client.content(ref.cid, max_bytes=1_000)
 
-    assert len(door.requests) == 1
+    assert len(api.requests) == 1
 
 
-def test_a_changed_leaf_of_a_big_content_is_found(client: Client, door: FakeApi) -> None:
+def test_tampered_leaf_is_detected(client: Client, api: FakeApi) -> None:
     dag = build(b"x" * LEAF_BYTES + b"y" * LEAF_BYTES)
-    door.blocks.update(dag.blocks)
+    api.blocks.update(dag.blocks)
     leaf = next(cid for cid in dag.blocks if cid != dag.root)
-    door.blocks[leaf] = b"z" * LEAF_BYTES
+    api.blocks[leaf] = b"z" * LEAF_BYTES
 
     with pytest.raises(ContentMismatch):
         client.content(dag.root)
 
 
-def test_stored_pages_come_with_their_bytes_and_a_lost_one_says_so(client: Client, door: FakeApi) -> None:
+def test_pages_have_body_or_problem(client: Client, api: FakeApi) -> None:
     job = client.submit(pages(3)).job
-    for number, task in enumerate(door.tasks):
-        door.finish(task, {"title": f"page {number}"}, body=b"page %d" % number)
-    lost = next(page.outcome.body for some in client.pages(job) for page in some)
+    for number, task in enumerate(api.tasks):
+        api.finish(task, {"title": f"page {number}"}, body=b"page %d" % number)
+    lost = next(page.outcome.body for batch in client.pages(job) for page in batch)
     assert lost is not None
-    del door.blocks[lost.cid]
+    del api.blocks[lost.cid]
 
-    stored = [page for some in client.pages(job) for page in some]
+    stored = [page for batch in client.pages(job) for page in batch]
 
     assert [page.body for page in stored] == [b"", b"page 1", b"page 2"]
     assert [page.problem is None for page in stored] == [False, True, True]
 
 
-def test_followed_results_come_once_each_as_tasks_end(client: Client, door: FakeApi) -> None:
+def test_follow_yields_each_result_once(client: Client, api: FakeApi) -> None:
     job = client.submit(pages(450)).job
-    waiting = list(door.tasks)
+    waiting = list(api.tasks)
 
-    def go_on(_: str) -> None:
-        """Some end in order, some before their turn."""
+    def advance(_: str) -> None:
+        """Finish some tasks in order and some out of order."""
         for task in {*waiting[:60], *waiting[-3:]}:
-            door.fail(task, "dns")
+            api.fail(task, "dns")
             waiting.remove(task)
 
-    door.on_job_request = go_on
-    given = [result.task for result in client.results(job, follow=True)]
+    api.on_job_request = advance
+    yielded = [result.task for result in client.results(job, follow=True)]
 
-    assert len(given) == len(set(given)) == 450
-    assert given[:60] == list(door.tasks)[:60]
+    assert len(yielded) == len(set(yielded)) == 450
+    assert yielded[:60] == list(api.tasks)[:60]

@@ -1,4 +1,4 @@
-"""The Python side of a crawl, before there is any swarm."""
+"""``crawl`` and ``acrawl``, tested without a real swarm."""
 
 from __future__ import annotations
 
@@ -14,51 +14,51 @@ from swarm.errors import MalformedInput, SwarmError
 from tests.fake_api import KEY, FakeApi
 
 
-def test_what_is_wrong_is_said_before_anything_is_started() -> None:
+def test_arguments_are_validated_before_starting() -> None:
     with pytest.raises(MalformedInput):
         swarm.crawl("https://shop.example/", title="h1[")
     with pytest.raises(MalformedInput):
         swarm.crawl("ftp://shop.example/", title="h1")
 
 
-@pytest.mark.parametrize("asked", [{"scope": "page"}, {"max_pages": 3}, {"headers": {"Accept-Language": "de"}}])
-def test_what_is_no_field_is_told_where_it_goes(asked: dict[str, Any]) -> None:
+@pytest.mark.parametrize("options", [{"scope": "page"}, {"max_pages": 3}, {"headers": {"Accept-Language": "de"}}])
+def test_misplaced_option_gets_hint(options: dict[str, Any]) -> None:
     with pytest.raises(MalformedInput, match="rules"):
-        swarm.crawl("https://shop.example/", title="h1::text", **asked)
+        swarm.crawl("https://shop.example/", title="h1::text", **options)
 
 
-def test_a_start_may_be_written_without_its_scheme() -> None:
+def test_start_url_scheme_is_optional() -> None:
     assert normalize_start_urls(["shop.example", "https://shop.example/", "localhost:8000/a"]) == (
         "https://shop.example/",
         "http://localhost:8000/a",
     )
 
 
-async def test_who_has_waited_long_enough_need_not_wait_for_another_row() -> None:
-    door, rows = FakeApi(), []
-    with door.served() as url, Client(url, KEY) as client, trio.move_on_after(0.1) as limit:
+async def test_acrawl_can_be_cancelled_between_rows() -> None:
+    api, rows = FakeApi(), []
+    with api.served() as url, Client(url, KEY) as client, trio.move_on_after(0.1) as limit:
         async for row in swarm.acrawl("http://site/", title="h1::text", client=client):
             rows.append(row)
 
     assert limit.cancelled_caught
-    assert [task["status"] for task in door.tasks.values()] == ["cancelled"]
+    assert [task["status"] for task in api.tasks.values()] == ["cancelled"]
 
 
-def test_a_result_that_cant_be_read_is_an_error_after_the_rows() -> None:
-    door, rows = FakeApi(), []
+def test_unreadable_result_raises_after_rows() -> None:
+    api, rows = FakeApi(), []
 
     def finish(job: str) -> None:
-        good, bad = door.tasks
-        door.finish(good, {"title": "one"})
-        del door.blocks[door.finish(bad, {"title": "two"})]
+        good, bad = api.tasks
+        api.finish(good, {"title": "one"})
+        del api.blocks[api.finish(bad, {"title": "two"})]
 
-    door.on_job_request = finish
-    with door.served() as url, Client(url, KEY) as client, pytest.raises(SwarmError, match="http://site/b: "):
+    api.on_job_request = finish
+    with api.served() as url, Client(url, KEY) as client, pytest.raises(SwarmError, match="http://site/b: "):
         rows += swarm.crawl("http://site/a", "http://site/b", title="h1::text", client=client)
 
     assert rows == [{"_url": "http://site/a", "title": "one"}]
 
 
-def test_the_package_has_no_other_names() -> None:
+def test_unknown_package_attribute_raises() -> None:
     with pytest.raises(AttributeError, match="no_such"):
         _ = swarm.no_such

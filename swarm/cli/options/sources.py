@@ -22,7 +22,7 @@ import orjson
 from swarm.errors import ConfigurationError, MalformedInput, SwarmError
 
 if TYPE_CHECKING:
-    from swarm.urls.lists import UrlList
+    from swarm.urls.lists import InvalidLine, UrlList
 
 __all__ = ["Urls", "columns_option", "encoding_option", "is_file", "open_urls", "url_column_option"]
 
@@ -304,7 +304,7 @@ class _LineErrors:
         self.shown: list[str] = []
         self.hint: str | None = None
 
-    def add(self, source_name: str, error: Any) -> None:
+    def add(self, source_name: str, error: InvalidLine) -> None:
         self.count += 1
         if self.count == 1:
             self.hint = error.hint

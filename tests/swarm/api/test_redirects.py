@@ -1,4 +1,4 @@
-"""A key is for one door: whoever redirects a request to another address doesn't send the key there too."""
+"""API keys are not forwarded to the target of a redirect."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ KEY = "key-of-alice"
 
 @contextlib.contextmanager
 def _server(status: int, location: str | None = None) -> Iterator[tuple[str, list[str | None]]]:
-    """An address, and the ``Authorization`` of each request that came to it."""
-    heard: list[str | None] = []
+    """Yield a server's URL and the ``Authorization`` headers that it receives."""
+    received: list[str | None] = []
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             self.rfile.read(int(self.headers.get("content-length", 0)))
-            heard.append(self.headers.get("authorization"))
+            received.append(self.headers.get("authorization"))
             self.send_response(status)
             if location is not None:
                 self.send_header("location", location + self.path)
@@ -46,23 +46,23 @@ def _server(status: int, location: str | None = None) -> Iterator[tuple[str, lis
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         try:
-            yield f"http://127.0.0.1:{server.server_port}", heard
+            yield f"http://127.0.0.1:{server.server_port}", received
         finally:
             server.shutdown()
             thread.join()
 
 
-def _a_requester(url: str) -> None:
+def _as_requester(url: str) -> None:
     with Client(url, KEY, patience_s=0.0) as client:
         client.account()
 
 
-def _an_operator(url: str) -> None:
-    with operate.open_api(url, KEY) as door:
-        door.send("GET", "/v1/admin/acts")
+def _as_operator(url: str) -> None:
+    with operate.open_api(url, KEY) as api:
+        api.send("GET", "/v1/admin/acts")
 
 
-def _a_worker(url: str) -> None:
+def _as_worker(url: str) -> None:
     async def ask() -> None:
         async with httpx.AsyncClient(trust_env=False) as http:
             await call(http, "POST", f"{url}/v1/turns", api_key=KEY, body=b"{}")
@@ -70,20 +70,20 @@ def _a_worker(url: str) -> None:
     trio.run(ask)
 
 
-def _an_upload(url: str) -> None:
+def _as_uploader(url: str) -> None:
     with IpfsUploader(url_to_multiaddr(url), api_key=KEY) as uploader:
         uploader.put_blocks([(raw_cid(b"block"), b"block")])
 
 
 @pytest.mark.parametrize("status", [301, 302, 307, 308])
-@pytest.mark.parametrize("ask", [_a_requester, _an_operator, _a_worker, _an_upload])
-def test_a_key_does_not_follow_a_redirect(ask: Callable[[str], None], status: int) -> None:
+@pytest.mark.parametrize("ask", [_as_requester, _as_operator, _as_worker, _as_uploader])
+def test_api_key_does_not_follow_redirect(ask: Callable[[str], None], status: int) -> None:
     with (
-        _server(200) as (elsewhere, heard_elsewhere),
-        _server(status, elsewhere) as (door, heard),
+        _server(200) as (elsewhere, received_elsewhere),
+        _server(status, elsewhere) as (root_url, received),
         pytest.raises(SwarmError),
     ):
-        ask(door)
-    tries = 2 if ask is _an_upload else 1  # what the door doesn't understand is uploaded once more, in an older way
-    assert heard == [f"Bearer {KEY}"] * tries
-    assert set(heard_elsewhere) <= {None}
+        ask(root_url)
+    tries = 2 if ask is _as_uploader else 1  # a failed upload is retried with the older protocol
+    assert received == [f"Bearer {KEY}"] * tries
+    assert set(received_elsewhere) <= {None}

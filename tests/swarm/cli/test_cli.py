@@ -1,4 +1,4 @@
-"""The command line as a person and a script meet it: help, errors, exit codes, output."""
+"""The ``swarm`` command's help, errors, exit codes and output."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.command import Swarm
 from tests.fake_api import KEY, FakeApi
 from tests.patience import TEST_TIMEOUT_S
 
-#: What moves a terminal's cursor and colours its text; and what takes a line away.
+#: ANSI escape sequences, and the one that erases a line.
 ESCAPES = r"\x1b\[[0-9;?]*[A-Za-z]"
 ERASED = "\x1b[2K"
 
@@ -36,20 +36,20 @@ ERASED = "\x1b[2K"
 # ── help ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_without_a_command_the_help_is_shown_and_no_error(swarm: Swarm) -> None:
-    said = swarm()
+def test_no_command_prints_help(swarm: Swarm) -> None:
+    result = swarm()
 
-    assert (said.code, said.out) == (2, "")
-    assert said.err.startswith("Usage: swarm ")
+    assert (result.code, result.out) == (2, "")
+    assert result.err.startswith("Usage: swarm ")
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_every_command_explains_itself_with_an_example(swarm: Swarm, command: str) -> None:
-    said = swarm(command, "--help")
+def test_command_help_has_example(swarm: Swarm, command: str) -> None:
+    result = swarm(command, "--help")
 
-    assert said.code == 0
-    assert "Examples:" in said.out
-    assert f"swarm {command}" in said.out.split("Examples:")[1]
+    assert result.code == 0
+    assert "Examples:" in result.out
+    assert f"swarm {command}" in result.out.split("Examples:")[1]
 
 
 def test_help_imports_nothing_slow() -> None:
@@ -63,73 +63,69 @@ def test_help_imports_nothing_slow() -> None:
     assert ran.stderr.strip() == "set()"
 
 
-def test_an_unknown_command_names_the_nearest(swarm: Swarm) -> None:
-    said = swarm("sumbit", "urls.txt")
+def test_unknown_command_suggests_similar(swarm: Swarm) -> None:
+    result = swarm("sumbit", "urls.txt")
 
-    assert said.code == 2
-    assert "sumbit" in said.err
-    assert "submit" in said.err
+    assert result.code == 2
+    assert "sumbit" in result.err
+    assert "submit" in result.err
 
 
-def test_an_unknown_option_names_the_nearest(swarm: Swarm) -> None:
-    said = swarm("submit", "urls.txt", "--extrct", "a=b")
+def test_unknown_option_suggests_similar(swarm: Swarm) -> None:
+    result = swarm("submit", "urls.txt", "--extrct", "a=b")
 
-    assert said.code == 2
-    assert "--extract" in said.err
-    assert "swarm submit --help" in said.err
+    assert result.code == 2
+    assert "--extract" in result.err
+    assert "swarm submit --help" in result.err
 
 
 # ── login ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_login_keeps_door_and_key_for_its_owner_alone(
-    swarm: Swarm, url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_login_saves_private_profile(swarm: Swarm, url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "key").write_text(f"{KEY}\n")
     monkeypatch.delenv("SWARM_URL")
     monkeypatch.delenv("SWARM_KEY")
     assert swarm("ls").code == 2
 
-    said = swarm("login", url + "/", "--key-file", "key")
+    result = swarm("login", url + "/", "--key-file", "key")
 
     profile = tmp_path / "config" / "swarm" / "profile.json"
-    assert said.code == 0
-    assert KEY not in said.out + said.err
+    assert result.code == 0
+    assert KEY not in result.out + result.err
     assert stat.S_IMODE(profile.stat().st_mode) == 0o600
     assert json.loads(profile.read_text()) == {"url": url, "key": KEY}
     assert swarm("ls").code == 0
 
 
-def test_login_with_a_key_that_the_door_refuses_keeps_nothing(swarm: Swarm, url: str, tmp_path: Path) -> None:
+def test_login_with_rejected_key_saves_nothing(swarm: Swarm, url: str, tmp_path: Path) -> None:
     (tmp_path / "key").write_text("stolen")
 
-    said = swarm("login", url, "--key-file", "key")
+    result = swarm("login", url, "--key-file", "key")
 
-    assert said.code == 5
-    assert "ask the operator for a key" in said.err
+    assert result.code == 5
+    assert "ask the operator for an API key" in result.err
     assert not (tmp_path / "config").exists()
 
 
-def test_login_without_a_key_or_a_terminal_says_how_to_give_one(
-    swarm: Swarm, url: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_login_without_terminal_suggests_key_file(swarm: Swarm, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("SWARM_KEY")
 
-    said = swarm("login", url)
+    result = swarm("login", url)
 
-    assert said.code == 2
-    assert "--key-file" in said.err
+    assert result.code == 2
+    assert "--key-file" in result.err
 
 
 @pytest.fixture
 def other() -> Iterator[tuple[FakeApi, str]]:
-    """Another door, and its address."""
-    door = FakeApi()
-    with door.served() as served:
-        yield door, served
+    """A second fake API and its URL."""
+    api = FakeApi()
+    with api.served() as served:
+        yield api, served
 
 
-def test_the_key_of_the_profile_goes_to_its_own_door_alone(
+def test_saved_key_is_not_sent_to_other_root(
     swarm: Swarm, url: str, other: tuple[FakeApi, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "key").write_text(KEY)
@@ -138,328 +134,334 @@ def test_the_key_of_the_profile_goes_to_its_own_door_alone(
     stranger, elsewhere = other
     monkeypatch.setenv("SWARM_URL", elsewhere)
 
-    said = swarm("ls")
+    result = swarm("ls")
 
-    assert said.code == 2
+    assert result.code == 2
     assert stranger.requests == []
-    assert said.err.startswith(f"error: SWARM_KEY isn't set: the key in {tmp_path}")
-    assert f"is for {url}, not for {elsewhere}" in said.err
-    monkeypatch.setenv("SWARM_URL", url.upper().replace("HTTP", "Http") + "/")  # another spelling of its own
+    assert result.err.startswith(f"error: SWARM_KEY is not set: the key in {tmp_path}")
+    assert f"is for {url}, not for {elsewhere}" in result.err
+    monkeypatch.setenv("SWARM_URL", url.upper().replace("HTTP", "Http") + "/")  # the same URL, spelled differently
     assert swarm("ls").code == 0
 
 
-def test_the_key_of_the_environment_does_not_go_to_the_door_of_the_profile(
-    swarm: Swarm, url: str, door: FakeApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_environment_key_is_not_sent_to_saved_root(
+    swarm: Swarm, url: str, api: FakeApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "key").write_text(KEY)
     assert swarm("login", url, "--key-file", "key").code == 0
     monkeypatch.delenv("SWARM_URL")
-    assert swarm("ls").code == 0  # it is the profile's key, said twice
-    door.requests.clear()
-    monkeypatch.setenv("SWARM_KEY", "another-doors")
+    assert swarm("ls").code == 0  # the variable matches the profile's key
+    api.requests.clear()
+    monkeypatch.setenv("SWARM_KEY", "another-key")
 
-    said = swarm("ls")
+    result = swarm("ls")
 
-    assert said.code == 2
-    assert door.requests == []
-    assert said.err.startswith("error: SWARM_KEY is set without SWARM_URL, and isn't the key in")
-    assert f"for {url}; nothing was sent" in said.err
+    assert result.code == 2
+    assert api.requests == []
+    assert result.err.startswith("error: SWARM_KEY is set without SWARM_URL, and is not the key in")
+    assert f"for {url}; nothing was sent" in result.err
 
 
-def test_login_gives_the_key_of_the_environment_to_no_other_door_than_the_environments(
+def test_login_does_not_send_environment_key_to_other_root(
     swarm: Swarm, url: str, other: tuple[FakeApi, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stranger, elsewhere = other
 
-    said = swarm("login", elsewhere)
+    result = swarm("login", elsewhere)
 
-    assert said.code == 2
+    assert result.code == 2
     assert stranger.requests == []
-    assert f"SWARM_KEY is for SWARM_URL, {url}, not for {elsewhere}" in said.err
+    assert f"SWARM_KEY belongs to SWARM_URL ({url}), not to {elsewhere}" in result.err
     assert swarm("login", url).code == 0
     monkeypatch.delenv("SWARM_URL")
     assert swarm("login", elsewhere).code == 0
 
 
-def test_a_join_link_is_told_from_a_door(swarm: Swarm, tmp_path: Path) -> None:
+def test_login_rejects_join_link(swarm: Swarm, tmp_path: Path) -> None:
     (tmp_path / "key").write_text(KEY)
 
-    said = swarm("login", "https://root.example/join#INVITE.KEY", "--key-file", "key")
+    result = swarm("login", "https://root.example/join#INVITE.KEY", "--key-file", "key")
 
-    assert said.code == 2
-    assert "swarm-worker" in said.err
+    assert result.code == 2
+    assert "swarm-worker" in result.err
 
 
 @pytest.mark.parametrize(
-    ("given", "meant"),
+    ("given", "suggestion"),
     [
         ("127.0.0.1:8765", "http://127.0.0.1:8765"),
         ("localhost:8765", "http://localhost:8765"),
         ("ftp://[::1]:8765", "http://[::1]:8765"),
         ("root.example", "https://root.example"),
-        ("10.0.0.1:8765/door", "https://10.0.0.1:8765/door"),
+        ("10.0.0.1:8765/api", "https://10.0.0.1:8765/api"),
     ],
 )
-def test_a_door_without_a_scheme_is_guessed(
-    swarm: Swarm, monkeypatch: pytest.MonkeyPatch, given: str, meant: str
+def test_url_without_scheme_gets_suggestion(
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch, given: str, suggestion: str
 ) -> None:
     monkeypatch.setenv("SWARM_URL", given)
 
-    said = swarm("ls")
+    result = swarm("ls")
 
-    assert said.code == 2
-    assert said.err.splitlines()[1].strip() == f"did you mean {meant}?"
+    assert result.code == 2
+    assert result.err.splitlines()[1].strip() == f"did you mean {suggestion}?"
 
 
-def test_a_door_that_speaks_plain_http_is_told_from_one_that_is_away(
-    swarm: Swarm, url: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_https_to_plain_server_suggests_http(swarm: Swarm, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     https = url.replace("http://", "https://")
     monkeypatch.setenv("SWARM_URL", https)
 
-    said = swarm("ls")
+    result = swarm("ls")
 
-    assert said.code == 3
-    assert said.err == f"error: {https}: it speaks plain HTTP, not HTTPS\n       try {url}\n"
-
-
-def test_beyond_this_machine_plain_http_is_no_advice_without_a_warning() -> None:
-    assert "isn't encrypted" in plain_hint("https://root.example:8765/x")
+    assert result.code == 3
+    assert result.err == f"error: {https}: the server uses plain HTTP, not HTTPS\n       try {url}\n"
 
 
-def test_logout_forgets_the_door_and_a_door_that_is_away_names_it(
-    swarm: Swarm, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    kept = write_profile(os.environ, Profile(url="http://127.0.0.1:1", key=KEY))
+def test_remote_http_hint_includes_warning() -> None:
+    assert "is not encrypted" in plain_hint("https://root.example:8765/x")
+
+
+def test_logout_is_suggested_and_removes_profile(swarm: Swarm, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    profile = write_profile(os.environ, Profile(url="http://127.0.0.1:1", key=KEY))
     monkeypatch.delenv("SWARM_URL")
     monkeypatch.delenv("SWARM_KEY")
 
     assert "swarm logout" in swarm("ls").err
-    assert str(kept) in swarm("logout").out
-    assert not kept.exists()
+    assert str(profile) in swarm("logout").out
+    assert not profile.exists()
     assert swarm("logout").out.startswith("not logged in")
 
 
-def test_the_key_is_in_no_repr() -> None:
-    assert KEY not in repr(Profile(url="http://door", key=KEY))
+def test_profile_repr_hides_key() -> None:
+    assert KEY not in repr(Profile(url="http://root", key=KEY))
 
 
-def test_a_door_that_does_not_answer_is_exit_code_3(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreachable_root_exits_with_3(swarm: Swarm, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SWARM_URL", "http://127.0.0.1:1")
 
-    said = swarm("status")
+    result = swarm("status")
 
-    assert said.code == 3
-    assert said.err.startswith("error: http://127.0.0.1:1: ")
-    assert "Traceback" not in said.err
+    assert result.code == 3
+    assert result.err.startswith("error: http://127.0.0.1:1: ")
+    assert "Traceback" not in result.err
 
 
 # ── submit ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_submit_reads_files_and_urls_and_prints_the_jobs_id(swarm: Swarm, door: FakeApi, tmp_path: Path) -> None:
+def test_submit_reads_files_and_urls_and_prints_job_id(swarm: Swarm, api: FakeApi, tmp_path: Path) -> None:
     (tmp_path / "urls.txt").write_text("# mine\n\nhttp://site/1\n  HTTP://Site:80/2  \n")
 
-    said = swarm(
+    result = swarm(
         *("submit", "urls.txt", "http://site/3", "--extract", "title=h1::text", "--extract", "rows=//tr"),
         *("--each", "table", "--require", "title", "--priority", "9", "--label", "eu", "--meta", "run=7"),
     )
 
-    assert said.code == 0
-    assert said.out.strip() in door.jobs
-    assert [task["urls"] for task in door.tasks.values()] == [["http://site/1"], ["http://site/2"], ["http://site/3"]]
-    task = next(iter(door.tasks.values()))
+    assert result.code == 0
+    assert result.out.strip() in api.jobs
+    assert [task["urls"] for task in api.tasks.values()] == [["http://site/1"], ["http://site/2"], ["http://site/3"]]
+    task = next(iter(api.tasks.values()))
     assert task["kind"] == "scrape"
     assert task["spec"] == {"extract": {"title": "h1::text", "rows": "//tr"}, "each": "table", "require": ["title"]}
     assert (task["priority"], task["requires"], task["meta"]) == (9, {"labels": ["eu"]}, {"run": "7"})
-    assert next(iter(door.jobs.values()))["name"] == "urls.txt"
+    assert next(iter(api.jobs.values()))["name"] == "urls.txt"
 
 
-def test_a_job_of_urls_is_called_by_their_host(swarm: Swarm) -> None:
+def test_job_name_defaults_to_host(swarm: Swarm) -> None:
     swarm("submit", "http://site:8000/1", "http://site:8000/2")
 
     assert "site:8000" in swarm("ls").out
 
 
-def test_the_helps_example_of_rows_finds_names_that_are_links(swarm: Swarm, door: FakeApi) -> None:
+def test_table_example_in_help_extracts_nested_text(swarm: Swarm, api: FakeApi) -> None:
     (example,) = (line for line in swarm("submit", "--help").out.splitlines() if "--each 'tr" in line)
     page = b"<table><tr><th>Who</tr><tr><td><a href=/1>Ann <b>Lee</b></a><td>7</tr><tr><td>Bo<td>8</table>"
 
     assert swarm(*shlex.split(example)[1:]).code == 0
 
-    spec = next(iter(door.tasks.values()))["spec"]
+    spec = next(iter(api.tasks.values()))["spec"]
     records = extract(page, None, spec["extract"], base_url="http://site/", each=spec["each"])
     assert records == [{"name": "Ann Lee"}, {"name": "Bo"}]
 
 
-def test_submit_reads_stdin(swarm: Swarm, door: FakeApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_submit_reads_stdin(swarm: Swarm, api: FakeApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "in").write_text("http://site/1\nhttp://site/2\n")
     with (tmp_path / "in").open() as stdin:
         monkeypatch.setattr(sys, "stdin", stdin)
-        said = swarm("submit", "-", "--json")
+        result = swarm("submit", "-", "--json")
 
-    assert json.loads(said.out)["created"] == 2
-    assert next(iter(door.tasks.values()))["kind"] == "fetch"
+    assert json.loads(result.out)["created"] == 2
+    assert next(iter(api.tasks.values()))["kind"] == "fetch"
 
 
 @pytest.mark.parametrize(
-    ("arguments", "what"),
+    ("arguments", "message"),
     [
-        (["urls.txt"], "urls.txt:2: 'site/2' can't be fetched"),
-        (["missing.txt"], "there is no file missing.txt\n       give a file, a URL or - for stdin"),
+        (["urls.txt"], "urls.txt:2: invalid URL 'site/2'"),
+        (["missing.txt"], "file not found: missing.txt\n       pass a file, a URL, or - for stdin"),
         (
             ["http//site.example/1"],
-            "there is no file http//site.example/1\n       a URL needs its scheme: http://site.ex",
+            "file not found: http//site.example/1\n       if this is a URL, add the scheme: http://site.ex",
         ),
-        (["empty.txt"], "empty.txt holds no URL"),
-        (["ftp://site/1"], "argument: 'ftp://site/1' can't be fetched"),
-        (["http://site/1", "--extract", "h1::text"], "--extract h1::text isn't NAME=VALUE"),
-        (["http://site/1", "--extract", "a=b", "--extract", "a=c"], "--extract names a twice"),
-        (["http://site/1", "--extract", "_url=a::attr(href)"], "--extract _url: names that begin with _ are"),
+        (["empty.txt"], "empty.txt contains no URLs"),
+        (["ftp://site/1"], "invalid URL 'ftp://site/1'"),
+        (["http://site/1", "--extract", "h1::text"], "--extract h1::text: expected NAME=VALUE"),
+        (["http://site/1", "--extract", "a=b", "--extract", "a=c"], "--extract: a is given twice"),
+        (["http://site/1", "--extract", "_url=a::attr(href)"], "--extract _url: names that start with _ are"),
         (["http://site/1", "--extract", "title=h1[["], "--extract: "),
         (["http://site/1", "--extract", "title=h1::tex"], "--extract: "),
         (
             ["http://site/1", "--each", "li::text", "--extract", "a=b"],
-            "--each li::text: a record is made of an element, not of its ::text\n       --each 'li' -e text=",
+            "--each li::text: the selector must match elements, not ::text\n"
+            "       to get each element's text, use: --each 'li' -e text=",
         ),
-        (["http://site/1", "--each", "tr"], "--each needs --extract"),
-        (["http://site/1", "--extract", "a=b", "--require", "c"], "--require c isn't one of the fields"),
-        (["http://site/1", "--spec", "{"], "--spec isn't JSON"),
-        (["http://site/1", "--spec", "[]"], "--spec is JSON, but no object"),
-        (["http://site/1", "--kind", "scrape"], "the kind scrape: Object missing required field `extract`"),
+        (["http://site/1", "--each", "tr"], "--each requires --extract"),
+        (["http://site/1", "--extract", "a=b", "--require", "c"], "--require c is not an extracted field"),
+        (["http://site/1", "--spec", "{"], "--spec is not valid JSON"),
+        (["http://site/1", "--spec", "[]"], "--spec must be a JSON object"),
+        (
+            ["http://site/1", "--kind", "scrape"],
+            "invalid spec for kind scrape: Object missing required field `extract`",
+        ),
         (
             ["http://site/1", "--kind", "scrape", "--spec", '{"extract": {"a": "h1[["}}'],
-            "the kind scrape: selector 'a'",
+            "invalid spec for kind scrape: selector 'a'",
         ),
-        (["http://site/1", "--kind", "fetch", "--extract", "a=b"], "the kind fetch: Object contains unknown field"),
-        (["http://site/1", "--spec", '{"extract": {"a": "h1"}}'], "the kind fetch: Object contains unknown field"),
+        (
+            ["http://site/1", "--kind", "fetch", "--extract", "a=b"],
+            "invalid spec for kind fetch: Object contains unknown field",
+        ),
+        (
+            ["http://site/1", "--spec", '{"extract": {"a": "h1"}}'],
+            "invalid spec for kind fetch: Object contains unknown field",
+        ),
         (
             ["http://site/1", "--kind", "noop", "--spec", '{"sleep_s": "x"}'],
-            "the kind noop: Expected `float`, got `str`",
+            "invalid spec for kind noop: Expected `float`, got `str`",
         ),
         (["http://site/1", "--priority", "10"], "invalid value for '--priority'"),
         ([], "missing argument"),
     ],
 )
-def test_submit_refuses_what_makes_no_sense_before_it_sends_anything(
-    swarm: Swarm, door: FakeApi, tmp_path: Path, arguments: list[str], what: str
+def test_submit_validates_before_sending(
+    swarm: Swarm, api: FakeApi, tmp_path: Path, arguments: list[str], message: str
 ) -> None:
     (tmp_path / "urls.txt").write_text("http://site/1\nsite/2\n")
     (tmp_path / "empty.txt").write_text("# nothing\n")
 
-    said = swarm("submit", *arguments)
+    result = swarm("submit", *arguments)
 
-    assert said.code == 2
-    assert said.err.startswith(f"error: {what}")
-    assert len(said.err.splitlines()) <= 3
-    assert door.requests == []
+    assert result.code == 2
+    assert result.err.startswith(f"error: {message}")
+    assert len(result.err.splitlines()) <= 3
+    assert api.requests == []
 
 
 @pytest.mark.parametrize(("kind", "spec"), [("noop", '{"sleep": 1}'), ("fetch", '{"ok": [200]}')])
-def test_what_a_newer_worker_may_know_of_a_spec_is_a_warning(swarm: Swarm, door: FakeApi, kind: str, spec: str) -> None:
-    said = swarm("submit", "http://site/1", "--kind", kind, "--spec", spec)
+def test_unknown_spec_field_is_warning(swarm: Swarm, api: FakeApi, kind: str, spec: str) -> None:
+    result = swarm("submit", "http://site/1", "--kind", kind, "--spec", spec)
 
-    assert said.code == 0
-    assert f"warning: the kind {kind} of this version doesn't know all of that: " in said.err
-    assert next(iter(door.tasks.values()))["spec"] == json.loads(spec)
+    assert result.code == 0
+    assert f"warning: this version does not recognise part of the {kind} spec: " in result.err
+    assert next(iter(api.tasks.values()))["spec"] == json.loads(spec)
 
 
-def test_a_plugins_kind_takes_any_spec(swarm: Swarm, door: FakeApi) -> None:
+def test_plugin_kind_accepts_any_spec(swarm: Swarm, api: FakeApi) -> None:
     assert swarm("submit", "http://site/1", "--kind", "crawl", "--spec", '{"depth": 2}').code == 0
-    assert next(iter(door.tasks.values()))["spec"] == {"depth": 2}
+    assert next(iter(api.tasks.values()))["spec"] == {"depth": 2}
 
 
-def test_a_submission_that_was_cut_off_goes_on_when_given_again(swarm: Swarm, door: FakeApi, tmp_path: Path) -> None:
+def test_interrupted_submission_resumes(swarm: Swarm, api: FakeApi, tmp_path: Path) -> None:
     (tmp_path / "urls.txt").write_text("".join(f"http://site/{number}\n" for number in range(1_500)))
     gone = (403, {"code": "forbidden", "message": "the allowance is used up"})
-    door.on_submit = lambda count: door.errors.append(gone) if count == 1_000 else None
+    api.on_submit = lambda count: api.errors.append(gone) if count == 1_000 else None
 
     first = swarm("submit", "urls.txt")
-    door.on_submit = lambda count: None
+    api.on_submit = lambda count: None
     second = swarm("submit", "urls.txt")
     third = swarm("submit", "urls.txt")
 
     assert first.code == 1
-    assert "going on with the submission that was cut off" in second.err
+    assert "resuming the interrupted submission" in second.err
     assert second.code == third.code == 0
-    assert "going on" not in third.err
-    assert [door.job_view(job)["total"] for job in door.jobs] == [1_500, 1_500]
+    assert "resuming" not in third.err
+    assert [api.job_view(job)["total"] for job in api.jobs] == [1_500, 1_500]
 
 
-# ── watch, look, change ───────────────────────────────────────────────────────────────────────────────────────────
+# watch, status, cancel, retry
 
 
-def test_watch_tells_each_change_and_ends_with_the_job(swarm: Swarm, door: FakeApi) -> None:
+def test_watch_prints_changes_until_job_finishes(swarm: Swarm, api: FakeApi) -> None:
     swarm("submit", "http://site/1", "http://site/2")
-    one, two = door.tasks
-    ends: list[Callable[[], object]] = [lambda: None, lambda: door.finish(one), lambda: door.fail(two, "http_4xx")]
-    door.on_job_request = lambda job: ends.pop(0)() if ends else None
+    one, two = api.tasks
+    steps: list[Callable[[], object]] = [lambda: None, lambda: api.finish(one), lambda: api.fail(two, "http_4xx")]
+    api.on_job_request = lambda job: steps.pop(0)() if steps else None
 
-    said = swarm("watch")
+    result = swarm("watch")
 
-    assert said.code == 0
-    assert said.err.splitlines()[:3] == ["2 pending", "1 completed, 1 pending", "1 completed, 1 failed"]
-    assert f"http_4xx, such as {door.tasks[two]['urls'][0]}" in said.err
-    assert "swarm results" in said.err
+    assert result.code == 0
+    assert result.err.splitlines()[:3] == ["2 pending", "1 completed, 1 pending", "1 completed, 1 failed"]
+    assert f"http_4xx, such as {api.tasks[two]['urls'][0]}" in result.err
+    assert "swarm results" in result.err
 
 
-def test_a_script_can_wait_and_learns_the_outcome_by_the_exit_code(swarm: Swarm, door: FakeApi) -> None:
+def test_submit_wait_sets_exit_code(swarm: Swarm, api: FakeApi) -> None:
     def end(reason: str | None) -> None:
-        for task in list(door.tasks):
-            door.fail(task, reason) if reason else door.finish(task)
+        for task in list(api.tasks):
+            api.fail(task, reason) if reason else api.finish(task)
 
-    door.on_job_request = lambda job: end(None)
+    api.on_job_request = lambda job: end(None)
     good = swarm("submit", "http://site/1", "http://site/2", "--wait")
-    assert (good.code, good.err.count("2 completed")) == (0, 2)  # how far it is, and the summary
+    assert (good.code, good.err.count("2 completed")) == (0, 2)  # the progress line and the summary
     assert len(good.out.split()) == 1
 
-    door.on_job_request = lambda job: end("http_4xx")
+    api.on_job_request = lambda job: end("http_4xx")
     assert swarm("submit", "http://site/3", "--wait", "--json").code == 4
-    assert swarm("submit", "http://site/4").code == 0  # it has left before the end
+    assert swarm("submit", "http://site/4").code == 0  # it exits before the job finishes
     assert swarm("submit", "http://site/5", "--wait", "--detach").code == 2
 
 
-def test_watch_says_once_why_nothing_moves(swarm: Swarm, door: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_reports_stall_once(swarm: Swarm, api: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
     swarm("submit", "http://site/1")
-    (task,) = door.tasks
+    (task,) = api.tasks
     monkeypatch.setattr("swarm.cli.watch.STALLED_AFTER_S", 0.0)
-    ends: list[Callable[[], object]] = [*[lambda: None] * 4, lambda: door.finish(task)]
-    door.on_job_request = lambda job: ends.pop(0)() if ends else None
+    steps: list[Callable[[], object]] = [*[lambda: None] * 4, lambda: api.finish(task)]
+    api.on_job_request = lambda job: steps.pop(0)() if steps else None
 
-    said = swarm("watch")
+    result = swarm("watch")
 
-    assert said.err.count(f"waiting: a live worker may have it; swarm why {task} says more") == 1
+    assert result.err.count(f"waiting: an online worker is eligible; for details: swarm why {task}") == 1
 
 
-def test_a_terminal_shows_how_far_it_is_and_nothing_of_it_stays(
-    swarm: Swarm, door: FakeApi, monkeypatch: pytest.MonkeyPatch
+def test_terminal_progress_fits_width_and_is_erased(
+    swarm: Swarm, api: FakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     swarm("submit", *(f"http://site/{number}" for number in range(1_200)))
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
     monkeypatch.setenv("NO_COLOR", "1")
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setenv("COLUMNS", "40")
-    looks = iter(range(3))
-    door.on_job_request = lambda job: [door.finish(task) for task in list(door.tasks)] if next(looks, 3) == 2 else None
+    polls = iter(range(3))
+    api.on_job_request = lambda job: [api.finish(task) for task in list(api.tasks)] if next(polls, 3) == 2 else None
 
-    said = swarm("watch")
+    result = swarm("watch")
 
-    shown, _, rest = said.err.rpartition(ERASED)
+    shown, _, rest = result.err.rpartition(ERASED)
     assert "0 of 1,200 tasks" in shown
     assert max(map(len, re.split(r"[\r\n]+", re.sub(ESCAPES, "", shown)))) <= 40
     assert rest.startswith("done in")
 
 
-def test_without_a_job_watch_says_how_to_make_one(swarm: Swarm) -> None:
-    said = swarm("watch")
+def test_watch_without_jobs_suggests_submit(swarm: Swarm) -> None:
+    result = swarm("watch")
 
-    assert said.code == 2
-    assert "swarm submit" in said.err
+    assert result.code == 2
+    assert "swarm submit" in result.err
 
 
-def test_ls_lists_jobs_and_tasks_for_users_and_scripts(swarm: Swarm, door: FakeApi) -> None:
+def test_ls_lists_jobs_and_tasks(swarm: Swarm, api: FakeApi) -> None:
     job = swarm("submit", "http://site/1", "http://site/" + "long" * 50, "--name", "pages").out.strip()
-    door.fail(next(iter(door.tasks)), "dns")
+    api.fail(next(iter(api.tasks)), "dns")
 
     assert f"{job}  pages" in swarm("ls").out
     assert "long" * 50 in swarm("ls", job).out
@@ -468,9 +470,9 @@ def test_ls_lists_jobs_and_tasks_for_users_and_scripts(swarm: Swarm, door: FakeA
     assert len(swarm("ls", job, "-n", "1", "--json").out.splitlines()) == 1
 
 
-def test_show_takes_a_job_or_a_task(swarm: Swarm, door: FakeApi) -> None:
+def test_show_takes_a_job_or_a_task(swarm: Swarm, api: FakeApi) -> None:
     job = swarm("submit", "http://site/1").out.strip()
-    task = next(iter(door.tasks))
+    task = next(iter(api.tasks))
 
     assert "1 pending" in swarm("show", job).out
     assert swarm("show").out == swarm("show", job).out
@@ -480,182 +482,178 @@ def test_show_takes_a_job_or_a_task(swarm: Swarm, door: FakeApi) -> None:
     assert json.loads(swarm("show", task, "--json").out)["history"][0]["move"] == "submitted"
     unknown = swarm("show", "0192")
     assert unknown.code == 1
-    assert "swarm ls lists your jobs" in unknown.err
+    assert "list jobs with 'swarm ls'" in unknown.err
 
 
-def test_cancel_and_retry_take_a_job_or_a_task(swarm: Swarm, door: FakeApi) -> None:
+def test_cancel_and_retry_take_a_job_or_a_task(swarm: Swarm, api: FakeApi) -> None:
     job = swarm("submit", "http://site/1", "http://site/2", "http://site/3").out.strip()
-    one, two, _ = door.tasks
-    door.fail(one, "dns")
+    one, two, _ = api.tasks
+    api.fail(one, "dns")
 
     assert swarm("cancel", two).out == f"task {two} is cancelled\n"
     assert swarm("cancel", job).out == "1 task cancelled\n"
-    assert swarm("retry", job).out == "1 task queued again\n"
+    assert swarm("retry", job).out == "1 task requeued\n"
     assert json.loads(swarm("cancel", job, "--json").out) == {"job": job, "changed": 1}
-    assert swarm("replay", job).out == "0 tasks queued again\n"  # its former name
+    assert swarm("replay", job).out == "0 tasks requeued\n"  # its former name
     assert "replay" not in swarm("--help").out
     gone = swarm("cancel", "0192")
-    assert (gone.code, "there is no job or task 0192 of yours" in gone.err) == (1, True)
+    assert (gone.code, "you have no job or task with ID 0192" in gone.err) == (1, True)
 
 
-def test_why_says_what_each_worker_lacks(swarm: Swarm, door: FakeApi) -> None:
+def test_why_lists_reason_per_worker(swarm: Swarm, api: FakeApi) -> None:
     swarm("submit", "http://site/1")
 
-    said = swarm("why", next(iter(door.tasks)))
+    result = swarm("why", next(iter(api.tasks)))
 
-    assert "a live worker may have it" in said.out
-    assert "host_paced: site takes 1 request/s; in 3 s" in said.out
-    assert said.out.count("in 31 s") == 1
-
-
-def test_an_empty_job_is_told(swarm: Swarm) -> None:
-    said = swarm("ls", "")
-
-    assert said.code == 2
-    assert said.err.startswith("error: JOB is empty")
+    assert "an online worker is eligible" in result.out
+    assert "host_paced: site is limited to 1 request/s; in 3 s" in result.out
+    assert result.out.count("in 31 s") == 1
 
 
-def test_one_column_and_one_duplicate_are_told_as_one(swarm: Swarm, tmp_path: Path) -> None:
+def test_empty_job_argument_is_rejected(swarm: Swarm) -> None:
+    result = swarm("ls", "")
+
+    assert result.code == 2
+    assert result.err.startswith("error: JOB is empty")
+
+
+def test_submit_reports_columns_and_duplicates(swarm: Swarm, tmp_path: Path) -> None:
     (tmp_path / "shop.csv").write_text("name,url\nA,http://site/1\nB,http://site/1\n")
 
-    said = swarm("submit", "shop.csv")
+    result = swarm("submit", "shop.csv")
 
-    assert "name comes back with the results" in said.err
-    assert "1 task for 2 URLs: 1 duplicate\n" in said.err
+    assert "copying name to the results" in result.err
+    assert "1 task for 2 URLs: 1 duplicate\n" in result.err
 
 
-def test_a_task_without_a_receipt_is_told_by_the_doors_reason(swarm: Swarm, door: FakeApi) -> None:
+def test_missing_receipt_shows_root_error(swarm: Swarm, api: FakeApi) -> None:
     swarm("submit", "http://site/1")
-    task = next(iter(door.tasks))
+    task = next(iter(api.tasks))
 
-    said = swarm("receipt", task)
+    result = swarm("receipt", task)
 
-    assert (said.code, said.out) == (1, "")
-    assert said.err.startswith("error: there is no /v1/tasks/")
-    assert f"swarm show {task}" in said.err
-    assert "swarm ls" not in said.err
+    assert (result.code, result.out) == (1, "")
+    assert result.err.startswith(f"error: /v1/tasks/{task}/receipt was not found")
+    assert f"swarm show {task}" in result.err
+    assert "swarm ls" not in result.err
 
 
-def test_an_id_that_is_unknown_or_of_the_other_sort_is_told(swarm: Swarm, door: FakeApi) -> None:
+def test_unknown_or_wrong_kind_of_id_is_explained(swarm: Swarm, api: FakeApi) -> None:
     job = swarm("submit", "http://site/1").out.strip()
-    task = next(iter(door.tasks))
+    task = next(iter(api.tasks))
 
     for command in ("why", "receipt"):
-        said = swarm(command, job)
-        assert (said.code, said.out) == (1, "")
-        assert f"{job} is a job" in said.err
-        assert f"swarm ls {job}" in said.err
+        result = swarm(command, job)
+        assert (result.code, result.out) == (1, "")
+        assert f"{job} is a job" in result.err
+        assert f"swarm ls {job}" in result.err
     for command in ("ls", "watch", "results"):
-        said = swarm(command, task)
-        assert (said.code, said.out) == (1, "")
-        assert f"{task} is a task, of the job {job}" in said.err
+        result = swarm(command, task)
+        assert (result.code, result.out) == (1, "")
+        assert f"{task} is a task in job {job}" in result.err
     for command in ("why", "receipt", "ls", "watch", "results"):
-        said = swarm(command, "nope")
-        assert (said.code, said.out) == (1, "")
-        assert "isn't yours" in said.err
+        result = swarm(command, "nope")
+        assert (result.code, result.out) == (1, "")
+        assert "was not found" in result.err
 
 
 # ── results ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @pytest.fixture
-def finished(swarm: Swarm, door: FakeApi) -> list[str]:
-    """A job of three: two records, a failure, one record with other fields."""
+def finished(swarm: Swarm, api: FakeApi) -> list[str]:
+    """A finished job whose tasks have two records, a failure, and one record with an extra field."""
     swarm("submit", "http://site/1", "http://site/2", "http://site/3", "--extract", "title=h1::text")
-    tasks = list(door.tasks)
-    door.finish(tasks[0], {"title": "one"}, {"title": "zwei, drei"}, body=b"<h1>one</h1>")
-    door.fail(tasks[1], "http_4xx")
-    door.finish(tasks[2], {"title": "four", "tags": ["a", "b"]})
+    tasks = list(api.tasks)
+    api.finish(tasks[0], {"title": "one"}, {"title": "zwei, drei"}, body=b"<h1>one</h1>")
+    api.fail(tasks[1], "http_4xx")
+    api.finish(tasks[2], {"title": "four", "tags": ["a", "b"]})
     return tasks
 
 
-def test_results_are_json_lines_unless_told_otherwise(swarm: Swarm, finished: list[str]) -> None:
-    said = swarm("results")
+def test_results_default_to_json_lines(swarm: Swarm, finished: list[str]) -> None:
+    result = swarm("results")
 
-    rows = [json.loads(line) for line in said.out.splitlines()]
+    rows = [json.loads(line) for line in result.out.splitlines()]
     assert [row["title"] for row in rows] == ["one", "zwei, drei", "four"]
     assert rows[0]["_url"] == "http://site/1"
-    assert said.code == 0
-    assert "1 task failed; --failed shows why" in said.err
+    assert result.code == 0
+    assert "1 task failed; add --failed to see why" in result.err
 
 
-def test_results_name_what_failed_when_asked(swarm: Swarm, finished: list[str]) -> None:
+def test_failed_flag_includes_failures(swarm: Swarm, finished: list[str]) -> None:
     rows = [json.loads(line) for line in swarm("results", "--failed").out.splitlines()]
 
     assert [row.get("_reason") for row in rows] == [None, None, "http_4xx", None]
 
 
 def test_results_as_csv_have_every_column(swarm: Swarm, finished: list[str], tmp_path: Path) -> None:
-    said = swarm("results", "-o", "out.csv")
+    result = swarm("results", "-o", "out.csv")
 
     with (tmp_path / "out.csv").open(newline="") as file:
         rows = list(csv.DictReader(file))
     assert [row["title"] for row in rows] == ["one", "zwei, drei", "four"]
     assert rows[2]["tags"] == '["a","b"]'
-    assert "3 rows in out.csv" in said.err
+    assert "3 rows in out.csv" in result.err
     assert sorted(os.listdir(tmp_path)) == ["out.csv", "state"]
 
 
-def test_results_into_a_file_wait_for_the_jobs_end(swarm: Swarm, door: FakeApi, tmp_path: Path) -> None:
+def test_export_waits_for_job(swarm: Swarm, api: FakeApi, tmp_path: Path) -> None:
     swarm("submit", "http://site/1", "http://site/2", "--extract", "title=h1::text")
-    one, two = door.tasks
-    door.finish(one, {"title": "one"})
-    assert swarm("results").out.count("\n") == 1  # by now
+    one, two = api.tasks
+    api.finish(one, {"title": "one"})
+    assert swarm("results").out.count("\n") == 1  # only the rows available now
 
-    # Progress and rows are looked at side by side: the job ends when both have seen it under way.
-    ends: list[Callable[[], object]] = [*([lambda: None] * 6), lambda: door.finish(two, {"title": "two"})]
-    door.on_job_request = lambda job: ends.pop(0)() if ends else None
-    said = swarm("results", "-o", "out.csv")
+    # Progress and rows are polled concurrently. Finish the job after both have seen it running.
+    steps: list[Callable[[], object]] = [*([lambda: None] * 6), lambda: api.finish(two, {"title": "two"})]
+    api.on_job_request = lambda job: steps.pop(0)() if steps else None
+    result = swarm("results", "-o", "out.csv")
 
-    assert said.code == 0
-    first, second, *_, last = said.err.splitlines()
-    assert first == "out.csv is written once the job has ended; Ctrl-C stops waiting, never the job"
+    assert result.code == 0
+    first, second, *_, last = result.err.splitlines()
+    assert first == "out.csv will be written when the job finishes; Ctrl-C stops waiting but does not cancel the job"
     assert second == "1 completed, 1 pending"
     assert last == "2 rows in out.csv"
     with (tmp_path / "out.csv").open(newline="") as file:
         assert [row["title"] for row in csv.DictReader(file)] == ["one", "two"]
 
 
-def test_who_stops_waiting_for_results_is_told_that_nothing_was_written(
-    swarm: Swarm, door: FakeApi, tmp_path: Path
-) -> None:
+def test_interrupted_export_writes_nothing(swarm: Swarm, api: FakeApi, tmp_path: Path) -> None:
     swarm("submit", "http://site/1")
 
     # Only the main thread requests results, so the signal arrives while it waits for the response.
-    door.on_results = lambda job: os.kill(os.getpid(), signal.SIGINT)
-    said = swarm("results", "-o", "out.csv")
+    api.on_results = lambda job: os.kill(os.getpid(), signal.SIGINT)
+    result = swarm("results", "-o", "out.csv")
 
-    assert said.code == 130
-    assert "nothing was written to out.csv; the job goes on" in said.err
+    assert result.code == 130
+    assert "nothing was written to out.csv; the job was not cancelled" in result.err
     assert not (tmp_path / "out.csv").exists()
 
 
-def test_results_into_a_file_show_their_progress_on_a_terminal_alone(
+def test_export_shows_progress_only_on_terminal(
     swarm: Swarm, finished: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert "read and checked" not in swarm("results", "-o", "out.csv").err
+    assert "results verified" not in swarm("results", "-o", "out.csv").err
 
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
-    said = swarm("results", "-o", "out.csv")
-    assert "3/3" in said.err
-    assert "results read and checked" in said.err
-    assert "3 rows in out.csv" in said.err
+    result = swarm("results", "-o", "out.csv")
+    assert "3/3" in result.err
+    assert "results verified" in result.err
+    assert "3 rows in out.csv" in result.err
 
-    assert "read and checked" not in swarm("results").err  # the rows themselves are seen coming
+    assert "results verified" not in swarm("results").err  # printed rows replace the progress bar
 
 
-def test_a_door_that_is_slow_to_say_how_a_job_goes_holds_up_nobody_who_leaves(
-    door: FakeApi, capsys: pytest.CaptureFixture[str]
-) -> None:
-    asked, answers = threading.Event(), threading.Event()
-    with door.served() as url:
+def test_slow_root_does_not_block_progress_exit(api: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
+    requested, release = threading.Event(), threading.Event()
+    with api.served() as url:
         with Client(url, KEY) as client:
             job = client.submit([NewTask(kind="fetch", urls=("http://site/1",))]).job
-            door.on_job_request = lambda _: (asked.set(), answers.wait(TEST_TIMEOUT_S))
+            api.on_job_request = lambda _: (requested.set(), release.wait(TEST_TIMEOUT_S))
             with progress_shown(client, job):
-                asked.wait(TEST_TIMEOUT_S)
-        answers.set()
+                requested.wait(TEST_TIMEOUT_S)
+        release.set()
         for thread in threading.enumerate():
             if thread.name == "progress":
                 thread.join(TEST_TIMEOUT_S)
@@ -663,44 +661,44 @@ def test_a_door_that_is_slow_to_say_how_a_job_goes_holds_up_nobody_who_leaves(
     assert capsys.readouterr().err == ""
 
 
-def test_a_crawl_says_in_the_end_what_came_of_its_pages(door: FakeApi, swarm: Swarm) -> None:
-    def look(job: str) -> None:
-        away, closed, page = door.tasks
-        if not any(path.endswith("/results") for _, path in door.requests):
-            door.fail(away, "timeout")
-            door.fail(closed, "robots")
+def test_crawl_prints_summary(api: FakeApi, swarm: Swarm) -> None:
+    def advance(job: str) -> None:
+        retried, disallowed, page = api.tasks
+        if not any(path.endswith("/results") for _, path in api.requests):
+            api.fail(retried, "timeout")
+            api.fail(disallowed, "robots")
         else:
-            door.finish(away if door.tasks[away]["status"] == "failed" else page)
+            api.finish(retried if api.tasks[retried]["status"] == "failed" else page)
 
-    door.on_job_request = look
-    said = swarm("crawl", "https://a.example/", "https://b.example/", "https://c.example/")
+    api.on_job_request = advance
+    result = swarm("crawl", "https://a.example/", "https://b.example/", "https://c.example/")
 
-    assert (said.code, said.out.count('"_url"')) == (0, 2)
-    assert "2 rows, of 2 pages" in said.err
-    assert "1 page left out by the site's robots.txt, such as https://b.example/" in said.err
-    assert "timeout" not in said.err  # somebody had that one tried again
+    assert (result.code, result.out.count('"_url"')) == (0, 2)
+    assert "2 rows, from 2 pages" in result.err
+    assert "1 page disallowed by robots.txt, such as https://b.example/" in result.err
+    assert "timeout" not in result.err  # that task was retried
 
 
-def test_a_crawl_of_a_file_is_refused_with_what_takes_it(swarm: Swarm, tmp_path: Path) -> None:
+def test_crawl_of_file_suggests_submit(swarm: Swarm, tmp_path: Path) -> None:
     (tmp_path / "urls.txt").write_text("http://site/1\n")
 
-    said = swarm("crawl", "urls.txt", "-e", "title=h1::text")
+    result = swarm("crawl", "urls.txt", "-e", "title=h1::text")
 
-    assert said.code == 2
-    assert "swarm submit urls.txt" in said.err
+    assert result.code == 2
+    assert "swarm submit urls.txt" in result.err
 
 
-def test_a_pattern_that_no_address_matches_is_warned_of(swarm: Swarm, tmp_path: Path) -> None:
+def test_unmatchable_glob_warns(swarm: Swarm, tmp_path: Path) -> None:
     (tmp_path / "urls.txt").write_text("http://site/1\n")
     globs = ("products/*", "/products/*", "*/products/*", "http://site/products/*", "h*://site/*")
 
-    said = swarm("crawl", "urls.txt", *(f"--include={glob}" for glob in globs))
+    result = swarm("crawl", "urls.txt", *(f"--include={glob}" for glob in globs))
 
-    assert said.err.count("matches nothing") == 1
-    assert "--include products/* matches nothing: paths begin with /, as in '/products/*'" in said.err
+    assert result.err.count("matches nothing") == 1
+    assert "--include products/* matches nothing: paths start with /; use '/products/*'" in result.err
 
 
-def test_results_come_without_ids_when_asked(swarm: Swarm, finished: list[str], tmp_path: Path) -> None:
+def test_no_ids_omits_id_columns(swarm: Swarm, finished: list[str], tmp_path: Path) -> None:
     printed = swarm("results", "--no-ids")
     assert swarm("results", "--no-ids", "-o", "plain.csv").code == 0
 
@@ -721,11 +719,9 @@ def test_bodies_are_saved_by_cid(swarm: Swarm, finished: list[str], tmp_path: Pa
     assert saved.read_bytes() == b"<h1>one</h1>"
 
 
-def test_bodies_are_saved_by_names_that_people_can_read(
-    swarm: Swarm, door: FakeApi, finished: list[str], tmp_path: Path
-) -> None:
-    door.tasks[finished[0]]["urls"] = ["https://shop.example/tea/../list.html?page=1"]
-    door.finish(finished[0], body=b"<h1>tea</h1>")
+def test_bodies_are_saved_by_url(swarm: Swarm, api: FakeApi, finished: list[str], tmp_path: Path) -> None:
+    api.tasks[finished[0]]["urls"] = ["https://shop.example/tea/../list.html?page=1"]
+    api.finish(finished[0], body=b"<h1>tea</h1>")
     assert swarm("results", "--bodies", "pages", "--by-url").code == 0
 
     (saved,) = (tmp_path / "pages").iterdir()
@@ -733,56 +729,54 @@ def test_bodies_are_saved_by_names_that_people_can_read(
     assert swarm("results", "--by-url").code == 2
 
 
-def test_bodies_are_saved_of_results_whose_rows_were_written_before(
-    swarm: Swarm, finished: list[str], tmp_path: Path
-) -> None:
+def test_bodies_are_saved_for_already_exported_rows(swarm: Swarm, finished: list[str], tmp_path: Path) -> None:
     swarm("results", "-o", "out.sqlite")
-    said = swarm("results", "-o", "out.sqlite", "--bodies", "pages")
+    result = swarm("results", "-o", "out.sqlite", "--bodies", "pages")
 
-    assert said.code == 0, said.err
+    assert result.code == 0, result.err
     assert [saved.read_bytes() for saved in (tmp_path / "pages").iterdir()] == [b"<h1>one</h1>"]
 
 
-def test_a_result_that_is_not_its_cid_is_left_out_and_told(swarm: Swarm, door: FakeApi, finished: list[str]) -> None:
-    door.blocks[door.tasks[finished[0]]["result"]] = b"{}"
+def test_cid_mismatch_is_omitted_and_reported(swarm: Swarm, api: FakeApi, finished: list[str]) -> None:
+    api.blocks[api.tasks[finished[0]]["result"]] = b"{}"
 
-    said = swarm("results")
+    result = swarm("results")
 
-    assert said.code == 1
-    assert [json.loads(line)["title"] for line in said.out.splitlines()] == ["four"]
-    assert finished[0] in said.err
-    assert "it isn't in the output" in said.err
+    assert result.code == 1
+    assert [json.loads(line)["title"] for line in result.out.splitlines()] == ["four"]
+    assert finished[0] in result.err
+    assert "omitted from the output" in result.err
 
 
-def test_results_of_a_kind_without_records_are_urls(swarm: Swarm, door: FakeApi) -> None:
+def test_kind_without_records_has_row_per_url(swarm: Swarm, api: FakeApi) -> None:
     swarm("submit", "http://site/1")
-    door.finish(next(iter(door.tasks)), body=b"hello")
+    api.finish(next(iter(api.tasks)), body=b"hello")
 
     (row,) = [json.loads(line) for line in swarm("results").out.splitlines()]
     assert (row["_url"], row["status"], row["size_bytes"]) == ("http://site/1", 200, 5)
 
 
-def test_fields_of_a_record_never_pass_for_the_results_own(swarm: Swarm, door: FakeApi) -> None:
+def test_record_cannot_override_metadata_fields(swarm: Swarm, api: FakeApi) -> None:
     swarm("submit", "http://site/1")
     record = {"_url": "http://elsewhere/", "_reason": "http_4xx", "_task": "1", "_id": 7, "title": "one"}
-    door.finish(next(iter(door.tasks)), record)
+    api.finish(next(iter(api.tasks)), record)
 
     (row,) = [json.loads(line) for line in swarm("results").out.splitlines()]
-    assert (row["_url"], row["_task"], row["_id"], row["title"]) == ("http://site/1", next(iter(door.tasks)), 7, "one")
+    assert (row["_url"], row["_task"], row["_id"], row["title"]) == ("http://site/1", next(iter(api.tasks)), 7, "one")
     assert "_reason" not in row
 
 
-def test_results_into_a_directory_that_is_not_there_is_a_usage_error(swarm: Swarm, finished: list[str]) -> None:
-    said = swarm("results", "-o", "nowhere/out.jsonl")
+def test_missing_output_directory_is_usage_error(swarm: Swarm, finished: list[str]) -> None:
+    result = swarm("results", "-o", "nowhere/out.jsonl")
 
-    assert said.code == 2
-    assert "nowhere/out.jsonl" in said.err
+    assert result.code == 2
+    assert "nowhere/out.jsonl" in result.err
 
 
-def test_nobody_waits_for_results_that_have_nowhere_to_go(swarm: Swarm) -> None:
+def test_output_is_validated_before_waiting(swarm: Swarm) -> None:
     swarm("submit", "http://site/1")
 
-    said = swarm("results", "-o", "nowhere/out.jsonl")
+    result = swarm("results", "-o", "nowhere/out.jsonl")
 
-    assert said.code == 2
-    assert "nowhere/out.jsonl" in said.err
+    assert result.code == 2
+    assert "nowhere/out.jsonl" in result.err

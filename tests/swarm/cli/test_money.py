@@ -1,4 +1,4 @@
-"""Rewards on the command line: quoted, capped, and refused before anything is submitted."""
+"""Rewards, budgets and quotes on the command line."""
 
 from __future__ import annotations
 
@@ -26,38 +26,38 @@ PAID: dict[str, Any] = {
 
 
 @pytest.fixture
-def door(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[FakeApi]:
-    door = FakeApi()
-    door.account = dict(PAID)
+def api(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[FakeApi]:
+    api = FakeApi()
+    api.account = dict(PAID)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     Path("urls.txt").write_text("".join(f"https://site.example/{number}\n" for number in range(4)))
-    with door.served() as served:
+    with api.served() as served:
         monkeypatch.setenv("SWARM_URL", served)
         monkeypatch.setenv("SWARM_KEY", KEY)
-        yield door
+        yield api
 
 
 def swarm(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, str, str]:
     code = run(cli, arguments, program="swarm")
-    said = capsys.readouterr()
-    return code, said.out, said.err
+    captured = capsys.readouterr()
+    return code, captured.out, captured.err
 
 
-def test_a_reward_and_a_budget_travel_with_the_submission(door: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
+def test_submit_sends_reward_and_budget(api: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
     code, out, _ = swarm(capsys, "submit", "urls.txt", "--reward", "0.001eth", "--budget", "0.1eth", "--detach")
 
     assert code == 0
-    assert {task["reward_wei"] for task in door.tasks.values()} == {str(10**15)}
-    assert door.jobs[out.strip()]["budget_wei"] == str(10**17)
+    assert {task["reward_wei"] for task in api.tasks.values()} == {str(10**15)}
+    assert api.jobs[out.strip()]["budget_wei"] == str(10**17)
 
 
-def test_how_a_job_is_settled_travels_with_the_submission(door: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
+def test_submit_sends_settlement_method(api: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
     options = ("--reward", "20gwei", "--settle", "channel", "--detach")
     code, out, _ = swarm(capsys, "submit", "urls.txt", *options)
 
     assert code == 0
-    assert door.jobs[out.strip()]["settle"] == "channel"
+    assert api.jobs[out.strip()]["settle"] == "channel"
 
 
 @pytest.mark.parametrize(
@@ -69,34 +69,34 @@ def test_how_a_job_is_settled_travels_with_the_submission(door: FakeApi, capsys:
         (("--reward", "1"), PAID, ("has no unit", 2)),
     ],
 )
-def test_rewards_that_do_not_fit_are_refused_before_anything_is_submitted(
-    door: FakeApi,
+def test_invalid_rewards_are_rejected_before_submitting(
+    api: FakeApi,
     capsys: pytest.CaptureFixture[str],
     options: tuple[str, ...],
     account: dict[str, Any],
     expected: tuple[str, int],
 ) -> None:
-    door.account = account
+    api.account = account
     code, _, err = swarm(capsys, "submit", "urls.txt", *options)
 
     assert code == expected[1]
     assert expected[0] in err
-    assert not door.tasks
-    assert ("POST", "/v1/tasks") not in door.requests
+    assert not api.tasks
+    assert ("POST", "/v1/tasks") not in api.requests
 
 
-def test_a_quote_sums_rewards_and_gas_and_submits_nothing(door: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
+def test_quote_totals_costs_without_submitting(api: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
     code, out, _ = swarm(capsys, "quote", "urls.txt", "--reward", "0.001eth", "--json")
 
-    told = json.loads(out)
+    quote = json.loads(out)
     assert code == 0
-    assert (told["tasks"], told["rewards_wei"], told["fits"]) == (4, str(4 * 10**15), True)
-    assert told["gas_wei"] == str(told["gas"] * 10**9)
-    assert told["allowance_left_wei"] == str(6 * 10**17)
-    assert door.requests == [("GET", "/v1/account")]
+    assert (quote["tasks"], quote["rewards_wei"], quote["fits"]) == (4, str(4 * 10**15), True)
+    assert quote["gas_wei"] == str(quote["gas"] * 10**9)
+    assert quote["allowance_left_wei"] == str(6 * 10**17)
+    assert api.requests == [("GET", "/v1/account")]
 
 
-def test_a_quote_on_a_terminal_names_amounts_with_units(door: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
+def test_quote_prints_units(api: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
     code, out, err = swarm(capsys, "quote", "urls.txt", "--reward", "0.2eth")
 
     assert code == 1
@@ -106,22 +106,18 @@ def test_a_quote_on_a_terminal_names_amounts_with_units(door: FakeApi, capsys: p
     assert "allowance" in err
 
 
-def test_a_quote_in_a_swarm_without_a_chain_says_that_nobody_is_paid(
-    door: FakeApi, capsys: pytest.CaptureFixture[str]
-) -> None:
-    door.account = {"owner": "alice", "role": "requester"}
+def test_quote_fails_in_unpaid_swarm(api: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
+    api.account = {"owner": "alice", "role": "requester"}
     code, out, err = swarm(capsys, "quote", "urls.txt", "--reward", "0.2eth")
     assert (code, out) == (1, "")
     assert "unpaid_swarm" in err
 
 
-def test_a_quote_without_the_chains_price_still_tells_the_gas(
-    door: FakeApi, capsys: pytest.CaptureFixture[str]
-) -> None:
-    del door.account["base_fee_wei"]
+def test_quote_omits_gas_cost_without_base_fee(api: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
+    del api.account["base_fee_wei"]
     code, out, _ = swarm(capsys, "quote", "urls.txt", "--reward", "0.001eth")
     assert code == 0
-    assert "gas now" not in out
+    assert "gas cost" not in out
 
 
 @pytest.mark.parametrize(
@@ -132,5 +128,5 @@ def test_a_quote_without_the_chains_price_still_tells_the_gas(
         (10_000, 20 * GAS["createBatch"]["gas"] + 50 * GAS["completeBatch, 50 workers"]["gas"]),
     ],
 )
-def test_the_estimate_of_gas_is_what_the_contracts_tests_measure(tasks: int, measured: float) -> None:
+def test_gas_estimate_matches_contract_measurements(tasks: int, measured: float) -> None:
     assert path_a_gas(tasks) == pytest.approx(measured, rel=0.03)

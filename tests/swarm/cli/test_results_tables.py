@@ -1,4 +1,4 @@
-"""``swarm results`` as a table: what stands beside the results, and what a spreadsheet makes of the cells."""
+"""Tabular output of ``swarm results``: input columns, spreadsheet safety and write errors."""
 
 from __future__ import annotations
 
@@ -22,22 +22,22 @@ from tests.fake_api import WORKER, FakeApi
 PROGRAM = (sys.executable, "-c", "from swarm.cli.swarm import main; main()")
 
 
-# ── a list's columns ──────────────────────────────────────────────────────────────────────────────────────────────
+# Input columns
 
 
-def test_the_other_columns_of_a_list_stand_beside_each_result(swarm: Swarm, door: FakeApi, tmp_path: Path) -> None:
+def test_input_columns_are_merged_into_rows(swarm: Swarm, api: FakeApi, tmp_path: Path) -> None:
     (tmp_path / "shop.csv").write_text(
         "sku,url,title\n007,http://site/1,old\n008,http://site/1,older\n9,http://site/2,\n"
     )
     swarm("submit", "shop.csv", "--extract", "title=h1::text", "--meta", "run=7")
-    one, two = door.tasks
-    door.finish(one, {"title": "new"})
-    door.fail(two, "dns")
+    one, two = api.tasks
+    api.finish(one, {"title": "new"})
+    api.fail(two, "dns")
 
-    said = swarm("results", "--failed")
+    result = swarm("results", "--failed")
 
     common = {"_url": "http://site/1", "_meta": {"run": "7"}}
-    assert said.rows == [
+    assert result.rows == [
         {**common, "sku": "007", "list_title": "old", "title": "new"},
         {**common, "sku": "008", "list_title": "older", "title": "new"},
         {**common, "_url": "http://site/2", "sku": "9", "list_title": ""}
@@ -45,76 +45,76 @@ def test_the_other_columns_of_a_list_stand_beside_each_result(swarm: Swarm, door
     ]
 
 
-def test_what_a_plugin_calls_as_the_list_does_takes_no_column_away(swarm: Swarm, door: FakeApi, tmp_path: Path) -> None:
+def test_input_column_is_renamed_on_plugin_field_conflict(swarm: Swarm, api: FakeApi, tmp_path: Path) -> None:
     (tmp_path / "shop.csv").write_text("price,url\n10,http://site/1\n")
     swarm("submit", "shop.csv", "--kind", "crawl")
-    door.finish(next(iter(door.tasks)), {"price": 12})
+    api.finish(next(iter(api.tasks)), {"price": 12})
 
     assert swarm("results").rows == [{"_url": "http://site/1", "list_price": "10", "price": 12}]
 
 
-def test_a_job_of_before_keeps_its_meta(swarm: Swarm, door: FakeApi) -> None:
+def test_user_meta_named_rows_is_preserved(swarm: Swarm, api: FakeApi) -> None:
     swarm("submit", "http://site/1", "--meta", "_rows=7", "--meta", "batch=2")
-    door.finish(next(iter(door.tasks)), {"title": "new"})
+    api.finish(next(iter(api.tasks)), {"title": "new"})
 
     assert swarm("results").rows == [{"_url": "http://site/1", "_meta": {"_rows": "7", "batch": "2"}, "title": "new"}]
 
 
-def test_cells_that_do_not_fit_a_task_are_refused_with_what_to_do(swarm: Swarm, door: FakeApi, tmp_path: Path) -> None:
+def test_oversized_columns_are_rejected_with_hint(swarm: Swarm, api: FakeApi, tmp_path: Path) -> None:
     (tmp_path / "shop.csv").write_text(f"text,sku,url\n{'x' * 5_000},7,http://site/1\n")
 
-    said = swarm("submit", "shop.csv")
+    result = swarm("submit", "shop.csv")
 
-    assert said.code == 2
-    assert "the other columns of http://site/1 have 5021 bytes or more; 4084 can go with a task" in said.err
-    assert "--columns" in said.err
-    assert door.requests == []
+    assert result.code == 2
+    assert "the extra columns of http://site/1 take at least 5021 bytes; the limit per task is 4084" in result.err
+    assert "--columns" in result.err
+    assert api.requests == []
     assert swarm("submit", "shop.csv", "--columns", "SKU").code == 0
 
 
-def test_a_column_with_one_url_in_all_its_rows_is_refused_at_once(swarm: Swarm, door: FakeApi, tmp_path: Path) -> None:
+def test_many_rows_for_one_url_are_rejected_quickly(swarm: Swarm, api: FakeApi, tmp_path: Path) -> None:
     rows = "".join(f"http://site/,{number:01000}\n" for number in range(30_000))
     (tmp_path / "shop.csv").write_text(f"site,sku\n{rows}")
 
-    said = swarm("submit", "shop.csv")
+    result = swarm("submit", "shop.csv")
 
-    assert said.code == 2
-    assert "the other columns of http://site/ have" in said.err
-    assert door.requests == []
+    assert result.code == 2
+    assert "the extra columns of http://site/ take" in result.err
+    assert api.requests == []
 
 
-def test_results_can_be_submitted_again(swarm: Swarm, door: FakeApi) -> None:
+def test_results_can_be_submitted_again(swarm: Swarm, api: FakeApi) -> None:
     swarm("submit", "http://site/1", "--extract", "title=h1::text")
-    door.finish(next(iter(door.tasks)), {"title": "new, or so"})
+    api.finish(next(iter(api.tasks)), {"title": "new, or so"})
     swarm("results", "-o", "titles.csv")
 
     assert swarm("submit", "titles.csv", "--columns", "title").code == 0
-    task = list(door.tasks.values())[-1]
+    task = list(api.tasks.values())[-1]
     assert (task["urls"], task["meta"]) == (["http://site/1"], {"_rows": [{"title": "new, or so"}]})
 
 
-def test_a_result_that_tells_of_no_url_has_no_row(swarm: Swarm, door: FakeApi) -> None:
+def test_manifest_without_outcomes_has_no_rows(swarm: Swarm, api: FakeApi) -> None:
     swarm("submit", "http://site/1")
-    (task,) = door.tasks
-    made_by_hand = Manifest(task=task, worker=WORKER, kind="fetch")
-    door.tasks[task] |= {"status": "completed", "result": door.store(encode_manifest(made_by_hand)).cid}
+    (task,) = api.tasks
+    manifest = Manifest(task=task, worker=WORKER, kind="fetch")
+    api.tasks[task] |= {"status": "completed", "result": api.store(encode_manifest(manifest)).cid}
 
-    said = swarm("results")
+    result = swarm("results")
 
-    assert (said.code, said.rows) == (0, [])
-    assert made_by_hand.is_payable  # so that it is paid for
+    assert (result.code, result.rows) == (0, [])
+    assert manifest.is_payable
 
 
-def test_a_page_on_which_nothing_was_found_is_no_row_and_is_counted(swarm: Swarm, door: FakeApi) -> None:
+def test_pages_without_rows_are_reported(swarm: Swarm, api: FakeApi) -> None:
     swarm("submit", "http://site/1", "http://site/2", "--each", "tr", "--extract", "name=td::text")
-    one, two = door.tasks
-    door.finish(one, {"name": "a"}, {"name": "b"})
-    door.finish(two, record_count=0)
+    one, two = api.tasks
+    api.finish(one, {"name": "a"}, {"name": "b"})
+    api.finish(two, record_count=0)
 
-    said = swarm("results")
+    result = swarm("results")
 
-    assert [row["name"] for row in said.rows] == ["a", "b"]
-    assert "1 page had 0 rows, such as http://site/2" in said.err
+    assert [row["name"] for row in result.rows] == ["a", "b"]
+    assert "1 page had 0 rows, such as http://site/2" in result.err
 
 
 # ── spreadsheets ──────────────────────────────────────────────────────────────────────────────────────────────────
@@ -127,7 +127,7 @@ def test_a_page_on_which_nothing_was_found_is_no_row_and_is_counted(swarm: Swarm
         *("- sold out", "@alice", "+49-30-901820", "-", "--", "+1 2 cmd|' /C calc'!A0", "-5 A1"),
     ],
 )
-def test_a_text_that_a_spreadsheet_would_calculate_is_marked_as_text(text: str) -> None:
+def test_formula_is_escaped(text: str) -> None:
     assert cells([{text: text}]) == [["'" + text], ["'" + text]]
 
 
@@ -138,11 +138,11 @@ def test_a_text_that_a_spreadsheet_would_calculate_is_marked_as_text(text: str) 
         *("+49 30 901820", "+1 (555) 010-0199", "a=b", "12-5", "", "'=1", " =1", "http://site/?a=b"),
     ],
 )
-def test_numbers_phone_numbers_and_other_text_stay_as_they_are(value: str) -> None:
+def test_numbers_and_plain_text_are_not_escaped(value: str) -> None:
     assert cells([{"a": value}]) == [["a"], [value]]
 
 
-def test_numbers_of_json_stay_numbers_and_lists_are_json() -> None:
+def test_json_values_in_csv() -> None:
     row = {"a": -12.5, "b": -3, "c": None, "d": [-1, "=1"], "e": True}
 
     assert cells([row]) == [["a", "b", "c", "d", "e"], ["-12.5", "-3", "", '[-1,"=1"]', "True"]]
@@ -154,17 +154,17 @@ def cells(rows: list[dict[str, Any]]) -> list[list[str]]:
     return [*csv.reader(io.StringIO(file.getvalue(), newline=""))]
 
 
-def test_json_lines_have_what_was_found(swarm: Swarm, door: FakeApi) -> None:
+def test_json_lines_are_not_escaped(swarm: Swarm, api: FakeApi) -> None:
     swarm("submit", "http://site/1", "--extract", "title=h1::text")
-    door.finish(next(iter(door.tasks)), {"title": "=1+1"})
+    api.finish(next(iter(api.tasks)), {"title": "=1+1"})
 
     assert swarm("results").rows[0]["title"] == "=1+1"
     assert "'=1+1" in swarm("results", "-f", "csv").out
 
 
-def test_excel_gets_the_format_that_it_reads_in_every_country(swarm: Swarm, door: FakeApi, tmp_path: Path) -> None:
+def test_excel_format_is_utf16_with_tabs(swarm: Swarm, api: FakeApi, tmp_path: Path) -> None:
     swarm("submit", "http://site/1", "--extract", "title=h1::text", "--extract", "price=p::text")
-    door.finish(next(iter(door.tasks)), {"title": "Café, groß", "price": "12,50"})
+    api.finish(next(iter(api.tasks)), {"title": "Café, groß", "price": "12,50"})
 
     assert swarm("results", "-f", "excel", "-o", "titles.csv").code == 0
 
@@ -175,9 +175,9 @@ def test_excel_gets_the_format_that_it_reads_in_every_country(swarm: Swarm, door
 
 
 @pytest.mark.parametrize("name", ["titles.tsv", "TITLES.TSV"])
-def test_a_tsv_file_has_tabs_between_its_cells(swarm: Swarm, door: FakeApi, tmp_path: Path, name: str) -> None:
+def test_tsv_extension_selects_tabs(swarm: Swarm, api: FakeApi, tmp_path: Path, name: str) -> None:
     swarm("submit", "http://site/1", "--extract", "title=h1::text", "--extract", "price=p::text")
-    door.finish(next(iter(door.tasks)), {"title": "Café, groß", "price": "12,50"})
+    api.finish(next(iter(api.tasks)), {"title": "Café, groß", "price": "12,50"})
 
     assert swarm("results", "-o", name).code == 0
 
@@ -187,18 +187,16 @@ def test_a_tsv_file_has_tabs_between_its_cells(swarm: Swarm, door: FakeApi, tmp_
 
 
 @pytest.mark.parametrize("name", ["titles.xlsx", "titles.XLS", "titles.ods"])
-def test_a_file_of_a_format_that_is_not_written_is_refused_at_once(
-    swarm: Swarm, door: FakeApi, tmp_path: Path, name: str
-) -> None:
-    said = swarm("results", "-o", name)
+def test_unsupported_extension_is_rejected_early(swarm: Swarm, api: FakeApi, tmp_path: Path, name: str) -> None:
+    result = swarm("results", "-o", name)
 
-    assert said.code == 2
-    assert "-f excel -o titles.csv" in said.err
-    assert door.requests == []
+    assert result.code == 2
+    assert "-f excel -o titles.csv" in result.err
+    assert api.requests == []
     assert not (tmp_path / name).exists()
 
 
-# ── where nothing can be written ──────────────────────────────────────────────────────────────────────────────────
+# Write errors
 
 
 @pytest.mark.parametrize(
@@ -206,22 +204,22 @@ def test_a_file_of_a_format_that_is_not_written_is_refused_at_once(
     [["results"], ["results", "-f", "csv"], ["ls"], ["ls", "--json"], ["--help"], ["show", "TASK"]],
     ids=str,
 )
-def test_a_full_disk_behind_stdout_is_one_line_and_no_success(swarm: Swarm, door: FakeApi, command: list[str]) -> None:
+def test_full_disk_on_stdout_is_one_line_error(swarm: Swarm, api: FakeApi, command: list[str]) -> None:
     swarm("submit", "http://site/1", "--extract", "title=h1::text")
-    task = next(iter(door.tasks))
-    door.finish(task, {"title": "x" * 100_000})
+    task = next(iter(api.tasks))
+    api.finish(task, {"title": "x" * 100_000})
 
     with open("/dev/full", "w") as full:
         arguments = [task if argument == "TASK" else argument for argument in command]
         ran = subprocess.run([*PROGRAM, *arguments], stdout=full, stderr=subprocess.PIPE, text=True, check=False)
 
     assert ran.returncode == 1
-    assert ran.stderr == "error: the output can't be written: No space left on device\n"
+    assert ran.stderr == "error: cannot write the output: No space left on device\n"
 
 
-def test_a_reader_that_leaves_is_no_matter(swarm: Swarm, door: FakeApi) -> None:
+def test_broken_pipe_is_silent(swarm: Swarm, api: FakeApi) -> None:
     swarm("submit", "http://site/1", "--extract", "title=h1::text")
-    door.finish(next(iter(door.tasks)), {"title": "x" * 1_000_000})
+    api.finish(next(iter(api.tasks)), {"title": "x" * 1_000_000})
 
     with subprocess.Popen([*PROGRAM, "results"], stdout=subprocess.PIPE, stderr=subprocess.PIPE) as ran:
         assert ran.stdout is not None
@@ -231,13 +229,13 @@ def test_a_reader_that_leaves_is_no_matter(swarm: Swarm, door: FakeApi) -> None:
         assert ran.stderr.read() == b""
 
 
-def test_a_receipt_and_a_profile_that_the_disk_has_no_room_for_leave_the_old_ones(
-    swarm: Swarm, door: FakeApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_full_disk_keeps_old_receipt_and_profile(
+    swarm: Swarm, api: FakeApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     swarm("submit", "http://site/1")
-    task = next(iter(door.tasks))
+    task = next(iter(api.tasks))
     vectors = json.loads((Path(__file__).parents[2] / "vectors" / "receipts.json").read_bytes())
-    door.receipts[task] = vectors["receipts"][0]["receipt"]
+    api.receipts[task] = vectors["receipts"][0]["receipt"]
     profile = tmp_path / "config" / "swarm" / "profile.json"
     profile.parent.mkdir(parents=True)
     for old in (profile, tmp_path / "receipt.json"):
@@ -252,7 +250,7 @@ def test_a_receipt_and_a_profile_that_the_disk_has_no_room_for_leave_the_old_one
         resource.setrlimit(resource.RLIMIT_FSIZE, limit)
 
     assert (receipt.code, login.code) == (1, 1)
-    assert receipt.err.startswith("error: receipt.json can't be written: File too large\n")
-    assert login.err.startswith(f"error: {profile} can't be written: File too large\n")
+    assert receipt.err.startswith("error: cannot write receipt.json: File too large\n")
+    assert login.err.startswith(f"error: cannot write {profile}: File too large\n")
     assert [path.read_text() for path in (profile, tmp_path / "receipt.json")] == ["old", "old"]
     assert os.listdir(profile.parent) == ["profile.json"]

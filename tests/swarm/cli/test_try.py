@@ -1,4 +1,4 @@
-"""``swarm try`` as a person meets it: rows at once, hints where a selector finds nothing, a worker's manners."""
+"""The ``swarm try`` command: rows, selector hints and fetch rules."""
 
 from __future__ import annotations
 
@@ -45,15 +45,15 @@ def site(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[Site]:
         yield served
 
 
-def tried(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, list[dict[str, object]], str]:
+def run_try(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, list[dict[str, object]], str]:
     code = run(cli, ("try", "--allow-private", "on", *arguments), program="swarm")
-    said = capsys.readouterr()
-    return code, [json.loads(line) for line in said.out.splitlines()], said.err
+    captured = capsys.readouterr()
+    return code, [json.loads(line) for line in captured.out.splitlines()], captured.err
 
 
-def test_rows_are_shown_without_a_root_and_without_a_worker(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+def test_try_needs_no_root_or_worker(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
     url = f"{site.url}/tea"
-    code, rows, _ = tried(capsys, url, "-e", "name=h1 a::text", "-e", "price=.product-price::text")
+    code, rows, _ = run_try(capsys, url, "-e", "name=h1 a::text", "-e", "price=.product-price::text")
 
     assert code == 0
     assert rows == [{"_url": url, "name": "Green tea", "price": "4.20"}]
@@ -61,8 +61,8 @@ def test_rows_are_shown_without_a_root_and_without_a_worker(site: Site, capsys: 
     assert site.requests[1].headers["user-agent"].startswith("task-swarm/")
 
 
-def test_a_page_is_described_where_no_field_is_named(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
-    _, [row], _ = tried(capsys, f"{site.url}/tea")
+def test_overview_is_shown_without_fields(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    _, [row], _ = run_try(capsys, f"{site.url}/tea")
 
     assert (row["status"], row["title"], row["h1"], row["links"]) == (200, "Tea", "Green tea", "1")
 
@@ -70,71 +70,69 @@ def test_a_page_is_described_where_no_field_is_named(site: Site, capsys: pytest.
 @pytest.mark.parametrize(
     ("selector", "hint"),
     [
-        ("h1::text", "this finds 'Green tea': -e field='h1 ::text'"),
-        ("h2 a::text", "this finds 'Green tea': -e field='h1 a::text'"),
-        (".product_price::text", "this finds '4.20': -e field=.product-price::text"),
-        ("product-price::text", "this finds '4.20': -e field=.product-price::text"),
-        ("div.shop > li.size::text", "this finds '50 g': -e field=li.size::text"),
+        ("h1::text", "a similar selector matches 'Green tea': -e field='h1 ::text'"),
+        ("h2 a::text", "a similar selector matches 'Green tea': -e field='h1 a::text'"),
+        (".product_price::text", "a similar selector matches '4.20': -e field=.product-price::text"),
+        ("product-price::text", "a similar selector matches '4.20': -e field=.product-price::text"),
+        ("div.shop > li.size::text", "a similar selector matches '50 g': -e field=li.size::text"),
         (
             "//span[@class='price']/text()",
-            """this finds '4.20': -e field='//span[@class='"'"'product-price'"'"']/text()'""",
+            """a similar selector matches '4.20': -e field='//span[@class='"'"'product-price'"'"']/text()'""",
         ),
     ],
 )
-def test_the_nearest_selector_that_finds_something_is_named(
+def test_similar_selector_is_suggested(
     site: Site, capsys: pytest.CaptureFixture[str], selector: str, hint: str
 ) -> None:
-    code, [row], said = tried(capsys, f"{site.url}/tea", "-e", f"field={selector}")
+    code, [row], errors = run_try(capsys, f"{site.url}/tea", "-e", f"field={selector}")
 
     assert code == 0
     assert not row["field"]
-    assert f"nothing for field, {selector}" in said
-    assert hint in said
+    assert f"no match for field={selector}" in errors
+    assert hint in errors
 
 
-def test_each_that_matches_nothing_is_said_with_one_that_does(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
-    _, rows, said = tried(capsys, f"{site.url}/tea", "--each", "li.sizes", "-e", "size=normalize-space(.)")
+def test_unmatched_each_gets_suggestion(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    _, rows, errors = run_try(capsys, f"{site.url}/tea", "--each", "li.sizes", "-e", "size=normalize-space(.)")
 
     assert rows == []
-    assert "0 rows, since --each li.sizes matches nothing" in said
-    assert "--each li.size" in said
+    assert "0 rows, because --each li.sizes matches nothing" in errors
+    assert "--each li.size" in errors
 
 
-def test_a_page_made_by_scripts_is_named_as_such(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
-    _, _, said = tried(capsys, f"{site.url}/app", "-e", "title=h1::text")
+def test_javascript_page_is_reported(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    _, _, errors = run_try(capsys, f"{site.url}/app", "-e", "title=h1::text")
 
-    assert "its text is brought by scripts" in said
-    assert "--jsonld" in said
+    assert "rendered by JavaScript" in errors
+    assert "--jsonld" in errors
 
 
-def test_a_short_page_is_not_said_to_be_made_by_scripts(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
-    _, [row], said = tried(capsys, f"{site.url}/short", "-e", "title=h1::text")
+def test_short_page_is_not_reported_as_javascript(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    _, [row], errors = run_try(capsys, f"{site.url}/short", "-e", "title=h1::text")
 
-    assert (row["title"], said) == ("Tea", "")  # it has what was asked for
+    assert (row["title"], errors) == ("Tea", "")  # the field was found
     assert not needs_javascript("<h1>Tea</h1><script type='application/ld+json'>{}</script>")
 
 
-def test_markdown_without_what_is_sought_is_shown(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
-    code, rows, said = tried(capsys, f"{site.url}/tea", "-e", "part=markdown: regex:nowhere")
+def test_unfiltered_markdown_is_shown_if_filter_fails(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    code, rows, errors = run_try(capsys, f"{site.url}/tea", "-e", "part=markdown: regex:nowhere")
 
     assert (code, rows[0]["part"]) == (0, None)
-    assert "markdown: finds" in said
+    assert "markdown: matches" in errors
 
 
 @pytest.mark.parametrize(("path", "reason"), [("/secret", "robots"), ("/gone", "http_4xx")])
-def test_a_page_that_no_worker_would_give_is_an_error(
-    site: Site, capsys: pytest.CaptureFixture[str], path: str, reason: str
-) -> None:
-    code, rows, said = tried(capsys, site.url + path, "-e", "title=h1::text")
+def test_failed_page_is_error(site: Site, capsys: pytest.CaptureFixture[str], path: str, reason: str) -> None:
+    code, rows, errors = run_try(capsys, site.url + path, "-e", "title=h1::text")
 
     assert (code, rows) == (1, [])
-    assert f"{path}: {reason}" in said
+    assert f"{path}: {reason}" in errors
     assert "/secret" not in site.paths
 
 
-def test_what_a_page_has_without_selectors_is_shown(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+def test_whole_page_fields_are_extracted(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
     url = f"{site.url}/tea"
-    _, [row], _ = tried(capsys, url, "--links", "--jsonld", "-e", "price=.product-price::text regex:^[0-9]+")
+    _, [row], _ = run_try(capsys, url, "--links", "--jsonld", "-e", "price=.product-price::text regex:^[0-9]+")
 
     assert row == {
         "_url": url,
@@ -144,78 +142,72 @@ def test_what_a_page_has_without_selectors_is_shown(site: Site, capsys: pytest.C
     }
 
 
-def test_markdown_without_its_extra_is_refused_with_the_way_to_it(
+def test_markdown_without_extra_gives_install_hint(
     site: Site, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(sys.modules, "trafilatura", None)  # as where it isn't installed
-    code, _, said = tried(capsys, f"{site.url}/tea", "--markdown")
+    monkeypatch.setitem(sys.modules, "trafilatura", None)  # simulate a missing package
+    code, _, errors = run_try(capsys, f"{site.url}/tea", "--markdown")
 
     assert (code, site.requests) == (2, [])
-    assert "pip install 'task-swarm[markdown]'" in said
+    assert "pip install trafilatura" in errors
 
 
-def test_names_that_data_has_are_said_where_a_field_finds_nothing(
-    site: Site, capsys: pytest.CaptureFixture[str]
-) -> None:
-    code, rows, said = tried(capsys, f"{site.url}/api", "--each", "json:items", "-e", "price=json:prize")
+def test_json_keys_are_listed_if_field_is_missing(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    code, rows, errors = run_try(capsys, f"{site.url}/api", "--each", "json:items", "-e", "price=json:prize")
 
     assert (code, [row["price"] for row in rows]) == (0, [None, None])
-    assert "nothing for price, json:prize" in said
-    assert "json: has name, price" in said
+    assert "no match for price=json:prize" in errors
+    assert "json: has the keys name, price" in errors
 
-    _, [row], said = tried(capsys, f"{site.url}/api")
+    _, [row], errors = run_try(capsys, f"{site.url}/api")
     assert row["content_type"] == "application/json"
-    assert "json: has items" in said
+    assert "json: has the keys items" in errors
 
 
-def test_what_a_regular_expression_was_asked_of_is_said(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
-    _, _, said = tried(capsys, f"{site.url}/tea", "-e", "price=.product-price::text regex:EUR (.*)")
+def test_unfiltered_match_is_shown_if_regex_fails(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    _, _, errors = run_try(capsys, f"{site.url}/tea", "-e", "price=.product-price::text regex:EUR (.*)")
 
-    assert ".product-price::text finds '4.20', and the rest of the field nothing in it" in said
+    assert ".product-price::text matches '4.20', but the field's filters return nothing" in errors
 
 
-def test_a_row_that_breaks_the_schema_is_left_out_with_the_reason(
-    site: Site, capsys: pytest.CaptureFixture[str], tmp_path: Path
-) -> None:
+def test_invalid_row_is_omitted_and_reported(site: Site, capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     schema = tmp_path / "row.json"
     schema.write_text('{"properties": {"price": {"type": "number"}}, "required": ["price"]}')
     api = ("--each", "json:items", "-e", "name=json:name", "-e", "price=json:price")
-    _, rows, said = tried(capsys, f"{site.url}/api", *api, "--schema", str(schema))
-    _, [tea], _ = tried(capsys, f"{site.url}/tea", "-e", "price=.product-price::text", "--schema", str(schema))
+    _, rows, errors = run_try(capsys, f"{site.url}/api", *api, "--schema", str(schema))
+    _, [tea], _ = run_try(capsys, f"{site.url}/tea", "-e", "price=.product-price::text", "--schema", str(schema))
     schema.write_text('{"type": "nonsense"}')
-    code, _, refused = tried(capsys, f"{site.url}/tea", "-e", "price=.product-price::text", "--schema", str(schema))
+    code, _, refused = run_try(capsys, f"{site.url}/tea", "-e", "price=.product-price::text", "--schema", str(schema))
 
     assert [row["name"] for row in rows] == ["a"]
-    assert f"1 row left out by the schema, such as {site.url}/api: price: null is not of type" in said
+    assert f"1 row failed schema validation, such as {site.url}/api: price: null is not of type" in errors
     assert tea["price"] == 4.2
     assert code == 2
     assert "--schema" in refused
 
 
-def test_a_private_address_is_refused_unless_it_is_allowed(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+def test_private_address_is_rejected_by_default(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(cli, ("try", f"{site.url}/tea"), program="swarm") == 1
     assert "--allow-private on" in capsys.readouterr().err
     assert site.paths == []
 
 
-def test_the_first_pages_of_a_list_are_tried_with_its_columns(
-    site: Site, capsys: pytest.CaptureFixture[str], tmp_path: Path
-) -> None:
+def test_first_pages_of_list_keep_input_columns(site: Site, capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     (tmp_path / "shop.csv").write_text(f"sku,url\n7,{site.url}/tea\n8,{site.url}/gone\n")
-    code, [row], said = tried(capsys, "shop.csv", "--pages", "1", "-e", "price=.product-price::text")
+    code, [row], errors = run_try(capsys, "shop.csv", "--pages", "1", "-e", "price=.product-price::text")
 
     assert code == 0
     assert row == {"_url": f"{site.url}/tea", "sku": "7", "price": "4.20"}
-    assert "1 of 2 URLs" in said
+    assert "1 of 2 URLs" in errors
 
 
-def test_text_that_is_there_isnt_brought_by_scripts() -> None:
+def test_javascript_detection_depends_on_visible_text() -> None:
     assert not needs_javascript("<script>1</script><p>" + "word " * 100)
     assert needs_javascript("<script>" + "word " * 100 + "</script><p>Loading")
     assert not needs_javascript("<p>short")
 
 
-def test_candidates_are_few_whatever_the_page() -> None:
+def test_selector_candidates_are_bounded() -> None:
     page = "".join(f"<p class='a{number} b{number}'>" for number in range(5_000))
     assert len(near_selectors("div.a1x > .b2x[href]:first-child, .c::text", page)) <= MAX_CANDIDATES
 
@@ -238,7 +230,7 @@ def test_a_field_that_matches_the_wrong_element_gets_a_hint_that_works(
     values: list[str],
 ) -> None:
     fields = ("-e", f"wrong={trap} text:", "-e", f"right={remedy} text:")
-    _, rows, errors = tried(capsys, f"{site.url}/rows", "--each", each, *fields)
+    _, rows, errors = run_try(capsys, f"{site.url}/rows", "--each", each, *fields)
 
     assert warning in errors
     assert "field right" not in errors
@@ -246,7 +238,7 @@ def test_a_field_that_matches_the_wrong_element_gets_a_hint_that_works(
 
 
 def test_truncated_json_fails_with_its_own_reason(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
-    code, rows, errors = tried(capsys, f"{site.url}/cut", "--each", "json:items", "-e", "p=json:p")
+    code, rows, errors = run_try(capsys, f"{site.url}/cut", "--each", "json:items", "-e", "p=json:p")
 
     assert (code, rows) == (1, [])
     assert "truncated_json" in errors
@@ -254,13 +246,13 @@ def test_truncated_json_fails_with_its_own_reason(site: Site, capsys: pytest.Cap
 
 
 def test_a_pdf_gives_null_and_a_message(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
-    _, [row], errors = tried(capsys, f"{site.url}/report", "-e", "text=body text:", "--markdown")
+    _, [row], errors = run_try(capsys, f"{site.url}/report", "-e", "text=body text:", "--markdown")
 
     assert (row["text"], row["markdown"]) == (None, None)
     assert "is a PDF" in errors
 
 
 def test_a_markdown_response_is_returned_unchanged(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
-    _, [row], _ = tried(capsys, f"{site.url}/notes", "--markdown")
+    _, [row], _ = run_try(capsys, f"{site.url}/notes", "--markdown")
 
     assert row["markdown"] == "# Tea\n\nList<T>"

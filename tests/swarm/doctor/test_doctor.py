@@ -1,4 +1,4 @@
-"""``swarm doctor`` beside doors and nodes that are wrong in a way that no real root is."""
+"""``swarm doctor``, tested against stub roots and Ethereum nodes with specific problems."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.free_port import free_port
 from tests.sites import certificate
 
 Doctor = Callable[[str | None], tuple[int, list[str]]]
-#: What a door tells a requester who has nothing.
+#: The API responses for a requester without jobs or schedules.
 CAROL: Mapping[str, object] = {
     "/v1/account": {"owner": "carol", "role": "requester"},
     "/v1/schedules": {"items": []},
@@ -36,15 +36,15 @@ PAYER = "0x71C7656EC7ab88b098defB751B7401B5f6d8976F"
 
 
 @contextlib.contextmanager
-def _served(
+def _serve(
     settings: Settings,
     *,
     date: str | None = None,
     balance: str = "0x0",
-    says: Mapping[str, object] | None = None,
+    responses: Mapping[str, object] | None = None,
     tls: ssl.SSLContext | None = None,
 ) -> Iterator[str]:
-    """A door that shows these settings and says this by path, and is its own chain's node."""
+    """Serve a stub root with these settings and per-path responses. It also acts as an Ethereum node."""
     body = encode(sign_settings(secrets.token_bytes(32), encode(settings)))
 
     class Handler(BaseHTTPRequestHandler):
@@ -53,15 +53,15 @@ def _served(
 
         def do_GET(self) -> None:
             path = urlsplit(self.path).path
-            data = (says or {}).get(path, {"status": "ready"})
-            self._answer(body if path == "/settings" else json.dumps({"data": data}).encode())
+            data = (responses or {}).get(path, {"status": "ready"})
+            self._respond(body if path == "/settings" else json.dumps({"data": data}).encode())
 
         def do_POST(self) -> None:
-            asked = json.loads(self.rfile.read(int(self.headers["content-length"])))
-            result = "0x7a69" if asked["method"] == "eth_chainId" else balance
-            self._answer(json.dumps({"jsonrpc": "2.0", "id": 1, "result": result}).encode())
+            request = json.loads(self.rfile.read(int(self.headers["content-length"])))
+            result = "0x7a69" if request["method"] == "eth_chainId" else balance
+            self._respond(json.dumps({"jsonrpc": "2.0", "id": 1, "result": result}).encode())
 
-        def _answer(self, content: bytes) -> None:
+        def _respond(self, content: bytes) -> None:
             self.send_response(200)
             self.send_header("content-length", str(len(content)))
             self.end_headers()
@@ -83,7 +83,7 @@ def _served(
 
 
 def _settings(
-    *doors: str, root: str = __version__, ethereum: EthereumSettings | None = None, network: str = "one"
+    *root_urls: str, root: str = __version__, ethereum: EthereumSettings | None = None, network: str = "one"
 ) -> Settings:
     swarm = SwarmSettings(
         name=f"swarm-{network}",
@@ -91,7 +91,7 @@ def _settings(
         rendezvous_tag="tag",
         admission="open",
         roots=(),
-        doors=doors,
+        doors=root_urls,
         versions={"root": root},
     )
     return Settings(peer=None, ethereum=ethereum, swarm=swarm, challenge="")
@@ -113,16 +113,16 @@ def _line(lines: list[str], check: str) -> str:
     return next(line for line in lines if line.split()[2] == check)
 
 
-def test_a_wrong_clock_is_found_by_the_doors_date(doctor: Doctor) -> None:
-    with _served(_settings(), date="Tue, 01 Jan 2019 00:00:00 GMT") as url:
+def test_clock_skew_is_detected(doctor: Doctor) -> None:
+    with _serve(_settings(), date="Tue, 01 Jan 2019 00:00:00 GMT") as url:
         code, lines = doctor(url)
     assert code == 1
     assert _line(lines, "clock").startswith("✗ wrong")
-    assert "ahead of the root's → set the wrong one by NTP" in _line(lines, "clock")
+    assert "ahead of the root's → enable NTP" in _line(lines, "clock")
 
 
-def test_an_older_root_is_a_warning_alone(doctor: Doctor) -> None:
-    with _served(_settings(root="0.0.7")) as url:
+def test_older_root_is_warning(doctor: Doctor) -> None:
+    with _serve(_settings(root="0.0.7")) as url:
         code, lines = doctor(url)
     assert code == 0
     assert _line(lines, "version").startswith("! warning")
@@ -130,7 +130,7 @@ def test_an_older_root_is_a_warning_alone(doctor: Doctor) -> None:
 
 
 def test_open_admission_is_a_warning_only_on_a_public_url(doctor: Doctor, monkeypatch: pytest.MonkeyPatch) -> None:
-    with _served(_settings()) as url:
+    with _serve(_settings()) as url:
         assert not [line for line in doctor(url)[1] if "admission" in line]
         monkeypatch.setenv("http_proxy", url)  # gives the server a public name without DNS
         code, lines = doctor("http://root.test")
@@ -139,134 +139,130 @@ def test_open_admission_is_a_warning_only_on_a_public_url(doctor: Doctor, monkey
     assert "anyone who can reach http://root.test can join" in _line(lines, "admission")
 
 
-def test_a_public_door_that_is_shut_or_anothers_is_wrong(doctor: Doctor) -> None:
-    shut = f"http://127.0.0.1:{free_port()}"
-    with _served(_settings(network="two")) as other:
-        for wrong, said in ((shut, "Connection refused"), (other, "another swarm, swarm-two")):
-            with _served(_settings(wrong)) as url:
+def test_unreachable_or_foreign_public_url_fails(doctor: Doctor) -> None:
+    closed_url = f"http://127.0.0.1:{free_port()}"
+    with _serve(_settings(network="two")) as other:
+        for wrong, expected in ((closed_url, "Connection refused"), (other, "another swarm, swarm-two")):
+            with _serve(_settings(wrong)) as url:
                 code, lines = doctor(url)
             assert code == 1
-            assert lines[-1].startswith("✗ wrong    public door")
-            assert said in lines[-1]
+            assert lines[-1].startswith("✗ wrong    public URL")
+            assert expected in lines[-1]
             assert "--public-url" in lines[-1]
 
 
-def test_a_key_that_others_may_read_is_a_warning_and_a_doors_words_stay_words(
+def test_readable_profile_warns_and_remote_text_is_sanitised(
     doctor: Doctor, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     profile = tmp_path / "profile.json"
     monkeypatch.setenv("SWARM_PROFILE", str(profile))
     named = _settings(network="\x1b[2J\none")
-    with _served(named, says=CAROL) as url:
+    with _serve(named, responses=CAROL) as url:
         profile.write_text(json.dumps({"url": url, "key": "key-of-carol"}))
         profile.chmod(0o644)
         _, lines = doctor(url)
     assert _line(lines, "login").endswith(f"→ chmod 600 {profile}")
-    assert _line(lines, "door").endswith("the swarm swarm- [2J one")
+    assert _line(lines, "API").endswith("(swarm swarm- [2J one)")
 
 
-def test_a_root_that_nobody_runs_any_more_is_no_trouble_of_who_is_logged_in_elsewhere(
+def test_stopped_root_is_not_contacted_if_logged_in_elsewhere(
     doctor: Doctor, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     old = tmp_path / "task-swarm" / "root"
     old.mkdir(parents=True)
-    shut = f"http://127.0.0.1:{free_port()}"
-    (old / "swarm.json").write_text(json.dumps({"network_id": "old", "name": "old", "url": shut}))
-    with _served(_settings(), says=CAROL) as url:
+    closed_url = f"http://127.0.0.1:{free_port()}"
+    (old / "swarm.json").write_text(json.dumps({"network_id": "old", "name": "old", "url": closed_url}))
+    with _serve(_settings(), responses=CAROL) as url:
         monkeypatch.setenv("SWARM_URL", url)
         monkeypatch.setenv("SWARM_KEY", "key-of-carol")
         code, lines = doctor(None)
     assert code == 0
     assert _line(lines, "root").startswith("! warning")
-    assert shut not in "".join(lines)
+    assert closed_url not in "".join(lines)
 
     monkeypatch.delenv("SWARM_URL")
     monkeypatch.delenv("SWARM_KEY")
     code, lines = doctor(None)
-    assert (code, shut in _line(lines, "door")) == (1, True)
+    assert (code, closed_url in _line(lines, "API")) == (1, True)
 
 
-def test_a_stopped_roots_ledger_says_what_waits_for_it(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], doctor: Doctor
-) -> None:
-    del doctor  # its directories
+def test_stopped_root_reports_task_counts(tmp_path: Path, capsys: pytest.CaptureFixture[str], doctor: Doctor) -> None:
+    del doctor  # needed only for its isolated directories
     (tmp_path / "swarm.json").write_text(json.dumps({"network_id": "one", "name": "one"}))
     ledger = tmp_path / "ledger.sqlite"
     write_empty_ledger(ledger)
     with contextlib.closing(sqlite3.connect(ledger)) as written, written:
         written.execute("INSERT INTO status_counts (status, tasks) VALUES ('pending', 7), ('completed', 5)")
     run(cli, ["doctor", "--data", str(tmp_path)], program="swarm")
-    assert "7 tasks wait for this root, 5 have ended" in _line(capsys.readouterr().out.splitlines(), "ledger")
+    assert "7 unfinished and 5 finished tasks" in _line(capsys.readouterr().out.splitlines(), "ledger")
 
     ledger.write_bytes(b"no database" * 100)
     assert run(cli, ["doctor", "--data", str(tmp_path)], program="swarm") == 1
     assert _line(capsys.readouterr().out.splitlines(), "ledger").startswith("✗ wrong")
 
 
-def test_the_port_of_the_roots_peer_is_tried(doctor: Doctor) -> None:
-    with _served(_settings()) as other:
-        for port, said in ((other.rpartition(":")[2], "✓ ok"), (free_port(), "! warning")):
+def test_peer_port_is_checked(doctor: Doctor) -> None:
+    with _serve(_settings()) as other:
+        for port, expected in ((other.rpartition(":")[2], "✓ ok"), (free_port(), "! warning")):
             addrs = (f"/ip4/127.0.0.1/tcp/{port}/p2p/12D3KooWQYhTNQdmr3ArTeUHRYzFg94BKyTkoWBDWez9kSCVe2Xo",)
             peer = PeerSettings(id="12D3KooW", addrs=addrs, ipfs=None, topic="tasks")
-            with _served(msgspec.structs.replace(_settings(), peer=peer)) as url:
+            with _serve(msgspec.structs.replace(_settings(), peer=peer)) as url:
                 code, lines = doctor(url)
             assert code == 0
-            assert lines[-1].startswith(said)
+            assert lines[-1].startswith(expected)
             assert f"127.0.0.1:{port}" in lines[-1]
 
 
-def test_the_chains_node_has_to_be_of_its_chain_and_show_money_for_gas(doctor: Doctor) -> None:
-    with _served(_settings(), balance="0xde0b6b3a7640000") as rich, _served(_settings()) as poor:
-        for node, chain_id, said in (
+def test_chain_id_and_gas_balance_are_checked(doctor: Doctor) -> None:
+    with _serve(_settings(), balance="0xde0b6b3a7640000") as rich, _serve(_settings()) as poor:
+        for node, chain_id, expected in (
             (rich, 31337, "✓ ok       chain"),
-            (rich, 1, "is of chain 31337, not 1 → "),
+            (rich, 1, "is on chain 31337, not 1 → "),
             (poor, 31337, f"{PAYER} has no ether for gas → "),
         ):
             ethereum = EthereumSettings(network="test", chain_id=chain_id, contract=PAYER, payer=PAYER, rpc=node)
-            with _served(_settings(ethereum=ethereum)) as url:
+            with _serve(_settings(ethereum=ethereum)) as url:
                 code, lines = doctor(url)
-            assert said in _line(lines, "chain")
-            assert code == (0 if "✓" in said else 1)
+            assert expected in _line(lines, "chain")
+            assert code == (0 if "✓" in expected else 1)
 
 
-def test_a_name_without_an_address_and_a_server_that_is_no_door_are_told_apart(doctor: Doctor) -> None:
+def test_dns_failure_and_foreign_server_are_distinguished(doctor: Doctor) -> None:
     code, lines = doctor("http://root.invalid")
     assert (code, lines[0][:14]) == (1, "✗ wrong    dns")
-    with _served(_settings()) as url:
+    with _serve(_settings()) as url:
         code, lines = doctor(f"{url}/elsewhere")
     assert code == 1
-    assert "isn't a swarm's door" in lines[0]
+    assert "is not a swarm root" in lines[0]
 
 
-def test_a_requester_hears_of_a_schedule_that_fails_and_of_spent_money(
-    doctor: Doctor, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_schedule_and_spent_allowance_are_reported(doctor: Doctor, monkeypatch: pytest.MonkeyPatch) -> None:
     chain = {"network": "test", "chain_id": 1, "contract": PAYER}
     account = {"owner": "carol", "role": "requester", "allowance_wei": "5", "spent_wei": "5"}
     schedule = {
         "id": "1", "name": "prices", "owner": "carol", "cron": "@daily", "timezone": "UTC", "after_downtime": "once",
         "overlap": "skip", "created_at": 0, "last_run": {"due_at": 1, "at": 1, "reason": "bad_url", "detail": "no URL"},
     }  # fmt: skip
-    says = {
+    responses = {
         **CAROL,
         "/v1/account": {**account, "ethereum": chain, "base_fee_wei": "1"},
         "/v1/schedules": {"items": [schedule]},
     }
-    with _served(_settings(), says=says) as url:
+    with _serve(_settings(), responses=responses) as url:
         monkeypatch.setenv("SWARM_URL", url)
         monkeypatch.setenv("SWARM_KEY", "key-of-carol")
         code, lines = doctor(url)
     assert code == 1
-    assert "prices couldn't be started: no URL → once that is mended: swarm schedule run" in _line(lines, "schedule")
+    assert "prices failed to start: no URL → fix the cause, then run: swarm schedule run" in _line(lines, "schedule")
     assert "swarm-root keys allowance carol +AMOUNT" in _line(lines, "payments")
     assert _line(lines, "jobs").startswith("✓ ok")
 
 
-def test_a_certificate_that_nobody_trusts_is_wrong_and_one_that_ends_soon_a_warning(
+def test_untrusted_certificate_fails_and_expiring_one_warns(
     doctor: Doctor, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     tls, _ = certificate(tmp_path, "127.0.0.1")
-    with _served(_settings(), tls=tls) as url:
+    with _serve(_settings(), tls=tls) as url:
         code, lines = doctor(url)
         assert (code, lines[0][:14]) == (1, "✗ wrong    tls")
         assert "--ca-file" in lines[0]
@@ -275,4 +271,4 @@ def test_a_certificate_that_nobody_trusts_is_wrong_and_one_that_ends_soon_a_warn
         code, lines = doctor(url)
         assert code == 0
         assert _line(lines, "tls").startswith("! warning")
-        assert "good for 24 h only" in _line(lines, "tls")
+        assert "expires in 24 h" in _line(lines, "tls")
