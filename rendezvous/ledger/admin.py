@@ -167,7 +167,7 @@ def set_anti_affinity(tx: Transaction, op: KeepApart) -> None:
     """Enable or disable anti-affinity for a host."""
     tx.db.run(SET_APART, apart=1 if op.apart else None, n=tx.hosts.named(op.host).n)
     tx.next(ANTI_AFFINITY)
-    tx.rule_cache.__dict__.pop("apart", None)
+    tx.rule_cache.__dict__.pop("anti_affinity_hosts", None)
     log_action(
         tx, who=op.who, action="kept_apart" if op.apart else "let_together", subject=f"host {op.host}", why=op.why
     )
