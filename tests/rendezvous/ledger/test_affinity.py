@@ -1,4 +1,4 @@
-"""Profiles, sessions, hours and versions, in the ledger."""
+"""Scheduling by profile, session and working hours, and outcome counts by version."""
 
 from __future__ import annotations
 
@@ -37,22 +37,22 @@ def world(tmp_path: Path) -> Iterator[World]:
     world.close()
 
 
-def code(world: World, worker: WorkerRef, task: TaskId, said: Any = HAS_OSAKA) -> RefusalCode | None:
-    """Why a claim of this very task is refused; ``why`` must say the same."""
+def code(world: World, worker: WorkerRef, task: TaskId, capabilities: Any = HAS_OSAKA) -> RefusalCode | None:
+    """Claim a task by ID and return the rejection code, checking that the explain query agrees."""
     refusal: Refusal | None = world.poll(
-        worker, offers=(task,), explain=True, room=0, partial=True, facts=said
+        worker, offers=(task,), explain=True, room=0, partial=True, facts=capabilities
     ).refused.get(task)
-    ((_, why),) = world.reader.refusals(task, [(worker, said)], now=world.now)
-    assert why == refusal
+    ((_, explained),) = world.reader.refusals(task, [(worker, capabilities)], now=world.now)
+    assert explained == refusal
     return None if refusal is None else refusal.code
 
 
-def one_accepted(world: World, worker: WorkerRef) -> None:
+def complete_one(world: World, worker: WorkerRef) -> None:
     (lease,) = world.claim(worker, facts=HAS_OSAKA)
     assert world.complete(worker, lease, cid=CID) is Status.COMPLETED
 
 
-def test_a_sessions_name_is_its_owners(world: World) -> None:
+def test_sessions_are_scoped_to_their_requester(world: World) -> None:
     (carols,) = world.submit(new_task(requires=BASKET), owner="carol")
     (daves,) = world.submit(new_task(requires=BASKET), owner="dave")
     (carols_next,) = world.submit(new_task(requires=BASKET), owner="carol")
@@ -62,7 +62,7 @@ def test_a_sessions_name_is_its_owners(world: World) -> None:
     assert [lease.task for lease in world.claim(ALICE)] == [carols_next]
 
 
-def test_a_session_from_before_names_had_owners_goes_on_where_it_is(tmp_path: Path) -> None:
+def test_migration_keeps_unscoped_session_on_its_worker(tmp_path: Path) -> None:
     path = tmp_path / "old.sqlite"
     world = World(path)
     _, stored = world.submit(*(new_task(requires=BASKET) for _ in range(2)), owner="carol")
@@ -73,12 +73,12 @@ def test_a_session_from_before_names_had_owners_goes_on_where_it_is(tmp_path: Pa
         old.execute("UPDATE contexts SET name = 'basket-7'")
         tables = "invited archive crawls crawl_names crawl_patterns job_requests job_samples job_fields field_warnings"
         tables += " schedules schedule_parts schedule_runs refutations first_results job_cookies"
-        for later in (
+        for newer_object in (
             *(f"TABLE {table}" for table in tables.split()),
             "INDEX tasks_failed",
             "INDEX tasks_failed_of_job",
         ):
-            old.execute(f"DROP {later}")
+            old.execute(f"DROP {newer_object}")
         for column in (
             "workers DROP COLUMN signing_key",
             "workers DROP COLUMN found_right",
@@ -100,32 +100,32 @@ def test_a_session_from_before_names_had_owners_goes_on_where_it_is(tmp_path: Pa
     world.close()
 
 
-def test_a_profile_belongs_to_the_first_worker_that_used_it(world: World) -> None:
+def test_profile_is_bound_to_its_first_worker(world: World) -> None:
     first, second = world.submit(new_task(requires=OSAKA), new_task(requires=OSAKA))
     assert world.claim(BOB) == []
     assert code(world, BOB, first, facts()) is RefusalCode.PROFILE
-    one_accepted(world, ALICE)
+    complete_one(world, ALICE)
     world.advance(MATURING_INTERVAL_S)
-    assert code(world, BOB, second) is RefusalCode.PROFILE, "whatever it says it has"
+    assert code(world, BOB, second) is RefusalCode.PROFILE, "even though Bob advertises the profile"
     assert world.claim(BOB, facts=HAS_OSAKA) == []
     assert code(world, ALICE, second) is None
     (view,) = world.reader.profiles()
     assert (view.name, view.worker, view.state, view.accepted) == ("osaka", ALICE, ProfileState.MATURING, 1)
 
 
-def test_two_workers_that_ask_at_once_dont_share_a_profile(world: World) -> None:
+def test_concurrent_polls_do_not_share_a_profile(world: World) -> None:
     world.submit(*(new_task(requires=OSAKA) for _ in range(2)))
-    turns = [
+    polls = [
         TakeTurn(worker=worker, boot="some-boot", facts=HAS_OSAKA, want=2, partial=True) for worker in (ALICE, BOB)
     ]
-    alice, bob = world.apply_group(*turns)
+    alice, bob = world.apply_group(*polls)
     assert (len(alice.granted), len(bob.granted)) == (1, 0)
 
 
-def test_a_profile_matures_with_its_accepted_tasks(world: World) -> None:
+def test_profile_matures_after_accepted_tasks(world: World) -> None:
     tasks = world.submit(*(new_task(requires=OSAKA) for _ in range(MATURE_AFTER + 5)))
     for number in range(MATURE_AFTER):
-        one_accepted(world, ALICE)
+        complete_one(world, ALICE)
         if number < MATURE_AFTER - 1:
             assert code(world, ALICE, tasks[-1]) is RefusalCode.PROFILE_MATURING
             world.advance(MATURING_INTERVAL_S)
@@ -133,7 +133,7 @@ def test_a_profile_matures_with_its_accepted_tasks(world: World) -> None:
     assert world.reader.profiles()[0].state is ProfileState.READY
 
 
-def test_a_profile_is_retired_after_three_challenges_and_takes_nobody_along(world: World) -> None:
+def test_profile_is_retired_after_three_blocks(world: World) -> None:
     tasks = world.submit(*(new_task(requires=OSAKA, max_attempts=9) for _ in range(4)))
     for _ in range(3):
         (lease,) = world.claim(ALICE, facts=HAS_OSAKA)
@@ -146,7 +146,7 @@ def test_a_profile_is_retired_after_three_challenges_and_takes_nobody_along(worl
     assert len(world.claim(BOB, 5)) == 1
 
 
-def test_what_is_requeued_from_a_profile_goes_nowhere_else(world: World) -> None:
+def test_requeued_profile_task_does_not_move_to_another_worker(world: World) -> None:
     task = world.submit_one(requires=OSAKA)
     world.claim(ALICE, facts=HAS_OSAKA)
     world.apply(Quarantine(worker=ALICE, host="site.test", for_s=100.0, who="olga", why="a test"))
@@ -154,7 +154,7 @@ def test_what_is_requeued_from_a_profile_goes_nowhere_else(world: World) -> None
     assert world.claim(BOB, facts=HAS_OSAKA) == []
 
 
-def test_a_session_stays_with_the_worker_that_began_it(world: World) -> None:
+def test_session_stays_on_its_first_worker(world: World) -> None:
     tasks = world.submit(*(new_task(requires=BASKET) for _ in range(4)))
     other = world.submit_one(requires=Requires(session="basket-8"), priority=0)
     (lease,) = world.claim(ALICE)
@@ -166,10 +166,10 @@ def test_a_session_stays_with_the_worker_that_began_it(world: World) -> None:
     world.open()
     assert world.claim(BOB) == []
     world.advance(3_600.0)
-    assert code(world, BOB, tasks[3], facts()) is None, "a session that nobody used for an hour begins anew"
+    assert code(world, BOB, tasks[3], facts()) is None, "a session expires after an idle hour"
 
 
-def test_sessions_that_are_over_and_networks_that_are_free_again_take_no_space(world: World) -> None:
+def test_sweep_deletes_expired_sessions_and_network_flags(world: World) -> None:
     world.submit(*(new_task(requires=Requires(session=f"basket-{number}")) for number in range(50)))
     for lease in world.claim(ALICE, 50):
         world.complete(ALICE, lease, cid=CID)
@@ -186,8 +186,8 @@ def test_sessions_that_are_over_and_networks_that_are_free_again_take_no_space(w
         assert connection.execute(select(egress.c.prefix)).scalars().all() == ["198.51.100.0/24"]
 
 
-def test_a_region_outside_its_hours_is_granted_nothing(tmp_path: Path) -> None:
-    # the world begins at 1,000,000 s: 13:46 UTC on 12 January 1970
+def test_region_gets_no_tasks_outside_working_hours(tmp_path: Path) -> None:
+    # The clock starts at 1,000,000 s, which is 13:46 UTC on 12 January 1970.
     hours = dict([parse_hours("eu=+01:00,08:00-14:00"), parse_hours("us=-05:00,08:00-14:00")])
     world = World(tmp_path / "ledger.sqlite", attrs.evolve(FAST, region_hours=hours))
     task = world.submit_one()
@@ -200,18 +200,18 @@ def test_a_region_outside_its_hours_is_granted_nothing(tmp_path: Path) -> None:
     world.close()
 
 
-def test_how_tasks_came_out_is_kept_by_version(world: World) -> None:
+def test_outcomes_are_counted_by_version(world: World) -> None:
     world.submit(*(new_task() for _ in range(6)))
     old, new = facts(versions={"worker": "0.1", "noop": "1"}), facts(versions={"worker": "0.2", "noop": "1"})
-    for said, ends in ((old, ("done", "done", "failed")), (new, ("failed", "failed", "failed"))):
-        for end in ends:
-            (lease,) = world.claim(ALICE, facts=said)
-            if end == "done":
+    for capabilities, outcomes in ((old, ("done", "done", "failed")), (new, ("failed", "failed", "failed"))):
+        for outcome in outcomes:
+            (lease,) = world.claim(ALICE, facts=capabilities)
+            if outcome == "done":
                 item = DoneItem(task=lease.task, fence=lease.fence, cid=CID, size_bytes=1)
-                world.poll(ALICE, facts=said, partial=True, done=(item,))
+                world.poll(ALICE, facts=capabilities, partial=True, done=(item,))
             else:
                 failed = FailedItem(task=lease.task, fence=lease.fence, reason="http_4xx")
-                world.poll(ALICE, facts=said, partial=True, failed=(failed,))
+                world.poll(ALICE, facts=capabilities, partial=True, failed=(failed,))
     world.sweep()
     world.sweep()
     rates = [(rate.kind, rate.worker, rate.version, rate.done, rate.failed) for rate in world.reader.versions()]
@@ -219,22 +219,20 @@ def test_how_tasks_came_out_is_kept_by_version(world: World) -> None:
     assert world.reader.versions()[0].success_rate == pytest.approx(2 / 3)
 
 
-def test_a_worker_that_says_another_version_each_time_fills_no_table(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_number_of_tracked_versions_is_capped(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rendezvous.ledger.sweep.MAX_VERSIONS", 3)
     honest = facts(versions={"worker": "0.1", "noop": "1"})
     world.submit(*(new_task() for _ in range(8)))
 
-    def one_done(said: Any) -> None:
-        (lease,) = world.claim(ALICE, facts=said)
+    def complete_as(capabilities: Any) -> None:
+        (lease,) = world.claim(ALICE, facts=capabilities)
         item = DoneItem(task=lease.task, fence=lease.fence, cid=CID, size_bytes=1)
-        world.poll(ALICE, facts=said, partial=True, done=(item,))
+        world.poll(ALICE, facts=capabilities, partial=True, done=(item,))
 
-    one_done(honest)
+    complete_as(honest)
     world.sweep()
     for number in range(6):
-        one_done(facts(versions={"worker": f"9.{number}", "noop": "1"}))
-    one_done(honest)
+        complete_as(facts(versions={"worker": f"9.{number}", "noop": "1"}))
+    complete_as(honest)
     world.sweep()
     assert [(rate.worker, rate.done) for rate in world.reader.versions()] == [("0.1", 2), ("9.0", 1), ("9.1", 1)]

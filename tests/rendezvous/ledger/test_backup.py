@@ -1,4 +1,4 @@
-"""The ledger in a file and back, its tables checked: on both databases, by the operator's command."""
+"""Backup, restore and schema checks through ``swarm-root migrate``, on both databases."""
 
 from __future__ import annotations
 
@@ -45,29 +45,29 @@ def migrate(data: Path, ledger: str, *arguments: str) -> int:
     return run(["migrate", "--data", str(data), "--ledger", ledger, *arguments])
 
 
-def test_a_backup_brings_the_ledger_back_as_it_was(world: World, data: Path, tmp_path: Path) -> None:
+def test_restore_returns_ledger_to_backup_state(world: World, data: Path, tmp_path: Path) -> None:
     task = world.submit_one()
     (before,) = world.claim(ALICE)
     file = tmp_path / "backup"
-    assert migrate(data, located(world), "backup", str(file)) == 0  # while it is open
+    assert migrate(data, located(world), "backup", str(file)) == 0  # while the ledger is open
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     world.complete(ALICE, before)
     lost = world.submit_one()
-    (since,) = world.claim(BOB)
+    (after_backup,) = world.claim(BOB)
     world.close()
     assert migrate(data, located(world), "restore", str(file)) == 0
     world.open()
     world.events.clear()
     assert world.task(task).status == "active"
     assert world.reader.task(lost) is None
-    assert world.complete(ALICE, before) is Status.COMPLETED  # its lease is as old as the backup
+    assert world.complete(ALICE, before) is Status.COMPLETED  # the backup contains this lease
     world.submit_one()
-    (later,) = world.claim(BOB)
-    assert later.fence > since.fence + COUNTER_GAP // 2  # no lease of the time between is taken for a new one
+    (after_restore,) = world.claim(BOB)
+    assert after_restore.fence > after_backup.fence + COUNTER_GAP // 2  # fences issued after the backup are not reused
     assert world.events[0].id > COUNTER_GAP
 
 
-def test_each_restore_begins_a_later_term(world: World, data: Path, tmp_path: Path) -> None:
+def test_each_restore_starts_a_later_term(world: World, data: Path, tmp_path: Path) -> None:
     file, terms = tmp_path / "backup", [world.reader.term()]
     assert migrate(data, located(world), "backup", str(file)) == 0
     for _ in range(2):
@@ -80,9 +80,7 @@ def test_each_restore_begins_a_later_term(world: World, data: Path, tmp_path: Pa
     assert terms == sorted(set(terms))
 
 
-def test_a_restored_root_without_a_key_owes_by_the_last_one_that_signed(
-    world: World, data: Path, tmp_path: Path
-) -> None:
+def test_restored_root_without_key_attributes_debt_to_last_payer(world: World, data: Path, tmp_path: Path) -> None:
     first, last = "0x" + "1" * 40, "0x" + "9" * 40
     for address in (first, last):
         world.now += 60
@@ -108,22 +106,22 @@ def test_a_restored_root_without_a_key_owes_by_the_last_one_that_signed(
     assert {payer: channel.owed_wei for payer, channel in owed.items() if channel is not None} == {last: 5}
 
 
-def test_a_backup_into_a_directory_that_is_not_there_says_to_make_it(
+def test_backup_to_missing_directory_suggests_mkdir(
     world: World, data: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert migrate(data, located(world), "backup", str(tmp_path / "backups" / "ledger-1")) == 2
 
-    assert f"make it first: mkdir -p {tmp_path / 'backups'}" in capsys.readouterr().err
+    assert f"create it first: mkdir -p {tmp_path / 'backups'}" in capsys.readouterr().err
 
 
-def test_a_ledger_without_tables_or_with_old_ones_is_told_and_changed(
+def test_migrate_reports_schema_state_and_creates_tables(
     database: str, data: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     world = World(database)
     ledger = located(world)
     world.close()
     assert migrate(data, ledger, "--check") == 0
-    assert "is this version's" in capsys.readouterr().out
+    assert "is up to date" in capsys.readouterr().out
     engine = open_engine(database)
     with engine.begin() as connection:
         last = connection.exec_driver_sql("SELECT version_num FROM alembic_version").scalar_one()
@@ -139,8 +137,8 @@ def test_a_ledger_without_tables_or_with_old_ones_is_told_and_changed(
     with engine.begin() as connection:
         _drop_all(connection)
     assert migrate(data, ledger, "--check") == 1
-    assert f"has no tables yet; this version would apply {last}\n" in capsys.readouterr().out
-    assert migrate(data, ledger, "--check") == 1  # the first one changed nothing
+    assert f"has no tables yet; pending migrations: {last}\n" in capsys.readouterr().out
+    assert migrate(data, ledger, "--check") == 1  # the first check changed nothing
     assert migrate(data, ledger) == 0
     assert f"{last}\n" in capsys.readouterr().out
     assert migrate(data, ledger, "--check") == 0
@@ -148,28 +146,29 @@ def test_a_ledger_without_tables_or_with_old_ones_is_told_and_changed(
 
 
 def _drop_all(connection: sa.Connection) -> None:
-    everything = sa.MetaData()
-    everything.reflect(connection)
-    everything.drop_all(connection)
+    metadata = sa.MetaData()
+    metadata.reflect(connection)
+    metadata.drop_all(connection)
 
 
-def test_what_is_no_backup_changes_nothing(
+def test_restoring_invalid_file_changes_nothing(
     world: World, data: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     task = world.submit_one()
     (tmp_path / "nonsense").write_bytes(b"nonsense")
     (tmp_path / "other").write_bytes(b"PGDMP" if "://" not in world.location else b"SQLite format 3\0")
     assert migrate(data, located(world), "restore", str(tmp_path / "nonsense")) == 2
-    assert "no backup of a ledger" in capsys.readouterr().err
+    assert "not a ledger backup" in capsys.readouterr().err
     assert migrate(data, located(world), "restore", str(tmp_path / "other")) == 2
-    assert "is a backup of" in capsys.readouterr().err
+    other_dialect = "sqlite" if "://" in world.location else "postgresql"
+    assert f"is a {other_dialect} backup" in capsys.readouterr().err
     (tmp_path / "other").write_bytes(b"SQLite format 3\0" if "://" not in world.location else b"PGDMP")
     assert migrate(data, located(world), "restore", str(tmp_path / "other")) != 0
     assert "nothing was changed" in capsys.readouterr().err
     assert world.task(task).status == "pending"
 
 
-def test_a_backup_that_was_cut_short_changes_nothing(
+def test_restoring_truncated_backup_changes_nothing(
     world: World, data: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     task = world.submit_one()
@@ -181,14 +180,14 @@ def test_a_backup_that_was_cut_short_changes_nothing(
     assert world.task(task).status == "pending"
 
 
-def test_no_file_is_overwritten_and_no_ledger_is_made_by_looking(
+def test_backup_does_not_overwrite_a_file_or_create_a_ledger(
     world: World, data: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    there = tmp_path / "there"
-    there.write_text("mine")
-    assert migrate(data, located(world), "backup", str(there)) == 2
-    assert "is there already" in capsys.readouterr().err
-    assert there.read_text() == "mine"
+    existing = tmp_path / "there"
+    existing.write_text("mine")
+    assert migrate(data, located(world), "backup", str(existing)) == 2
+    assert "already exists" in capsys.readouterr().err
+    assert existing.read_text() == "mine"
     missing = tmp_path / "missing.sqlite"
     assert migrate(data, f"sqlite:///{missing}", "backup", str(tmp_path / "new")) == 2
     assert not missing.exists()
@@ -196,7 +195,7 @@ def test_no_file_is_overwritten_and_no_ledger_is_made_by_looking(
     assert "can't be written" in capsys.readouterr().err
 
 
-def test_a_restore_under_a_running_root_is_refused(
+def test_restore_is_rejected_while_a_root_runs(
     world: World, data: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     file = tmp_path / "backup"
@@ -204,22 +203,22 @@ def test_a_restore_under_a_running_root_is_refused(
     if "://" in world.location:
         register(world.engine, RootInfo(id="one", key_id="key", network_id="network", url="http://one.test"))
         assert migrate(data, located(world), "restore", str(file)) == 2
-        assert "the root at http://one.test runs" in capsys.readouterr().err
+        assert "the root at http://one.test is using" in capsys.readouterr().err
     else:
         with open_directory(data):
             assert migrate(data, located(world), "restore", str(file)) == 6
         assert "is used by another process" in capsys.readouterr().err
 
 
-def test_a_server_that_is_away_is_named_with_its_reason(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unreachable_server_error_has_address_but_no_password(data: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert migrate(data, "postgresql://root:secret@127.0.0.1:1/swarm", "--check") == 3
-    said = capsys.readouterr().err
-    assert "127.0.0.1:1" in said
-    assert "refused" in said
-    assert "secret" not in said
+    stderr = capsys.readouterr().err
+    assert "127.0.0.1:1" in stderr
+    assert "refused" in stderr
+    assert "secret" not in stderr
 
 
-def test_a_backup_needs_postgresqls_own_program(
+def test_postgresql_backup_requires_pg_dump(
     postgres_database: str,
     data: Path,
     tmp_path: Path,
@@ -228,13 +227,13 @@ def test_a_backup_needs_postgresqls_own_program(
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     assert migrate(data, postgres_database, "backup", str(tmp_path / "file")) == 2
-    said = capsys.readouterr().err
-    assert "pg_dump isn't installed here" in said
-    assert "postgresql-client" in said
+    stderr = capsys.readouterr().err
+    assert "pg_dump isn't installed" in stderr
+    assert "postgresql-client" in stderr
     assert not (tmp_path / "file").exists()
 
 
-def test_a_restore_without_space_for_the_copy_says_so_and_changes_nothing(
+def test_restore_on_full_disk_changes_nothing(
     world: World, data: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     task = world.submit_one()
@@ -252,12 +251,12 @@ def test_a_restore_without_space_for_the_copy_says_so_and_changes_nothing(
     assert world.task(task).status == "pending"
 
 
-def test_a_restore_clears_away_what_a_killed_one_left(data: Path, tmp_path: Path) -> None:
+def test_restore_removes_leftovers_of_killed_restore(data: Path, tmp_path: Path) -> None:
     world = World(str(data / "ledger.sqlite"))
     assert migrate(data, located(world), "backup", str(tmp_path / "backup")) == 0
     world.close()
-    left = data / ".ledger.sqlite.restore-abc"
-    left.mkdir()
-    (left / "ledger.sqlite").write_bytes(b"half of it")
+    leftover = data / ".ledger.sqlite.restore-abc"
+    leftover.mkdir()
+    (leftover / "ledger.sqlite").write_bytes(b"half of it")
     assert migrate(data, located(world), "restore", str(tmp_path / "backup")) == 0
     assert list(data.glob(".ledger.sqlite.restore-*")) == []

@@ -1,4 +1,4 @@
-"""Several roots on one ledger: offices, news, who is there, who may join, and a database that goes away."""
+"""Several roots on one ledger: leader roles, event delivery, membership and database outages."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ from tests.rendezvous.ledger_harness import ALICE, BOB, CID, FAST, NOOP, World, 
 KEY = "12D3KooWkey"
 
 
-def card(name: str, **changes: Any) -> RootInfo:
+def root_info(name: str, **changes: Any) -> RootInfo:
     values: dict[str, Any] = {
         "id": name,
         "key_id": KEY,
         "network_id": "network",
-        "door": f"http://{name}.test",
+        "url": f"http://{name}.test",
         "peer_id": f"peer-of-{name}",
         "stores": ("kubo",),
     }
@@ -44,13 +44,13 @@ def card(name: str, **changes: Any) -> RootInfo:
 async def opened(location: str, name: str | None = None, **options: Any) -> AsyncIterator[Ledger]:
     async with asyncio.timeout(TEST_TIMEOUT_S), open_ledger(location, FAST, **options) as ledger:
         if name is not None:
-            await asyncio.to_thread(ledger.cluster.join, card(name))
+            await asyncio.to_thread(ledger.cluster.join, root_info(name))
         yield ledger
 
 
-async def until(holds: Callable[[], bool]) -> None:
-    """Poll; the caller's deadline ends it."""
-    while not holds():  # noqa: ASYNC110 -- what is waited for happens in other threads
+async def until(condition: Callable[[], bool]) -> None:
+    """Poll a condition. The caller must set a timeout."""
+    while not condition():  # noqa: ASYNC110 -- other threads change the condition
         await asyncio.sleep(0.01)
 
 
@@ -58,31 +58,31 @@ def submission(*tasks: Any) -> Submit:
     return Submit(owner="owner", job=str(uuid_utils.uuid7()), job_named=False, name=None, tasks=tasks)
 
 
-def turn(worker: Any, **changes: Any) -> TakeTurn:
+def poll(worker: Any, **changes: Any) -> TakeTurn:
     return TakeTurn(worker=worker, boot="boot-boot", facts=NOOP, partial=True, **changes)
 
 
 async def test_each_root_gets_all_events_once_and_in_order(postgres_database: str) -> None:
-    heard: dict[str, list[LedgerEvent]] = {"one": [], "two": []}
+    received: dict[str, list[LedgerEvent]] = {"one": [], "two": []}
     async with opened(postgres_database) as one, opened(postgres_database) as two:
-        one.subscribe(heard["one"].extend)
-        two.subscribe(heard["two"].extend)
+        one.subscribe(received["one"].extend)
+        two.subscribe(received["two"].extend)
 
-        async def lives(ledger: Ledger, worker: Any) -> None:
+        async def run_tasks(ledger: Ledger, worker: Any) -> None:
             for _ in range(20):
                 await ledger.call(submission(new_task()))
-                for grant in (await ledger.call(turn(worker, want=1))).granted:
+                for grant in (await ledger.call(poll(worker, want=1))).granted:
                     done = DoneItem(task=grant.task.id, fence=grant.fence, cid=CID, size_bytes=1)
-                    await ledger.call(turn(worker, done=(done,)))
+                    await ledger.call(poll(worker, done=(done,)))
 
-        await asyncio.gather(lives(one, ALICE), lives(two, BOB))
+        await asyncio.gather(run_tasks(one, ALICE), run_tasks(two, BOB))
         last = await one.read(lambda reader: reader.last_event_id())
-        await until(lambda: all(events and events[-1].id == last for events in heard.values()))
-    assert [event.id for event in heard["one"]] == list(range(1, last + 1))
-    assert heard["one"] == heard["two"]
+        await until(lambda: all(events and events[-1].id == last for events in received.values()))
+    assert [event.id for event in received["one"]] == list(range(1, last + 1))
+    assert received["one"] == received["two"]
 
 
-async def test_a_root_whose_clock_lies_behind_catches_up_with_the_others(postgres_database: str) -> None:
+async def test_lagging_clock_catches_up_with_other_roots(postgres_database: str) -> None:
     behind, ahead = LedgerClock(wall=5_000.0), LedgerClock(wall=8_600.0)
     async with opened(postgres_database, clock=behind) as one, opened(postgres_database, clock=ahead) as two:
         await two.call(submission(new_task()))
@@ -90,7 +90,7 @@ async def test_a_root_whose_clock_lies_behind_catches_up_with_the_others(postgre
         assert two.now() - one.now() < 1.0
 
 
-def test_events_that_were_read_are_the_same_as_those_that_were_told(database: str) -> None:
+def test_stored_events_equal_delivered_events(database: str) -> None:
     world = World(database)
     world.submit(new_task(reward_wei=5), new_task(not_before_s=10.0))
     (lease,) = world.claim(ALICE)
@@ -104,20 +104,20 @@ def test_events_that_were_read_are_the_same_as_those_that_were_told(database: st
     world.close()
 
 
-async def test_one_root_reaps_and_another_takes_over_when_it_leaves(postgres_database: str) -> None:
+async def test_leader_roles_fail_over_when_a_root_leaves(postgres_database: str) -> None:
     async with opened(postgres_database) as two:
         async with opened(postgres_database) as one:
             await until(lambda: one.cluster.holds(LeaderRole.REAPER) != two.cluster.holds(LeaderRole.REAPER))
             first, other = (one, two) if one.cluster.holds(LeaderRole.REAPER) else (two, one)
             woken = asyncio.get_running_loop().create_future()
 
-            def look(events: Sequence[LedgerEvent]) -> None:
+            def on_events(events: Sequence[LedgerEvent]) -> None:
                 if any(event.move is Transition.WAKE for event in events) and not woken.done():
                     woken.set_result(None)
 
-            other.subscribe(look)
+            other.subscribe(on_events)
             await other.call(submission(new_task(not_before_s=0.05)))
-            await woken  # the reaper did it, and the other heard of it
+            await woken  # the reaper woke the task, and the other root got the event
             assert first.cluster.holds(LeaderRole.REAPER)
         async with asyncio.timeout(TEST_TIMEOUT_S):
             await until(lambda: two.cluster.holds(LeaderRole.REAPER))
@@ -126,7 +126,7 @@ async def test_one_root_reaps_and_another_takes_over_when_it_leaves(postgres_dat
 
 @pytest.fixture
 def busy_process() -> Iterator[None]:
-    """As many open files as a root with a thousand sessions has."""
+    """Open as many files as a root with a thousand sessions."""
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(before[0], 4_096), before[1]))
     held = [os.open(os.devnull, os.O_RDONLY) for _ in range(1_100)]
@@ -137,22 +137,22 @@ def busy_process() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("busy_process")
-async def test_a_root_with_a_thousand_sessions_is_notified_and_takes_its_offices(
+async def test_cluster_works_with_over_a_thousand_open_files(
     postgres_database: str,
 ) -> None:
     async with opened(postgres_database) as one:
         await until(lambda: one.cluster.holds(LeaderRole.REAPER))
         with capture_logs() as logs:
             async with opened(postgres_database) as two:
-                heard = asyncio.get_running_loop().create_future()
-                one.subscribe(lambda events: None if heard.done() else heard.set_result(events[0].move))
+                received = asyncio.get_running_loop().create_future()
+                one.subscribe(lambda events: None if received.done() else received.set_result(events[0].move))
                 await two.call(submission(new_task()))
-                assert await heard is Transition.SUBMIT
+                assert await received is Transition.SUBMIT
         assert [line for line in logs if line["event"].startswith("ledger_neighbours")] == []
         assert one.cluster.holds(LeaderRole.REAPER)
 
 
-async def test_an_office_is_free_when_its_session_ends_however_it_ended(postgres: Postgres) -> None:
+async def test_leader_role_is_released_when_its_session_is_terminated(postgres: Postgres) -> None:
     url = postgres.new_database()
     async with opened(url) as one, opened(url) as two:
         await until(lambda: one.cluster.holds(LeaderRole.REAPER) or two.cluster.holds(LeaderRole.REAPER))
@@ -168,7 +168,7 @@ async def test_an_office_is_free_when_its_session_ends_however_it_ended(postgres
     postgres.drop(url)
 
 
-async def test_roots_know_each_other_while_they_run(postgres_database: str) -> None:
+async def test_running_roots_list_each_other(postgres_database: str) -> None:
     async with opened(postgres_database, "one") as one:
         async with opened(postgres_database, "two"):
             await until(lambda: len(one.cluster.roots()) == 2)
@@ -177,49 +177,47 @@ async def test_roots_know_each_other_while_they_run(postgres_database: str) -> N
 
 
 @pytest.mark.parametrize(
-    ("second", "why"),
+    ("second", "message"),
     [
         ({"key_id": "12D3KooWother"}, "belongs to the swarm with the key 12D3KooWkey"),
         ({"network_id": "other"}, "belongs to the network network"),
-        ({"stores": ()}, "would keep its blocks to itself"),
-        ({"stores": ("another kubo",)}, "keeps its blocks in the Kubo kubo"),
-        ({"id": "one"}, "a root with this one's peer.key runs at http://one.test"),
+        ({"stores": ()}, "would store its blocks locally"),
+        ({"stores": ("another kubo",)}, "stores its blocks in the Kubo node kubo"),
+        ({"id": "one"}, "a root with the same peer.key is running at http://one.test"),
     ],
 )
-async def test_a_root_that_may_not_share_the_ledger_is_refused_with_the_reason(
-    postgres_database: str, second: dict[str, Any], why: str
-) -> None:
+async def test_incompatible_root_cannot_join(postgres_database: str, second: dict[str, Any], message: str) -> None:
     async with opened(postgres_database, "one"), opened(postgres_database) as other:
-        with pytest.raises(ConfigurationError, match=why) as refused:
-            await asyncio.to_thread(other.cluster.join, card("two", **second))
-        assert refused.value.hint
+        with pytest.raises(ConfigurationError, match=message) as raised:
+            await asyncio.to_thread(other.cluster.join, root_info("two", **second))
+        assert raised.value.hint
         engine = open_engine(postgres_database)
         with engine.connect() as connection:
             assert [root.id for root in live_roots(connection)] == ["one"]
         engine.dispose()
 
 
-async def test_a_root_that_was_killed_comes_back_at_once(postgres_database: str) -> None:
+async def test_killed_root_can_rejoin_immediately(postgres_database: str) -> None:
     engine = open_engine(postgres_database)
     async with opened(postgres_database, "one"):
         pass
-    with engine.begin() as connection:  # as if it had not signed off
+    with engine.begin() as connection:  # simulate a root that never unregistered
         connection.execute(
             sa.text("INSERT INTO roots VALUES ('one', 'http://one.test', NULL, '[]', extract(epoch FROM now()))")
         )
     engine.dispose()
-    async with opened(postgres_database, "one") as again:
-        assert len(again.cluster.roots()) == 1
+    async with opened(postgres_database, "one") as restarted:
+        assert len(restarted.cluster.roots()) == 1
 
 
-async def test_a_file_has_no_neighbours(tmp_path: Any) -> None:
+async def test_sqlite_ledger_has_a_single_root(tmp_path: Any) -> None:
     async with opened(str(tmp_path / "ledger.sqlite"), "one") as ledger:
         assert isinstance(ledger.cluster, SingleRoot)
         assert ledger.cluster.holds(LeaderRole.PAYER)
         assert [root.id for root in ledger.cluster.roots()] == ["one"]
 
 
-# ── a database that goes away ─────────────────────────────────────────────────────────────────────────────────────
+# ── database outages ──────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @pytest.fixture
@@ -228,18 +226,18 @@ def own_cluster() -> Iterator[Postgres]:
         yield cluster
 
 
-async def test_a_database_that_crashes_is_waited_for_and_nothing_answered_is_lost(own_cluster: Postgres) -> None:
+async def test_committed_work_survives_database_crash(own_cluster: Postgres) -> None:
     url = own_cluster.new_database()
     async with opened(url, "one") as ledger:
-        heard: list[LedgerEvent] = []
-        ledger.subscribe(heard.extend)
-        answer = await ledger.call(submission(new_task(), new_task()))
-        assert isinstance(answer, SubmitResult)
-        (grant,) = (await ledger.call(turn(ALICE, want=1))).granted
+        received: list[LedgerEvent] = []
+        ledger.subscribe(received.extend)
+        result = await ledger.call(submission(new_task(), new_task()))
+        assert isinstance(result, SubmitResult)
+        (grant,) = (await ledger.call(poll(ALICE, want=1))).granted
         with capture_logs() as logs:
             await asyncio.to_thread(own_cluster.crash)
             with pytest.raises(LedgerUnavailable, match=r"127\.0\.0\.1"):
-                await ledger.call(turn(ALICE, want=1))
+                await ledger.call(poll(ALICE, want=1))
             with pytest.raises(LedgerUnavailable):
                 await ledger.read(lambda reader: reader.counts())
             await until(lambda: any(line["event"] == "ledger_unavailable" for line in logs))
@@ -247,20 +245,20 @@ async def test_a_database_that_crashes_is_waited_for_and_nothing_answered_is_los
             await until(lambda: any(line["event"] == "ledger_available" for line in logs))
             await until(lambda: ledger.cluster.holds(LeaderRole.REAPER))
         done = DoneItem(task=grant.task.id, fence=grant.fence, cid=CID, size_bytes=1)
-        assert (await ledger.call(turn(ALICE, done=(done,)))).ended[0].outcome is Status.COMPLETED
+        assert (await ledger.call(poll(ALICE, done=(done,)))).ended[0].outcome is Status.COMPLETED
         last = await ledger.read(lambda reader: reader.last_event_id())
-        assert [event.id for event in heard] == list(range(1, last + 1))
+        assert [event.id for event in received] == list(range(1, last + 1))
 
 
-async def test_a_plain_role_that_owns_its_database_is_enough(postgres: Postgres) -> None:
+async def test_database_owner_needs_no_superuser_rights(postgres: Postgres) -> None:
     postgres.execute("CREATE ROLE plain LOGIN")
     postgres.execute("CREATE DATABASE of_plain TEMPLATE template0 ENCODING 'UTF8' OWNER plain")
     url = postgres.url("of_plain").replace("//root@", "//plain@")
     async with opened(url, "one") as ledger:
         await ledger.call(submission(new_task()))
-        (grant,) = (await ledger.call(turn(ALICE, want=1))).granted
+        (grant,) = (await ledger.call(poll(ALICE, want=1))).granted
         done = DoneItem(task=grant.task.id, fence=grant.fence, cid=CID, size_bytes=1)
-        assert (await ledger.call(turn(ALICE, done=(done,)))).ended[0].outcome is Status.COMPLETED
+        assert (await ledger.call(poll(ALICE, done=(done,)))).ended[0].outcome is Status.COMPLETED
         assert ledger.cluster.holds(LeaderRole.PAYER)
     postgres.drop(url)
     postgres.execute("DROP ROLE plain")

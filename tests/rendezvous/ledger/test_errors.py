@@ -1,4 +1,4 @@
-"""What fails, and what happens then: poison, crashes, a full disk, another process, another writer."""
+"""Failure handling: bad operations, crashes, a full disk and concurrent writers."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def file_world(tmp_path: Path) -> Iterator[World]:
 
 
 def write_directly(world: World, statement: str) -> None:
-    """As somebody would beside the ledger's code; on PostgreSQL they say that they wrote."""
+    """Run a statement on a separate connection, bypassing the ledger."""
     engine = open_engine(world.location)
     with engine.begin() as connection:
         connection.exec_driver_sql(statement)
@@ -57,31 +57,31 @@ def submission(job: str, *tasks: object) -> Submit:
     return Submit(owner="owner", job=job, job_named=False, name=None, tasks=tasks)  # type: ignore[arg-type]
 
 
-def test_poison_hurts_its_sender_alone(world: World) -> None:
+def test_bad_operation_fails_without_affecting_its_group(world: World) -> None:
     good, bad, twin = new_task(), new_task(priority=2**80), new_task()
     same_id = msgspec.structs.replace(new_task(), id=good.id)
     with capture_logs():
-        answers = world.apply_group(
+        results = world.apply_group(
             submission("job-a", good),
             submission("job-b", bad),
             submission("job-c", same_id),
             submission("job-d", twin),
             TakeTurn(worker=ALICE, boot="boot-boot", facts=NOOP, want=5),
         )
-    assert isinstance(answers[1], StatementFailed)
-    assert isinstance(answers[2], StatementFailed)
-    assert [grant.task.id for grant in answers[4].granted] == [good.id, twin.id]
+    assert isinstance(results[1], StatementFailed)
+    assert isinstance(results[2], StatementFailed)
+    assert [grant.task.id for grant in results[4].granted] == [good.id, twin.id]
     assert world.value("SELECT count(*) FROM jobs") == 2
 
 
-def test_a_lone_surrogate_that_slips_through_hurts_its_sender_alone(world: World) -> None:
+def test_lone_surrogate_fails_only_its_operation(world: World) -> None:
     with capture_logs():
-        answers = world.apply_group(submission("job-a", new_task(dedupe_key="\ud800")), submission("job-b", new_task()))
-    assert isinstance(answers[0], Exception)
-    assert answers[1].tasks[0][1] is True
+        results = world.apply_group(submission("job-a", new_task(dedupe_key="\ud800")), submission("job-b", new_task()))
+    assert isinstance(results[0], Exception)
+    assert results[1].tasks[0][1] is True
 
 
-def test_what_was_answered_survives_a_crash_and_what_was_not_is_gone_whole(world: World) -> None:
+def test_crash_keeps_committed_work_and_discards_open_transaction(world: World) -> None:
     world.submit_one()
     (lease,) = world.claim(ALICE)
     world.core.acquire_write_lock()
@@ -92,35 +92,35 @@ def test_what_was_answered_survives_a_crash_and_what_was_not_is_gone_whole(world
     assert world.complete(ALICE, lease) is Status.COMPLETED
 
 
-_LIVES = """
+_RUN_TASKS_FOREVER = """
 import sys
 from tests.postgres import Postgres
 from tests.rendezvous.ledger_harness import ALICE, World
 
 world = World(sys.argv[1])
 while True:
-    world.one()
+    world.submit_one()
     (lease,) = world.claim(ALICE)
     world.complete(ALICE, lease)
     print(lease.task, flush=True)
 """
 
 
-def test_what_was_answered_survives_a_kill(database: str) -> None:
-    command = tied([sys.executable, "-c", _LIVES, database])
+def test_acknowledged_results_survive_sigkill(database: str) -> None:
+    command = tied([sys.executable, "-c", _RUN_TASKS_FOREVER, database])
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, cwd=Path(__file__).parents[3]) as process:
         assert process.stdout is not None
-        answered = [process.stdout.readline().strip() for _ in range(50)]
+        acknowledged = [process.stdout.readline().strip() for _ in range(50)]
         process.kill()
-        answered += process.stdout.read().split()
+        acknowledged += process.stdout.read().split()
     world = World(database)
-    assert {world.task(task).status for task in answered} == {"completed"}
+    assert {world.task(task).status for task in acknowledged} == {"completed"}
     check_consistency(world)
     assert world.submit_one()
     world.close()
 
 
-def test_fences_and_event_numbers_go_on_after_a_restart(world: World) -> None:
+def test_fences_and_event_ids_continue_after_restart(world: World) -> None:
     world.submit_one()
     (first,) = world.claim(ALICE)
     world.release(ALICE, first)
@@ -132,7 +132,7 @@ def test_fences_and_event_numbers_go_on_after_a_restart(world: World) -> None:
     assert world.reader.last_event_id() == last + 1
 
 
-def test_a_worker_that_holds_leases_over_a_restart_keeps_them(world: World) -> None:
+def test_leases_survive_restart(world: World) -> None:
     world.submit_one()
     (lease,) = world.claim(ALICE, partial=False)
     world.close()
@@ -140,7 +140,7 @@ def test_a_worker_that_holds_leases_over_a_restart_keeps_them(world: World) -> N
     assert world.poll(ALICE, held=(lease,), renew=(lease,)).renewed[0].fence == lease.fence
 
 
-def test_a_full_disk_is_unavailable_for_all_and_passes(file_world: World) -> None:
+def test_full_disk_fails_whole_group_and_recovers(file_world: World) -> None:
     world = file_world
     world.submit_one()
     (lease,) = world.claim(ALICE)
@@ -155,18 +155,18 @@ def test_a_full_disk_is_unavailable_for_all_and_passes(file_world: World) -> Non
 
     world.core._connection.begin = begin_with_a_full_disk  # type: ignore[method-assign]
     big = submission("big", *(new_task(spec={"text": "x" * 50_000}) for _ in range(50)))
-    answers = world.apply_group(big, TakeTurn(worker=BOB, boot="boot-boot", facts=NOOP, want=1))
-    assert all(isinstance(answer, LedgerUnavailable) for answer in answers)
-    assert "full" in str(answers[0])
+    results = world.apply_group(big, TakeTurn(worker=BOB, boot="boot-boot", facts=NOOP, want=1))
+    assert all(isinstance(result, LedgerUnavailable) for result in results)
+    assert "full" in str(results[0])
     assert world.reader.last_event_id() == before
 
     world.core._connection.begin = begin  # type: ignore[method-assign]
-    world.core.close()  # the limit was the connection's
+    world.core.close()  # the page limit is per connection
     assert world.apply(big).tasks[0][1] is True
     assert world.complete(ALICE, lease) is Status.COMPLETED
 
 
-def test_a_probe_writes_and_moves_nothing(world: World) -> None:
+def test_probe_writes_without_changing_tasks(world: World) -> None:
     task = world.submit_one()
     before = world.reader.last_event_id()
     for times in (1, 2):
@@ -176,7 +176,7 @@ def test_a_probe_writes_and_moves_nothing(world: World) -> None:
     assert world.task(task).status == "pending"
 
 
-def test_a_locked_database_is_unavailable_and_passes(tmp_path: Path) -> None:
+def test_locked_database_is_unavailable_and_recovers(tmp_path: Path) -> None:
     path = tmp_path / "ledger.sqlite"
     engine = open_engine(str(path), busy_timeout_ms=10)
     migrate(engine)
@@ -184,22 +184,22 @@ def test_a_locked_database_is_unavailable_and_passes(tmp_path: Path) -> None:
     other = sqlite3.connect(path, isolation_level=None)
     other.execute("BEGIN IMMEDIATE")
     op = submission("job", new_task())
-    (answer,) = core.apply([op], now=1.0).results
-    assert isinstance(answer, LedgerUnavailable)
-    assert "locked" in str(answer)
+    (result,) = core.apply([op], now=1.0).results
+    assert isinstance(result, LedgerUnavailable)
+    assert "locked" in str(result)
     other.execute("COMMIT")
-    (answer,) = core.apply([op], now=1.0).results
-    assert answer.tasks[0][1] is True
+    (result,) = core.apply([op], now=1.0).results
+    assert result.tasks[0][1] is True
     other.close()
     core.close()
     engine.dispose()
 
 
-def test_another_process_may_write_beside_the_root(world: World) -> None:
-    """The operator's command line adds a key, or another root of the same ledger grants: nothing stale is believed."""
+def test_writes_by_another_process_are_visible(world: World) -> None:
+    """No cached state may hide a write by the operator's CLI or by another root."""
     task = world.submit_one()
     second = LedgerCore(world.engine, settings=FAST)
-    (put, turn) = second.apply(
+    (put, poll) = second.apply(
         [
             PutKey(digest=b"d", role=Role.OPERATOR, owner="operator"),
             TakeTurn(worker=BOB, boot="boot-boot", facts=NOOP, want=1),
@@ -207,7 +207,7 @@ def test_another_process_may_write_beside_the_root(world: World) -> None:
         now=world.now,
     ).results
     assert put is False
-    fence = turn.granted[0].fence
+    fence = poll.granted[0].fence
     assert world.claim(ALICE) == []
     assert world.cancel(task) == [Status.CANCELLED]
     world.submit_one()
@@ -216,8 +216,7 @@ def test_another_process_may_write_beside_the_root(world: World) -> None:
     second.close()
 
 
-def test_a_row_that_another_writer_moved_is_not_moved_again(world: World) -> None:
-    """The guard of a completion: what was decided on a stale row writes nothing."""
+def test_guard_rejects_transition_based_on_stale_row(world: World) -> None:
     task = world.submit_one()
     (lease,) = world.claim(ALICE)
     writer = world.core._connection
@@ -231,14 +230,14 @@ def test_a_row_that_another_writer_moved_is_not_moved_again(world: World) -> Non
         writer.write_rows(COMPLETE, [[stale[name] for name in COMPLETE.names]])
         writer.commit(None)
 
-    with pytest.raises(StatementFailed, match="moved by another writer"):
+    with pytest.raises(StatementFailed, match="changed concurrently by another writer"):
         complete_again()
     writer.close()
     assert world.task(task).status == Status.ACTIVE
     assert world.complete(ALICE, lease) is Status.COMPLETED
 
 
-def test_migrating_again_changes_nothing_and_a_newer_ledger_is_refused(tmp_path: Path) -> None:
+def test_migration_is_idempotent_and_rejects_newer_schema(tmp_path: Path) -> None:
     engine = open_engine(str(tmp_path / "ledger.sqlite"))
     migrate(engine)
     migrate(engine)
@@ -249,14 +248,14 @@ def test_migrating_again_changes_nothing_and_a_newer_ledger_is_refused(tmp_path:
     engine.dispose()
 
 
-def test_a_ledger_that_cannot_be_opened_names_the_address(tmp_path: Path) -> None:
+def test_open_error_names_the_location(tmp_path: Path) -> None:
     engine = open_engine(str(tmp_path / "nowhere" / "ledger.sqlite"))
     with pytest.raises(LedgerUnavailable, match="nowhere"):
         migrate(engine)
     engine.dispose()
 
 
-def test_a_location_that_is_none_is_a_configuration_error() -> None:
+def test_invalid_location_is_a_configuration_error() -> None:
     with pytest.raises(ConfigurationError):
         open_engine("nonsense://")
 
@@ -273,7 +272,7 @@ def server_world(postgres_database: str) -> Iterator[World]:
 
 
 def end_sessions(world: World) -> None:
-    """As a restart of the database does."""
+    """Terminate all sessions, as a database restart would."""
     write_directly(
         world,
         "SELECT pg_terminate_backend(pid) FROM pg_stat_activity "
@@ -281,31 +280,31 @@ def end_sessions(world: World) -> None:
     )
 
 
-def test_a_session_that_the_server_ended_is_unavailable_and_the_next_group_has_another(server_world: World) -> None:
+def test_writer_reconnects_after_its_session_is_terminated(server_world: World) -> None:
     world = server_world
     world.submit_one()
     (lease,) = world.claim(ALICE)
     end_sessions(world)
-    (answer,) = world.apply_group(TakeTurn(worker=ALICE, boot="b", facts=NOOP, released=(lease,), partial=True))
-    assert isinstance(answer, LedgerUnavailable)
-    assert "terminating connection" in str(answer)
+    (result,) = world.apply_group(TakeTurn(worker=ALICE, boot="b", facts=NOOP, released=(lease,), partial=True))
+    assert isinstance(result, LedgerUnavailable)
+    assert "terminating connection" in str(result)
     assert world.release(ALICE, lease) is Status.PENDING
 
 
-def test_a_root_that_froze_in_a_transaction_is_cut_off_and_the_others_go_on(server_world: World) -> None:
+def test_frozen_root_loses_the_write_lock(server_world: World) -> None:
     world = server_world
     world.submit_one()
     frozen = LedgerCore(world.engine, settings=FAST)
     frozen.acquire_write_lock()
     frozen._connection.run(Sql("SET idle_in_transaction_session_timeout = '200ms'"))
-    (lease,) = world.claim(ALICE)  # waits for the frozen one's turn to end
-    (answer,) = frozen.apply([submission("job", new_task())], now=world.now).results
-    assert isinstance(answer, LedgerUnavailable)
+    (lease,) = world.claim(ALICE)  # waits until the frozen root loses the lock
+    (result,) = frozen.apply([submission("job", new_task())], now=world.now).results
+    assert isinstance(result, LedgerUnavailable)
     assert world.complete(ALICE, lease) is Status.COMPLETED
     frozen.close()
 
 
-def test_roots_that_write_at_once_take_turns_and_never_grant_a_task_twice(server_world: World) -> None:
+def test_concurrent_roots_never_grant_a_task_twice(server_world: World) -> None:
     world = server_world
     world.submit(*(new_task() for _ in range(200)))
     granted: list[list[LeaseRef]] = [[], []]
@@ -331,8 +330,7 @@ def test_roots_that_write_at_once_take_turns_and_never_grant_a_task_twice(server
     assert granted[1]
 
 
-def test_a_result_is_taken_at_another_root_than_the_grant_was_from(server_world: World) -> None:
-    """A root believes nothing of a task that another root may have moved since."""
+def test_result_is_accepted_by_a_different_root(server_world: World) -> None:
     world = server_world
     world.submit(new_task(), new_task())
     second = LedgerCore(world.engine, settings=FAST)
@@ -346,7 +344,7 @@ def test_a_result_is_taken_at_another_root_than_the_grant_was_from(server_world:
     second.close()
 
 
-def test_a_database_in_another_encoding_is_refused(postgres: Postgres) -> None:
+def test_non_utf8_database_is_rejected(postgres: Postgres) -> None:
     postgres.execute("CREATE DATABASE latin TEMPLATE template0 ENCODING 'LATIN1' LOCALE 'C'")
     engine = open_engine(postgres.url("latin"))
     with pytest.raises(ConfigurationError, match="UTF8"):
@@ -354,7 +352,7 @@ def test_a_database_in_another_encoding_is_refused(postgres: Postgres) -> None:
     engine.dispose()
 
 
-def test_a_server_that_is_not_there_is_an_error_with_its_address_and_reason() -> None:
+def test_unreachable_server_error_has_address_and_reason() -> None:
     engine = open_engine("postgresql://root@127.0.0.1:1/swarm")
     with pytest.raises(LedgerUnavailable, match=r"postgresql://root@127\.0\.0\.1:1/swarm: .*refused"):
         migrate(engine)

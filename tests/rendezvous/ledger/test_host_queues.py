@@ -1,4 +1,4 @@
-"""Hosts, pacing and lanes: what can't be granted stands before nothing."""
+"""Host queues and rate limits. Blocked tasks must never delay other tasks."""
 
 from __future__ import annotations
 
@@ -8,17 +8,14 @@ from typing import Any
 
 import pytest
 
-from rendezvous.ledger import admin
-from rendezvous.ledger import sweep as clock
+from rendezvous.ledger import admin, sweep
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.models.admin_ops import Quarantine
 from rendezvous.ledger.models.ops import HoldHost, ReturnTokens, SetHostPace, TakeTurn
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.state import hosts as pace
-from rendezvous.ledger.state import transaction
-from rendezvous.ledger.tasks import scheduler as ready
-from rendezvous.ledger.tasks import slow_hosts
+from rendezvous.ledger.state import hosts, transaction
+from rendezvous.ledger.tasks import scheduler, slow_hosts
 from rendezvous.policy.eligibility import decide
 from swarm.model import RefusalCode, Status
 from swarm.wire import Requires
@@ -33,7 +30,7 @@ def world(database: str) -> Iterator[World]:
     world.close()
 
 
-def test_a_host_gives_its_burst_and_then_one_a_second(world: World) -> None:
+def test_host_allows_a_burst_then_one_request_per_second(world: World) -> None:
     world.submit(*(new_task() for _ in range(10)))
     assert len(world.claim(ALICE, want=10)) == 5
     assert world.claim(BOB, want=10) == []
@@ -45,20 +42,20 @@ def test_a_host_gives_its_burst_and_then_one_a_second(world: World) -> None:
     assert len(world.claim(BOB, want=10)) == 1
 
 
-def test_two_turns_of_one_group_share_a_hosts_bucket(world: World) -> None:
+def test_polls_in_one_group_share_the_host_bucket(world: World) -> None:
     world.submit(*(new_task() for _ in range(10)))
-    turns = [TakeTurn(worker=worker, boot="boot-boot", facts=NOOP, want=4) for worker in (ALICE, BOB)]
-    assert [len(result.granted) for result in world.apply_group(*turns)] == [4, 1]
+    polls = [TakeTurn(worker=worker, boot="boot-boot", facts=NOOP, want=4) for worker in (ALICE, BOB)]
+    assert [len(result.granted) for result in world.apply_group(*polls)] == [4, 1]
 
 
-def test_requeued_work_takes_tokens_like_any_other(world: World) -> None:
+def test_requeued_tasks_consume_tokens(world: World) -> None:
     world.submit(*(new_task() for _ in range(5)))
     for lease in world.claim(ALICE, want=5):
         world.release(ALICE, lease)
     assert world.claim(BOB, want=5) == []
 
 
-def test_grants_that_cost_a_host_no_request_leave_room_for_others(world: World) -> None:
+def test_returned_tokens_allow_more_grants(world: World) -> None:
     world.submit(*(new_task() for _ in range(20)))
     assert len(world.claim(ALICE, want=5)) == 5
     world.apply(ReturnTokens(grants={"site.test": 3}))
@@ -67,36 +64,36 @@ def test_grants_that_cost_a_host_no_request_leave_room_for_others(world: World) 
     assert len(world.claim(ALICE, want=20)) == 5
 
 
-def test_a_grant_that_is_sent_again_takes_no_token(world: World) -> None:
+def test_resent_grant_consumes_no_token(world: World) -> None:
     world.submit(*(new_task() for _ in range(5)))
     for _ in range(3):
         assert len(world.poll(ALICE, want=5).granted) == 5
 
 
-def test_a_paced_host_stands_before_no_other(world: World) -> None:
+def test_rate_limited_host_does_not_block_other_hosts(world: World) -> None:
     world.submit(*(new_task(host="busy.test", priority=9) for _ in range(20)))
     calm = world.submit_one(host="calm.test", priority=0)
     assert len(world.claim(ALICE, want=5)) == 5
     assert [lease.task for lease in world.claim(ALICE, want=5)] == [calm]
 
 
-def test_an_offer_of_a_paced_host_says_when_to_ask_again(world: World) -> None:
+def test_rate_limited_offer_has_retry_after(world: World) -> None:
     tasks = world.submit(*(new_task() for _ in range(6)))
     world.claim(ALICE, want=5)
-    refused = world.poll(BOB, offers=(tasks[5],), explain=True).refused[tasks[5]]
-    assert refused.code is RefusalCode.HOST_PACED
-    assert refused.retry_after_s == pytest.approx(1.0)
-    world.now += refused.retry_after_s or 0.0
+    refusal = world.poll(BOB, offers=(tasks[5],), explain=True).refused[tasks[5]]
+    assert refusal.code is RefusalCode.HOST_PACED
+    assert refusal.retry_after_s == pytest.approx(1.0)
+    world.now += refusal.retry_after_s or 0.0
     assert len(world.claim(BOB, want=0, offers=(tasks[5],))) == 1
 
 
-def test_a_held_host_gives_nothing_until_its_time(world: World) -> None:
+def test_held_host_grants_nothing_until_hold_expires(world: World) -> None:
     world.apply(HoldHost(host="site.test", for_s=30.0, why="its robots.txt can't be read"))
     task = world.submit_one()
     assert world.claim(ALICE) == []
-    (found,) = world.reader.refusals(task, [(ALICE, NOOP)], now=world.now)
-    assert found[1] is not None
-    assert found[1].code is RefusalCode.HOST_HELD
+    (entry,) = world.reader.refusals(task, [(ALICE, NOOP)], now=world.now)
+    assert entry[1] is not None
+    assert entry[1].code is RefusalCode.HOST_HELD
     world.now += 30.0
     assert [lease.task for lease in world.claim(ALICE)] == [task]
 
@@ -109,7 +106,7 @@ def test_a_hold_can_be_lifted(world: World) -> None:
     assert len(world.claim(ALICE)) == 1
 
 
-def test_a_crawl_delay_slows_a_host_and_a_lifted_pace_frees_it(world: World) -> None:
+def test_host_rate_limit_can_be_lowered_and_removed(world: World) -> None:
     world.submit(*(new_task() for _ in range(30)))
     world.apply(SetHostPace(host="site.test", rate_per_s=0.1, burst=1.0))
     assert len(world.claim(ALICE, want=9)) == 1
@@ -121,7 +118,7 @@ def test_a_crawl_delay_slows_a_host_and_a_lifted_pace_frees_it(world: World) -> 
     assert len(world.claim(ALICE, want=9)) == 9
 
 
-def test_a_worker_gets_what_it_meets_and_the_rest_waits_for_others(world: World) -> None:
+def test_worker_gets_only_tasks_whose_requirements_it_meets(world: World) -> None:
     world.apply(SetHostPace(host="site.test", rate_per_s=0.0, burst=1.0))
     other_kind = world.submit_one(kind="fetch", priority=9)
     eu = world.submit_one(requires=Requires(region="eu"), priority=8)
@@ -136,28 +133,26 @@ def test_a_worker_gets_what_it_meets_and_the_rest_waits_for_others(world: World)
     assert [lease.task for lease in world.claim(BOB, want=9, facts=everything)] == [other_kind, eu, labelled]
 
 
-def test_what_a_worker_may_not_have_is_looked_at_once_a_turn_and_left_to_the_others(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_ineligible_queue_is_checked_once_per_poll(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     barred = [f"barred{number}.test" for number in range(20)]
     for host in barred:
         world.apply(Quarantine(worker=ALICE, host=host, for_s=600.0, who="olga", why="a test"))
     world.submit(*(new_task(host=host, priority=9) for host in barred), *(new_task() for _ in range(5)))
-    looked_at = []
+    decisions = []
 
-    def counting(*args: Any, **how: Any) -> Any:
-        looked_at.append(args)
-        return decide(*args, **how)
+    def counting(*args: Any, **kwargs: Any) -> Any:
+        decisions.append(args)
+        return decide(*args, **kwargs)
 
     monkeypatch.setattr("rendezvous.ledger.tasks.scheduler.decide", counting)
     assert len(world.claim(ALICE, want=5)) == 5
-    assert len(looked_at) <= 20 + 3 * 5
-    turns = (TakeTurn(worker=who, boot="boot-boot", facts=NOOP, want=9, partial=True) for who in (ALICE, BOB))
-    mine, others = (result.granted for result in world.apply_group(*turns))
-    assert (mine, [grant.host for grant in others]) == ((), barred[:9])
+    assert len(decisions) <= 20 + 3 * 5
+    polls = (TakeTurn(worker=worker, boot="boot-boot", facts=NOOP, want=9, partial=True) for worker in (ALICE, BOB))
+    alice_grants, bob_grants = (result.granted for result in world.apply_group(*polls))
+    assert (alice_grants, [grant.host for grant in bob_grants]) == ((), barred[:9])
 
 
-def test_a_failed_or_cancelled_head_makes_way(world: World) -> None:
+def test_cancelled_queue_head_is_skipped(world: World) -> None:
     first, second, third = world.submit(*(new_task() for _ in range(3)))
     world.cancel(first)
     assert [lease.task for lease in world.claim(ALICE)] == [second]
@@ -168,12 +163,12 @@ def test_a_failed_or_cancelled_head_makes_way(world: World) -> None:
 # ── cost ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def steps_of_a_claim(world: World, *, claims: int = 20) -> int:
-    """SQLite's own steps of the middle one of single claims: a cost that no other load on the machine changes.
+def median_claim_steps(world: World, *, claims: int = 20) -> int:
+    """Return the median number of SQLite VM steps per claim, which is independent of machine load.
 
-    Each claim is given back, so that the ledger stays as it was.
+    Each claimed task is released again, so that the backlog stays the same.
     """
-    counted = []
+    counts = []
     world.claim(BOB, want=0)
     connection = world.core._connection._pooled.dbapi_connection
     for _ in range(claims):
@@ -186,39 +181,39 @@ def steps_of_a_claim(world: World, *, claims: int = 20) -> int:
         connection.set_progress_handler(count, 1)
         leases = world.claim(ALICE)
         connection.set_progress_handler(None, 0)
-        counted.append(steps[0])
+        counts.append(steps[0])
         assert len(leases) == 1
         assert world.release(ALICE, leases[0]) is Status.PENDING
-    return sorted(counted)[len(counted) // 2]
+    return sorted(counts)[len(counts) // 2]
 
 
-@pytest.mark.parametrize("what", ["one host", "many hosts", "blocked hosts before", "a foreign kind before"])
-def test_a_claim_costs_the_same_with_many_pending(tmp_path: Path, what: str) -> None:
+@pytest.mark.parametrize("backlog", ["one host", "many hosts", "blocked hosts before", "a foreign kind before"])
+def test_claim_cost_is_independent_of_backlog_size(tmp_path: Path, backlog: str) -> None:
     steps = []
     for pending in (200, 6_000):
         world = World(tmp_path / f"{pending}.sqlite", FAST)
-        blocked = [f"blocked{n}.test" for n in range(50)] if what == "blocked hosts before" else []
+        blocked = [f"blocked{n}.test" for n in range(50)] if backlog == "blocked hosts before" else []
         world.apply_group(*(HoldHost(host=host, for_s=1e6, why="a test") for host in blocked))
         for first in range(0, pending, 1000):
-            world.submit(*(crowd(what, n, blocked) for n in range(first, min(first + 1000, pending))))
+            world.submit(*(backlog_task(backlog, n, blocked) for n in range(first, min(first + 1000, pending))))
         world.submit(*(new_task(host=f"free{n}.test", priority=1) for n in range(5)))
-        steps.append(steps_of_a_claim(world))
+        steps.append(median_claim_steps(world))
         world.close()
     assert steps[1] < 1.2 * steps[0], steps
 
 
-def crowd(what: str, n: int, blocked: list[str]) -> Any:
-    if what == "many hosts":
+def backlog_task(backlog: str, n: int, blocked: list[str]) -> Any:
+    if backlog == "many hosts":
         return new_task(host=f"host{n}.test")
     if blocked:
         return new_task(host=blocked[n % len(blocked)], priority=9)
-    if what == "a foreign kind before":
+    if backlog == "a foreign kind before":
         return new_task(kind="fetch", priority=9)
     return new_task()
 
 
-def test_no_statement_of_a_claim_scans_a_table(tmp_path: Path) -> None:
-    """What is read at every claim, sweep and report uses an index; only the active tasks' index is read whole."""
+def test_hot_statements_use_indexes(tmp_path: Path) -> None:
+    """Only the index of active tasks may be scanned in full."""
     engine = open_engine(str(tmp_path / "ledger.sqlite"))
     migrate(engine)
     hot = {
@@ -226,16 +221,16 @@ def test_no_statement_of_a_claim_scans_a_table(tmp_path: Path) -> None:
         transaction.TASKS_BY_SEQ: "INTEGER PRIMARY KEY",
         transaction.UPDATE_HEAD: "tasks_ready",
         transaction.HELD: "tasks_held",
-        ready.READY_QUEUES: "lanes_ready",
-        ready.READY_TASKS: "tasks_ready",
-        ready.READY_REQUIREMENTS: "lanes_ready",
+        scheduler.READY_QUEUES: "lanes_ready",
+        scheduler.READY_TASKS: "tasks_ready",
+        scheduler.READY_REQUIREMENTS: "lanes_ready",
         slow_hosts.OTHER_WORK: "lanes_ready",
-        pace.OPEN_LANES: "lanes_closed",
-        pace.CLOSE_LANES: "lanes_of_host",
-        clock.RIPE_WAITING: "tasks_waiting",
-        clock.RIPE_LEASES: "tasks_held",
-        clock.RIPE_EXPIRING: "tasks_expiring",
-        clock.RIPE_PASSED_OVER: "tasks_passed_over",
+        hosts.OPEN_QUEUES: "lanes_closed",
+        hosts.CLOSE_QUEUES: "lanes_of_host",
+        sweep.DUE_WAITING: "tasks_waiting",
+        sweep.EXPIRED_LEASES: "tasks_held",
+        sweep.EXPIRED_TASKS: "tasks_expiring",
+        sweep.DUE_PASSED_OVER: "tasks_passed_over",
         admin.LIVE_OF_JOB: "tasks_of_job",
     }
     with engine.connect() as connection:
@@ -245,6 +240,6 @@ def test_no_statement_of_a_claim_scans_a_table(tmp_path: Path) -> None:
             plan = "\n".join(row[3] for row in cursor.fetchall())
             assert index in plan, f"{statement.sqlite}: {plan}"
             scans = [line for line in plan.splitlines() if line.startswith("SCAN") and "VIRTUAL TABLE" not in line]
-            # the last one is no table: the rows that the statement itself found
+            # "ready" is a subquery, not a table.
             assert all("tasks_held" in line or line == "SCAN ready" for line in scans), f"{statement.sqlite}: {plan}"
     engine.dispose()

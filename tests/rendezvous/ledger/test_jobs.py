@@ -1,4 +1,4 @@
-"""What a job's page tells of it, read by indexes."""
+"""The queries behind a job's dashboard page."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def world(database: str) -> Iterator[World]:
     world.close()
 
 
-def test_failures_are_told_by_reason(world: World) -> None:
+def test_failures_are_grouped_by_reason(world: World) -> None:
     world.submit(*(new_task(host=f"{name}.test", max_attempts=1) for name in "abcd"), job=JOB)
     world.submit(new_task(host="e.test", max_attempts=1), job=OTHER)
     for number, lease in enumerate(world.claim(ALICE, 5)):
@@ -32,7 +32,7 @@ def test_failures_are_told_by_reason(world: World) -> None:
             world.fail(ALICE, lease, reason=reason, detail=f"attempt {number}")
 
     failures = world.reader.failures(JOB)
-    assert [(one.reason, one.tasks) for one in failures] == [("http_4xx", 2), ("timeout", 1)]
+    assert [(failure.reason, failure.tasks) for failure in failures] == [("http_4xx", 2), ("timeout", 1)]
     assert world.task(failures[1].example).urls == (failures[1].url,)
     assert failures[1].url.startswith("https://b.test/")
     assert "attempt" in failures[1].detail
@@ -42,7 +42,7 @@ def test_failures_are_told_by_reason(world: World) -> None:
     assert rest.next is None
 
 
-def test_the_sites_that_a_job_waits_for_are_known_with_how_long_they_take(world: World) -> None:
+def test_host_backlogs_have_minimum_durations(world: World) -> None:
     world.submit(*(new_task(host="slow.test") for _ in range(30)), new_task(host="small.test"), job=JOB)
     world.submit(new_task(host="other.test"), job=OTHER)
 
@@ -53,7 +53,7 @@ def test_the_sites_that_a_job_waits_for_are_known_with_how_long_they_take(world:
     assert world.reader.slowest_sites([JOB, OTHER]) == {JOB: 60.0, OTHER: 2.0}
 
 
-def test_a_job_that_stands_behind_another_one_waits_for_the_same_site(world: World) -> None:
+def test_backlog_includes_tasks_queued_behind_another_job(world: World) -> None:
     world.submit(*(new_task(host="slow.test") for _ in range(5)), job=OTHER)
     world.submit(
         *(new_task(host="slow.test") for _ in range(2)), new_task(host="later.test", not_before_s=60.0), job=JOB
@@ -63,7 +63,7 @@ def test_a_job_that_stands_behind_another_one_waits_for_the_same_site(world: Wor
     assert [(site.host, site.tasks) for site in world.reader.sites_of(OTHER)] == [("slow.test", 5)]
 
 
-def test_they_are_read_by_indexes(tmp_path: Path) -> None:
+def test_job_queries_use_indexes(tmp_path: Path) -> None:
     world = World(tmp_path / "ledger.sqlite")
     world.submit(*(new_task(host=f"{name}.test") for name in "abcd"), job=JOB)
     plans = [

@@ -1,4 +1,4 @@
-"""The open ledger: one writer thread under an event loop, readers beside it, sweeps, the archive."""
+"""The asyncio ledger: its writer thread, readers, sweeps and archiver."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from tests.rendezvous.ledger_harness import ALICE, CID, FAST, NOOP, World, new_t
 
 
 class Clock:
-    """Ledger time in the hands of a test."""
+    """A manual ledger clock."""
 
     def __init__(self) -> None:
         self.now = 1_000_000.0
@@ -49,7 +49,7 @@ def submission(*tasks: Any, job: str | None = None) -> Submit:
     return Submit(owner="owner", job=job or str(uuid_utils.uuid7()), job_named=False, name=None, tasks=tasks)
 
 
-def turn(worker: WorkerRef = ALICE, **changes: Any) -> TakeTurn:
+def poll(worker: WorkerRef = ALICE, **changes: Any) -> TakeTurn:
     return TakeTurn(worker=worker, boot="boot-boot", facts=NOOP, partial=True, **changes)
 
 
@@ -62,44 +62,44 @@ async def opened(location: Path | str, **options: Any) -> AsyncIterator[Ledger]:
         yield ledger
 
 
-async def event_of(ledger: Ledger, move: Transition) -> LedgerEvent:
-    """Wait for the next event of a kind."""
-    found: asyncio.Future[LedgerEvent] = asyncio.get_running_loop().create_future()
+async def next_event(ledger: Ledger, transition: Transition) -> LedgerEvent:
+    """Wait for the next event with this transition."""
+    future: asyncio.Future[LedgerEvent] = asyncio.get_running_loop().create_future()
 
-    def look(events: Sequence[LedgerEvent]) -> None:
+    def on_events(events: Sequence[LedgerEvent]) -> None:
         for event in events:
-            if event.move is move and not found.done():
-                found.set_result(event)
+            if event.move is transition and not future.done():
+                future.set_result(event)
 
-    stop = ledger.subscribe(look)
+    unsubscribe = ledger.subscribe(on_events)
     try:
-        return await found
+        return await future
     finally:
-        stop()
+        unsubscribe()
 
 
-async def test_two_hundred_callers_at_once_are_all_answered(database: str) -> None:
-    heard: list[LedgerEvent] = []
+async def test_two_hundred_concurrent_callers_get_results(database: str) -> None:
+    received: list[LedgerEvent] = []
     async with opened(database) as ledger:
-        ledger.subscribe(heard.extend)
+        ledger.subscribe(received.extend)
 
-        async def life(worker: WorkerRef) -> None:
+        async def run_task(worker: WorkerRef) -> None:
             await ledger.call(submission(new_task()))
-            (grant,) = (await ledger.call(turn(worker, want=1))).granted
+            (grant,) = (await ledger.call(poll(worker, want=1))).granted
             done = DoneItem(task=grant.task.id, fence=grant.fence, cid=CID, size_bytes=1)
-            (ended,) = (await ledger.call(turn(worker, done=(done,)))).ended
+            (ended,) = (await ledger.call(poll(worker, done=(done,)))).ended
             assert ended.outcome is Status.COMPLETED
 
-        await asyncio.gather(*(life(WorkerRef(f"0x{n:040d}", "instance")) for n in range(200)))
+        await asyncio.gather(*(run_task(WorkerRef(f"0x{n:040d}", "instance")) for n in range(200)))
         assert (await ledger.read(lambda reader: reader.counts()))[Status.COMPLETED] == 200
-    assert [event.id for event in heard] == list(range(1, 601))
+    assert [event.id for event in received] == list(range(1, 601))
 
 
-async def test_what_a_call_did_is_readable_when_it_returns_and_after_reopening(database: str) -> None:
+async def test_write_is_visible_on_return_and_after_reopening(database: str) -> None:
     async with opened(database) as ledger:
-        answer = await ledger.call(submission(new_task()))
-        assert isinstance(answer, SubmitResult)
-        task = answer.tasks[0][0]
+        result = await ledger.call(submission(new_task()))
+        assert isinstance(result, SubmitResult)
+        task = result.tasks[0][0]
         assert await ledger.read(lambda reader: reader.task(task)) is not None
         before = ledger.now()
     async with opened(database) as ledger:
@@ -109,36 +109,36 @@ async def test_what_a_call_did_is_readable_when_it_returns_and_after_reopening(d
         assert ledger.now() >= before
 
 
-async def test_another_pace_of_hosts_holds_for_those_that_are_known_but_for_slowed_ones(database: str) -> None:
+async def test_new_default_rate_applies_to_known_hosts_without_crawl_delay(database: str) -> None:
     clock = Clock()
     hosts = ["fast.example", "slowed.example"] * 8
     async with opened(database, settings=LedgerSettings(host_rate_per_s=0.01, host_burst=5.0), clock=clock) as ledger:
         await ledger.call(submission(*(new_task(host=host) for host in hosts)))
         await ledger.call(SetHostPace(host="slowed.example", rate_per_s=0.01, burst=1.0))
-        assert len((await ledger.call(turn(ALICE, want=16))).granted) == 5 + 1
+        assert len((await ledger.call(poll(ALICE, want=16))).granted) == 5 + 1
     clock.now += 1.0
     async with opened(
         database, settings=LedgerSettings(host_rate_per_s=1_000, host_burst=1_000.0), clock=clock
     ) as ledger:
         clock.now += 1.0
-        assert len((await ledger.call(turn(ALICE, want=16))).granted) == 3
+        assert len((await ledger.call(poll(ALICE, want=16))).granted) == 3
         clock.now += 100.0
-        assert len((await ledger.call(turn(ALICE, want=16))).granted) == 1
+        assert len((await ledger.call(poll(ALICE, want=16))).granted) == 1
 
 
-async def test_listeners_hear_of_a_group_before_its_callers_go_on(database: str) -> None:
+async def test_listeners_run_before_callers_resume(database: str) -> None:
     async with opened(database) as ledger:
-        heard: list[str] = []
-        stop = ledger.subscribe(lambda events: heard.extend(event.task for event in events))
-        answer = await ledger.call(submission(new_task()))
-        assert isinstance(answer, SubmitResult)
-        assert heard == [answer.tasks[0][0]]
-        stop()
+        received: list[str] = []
+        unsubscribe = ledger.subscribe(lambda events: received.extend(event.task for event in events))
+        result = await ledger.call(submission(new_task()))
+        assert isinstance(result, SubmitResult)
+        assert received == [result.tasks[0][0]]
+        unsubscribe()
         await ledger.call(submission(new_task()))
-        assert len(heard) == 1
+        assert len(received) == 1
 
 
-async def test_a_listener_that_breaks_keeps_nobody_from_an_answer(database: str) -> None:
+async def test_failing_listener_does_not_affect_callers(database: str) -> None:
     def broken(_events: Sequence[LedgerEvent]) -> None:
         raise ValueError("a defect")
 
@@ -149,74 +149,74 @@ async def test_a_listener_that_breaks_keeps_nobody_from_an_answer(database: str)
     assert [line["event"] for line in logs if line["log_level"] == "error"] == ["ledger_listener_failed"]
 
 
-async def test_a_caller_that_gives_up_leaves_the_others_alone(database: str) -> None:
+async def test_cancelled_caller_does_not_affect_others(database: str) -> None:
     async with opened(database) as ledger:
         calls = [asyncio.create_task(ledger.call(submission(new_task()))) for _ in range(10)]
         await asyncio.sleep(0)
         calls[3].cancel()
-        answers = await asyncio.gather(*calls, return_exceptions=True)
-        assert isinstance(answers[3], asyncio.CancelledError)
-        assert all(isinstance(answer, SubmitResult) for n, answer in enumerate(answers) if n != 3)
+        results = await asyncio.gather(*calls, return_exceptions=True)
+        assert isinstance(results[3], asyncio.CancelledError)
+        assert all(isinstance(result, SubmitResult) for n, result in enumerate(results) if n != 3)
 
 
-async def test_what_is_due_happens_without_being_asked(database: str) -> None:
+async def test_sweeps_run_automatically(database: str) -> None:
     async with opened(database) as ledger:
-        woken = asyncio.create_task(event_of(ledger, Transition.WAKE))
+        woken = asyncio.create_task(next_event(ledger, Transition.WAKE))
         await asyncio.sleep(0)
         await ledger.call(submission(new_task(not_before_s=0.05)))
         assert (await woken).to is Status.PENDING
 
 
-async def test_a_clock_that_leaps_ahead_reaps_no_lease(database: str) -> None:
-    """After a stall the leases are re-armed before anything is reaped; an hour's leap looks like a stall."""
+async def test_clock_jump_does_not_expire_leases(database: str) -> None:
+    """A one-hour jump looks like a stall, so leases are extended before the sweep."""
     clock = Clock()
     async with opened(database, clock=clock) as ledger:
         await ledger.call(submission(new_task(), new_task(not_before_s=100.0)))
-        (grant,) = (await ledger.call(turn(want=1))).granted
+        (grant,) = (await ledger.call(poll(want=1))).granted
         with capture_logs() as logs:
-            woken = asyncio.create_task(event_of(ledger, Transition.WAKE))
+            woken = asyncio.create_task(next_event(ledger, Transition.WAKE))
             await asyncio.sleep(0)
             clock.now += 3600.0
             await woken  # the sweep that woke it didn't reap the lease
         assert [line["event"] for line in logs] == ["leases_rearmed"]
         done = DoneItem(task=grant.task.id, fence=grant.fence, cid=CID, size_bytes=1)
-        assert (await ledger.call(turn(done=(done,)))).ended[0].outcome is Status.COMPLETED
+        assert (await ledger.call(poll(done=(done,)))).ended[0].outcome is Status.COMPLETED
 
 
-async def test_leases_wait_for_workers_that_cannot_be_heard(database: str) -> None:
+async def test_leases_do_not_expire_while_root_is_cut_off(database: str) -> None:
     clock = Clock()
     async with opened(database, clock=clock) as ledger:
         ledger.is_cut_off = lambda: True
         await ledger.call(submission(new_task()))
-        (grant,) = (await ledger.call(turn(want=1))).granted
+        (grant,) = (await ledger.call(poll(want=1))).granted
         while clock.now < 1_000_000.0 + 2 * grant.lease_s:
-            clock.now += 1.0  # less than what looks like a stall
+            clock.now += 1.0  # too short to count as a stall
             await ledger.call(Sweep(reaps=not ledger.is_cut_off()))
         done = DoneItem(task=grant.task.id, fence=grant.fence, cid=CID, size_bytes=1)
-        assert (await ledger.call(turn(done=(done,)))).ended[0].outcome is Status.COMPLETED
+        assert (await ledger.call(poll(done=(done,)))).ended[0].outcome is Status.COMPLETED
 
 
-async def test_leases_survive_a_root_that_was_down_for_long(database: str) -> None:
+async def test_leases_survive_long_root_downtime(database: str) -> None:
     clock = Clock()
     async with opened(database, clock=clock) as ledger:
         await ledger.call(submission(new_task(), new_task(not_before_s=100.0)))
-        (grant,) = (await ledger.call(turn(want=1))).granted
+        (grant,) = (await ledger.call(poll(want=1))).granted
     clock.now += 3600.0
     async with opened(database, clock=clock) as ledger:
         done = DoneItem(task=grant.task.id, fence=grant.fence, cid=CID, size_bytes=1)
         while (await ledger.read(lambda reader: reader.counts()))[Status.WAITING]:
-            await ledger.call(turn())  # until the first sweep has been
-        assert (await ledger.call(turn(done=(done,)))).ended[0].outcome is Status.COMPLETED
+            await ledger.call(poll())  # wait for the first sweep
+        assert (await ledger.call(poll(done=(done,)))).ended[0].outcome is Status.COMPLETED
 
 
-async def test_a_locked_database_is_waited_for_and_the_writer_goes_on(tmp_path: Path) -> None:
+async def test_writer_recovers_from_locked_database(tmp_path: Path) -> None:
     path = tmp_path / "ledger.sqlite"
     async with opened(path, busy_timeout_ms=10) as ledger:
         other = sqlite3.connect(path, isolation_level=None)
         other.execute("BEGIN IMMEDIATE")
         with capture_logs(), pytest.raises(LedgerUnavailable, match="locked"):
             await ledger.call(submission(new_task()))
-        assert await ledger.read(lambda reader: reader.last_event_id()) == 0  # readers go on
+        assert await ledger.read(lambda reader: reader.last_event_id()) == 0  # readers are not blocked
         other.execute("ROLLBACK")
         other.close()
         assert isinstance(await ledger.call(submission(new_task())), SubmitResult)
@@ -234,7 +234,7 @@ async def test_a_whole_job_is_cancelled_in_batches(database: str, monkeypatch: p
         assert view.done
 
 
-async def test_a_closed_ledger_says_so(database: str) -> None:
+async def test_closed_ledger_raises_closed_error(database: str) -> None:
     async with opened(database) as ledger:
         pass
     with pytest.raises(ClosedError):
@@ -243,7 +243,7 @@ async def test_a_closed_ledger_says_so(database: str) -> None:
         await ledger.read(lambda reader: reader.counts())
 
 
-async def test_a_ledger_that_is_not_there_is_an_error_with_its_address(tmp_path: Path) -> None:
+async def test_open_error_names_the_location(tmp_path: Path) -> None:
     with pytest.raises(LedgerUnavailable, match="nowhere"):
         async with opened(tmp_path / "nowhere" / "ledger.sqlite"):
             pass
@@ -253,16 +253,16 @@ async def test_finished_tasks_are_archived_after_thirty_days(database: str) -> N
     clock = Clock()
     async with opened(database, clock=clock) as ledger:
         old = await ledger.call(submission(new_task(meta={"row": 1}), new_task(dedupe_ttl_s=1e7)))
-        for grant in (await ledger.call(turn(want=2))).granted:
+        for grant in (await ledger.call(poll(want=2))).granted:
             done = DoneItem(task=grant.task.id, fence=grant.fence, cid=CID, size_bytes=1, manifest=b"the manifest")
-            await ledger.call(turn(done=(done,)))
+            await ledger.call(poll(done=(done,)))
     assert isinstance(old, SubmitResult)
     clock.now += 31 * 86_400.0
     tasks = [task for task, _ in old.tasks]
     async with opened(database, clock=clock) as ledger:
         new = await ledger.call(submission(new_task()))
         assert isinstance(new, SubmitResult)
-        # the dedupe key of the other one is remembered for longer, so it stays
+        # The second task is not archived, because its dedupe key has not expired.
         while await ledger.read(lambda reader: reader.existing(tasks)) != {tasks[1]}:
             pass
         view = await ledger.read(lambda reader: reader.task(tasks[0]))
@@ -271,17 +271,17 @@ async def test_finished_tasks_are_archived_after_thirty_days(database: str) -> N
     assert view is not None
     assert (view.status, view.meta) == ("completed", {"row": 1})
     assert [event.move for event in history] == ["submitted", "granted", "completed"]
-    assert last == 7  # numbers of events are never used twice
+    assert last == 7  # event IDs are never reused
 
 
-def test_ledger_time_follows_a_steady_clock_and_never_begins_in_the_past() -> None:
+def test_clock_is_monotonic_and_respects_not_before() -> None:
     clock = LedgerClock(not_before=9e9)
     first = clock()
     assert first >= 9e9
     assert clock() >= first
 
 
-def test_the_clock_of_a_root_that_lies_behind_another_ones_follows_it_and_never_goes_back() -> None:
+def test_clock_follows_other_roots_only_forwards() -> None:
     steady_s = 100.0
     clock = LedgerClock(wall=5_000.0, steady_s=lambda: steady_s)
     clock.follow(8_600.0)
@@ -291,7 +291,7 @@ def test_the_clock_of_a_root_that_lies_behind_another_ones_follows_it_and_never_
     assert clock() == 8_601.0
 
 
-def test_ledger_time_begins_no_earlier_than_a_workers_last_turn(database: str) -> None:
+def test_last_timestamp_includes_worker_polls(database: str) -> None:
     world = World(database)
     assert world.reader.last_timestamp() == 0.0
     world.submit_one()

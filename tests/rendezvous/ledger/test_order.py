@@ -1,4 +1,4 @@
-"""Which task is granted next, and how fast: tiers, ageing, the swarm's own pace, hosts that ask for a delay."""
+"""Grant order and timing: tiers, ageing, the swarm-wide rate limit and crawl delays."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ def world(tmp_path: Path) -> Iterator[World]:
 
 
 def refused(world: World, task: TaskId) -> Refusal:
-    """Why a claim of this very task is refused; ``why`` must say the same."""
+    """Claim a task by ID and return the rejection, checking that the explain query agrees."""
     refusal = world.poll(ALICE, offers=(task,), explain=True, partial=True).refused[task]
-    ((_, why),) = world.reader.refusals(task, [(ALICE, NOOP)], now=world.now)
-    assert why == refusal
+    ((_, explained),) = world.reader.refusals(task, [(ALICE, NOOP)], now=world.now)
+    assert explained == refusal
     return refusal
 
 
@@ -40,7 +40,7 @@ def tiers_of(world: World, leases: list[LeaseRef]) -> Counter[str]:
 # ── tiers and age ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_two_tiers_with_work_share_seventy_to_thirty(world: World) -> None:
+def test_busy_tiers_share_grants_70_to_30(world: World) -> None:
     world.submit(*(new_task(tier="bulk", priority=9) for _ in range(200)))
     world.submit(*(new_task(tier="interactive", priority=0) for _ in range(200)))
     assert tiers_of(world, world.claim(ALICE, 100)) == {"interactive": 70, "bulk": 30}
@@ -48,12 +48,12 @@ def test_two_tiers_with_work_share_seventy_to_thirty(world: World) -> None:
     assert tiers_of(world, one_by_one) == {"interactive": 35, "bulk": 15}
 
 
-def test_a_tier_alone_takes_all_there_is(world: World) -> None:
+def test_only_busy_tier_gets_all_grants(world: World) -> None:
     world.submit(*(new_task(tier="bulk") for _ in range(20)))
     assert len(world.claim(ALICE, 20)) == 20
 
 
-def test_an_interactive_task_is_next_however_much_bulk_waits(world: World) -> None:
+def test_interactive_task_overtakes_bulk_backlog(world: World) -> None:
     world.submit(*(new_task(tier="bulk", priority=9) for _ in range(500)))
     for _ in range(20):
         world.claim(ALICE, 5)
@@ -61,7 +61,7 @@ def test_an_interactive_task_is_next_however_much_bulk_waits(world: World) -> No
         assert [lease.task for lease in world.claim(BOB)] == [task]
 
 
-def test_a_task_of_low_priority_passes_new_ones_of_high_priority_in_time(world: World) -> None:
+def test_ageing_lets_low_priority_task_overtake_new_ones(world: World) -> None:
     old = world.submit_one(priority=0)
     world.advance(9 * AGEING_S - 60)
     urgent = world.submit_one(priority=9)
@@ -70,10 +70,10 @@ def test_a_task_of_low_priority_passes_new_ones_of_high_priority_in_time(world: 
     assert [lease.task for lease in world.claim(ALICE, 2)] == [urgent, old]
 
 
-# ── the swarm's pace ──────────────────────────────────────────────────────────────────────────────────────────────
+# ── swarm-wide rate limit ─────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_the_whole_swarm_has_a_bucket_of_its_own(tmp_path: Path) -> None:
+def test_swarm_rate_limit_applies_across_hosts(tmp_path: Path) -> None:
     world = World(tmp_path / "ledger.sqlite", attrs.evolve(FAST, swarm_rate_per_s=2.0, swarm_burst=3.0))
     tasks = world.submit(*(new_task(host=f"host{n}.test") for n in range(10)))
     assert len(world.claim(ALICE, 10)) == 3
@@ -87,9 +87,9 @@ def test_the_whole_swarm_has_a_bucket_of_its_own(tmp_path: Path) -> None:
     world.close()
 
 
-def test_requeued_work_takes_tokens_like_any_other(tmp_path: Path) -> None:
-    pace = LedgerSettings(host_rate_per_s=0.1, host_burst=2.0, swarm_rate_per_s=1.0, swarm_burst=50.0)
-    world = World(tmp_path / "ledger.sqlite", pace)
+def test_requeued_tasks_consume_tokens(tmp_path: Path) -> None:
+    settings = LedgerSettings(host_rate_per_s=0.1, host_burst=2.0, swarm_rate_per_s=1.0, swarm_burst=50.0)
+    world = World(tmp_path / "ledger.sqlite", settings)
     world.submit(new_task(), new_task())
     for _ in range(2):
         (lease,) = world.claim(ALICE)
@@ -103,7 +103,7 @@ def test_requeued_work_takes_tokens_like_any_other(tmp_path: Path) -> None:
     world.close()
 
 
-def test_a_pace_of_the_swarm_that_is_changed_at_a_start_holds_at_once(tmp_path: Path) -> None:
+def test_changed_swarm_rate_limit_applies_on_restart(tmp_path: Path) -> None:
     world = World(tmp_path / "ledger.sqlite", attrs.evolve(FAST, swarm_rate_per_s=2.0, swarm_burst=3.0))
     *_, last = world.submit(*(new_task() for _ in range(50)))
     world.claim(ALICE, 1)
@@ -119,19 +119,19 @@ def test_a_pace_of_the_swarm_that_is_changed_at_a_start_holds_at_once(tmp_path: 
     world.close()
 
 
-# ── hosts that ask for a delay ────────────────────────────────────────────────────────────────────────────────────
+# ── crawl delays ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def slow(world: World, delay_s: float = 2.0) -> None:
+def set_crawl_delay(world: World, delay_s: float = 2.0) -> None:
     world.apply(SetHostPace(host="site.test", rate_per_s=1 / delay_s, burst=1.0, one_at_a_time=True))
 
 
-def test_a_host_with_a_delay_has_one_unfinished_grant_and_the_next_a_delay_after_its_end(world: World) -> None:
+def test_crawl_delay_allows_one_grant_and_starts_when_it_finishes(world: World) -> None:
     tasks = world.submit(*(new_task(priority=9) for _ in range(3)))
     other = world.submit_one(host="other.test", priority=0)
-    slow(world)
-    (lease, elsewhere) = world.claim(ALICE, 5)
-    assert (lease.task, elsewhere.task) == (tasks[0], other)
+    set_crawl_delay(world)
+    (lease, other_lease) = world.claim(ALICE, 5)
+    assert (lease.task, other_lease.task) == (tasks[0], other)
     world.advance(50.0)
     assert world.claim(BOB, 5) == []
     refusal = refused(world, tasks[1])
@@ -148,9 +148,9 @@ def test_a_host_with_a_delay_has_one_unfinished_grant_and_the_next_a_delay_after
 
 
 @pytest.mark.parametrize("end", ["complete", "fail", "release", "cancel", "expire", "take_back"])
-def test_the_delay_begins_at_whatever_end_a_grant_has(world: World, end: str) -> None:
+def test_crawl_delay_starts_however_the_grant_finishes(world: World, end: str) -> None:
     first, second = world.submit(new_task(), new_task())
-    slow(world, 20.0)
+    set_crawl_delay(world, 20.0)
     (lease,) = world.claim(ALICE)
     world.advance(10.0)
     if end == "complete":
@@ -171,10 +171,10 @@ def test_the_delay_begins_at_whatever_end_a_grant_has(world: World, end: str) ->
     assert [lease.task for lease in world.claim(BOB, 5)] in ([first], [second])
 
 
-def test_a_host_that_turns_out_to_ask_for_a_delay_waits_for_what_is_under_way(world: World) -> None:
+def test_new_crawl_delay_waits_for_active_grants(world: World) -> None:
     world.submit(*(new_task() for _ in range(6)))
     leases = world.claim(ALICE, 3)
-    slow(world)
+    set_crawl_delay(world)
     world.advance(10.0)
     for lease in leases:
         assert world.claim(BOB) == []
@@ -183,26 +183,26 @@ def test_a_host_that_turns_out_to_ask_for_a_delay_waits_for_what_is_under_way(wo
     assert len(world.claim(BOB, 3)) == 1
 
 
-def test_a_task_that_expired_before_its_grant_doesnt_keep_a_slow_host_busy(world: World) -> None:
+def test_expired_task_does_not_keep_delayed_host_busy(world: World) -> None:
     _, second = world.submit(new_task(expires_in_s=5.0), new_task())
-    slow(world)
-    world.now += 6.0  # nobody swept yet
+    set_crawl_delay(world)
+    world.now += 6.0  # no sweep has run yet
     assert world.claim(ALICE) == []
     world.advance(2.1)
     assert [lease.task for lease in world.claim(ALICE)] == [second]
 
 
-def test_a_host_that_asks_no_more_is_open_again(world: World) -> None:
+def test_removing_crawl_delay_reopens_host(world: World) -> None:
     world.submit(*(new_task() for _ in range(3)))
-    slow(world)
+    set_crawl_delay(world)
     world.claim(ALICE)
     world.apply(SetHostPace(host="site.test", rate_per_s=0.0, burst=1.0))
     assert len(world.claim(BOB, 5)) == 2
 
 
-def test_the_delay_outlives_the_process(world: World) -> None:
+def test_crawl_delay_survives_restart(world: World) -> None:
     world.submit(*(new_task() for _ in range(2)))
-    slow(world)
+    set_crawl_delay(world)
     (lease,) = world.claim(ALICE)
     world.close()
     world.open()

@@ -1,4 +1,4 @@
-"""How far jobs were at times: their rate and their end, the same after a restart."""
+"""Job progress samples and the forecasts based on them."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def world(database: str) -> Iterator[World]:
 
 
 def work(world: World, tasks: int) -> None:
-    """Ten seconds in which so many tasks end."""
+    """Advance by one sampling step and complete this many tasks."""
     world.advance(STEP_S)
     for lease in world.claim(ALICE, tasks):
         world.complete(ALICE, lease)
@@ -41,7 +41,7 @@ def samples(world: World) -> list[Sample]:
     return [sample._replace(at=sample.at - START) for sample in world.reader.samples(view, now=world.now)]
 
 
-def test_a_job_has_its_rate_and_its_end_after_a_restart(world: World) -> None:
+def test_forecast_survives_restart(world: World) -> None:
     world.submit(*(new_task() for _ in range(60)), job=JOB)
     for _ in range(6):
         work(world, 5)
@@ -49,10 +49,10 @@ def test_a_job_has_its_rate_and_its_end_after_a_restart(world: World) -> None:
     world.core.close()
     world.open()
 
-    assert before == str(Forecast(samples(world))) == "30 a minute, 46 s to 78 s left"
+    assert before == str(Forecast(samples(world))) == "30 per minute, 46 s to 78 s left"
 
 
-def test_a_job_that_stood_still_is_known_to_have_done_so(world: World) -> None:
+def test_idle_period_is_recorded(world: World) -> None:
     world.submit(*(new_task() for _ in range(20)), job=JOB)
     for tasks in (5, 0, 0, 0, 0, 5):
         work(world, tasks)
@@ -67,26 +67,26 @@ def test_a_job_that_stood_still_is_known_to_have_done_so(world: World) -> None:
     ]
 
 
-def test_of_a_long_job_few_looks_are_kept(world: World) -> None:
+def test_old_samples_are_thinned_out(world: World) -> None:
     world.submit(new_task(), job=JOB)
     for _ in range(400):
         world.now += STEP_S
         world.apply(SampleJobs(jobs=(JOB,)))
 
-    found = [sample.at for sample in samples(world)]
-    assert found[-50:-1] == [4_000 - STEP_S * step for step in reversed(range(49))], "the latest are all there"
-    assert len(found) < 200
-    assert max(later - earlier for earlier, later in pairwise(found)) <= 4_000 / 16
+    times = [sample.at for sample in samples(world)]
+    assert times[-50:-1] == [4_000 - STEP_S * step for step in reversed(range(49))], "recent samples are retained"
+    assert len(times) < 200
+    assert max(later - earlier for earlier, later in pairwise(times)) <= 4_000 / 16
 
 
-async def test_one_of_two_roots_looks_at_the_jobs_that_either_of_them_changes(postgres_database: str) -> None:
+async def test_one_root_samples_jobs_changed_by_either_root(postgres_database: str) -> None:
     async with opened(postgres_database, "one") as one, opened(postgres_database, "two") as two:
-        following = [asyncio.create_task(sample_progress(ledger, every_s=0.05)) for ledger in (one, two)]
+        samplers = [asyncio.create_task(sample_progress(ledger, every_s=0.05)) for ledger in (one, two)]
         await until(lambda: one.cluster.holds(LeaderRole.REAPER) != two.cluster.holds(LeaderRole.REAPER))
         for ledger in (one, two):
             await ledger.call(submission(new_task()))
         jobs = one.reader.jobs().items
-        # As it was made, as it was looked at, and as it is now.
+        # One sample at creation, one stored sample, and the current state.
         await until(lambda: [len(two.reader.samples(job, now=two.now())) for job in jobs] == [3, 3])
-        for task in following:
+        for task in samplers:
             task.cancel()

@@ -1,4 +1,4 @@
-"""What can be read of the ledger."""
+"""Ledger queries."""
 
 from __future__ import annotations
 
@@ -25,45 +25,45 @@ def world(database: str) -> Iterator[World]:
     world.close()
 
 
-def walk(reader: LedgerReader, **asked: object) -> list[str]:
-    """All ids of a paged list."""
-    found: list[str] = []
+def list_all_ids(reader: LedgerReader, **filters: object) -> list[str]:
+    """Collect the task IDs from every page."""
+    ids: list[str] = []
     cursor = None
     while True:
-        page = reader.tasks(cursor=cursor, limit=3, **asked)  # type: ignore[arg-type]
-        found.extend(task.id for task in page.items)
+        page = reader.tasks(cursor=cursor, limit=3, **filters)  # type: ignore[arg-type]
+        ids.extend(task.id for task in page.items)
         cursor = page.next
         if cursor is None:
-            return found
+            return ids
 
 
-def test_pages_give_each_task_once_in_order(world: World) -> None:
+def test_pagination_returns_each_task_once_in_order(world: World) -> None:
     jobs = [str(uuid_utils.uuid7()) for _ in range(3)]
     tasks = {job: world.submit(*(new_task() for _ in range(7)), job=job) for job in jobs}
     late = world.submit(new_task(), job=jobs[0], job_named=True)
     foreign = world.submit(new_task(), owner="another")
 
-    assert walk(world.reader, job=jobs[1]) == tasks[jobs[1]]
-    assert walk(world.reader, owner="owner") == [*tasks[jobs[0]], *late, *tasks[jobs[1]], *tasks[jobs[2]]]
-    assert walk(world.reader, owner="another") == foreign
-    assert walk(world.reader) == [*walk(world.reader, owner="owner"), *foreign]
-    assert walk(world.reader, owner="another", job=jobs[0]) == []
+    assert list_all_ids(world.reader, job=jobs[1]) == tasks[jobs[1]]
+    assert list_all_ids(world.reader, owner="owner") == [*tasks[jobs[0]], *late, *tasks[jobs[1]], *tasks[jobs[2]]]
+    assert list_all_ids(world.reader, owner="another") == foreign
+    assert list_all_ids(world.reader) == [*list_all_ids(world.reader, owner="owner"), *foreign]
+    assert list_all_ids(world.reader, owner="another", job=jobs[0]) == []
 
 
-def test_tasks_are_found_by_status(world: World) -> None:
+def test_tasks_can_be_filtered_by_status(world: World) -> None:
     tasks = world.submit(*(new_task() for _ in range(6)))
     world.cancel(*tasks[1:5])
-    assert walk(world.reader, owner="owner", status=Status.CANCELLED) == tasks[1:5]
-    assert walk(world.reader, owner="owner", status=Status.FAILED) == []
+    assert list_all_ids(world.reader, owner="owner", status=Status.CANCELLED) == tasks[1:5]
+    assert list_all_ids(world.reader, owner="owner", status=Status.FAILED) == []
 
 
 @pytest.mark.parametrize("cursor", ["", "x", "1", "1.2.3", "-1.2", "1.²", "9" * 30 + ".1"])
-def test_a_cursor_of_somebody_elses_making_is_malformed(world: World, cursor: str) -> None:
+def test_invalid_cursor_is_rejected(world: World, cursor: str) -> None:
     with pytest.raises(MalformedInput):
         world.reader.tasks(cursor=cursor)
 
 
-def test_jobs_come_newest_first_with_their_progress(world: World) -> None:
+def test_jobs_are_listed_newest_first_with_counts(world: World) -> None:
     jobs = [str(uuid_utils.uuid7()) for _ in range(5)]
     for job in jobs:
         world.submit(new_task(), new_task(not_before_s=9.0), job=job, name=f"job {job[-4:]}")
@@ -76,7 +76,7 @@ def test_jobs_come_newest_first_with_their_progress(world: World) -> None:
     assert world.reader.jobs("another").items == ()
 
 
-def test_another_owners_task_and_job_are_not_there(world: World) -> None:
+def test_tasks_and_jobs_are_hidden_from_other_owners(world: World) -> None:
     job = str(uuid_utils.uuid7())
     (task,) = world.submit(new_task(), job=job)
     assert world.reader.task(task, "another") is None
@@ -84,21 +84,21 @@ def test_another_owners_task_and_job_are_not_there(world: World) -> None:
     assert world.reader.task(task, "owner") is not None
 
 
-def test_the_stream_goes_on_after_any_event_and_shows_an_owner_its_own(world: World) -> None:
+def test_events_can_be_resumed_and_filtered_by_owner(world: World) -> None:
     world.submit_one()
     world.submit(new_task(), owner="another")
     (lease,) = world.claim(ALICE)
-    everything = world.reader.events_after(0)
-    assert [event.id for event in everything] == [1, 2, 3]
+    events = world.reader.events_after(0)
+    assert [event.id for event in events] == [1, 2, 3]
     assert [event.id for event in world.reader.events_after(1)] == [2, 3]
     assert [event.id for event in world.reader.events_after(0, "owner")] == [1, 3]
     assert [event.id for event in world.reader.events_after(0, limit=2)] == [1, 2]
-    assert (everything[2].who, everything[2].fence) == (ALICE.address, lease.fence)
-    assert everything[0].who == "owner"
+    assert (events[2].who, events[2].fence) == (ALICE.address, lease.fence)
+    assert events[0].who == "owner"
     assert world.reader.last_event_id() == 3
 
 
-def test_a_task_shows_what_was_asked_and_who_has_it(world: World) -> None:
+def test_task_view_has_submitted_fields(world: World) -> None:
     requires = Requires(region="eu", labels=("b", "a"))
     task = world.submit_one(requires=requires, reward_wei=10**30, spec={"x": 1})
     view = world.task(task)
@@ -106,7 +106,7 @@ def test_a_task_shows_what_was_asked_and_who_has_it(world: World) -> None:
     assert (view.reward_wei, view.spec, view.host, view.assignee) == (str(10**30), {"x": 1}, "site.test", None)
 
 
-def test_a_lease_shows_what_is_left_of_it(world: World) -> None:
+def test_task_view_has_remaining_lease_time(world: World) -> None:
     task = world.submit_one()
     world.claim(ALICE)
     world.now += 20.0
@@ -115,13 +115,13 @@ def test_a_lease_shows_what_is_left_of_it(world: World) -> None:
     assert world.reader.leases_of(BOB) == []
 
 
-def test_what_waits_is_exported_as_it_was_submitted(world: World) -> None:
+def test_pending_tasks_are_exported_as_submitted(world: World) -> None:
     world.submit_one(priority=8, requires=Requires(region="eu"), spec={"a": [1]})
     world.submit_one(not_before_s=10.0)
     world.submit_one()
     world.claim(ALICE)
-    exported, more = world.reader.export_pending(0, now=world.now)
-    assert more is None
+    exported, cursor = world.reader.export_pending(0, now=world.now)
+    assert cursor is None
     assert len(exported) == 2
     assert (exported[0]["priority"], exported[0]["spec"], exported[0]["owner"]) == (8, {"a": [1]}, "owner")
     assert exported[0]["requires"] == Requires(region="eu")
@@ -176,15 +176,15 @@ def test_an_enrolment_binds_the_payout_address(world: World) -> None:
     assert (row.role, row.owner, row.instance, row.payout) == (Role.WORKER, ALICE.address, ALICE.instance, BOB.address)
 
 
-def test_a_challenge_serves_once_an_address(world: World) -> None:
+def test_challenge_is_valid_once_per_address(world: World) -> None:
     world.apply(enrolment())
-    again = world.apply(enrolment(key_digest=b"another"))
-    assert isinstance(again, Refusal)
-    assert again.code is RefusalCode.CHALLENGE_USED
+    repeated = world.apply(enrolment(key_digest=b"another"))
+    assert isinstance(repeated, Refusal)
+    assert repeated.code is RefusalCode.CHALLENGE_USED
     assert world.apply(enrolment(worker=BOB, key_digest=b"bob's")) is None
 
 
-def test_an_invite_is_used_up_and_runs_out(world: World) -> None:
+def test_invite_can_be_used_up_or_expire(world: World) -> None:
     world.apply(PutInvite(digest=b"invite", uses=1, expires_in_s=100.0))
     assert world.apply(enrolment(invite_digest=b"invite")) is None
     second = world.apply(enrolment(worker=BOB, key_digest=b"b", invite_digest=b"invite"))
@@ -195,7 +195,7 @@ def test_an_invite_is_used_up_and_runs_out(world: World) -> None:
     assert isinstance(world.apply(enrolment(challenge="2", key_digest=b"c", invite_digest=b"late")), Refusal)
 
 
-def test_a_refused_invite_takes_no_key_away(world: World) -> None:
+def test_rejected_invite_does_not_revoke_existing_key(world: World) -> None:
     world.apply(enrolment())
     world.apply(enrolment(challenge="2", key_digest=b"second", invite_digest=b"no invite"))
     row = world.reader.key(b"key")
@@ -213,7 +213,7 @@ def test_workers_are_remembered_until_they_are_removed(world: World) -> None:
     assert world.reader.workers() == []
 
 
-def test_what_is_remembered_for_a_while_is_forgotten(world: World) -> None:
+def test_sweep_deletes_old_challenges_invites_and_idempotency_keys(world: World) -> None:
     world.apply(enrolment())
     world.apply(PutInvite(digest=b"invite", uses=1, expires_in_s=100.0))
     world.submit(new_task(), idempotency_key="k", body_digest=b"d")
@@ -224,13 +224,13 @@ def test_what_is_remembered_for_a_while_is_forgotten(world: World) -> None:
     assert world.value("SELECT count(*) FROM idempotency") == 0
 
 
-def test_the_oldest_ready_task_is_told_whatever_was_finished_before_it(world: World) -> None:
+def test_oldest_ready_time_ignores_claimed_tasks(world: World) -> None:
     assert world.reader.oldest_ready_since() is None
-    began = world.now
+    started_at = world.now
     world.submit_one(host="one.test")
     world.advance(10.0)
     world.submit_one(host="two.test")
-    assert world.reader.oldest_ready_since() == began
+    assert world.reader.oldest_ready_since() == started_at
     assert len(world.claim(ALICE, 2)) == 2
     assert world.reader.oldest_ready_since() is None
     world.advance(10.0)
@@ -259,7 +259,7 @@ def test_the_oldest_ready_task_is_told_whatever_was_finished_before_it(world: Wo
         lambda reader: reader.failed_tasks("blocked", host="site.test", limit=9),
     ],
 )
-def test_what_is_often_asked_is_found_by_an_index(read: Callable[[LedgerReader], Any], tmp_path: Path) -> None:
+def test_frequent_queries_use_indexes(read: Callable[[LedgerReader], Any], tmp_path: Path) -> None:
     world = World(tmp_path / "ledger.sqlite")
     world.submit_one()
     for plan in query_plans(world, read):

@@ -1,4 +1,4 @@
-"""What operators say against what workers do at the same moment, at several roots of one ledger: one order, no gap."""
+"""Operator actions that race with worker polls on several roots. The outcome must be serialisable."""
 
 from __future__ import annotations
 
@@ -48,37 +48,37 @@ from tests.rendezvous.ledger_harness import ALICE, BOB, CAROL, CID, START, World
 WORKERS: Final = (ALICE, BOB, CAROL)
 HOSTS: Final = ("a.test", "b.test")
 ROOTS: Final = 3
-#: Groups of each root.
+#: The number of groups per root.
 GROUPS: Final = 60
-#: Ledger time runs so much faster, so that leases run out and backoffs end.
-FASTER: Final = 20.0
+#: Ledger time is accelerated so that leases and backoffs expire.
+SPEEDUP: Final = 20.0
 BY: Final = {"who": "operator", "why": "a race"}
 
 
 @attrs.frozen
-class Said:
-    """An operation and its answer, and between which moments it was done."""
+class Call:
+    """An operation, its result, and the interval in which it ran."""
 
-    began: float
+    started: float
     ended: float
     op: Any
-    answer: Any
+    result: Any
 
-    def overlaps(self, other: Said) -> bool:
-        return self.began <= other.ended and other.began <= self.ended
+    def overlaps(self, other: Call) -> bool:
+        return self.started <= other.ended and other.started <= self.ended
 
 
 class Race:
-    """Roots that do at random whatever workers, requesters and operators may ask for."""
+    """Concurrent roots that apply random worker, requester and operator operations."""
 
     def __init__(self, database: str) -> None:
         self.world = World(database, LedgerSettings(host_rate_per_s=0, newcomer_budget=0, first_lease_s=15.0))
-        self.said: list[Said] = []
+        self.calls: list[Call] = []
         self.tasks: list[str] = []
-        self._began = time.monotonic()
+        self._started = time.monotonic()
 
     def run(self) -> None:
-        threads = [threading.Thread(target=self._root, args=(number,)) for number in range(ROOTS)]
+        threads = [threading.Thread(target=self._run_root, args=(number,)) for number in range(ROOTS)]
         for thread in threads:
             thread.start()
         for thread in threads:
@@ -86,37 +86,37 @@ class Race:
         self.world.now = self._now()
 
     def _now(self) -> float:
-        return START + (time.monotonic() - self._began) * FASTER
+        return START + (time.monotonic() - self._started) * SPEEDUP
 
-    def _root(self, number: int) -> None:
+    def _run_root(self, number: int) -> None:
         rng = random.Random(number)
         core = LedgerCore(self.world.engine, rng=random.Random(number), settings=self.world.settings)
         held: dict[WorkerRef, dict[str, int]] = defaultdict(dict)
         for _ in range(GROUPS):
-            ops = [self._chosen(rng, held, number) for _ in range(rng.randint(1, 4))]
-            began = time.monotonic()
-            answers = core.apply(ops, now=self._now()).results
-            self.said += [Said(began, time.monotonic(), *one) for one in zip(ops, answers, strict=True)]
-            for op, answer in zip(ops, answers, strict=True):
-                if isinstance(answer, SubmitResult):
-                    self.tasks += [task for task, _ in answer.tasks]
-                elif isinstance(answer, PollResult):
-                    self._follow(held[op.worker], answer)  # type: ignore[union-attr]
+            ops = [self._random_operation(rng, held, number) for _ in range(rng.randint(1, 4))]
+            started = time.monotonic()
+            results = core.apply(ops, now=self._now()).results
+            self.calls += [Call(started, time.monotonic(), *call) for call in zip(ops, results, strict=True)]
+            for op, result in zip(ops, results, strict=True):
+                if isinstance(result, SubmitResult):
+                    self.tasks += [task for task, _ in result.tasks]
+                elif isinstance(result, PollResult):
+                    self._update_leases(held[op.worker], result)  # type: ignore[union-attr]
         core.close()
 
     @staticmethod
-    def _follow(held: dict[str, int], answer: PollResult) -> None:
-        gone = {ended.task for ended in answer.ended} | set(answer.cancelled)
-        gone |= {task for task, fence in held.items() if fence in answer.lost}
+    def _update_leases(held: dict[str, int], result: PollResult) -> None:
+        gone = {ended.task for ended in result.ended} | set(result.cancelled)
+        gone |= {task for task, fence in held.items() if fence in result.lost}
         for task in gone:
             held.pop(task, None)
-        held.update((grant.task.id, grant.fence) for grant in answer.granted)
+        held.update((grant.task.id, grant.fence) for grant in result.granted)
 
-    def _chosen(self, rng: random.Random, held: dict[WorkerRef, dict[str, int]], root: int) -> Op:
+    def _random_operation(self, rng: random.Random, held: dict[WorkerRef, dict[str, int]], root: int) -> Op:
         worker, host = rng.choice(WORKERS), rng.choice(HOSTS)
-        some = tuple(rng.choice(self.tasks) for _ in range(2)) if self.tasks else ()
+        tasks = tuple(rng.choice(self.tasks) for _ in range(2)) if self.tasks else ()
         kinds: dict[str, Callable[[], Op]] = {
-            "turn": lambda: _turn(rng, worker, held[worker], root),
+            "poll": lambda: _random_poll(rng, worker, held[worker], root),
             "submit": lambda: _submission(rng),
             "pause": lambda: Pause(scope=Scope.SWARM, name="", **BY),
             "resume": lambda: Resume(scope=Scope.SWARM, name="", **BY),
@@ -127,46 +127,46 @@ class Race:
             "revoke": lambda: Revoke(owner=worker.address, **BY),
             "admit": lambda: Admit(owner=worker.address, **BY),
             "remove": lambda: RemoveWorker(worker=worker, **BY),
-            "fail": lambda: FailByHand(tasks=some, who="operator", retry=rng.random() < 0.5),
-            "take back": lambda: TakeBack(tasks=some, **BY),
-            "replay": lambda: Replay(owner=None, who="operator", tasks=some),
-            "cancel": lambda: Cancel(owner=None, who="operator", tasks=some),
+            "fail": lambda: FailByHand(tasks=tasks, who="operator", retry=rng.random() < 0.5),
+            "take back": lambda: TakeBack(tasks=tasks, **BY),
+            "replay": lambda: Replay(owner=None, who="operator", tasks=tasks),
+            "cancel": lambda: Cancel(owner=None, who="operator", tasks=tasks),
             "sweep": Sweep,
         }
-        weights = [30 if kind == "turn" else 6 if kind in {"submit", "resume", "resume host"} else 3 for kind in kinds]
+        weights = [30 if kind == "poll" else 6 if kind in {"submit", "resume", "resume host"} else 3 for kind in kinds]
         return kinds[rng.choices(list(kinds), weights)[0]]()
 
-    # ── what must hold ────────────────────────────────────────────────────────────────────────────────────────────
+    # ── invariants ────────────────────────────────────────────────────────────────────────────────────────────────
 
     def granted_between(
         self, first: Callable[[Any], bool], last: Callable[[Any], bool], *, worker: WorkerRef | None, host: str | None
-    ) -> list[Said]:
-        """Turns that were granted something between an operation and what ends it, whoever did the two."""
-        ends = [one for one in self.said if last(one.op)]
-        found = []
-        for operation in self.said:
+    ) -> list[Call]:
+        """Return the polls that got a grant between an operation and the one that reverses it, on any root."""
+        ends = [call for call in self.calls if last(call.op)]
+        violations = []
+        for operation in self.calls:
             if (
                 not first(operation.op)
-                or isinstance(operation.answer, Refusal)
+                or isinstance(operation.result, Refusal)
                 or any(operation.overlaps(end) for end in ends)
             ):
                 continue
-            if isinstance(operation.answer, Revoked) and not operation.answer.workers:
-                continue  # nobody was there yet
-            until = min((end.began for end in ends if end.began > operation.ended), default=float("inf"))
-            found += [
-                one
-                for one in self.said
-                if isinstance(one.op, TakeTurn)
-                and operation.ended < one.began
-                and one.ended < until
-                and (worker is None or one.op.worker == worker)
-                and any(not grant.again and host in {None, grant.host} for grant in one.answer.granted)
+            if isinstance(operation.result, Revoked) and not operation.result.workers:
+                continue  # the worker was not known yet
+            until = min((end.started for end in ends if end.started > operation.ended), default=float("inf"))
+            violations += [
+                call
+                for call in self.calls
+                if isinstance(call.op, TakeTurn)
+                and operation.ended < call.started
+                and call.ended < until
+                and (worker is None or call.op.worker == worker)
+                and any(not grant.again and host in {None, grant.host} for grant in call.result.granted)
             ]
-        return found
+        return violations
 
 
-def _turn(rng: random.Random, worker: WorkerRef, held: dict[str, int], root: int) -> TakeTurn:
+def _random_poll(rng: random.Random, worker: WorkerRef, held: dict[str, int], root: int) -> TakeTurn:
     items = rng.sample(sorted(held.items()), len(held))
     done, failed, rest = items[:2], items[2:3], items[3:]
     leases = tuple(LeaseRef(*item) for item in rest)
@@ -195,31 +195,31 @@ def _is(kind: type, **fields: Any) -> Callable[[Any], bool]:
 
 
 def completions(rows: Iterable[Any]) -> Counter[tuple[int, int]]:
-    """How often each task was completed in each of its lives."""
-    lives: Counter[int] = Counter()
-    found: Counter[tuple[int, int]] = Counter()
+    """Count the completions of each task between replays."""
+    replays: Counter[int] = Counter()
+    counts: Counter[tuple[int, int]] = Counter()
     for seq, move in rows:
-        lives[seq] += move == "replayed"
-        found[seq, lives[seq]] += move == "completed"
-    return found
+        replays[seq] += move == "replayed"
+        counts[seq, replays[seq]] += move == "completed"
+    return counts
 
 
-def test_what_an_operator_said_holds_for_every_turn_that_comes_after_it_at_any_root(database: str) -> None:
+def test_operator_action_applies_to_all_later_polls_on_every_root(database: str) -> None:
     race = Race(database)
     race.run()
-    assert not [one for one in race.said if isinstance(one.answer, Exception)]
+    assert not [call for call in race.calls if isinstance(call.result, Exception)]
     check_consistency(race.world)
     with race.world.reading.connect() as connection:
-        found = completions(connection.execute(text("SELECT seq, move FROM events ORDER BY id")))
-    assert max(found.values()) == 1
+        counts = completions(connection.execute(text("SELECT seq, move FROM events ORDER BY id")))
+    assert max(counts.values()) == 1
     swarm = {"scope": Scope.SWARM}
     assert not race.granted_between(_is(Pause, **swarm), _is(Resume, **swarm), worker=None, host=None)
     for host in HOSTS:
         paused = {"scope": Scope.HOST, "name": host}
         assert not race.granted_between(_is(Pause, **paused), _is(Resume, **paused), worker=None, host=host)
         for worker in WORKERS:
-            kept_off = {"worker": worker, "host": host}
-            first, last = _is(Quarantine, **kept_off), _is(LiftQuarantine, **kept_off)
+            quarantine = {"worker": worker, "host": host}
+            first, last = _is(Quarantine, **quarantine), _is(LiftQuarantine, **quarantine)
             assert not race.granted_between(first, last, worker=worker, host=host)
     for worker in WORKERS:
         revoked = {"owner": worker.address}
@@ -227,7 +227,7 @@ def test_what_an_operator_said_holds_for_every_turn_that_comes_after_it_at_any_r
     race.world.close()
 
 
-def test_a_turn_that_the_door_let_in_before_its_worker_was_revoked_is_granted_nothing(database: str) -> None:
+def test_poll_authenticated_before_revocation_gets_no_grant(database: str) -> None:
     world = World(database)
     first, second = world.submit(new_task(), new_task())
     assert [lease.task for lease in world.claim(ALICE)] == [first]

@@ -1,4 +1,4 @@
-"""Statements as text: the same on both databases, and on connections that may have ended meanwhile."""
+"""Plain SQL queries on both databases, and the replacement of closed connections."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def reading(database: str) -> Iterator[ReadingDatabase]:
     engine.dispose()
 
 
-def test_values_and_columns_have_names(reading: ReadingDatabase) -> None:
+def test_parameters_and_columns_are_named(reading: ReadingDatabase) -> None:
     row = reading.row(
         "SELECT CAST(:n AS BIGINT) + 1 AS next, '100 %' AS share, CAST(:who AS TEXT) AS who", n=6, who=None
     )
@@ -34,9 +34,9 @@ def test_values_and_columns_have_names(reading: ReadingDatabase) -> None:
 
 
 @pytest.mark.parametrize("wanted", [[], ["a"], ["it's", 'a "b"', "back\\slash", "ü", "a", "a"], [1, 2**62]])
-def test_many_values_are_one(reading: ReadingDatabase, wanted: list[object]) -> None:
-    found = reading.rows("SELECT key FROM json_each(:wanted)", wanted=json_keys(wanted))
-    assert {row.key for row in found} == set(map(str, wanted))
+def test_json_keys_still_encodes_lists(reading: ReadingDatabase, wanted: list[object]) -> None:
+    rows = reading.rows("SELECT key FROM json_each(:wanted)", wanted=json_keys(wanted))
+    assert {row.key for row in rows} == set(map(str, wanted))
 
 
 @pytest.mark.parametrize(("value", "column_type"), [('it\'s "ü" \\, {}', "TEXT"), ("NULL", "TEXT"), (2**62, "BIGINT")])
@@ -48,12 +48,12 @@ def test_list_parameter_matches_its_members(reading: ReadingDatabase, value: str
     assert reading.rows(sql, needle=value, items=[]) == []
 
 
-def test_a_reader_writes_nothing(reading: ReadingDatabase) -> None:
+def test_reader_cannot_write(reading: ReadingDatabase) -> None:
     with pytest.raises(LedgerUnavailable):
         reading.rows("DELETE FROM tasks RETURNING id")
 
 
-def test_a_session_that_the_server_ended_is_replaced(postgres_database: str) -> None:
+def test_terminated_session_is_replaced(postgres_database: str) -> None:
     engine = open_reading_engine(postgres_database)
     reading = ReadingDatabase(engine)
     first = reading.row("SELECT pg_backend_pid() AS pid").pid
@@ -73,14 +73,14 @@ def test_a_session_that_the_server_ended_is_replaced(postgres_database: str) -> 
         ("audit_queries", "Walked"),
     ],
 )
-def test_what_moved_is_still_found_where_it_was(module: str, name: str) -> None:
-    was = getattr(importlib.import_module(f"rendezvous.ledger.{module}"), name)
-    assert was.__name__ == name
+def test_moved_names_can_be_imported_from_old_modules(module: str, name: str) -> None:
+    moved = getattr(importlib.import_module(f"rendezvous.ledger.{module}"), name)
+    assert moved.__name__ == name
     with pytest.raises(ModuleNotFoundError):
         importlib.import_module("rendezvous.ledger.never_was")
 
 
-def test_money_is_read_by_a_connection_of_the_callers(database: str) -> None:
+def test_payment_queries_accept_a_caller_connection(database: str) -> None:
     world = World(database)
     signer, payee = "0x" + "1" * 40, "0x" + "2" * 40
     anchor = {"chain_id": 1, "contract": "0x" + "3" * 40, "nonce": 7, "anchor_number": 5, "anchor_hash": "0x5"}

@@ -1,4 +1,4 @@
-"""What the requests of a job carry of their own: in its grants, and gone with it."""
+"""Request options, which are sent with each grant and deleted when the job finishes."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def submit(world: World, job: str, *, digest: str = "aa", job_named: bool = Fals
 
 
 def held(world: World) -> list[LeaseRef]:
-    """What Alice has: a whole turn is told again what it doesn't speak of."""
+    """Return Alice's leases, which are resent when a full poll omits them."""
     return [LeaseRef(grant.task.id, grant.fence) for grant in world.poll(ALICE).granted]
 
 
@@ -42,7 +42,7 @@ def granted(world: World) -> TaskBody:
     return grant.task
 
 
-def test_each_grant_has_them_until_the_job_has_ended(world: World) -> None:
+def test_grants_carry_options_until_the_job_finishes(world: World) -> None:
     job = str(uuid_utils.uuid7())
     submit(world, job)
     submit(world, job, job_named=True)
@@ -58,12 +58,12 @@ def test_each_grant_has_them_until_the_job_has_ended(world: World) -> None:
     world.sweep()
     assert world.value("SELECT count(*) FROM job_requests") == 0
     world.replay(lease.task)
-    again = granted(world)
-    assert again.request is None
-    assert REQUEST_DIGEST_KEY in again.spec  # by which the worker knows that something is missing
+    replayed = granted(world)
+    assert replayed.request is None
+    assert REQUEST_DIGEST_KEY in replayed.spec  # tells the worker that the options are missing
 
 
-def test_another_job_has_its_own(world: World) -> None:
+def test_options_are_scoped_to_their_job(world: World) -> None:
     submit(world, str(uuid_utils.uuid7()))
     foreign = new_task(spec={REQUEST_DIGEST_KEY: "aa"})
     world.submit(foreign)

@@ -1,4 +1,4 @@
-"""A PostgreSQL that hangs, serves lost connections, can't be written, lacks a table: it is said, and outlived."""
+"""Detection of and recovery from a PostgreSQL server that hangs, keeps dead sessions, is read-only or lacks a table."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from rendezvous.ledger import ledger as ledger_module
-from rendezvous.ledger.cluster import election as neighbours
+from rendezvous.ledger.cluster import neighbours
 from rendezvous.ledger.cluster.election import LeaderRole
 from rendezvous.ledger.db import postgres
 from rendezvous.ledger.db.engine import open_engine
@@ -30,13 +30,13 @@ from swarm.model import Status
 from tests.patience import TEST_TIMEOUT_S
 from tests.postgres import Postgres
 from tests.rendezvous.api_harness import running_api
-from tests.rendezvous.ledger.test_cluster import opened, submission, turn, until
+from tests.rendezvous.ledger.test_cluster import opened, poll, submission, until
 from tests.rendezvous.ledger_harness import ALICE, new_task
 
 
 @contextmanager
-def left_open(location: str, *statements: str, pipeline: bool = False) -> Iterator[psycopg.Connection[Any]]:
-    """A session of a root whose connection broke, or that froze: it ran these, and then nothing comes any more."""
+def abandoned_session(location: str, *statements: str, pipeline: bool = False) -> Iterator[psycopg.Connection[Any]]:
+    """Run statements and leave the session idle, like a root that froze or lost its connection."""
     engine = open_engine(location)
     pooled = engine.raw_connection()
     session = pooled.driver_connection
@@ -55,8 +55,8 @@ def left_open(location: str, *statements: str, pipeline: bool = False) -> Iterat
 
 
 @asynccontextmanager
-async def left_by_hand(location: str) -> AsyncIterator[tuple[Ledger, Callable[[], Awaitable[None]]]]:
-    """A ledger whose writer and reader have connections, and how to close it before the block ends."""
+async def closable_ledger(location: str) -> AsyncIterator[tuple[Ledger, Callable[[], Awaitable[None]]]]:
+    """Yield a ledger with a connected writer and reader, and a function that closes it early."""
     async with contextlib.AsyncExitStack() as stack:
         ledger = await stack.enter_async_context(opened(location, "one"))
         await ledger.call(Probe())
@@ -64,7 +64,7 @@ async def left_by_hand(location: str) -> AsyncIterator[tuple[Ledger, Callable[[]
         yield ledger, stack.aclose
 
 
-def read_for_long(reader: LedgerReader) -> None:
+def slow_read(reader: LedgerReader) -> None:
     reader._database.rows("SELECT pg_sleep(:for_s)", for_s=TEST_TIMEOUT_S)
 
 
@@ -75,59 +75,60 @@ def logged(logs: Any, event: str) -> Callable[[], bool]:
     return lambda: any(line["event"] == event for line in logs)
 
 
-def end_all(postgres: Postgres, name: str) -> None:
-    """As an administrator would who wants everybody out of a database."""
+def terminate_sessions(postgres: Postgres, name: str) -> None:
+    """Terminate all sessions of a database."""
     others = f"datname = '{name}' AND pid <> pg_backend_pid()"
-    ended = f"SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE {others}"  # noqa: S608 -- our own name
-    postgres.execute(ended)
+    sql = f"SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE {others}"  # noqa: S608 -- generated name
+    postgres.execute(sql)
 
 
-async def until_refused(ledger: Ledger, why: str) -> None:
-    """Call until the ledger is unavailable for this reason; the caller's deadline ends it."""
+async def until_unavailable(ledger: Ledger, reason: str) -> None:
+    """Call the ledger until it fails for this reason. The caller must set a timeout."""
     while True:
         try:
             await ledger.call(Probe())
-        except LedgerUnavailable as fault:
-            if why in fault.reason:
+        except LedgerUnavailable as exc:
+            if reason in exc.reason:
                 return
 
 
-async def test_a_root_that_is_gone_in_the_middle_of_its_turn_holds_the_others_up_and_no_longer(
-    postgres_database: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(postgres, "IDLE_IN_TRANSACTION_S", 0.5)  # the server's own limit is 5 s, and wouldn't be kept
+async def test_abandoned_write_lock_is_released(postgres_database: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(postgres, "IDLE_IN_TRANSACTION_S", 0.5)  # the server's own 5 s timeout would not fire
     monkeypatch.setattr(neighbours, "HEARTBEAT_INTERVAL_S", 0.1)
-    turn_taken = f"BEGIN; SELECT pg_advisory_xact_lock({lock_key(WRITE_LOCK)})"
+    take_write_lock = f"BEGIN; SELECT pg_advisory_xact_lock({lock_key(WRITE_LOCK)})"
     async with opened(postgres_database) as ledger:
-        with left_open(postgres_database, turn_taken, pipeline=True), capture_logs() as logs:
+        with abandoned_session(postgres_database, take_write_lock, pipeline=True), capture_logs() as logs:
             async with asyncio.timeout(TEST_TIMEOUT_S):
                 await ledger.call(submission(new_task()))
             await until(logged(logs, "silent_sessions_ended"))
 
 
-async def test_an_office_whose_holder_says_nothing_is_taken_over(
+async def test_leader_role_of_silent_root_is_taken_over(
     postgres_database: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(neighbours, "HEARTBEAT_INTERVAL_S", 0.1)
     monkeypatch.setattr(neighbours, "SILENT_S", 1.0)
-    held = [f"SELECT pg_advisory_lock({lock_key(office)})" for office in LeaderRole]
-    with left_open(postgres_database, *held):
+    held = [f"SELECT pg_advisory_lock({lock_key(role)})" for role in LeaderRole]
+    with abandoned_session(postgres_database, *held):
         async with opened(postgres_database) as ledger:
-            await until(lambda: all(ledger.cluster.holds(office) for office in LeaderRole))
+            await until(lambda: all(ledger.cluster.holds(role) for role in LeaderRole))
 
 
-def test_who_spoke_a_moment_ago_keeps_what_it_holds(postgres_database: str) -> None:
-    turn_taken = f"BEGIN; SELECT pg_advisory_xact_lock({lock_key(WRITE_LOCK)})"
-    office_held = f"SELECT pg_advisory_lock({lock_key(LeaderRole.REAPER)})"
+def test_recently_active_sessions_are_not_terminated(postgres_database: str) -> None:
+    take_write_lock = f"BEGIN; SELECT pg_advisory_xact_lock({lock_key(WRITE_LOCK)})"
+    take_role = f"SELECT pg_advisory_lock({lock_key(LeaderRole.REAPER)})"
     engine = open_engine(postgres_database)
-    with left_open(postgres_database, turn_taken) as one, left_open(postgres_database, office_held) as two:
+    with (
+        abandoned_session(postgres_database, take_write_lock) as one,
+        abandoned_session(postgres_database, take_role) as two,
+    ):
         with engine.connect() as connection:
             assert end_silent_sessions(connection, LeaderRole, silent_s=60.0) == 0
         assert one.execute("SELECT 1").fetchone() == two.execute("SELECT 1").fetchone() == (1,)
     engine.dispose()
 
 
-async def test_a_database_that_doesnt_answer_is_said_and_calls_are_refused_until_it_does(
+async def test_unresponsive_database_is_logged_and_calls_fail_until_it_recovers(
     postgres_database: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ledger_module, "SILENT_S", 0.5)
@@ -138,22 +139,22 @@ async def test_a_database_that_doesnt_answer_is_said_and_calls_are_refused_until
             other.execute(f"SELECT pg_advisory_xact_lock({lock_key(WRITE_LOCK)})".encode())
             holds.set()
             while not released.wait(0.05):
-                other.execute("SELECT 1")  # it works: nobody may end it
+                other.execute("SELECT 1")  # stay active, so that the session is not terminated
 
     async with opened(postgres_database) as ledger:
         with capture_logs() as logs:
             holding = asyncio.create_task(asyncio.to_thread(hold))
             try:
                 assert await asyncio.to_thread(holds.wait, TEST_TIMEOUT_S)
-                logs.clear()  # a busy machine may have been silent before
+                logs.clear()  # a slow machine may already have logged a timeout
                 waiting = asyncio.create_task(ledger.call(submission(new_task())))
                 await until(logged(logs, "ledger_unavailable"))
                 await until(lambda: ledger._blocked_s() > 0.5)
-                (said,) = [line for line in logs if line["event"] == "ledger_unavailable"]
-                assert said["reason"].startswith("no answer for ")  # of the tick, or of a call before it
-                with pytest.raises(LedgerUnavailable, match="no answer for"):
+                (entry,) = [line for line in logs if line["event"] == "ledger_unavailable"]
+                assert entry["reason"].startswith("no response for ")  # from the sweep or an earlier call
+                with pytest.raises(LedgerUnavailable, match="no response for"):
                     await ledger.call(Probe())
-                with pytest.raises(LedgerUnavailable, match="no answer for"):
+                with pytest.raises(LedgerUnavailable, match="no response for"):
                     await ledger.read(lambda reader: reader.counts())
             finally:
                 released.set()
@@ -164,17 +165,17 @@ async def test_a_database_that_doesnt_answer_is_said_and_calls_are_refused_until
 
 
 @pytest.mark.parametrize(
-    ("module", "limit"), [(ledger_module, "SILENT_S"), (neighbours, "STOP_TIMEOUT_S")], ids=["writer", "neighbours"]
+    ("module", "limit"), [(ledger_module, "SILENT_S"), (neighbours, "STOP_TIMEOUT_S")], ids=["writer", "cluster"]
 )
-async def test_a_ledger_on_a_server_that_is_frozen_can_be_closed_and_whoever_waits_is_told(
+async def test_closing_on_frozen_server_fails_waiting_calls(
     postgres: Postgres, postgres_database: str, monkeypatch: pytest.MonkeyPatch, module: Any, limit: str
 ) -> None:
     monkeypatch.setattr(ledger_module, "SILENT_S", TEST_TIMEOUT_S)
     monkeypatch.setattr(neighbours, "STOP_TIMEOUT_S", TEST_TIMEOUT_S)
     monkeypatch.setattr(module, limit, 0.5)
     with capture_logs() as logs:
-        async with left_by_hand(postgres_database) as (ledger, close):
-            reading = asyncio.create_task(ledger.read(read_for_long))
+        async with closable_ledger(postgres_database) as (ledger, close):
+            reading = asyncio.create_task(ledger.read(slow_read))
             await until(lambda: bool(postgres.execute(LONG_READS)))
             with postgres.frozen(postgres_database):
                 calling = asyncio.create_task(ledger.call(submission(new_task())))
@@ -186,11 +187,11 @@ async def test_a_ledger_on_a_server_that_is_frozen_can_be_closed_and_whoever_wai
     assert [line["event"] for line in logs].count("ledger_hung_up") == 1
 
 
-async def test_a_root_that_is_leaving_is_refused_by_a_server_that_is_frozen_instead_of_waiting(
+async def test_calls_to_frozen_server_fail_during_shutdown(
     postgres: Postgres, postgres_database: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ledger_module, "SILENT_S", 0.5)
-    async with left_by_hand(postgres_database) as (ledger, close):
+    async with closable_ledger(postgres_database) as (ledger, close):
         with postgres.frozen(postgres_database):
             ledger.begin_shutdown()
             async with asyncio.timeout(TEST_TIMEOUT_S):
@@ -200,7 +201,7 @@ async def test_a_root_that_is_leaving_is_refused_by_a_server_that_is_frozen_inst
                 await close()
 
 
-async def test_a_door_that_has_workers_to_save_can_be_closed_though_its_server_is_frozen(
+async def test_api_server_with_unsaved_workers_closes_on_frozen_database(
     tmp_path: Path, postgres: Postgres, postgres_database: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ledger_module, "SILENT_S", 0.5)
@@ -217,26 +218,26 @@ async def test_a_door_that_has_workers_to_save_can_be_closed_though_its_server_i
     assert logged(logs, "workers_not_saved")()
 
 
-async def test_a_server_that_answers_in_time_finishes_what_was_called_before_the_ledger_is_closed(
+async def test_close_waits_for_pending_calls_if_server_responds_in_time(
     postgres: Postgres, postgres_database: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ledger_module, "SILENT_S", TEST_TIMEOUT_S)
     monkeypatch.setattr(neighbours, "STOP_TIMEOUT_S", TEST_TIMEOUT_S)
-    looks = 0
+    checks = 0
 
     def silent_s(ledger: Ledger) -> float:
-        nonlocal looks
-        looks += 1
-        return found(ledger)
+        nonlocal checks
+        checks += 1
+        return original(ledger)
 
-    found = Ledger._silent_s
-    monkeypatch.setattr(Ledger, "_silent_s", silent_s)
+    original = Ledger._blocked_s
+    monkeypatch.setattr(Ledger, "_blocked_s", silent_s)
     with capture_logs() as logs:
-        async with left_by_hand(postgres_database) as (ledger, close):
+        async with closable_ledger(postgres_database) as (ledger, close):
             with postgres.frozen(postgres_database):
                 waiting = asyncio.create_task(ledger.call(submission(new_task())))
                 closing = asyncio.create_task(close())
-                await until(lambda: looks > 2)
+                await until(lambda: checks > 2)
                 assert not waiting.done()
                 assert not closing.done()
             async with asyncio.timeout(TEST_TIMEOUT_S):
@@ -247,7 +248,7 @@ async def test_a_server_that_answers_in_time_finishes_what_was_called_before_the
         assert (await ledger.read(lambda reader: reader.counts()))[Status.PENDING] == 1
 
 
-async def test_a_server_that_cant_be_written_is_unavailable_can_be_read_and_has_no_offices(
+async def test_read_only_server_allows_reads_but_no_writes_or_leader_roles(
     postgres: Postgres, postgres_database: str
 ) -> None:
     name = postgres_database.rsplit("/", 1)[1]
@@ -255,8 +256,8 @@ async def test_a_server_that_cant_be_written_is_unavailable_can_be_read_and_has_
         await ledger.call(submission(new_task()))
         postgres.execute(f"ALTER DATABASE {name} SET default_transaction_read_only = on")
         with capture_logs() as logs:
-            end_all(postgres, name)
-            await until_refused(ledger, "read-only")
+            terminate_sessions(postgres, name)
+            await until_unavailable(ledger, "read-only")
             assert (await ledger.read(lambda reader: reader.counts()))[Status.PENDING] == 1
             await until(logged(logs, "ledger_unavailable"))
             await until(lambda: not ledger.cluster.holds(LeaderRole.REAPER))
@@ -264,14 +265,14 @@ async def test_a_server_that_cant_be_written_is_unavailable_can_be_read_and_has_
             postgres.execute(f"ALTER DATABASE {name} RESET default_transaction_read_only")
             await until(logged(logs, "ledger_available"))
             await until(lambda: ledger.cluster.holds(LeaderRole.REAPER))
-        assert len((await ledger.call(turn(ALICE, want=1))).granted) == 1
+        assert len((await ledger.call(poll(ALICE, want=1))).granted) == 1
 
 
-async def test_sessions_that_the_server_ends_cost_a_refusal_at_most(postgres: Postgres, postgres_database: str) -> None:
+async def test_terminated_sessions_fail_at_most_one_call(postgres: Postgres, postgres_database: str) -> None:
     name = postgres_database.rsplit("/", 1)[1]
     async with opened(postgres_database, "one") as one, opened(postgres_database, "two") as two:
         for _ in range(3):
-            end_all(postgres, name)
+            terminate_sessions(postgres, name)
             for ledger in (one, two):
                 op = submission(new_task())
                 with contextlib.suppress(LedgerUnavailable):
@@ -281,9 +282,7 @@ async def test_sessions_that_the_server_ends_cost_a_refusal_at_most(postgres: Po
         assert sum((await one.read(lambda reader: reader.counts())).values()) == 6
 
 
-async def test_a_table_that_is_gone_is_the_ledgers_fault_and_nobodys_operation(
-    postgres: Postgres, postgres_database: str
-) -> None:
+async def test_missing_table_makes_the_ledger_unavailable(postgres: Postgres, postgres_database: str) -> None:
     name = postgres_database.rsplit("/", 1)[1]
     async with opened(postgres_database) as ledger:
         postgres.execute("ALTER TABLE tasks RENAME TO elsewhere", name)
@@ -293,14 +292,14 @@ async def test_a_table_that_is_gone_is_the_ledgers_fault_and_nobodys_operation(
         await ledger.call(submission(new_task()))
 
 
-def test_the_server_notices_a_root_whose_machine_is_gone_within_ten_seconds(postgres_database: str) -> None:
-    with left_open(postgres_database) as session:
-        found = session.execute("SHOW tcp_user_timeout").fetchone()
-        assert found == ("10000",)
+def test_server_detects_dead_root_within_ten_seconds(postgres_database: str) -> None:
+    with abandoned_session(postgres_database) as session:
+        timeout = session.execute("SHOW tcp_user_timeout").fetchone()
+        assert timeout == ("10000",)
 
 
 @pytest.mark.parametrize(
-    ("fault", "everybodys"),
+    ("exc", "expected"),
     [
         (psycopg.errors.UndefinedTable(), True),
         (psycopg.errors.InsufficientPrivilege(), True),
@@ -318,12 +317,12 @@ def test_the_server_notices_a_root_whose_machine_is_gone_within_ten_seconds(post
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_whose_fault_it_is_that_postgresql_says_no(fault: Exception, everybodys: bool) -> None:
-    assert is_database_failure(fault, psycopg) is everybodys
+def test_postgresql_errors_are_classified(exc: Exception, expected: bool) -> None:
+    assert is_database_failure(exc, psycopg) is expected
 
 
 @pytest.mark.parametrize(
-    ("fault", "everybodys"),
+    ("exc", "expected"),
     [
         (sqlite3.OperationalError("database or disk is full"), True),
         (sqlite3.DatabaseError("database disk image is malformed"), True),
@@ -332,5 +331,5 @@ def test_whose_fault_it_is_that_postgresql_says_no(fault: Exception, everybodys:
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_whose_fault_it_is_that_sqlite_says_no(fault: Exception, everybodys: bool) -> None:
-    assert is_database_failure(fault, sqlite3) is everybodys
+def test_sqlite_errors_are_classified(exc: Exception, expected: bool) -> None:
+    assert is_database_failure(exc, sqlite3) is expected

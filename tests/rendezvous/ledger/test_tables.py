@@ -1,4 +1,4 @@
-"""The tables: how safe they are, and their migrations' names."""
+"""Durability settings and the naming of migrations."""
 
 from __future__ import annotations
 
@@ -42,11 +42,11 @@ def test_a_ledger_on_postgresql_is_durable_and_its_readers_cannot_write(postgres
     reading.dispose()
 
 
-def test_each_revision_is_named_as_its_file_and_follows_the_one_before() -> None:
-    directory = ScriptDirectory(str(Path(rendezvous.ledger.__file__).parent / "migrations"))
-    found = list(directory.walk_revisions())[::-1]
+def test_revisions_match_file_names_and_form_a_chain() -> None:
+    directory = ScriptDirectory(str(Path(rendezvous.ledger.__file__).parent / "db" / "migrations"))
+    scripts = list(directory.walk_revisions())[::-1]
 
-    names = [one.revision for one in found]
+    names = [script.revision for script in scripts]
     assert names == sorted(names)
-    assert all(Path(one.path).name.startswith(f"{one.revision}_") for one in found)
-    assert [one.down_revision for one in found] == [None, *names[:-1]]
+    assert all(Path(script.path).name.startswith(f"{script.revision}_") for script in scripts)
+    assert [script.down_revision for script in scripts] == [None, *names[:-1]]

@@ -1,4 +1,4 @@
-"""The connection that writes: its statements on both databases, batches, guards, and how few exchanges a group is."""
+"""The write connection: SQL translation, batches and the number of round trips per group."""
 
 from __future__ import annotations
 
@@ -45,16 +45,16 @@ def writer(engine: Engine) -> Iterator[Writer]:
 
 
 def statements() -> dict[str, Sql]:
-    """All statements of the ledger's writer."""
-    found = {}
-    for module in pkgutil.iter_modules(rendezvous.ledger.__path__, "rendezvous.ledger."):
+    """Collect every ``Sql`` constant in the ledger package."""
+    by_name = {}
+    for module in pkgutil.walk_packages(rendezvous.ledger.__path__, "rendezvous.ledger."):
         for name, value in vars(import_module(module.name)).items():
             if isinstance(value, Sql):
-                found[f"{module.name}.{name}"] = value
-    return found
+                by_name[f"{module.name}.{name}"] = value
+    return by_name
 
 
-def test_both_databases_understand_every_statement(writer: Writer) -> None:
+def test_every_statement_is_valid_on_both_databases(writer: Writer) -> None:
     assert len(statements()) > 100
     texts = ("ids", "names", "keys", "digests", "addresses", "instances", "refs", "patterns", "domains")
     for name, statement in statements().items():
@@ -62,47 +62,47 @@ def test_both_databases_understand_every_statement(writer: Writer) -> None:
             continue
         names = {*statement.names, *re.findall(r"%\((\w+)\)s", statement.postgres)}
         lists = {
-            each
+            param
             for call in re.findall(r"unnest\((.*?)\) AS", statement.postgres)
-            for each in re.findall(r"\w{2,}", call)
+            for param in re.findall(r"\w{2,}", call)
         }
-        values = {each: None if each not in lists else ["a"] if each in texts else [1] for each in names}
-        explaining = copy.copy(statement)
-        explaining.sqlite = f"EXPLAIN {statement.sqlite}"  # type: ignore[misc]
+        values = {param: None if param not in lists else ["a"] if param in texts else [1] for param in names}
+        explain = copy.copy(statement)
+        explain.sqlite = f"EXPLAIN {statement.sqlite}"  # type: ignore[misc]
         try:
             for text in (statement.postgres, statement.batch or statement.postgres):
-                explaining.postgres = f"EXPLAIN {text}"  # type: ignore[misc]
-                writer.rows(explaining, **{**values, "records": "[]", "expected": 0})
-        except SwarmError as fault:
-            raise AssertionError(f"{name}: {fault}") from fault
+                explain.postgres = f"EXPLAIN {text}"  # type: ignore[misc]
+                writer.rows(explain, **{**values, "records": "[]", "expected": 0})
+        except SwarmError as exc:
+            raise AssertionError(f"{name}: {exc}") from exc
 
 
-def test_a_batch_is_written_whole_and_read_back_as_it_was(writer: Writer) -> None:
+def test_batch_round_trips_unchanged(writer: Writer) -> None:
     texts = ['{"urls":["https://käse.test/\\u2028"]}', "a 'quote' \\ and\na line, 100 %"]
     rows = [{"seq": seq, "body": text, "dedupe": "d", "dedupe_ttl_s": 1e300} for seq, text in enumerate(texts)]
     writer.write(INSERT_BODIES, rows)
     assert [tuple(row) for row in writer.rows(BODIES, seqs=[0, 1])] == list(enumerate(texts))
 
 
-def test_what_was_written_is_there_for_what_is_read_next(writer: Writer) -> None:
+def test_writes_are_visible_to_later_reads(writer: Writer) -> None:
     for seq in (1, 2):
         writer.write(TAKE_KEYS, [{"digest": "one", "seq": seq}])
     ((digest, seq, *_),) = writer.rows(HOLDERS, digests=["one", "two"])
     assert (digest, seq) == ("one", 2)
 
 
-def test_the_server_finds_the_rows_of_a_batch_by_their_keys_even_where_it_knows_nothing_of_the_table(
+def test_batch_update_uses_index_without_table_statistics(
     postgres: Postgres,
 ) -> None:
-    """A plan that was made for an empty table is kept for a while, and must not read whole tables then."""
+    """A plan made for an empty table stays cached as the table grows, so it must not use a sequential scan."""
     url = postgres.new_database()
     engine = open_engine(url)
     writer = open_writer(engine)
     writer.begin()
     writer.rollback()
-    granting = statements()["rendezvous.ledger.state.transaction.GRANT"]
+    grant = statements()["rendezvous.ledger.state.transaction.GRANT"]
     with writer._pooled.driver_connection.cursor() as cursor:
-        cursor.execute(f"EXPLAIN {granting.batch}", {"records": "[]", "expected": 0})
+        cursor.execute(f"EXPLAIN {grant.batch}", {"records": "[]", "expected": 0})
         plan = "\n".join(line for (line,) in cursor.fetchall())
     assert "Index Scan using tasks_pkey on tasks" in plan, plan
     assert "Seq Scan" not in plan, plan
@@ -111,33 +111,31 @@ def test_the_server_finds_the_rows_of_a_batch_by_their_keys_even_where_it_knows_
     postgres.drop(url)
 
 
-def test_a_group_of_any_size_is_a_few_exchanges_with_the_server(
-    postgres: Postgres, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """What the other roots wait for; measured as calls that wait for the server."""
+def test_group_of_any_size_needs_few_round_trips(postgres: Postgres, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Count the calls that block on the server, since other roots wait for them."""
     url = postgres.new_database()
     world = World(url)
     world.submit(new_task())
     for lease in world.claim(ALICE):
         world.complete(ALICE, lease)
-    exchanges: list[str] = []
+    round_trips: list[str] = []
     for name in ("rows", "each", "run"):
-        _count(monkeypatch, type(world.core._connection), name, exchanges)
-    counted = []
+        _count(monkeypatch, type(world.core._connection), name, round_trips)
+    counts = []
     for tasks in (50, 500):
         world.submit(*(new_task(host=f"site{number % 30}.test") for number in range(tasks)))
-        submitting = len(exchanges)
-        exchanges.clear()
+        submitting = len(round_trips)
+        round_trips.clear()
         leases = world.claim(ALICE, want=tasks)
-        claiming = len(exchanges)
-        exchanges.clear()
+        claiming = len(round_trips)
+        round_trips.clear()
         assert len(leases) == tasks
-        counted.append((submitting, claiming))
-        exchanges.clear()
-    assert counted[0][0] <= 6
-    assert counted[0][1] <= 8
-    assert counted[1][0] <= counted[0][0]
-    assert counted[1][1] <= counted[0][1] + 2
+        counts.append((submitting, claiming))
+        round_trips.clear()
+    assert counts[0][0] <= 6
+    assert counts[0][1] <= 8
+    assert counts[1][0] <= counts[0][0]
+    assert counts[1][1] <= counts[0][1] + 2
     world.close()
     postgres.drop(url)
 
@@ -152,8 +150,8 @@ def _count(monkeypatch: pytest.MonkeyPatch, kind: type, name: str, calls: list[s
     monkeypatch.setattr(kind, name, counting)
 
 
-def test_a_root_learns_within_seconds_how_long_tasks_take_elsewhere(postgres: Postgres) -> None:
-    """Leases follow the durations; another root's are believed for ten seconds without a look."""
+def test_lease_duration_reflects_other_roots_samples(postgres: Postgres) -> None:
+    """The lease duration is cached for only ten seconds."""
     url = postgres.new_database()
     world = World(url)
     other = LedgerCore(world.engine, settings=FAST)
@@ -161,8 +159,8 @@ def test_a_root_learns_within_seconds_how_long_tasks_take_elsewhere(postgres: Po
     def lease_s() -> float:
         world.submit_one()
         claim = TakeTurn(worker=BOB, boot="boot-boot", facts=NOOP, want=1, partial=True)
-        (answer,) = other.apply([claim], now=world.now).results
-        return float(answer.granted[0].lease_s)
+        (result,) = other.apply([claim], now=world.now).results
+        return float(result.granted[0].lease_s)
 
     first = lease_s()
     for _ in range(20):
@@ -176,37 +174,35 @@ def test_a_root_learns_within_seconds_how_long_tasks_take_elsewhere(postgres: Po
     postgres.drop(url)
 
 
-def test_what_fails_behind_the_commit_isnt_done_a_second_time(
-    postgres: Postgres, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """As where the server's queue of notifications is full: its code speaks of a statement's values."""
+def test_group_is_not_retried_after_post_commit_error(postgres: Postgres, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A full notification queue fails after the commit, with an SQLSTATE that looks like a value error."""
     url = postgres.new_database()
     world = World(url)
     monkeypatch.setattr("rendezvous.ledger.db.writer.commit_statements", lambda *_, **__: ["COMMIT", "SELECT 1 / 0"])
-    answers = world.core.apply([submission(new_task()), submission(new_task())], now=world.now).results
-    assert [type(answer) for answer in answers] == [LedgerUnavailable, LedgerUnavailable]
+    results = world.core.apply([submission(new_task()), submission(new_task())], now=world.now).results
+    assert [type(result) for result in results] == [LedgerUnavailable, LedgerUnavailable]
     assert world.reader.counts()[Status.PENDING] == 2
     world.close()
     postgres.drop(url)
 
 
-def test_an_integer_that_is_too_big_is_its_senders_fault(writer: Writer) -> None:
+def test_oversized_integer_raises_statement_failed(writer: Writer) -> None:
     with pytest.raises(StatementFailed):
         writer.write(TAKE_KEYS, [{"digest": "digest", "seq": 2**80}])
 
 
-def test_a_server_keeps_no_more_statements_for_a_root_that_has_done_more(postgres: Postgres) -> None:
+def test_prepared_statements_do_not_accumulate(postgres: Postgres) -> None:
     url = postgres.new_database()
     world = World(url)
-    kept = []
+    counts = []
     for _ in range(3):
         for _ in range(20):
             world.submit_one()
         world.core.acquire_write_lock()
         ((prepared,),) = world.core._connection.rows(Sql("SELECT count(*) FROM pg_prepared_statements"))
-        kept.append(prepared)
+        counts.append(prepared)
         world.core._connection.rollback()
         world.core._open_counters = None
-    assert kept[1] == kept[2]
+    assert counts[1] == counts[2]
     world.close()
     postgres.drop(url)
