@@ -1,4 +1,4 @@
-"""Our CIDs and blocks are Kubo's own: held against the real daemon."""
+"""Tests that our CIDs and blocks match those of a real Kubo daemon."""
 
 from __future__ import annotations
 
@@ -50,18 +50,18 @@ def content(size_bytes: int) -> bytes:
 
 
 def add(kubo: Kubo, data: bytes, options: Mapping[str, str] | None = None) -> str:
-    answer = httpx.post(f"{kubo.url}/api/v0/add", params=options, files={"file": data}, timeout=60)
-    return str(answer.raise_for_status().json()["Hash"])
+    response = httpx.post(f"{kubo.url}/api/v0/add", params=options, files={"file": data}, timeout=60)
+    return str(response.raise_for_status().json()["Hash"])
 
 
 @pytest.mark.parametrize("size_bytes", SIZES)
-def test_a_content_has_the_cid_that_kubo_gives_it(kubo: Kubo, size_bytes: int) -> None:
+def test_root_cid_matches_kubo(kubo: Kubo, size_bytes: int) -> None:
     data = content(size_bytes)
     assert build(data).root == add(kubo, data)
 
 
 @pytest.mark.parametrize("size_bytes", SIZES)
-def test_kubo_reads_a_content_from_our_blocks(kubo: Kubo, uploader: IpfsUploader, size_bytes: int) -> None:
+def test_kubo_reads_file_from_our_blocks(kubo: Kubo, uploader: IpfsUploader, size_bytes: int) -> None:
     data = content(size_bytes)[::-1]
     dag = build(data)
     uploader.put_blocks(dag.blocks.items())
@@ -74,8 +74,8 @@ def test_kubo_reads_a_content_from_our_blocks(kubo: Kubo, uploader: IpfsUploader
 
 
 @pytest.mark.parametrize("leaves", [1, 2, 3, 4, 9, 10, 27, 28, 30, 100])
-def test_a_tree_of_several_levels_is_kubos_too(kubo: Kubo, leaves: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The same shape as beyond 1,024 leaves (a gigabyte), of small leaves and three links."""
+def test_multi_level_tree_matches_kubo(kubo: Kubo, leaves: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Small leaves and three links per node give the tree shape of a file above 1 GiB."""
     monkeypatch.setattr(cid_module, "LEAF_BYTES", 100)
     monkeypatch.setattr(cid_module, "MAX_LINKS", 3)
     data = content(100 * leaves - 1)
@@ -84,7 +84,7 @@ def test_a_tree_of_several_levels_is_kubos_too(kubo: Kubo, leaves: int, monkeypa
 
 @pytest.mark.parametrize("size_bytes", [0, 1, 262_145, 3 * LEAF_BYTES])
 @pytest.mark.parametrize("raw_leaves", ["true", "false"])
-def test_files_of_kubos_older_profiles_can_be_read(
+def test_files_from_older_kubo_profiles_are_readable(
     kubo: Kubo, uploader: IpfsUploader, size_bytes: int, raw_leaves: str
 ) -> None:
     data = content(size_bytes)
@@ -92,25 +92,25 @@ def test_files_of_kubos_older_profiles_can_be_read(
     assert uploader.get(add(kubo, data, options), size_bytes) == data
 
 
-def test_a_directory_of_kubo_is_refused_as_no_file(kubo: Kubo, uploader: IpfsUploader) -> None:
-    answer = httpx.post(
+def test_directory_is_rejected(kubo: Kubo, uploader: IpfsUploader) -> None:
+    response = httpx.post(
         f"{kubo.url}/api/v0/add", params={"wrap-with-directory": "true"}, files={"file": ("name", b"hello")}
     )
-    directory = json.loads(answer.text.splitlines()[-1])["Hash"]
+    directory = json.loads(response.text.splitlines()[-1])["Hash"]
     with pytest.raises(MalformedInput):
         parse_file_node(uploader.get_block(directory))
     with pytest.raises(MalformedInput):
         uploader.get(directory, 1000)
 
 
-def test_the_links_of_a_node_are_those_that_kubo_names(kubo: Kubo) -> None:
+def test_node_links_match_kubo_refs(kubo: Kubo) -> None:
     data = content(3 * LEAF_BYTES)
     root = add(kubo, data)
-    said = httpx.post(f"{kubo.url}/api/v0/refs", params={"arg": root}).text.splitlines()
-    assert [link.cid for link in links(root, build(data).blocks[root])] == [json.loads(line)["Ref"] for line in said]
+    refs = httpx.post(f"{kubo.url}/api/v0/refs", params={"arg": root}).text.splitlines()
+    assert [link.cid for link in links(root, build(data).blocks[root])] == [json.loads(line)["Ref"] for line in refs]
 
 
-def test_a_content_with_a_leaf_missing_is_not_truncated(kubo: Kubo) -> None:
+def test_missing_leaf_raises_instead_of_truncating(kubo: Kubo) -> None:
     data = content(3 * LEAF_BYTES + 7)
     dag = build(data)
     with IpfsUploader(kubo.multiaddr, api_key=None, timeout_s=1) as uploader:
@@ -120,7 +120,7 @@ def test_a_content_with_a_leaf_missing_is_not_truncated(kubo: Kubo) -> None:
             uploader.get(dag.root, len(data))
 
 
-def test_a_block_beyond_what_kubo_takes_is_refused_and_the_next_is_put(uploader: IpfsUploader) -> None:
+def test_upload_works_after_oversized_block_is_rejected(uploader: IpfsUploader) -> None:
     block = bytes(2 * LEAF_BYTES + 1)
     with pytest.raises(IpfsUnreachable, match="2MiB"):
         uploader.put_blocks([(raw_cid(block), block)])
@@ -128,12 +128,12 @@ def test_a_block_beyond_what_kubo_takes_is_refused_and_the_next_is_put(uploader:
     assert uploader.get_block(dag_pb_cid(b"\x0a\x00")) == b"\x0a\x00"
 
 
-def test_a_block_that_kubo_does_not_find_in_time_is_unreachable(kubo: Kubo) -> None:
+def test_block_lookup_timeout_raises_unreachable(kubo: Kubo) -> None:
     with IpfsUploader(kubo.multiaddr, api_key=None, timeout_s=1) as uploader, pytest.raises(IpfsUnreachable):
         uploader.get_block(raw_cid(b"nobody has it"))
 
 
-def test_uploaders_of_many_threads_do_not_mix_their_blocks(kubo: Kubo) -> None:
+def test_concurrent_uploaders_do_not_mix_blocks(kubo: Kubo) -> None:
     def put(number: int) -> None:
         with IpfsUploader(kubo.multiaddr, api_key=None, timeout_s=20) as uploader:
             for item in range(20):
@@ -142,30 +142,30 @@ def test_uploaders_of_many_threads_do_not_mix_their_blocks(kubo: Kubo) -> None:
                 assert uploader.get_block(raw_cid(data)) == data
 
     with ThreadPoolExecutor(8) as pool:
-        for done in [pool.submit(put, number) for number in range(8)]:
-            done.result()
+        for future in [pool.submit(put, number) for number in range(8)]:
+            future.result()
 
 
-def test_kubo_with_a_secret_refuses_who_does_not_know_it(tmp_path: Path) -> None:
+def test_protected_kubo_requires_api_key(tmp_path: Path) -> None:
     rights = '{"worker":{"AuthSecret":"bearer:secret","AllowedPaths":["/api/v0/block","/api/v0/id"]}}'
-    with running_kubo(tmp_path / "kubo", configuration={"API.Authorizations": rights}, secret="secret") as own:
-        with IpfsUploader(own.multiaddr, api_key="secret", timeout_s=5) as uploader:
+    with running_kubo(tmp_path / "kubo", configuration={"API.Authorizations": rights}, secret="secret") as daemon:
+        with IpfsUploader(daemon.multiaddr, api_key="secret", timeout_s=5) as uploader:
             uploader.put_blocks([(raw_cid(b"x"), b"x")])
             assert uploader.get_block(raw_cid(b"x")) == b"x"
         for key in (None, "guess"):
             with (
-                IpfsUploader(own.multiaddr, api_key=key, timeout_s=5) as uploader,
+                IpfsUploader(daemon.multiaddr, api_key=key, timeout_s=5) as uploader,
                 pytest.raises(IpfsUnreachable, match="403"),
             ):
                 uploader.get_block(raw_cid(b"x"))
 
 
-def test_a_missing_binary_is_an_error_that_says_what_to_run(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_missing_binary_error_names_install_script(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("SWARM_KUBO", str(tmp_path / "ipfs"))
     with pytest.raises(FileNotFoundError, match="scripts/dev/kubo"):
         find_kubo()
 
 
-def test_a_client_of_a_wrong_address_is_told_before_it_dials() -> None:
+def test_invalid_multiaddr_is_rejected_before_connecting() -> None:
     with pytest.raises(ConfigurationError):
         IpfsUploader("/ip4/127.0.0.1/tcp/99999", api_key=None)

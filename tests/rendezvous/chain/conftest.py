@@ -37,7 +37,7 @@ async def world(chain: Chain, tmp_path: Path) -> AsyncIterator[PayWorld]:
 
 
 @pytest.fixture
-def between(world: PayWorld) -> FlakyRpc:
+def flaky_rpc(world: PayWorld) -> FlakyRpc:
     """Route the world's RPC calls through a failure injector."""
     proxy = FlakyRpc(world.rpc)
     world.rpc = proxy

@@ -1,4 +1,4 @@
-"""A requester's allowance follows the chain: it gets back what is finally refunded, until that is reorganised away."""
+"""Tests for returning charges to an allowance after final refunds, and reinstating them after reorgs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from tests.rendezvous.ledger_harness import new_task
 
 
 def spent(world: PayWorld) -> int:
-    """What is spent or promised of the requester's allowance."""
     view = world.reader.allowance("owner")
     return view.spent_wei
 
@@ -19,7 +18,7 @@ def allow(world: PayWorld, amount_wei: int) -> None:
     world.apply(SetAllowance(owner="owner", amount_wei=amount_wei))
 
 
-async def test_a_refund_gives_the_reward_back_to_the_allowance_once_it_is_final(chain: Chain, world: PayWorld) -> None:
+async def test_final_refund_restores_allowance(chain: Chain, world: PayWorld) -> None:
     allow(world, 2 * REWARD)
     world.submit(new_task(reward_wei=REWARD), new_task(reward_wei=REWARD), charged=True)
     assert spent(world) == 2 * REWARD
@@ -27,16 +26,14 @@ async def test_a_refund_gives_the_reward_back_to_the_allowance_once_it_is_final(
     world.run_task(ALICE)
     world.fail_task(ALICE)
     await world.rounds()
-    assert spent(world) == 2 * REWARD  # refunded by nobody yet
+    assert spent(world) == 2 * REWARD  # the refund is not final yet
 
     await world.run_until_final()
-    assert spent(world) == REWARD  # what is paid stays spent
+    assert spent(world) == REWARD  # the paid reward is still charged
     await assert_reconciled(world)
 
 
-async def test_a_refund_that_is_reorganised_away_is_charged_again_until_it_is_final_anew(
-    chain: Chain, world: PayWorld
-) -> None:
+async def test_reorged_refund_is_charged_until_final_again(chain: Chain, world: PayWorld) -> None:
     allow(world, REWARD)
     await world.claim_key()
     await chain.automine(False)
@@ -61,7 +58,7 @@ async def test_a_refund_that_is_reorganised_away_is_charged_again_until_it_is_fi
     await assert_reconciled(world)
 
 
-async def test_a_replayed_task_is_charged_for_its_new_funding_alone(chain: Chain, world: PayWorld) -> None:
+async def test_replayed_task_is_charged_only_for_new_funding(chain: Chain, world: PayWorld) -> None:
     allow(world, REWARD)
     (task,) = world.submit(new_task(reward_wei=REWARD), charged=True)
     await world.rounds()

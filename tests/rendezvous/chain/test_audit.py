@@ -1,4 +1,4 @@
-"""The audit: what it finds, and that it reads chain and ledger in pieces."""
+"""Tests for the audit's comparisons and its incremental reads."""
 
 from __future__ import annotations
 
@@ -51,8 +51,8 @@ COMPLETED = event("TaskCompleted", assignee=ALICE.address, paid=REWARD)
     ("intents", "events", "difference"),
     [
         ([FUNDED, PAID], [CREATED, COMPLETED], None),
-        ([FUNDED, PAID], [CREATED], "is settled in the ledger, not on the chain"),
-        ([FUNDED], [], "was funded with"),
+        ([FUNDED, PAID], [CREATED], "is settled in the ledger, but not on the chain"),
+        ([FUNDED], [], "wei in the ledger, but"),
         ([msgspec.structs.replace(FUNDED, state=IntentState.SIGNED)], [], None),
         ([FUNDED, PAID], [CREATED, COMPLETED, COMPLETED], "was settled twice"),
         (
@@ -60,20 +60,20 @@ COMPLETED = event("TaskCompleted", assignee=ALICE.address, paid=REWARD)
             [CREATED, event("TaskCompleted", assignee=ROOT, paid=REWARD)],
             f"was paid to {ALICE.address}",
         ),
-        ([FUNDED, msgspec.structs.replace(PAID, kind=IntentKind.FAIL)], [CREATED, COMPLETED], "the chain has paid it"),
+        ([FUNDED, msgspec.structs.replace(PAID, kind=IntentKind.FAIL)], [CREATED, COMPLETED], "but paid on the chain"),
         ([LOCKED], [event("ChannelFunded", worker=ALICE.address, amount=REWARD)], None),
-        ([LOCKED], [], "was funded 1 times by the ledger, 0 times on the chain"),
+        ([LOCKED], [], "has 1 fundings in the ledger, but 0 on the chain"),
     ],
 )
-def test_what_differs_between_intents_and_events_is_named(
+def test_intent_and_event_discrepancies_are_reported(
     intents: list[Intent], events: list[ContractEvent], difference: str | None
 ) -> None:
-    found = list(differences_of(intents, events))
+    differences = list(differences_of(intents, events))
     if difference is None:
-        assert found == []
+        assert differences == []
     else:
-        assert len(found) == 1
-        assert difference in found[0]
+        assert len(differences) == 1
+        assert difference in differences[0]
 
 
 @pytest.mark.parametrize(
@@ -87,16 +87,16 @@ def test_what_differs_between_intents_and_events_is_named(
         (PAID, TaskState.FAILED, REWARD, True),
     ],
 )
-def test_what_was_found_true_already_must_be_so(intent: Intent, state: TaskState, reward: int, differs: bool) -> None:
-    found = list(check_satisfied_intent(intent, ChainTask(reward_wei=reward, deadline=1, state=state)))
-    assert bool(found) == differs
+def test_already_satisfied_intent_is_verified(intent: Intent, state: TaskState, reward: int, differs: bool) -> None:
+    differences = list(check_satisfied_intent(intent, ChainTask(reward_wei=reward, deadline=1, state=state)))
+    assert bool(differences) == differs
 
 
-# ── walking ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── full audits ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-class Counting:
-    """A node that counts what it is asked, and answers no more logs than a cap."""
+class CappedLogNode:
+    """A node that records log queries and rejects those with too many results."""
 
     def __init__(self, chain: FakeChain) -> None:
         self._chain = chain
@@ -104,19 +104,19 @@ class Counting:
         self.cap = 1_000
 
     async def call(self, method: str, *params: Any) -> Any:
-        answer = await self._chain.call(method, *params)
+        response = await self._chain.call(method, *params)
         if method == "eth_getLogs":
-            if len(answer) > self.cap:
+            if len(response) > self.cap:
                 raise RpcError(-32005, "query returned more results than are allowed")
             self.windows.append((int(params[0]["fromBlock"], 16), int(params[0]["toBlock"], 16)))
-        return answer
+        return response
 
     async def batch(self, calls: Sequence[Any]) -> list[Any]:
         return await self._chain.batch(calls)
 
 
-class Paid:
-    """A ledger and a chain in memory on which some tasks were paid."""
+class PaidSwarm:
+    """A ledger with an in-memory chain."""
 
     def __init__(self, directory: Path) -> None:
         self.chain = FakeChain(random.Random(1))
@@ -125,20 +125,20 @@ class Paid:
         self.world = PayWorld(
             directory / "l.sqlite", self.chain, signer_of("root"), CONTRACT, chain_id=CHAIN_ID, rules=rules
         )
-        self.node = Counting(self.chain)
+        self.node = CappedLogNode(self.chain)
 
     def auditor(self, **limits: int) -> Auditor:
         chain = PayerOnChain(self.node, CONTRACT, ROOT, Finality(self.world.rules), **limits)
         return Auditor(WorldLedger(self.world), chain)
 
     async def pay(self, tasks: int) -> list[TaskId]:
-        """Fund and pay tasks, until all is final."""
-        made = self.world.submit(*(new_task(reward_wei=REWARD) for _ in range(tasks)))
+        """Fund and pay tasks, and wait for finality."""
+        task_ids = self.world.submit(*(new_task(reward_wei=REWARD) for _ in range(tasks)))
         await self.settle()
-        for _ in made:
+        for _ in task_ids:
             self.world.run_task()
         await self.settle()
-        return made
+        return task_ids
 
     async def settle(self) -> None:
         for _ in range(4):
@@ -147,47 +147,49 @@ class Paid:
         await self.world.rounds()
 
     def write(self, sql: str) -> None:
-        """Change the ledger behind its back."""
+        """Modify the database directly."""
         with self.world.engine.begin() as connection:
             connection.execute(text(sql))
         self.world.core._abandon()
 
 
-async def test_a_difference_is_told_until_it_is_gone(tmp_path: Path) -> None:
-    paid = Paid(tmp_path)
+async def test_discrepancy_is_reported_until_fixed(tmp_path: Path) -> None:
+    paid = PaidSwarm(tmp_path)
     first, _ = await paid.pay(2)
-    auditor = paid.auditor(most_blocks=5)
+    auditor = paid.auditor(max_blocks=5)
     assert (await auditor.audit()).differences == []
-    spoil = "UPDATE intents SET payee = '{}' WHERE task = '{}' AND kind = 'complete'"
-    paid.write(spoil.format(address_of("stranger"), first))
+    set_payee = "UPDATE intents SET payee = '{}' WHERE task = '{}' AND kind = 'complete'"
+    paid.write(set_payee.format(address_of("stranger"), first))
     (difference,) = (await auditor.audit()).differences
     assert first in difference
-    paid.write(spoil.format(ALICE.address, first))
+    paid.write(set_payee.format(ALICE.address, first))
     report = await auditor.audit()
     assert (report.differences, report.tasks, report.paid_wei, report.open_wei) == ([], 2, 2 * REWARD, 0)
     paid.world.close()
 
 
-async def test_what_the_ledger_lost_or_made_up_is_found(tmp_path: Path) -> None:
-    paid = Paid(tmp_path)
+async def test_missing_and_false_ledger_records_are_detected(tmp_path: Path) -> None:
+    paid = PaidSwarm(tmp_path)
     await paid.pay(3)
-    made_up = "UPDATE intents SET nonce = NULL, state = 'done', kind = 'fail' WHERE n = (SELECT max(n) FROM intents)"
-    paid.write(made_up)  # found refunded already, says the ledger
+    fake_refund = (
+        "UPDATE intents SET nonce = NULL, state = 'done', kind = 'fail' WHERE n = (SELECT max(n) FROM intents)"
+    )
+    paid.write(fake_refund)  # the ledger claims that the task was already refunded
     report = await paid.auditor().audit()
     assert len(report.differences) == 1
-    assert "was found done already (fail" in report.differences[0]
+    assert "is marked as done (fail" in report.differences[0]
     paid.write("DELETE FROM intents WHERE n = (SELECT max(n) FROM intents)")
-    paid.write("UPDATE attempts SET hash = 'x' || substr(hash, 2) WHERE nonce = 0")  # a transaction of another ledger's
+    paid.write("UPDATE attempts SET hash = 'x' || substr(hash, 2) WHERE nonce = 0")  # now looks foreign
     report = await paid.auditor().audit()
-    assert len([each for each in report.differences if "was funded with" in each]) == 3
+    assert len([each for each in report.differences if "wei in the ledger, but" in each]) == 3
     paid.write("UPDATE intents SET state = 'parked', nonce = NULL WHERE kind = 'create'")
     report = await paid.auditor().audit()
-    assert len([each for each in report.differences if "the ledger says parked" in each]) == 3
+    assert len([each for each in report.differences if "but parked in the ledger" in each]) == 3
     paid.world.close()
 
 
-async def test_a_node_that_answers_few_logs_at_once_is_asked_for_fewer_blocks(tmp_path: Path) -> None:
-    paid = Paid(tmp_path)
+async def test_audit_shrinks_window_to_fit_log_limit(tmp_path: Path) -> None:
+    paid = PaidSwarm(tmp_path)
     for _ in range(2):
         await paid.pay(2)
     paid.node.cap = 4
@@ -197,7 +199,7 @@ async def test_a_node_that_answers_few_logs_at_once_is_asked_for_fewer_blocks(tm
     paid.world.close()
 
 
-# ── reading ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── query plans ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @pytest.mark.parametrize(
@@ -210,10 +212,8 @@ async def test_a_node_that_answers_few_logs_at_once_is_asked_for_fewer_blocks(tm
         (lambda reader: reader.channel(ROOT, ALICE.address), "PRIMARY KEY (payer=? AND payee=?)"),
     ],
 )
-async def test_each_question_of_an_audit_is_answered_by_an_index(
-    read: Callable[[LedgerReader], Any], index: str, tmp_path: Path
-) -> None:
-    paid = Paid(tmp_path)
+async def test_audit_queries_use_indexes(read: Callable[[LedgerReader], Any], index: str, tmp_path: Path) -> None:
+    paid = PaidSwarm(tmp_path)
     for plan in query_plans(paid.world, read):
         assert index in plan
         assert "SCAN" not in plan, plan

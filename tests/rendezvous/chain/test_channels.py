@@ -1,4 +1,4 @@
-"""Path B on a real node: channels are funded to a target, vouchers redeemed without the root, the ledger follows."""
+"""Tests for payment channels on a real node: funding, redemption and ledger synchronisation."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def work(world: PayWorld, count: int = 1, who: WorkerRef = ALICE) -> list[TaskId
 
 
 def voucher_of(world: PayWorld, since_wei: int = 0, who: WorkerRef = ALICE) -> tuple[Voucher, bytes]:
-    """What the root signs for a worker now."""
+    """Return the voucher and signature that the root would issue now."""
     page = world.reader.vouchers_since(world.signer.address, who.address, since_wei=since_wei)
     assert page is not None
     voucher = Voucher(
@@ -49,7 +49,7 @@ def voucher_of(world: PayWorld, since_wei: int = 0, who: WorkerRef = ALICE) -> t
 
 
 async def send(rpc: Rpc, key: bytes, contract: str, data: bytes, *, value_wei: int = 0) -> None:
-    """A transaction of somebody else than the root."""
+    """Send a transaction without going through the outbox."""
     sender = LocalSigner(key)
     await rpc.call("hardhat_setBalance", sender.address, hex(ETHER))
     signed = sender.sign_transaction(
@@ -69,13 +69,13 @@ async def send(rpc: Rpc, key: bytes, contract: str, data: bytes, *, value_wei: i
 
 
 @contextmanager
-def refused(error: str) -> Iterator[None]:
-    """The contract refuses what is sent in here, with this error."""
-    with pytest.raises(RpcError) as fault:
+def reverts_with(error: str) -> Iterator[None]:
+    """Assert that the block reverts with this contract error."""
+    with pytest.raises(RpcError) as exc_info:
         yield
-    said = escrow.decode_error(fault.value.data)
-    assert said is not None
-    assert said.name == error
+    revert = escrow.decode_error(exc_info.value.data)
+    assert revert is not None
+    assert revert.name == error
 
 
 def key_of(name: str) -> bytes:
@@ -83,18 +83,16 @@ def key_of(name: str) -> bytes:
 
 
 async def covered(world: PayWorld) -> None:
-    """Until what is to be locked is locked, and the ledger has seen it."""
+    """Run until pending collateral is final and recorded in the ledger."""
     await world.run_until_final()
     await world.follow()
 
 
-async def test_a_channel_is_funded_after_the_first_accepted_work_and_covers_its_vouchers(
-    world: PayWorld, chain: Chain
-) -> None:
+async def test_channel_is_funded_after_first_accepted_task(world: PayWorld, chain: Chain) -> None:
     submit(world, 30)
     await world.claim_key()
     await world.run_until_final()
-    assert world.intents() == []  # nobody worked yet
+    assert world.intents() == []  # no work has been done yet
     (task,) = work(world)
     await covered(world)
     channel = await world.channel(ALICE.address)
@@ -105,7 +103,7 @@ async def test_a_channel_is_funded_after_the_first_accepted_work_and_covers_its_
 
     work(world, 3)
     await covered(world)
-    assert len(world.intents()) == 1  # there is enough for a while
+    assert len(world.intents()) == 1  # no top-up is needed yet
     voucher, signature = voucher_of(world)
     assert voucher.cumulative_wei == 4 * REWARD
     assert voucher_signer(Escrow(chain_id=world.chain_id, address=world.contract), voucher, signature) == (
@@ -114,10 +112,10 @@ async def test_a_channel_is_funded_after_the_first_accepted_work_and_covers_its_
     assert chain.contract == world.contract
 
 
-async def test_a_voucher_is_redeemed_by_anyone_without_the_root_and_the_ledger_follows(world: PayWorld) -> None:
+async def test_third_party_redemption_marks_tasks_paid(world: PayWorld) -> None:
     submit(world)
     await world.claim_key()
-    done = work(world, 3)
+    completed = work(world, 3)
     await covered(world)
     voucher, signature = voucher_of(world)
     world.sender = None  # the root is gone
@@ -128,17 +126,17 @@ async def test_a_voucher_is_redeemed_by_anyone_without_the_root_and_the_ledger_f
     assert channel.settled_wei == 3 * REWARD
 
     await world.follow()
-    assert [world.view(task).paid for task in done] == [None] * 3  # it isn't final yet
+    assert [world.view(task).paid for task in completed] == [None] * 3  # it isn't final yet
     await world.run_until_final()
     await world.follow()
-    assert all(world.view(task).paid for task in done)
+    assert all(world.view(task).paid for task in completed)
     row = world.reader.channel(world.signer.address, ALICE.address)
     assert row is not None
     assert (row.settled_wei, row.locked_wei) == (channel.settled_wei, channel.locked_wei)
     await assert_reconciled(world)
 
 
-async def test_a_voucher_pays_once_and_an_older_one_nothing(world: PayWorld) -> None:
+async def test_replayed_and_stale_vouchers_pay_nothing(world: PayWorld) -> None:
     submit(world)
     await world.claim_key()
     work(world, 1)
@@ -148,39 +146,39 @@ async def test_a_voucher_pays_once_and_an_older_one_nothing(world: PayWorld) -> 
     newer = voucher_of(world)
     assert newer[0].cumulative_wei == 2 * REWARD
     await send(world.rpc, key_of("alice"), world.contract, redeem_data(*newer))
-    for again in (newer, older):
-        with refused("NothingDue"):
-            await send(world.rpc, key_of("mallory"), world.contract, redeem_data(*again))
+    for replayed in (newer, older):
+        with reverts_with("NothingDue"):
+            await send(world.rpc, key_of("mallory"), world.contract, redeem_data(*replayed))
     assert (await world.channel(ALICE.address)).settled_wei == 2 * REWARD
 
 
-async def test_forged_and_stretched_vouchers_are_refused(world: PayWorld) -> None:
+async def test_forged_and_altered_vouchers_are_rejected(world: PayWorld) -> None:
     submit(world)
     await world.claim_key()
     work(world, 1)
     await covered(world)
     voucher, signature = voucher_of(world)
-    place = Escrow(chain_id=world.chain_id, address=world.contract)
-    stretched = Voucher(
+    deployment = Escrow(chain_id=world.chain_id, address=world.contract)
+    inflated = Voucher(
         requester=voucher.requester,
         worker=voucher.worker,
         cumulative_wei=voucher.cumulative_wei * 3,
         tasks_root=voucher.tasks_root,
     )
-    for forged in (signature, sign_voucher(place, stretched, key_of("mallory"))):
-        with refused("WrongSigner"):
-            await send(world.rpc, key_of("mallory"), world.contract, redeem_data(stretched, forged))
-    elsewhere = Voucher(
+    for forged in (signature, sign_voucher(deployment, inflated, key_of("mallory"))):
+        with reverts_with("WrongSigner"):
+            await send(world.rpc, key_of("mallory"), world.contract, redeem_data(inflated, forged))
+    redirected = Voucher(
         requester=voucher.requester,
         worker=BOB.address,
         cumulative_wei=voucher.cumulative_wei,
         tasks_root=voucher.tasks_root,
     )
-    with refused("WrongSigner"):
-        await send(world.rpc, key_of("bob"), world.contract, redeem_data(elsewhere, signature))
+    with reverts_with("WrongSigner"):
+        await send(world.rpc, key_of("bob"), world.contract, redeem_data(redirected, signature))
 
 
-async def test_a_root_killed_between_voucher_and_funding_funds_at_its_next_start(world: PayWorld) -> None:
+async def test_queued_funding_survives_crash(world: PayWorld) -> None:
     submit(world)
     await world.claim_key()
     work(world, 2)
@@ -193,14 +191,14 @@ async def test_a_root_killed_between_voucher_and_funding_funds_at_its_next_start
     await covered(world)
     voucher, signature = voucher_of(world)
     assert voucher.cumulative_wei == 2 * REWARD
-    # signed again after another start it is the same, byte by byte
+    # The signature is identical after another restart.
     world.close()
     world.open()
     assert voucher_of(world) == (voucher, signature)
     await assert_reconciled(world)
 
 
-async def test_a_root_killed_after_it_sent_a_funding_funds_once(world: PayWorld) -> None:
+async def test_crash_after_sending_does_not_duplicate_funding(world: PayWorld) -> None:
     await world.rpc.call("evm_setAutomine", False)
     submit(world)
     await world.claim_key()
@@ -217,7 +215,7 @@ async def test_a_root_killed_after_it_sent_a_funding_funds_once(world: PayWorld)
     await assert_reconciled(world)
 
 
-async def test_a_funding_that_was_reorganised_away_is_sent_again_and_never_doubled(world: PayWorld) -> None:
+async def test_reorged_funding_is_resent_once(world: PayWorld) -> None:
     submit(world)
     await world.claim_key()
     snapshot = await world.rpc.call("evm_snapshot")
@@ -232,28 +230,28 @@ async def test_a_funding_that_was_reorganised_away_is_sent_again_and_never_doubl
     await assert_reconciled(world)
 
 
-def ask_to_close(world: PayWorld, who: WorkerRef = ALICE) -> None:
+def request_exit(world: PayWorld, who: WorkerRef = ALICE) -> None:
     payer = world.signer.address
     op = AddIntent(kind=IntentKind.EXIT, key=f"{payer}:{who.address}:1", sender=payer, amount_wei=0, payee=who.address)
     assert world.apply(op)
 
 
 async def pass_time(world: PayWorld, seconds: int) -> None:
-    """On the chain and in the ledger."""
+    """Advance both the chain's clock and the ledger's."""
     await world.rpc.call("evm_increaseTime", seconds)
     await world.rpc.call("evm_mine")
     block = await world.rpc.call("eth_getBlockByNumber", "latest", False)
     world.now = max(world.now, float(int(block["timestamp"], 16)))
-    world.advance(0.0)  # tasks of long ago expire
+    world.advance(0.0)  # expire old tasks
 
 
-async def test_a_worker_keeps_its_money_through_an_exit_and_the_root_gets_the_rest(world: PayWorld) -> None:
+async def test_worker_can_redeem_during_exit_and_root_reclaims_rest(world: PayWorld) -> None:
     submit(world, 10)
     await world.claim_key()
     work(world, 2)
     await covered(world)
     voucher, signature = voucher_of(world)
-    ask_to_close(world)
+    request_exit(world)
     await covered(world)
     row = world.reader.channel(world.signer.address, ALICE.address)
     assert row is not None
@@ -261,7 +259,7 @@ async def test_a_worker_keeps_its_money_through_an_exit_and_the_root_gets_the_re
     closing = world.intents()[-1]
     assert (closing.kind, closing.state) == (IntentKind.CLOSE, IntentState.QUEUED)
     await world.rounds()
-    assert world.intents()[-1].state is IntentState.QUEUED  # not before its time
+    assert world.intents()[-1].state is IntentState.QUEUED  # the exit delay has not elapsed
 
     before = await world.ether(ALICE.address)
     await send(world.rpc, key_of("mallory"), world.contract, redeem_data(voucher, signature))
@@ -273,8 +271,8 @@ async def test_a_worker_keeps_its_money_through_an_exit_and_the_root_gets_the_re
     assert await world.balance() - balance == left_wei > 0
     assert world.intents()[-1].state is IntentState.DONE
     await assert_reconciled(world)
-    # the old voucher stays worthless, and new work is funded anew
-    with refused("NothingDue"):
+    # The old voucher still pays nothing, and new work is funded again.
+    with reverts_with("NothingDue"):
         await send(world.rpc, key_of("mallory"), world.contract, redeem_data(voucher, signature))
     submit(world, 1)
     work(world, 1)
@@ -284,32 +282,32 @@ async def test_a_worker_keeps_its_money_through_an_exit_and_the_root_gets_the_re
     assert (await world.channel(ALICE.address)).settled_wei == 3 * REWARD
 
 
-async def test_what_a_worker_did_not_redeem_in_time_is_locked_for_it_again(world: PayWorld) -> None:
+async def test_unredeemed_earnings_are_funded_again_after_exit(world: PayWorld) -> None:
     submit(world, 10)
     await world.claim_key()
     work(world, 2)
     await covered(world)
-    ask_to_close(world)
+    request_exit(world)
     await covered(world)
     await pass_time(world, EXIT_DELAY_S + 120)
     await covered(world)
     assert (await world.channel(ALICE.address)).locked_wei == 0
-    await covered(world)  # the debt stays a debt
+    await covered(world)  # the earnings are still owed
     assert (await world.channel(ALICE.address)).locked_wei == 2 * REWARD
     await send(world.rpc, key_of("alice"), world.contract, redeem_data(*voucher_of(world)))
     assert (await world.channel(ALICE.address)).settled_wei == 2 * REWARD
     await assert_reconciled(world)
 
 
-async def test_a_channel_that_was_funded_during_its_exit_stays_open(world: PayWorld) -> None:
+async def test_funding_cancels_pending_exit(world: PayWorld) -> None:
     submit(world, 40)
     await world.claim_key()
     work(world, 1)
     await covered(world)
-    ask_to_close(world)
+    request_exit(world)
     await covered(world)
     world.run_task(content=b"more")
-    for number in range(12):  # more than is locked: it is topped up
+    for number in range(12):  # enough work to trigger a top-up
         world.run_task(content=bytes([number]))
     await covered(world)
     row = world.reader.channel(world.signer.address, ALICE.address)
@@ -318,12 +316,12 @@ async def test_a_channel_that_was_funded_during_its_exit_stays_open(world: PayWo
     await pass_time(world, EXIT_DELAY_S + 120)
     await covered(world)
     closing = next(intent for intent in world.intents() if intent.kind is IntentKind.CLOSE)
-    assert closing.state is IntentState.DONE  # there was nothing to take back any more
+    assert closing.state is IntentState.DONE  # nothing left to reclaim
     assert (await world.channel(ALICE.address)).locked_wei > 0
     await assert_reconciled(world)
 
 
-async def test_a_worker_that_gives_its_collateral_back_is_paid_for_new_work_all_the_same(world: PayWorld) -> None:
+async def test_worker_is_still_paid_after_releasing_collateral(world: PayWorld) -> None:
     submit(world, 6)
     await world.claim_key()
     work(world, 1)
@@ -333,7 +331,7 @@ async def test_a_worker_that_gives_its_collateral_back_is_paid_for_new_work_all_
     await world.follow()
     assert voucher_count(world) == 0
     await world.rounds()
-    await covered(world)  # what is owed is locked again
+    await covered(world)  # the debt is funded again
     voucher, signature = voucher_of(world)
     await send(world.rpc, key_of("alice"), world.contract, redeem_data(voucher, signature))
     assert (await world.channel(ALICE.address)).settled_wei == REWARD
@@ -346,16 +344,16 @@ def voucher_count(world: PayWorld) -> int:
     return row.covered
 
 
-async def test_what_was_earned_while_a_funding_was_under_way_is_locked_by_the_next_one(world: PayWorld) -> None:
+async def test_earnings_during_pending_funding_are_covered_by_next(world: PayWorld) -> None:
     submit(world, 40)
     await world.claim_key()
     work(world, 1)
-    await world.one_round()  # signed and mined, not final yet: its target stays
+    await world.one_round()  # mined but not final, so its target is fixed
     for number in range(1, 30):
         world.run_task(content=bytes([number]))
     for _ in range(3):
         await world.rpc.call("evm_mine")
-    await world.follow()  # seen before the sender knows that it is final: nothing is asked for on top of it
+    await world.follow()  # the outbox has not finalised the funding, so no top-up is queued yet
     await covered(world)
     await covered(world)
     row = world.reader.channel(world.signer.address, ALICE.address)
@@ -365,7 +363,7 @@ async def test_what_was_earned_while_a_funding_was_under_way_is_locked_by_the_ne
     await assert_reconciled(world)
 
 
-async def test_a_wallet_too_empty_for_one_channel_funds_the_others(world: PayWorld) -> None:
+async def test_unaffordable_channel_does_not_block_others(world: PayWorld) -> None:
     world.submit(new_task(reward_wei=10**22), settle=Settle.CHANNEL)
     await world.claim_key()
     work(world, 1, ALICE)
@@ -376,7 +374,7 @@ async def test_a_wallet_too_empty_for_one_channel_funds_the_others(world: PayWor
     assert (await world.channel(ALICE.address)).locked_wei == 0
 
 
-async def test_both_paths_are_paid_side_by_side(world: PayWorld) -> None:
+async def test_channels_and_per_task_escrow_coexist(world: PayWorld) -> None:
     submit(world, 2)
     await world.claim_key()
     by_voucher = work(world, 2)

@@ -1,4 +1,4 @@
-"""``swarm-root contract``: deployed by the key that pays on a real node, kept, and looked at."""
+"""Tests for ``swarm-root contract`` on a real node."""
 
 from __future__ import annotations
 
@@ -35,15 +35,15 @@ class Operator:
     address: str
     passphrase_file: Path
 
-    def deploy(self, *more: str) -> int:
+    def deploy(self, *args: str) -> int:
         options = ("--rpc", self.url, "--data", str(self.data), "--passphrase-file", str(self.passphrase_file))
-        return run(["contract", "deploy", *options, *more])
+        return run(["contract", "deploy", *options, *args])
 
-    def show(self, *more: str) -> int:
-        return run(["contract", "show", "--rpc", self.url, "--data", str(self.data), *more])
+    def show(self, *args: str) -> int:
+        return run(["contract", "show", "--rpc", self.url, "--data", str(self.data), *args])
 
 
-def ask(url: str, method: str, *params: Any) -> Any:
+def rpc_call(url: str, method: str, *params: Any) -> Any:
     body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
     return httpx.post(url, json=body, timeout=10).json()["result"]
 
@@ -58,76 +58,78 @@ def operator(hardhat: Hardhat, tmp_path: Path) -> Operator:
     for file in (wallet, passphrase):
         file.chmod(0o600)
     address = Account.from_key(key).address
-    ask(hardhat.url, "evm_setAutomine", True)
-    ask(hardhat.url, "hardhat_setBalance", address, hex(ETHER))
+    rpc_call(hardhat.url, "evm_setAutomine", True)
+    rpc_call(hardhat.url, "hardhat_setBalance", address, hex(ETHER))
     return Operator(hardhat.url, data, address, passphrase)
 
 
-def test_a_deployed_contract_is_printed_kept_and_found_to_be_ours(
-    operator: Operator, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_deployment_is_printed_saved_and_recognised(operator: Operator, capsys: pytest.CaptureFixture[str]) -> None:
     capsys.readouterr()
     assert operator.deploy("--yes", "--json", "--exit-delay", "1h", "--chain-id", "31337") == 0
-    told = capsys.readouterr()
-    made = json.loads(told.out)
-    kept = find_directory(operator.data).contract()
-    assert kept is not None
-    assert (made["contract"], made["block"], made["payer"]) == (kept.contract, kept.block, operator.address)
-    assert int(ask(operator.url, "eth_getTransactionReceipt", kept.transaction)["blockNumber"], 16) == kept.block
-    assert int(made["cost_wei"]) == ETHER - int(ask(operator.url, "eth_getBalance", operator.address, "latest"), 16)
-    assert "gas at" in told.err
+    output = capsys.readouterr()
+    deployment = json.loads(output.out)
+    saved = find_directory(operator.data).contract()
+    assert saved is not None
+    assert (deployment["contract"], deployment["block"], deployment["payer"]) == (
+        saved.contract,
+        saved.block,
+        operator.address,
+    )
+    assert int(rpc_call(operator.url, "eth_getTransactionReceipt", saved.transaction)["blockNumber"], 16) == saved.block
+    assert int(deployment["cost_wei"]) == ETHER - int(
+        rpc_call(operator.url, "eth_getBalance", operator.address, "latest"), 16
+    )
+    assert "gas at" in output.err
 
     assert operator.show("--json") == 0
-    look = json.loads(capsys.readouterr().out)
-    assert (look["contract"], look["is_ours"], look["version"]) == (kept.contract, True, "1")
-    assert (look["exit_delay_s"], look["balance_wei"], look["contract_wei"]) == (3600, "0", "0")
-    assert look["payer"] == look["deployed_by"] == operator.address
+    info = json.loads(capsys.readouterr().out)
+    assert (info["contract"], info["is_ours"], info["version"]) == (saved.contract, True, "1")
+    assert (info["exit_delay_s"], info["balance_wei"], info["contract_wei"]) == (3600, "0", "0")
+    assert info["payer"] == info["deployed_by"] == operator.address
     assert operator.show() == 0
-    shown = capsys.readouterr().out
-    assert "exit delay         3,600 s" in shown
-    lines = [tuple(line.split("  ", 1)) for line in shown.splitlines()]
-    told = {label: value.strip() for label, value in lines}
-    assert len(told) == len(lines) == len(look)
-    assert (told["contract"], told["held"], told["balance"]) == (kept.contract, "0wei", "0wei")
+    stdout = capsys.readouterr().out
+    assert "exit delay         3,600 s" in stdout
+    lines = [tuple(line.split("  ", 1)) for line in stdout.splitlines()]
+    output = {label: value.strip() for label, value in lines}
+    assert len(output) == len(lines) == len(info)
+    assert (output["contract"], output["held"], output["balance"]) == (saved.contract, "0wei", "0wei")
 
 
-def test_a_second_deployment_from_one_directory_is_refused(
+def test_second_deployment_from_same_directory_is_rejected(
     operator: Operator, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert operator.deploy("--yes") == 0
-    nonce = ask(operator.url, "eth_getTransactionCount", operator.address, "latest")
+    nonce = rpc_call(operator.url, "eth_getTransactionCount", operator.address, "latest")
     assert operator.deploy("--yes") == 2
-    assert "was deployed from here already" in capsys.readouterr().err
-    assert ask(operator.url, "eth_getTransactionCount", operator.address, "latest") == nonce
+    assert "was already deployed from this data directory" in capsys.readouterr().err
+    assert rpc_call(operator.url, "eth_getTransactionCount", operator.address, "latest") == nonce
 
 
 @pytest.mark.parametrize(
-    ("options", "words"),
+    ("options", "message"),
     [
-        (("--yes", "--chain-id", "1"), "is of chain 31337, not 1"),
-        ((), "there is no terminal"),
-        (("--yes", "--exit-delay", "30s"), "at least a minute"),
+        (("--yes", "--chain-id", "1"), "is on chain 31337, not 1"),
+        ((), "without a terminal"),
+        (("--yes", "--exit-delay", "30s"), "between 1 minute and 30 days"),
         (("--yes", "--max-fee", "0.000000001"), "more than --max-fee"),
     ],
 )
-def test_nothing_is_sent_where_something_is_wrong(
-    operator: Operator, options: tuple[str, ...], words: str, capsys: pytest.CaptureFixture[str]
+def test_failed_precondition_sends_nothing(
+    operator: Operator, options: tuple[str, ...], message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert operator.deploy(*options) == 2
-    assert words in capsys.readouterr().err
-    assert ask(operator.url, "eth_getTransactionCount", operator.address, "pending") == "0x0"
+    assert message in capsys.readouterr().err
+    assert rpc_call(operator.url, "eth_getTransactionCount", operator.address, "pending") == "0x0"
     assert find_directory(operator.data).contract() is None
 
 
-def test_a_payer_without_ether_is_told_what_deploying_costs(
-    operator: Operator, capsys: pytest.CaptureFixture[str]
-) -> None:
-    ask(operator.url, "hardhat_setBalance", operator.address, hex(10**12))
+def test_unfunded_payer_gets_funding_hint(operator: Operator, capsys: pytest.CaptureFixture[str]) -> None:
+    rpc_call(operator.url, "hardhat_setBalance", operator.address, hex(10**12))
     assert operator.deploy("--yes") == 2
     assert f"send ether to {operator.address}" in capsys.readouterr().err
 
 
-def test_a_key_that_a_root_signs_with_deploys_nothing(operator: Operator, capsys: pytest.CaptureFixture[str]) -> None:
+def test_key_in_use_by_root_cannot_deploy(operator: Operator, capsys: pytest.CaptureFixture[str]) -> None:
     world = World(operator.data / "ledger.sqlite")
     world.apply(
         ClaimSender(
@@ -143,28 +145,28 @@ def test_a_key_that_a_root_signs_with_deploys_nothing(operator: Operator, capsys
     )
     world.close()
     assert operator.deploy("--yes") == 2
-    assert "would make the root stop" in capsys.readouterr().err
+    assert "would stop the root's payments" in capsys.readouterr().err
 
 
-def test_foreign_code_is_told_from_ours(operator: Operator, capsys: pytest.CaptureFixture[str]) -> None:
+def test_foreign_contract_code_is_detected(operator: Operator, capsys: pytest.CaptureFixture[str]) -> None:
     chain = open_chain(operator.url, chain_id=None)
     changed = bytearray(deploy_data(exit_delay_s=3600))
-    changed[-60] ^= 1  # in the metadata: it runs, and is another
+    changed[-60] ^= 1  # changes only the metadata, so the code still runs
     sender = chain.eth.accounts[0]
     sent = chain.eth.send_transaction({"from": sender, "data": bytes(changed)})
     address = chain.eth.wait_for_transaction_receipt(sent)["contractAddress"]
     assert operator.show("--contract", str(address)) == 2
-    assert "isn't that of this program's contract" in capsys.readouterr().err
+    assert "does not match this program's contract" in capsys.readouterr().err
 
 
-def test_an_unreachable_node_is_named(operator: Operator, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unreachable_node_is_named_in_error(operator: Operator, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["contract", "show", "--rpc", "http://127.0.0.1:9", "--data", str(operator.data),
                 "--contract", operator.address]) == 3  # fmt: skip
     assert "127.0.0.1:9" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
-    ("rpc", "host", "public", "told"),
+    ("rpc", "host", "public", "advertised"),
     [
         ("http://127.0.0.1:8545", "127.0.0.1", None, "http://127.0.0.1:8545"),
         ("http://127.0.0.1:8545/v3/secret", "127.0.0.1", None, None),
@@ -173,7 +175,7 @@ def test_an_unreachable_node_is_named(operator: Operator, capsys: pytest.Capture
         ("https://node.example/v3/secret", "10.0.0.1", "https://open.example", "https://open.example"),
     ],
 )
-def test_workers_are_told_a_node_only_where_that_tells_no_secret(
-    rpc: str, host: str, public: str | None, told: str | None
+def test_rpc_url_is_advertised_only_if_not_secret(
+    rpc: str, host: str, public: str | None, advertised: str | None
 ) -> None:
-    assert RootSettings(rpc=rpc, bind=Bind(host=host, port=1), public_rpc=public).advertised_rpc == told
+    assert RootSettings(rpc=rpc, bind=Bind(host=host, port=1), public_rpc=public).advertised_rpc == advertised

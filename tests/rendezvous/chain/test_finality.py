@@ -1,4 +1,4 @@
-"""What a reorganisation frees is filled, and what the chain calls final is final: on a real chain."""
+"""Tests for nonce gaps after reorgs, and for finality detection."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ from tests.rendezvous.chain.pay_world import REWARD, PayWorld, assert_reconciled
 # ── gaps ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def another_branch(chain: Chain, snapshot: str, blocks: int) -> None:
-    """Everything since the snapshot never was: the chain has other blocks there, and the pool has forgotten."""
+async def fork_from(chain: Chain, snapshot: str, blocks: int) -> None:
+    """Revert to a snapshot, losing its later transactions, and mine different blocks."""
     assert await chain.rpc.call("evm_revert", snapshot)
     await chain.rpc.call("evm_increaseTime", 7)
     await chain.mine(blocks)
 
 
-async def filler(chain: Chain, at: int) -> dict[str, Any]:
-    """What took a nonce of ours in the end, as the chain has it."""
+async def transaction_at(chain: Chain, at: int) -> dict[str, Any]:
+    """Return the mined transaction that used this nonce."""
     for number in range(await chain.head(), 0, -1):
         block = await chain.rpc.call("eth_getBlockByNumber", hex(number), True)
         for each in block["transactions"]:
@@ -39,9 +39,7 @@ async def filler(chain: Chain, at: int) -> dict[str, Any]:
     raise AssertionError(f"nonce {at} wasn't used")
 
 
-async def test_a_nonce_that_a_reorg_freed_is_filled_so_that_those_behind_it_go_on(
-    chain: Chain, world: PayWorld, between: FlakyRpc
-) -> None:
+async def test_nonce_gap_after_reorg_is_filled(chain: Chain, world: PayWorld, flaky_rpc: FlakyRpc) -> None:
     await world.claim_key()
     await chain.automine(False)
     snapshot = await chain.rpc.call("evm_snapshot")
@@ -56,15 +54,15 @@ async def test_a_nonce_that_a_reorg_freed_is_filled_so_that_those_behind_it_go_o
     await world.rounds()
     assert transaction_states(world) == ["mined"]
 
-    await another_branch(chain, snapshot, 4)  # without the other program's transaction, and nobody sends it again
+    await fork_from(chain, snapshot, 4)  # the foreign transaction is lost for good
     assert await nonce(chain) == 0
     await world.rounds()
-    assert transaction_states(world) == ["sent", "sent"]  # nothing, and ours behind it
+    assert transaction_states(world) == ["sent", "sent"]  # the no-op, then our funding
     assert world.condition_codes <= {ChainAlertCode.NOT_MINED}
     await chain.mine(1)
     assert await nonce(chain) == 2
-    nothing = await filler(chain, 0)
-    assert (nothing["to"], nothing["value"], nothing["input"]) == (chain.signer.address.lower(), "0x0", "0x")
+    no_op = await transaction_at(chain, 0)
+    assert (no_op["to"], no_op["value"], no_op["input"]) == (chain.signer.address.lower(), "0x0", "0x")
     await world.run_until_final(times=1)
     assert world.view(task).on_chain is not None
     world.run_task()
@@ -74,8 +72,8 @@ async def test_a_nonce_that_a_reorg_freed_is_filled_so_that_those_behind_it_go_o
     await assert_reconciled(world)
 
 
-async def test_the_nonce_of_an_abandoned_transaction_that_a_reorg_freed_is_filled_with_nothing(
-    chain: Chain, world: PayWorld, between: FlakyRpc
+async def test_abandoned_nonce_freed_by_reorg_is_filled_with_no_op(
+    chain: Chain, world: PayWorld, flaky_rpc: FlakyRpc
 ) -> None:
     await world.claim_key()
     await chain.automine(False)
@@ -94,12 +92,12 @@ async def test_the_nonce_of_an_abandoned_transaction_that_a_reorg_freed_is_fille
     await world.rounds()
     assert transaction_states(world) == ["abandoned", "mined"]  # the same funding, under another nonce
 
-    await another_branch(chain, snapshot, 7)
+    await fork_from(chain, snapshot, 7)
     await world.rounds()
     assert transaction_states(world) == ["sent", "sent"]
     await chain.mine(1)
-    nothing = await filler(chain, 0)
-    assert (nothing["to"], nothing["value"], nothing["input"]) == (chain.signer.address.lower(), "0x0", "0x")
+    no_op = await transaction_at(chain, 0)
+    assert (no_op["to"], no_op["value"], no_op["input"]) == (chain.signer.address.lower(), "0x0", "0x")
     await world.run_until_final(times=1)
     world.run_task()
     await world.run_until_final()
@@ -117,32 +115,32 @@ FINALIZED = OutboxRules(
 
 
 def finalized_at(height: int | None) -> Any:
-    """A node that calls this block finalized, or knows none."""
+    """Return a tamper callback that reports this height as finalized, or an error for None."""
 
-    def changed(method: str, params: Sequence[Any], answer: Any) -> Any:
+    def rewrite(method: str, params: Sequence[Any], result: Any) -> Any:
         if method != "eth_getBlockByNumber" or params[0] != "finalized":
-            return answer
-        return RpcError(-39001, "unknown block") if height is None else {**answer, "number": hex(height)}
+            return result
+        return RpcError(-39001, "unknown block") if height is None else {**result, "number": hex(height)}
 
-    return changed
+    return rewrite
 
 
-async def test_final_is_what_the_chain_calls_finalized(chain: Chain, world: PayWorld, between: FlakyRpc) -> None:
+async def test_finalized_tag_determines_finality(chain: Chain, world: PayWorld, flaky_rpc: FlakyRpc) -> None:
     world.rules = FINALIZED
     await world.claim_key()
-    began = await chain.head()
-    between.tamper = finalized_at(began)
+    start_block = await chain.head()
+    flaky_rpc.tamper = finalized_at(start_block)
     task = world.submit_one(reward_wei=REWARD)
     await world.rounds()
-    await chain.mine(8)  # deeper than any count of blocks
+    await chain.mine(8)  # more than the confirmation depth
     await world.rounds()
     assert transaction_states(world) == ["mined"]
     assert world.view(task).on_chain is None
-    between.tamper = finalized_at(began + 1)
+    flaky_rpc.tamper = finalized_at(start_block + 1)
     await world.rounds()
     assert transaction_states(world) == ["final"]
     assert world.view(task).on_chain is not None
-    between.tamper = None  # a Hardhat node calls its newest block finalized
+    flaky_rpc.tamper = None  # a Hardhat node calls its newest block finalized
     world.run_task()
     await world.rounds()
     await world.rounds()
@@ -151,12 +149,12 @@ async def test_final_is_what_the_chain_calls_finalized(chain: Chain, world: PayW
     await assert_reconciled(world)
 
 
-async def test_where_the_node_knows_no_finalized_block_depth_counts_and_that_is_said_once(
-    chain: Chain, world: PayWorld, between: FlakyRpc
+async def test_missing_finalized_tag_falls_back_to_depth_and_warns_once(
+    chain: Chain, world: PayWorld, flaky_rpc: FlakyRpc
 ) -> None:
     world.rules = FINALIZED
     await world.claim_key()
-    between.tamper = finalized_at(None)
+    flaky_rpc.tamper = finalized_at(None)
     task = world.submit_one(reward_wei=REWARD)
     with capture_logs() as logs:
         await world.rounds()
@@ -166,63 +164,63 @@ async def test_where_the_node_knows_no_finalized_block_depth_counts_and_that_is_
         await chain.mine(1)
         await world.rounds()
         assert transaction_states(world) == ["final"]
-    (said,) = [each for each in logs if each["event"] == "finalized_unknown"]
-    assert said["counted_instead_blocks"] == 3
-    assert "unknown block" in said["reason"]
+    (warning,) = [each for each in logs if each["event"] == "finalized_unknown"]
+    assert warning["counted_instead_blocks"] == 3
+    assert "unknown block" in warning["reason"]
     world.run_task()
     await world.run_until_final(blocks=4)
     assert world.view(task).paid is not None
     await assert_reconciled(world)
 
 
-async def test_a_node_that_told_a_finalized_block_and_then_fails_makes_nothing_final(
-    chain: Chain, world: PayWorld, between: FlakyRpc
+async def test_failing_finalized_query_does_not_fall_back_to_depth(
+    chain: Chain, world: PayWorld, flaky_rpc: FlakyRpc
 ) -> None:
     world.rules = FINALIZED
     await world.claim_key()
-    between.tamper = finalized_at(await chain.head())
+    flaky_rpc.tamper = finalized_at(await chain.head())
     task = world.submit_one(reward_wei=REWARD)
     await world.rounds()
-    between.tamper = finalized_at(None)
+    flaky_rpc.tamper = finalized_at(None)
     await chain.mine(8)
     await world.rounds()
     assert transaction_states(world) == ["mined"]
-    between.tamper = None
+    flaky_rpc.tamper = None
     await world.rounds()
     assert world.view(task).on_chain is not None
 
 
-# ── chains that wait for transactions ─────────────────────────────────────────────────────────────────────────────
+# ── development chains ────────────────────────────────────────────────────────────────────────────────────────────
 
 
-class Answers:
-    """A node that knows some methods."""
+class StubNode:
+    """A node with fixed results for some methods."""
 
-    def __init__(self, **known: Any) -> None:
-        self.known = known
+    def __init__(self, **results: Any) -> None:
+        self.results = results
 
     async def call(self, method: str, *params: Any) -> Any:
         raise NotImplementedError
 
     async def batch(self, calls: Sequence[Call]) -> list[Any]:
         unknown = RpcError(-32601, "the method does not exist/is not available")
-        return [self.known.get(method, unknown) for method, _ in calls]
+        return [self.results.get(method, unknown) for method, _ in calls]
 
 
 @pytest.mark.parametrize(
     ("node", "final"),
     [
-        (Answers(hardhat_getAutomine=True, web3_clientVersion="HardhatNetwork/3.18.0", eth_chainId="0x7a69"), 20),
-        (Answers(hardhat_getAutomine=False, web3_clientVersion="HardhatNetwork/3.18.0", eth_chainId="0x7a69"), 8),
-        (Answers(anvil_getAutomine=True, web3_clientVersion="anvil/v1.3.0", eth_chainId="0x7a69"), 20),
-        (Answers(web3_clientVersion="Ganache/v7.9.2/EthereumJS TestRPC/v7.9.2", eth_chainId="0x539"), 20),
-        (Answers(web3_clientVersion="Geth/v1.16.0-stable/linux-amd64/go1.24", eth_chainId="0x539"), 20),
-        (Answers(web3_clientVersion="Geth/v1.16.0-stable/linux-amd64/go1.24", eth_chainId="0x1"), 8),
-        (Answers(), 8),
+        (StubNode(hardhat_getAutomine=True, web3_clientVersion="HardhatNetwork/3.18.0", eth_chainId="0x7a69"), 20),
+        (StubNode(hardhat_getAutomine=False, web3_clientVersion="HardhatNetwork/3.18.0", eth_chainId="0x7a69"), 8),
+        (StubNode(anvil_getAutomine=True, web3_clientVersion="anvil/v1.3.0", eth_chainId="0x7a69"), 20),
+        (StubNode(web3_clientVersion="Ganache/v7.9.2/EthereumJS TestRPC/v7.9.2", eth_chainId="0x539"), 20),
+        (StubNode(web3_clientVersion="Geth/v1.16.0-stable/linux-amd64/go1.24", eth_chainId="0x539"), 20),
+        (StubNode(web3_clientVersion="Geth/v1.16.0-stable/linux-amd64/go1.24", eth_chainId="0x1"), 8),
+        (StubNode(), 8),
     ],
-    ids=["hardhat", "hardhat-interval", "anvil", "ganache", "geth-dev", "mainnet", "mute"],
+    ids=["hardhat", "hardhat-interval", "anvil", "ganache", "geth-dev", "mainnet", "unknown"],
 )
-async def test_the_newest_block_is_final_only_where_no_others_come_by_themselves(node: Answers, final: int) -> None:
+async def test_latest_block_is_final_only_on_dev_chains(node: StubNode, final: int) -> None:
     finality = Finality(OutboxRules(finality_blocks=12))
     with capture_logs() as logs:
         await finality.detect_dev_chain(node)

@@ -1,4 +1,4 @@
-"""The outbox, state by state: what the chain shows, and the one step that follows."""
+"""Unit tests for the outbox's next step, given a transaction state and a chain state."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def view(**changes: Any) -> ChainView:
     return ChainView(**{"final": {**values, **changes}["head"] - RULES.finality_blocks, **values, **changes})
 
 
-def book(*transactions: Transaction, queued: tuple[Intent, ...] = (), **sender: Any) -> Backlog:
+def backlog(*transactions: Transaction, queued: tuple[Intent, ...] = (), **sender: Any) -> Backlog:
     values = {"next_nonce": 8 if transactions else 7, **sender}
     return Backlog(sender=msgspec.structs.replace(SENDER, **values), transactions=transactions, queued=queued)
 
@@ -100,12 +100,12 @@ class Fill:
 
 
 @attrs.frozen
-class JudgeReverted:
+class RecordRevert:
     transaction: Transaction
 
 
 @attrs.frozen
-class JudgeForeign:
+class RecordForeign:
     transaction: Transaction
     final: bool
 
@@ -115,58 +115,60 @@ class Sign:
     intents: tuple[Intent, ...]
 
 
-class Recording(Outbox):
-    """Notes what it would do."""
+class RecordingOutbox(Outbox):
+    """An outbox that records its steps instead of executing them."""
 
-    def __init__(self, doubts: dict[int, float], now: float) -> None:
+    def __init__(self, suspect_since: dict[int, float], now: float) -> None:
         clock: Any = SimpleNamespace(now=lambda: now)
         chain = PayerOnChain(clock, "0xEscrow", "0xRoot", Finality(RULES))
         super().__init__(clock, chain, clock, chain_id=1, epoch=1, rules=RULES)
-        self._doubts = dict(doubts)
+        self._suspect_since = dict(suspect_since)
         self.steps: tuple[Any, ...] = ()
 
-    def note(self, step: Any) -> bool:
+    def record(self, step: Any) -> bool:
         self.steps += (step,)
         return False
 
     async def _write(self, *entries: Any) -> bool:
-        return self.note(entries[0])
+        return self.record(entries[0])
 
     async def _send(self, nonce: int, attempt: Attempt) -> bool:
-        return self.note(Send(nonce, attempt))
+        return self.record(Send(nonce, attempt))
 
     async def _bump(self, transaction: Transaction, fees: Fees) -> bool:
-        return self.note(Bump(transaction, fees))
+        return self.record(Bump(transaction, fees))
 
     async def _fill(self, nonce: int, fees: Fees) -> bool:
-        return self.note(Fill(nonce))
+        return self.record(Fill(nonce))
 
-    async def _revert(self, transaction: Transaction) -> bool:
-        return self.note(JudgeReverted(transaction))
+    async def _record_revert(self, transaction: Transaction) -> bool:
+        return self.record(RecordRevert(transaction))
 
-    async def _give_up(self, transaction: Transaction, *, final: bool) -> bool:
-        return self.note(JudgeForeign(transaction, final))
+    async def _record_foreign(self, transaction: Transaction, *, final: bool) -> bool:
+        return self.record(RecordForeign(transaction, final))
 
     async def _sign(self, intents: tuple[Intent, ...], fees: Fees) -> bool:
-        return self.note(Sign(intents))
+        return self.record(Sign(intents))
 
     @property
-    def worries(self) -> list[AlertCondition]:
-        return self._worries
+    def conditions(self) -> list[AlertCondition]:
+        return self._conditions
 
     @property
-    def doubts(self) -> dict[int, float]:
-        return self._doubts
+    def suspect_since(self) -> dict[int, float]:
+        return self._suspect_since
 
 
-def plan(what: Backlog, seen: ChainView, *, doubts: dict[int, float] | None = None, now: float = 101.0) -> Recording:
-    outbox = Recording(doubts or {}, now)
-    asyncio.run(outbox._see_to(what, seen))
+def plan(
+    work: Backlog, chain_state: ChainView, *, suspect_since: dict[int, float] | None = None, now: float = 101.0
+) -> RecordingOutbox:
+    outbox = RecordingOutbox(suspect_since or {}, now)
+    asyncio.run(outbox._advance(work, chain_state))
     return outbox
 
 
-def steps(what: Backlog, seen: ChainView, **how: Any) -> list[Any]:
-    return list(plan(what, seen, **how).steps)
+def steps(work: Backlog, chain_state: ChainView, **options: Any) -> list[Any]:
+    return list(plan(work, chain_state, **options).steps)
 
 
 def intent(n: int, kind: IntentKind = IntentKind.CREATE, **changes: Any) -> Intent:
@@ -191,186 +193,190 @@ def receipt(ok: bool = True, number: int = 101, block_hash: str = "b101") -> dic
 # ── one transaction ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_signed_and_unknown_is_sent() -> None:
-    assert steps(book(TX), view()) == [Send(7, FIRST)]
+def test_signed_transaction_is_sent() -> None:
+    assert steps(backlog(TX), view()) == [Send(7, FIRST)]
 
 
-def test_signed_but_known_was_sent_before_a_crash() -> None:
-    assert steps(book(TX), view(known=frozenset({"h0"}))) == [Sent(nonce=7)]
+def test_signed_transaction_in_mempool_is_marked_sent() -> None:
+    assert steps(backlog(TX), view(known=frozenset({"h0"}))) == [Sent(nonce=7)]
 
 
-def test_sent_and_known_is_waited_for() -> None:
+def test_pending_transaction_needs_no_action() -> None:
     sent = msgspec.structs.replace(TX, state=TxState.SENT)
-    assert steps(book(sent), view(known=frozenset({"h0"}))) == []
+    assert steps(backlog(sent), view(known=frozenset({"h0"}))) == []
 
 
-def test_sent_and_dropped_is_sent_again_unchanged() -> None:
+def test_dropped_transaction_is_resent() -> None:
     sent = msgspec.structs.replace(TX, state=TxState.SENT)
-    assert steps(book(sent), view(head=103)) == [Send(7, FIRST)]
+    assert steps(backlog(sent), view(head=103)) == [Send(7, FIRST)]
 
 
-def test_the_newest_attempt_is_the_one_that_is_sent_again() -> None:
+def test_resend_uses_latest_attempt() -> None:
     sent = msgspec.structs.replace(TX, state=TxState.SENT, attempts=(FIRST, SECOND))
-    assert steps(book(sent), view()) == [Send(7, SECOND)]
+    assert steps(backlog(sent), view()) == [Send(7, SECOND)]
 
 
-def test_the_newest_attempt_is_sent_again_where_the_pool_has_only_an_older_one() -> None:
+def test_latest_attempt_is_resent_if_mempool_has_older_one() -> None:
     sent = msgspec.structs.replace(TX, state=TxState.SENT, attempts=(FIRST, SECOND))
-    assert steps(book(sent), view(known=frozenset({"h0"}))) == [Send(7, SECOND)]
-    assert steps(book(sent), view(known=frozenset({"h1"}))) == []
+    assert steps(backlog(sent), view(known=frozenset({"h0"}))) == [Send(7, SECOND)]
+    assert steps(backlog(sent), view(known=frozenset({"h1"}))) == []
 
 
-def test_a_receipt_of_an_older_attempt_counts() -> None:
+def test_receipt_for_older_attempt_is_accepted() -> None:
     sent = msgspec.structs.replace(TX, state=TxState.SENT, attempts=(FIRST, SECOND))
-    seen = view(head=101, nonce=8, receipts=receipt(), hashes={101: "b101"})
-    assert steps(book(sent), seen) == [Mined(nonce=7, hash="h0", number=101, block_hash="b101")]
+    chain_state = view(head=101, nonce=8, receipts=receipt(), hashes={101: "b101"})
+    assert steps(backlog(sent), chain_state) == [Mined(nonce=7, hash="h0", number=101, block_hash="b101")]
 
 
-def test_a_receipt_of_a_block_that_is_not_canonical_is_no_finding() -> None:
-    assert steps(book(TX), view(head=101, nonce=8, receipts=receipt(), hashes={101: "other"})) == []
+def test_receipt_from_non_canonical_block_is_ignored() -> None:
+    assert steps(backlog(TX), view(head=101, nonce=8, receipts=receipt(), hashes={101: "other"})) == []
 
 
-def test_stuck_for_long_gets_a_replacement_of_the_same_nonce() -> None:
+def test_stuck_transaction_is_replaced() -> None:
     sent = msgspec.structs.replace(TX, state=TxState.SENT)
-    (step,) = steps(book(sent), view(head=104, known=frozenset({"h0"})))
+    (step,) = steps(backlog(sent), view(head=104, known=frozenset({"h0"})))
     assert isinstance(step, Bump)
     assert step.transaction.nonce == 7
     assert step.fees == Fees(max_fee_wei=3375 * 10**6, tip_wei=1125 * 10**6)
-    assert steps(book(sent), view(head=103, known=frozenset({"h0"}))) == []
+    assert steps(backlog(sent), view(head=103, known=frozenset({"h0"}))) == []
 
 
-def test_only_the_first_in_line_is_replaced() -> None:
+def test_only_lowest_nonce_is_replaced() -> None:
     first = msgspec.structs.replace(TX, state=TxState.SENT)
     second = msgspec.structs.replace(first, nonce=8, attempts=(SECOND,))
-    found = steps(book(first, second, next_nonce=9), view(head=104, known=frozenset({"h0", "h1"})))
-    assert [type(step) for step in found] == [Bump]
+    result = steps(backlog(first, second, next_nonce=9), view(head=104, known=frozenset({"h0", "h1"})))
+    assert [type(step) for step in result] == [Bump]
 
 
-def test_mined_is_final_only_when_deep_enough() -> None:
-    seen = {"nonce": 8, "receipts": receipt(), "hashes": {101: "b101"}}
-    assert steps(book(MINED), view(head=103, **seen)) == []
-    assert steps(book(MINED), view(head=104, **seen)) == [Finalized(nonce=7, ok=True)]
+def test_mined_transaction_is_final_after_confirmations() -> None:
+    chain_state = {"nonce": 8, "receipts": receipt(), "hashes": {101: "b101"}}
+    assert steps(backlog(MINED), view(head=103, **chain_state)) == []
+    assert steps(backlog(MINED), view(head=104, **chain_state)) == [Finalized(nonce=7, ok=True)]
 
 
-def test_a_revert_is_judged_only_when_deep_enough() -> None:
-    seen = {"nonce": 8, "receipts": receipt(ok=False), "hashes": {101: "b101"}}
-    assert steps(book(MINED), view(head=103, **seen)) == []
-    assert steps(book(MINED), view(head=104, **seen)) == [JudgeReverted(MINED)]
-
-
-@pytest.mark.parametrize("before", [MINED, FINAL])
-def test_another_block_at_its_height_takes_it_back(before: Transaction) -> None:
-    assert steps(book(before), view(head=103, hashes={101: "other"})) == [Reorged(nonce=7)]
+def test_revert_is_recorded_after_confirmations() -> None:
+    chain_state = {"nonce": 8, "receipts": receipt(ok=False), "hashes": {101: "b101"}}
+    assert steps(backlog(MINED), view(head=103, **chain_state)) == []
+    assert steps(backlog(MINED), view(head=104, **chain_state)) == [RecordRevert(MINED)]
 
 
 @pytest.mark.parametrize("before", [MINED, FINAL])
-def test_mined_in_another_block_is_taken_back_and_noted_anew(before: Transaction) -> None:
-    seen = view(head=105, nonce=8, receipts=receipt(number=102, block_hash="b102"), hashes={101: "o", 102: "b102"})
-    assert steps(book(before), seen) == [
+def test_changed_block_hash_is_a_reorg(before: Transaction) -> None:
+    assert steps(backlog(before), view(head=103, hashes={101: "other"})) == [Reorged(nonce=7)]
+
+
+@pytest.mark.parametrize("before", [MINED, FINAL])
+def test_remined_transaction_records_reorg_and_new_block(before: Transaction) -> None:
+    chain_state = view(
+        head=105, nonce=8, receipts=receipt(number=102, block_hash="b102"), hashes={101: "o", 102: "b102"}
+    )
+    assert steps(backlog(before), chain_state) == [
         Reorged(nonce=7),
         Mined(nonce=7, hash="h0", number=102, block_hash="b102"),
     ]
 
 
 @pytest.mark.parametrize("before", [MINED, FINAL])
-def test_a_node_that_lost_the_receipt_while_the_block_stands_lags(before: Transaction) -> None:
-    assert steps(book(before), view(head=103, nonce=8, hashes={101: "b101"})) == []
+def test_missing_receipt_for_canonical_block_is_ignored(before: Transaction) -> None:
+    assert steps(backlog(before), view(head=103, nonce=8, hashes={101: "b101"})) == []
 
 
-def test_a_shorter_chain_is_no_verdict_but_mined_bytes_are_sent_again() -> None:
-    assert steps(book(MINED), view(head=99, nonce=7, hashes={101: None})) == [Send(7, FIRST)]
-    assert steps(book(FINAL), view(head=99, nonce=7, hashes={101: None})) == []
+def test_shorter_chain_triggers_resend_but_no_reorg() -> None:
+    assert steps(backlog(MINED), view(head=99, nonce=7, hashes={101: None})) == [Send(7, FIRST)]
+    assert steps(backlog(FINAL), view(head=99, nonce=7, hashes={101: None})) == []
 
 
-def test_a_final_one_is_buried_after_a_while() -> None:
-    seen = {"nonce": 8, "receipts": receipt(), "hashes": {101: "b101"}}
-    assert steps(book(FINAL), view(head=108, **seen)) == []
-    assert steps(book(FINAL), view(head=109, **seen)) == [Buried(nonce=7, number=101, block_hash="b101")]
+def test_final_transaction_is_buried_after_watch_period() -> None:
+    chain_state = {"nonce": 8, "receipts": receipt(), "hashes": {101: "b101"}}
+    assert steps(backlog(FINAL), view(head=108, **chain_state)) == []
+    assert steps(backlog(FINAL), view(head=109, **chain_state)) == [Buried(nonce=7, number=101, block_hash="b101")]
 
 
-# ── others with the key, other chains ─────────────────────────────────────────────────────────────────────────────
+# ── foreign nonces and chain mismatches ───────────────────────────────────────────────────────────────────────────
 
 
-def test_a_used_nonce_without_a_receipt_is_doubted_before_it_counts() -> None:
+def test_used_nonce_is_foreign_only_after_grace_period() -> None:
     sent = msgspec.structs.replace(TX, state=TxState.SENT)
-    first = plan(book(sent, queued=(intent(1),)), view(nonce=8))
-    assert (first.steps, first.doubts) == ((), {7: 101.0})  # nothing is signed meanwhile
-    assert steps(book(sent), view(nonce=8), doubts={7: 101.0}, now=110.0) == []
-    assert steps(book(sent), view(nonce=8), doubts={7: 101.0}, now=111.0) == [JudgeForeign(sent, False)]
+    first = plan(backlog(sent, queued=(intent(1),)), view(nonce=8))
+    assert (first.steps, first.suspect_since) == ((), {7: 101.0})  # nothing is signed meanwhile
+    assert steps(backlog(sent), view(nonce=8), suspect_since={7: 101.0}, now=110.0) == []
+    assert steps(backlog(sent), view(nonce=8), suspect_since={7: 101.0}, now=111.0) == [RecordForeign(sent, False)]
 
 
-def test_a_doubt_ends_when_the_receipt_comes() -> None:
+def test_receipt_clears_suspect_nonce() -> None:
     sent = msgspec.structs.replace(TX, state=TxState.SENT)
-    seen = view(head=101, nonce=8, receipts=receipt(), hashes={101: "b101"})
-    assert plan(book(sent), seen, doubts={7: 100.0}).doubts == {}
+    chain_state = view(head=101, nonce=8, receipts=receipt(), hashes={101: "b101"})
+    assert plan(backlog(sent), chain_state, suspect_since={7: 100.0}).suspect_since == {}
 
 
-def test_a_foreign_nonce_gives_its_intents_another_only_when_final() -> None:
+def test_foreign_nonce_releases_intents_only_when_final() -> None:
     foreign = msgspec.structs.replace(TX, state=TxState.FOREIGN)
-    stopped = book(foreign, stopped="why")
+    stopped = backlog(foreign, stopped="why")
     assert steps(stopped, view(nonce=8, final_nonce=7)) == []
-    assert steps(stopped, view(nonce=8, final_nonce=8)) == [JudgeForeign(foreign, True)]
+    assert steps(stopped, view(nonce=8, final_nonce=8)) == [RecordForeign(foreign, True)]
 
 
-def test_a_foreign_nonce_whose_receipt_comes_after_all_is_ours() -> None:
+def test_late_receipt_overrides_foreign_state() -> None:
     foreign = msgspec.structs.replace(TX, state=TxState.FOREIGN)
-    seen = view(head=101, nonce=8, receipts=receipt(), hashes={101: "b101"})
-    assert steps(book(foreign, stopped="why"), seen) == [Mined(nonce=7, hash="h0", number=101, block_hash="b101")]
+    chain_state = view(head=101, nonce=8, receipts=receipt(), hashes={101: "b101"})
+    assert steps(backlog(foreign, stopped="why"), chain_state) == [
+        Mined(nonce=7, hash="h0", number=101, block_hash="b101")
+    ]
 
 
-def test_a_nonce_ahead_of_the_ledger_stops_an_idle_sender() -> None:
-    assert steps(book(), view(nonce=9)) == []
-    (step,) = steps(book(), view(nonce=9), doubts={7: 50.0})
+def test_nonce_ahead_of_the_ledger_stops_an_idle_sender() -> None:
+    assert steps(backlog(), view(nonce=9)) == []
+    (step,) = steps(backlog(), view(nonce=9), suspect_since={7: 50.0})
     assert isinstance(step, Stopped)
 
 
-def test_a_stopped_sender_signs_nothing_and_says_how_to_go_on() -> None:
-    found = plan(book(queued=(intent(1),), stopped="its nonce 7 was used"), view())
-    assert found.steps == ()
-    (worry,) = found.worries
-    assert (worry.code, worry.urgent) == (ChainAlertCode.SENDER_STOPPED, True)
-    assert "swarm-root wallet resume" in worry.hint
+def test_stopped_sender_signs_nothing_and_gives_resume_hint() -> None:
+    result = plan(backlog(queued=(intent(1),), stopped="nonce 7 was used"), view())
+    assert result.steps == ()
+    (condition,) = result.conditions
+    assert (condition.code, condition.urgent) == (ChainAlertCode.SENDER_STOPPED, True)
+    assert "swarm-root wallet resume" in condition.hint
 
 
 @pytest.mark.parametrize("anchor", [None, "other"])
-def test_another_chain_is_left_alone(anchor: str | None) -> None:
-    found = plan(book(TX, queued=(intent(1),)), view(anchor_hash=anchor))
-    assert found.steps == ()
-    assert [worry.code for worry in found.worries] == [ChainAlertCode.CHAIN_LOST]
+def test_anchor_mismatch_stops_all_actions(anchor: str | None) -> None:
+    result = plan(backlog(TX, queued=(intent(1),)), view(anchor_hash=anchor))
+    assert result.steps == ()
+    assert [condition.code for condition in result.conditions] == [ChainAlertCode.CHAIN_LOST]
 
 
-def test_a_chain_without_the_contract_is_left_alone() -> None:
-    found = plan(book(TX, queued=(intent(1),)), view(has_contract=False))
-    assert found.steps == ()
-    assert [worry.code for worry in found.worries] == [ChainAlertCode.CHAIN_LOST]
+def test_missing_contract_stops_all_actions() -> None:
+    result = plan(backlog(TX, queued=(intent(1),)), view(has_contract=False))
+    assert result.steps == ()
+    assert [condition.code for condition in result.conditions] == [ChainAlertCode.CHAIN_LOST]
 
 
 # ── batches ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def batches(*queued: Intent, under_way: tuple[Transaction, ...] = (), now: float = 101.0) -> list[list[int]]:
-    seen = view(known=frozenset({"h0"}))
-    found = steps(book(*under_way, queued=queued), seen, now=now)
-    return [[each.n for each in step.intents] for step in found if isinstance(step, Sign)]
+def batches(*queued: Intent, in_flight: tuple[Transaction, ...] = (), now: float = 101.0) -> list[list[int]]:
+    chain_state = view(known=frozenset({"h0"}))
+    result = steps(backlog(*in_flight, queued=queued), chain_state, now=now)
+    return [[each.n for each in step.intents] for step in result if isinstance(step, Sign)]
 
 
-def test_an_idle_sender_signs_at_once() -> None:
+def test_idle_sender_signs_immediately() -> None:
     assert batches(intent(1)) == [[1]]
 
 
-def test_a_batch_gathers_while_another_is_under_way() -> None:
+def test_batch_lingers_while_another_is_in_flight() -> None:
     sent = msgspec.structs.replace(TX, state=TxState.SENT)
-    assert batches(intent(1), under_way=(sent,)) == []
-    assert batches(intent(1), under_way=(sent,), now=102.0) == [[1]]
-    assert batches(*(intent(n) for n in range(501)), under_way=(sent,)) == [list(range(500))]
+    assert batches(intent(1), in_flight=(sent,)) == []
+    assert batches(intent(1), in_flight=(sent,), now=102.0) == [[1]]
+    assert batches(*(intent(n) for n in range(501)), in_flight=(sent,)) == [list(range(500))]
 
 
-def test_no_more_than_so_many_are_under_way() -> None:
+def test_in_flight_limit_blocks_signing() -> None:
     sent = [msgspec.structs.replace(TX, state=TxState.SENT, nonce=7 + n) for n in range(3)]
-    assert batches(intent(1), under_way=tuple(sent), now=999.0) == []
+    assert batches(intent(1), in_flight=tuple(sent), now=999.0) == []
 
 
-def test_a_create_shares_its_batch_with_those_of_its_reward_only() -> None:
+def test_fundings_are_batched_by_reward() -> None:
     assert batches(intent(1), intent(2, amount_wei=6), intent(3)) == [[1, 3], [2]]
 
 
@@ -380,17 +386,17 @@ def test_payments_and_refunds_share_a_batch_of_at_most_two_hundred() -> None:
     assert batch == list(range(200))
 
 
-def test_a_batch_that_failed_without_a_name_is_halved() -> None:
+def test_unattributed_failure_halves_batch_size() -> None:
     once = [intent(n, delays=1) for n in range(300)]
     assert [len(batch) for batch in batches(*once)] == [250]
     alone = [intent(n, IntentKind.COMPLETE, delays=9) for n in range(3)]
     assert [len(batch) for batch in batches(*alone)] == [1]
 
 
-def test_a_dear_chain_is_waited_for() -> None:
-    found = plan(book(queued=(intent(1),)), view(base_fee_wei=101 * GWEI))
-    assert found.steps == ()
-    assert [worry.code for worry in found.worries] == [ChainAlertCode.CHAIN_DEAR]
+def test_gas_price_above_cap_delays_signing() -> None:
+    result = plan(backlog(queued=(intent(1),)), view(base_fee_wei=101 * GWEI))
+    assert result.steps == ()
+    assert [condition.code for condition in result.conditions] == [ChainAlertCode.CHAIN_DEAR]
 
 
 # ── fees ──────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -399,9 +405,7 @@ wei = st.integers(1, 10**12)
 
 
 @given(last=wei, tip=wei, base=wei, suggested=wei, cap=wei)
-def test_a_raise_is_one_that_nodes_take_and_never_above_the_cap(
-    last: int, tip: int, base: int, suggested: int, cap: int
-) -> None:
+def test_replacement_fees_meet_minimum_bump_and_cap(last: int, tip: int, base: int, suggested: int, cap: int) -> None:
     before = Fees(max_fee_wei=max(last, tip), tip_wei=tip)
     after = replacement_fees(before, base_fee_wei=base, tip_wei=suggested, cap_wei=cap)
     if after is not None:
@@ -411,7 +415,7 @@ def test_a_raise_is_one_that_nodes_take_and_never_above_the_cap(
 
 
 @given(base=wei, tip=wei, cap=wei)
-def test_a_first_offer_covers_the_base_fee_and_stays_below_the_cap(base: int, tip: int, cap: int) -> None:
+def test_initial_fees_cover_base_fee_within_cap(base: int, tip: int, cap: int) -> None:
     fees = first_fees(base_fee_wei=base, tip_wei=tip, cap_wei=cap)
     assert (fees is None) == (base + tip > cap)
     if fees is not None:
@@ -421,17 +425,17 @@ def test_a_first_offer_covers_the_base_fee_and_stays_below_the_cap(base: int, ti
 # ── freed nonces ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_nonce_that_a_deep_reorg_freed_is_filled_after_a_doubt() -> None:
-    waiting = book(msgspec.structs.replace(TX, state=TxState.SENT))
-    seen = view(nonce=6, known=frozenset({"h0"}))
-    first = plan(waiting, seen)
-    assert (first.steps, first.doubts) == ((), {-7: 101.0})
-    (step,) = steps(waiting, seen, doubts={-7: 91.0})
+def test_nonce_gap_is_filled_after_grace_period() -> None:
+    waiting = backlog(msgspec.structs.replace(TX, state=TxState.SENT))
+    chain_state = view(nonce=6, known=frozenset({"h0"}))
+    first = plan(waiting, chain_state)
+    assert (first.steps, first.suspect_since) == ((), {-7: 101.0})
+    (step,) = steps(waiting, chain_state, suspect_since={-7: 91.0})
     assert isinstance(step, Fill)
     assert step.nonce == 6
 
 
-def test_a_nonce_that_is_watched_is_no_gap() -> None:
-    waiting = book(FINAL, msgspec.structs.replace(TX, state=TxState.SENT, nonce=8, attempts=(SECOND,)))
-    seen = view(nonce=7, known=frozenset({"h1"}), hashes={101: None})
-    assert steps(waiting, seen, doubts={-8: 0.0}) == []
+def test_tracked_nonce_is_not_a_gap() -> None:
+    waiting = backlog(FINAL, msgspec.structs.replace(TX, state=TxState.SENT, nonce=8, attempts=(SECOND,)))
+    chain_state = view(nonce=7, known=frozenset({"h1"}), hashes={101: None})
+    assert steps(waiting, chain_state, suspect_since={-8: 0.0}) == []

@@ -1,4 +1,4 @@
-"""The pay desk as a root runs it: woken by the ledger, telling what lasts, auditing; and money in the ledger itself."""
+"""Tests for the reconciler's wake-ups, alerts and audits, and for key handling."""
 
 from __future__ import annotations
 
@@ -38,37 +38,40 @@ from tests.rendezvous.ledger_harness import NOOP, World, new_task
 ROOT = address_of("root")
 
 
-# ── as a root runs it ─────────────────────────────────────────────────────────────────────────────────────────────
+# ── reconciler ────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @asynccontextmanager
-async def fake_desk(directory: Path, **settings: Any) -> AsyncIterator[tuple[FakeChain, Ledger, Reconciler]]:
-    """A pay desk on a chain in memory."""
+async def fake_reconciler(directory: Path, **settings: Any) -> AsyncIterator[tuple[FakeChain, Ledger, Reconciler]]:
+    """Open a reconciler on an in-memory chain."""
     chain = FakeChain(random.Random(1))
     chain.give(ROOT, 10**21)
     async with open_ledger(str(directory / "l.sqlite"), LedgerSettings(host_rate_per_s=0, payer=ROOT)) as ledger:
-        chosen = {"rules": OutboxRules(finality_blocks=1, linger_s=0.0), "poll_s": 0.01, **settings}
-        section = ChainSettings(url="http://127.0.0.1:1", contract=CONTRACT, holder="root", **chosen)
+        overrides = {"rules": OutboxRules(finality_blocks=1, linger_s=0.0), "poll_s": 0.01, **settings}
+        section = ChainSettings(url="http://127.0.0.1:1", contract=CONTRACT, holder="root", **overrides)
         yield chain, ledger, Reconciler(ledger, chain, signer_of("root"), section, chain_id=CHAIN_ID)
 
 
-async def submit_one(ledger: Ledger, **how: Any) -> str:
+async def submit_one(ledger: Ledger, **options: Any) -> str:
     task = new_task(reward_wei=REWARD)
-    await ledger.call(Submit(owner="o", job=task.id, job_named=False, name=None, tasks=(task,), **how))
+    await ledger.call(Submit(owner="o", job=task.id, job_named=False, name=None, tasks=(task,), **options))
     return task.id
 
 
 async def run_one(ledger: Ledger) -> None:
-    turn = TakeTurn(worker=ALICE, boot="boot-of-alice", facts=NOOP, want=1)
-    (grant,) = (await ledger.call(turn)).granted
+    poll = TakeTurn(worker=ALICE, boot="boot-of-alice", facts=NOOP, want=1)
+    (grant,) = (await ledger.call(poll)).granted
     done = DoneItem(task=grant.task.id, fence=grant.fence, cid=raw_cid(b"x"), size_bytes=1)
     await ledger.call(TakeTurn(worker=ALICE, boot="boot-of-alice", facts=NOOP, done=(done,)))
 
 
-async def test_what_the_ledger_commits_wakes_the_pay_desk(tmp_path: Path) -> None:
-    async with fake_desk(tmp_path, sweep_s=1_000.0) as (chain, ledger, desk), asyncio.timeout(TEST_TIMEOUT_S):
-        await desk.sweep()
-        running = asyncio.create_task(desk.run())
+async def test_ledger_commit_wakes_reconciler(tmp_path: Path) -> None:
+    async with (
+        fake_reconciler(tmp_path, sweep_s=1_000.0) as (chain, ledger, reconciler),
+        asyncio.timeout(TEST_TIMEOUT_S),
+    ):
+        await reconciler.sweep()
+        running = asyncio.create_task(reconciler.run())
         await asyncio.sleep(0)  # it sweeps once, and then waits to be woken
         task = await submit_one(ledger)
         await run_one(ledger)
@@ -86,34 +89,34 @@ async def test_what_the_ledger_commits_wakes_the_pay_desk(tmp_path: Path) -> Non
         await asyncio.gather(running, return_exceptions=True)
 
 
-async def test_workers_that_wait_for_funding_are_an_alert_until_it_is_final(tmp_path: Path) -> None:
+async def test_overdue_collateral_alerts_until_final(tmp_path: Path) -> None:
     rules = OutboxRules(finality_blocks=0, linger_s=0.0)
-    async with fake_desk(tmp_path, rules=rules, alert_after_s=0.0) as (chain, ledger, desk):
+    async with fake_reconciler(tmp_path, rules=rules, alert_after_s=0.0) as (chain, ledger, reconciler):
         await submit_one(ledger, settle=Settle.CHANNEL)
         await run_one(ledger)
-        await desk.sweep()  # sent, and no block comes
-        (alert,) = desk.alerts.active
+        await reconciler.sweep()  # sent, but not mined
+        (alert,) = reconciler.alerts.active
         assert alert.code is ChainAlertCode.FUNDING_WAITS
         assert alert.message.startswith("1 accounts have waited")
         chain.mine()
-        await desk.sweep()
-        await desk.sweep()
-        assert desk.alerts.active == ()
+        await reconciler.sweep()
+        await reconciler.sweep()
+        assert reconciler.alerts.active == ()
 
 
-async def test_a_root_starts_though_its_provider_wants_to_be_asked_less(tmp_path: Path) -> None:
-    async def crowded(_request: web.Request) -> web.Response:
+async def test_known_sender_starts_despite_rate_limited_provider(tmp_path: Path) -> None:
+    async def rate_limited(_request: web.Request) -> web.Response:
         error = {"code": 429, "message": "Your app has exceeded its compute units per second capacity."}
         return web.json_response({"jsonrpc": "2.0", "id": 1, "error": error}, status=429)
 
     application = web.Application()
-    application.router.add_post("/", crowded)
-    async with fake_desk(tmp_path) as (_, ledger, desk), TestServer(application) as provider:
+    application.router.add_post("/", rate_limited)
+    async with fake_reconciler(tmp_path) as (_, ledger, reconciler), TestServer(application) as provider:
         section = ChainSettings(url=str(provider.make_url("/")), contract=CONTRACT, holder="root", alert_after_s=0.0)
-        with pytest.raises(RpcError, match="compute units"):  # which chain it is was never known
+        with pytest.raises(RpcError, match="compute units"):  # the chain ID is not known yet
             async with open_reconciler(ledger, signer_of("root"), section):
                 pass
-        await desk.sweep()
+        await reconciler.sweep()
         async with open_reconciler(ledger, signer_of("root"), section) as waiting:
             await waiting.sweep()
             (alert,) = waiting.alerts.active
@@ -121,54 +124,54 @@ async def test_a_root_starts_though_its_provider_wants_to_be_asked_less(tmp_path
             assert "compute units" in alert.message
 
 
-async def test_a_chain_that_is_down_is_told_and_paying_goes_on_when_it_is_back(tmp_path: Path) -> None:
-    async with fake_desk(tmp_path, alert_after_s=0.0) as (chain, ledger, desk):
-        await desk.sweep()
+async def test_chain_outage_alerts_and_payments_resume(tmp_path: Path) -> None:
+    async with fake_reconciler(tmp_path, alert_after_s=0.0) as (chain, ledger, reconciler):
+        await reconciler.sweep()
         chain.down = True
         await submit_one(ledger)
-        await desk.sweep()
-        assert [alert.code for alert in desk.alerts.active] == [ChainAlertCode.CHAIN_UNREACHABLE]
+        await reconciler.sweep()
+        assert [alert.code for alert in reconciler.alerts.active] == [ChainAlertCode.CHAIN_UNREACHABLE]
         chain.down = False
-        await desk.sweep()
-        assert desk.alerts.active == ()
+        await reconciler.sweep()
+        assert reconciler.alerts.active == ()
         assert len(chain.pool) == 1
 
 
-async def test_what_keeps_money_from_moving_is_an_alert_once_it_lasts(tmp_path: Path) -> None:
-    async with fake_desk(tmp_path, alert_after_s=1_000.0) as (chain, _, desk):
-        await desk.sweep()
+async def test_brief_outage_does_not_alert(tmp_path: Path) -> None:
+    async with fake_reconciler(tmp_path, alert_after_s=1_000.0) as (chain, _, reconciler):
+        await reconciler.sweep()
         chain.down = True
-        await desk.sweep()
-        assert desk.alerts.active == ()
+        await reconciler.sweep()
+        assert reconciler.alerts.active == ()
 
 
-async def test_a_lost_chain_is_an_alert_at_once(tmp_path: Path) -> None:
-    async with fake_desk(tmp_path, alert_after_s=1_000.0) as (chain, _, desk):
-        await desk.sweep()
+async def test_chain_mismatch_alerts_immediately(tmp_path: Path) -> None:
+    async with fake_reconciler(tmp_path, alert_after_s=1_000.0) as (chain, _, reconciler):
+        await reconciler.sweep()
         chain.blocks[0] = attrs.evolve(chain.blocks[0], hash="0x" + "1" * 64)
-        await desk.sweep()
-        assert [alert.code for alert in desk.alerts.active] == [ChainAlertCode.CHAIN_LOST]
+        await reconciler.sweep()
+        assert [alert.code for alert in reconciler.alerts.active] == [ChainAlertCode.CHAIN_LOST]
 
 
-async def test_an_audit_tells_what_another_did_with_the_key(tmp_path: Path) -> None:
-    async with fake_desk(tmp_path) as (chain, ledger, desk):
-        await desk.sweep()
+async def test_audit_detects_foreign_use_of_key(tmp_path: Path) -> None:
+    async with fake_reconciler(tmp_path) as (chain, ledger, reconciler):
+        await reconciler.sweep()
         await submit_one(ledger)
         await run_one(ledger)
         for _ in range(6):
-            await desk.sweep()
+            await reconciler.sweep()
             chain.mine()
-        await desk.sweep()
-        report = await desk.audit()
+        await reconciler.sweep()
+        report = await reconciler.audit()
         assert (report.differences, report.tasks, report.paid_wei) == ([], 1, REWARD)
-        stranger = chain_task_id(new_task().id, 1)
+        foreign_task = chain_task_id(new_task().id, 1)
         signed = signer_of("root").sign_transaction(
             {
                 "type": 2,
                 "chainId": CHAIN_ID,
                 "nonce": chain.nonce(ROOT),
                 "to": CONTRACT,
-                "data": "0x" + escrow.call("createBatch", [stranger], 7, chain.head.timestamp + 1_000).hex(),
+                "data": "0x" + escrow.call("createBatch", [foreign_task], 7, chain.head.timestamp + 1_000).hex(),
                 "value": 7,
                 "gas": 200_000,
                 "maxFeePerGas": 10**10,
@@ -178,29 +181,29 @@ async def test_an_audit_tells_what_another_did_with_the_key(tmp_path: Path) -> N
         await chain.call("eth_sendRawTransaction", "0x" + signed.raw.hex())
         for _ in range(2):
             chain.mine()
-        report = await desk.audit()
-        assert report.differences == [f"task 0x{stranger.hex()} was funded, but not by this ledger"]
+        report = await reconciler.audit()
+        assert report.differences == [f"task 0x{foreign_task.hex()} was funded, but not by this ledger"]
         assert (report.tasks, report.open_wei) == (2, 7)
-        assert ChainAlertCode.AUDIT_DIFFERS in [alert.code for alert in desk.alerts.active]
+        assert ChainAlertCode.AUDIT_DIFFERS in [alert.code for alert in reconciler.alerts.active]
 
 
-async def test_the_pay_desk_says_which_chain_it_pays_on(hardhat: Hardhat, chain: Chain, tmp_path: Path) -> None:
+async def test_reconciler_reports_and_validates_its_chain(hardhat: Hardhat, chain: Chain, tmp_path: Path) -> None:
     async with open_ledger(str(tmp_path / "l.sqlite")) as ledger:
         good = ChainSettings(url=hardhat.url, contract=chain.contract, holder="root")
-        async with open_reconciler(ledger, chain.signer, good) as desk:
-            told = desk.ethereum
-            assert (told.network, told.chain_id, told.contract) == ("hardhat", 31337, chain.contract)
-            await desk.sweep()
-        elsewhere = ChainSettings(url=hardhat.url, contract=ALICE.address, holder="root")
-        with pytest.raises(ConfigurationError, match="this ledger's money is in"):
-            async with open_reconciler(ledger, chain.signer, elsewhere):
+        async with open_reconciler(ledger, chain.signer, good) as reconciler:
+            ethereum = reconciler.ethereum
+            assert (ethereum.network, ethereum.chain_id, ethereum.contract) == ("hardhat", 31337, chain.contract)
+            await reconciler.sweep()
+        wrong_contract = ChainSettings(url=hardhat.url, contract=ALICE.address, holder="root")
+        with pytest.raises(ConfigurationError, match="this ledger's funds are in"):
+            async with open_reconciler(ledger, chain.signer, wrong_contract):
                 pass
         with pytest.raises(ConfigurationError, match="there is no contract at"):
-            async with open_reconciler(ledger, LocalSigner(b"\1" * 32), elsewhere):
+            async with open_reconciler(ledger, LocalSigner(b"\1" * 32), wrong_contract):
                 pass
 
 
-async def test_an_audit_agrees_with_a_real_chain(chain: Chain, world: PayWorld) -> None:
+async def test_audit_agrees_with_a_real_chain(chain: Chain, world: PayWorld) -> None:
     world.submit(*(new_task(reward_wei=REWARD) for _ in range(5)))
     await world.rounds()
     for _ in range(4):
@@ -213,7 +216,7 @@ async def test_an_audit_agrees_with_a_real_chain(chain: Chain, world: PayWorld) 
 # ── keys, secrets, the ledger ─────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_keystore_is_unlocked_by_its_passphrase_only(tmp_path: Path) -> None:
+def test_keystore_requires_correct_passphrase(tmp_path: Path) -> None:
     key = bytes(range(1, 33))
     keystore, right, wrong = (tmp_path / name for name in ("k.json", "right", "wrong"))
     keystore.write_text(json.dumps(Account.encrypt(key, "right", iterations=2)))
@@ -224,18 +227,18 @@ def test_a_keystore_is_unlocked_by_its_passphrase_only(tmp_path: Path) -> None:
     signer = open_signer(keystore, right)
     assert signer.address == Account.from_key(key).address
     assert key.hex() not in repr(signer)
-    with pytest.raises(ConfigurationError, match="can't be unlocked"):
+    with pytest.raises(ConfigurationError, match="cannot unlock"):
         open_signer(keystore, wrong)
 
 
-def test_a_secret_in_the_url_of_the_node_is_never_shown() -> None:
+def test_node_url_secrets_are_redacted() -> None:
     section = ChainSettings(url="https://user:pw@node.example:8545/v3/SECRET?k=S", contract=CONTRACT, holder="root")
     assert redact_url(section.url) == "https://node.example:8545"
     assert "SECRET" not in repr(section)
     assert "pw" not in repr(section)
 
 
-def test_an_error_of_the_contract_is_told_by_its_name_and_arguments() -> None:
+def test_contract_error_is_decoded() -> None:
     data = escrow._hash_of("error", "TaskNotOpen")[:4] + b"\7" * 32
     error = escrow.decode_error(data)
     assert str(error) == "TaskNotOpen(0x" + "07" * 32 + ")"
@@ -245,7 +248,7 @@ def test_an_error_of_the_contract_is_told_by_its_name_and_arguments() -> None:
     assert escrow.decode_error(data[:20]) is None
 
 
-def test_a_task_that_money_is_still_to_move_for_is_not_forgotten(tmp_path: Path) -> None:
+def test_task_with_pending_payment_is_not_archived(tmp_path: Path) -> None:
     world = World(tmp_path / "l.sqlite", LedgerSettings(host_rate_per_s=0, payer=ROOT))
     owed, free = world.submit_one(reward_wei=REWARD), world.submit_one()
     for _ in range(2):
@@ -257,7 +260,7 @@ def test_a_task_that_money_is_still_to_move_for_is_not_forgotten(tmp_path: Path)
     world.close()
 
 
-def test_an_unpaid_swarm_writes_no_intents(tmp_path: Path) -> None:
+def test_unpaid_swarm_writes_no_intents(tmp_path: Path) -> None:
     world = World(tmp_path / "l.sqlite")
     world.submit_one(reward_wei=REWARD)
     (lease,) = world.claim(ALICE)

@@ -1,4 +1,4 @@
-"""A few seeds of the simulation with every run of the tests; ``scripts/checks/simulate_chain`` lives many more."""
+"""A few simulation seeds. ``scripts/checks/simulate_chain`` runs many more."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ import pytest
 from tests.rendezvous.chain.planted import Bug
 from tests.rendezvous.chain.simulation import Simulation
 
-#: A planted bug that so many lives don't find isn't found.
-LIVES_MOST = 100
+#: An injected bug must be detected within this many seeds.
+MAX_SEEDS = 100
 
 
-#: Lives that once found something: a channel looked at too early, offers without a pause, an offer that was lost.
-TELLING = (50, 98, 136)
+#: Seeds that exposed bugs: a premature channel refresh, a resend loop and a lost attempt.
+REGRESSION_SEEDS = (50, 98, 136)
 
 
-@pytest.mark.parametrize("seed", [0, *TELLING])
+@pytest.mark.parametrize("seed", [0, *REGRESSION_SEEDS])
 def test_ledger_and_chain_are_equal_after_any_run(seed: int, tmp_path: Path) -> None:
     Simulation(seed, tmp_path).run()
 
 
-def is_found(bug: Bug, seed: int, directory: Path) -> bool:
+def is_detected(bug: Bug, seed: int, directory: Path) -> bool:
     directory.mkdir()
     try:
         Simulation(seed, directory, bug=bug).run()
@@ -32,20 +32,20 @@ def is_found(bug: Bug, seed: int, directory: Path) -> bool:
 
 
 @pytest.mark.parametrize("bug", Bug)
-def test_a_bug_that_is_planted_into_the_outbox_is_found(bug: Bug, tmp_path: Path) -> None:
-    found = next((seed for seed in range(LIVES_MOST) if is_found(bug, seed, tmp_path / str(seed))), None)
-    assert found is not None
-    sound = tmp_path / "sound"
-    sound.mkdir()
-    Simulation(found, sound).run()  # it is the bug that was found
+def test_injected_bug_is_detected(bug: Bug, tmp_path: Path) -> None:
+    failing_seed = next((seed for seed in range(MAX_SEEDS) if is_detected(bug, seed, tmp_path / str(seed))), None)
+    assert failing_seed is not None
+    control = tmp_path / "sound"
+    control.mkdir()
+    Simulation(failing_seed, control).run()  # the same seed passes without the bug
 
 
-def test_a_seed_replays_the_same_run(tmp_path: Path) -> None:
-    lives: list[list[str]] = []
+def test_seed_replays_the_same_run(tmp_path: Path) -> None:
+    traces: list[list[str]] = []
     for name in ("once", "again"):
         steps: list[str] = []
         (tmp_path / name).mkdir()
         Simulation(3, tmp_path / name, trace=steps.append).run()
-        lives.append(steps)
-    assert lives[0] == lives[1]
-    assert len(lives[0]) > 100
+        traces.append(steps)
+    assert traces[0] == traces[1]
+    assert len(traces[0]) > 100

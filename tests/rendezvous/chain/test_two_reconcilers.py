@@ -1,4 +1,4 @@
-"""Two roots with the same key that pays, on one ledger: one of them signs, and the other does when it is gone."""
+"""Tests for payer failover between two roots that share a ledger and a key."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ from tests.rendezvous.chain.pay_world import ALICE, REWARD
 from tests.rendezvous.ledger_harness import NOOP, new_task
 
 ROOT = address_of("root")
-#: DESIGN §9.
-TAKEN_OVER_S = 10.0
+#: The failover target.
+FAILOVER_S = 10.0
 
 
 class Root:
-    """A ledger with a pay desk that runs."""
+    """A ledger with a running reconciler."""
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.stack = AsyncExitStack()
         self.ledger: Ledger
-        self.desk: Reconciler
+        self.reconciler: Reconciler
 
     async def open(self, location: str, chain: FakeChain) -> None:
         settings = LedgerSettings(host_rate_per_s=0, payer=ROOT)
@@ -46,16 +46,16 @@ class Root:
             sweep_s=0.1,
             alert_after_s=0.0,
         )
-        self.desk = Reconciler(self.ledger, chain, signer_of("root"), section, chain_id=CHAIN_ID)
-        running = asyncio.create_task(self.desk.run())
+        self.reconciler = Reconciler(self.ledger, chain, signer_of("root"), section, chain_id=CHAIN_ID)
+        running = asyncio.create_task(self.reconciler.run())
         self.stack.callback(running.cancel)
 
     async def pay_one(self, chain: FakeChain) -> None:
-        """A task from its submission to its payment, whoever signs."""
+        """Submit and complete a task, then wait until either root has paid it."""
         task = new_task(reward_wei=REWARD)
         await self.ledger.call(Submit(owner="o", job=task.id, job_named=False, name=None, tasks=(task,)))
-        turn = TakeTurn(worker=ALICE, boot="boot-of-alice", facts=NOOP, want=1)
-        (grant,) = (await self.ledger.call(turn)).granted
+        poll = TakeTurn(worker=ALICE, boot="boot-of-alice", facts=NOOP, want=1)
+        (grant,) = (await self.ledger.call(poll)).granted
         done = DoneItem(task=grant.task.id, fence=grant.fence, cid=raw_cid(b"x"), size_bytes=1)
         await self.ledger.call(TakeTurn(worker=ALICE, boot="boot-of-alice", facts=NOOP, done=(done,)))
         while not await self.ledger.read(lambda reader: getattr(reader.task(task.id), "paid", None)):
@@ -63,7 +63,7 @@ class Root:
             await asyncio.sleep(0.02)
 
     async def epoch(self) -> int:
-        """How often the key was claimed."""
+        """Return the number of times that the key has been claimed."""
         sender = await self.ledger.read(lambda reader: reader.sender(ROOT))
         assert sender is not None
         return sender.epoch
@@ -78,28 +78,28 @@ async def test_one_root_pays_and_the_other_takes_over_within_ten_seconds(postgre
             await root.open(postgres_database, chain)
         (payer,) = [root for root in roots if root.ledger.cluster.holds(LeaderRole.PAYER)]
         (other,) = [root for root in roots if root is not payer]
-        await other.pay_one(chain)  # asked for at one root, signed by the other
+        await other.pay_one(chain)  # submitted to one root, signed by the other
         assert await other.epoch() == 1
         await payer.stack.aclose()
-        async with asyncio.timeout(3 * TAKEN_OVER_S):  # this machine may be busy with other tests
+        async with asyncio.timeout(3 * FAILOVER_S):  # this machine may be busy with other tests
             await other.pay_one(chain)
         assert await other.epoch() == 2
         await other.stack.aclose()
     assert chain.ether(ALICE.address) == 2 * REWARD
 
 
-async def test_a_root_that_pays_no_more_has_no_alerts_about_it(postgres_database: str) -> None:
-    root, told = Root("one"), asyncio.Queue[tuple[str, bool]]()
+async def test_losing_payer_role_clears_alerts(postgres_database: str) -> None:
+    root, alerts = Root("one"), asyncio.Queue[tuple[str, bool]]()
     async with asyncio.timeout(TEST_TIMEOUT_S):
         await root.open(postgres_database, FakeChain(random.Random(1)))
-        root.desk.alerts.subscribe(lambda alert, begins: told.put_nowait((alert.code, begins)))
+        root.reconciler.alerts.subscribe(lambda alert, begins: alerts.put_nowait((alert.code, begins)))
         task = new_task(reward_wei=REWARD)
         await root.ledger.call(Submit(owner="o", job=task.id, job_named=False, name=None, tasks=(task,)))
-        assert await told.get() == (ChainAlertCode.WALLET_EMPTY, True)
-        with psycopg.connect(postgres_database.replace("+psycopg", "")) as server:  # which gives the office to nobody
+        assert await alerts.get() == (ChainAlertCode.WALLET_EMPTY, True)
+        with psycopg.connect(postgres_database.replace("+psycopg", "")) as server:  # revoke the leader role
             server.execute(
                 "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' "
                 "AND database = (SELECT oid FROM pg_database WHERE datname = current_database())"
             )
-        assert await told.get() == (ChainAlertCode.WALLET_EMPTY, False)
+        assert await alerts.get() == (ChainAlertCode.WALLET_EMPTY, False)
         await root.stack.aclose()

@@ -1,4 +1,4 @@
-"""``swarm-worker wallet`` and ``redeem`` on a real node, with no root anywhere."""
+"""Tests for ``swarm-worker wallet``, ``redeem`` and ``release`` on a real node, without a root."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ LOCKED = 10**16
 
 
 @attrs.frozen
-class Alice:
-    """A worker's directory, the chain, and the root's key: the root itself is gone."""
+class PaidWorker:
+    """A worker's data directory, with the chain and the payer's key."""
 
     data: Path
     address: str
@@ -40,30 +40,33 @@ class Alice:
     def run(self, command: str, *options: str) -> int:
         return main([command, "--data", str(self.data), *options])
 
-    def keep(self, cumulative_wei: int, *, key: bytes | None = None, rpc: str | None = None) -> None:
-        """As if its turns had brought a voucher of so much."""
-        place = Escrow(chain_id=31337, address=self.chain.contract)
+    def store_voucher(self, cumulative_wei: int, *, key: bytes | None = None, rpc: str | None = None) -> None:
+        """Store a voucher as if it had arrived in a poll response."""
+        deployment = Escrow(chain_id=31337, address=self.chain.contract)
         payer = self.chain.signer.address
         voucher = Voucher(
             requester=payer, worker=self.address, cumulative_wei=cumulative_wei, tasks_root=EMPTY_TASKS_ROOT
         )
-        kept = VerifiedVoucher(
-            escrow=place, voucher=voucher, signature=sign_voucher(place, voucher, key or self.chain.key), tasks=3
+        verified = VerifiedVoucher(
+            escrow=deployment,
+            voucher=voucher,
+            signature=sign_voucher(deployment, voucher, key or self.chain.key),
+            tasks=3,
         )
 
         async def write() -> None:
-            async with open_voucher_store(self.data / VOUCHERS_FILE, clock=lambda: 1_000.0) as book:
-                await book.note_account(Account(escrow=place, payer=payer, payee=self.address), rpc=rpc)
-                await book.save_voucher(kept, tasks=())
+            async with open_voucher_store(self.data / VOUCHERS_FILE, clock=lambda: 1_000.0) as store:
+                await store.note_account(Account(escrow=deployment, payer=payer, payee=self.address), rpc=rpc)
+                await store.save_voucher(verified, tasks=())
 
         trio.run(write)
 
     def ether(self, address: str) -> int:
-        async def ask() -> int:
+        async def query() -> int:
             async with open_rpc(self.url) as rpc:
                 return int(await rpc.call("eth_getBalance", address, "latest"), 16)
 
-        return asyncio.run(ask())
+        return asyncio.run(query())
 
     def give(self, address: str, wei: int) -> None:
         async def call() -> None:
@@ -74,7 +77,7 @@ class Alice:
 
 
 @pytest.fixture
-def alice(hardhat: Hardhat, tmp_path: Path) -> Alice:
+def alice(hardhat: Hardhat, tmp_path: Path) -> PaidWorker:
     data = tmp_path / "worker"
     with open_identity(data) as identity:
         address = identity.address
@@ -98,31 +101,27 @@ def alice(hardhat: Hardhat, tmp_path: Path) -> Alice:
             await rpc.call("eth_sendRawTransaction", "0x" + signed.raw.hex())
             return chain
 
-    return Alice(data, address, hardhat.url, asyncio.run(fund()))
+    return PaidWorker(data, address, hardhat.url, asyncio.run(fund()))
 
 
-def test_a_voucher_is_redeemed_by_the_node_that_the_settings_named(
-    alice: Alice, capsys: pytest.CaptureFixture[str]
-) -> None:
-    alice.keep(6 * 10**15, rpc=alice.url)
+def test_redeem_uses_node_from_swarm_settings(alice: PaidWorker, capsys: pytest.CaptureFixture[str]) -> None:
+    alice.store_voucher(6 * 10**15, rpc=alice.url)
     alice.give(alice.address, ETHER)
     assert alice.run("redeem", "--yes") == 0
-    told = capsys.readouterr()
-    assert "the node that the swarm's settings name" in told.err
-    assert f"redeemed 0.006eth for {alice.address}" in told.out
+    output = capsys.readouterr()
+    assert "the node that the swarm's settings name" in output.err
+    assert f"redeemed 0.006eth for {alice.address}" in output.out
     assert ETHER < alice.ether(alice.address) < ETHER + 6 * 10**15
 
     assert alice.run("redeem", "--yes") == 0
-    assert "all of it was paid" in capsys.readouterr().out
-    alice.keep(5 * 10**15)  # an older one comes to light: the book knows the last one still
-    assert alice.run("redeem", "--yes") == 2  # and no node is named any more
-    assert "give --rpc" in capsys.readouterr().err
+    assert "already paid in full" in capsys.readouterr().out
+    alice.store_voucher(5 * 10**15)  # an older voucher, stored without a node URL
+    assert alice.run("redeem", "--yes") == 2
+    assert "pass any node on the chain with --rpc" in capsys.readouterr().err
 
 
-def test_another_key_pays_the_gas_and_the_worker_is_paid_whole(
-    alice: Alice, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    alice.keep(6 * 10**15)
+def test_separate_key_can_pay_gas(alice: PaidWorker, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    alice.store_voucher(6 * 10**15)
     key = secrets.token_bytes(32)
     key_file = tmp_path / "gas.key"
     key_file.write_text(key.hex() + "\n")
@@ -132,43 +131,41 @@ def test_another_key_pays_the_gas_and_the_worker_is_paid_whole(
     assert "gas may cost" in capsys.readouterr().err
     alice.give(EthAccount.from_key(key).address, ETHER)
     assert alice.run("redeem", *options) == 0
-    told = capsys.readouterr()
-    assert "your --rpc" in told.err
+    output = capsys.readouterr()
+    assert "your --rpc" in output.err
     assert alice.ether(alice.address) == 6 * 10**15
-    assert key.hex() not in told.out + told.err
+    assert key.hex() not in output.out + output.err
 
 
-def test_more_than_is_locked_pays_what_is_locked_and_the_rest_stays_owed(
-    alice: Alice, capsys: pytest.CaptureFixture[str]
-) -> None:
-    alice.keep(LOCKED + 5)
+def test_redemption_is_limited_by_collateral(alice: PaidWorker, capsys: pytest.CaptureFixture[str]) -> None:
+    alice.store_voucher(LOCKED + 5)
     alice.give(alice.address, ETHER)
     assert alice.run("redeem", "--rpc", alice.url, "--yes") == 0
     assert "redeemed 0.01eth" in capsys.readouterr().out
     assert alice.run("redeem", "--rpc", alice.url, "--yes") == 0
-    assert "nothing of it is locked, 5wei are owed" in capsys.readouterr().out
+    assert "5wei is owed, but no funds are locked" in capsys.readouterr().out
 
 
-def test_a_forged_voucher_costs_no_gas(alice: Alice, capsys: pytest.CaptureFixture[str]) -> None:
-    alice.keep(10**15, key=secrets.token_bytes(32))
+def test_forged_voucher_costs_no_gas(alice: PaidWorker, capsys: pytest.CaptureFixture[str]) -> None:
+    alice.store_voucher(10**15, key=secrets.token_bytes(32))
     alice.give(alice.address, ETHER)
     assert alice.run("redeem", "--rpc", alice.url, "--yes") == 2
-    assert "isn't signed by its payer" in capsys.readouterr().err
+    assert "is not signed by its payer" in capsys.readouterr().err
     assert alice.ether(alice.address) == ETHER
 
 
-def test_nothing_is_sent_unless_somebody_agrees(alice: Alice, capsys: pytest.CaptureFixture[str]) -> None:
-    alice.keep(10**15)
+def test_redeem_requires_confirmation(alice: PaidWorker, capsys: pytest.CaptureFixture[str]) -> None:
+    alice.store_voucher(10**15)
     alice.give(alice.address, ETHER)
     assert alice.run("redeem", "--rpc", alice.url) == 2
-    assert "nobody can be asked" in capsys.readouterr().err
+    assert "cannot ask for confirmation" in capsys.readouterr().err
     assert alice.ether(alice.address) == ETHER
 
 
-def test_a_script_redeems_a_voucher_that_is_dearer_than_it_brings_where_the_hints_lead_it(
-    alice: Alice, capsys: pytest.CaptureFixture[str]
+def test_unprofitable_redemption_works_with_hinted_options(
+    alice: PaidWorker, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    alice.keep(1_000)
+    alice.store_voucher(1_000)
     alice.give(alice.address, ETHER)
     redeem = ("redeem", "--rpc", alice.url)
     for options in ((), ("--yes",)):
@@ -181,39 +178,39 @@ def test_a_script_redeems_a_voucher_that_is_dearer_than_it_brings_where_the_hint
     assert "has no unit" in capsys.readouterr().err
     assert alice.ether(alice.address) == ETHER
 
-    named = re.search(r"--yes --max-gas-cost \S+", hint)
-    assert named is not None
-    assert alice.run(*redeem, *named.group().split()) == 0
+    suggestion = re.search(r"--yes --max-gas-cost \S+", hint)
+    assert suggestion is not None
+    assert alice.run(*redeem, *suggestion.group().split()) == 0
     assert f"redeemed 1000wei for {alice.address}" in capsys.readouterr().out
 
 
-def test_a_voucher_is_shown_for_anyone_to_send(alice: Alice, capsys: pytest.CaptureFixture[str]) -> None:
-    alice.keep(6 * 10**15)
+def test_exported_voucher_can_be_relayed(alice: PaidWorker, capsys: pytest.CaptureFixture[str]) -> None:
+    alice.store_voucher(6 * 10**15)
     assert alice.run("redeem", "--show") == 0
-    (told,) = json.loads(capsys.readouterr().out)
-    assert (told["worker"], told["cumulative_wei"]) == (alice.address, str(6 * 10**15))
+    (output,) = json.loads(capsys.readouterr().out)
+    assert (output["worker"], output["cumulative_wei"]) == (alice.address, str(6 * 10**15))
 
     async def relay() -> None:
         async with open_rpc(alice.url) as rpc:
-            await send(rpc, secrets.token_bytes(32), told["contract"], bytes.fromhex(told["call"][2:]))
+            await send(rpc, secrets.token_bytes(32), output["contract"], bytes.fromhex(output["call"][2:]))
 
     asyncio.run(relay())
     assert alice.ether(alice.address) == 6 * 10**15
 
 
-def another_worker(alice: Alice, data: Path, cumulative_wei: int) -> Alice:
-    """A worker of the same root, with a channel and a voucher."""
+def another_worker(alice: PaidWorker, data: Path, cumulative_wei: int) -> PaidWorker:
+    """Create a second worker of the same root, with a channel and a voucher."""
     with open_identity(data) as identity:
         other = attrs.evolve(alice, data=data, address=identity.address)
     as_payer(alice, escrow.call("fund", [(other.address, LOCKED)]), value_wei=LOCKED)
-    other.keep(cumulative_wei)
+    other.store_voucher(cumulative_wei)
     return other
 
 
-def test_many_workers_are_redeemed_in_one_transaction_here_and_from_other_machines(
-    alice: Alice, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+def test_local_and_exported_vouchers_are_redeemed_in_one_transaction(
+    alice: PaidWorker, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    alice.keep(6 * 10**15)
+    alice.store_voucher(6 * 10**15)
     bob = another_worker(alice, tmp_path / "bob", 10**15)
     carol = another_worker(alice, tmp_path / "carol", 2 * 10**15)
     assert carol.run("redeem", "--show") == 0
@@ -227,53 +224,51 @@ def test_many_workers_are_redeemed_in_one_transaction_here_and_from_other_machin
     idle = tmp_path / "idle"
     idle.mkdir()
     workers = [str(alice.data), str(bob.data), str(idle), str(printed)]
-    elsewhere = ["--data", str(tmp_path / "nobody"), "--rpc", alice.url, "--yes"]
-    assert main(["redeem", *workers, *elsewhere]) == 2
-    assert "--key-file names one" in capsys.readouterr().err
+    without_key = ["--data", str(tmp_path / "nobody"), "--rpc", alice.url, "--yes"]
+    assert main(["redeem", *workers, *without_key]) == 2
+    assert "pass --key-file" in capsys.readouterr().err
     options = ["--key-file", str(key_file), "--rpc", alice.url, "--yes"]
     assert main(["redeem", *workers, *options]) == 0
-    told = capsys.readouterr()
-    assert f"there is no voucher in {idle}" in told.err
-    assert "0.009eth in all" in told.err
-    assert len(set(re.findall(r"redeemed \S+ for \S+: (0x\w+)", told.out))) == 1
+    output = capsys.readouterr()
+    assert f"no vouchers in {idle}" in output.err
+    assert "0.009eth in total" in output.err
+    assert len(set(re.findall(r"redeemed \S+ for \S+: (0x\w+)", output.out))) == 1
     assert [alice.ether(who.address) for who in (alice, bob, carol)] == [6 * 10**15, 10**15, 2 * 10**15]
 
     assert main(["redeem", *workers, *options]) == 0
-    assert capsys.readouterr().out.count("all of it was paid") == 3
+    assert capsys.readouterr().out.count("already paid in full") == 3
 
 
-def test_a_voucher_that_was_changed_on_its_way_is_named_and_nothing_is_sent(
-    alice: Alice, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+def test_tampered_voucher_file_is_rejected(
+    alice: PaidWorker, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    alice.keep(10**15)
+    alice.store_voucher(10**15)
     alice.give(alice.address, ETHER)
     assert alice.run("redeem", "--show") == 0
-    shown = capsys.readouterr().out
+    exported = capsys.readouterr().out
     file = tmp_path / "vouchers.json"
-    for text, words in [
-        (shown.replace(str(10**15), str(10**16)), "isn't signed by its payer"),
-        (shown.replace(alice.address, "0x" + "z" * 40), "makes no sense"),
-        (shown[:40], "holds no vouchers"),
-        ("[]", "there is no voucher in"),
+    for text, message in [
+        (exported.replace(str(10**15), str(10**16)), "is not signed by its payer"),
+        (exported.replace(alice.address, "0x" + "z" * 40), "contains an invalid voucher"),
+        (exported[:40], "is not a voucher file"),
+        ("[]", "no vouchers in"),
     ]:
         file.write_text(text)
         assert alice.run("redeem", str(file), "--rpc", alice.url, "--yes") == 2
-        told = capsys.readouterr().err
-        assert words in told
-        assert str(file) in told
+        output = capsys.readouterr().err
+        assert message in output
+        assert str(file) in output
     assert alice.run("redeem", str(tmp_path / "nowhere"), "--rpc", alice.url) == 2
     assert "No such file" in capsys.readouterr().err
     assert alice.ether(alice.address) == ETHER
 
 
-def test_a_worker_that_leaves_gives_back_what_it_has_not_earned(
-    alice: Alice, capsys: pytest.CaptureFixture[str]
-) -> None:
-    alice.keep(6 * 10**15)
+def test_release_returns_unearned_collateral(alice: PaidWorker, capsys: pytest.CaptureFixture[str]) -> None:
+    alice.store_voucher(6 * 10**15)
     alice.give(alice.address, ETHER)
     node = ("--rpc", alice.url, "--yes")
     assert alice.run("release", *node) == 2
-    assert "0.006eth of it are earned and not redeemed" in capsys.readouterr().err
+    assert "0.006eth is earned but not yet redeemed" in capsys.readouterr().err
     assert alice.run("release", "--rpc", alice.url) == 2
     assert alice.run("redeem", *node) == 0
     assert alice.run("release", *node) == 0
@@ -282,16 +277,16 @@ def test_a_worker_that_leaves_gives_back_what_it_has_not_earned(
     assert "nothing is locked" in capsys.readouterr().out
 
 
-def test_the_wallet_shows_channel_locked_earned_and_redeemed(alice: Alice, capsys: pytest.CaptureFixture[str]) -> None:
-    alice.keep(6 * 10**15)
+def test_wallet_shows_channel_locked_earned_and_redeemed(alice: PaidWorker, capsys: pytest.CaptureFixture[str]) -> None:
+    alice.store_voucher(6 * 10**15)
     alice.give(alice.address, ETHER)
     assert alice.run("redeem", "--rpc", alice.url, "--yes") == 0
-    alice.keep(8 * 10**15)
+    alice.store_voucher(8 * 10**15)
     capsys.readouterr()
     assert alice.run("wallet", "--rpc", alice.url, "--json") == 0
-    told = json.loads(capsys.readouterr().out)
-    assert (told["address"], told["node_is"]) == (alice.address, "your --rpc")
-    (channel,) = told["channels"]
+    output = json.loads(capsys.readouterr().out)
+    assert (output["address"], output["node_is"]) == (alice.address, "your --rpc")
+    (channel,) = output["channels"]
     assert channel["contract"] == alice.chain.contract
     assert channel["payer"] == alice.chain.signer.address
     assert channel["earned_wei"] == str(8 * 10**15)
@@ -299,32 +294,32 @@ def test_the_wallet_shows_channel_locked_earned_and_redeemed(alice: Alice, capsy
     assert channel["due_wei"] == str(2 * 10**15)
     assert channel["locked_wei"] == str(LOCKED - 6 * 10**15)
     assert alice.run("wallet", "--rpc", alice.url) == 0
-    told = capsys.readouterr().out
-    assert "0.008eth by vouchers, for 3 tasks" in told
-    assert "due now" in told
+    output = capsys.readouterr().out
+    assert "0.008eth in vouchers, for 3 tasks" in output
+    assert "due now" in output
 
 
-def test_without_a_node_the_wallet_shows_what_the_book_says(alice: Alice, capsys: pytest.CaptureFixture[str]) -> None:
-    alice.keep(6 * 10**15)
+def test_wallet_without_node_shows_stored_vouchers(alice: PaidWorker, capsys: pytest.CaptureFixture[str]) -> None:
+    alice.store_voucher(6 * 10**15)
     assert alice.run("wallet") == 0
-    told = capsys.readouterr()
-    assert "0.006eth by vouchers" in told.out
-    assert "give --rpc" in told.err
+    output = capsys.readouterr()
+    assert "0.006eth in vouchers" in output.out
+    assert "pass an Ethereum node with --rpc" in output.err
 
 
-def test_a_node_of_another_chain_or_none_is_refused(alice: Alice, capsys: pytest.CaptureFixture[str]) -> None:
-    alice.keep(6 * 10**15)
+def test_unreachable_node_is_reported(alice: PaidWorker, capsys: pytest.CaptureFixture[str]) -> None:
+    alice.store_voucher(6 * 10**15)
     assert alice.run("wallet", "--rpc", "http://127.0.0.1:9") == 3
     assert "127.0.0.1:9" in capsys.readouterr().err
 
 
-def last_of(alice: Alice) -> tuple[Account, VerifiedVoucher]:
-    ((account, noted),) = read_voucher_store(alice.data / VOUCHERS_FILE)
-    assert noted is not None
-    return Account(escrow=account.escrow, payer=account.payer, payee=account.payee), noted.verified
+def latest_voucher(alice: PaidWorker) -> tuple[Account, VerifiedVoucher]:
+    ((account, stored),) = read_voucher_store(alice.data / VOUCHERS_FILE)
+    assert stored is not None
+    return Account(escrow=account.escrow, payer=account.payer, payee=account.payee), stored.verified
 
 
-def as_payer(alice: Alice, data: bytes, *, value_wei: int = 0) -> None:
+def as_payer(alice: PaidWorker, data: bytes, *, value_wei: int = 0) -> None:
     async def call() -> None:
         async with open_rpc(alice.url) as rpc:
             await send(rpc, alice.chain.key, alice.chain.contract, data, value_wei=value_wei)
@@ -332,42 +327,42 @@ def as_payer(alice: Alice, data: bytes, *, value_wei: int = 0) -> None:
     asyncio.run(call())
 
 
-def test_a_worker_that_sees_an_exit_redeems_its_last_voucher_at_once(alice: Alice) -> None:
-    alice.keep(6 * 10**15)
+def test_exit_triggers_automatic_redemption(alice: PaidWorker) -> None:
+    alice.store_voucher(6 * 10**15)
     alice.give(alice.address, ETHER)
-    account, last = last_of(alice)
+    account, last = latest_voucher(alice)
     key = read_eth_key(alice.data)
-    calm = check_channel(alice.url, account, last, key)
-    assert (calm.redeemed, calm.covers(last), calm.channel.settled_wei) == (None, True, 0)
-    assert pause_s(calm) == 900.0  # four times within the exit delay
+    before_exit = check_channel(alice.url, account, last, key)
+    assert (before_exit.redeemed, before_exit.covers(last), before_exit.channel.settled_wei) == (None, True, 0)
+    assert pause_s(before_exit) == 900.0  # four times within the exit delay
 
     as_payer(alice, escrow.call("startExit", [alice.address]))
-    seen = check_channel(alice.url, account, last, key)
-    assert seen.redeemed is not None
-    assert seen.channel.settled_wei == 6 * 10**15
-    assert not seen.covers(last)  # no more work while the payer takes its money back
+    during_exit = check_channel(alice.url, account, last, key)
+    assert during_exit.redeemed is not None
+    assert during_exit.channel.settled_wei == 6 * 10**15
+    assert not during_exit.covers(last)  # the worker takes no more work during an exit
     again = check_channel(alice.url, account, last, key)
     assert again.redeemed is None
 
 
-def test_a_worker_without_ether_is_told_who_can_redeem_for_it(alice: Alice) -> None:
-    alice.keep(6 * 10**15)
+def test_worker_without_ether_gets_key_file_hint(alice: PaidWorker) -> None:
+    alice.store_voucher(6 * 10**15)
     alice.give(alice.address, 0)
-    account, last = last_of(alice)
+    account, last = latest_voucher(alice)
     as_payer(alice, escrow.call("startExit", [alice.address]))
-    with pytest.raises(ConfigurationError, match="no ether for the gas") as told:
+    with pytest.raises(ConfigurationError, match="too little ether for gas") as exc_info:
         check_channel(alice.url, account, last, read_eth_key(alice.data))
-    assert told.value.hint is not None
-    assert "--key-file" in told.value.hint
+    assert exc_info.value.hint is not None
+    assert "--key-file" in exc_info.value.hint
 
 
-def test_an_over_signed_voucher_is_seen_not_to_be_covered(alice: Alice) -> None:
-    alice.keep(LOCKED + 1)
-    account, last = last_of(alice)
+def test_voucher_above_collateral_is_not_covered(alice: PaidWorker) -> None:
+    alice.store_voucher(LOCKED + 1)
+    account, last = latest_voucher(alice)
     assert not check_channel(alice.url, account, last, read_eth_key(alice.data)).covers(last)
 
 
-def test_a_directory_where_no_worker_ran_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_missing_worker_directory_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["wallet", "--data", str(tmp_path / "nothing")]) == 2
-    assert "no worker ran in" in capsys.readouterr().err
+    assert "no worker key found in" in capsys.readouterr().err
     assert not (tmp_path / "nothing").exists()

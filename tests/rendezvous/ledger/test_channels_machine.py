@@ -1,7 +1,7 @@
-"""Whatever happens on a channel, in whatever order: each accepted task is owed once, and no more signed than is locked.
+"""Stateful test: each accepted task is owed once, and vouchers never exceed the collateral.
 
-The chain is a model of the contract's arithmetic: funds are added, redeemed up to what was signed, given back; blocks
-are seen late, twice, or not at all.
+The chain is modelled by the contract's arithmetic for funding, redemption and release. The ledger observes blocks late,
+twice or not at all.
 """
 
 from __future__ import annotations
@@ -37,8 +37,8 @@ class ChannelMachine(RuleBasedStateMachine):
         self.world = World(type(self).new_ledger(), LedgerSettings(host_rate_per_s=0, payer=PAYER, newcomer_budget=4))
         self.locked = self.settled = 0
         self.block = 0
-        #: What the worker has: an amount, and the root that it computed itself.
-        self.have, self.root = 0, EMPTY_TASKS_ROOT
+        #: The worker's voucher amount, and the tasks root that it computed.
+        self.voucher_wei, self.root = 0, EMPTY_TASKS_ROOT
         self.done = 0
 
     @rule(rewards=st.lists(st.integers(1, 50), min_size=1, max_size=4))
@@ -54,7 +54,7 @@ class ChannelMachine(RuleBasedStateMachine):
                 assert self.world.complete(ALICE, lease, cid=content) is Status.COMPLETED
 
     @rule(late=st.booleans())
-    def call_off(self, late: bool) -> None:
+    def cancel_task(self, late: bool) -> None:
         for lease in self.world.claim(ALICE):
             self.world.cancel(lease.task)
             if late:
@@ -64,28 +64,28 @@ class ChannelMachine(RuleBasedStateMachine):
 
     @rule()
     def fund(self) -> None:
-        """The outbox brings what is asked for to the chain, by the amount that is missing there."""
+        """Top up the channel to each queued target, as the outbox would."""
         for intent in self.intents():
             if intent.state is IntentState.QUEUED:
                 self.locked += max(0, intent.amount_wei - self.locked - self.settled)
                 with self.world.engine.begin() as connection:
                     done = sa.update(m.intents).where(m.intents.c.n == intent.n)
                     connection.execute(done.values(state=IntentState.DONE.value))
-                    connection.execute(sa.update(m.channels).values(seen_number=None))  # it is to be looked at
+                    connection.execute(sa.update(m.channels).values(seen_number=None))  # needs a refresh
 
     @rule(share=st.floats(0, 1))
     def redeem(self, share: float) -> None:
-        """Anyone has a voucher paid that the worker got, be it an older one."""
-        due = min(max(0, int(self.have * share) - self.settled), self.locked)
+        """Redeem the worker's current voucher or an older one."""
+        due = min(max(0, int(self.voucher_wei * share) - self.settled), self.locked)
         self.locked, self.settled = self.locked - due, self.settled + due
 
     @rule()
-    def give_back(self) -> None:
+    def release(self) -> None:
         self.locked = 0
 
     @rule(behind=st.integers(0, 2))
-    def see(self, behind: int) -> None:
-        """The root sees a final block; one that it saw before says nothing new."""
+    def observe(self, behind: int) -> None:
+        """Report a final block, which may be outdated."""
         if not behind:
             self.block += 1
         seen = ChannelSeen(payee=ALICE.address, locked_wei=self.locked, settled_wei=self.settled)
@@ -98,12 +98,12 @@ class ChannelMachine(RuleBasedStateMachine):
 
     @rule(lost=st.booleans())
     def take_voucher(self, lost: bool) -> None:
-        """A turn's answer, which may be lost; the worker checks what it gets."""
-        page = self.world.reader.vouchers_since(PAYER, ALICE.address, since_wei=self.have)
+        """Deliver and verify a voucher, unless the poll response is lost."""
+        page = self.world.reader.vouchers_since(PAYER, ALICE.address, since_wei=self.voucher_wei)
         if page is None or lost:
             return
-        assert page.since_wei == self.have
-        amount, root = self.have, self.root
+        assert page.since_wei == self.voucher_wei
+        amount, root = self.voucher_wei, self.root
         for each in page.tasks:
             amount += each.reward_wei
             root = next_tasks_root(
@@ -113,7 +113,7 @@ class ChannelMachine(RuleBasedStateMachine):
                 reward_wei=each.reward_wei,
             )
         assert (amount, root) == (page.cumulative_wei, page.tasks_root)
-        self.have, self.root = amount, root
+        self.voucher_wei, self.root = amount, root
 
     def intents(self) -> list[Intent]:
         found = self.world.reader.intents(PAYER)
@@ -131,12 +131,12 @@ class ChannelMachine(RuleBasedStateMachine):
         assert (0 if row is None else row.owed_wei) == owed
         assert self.world.value("SELECT count(*) FROM vouchers") == self.done
         if row is not None:
-            assert self.have <= row.owed_wei
+            assert self.voucher_wei <= row.owed_wei
             flags = self.world.value("SELECT count(*) FROM tasks WHERE paid IS NOT NULL"), row.paid
             assert flags[0] == flags[1] <= row.covered <= row.accepted
             open_funds = [each for each in self.intents() if each.state is not IntentState.DONE]
             assert len(open_funds) <= 1
-            if row.seen_number is not None:  # else a funding is done, and not seen yet
+            if row.seen_number is not None:  # otherwise a completed funding has not been observed yet
                 assert row.owed_wei <= max([row.held_wei, *(each.amount_wei for each in open_funds)])
 
     def teardown(self) -> None:
@@ -150,12 +150,12 @@ def test_no_order_of_events_pays_a_task_twice_or_signs_what_is_not_locked(tmp_pa
     World(template).close()
     numbers = itertools.count()
 
-    def copied() -> str:  # migrating a ledger for each example would be most of the time
+    def copy_template() -> str:  # migrating a ledger per example would dominate the run time
         path = tmp_path / f"{next(numbers)}.sqlite"
         shutil.copy(template, path)
         return str(path)
 
-    machine = type("Machine", (ChannelMachine,), {"new_ledger": staticmethod(copied)})
+    machine = type("Machine", (ChannelMachine,), {"new_ledger": staticmethod(copy_template)})
     case = machine.TestCase  # type: ignore[attr-defined]
     case.settings = settings(
         max_examples=10,

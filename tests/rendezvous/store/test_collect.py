@@ -1,4 +1,4 @@
-"""Collecting beside a running root."""
+"""Tests for garbage collection while the root is running."""
 
 from __future__ import annotations
 
@@ -28,43 +28,41 @@ from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api_harness import running_api
 
 
-async def test_what_is_put_after_the_ledger_was_read_is_not_collected(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_block_stored_after_ledger_scan_is_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     read_ledger = collect_module.referenced_roots
 
     async def read_then_put(reader: LedgerReader, store: RootStore) -> set[str]:
-        kept = await read_ledger(reader, store)
+        roots = await read_ledger(reader, store)
         await store.put(raw_cid(b"just now"), b"just now")
-        return kept
+        return roots
 
     monkeypatch.setattr(collect_module, "referenced_roots", read_then_put)
     settings = RootSettings(data=tmp_path / "root", p2p=False)
-    async with running_api(tmp_path) as stage:
-        await stage.server.store.put(raw_cid(b"abandoned"), b"abandoned")
+    async with running_api(tmp_path) as api:
+        await api.server.store.put(raw_cid(b"abandoned"), b"abandoned")
         assert await collect(settings, find_directory(settings.data), min_age_s=0.0) == (1, 9)
-        assert await stage.server.store.get(raw_cid(b"just now")) == b"just now"
+        assert await api.server.store.get(raw_cid(b"just now")) == b"just now"
 
 
 def age(directory: Path, *, by_s: float) -> None:
     """Make all stored blocks older."""
-    (kept,) = directory.rglob(SMALL_FILE)
-    with closing(sqlite3.connect(kept)) as file, file:
+    (path,) = directory.rglob(SMALL_FILE)
+    with closing(sqlite3.connect(path)) as file, file:
         file.execute("UPDATE blocks SET put_at = put_at - ?", (by_s,))
         file.execute("UPDATE stamps SET put_at = put_at - ?", (by_s,))
 
 
-async def test_a_full_store_frees_what_no_result_names_and_keeps_what_one_does(tmp_path: Path) -> None:
-    async with running_api(tmp_path, max_disk=3_000) as stage:
-        alice, carol = await stage.worker("alice"), await stage.requester("carol")
-        await stage.submit(carol, 1)
+async def test_full_store_collects_only_unreferenced_blocks(tmp_path: Path) -> None:
+    async with running_api(tmp_path, max_disk=3_000) as api:
+        alice, carol = await api.worker("alice"), await api.requester("carol")
+        await api.submit(carol, 1)
         (grant,) = (await alice.poll(want=1))["grants"]
         body = os.urandom(1_000)
         manifest = alice.manifest(
             grant["task"]["id"],
             outcomes=(UrlOutcome(url=grant["task"]["urls"][0], body=ContentRef(cid=raw_cid(body), size_bytes=1_000)),),
         )
-        store = stage.server.store
+        store = api.server.store
         await store.put(raw_cid(body), body)
         done = {"task": grant["task"]["id"], "fence": grant["fence"], "cid": raw_cid(manifest), "manifest": manifest}
         (outcome,) = (await alice.poll(done=[done]))["outcomes"]
@@ -85,52 +83,50 @@ async def test_a_full_store_frees_what_no_result_names_and_keeps_what_one_does(t
 
 
 class Collector:
-    """Counts how often it is asked to collect."""
+    """A collection callback that counts its calls."""
 
     def __init__(self, store: DirectoryStore) -> None:
-        self.times = 0
-        self.fault: LedgerUnavailable | None = None
+        self.calls = 0
+        self.error: LedgerUnavailable | None = None
         self._store = store
 
     async def __call__(self) -> tuple[int, int]:
-        self.times += 1
+        self.calls += 1
         await asyncio.sleep(0)
-        if self.fault is not None:
-            raise self.fault
+        if self.error is not None:
+            raise self.error
         return await self._store.collect([], min_age_s=-1.0)
 
 
-async def test_a_store_that_stays_full_is_collected_seldom(tmp_path: Path) -> None:
+async def test_collection_is_rate_limited(tmp_path: Path) -> None:
     full = DirectoryStore(BlockStore(tmp_path, max_bytes=4))
     collector, now = Collector(full), 0.0
     async with free_when_full(full, collector, clock=lambda: now) as store:
         for _ in range(3):
             with pytest.raises(StoreFull):
                 await store.put(raw_cid(b"12345"), b"12345")
-        assert collector.times == 1
+        assert collector.calls == 1
         now += COLLECT_EVERY_S
         with pytest.raises(StoreFull):
             await store.put(raw_cid(b"12345"), b"12345")
-        assert collector.times == 2
+        assert collector.calls == 2
 
 
-async def test_a_collection_that_itself_keeps_a_block_doesnt_wait_for_itself(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_write_from_within_collection_does_not_deadlock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rendezvous.store.when_full.WAIT_S", 10 * TEST_TIMEOUT_S)
     full = DirectoryStore(BlockStore(tmp_path, max_bytes=4))
 
-    async def collect_and_keep() -> tuple[int, int]:
+    async def collect_and_store() -> tuple[int, int]:
         with pytest.raises(StoreFull):
             await full.put(raw_cid(b"came back"), b"came back")
         return 0, 0
 
-    async with asyncio.timeout(TEST_TIMEOUT_S), free_when_full(full, collect_and_keep) as store:
+    async with asyncio.timeout(TEST_TIMEOUT_S), free_when_full(full, collect_and_store) as store:
         with pytest.raises(StoreFull):
             await store.put(raw_cid(b"12345"), b"12345")
 
 
-async def test_those_who_come_together_wait_for_one_collection(tmp_path: Path) -> None:
+async def test_concurrent_writes_share_one_collection(tmp_path: Path) -> None:
     full = DirectoryStore(BlockStore(tmp_path, max_bytes=4))
     collector = Collector(full)
     async with free_when_full(full, collector) as store:
@@ -138,28 +134,28 @@ async def test_those_who_come_together_wait_for_one_collection(tmp_path: Path) -
         async with asyncio.TaskGroup() as group:
             for body in (b"ab", b"cd"):
                 group.create_task(store.put(raw_cid(body), body))
-        assert collector.times == 1
+        assert collector.calls == 1
         assert await store.get(raw_cid(b"ab")) is not None
         assert await store.get(raw_cid(b"cd")) is not None
 
 
-async def test_a_full_store_whose_ledger_is_away_is_full(tmp_path: Path) -> None:
+async def test_failed_collection_raises_store_full(tmp_path: Path) -> None:
     full = DirectoryStore(BlockStore(tmp_path, max_bytes=4))
     collector = Collector(full)
-    collector.fault = LedgerUnavailable("ledger.sqlite", "gone")
+    collector.error = LedgerUnavailable("ledger.sqlite", "gone")
     async with free_when_full(full, collector) as store:
         with pytest.raises(StoreFull):
             await store.put(raw_cid(b"12345"), b"12345")
-    assert collector.times == 1
+    assert collector.calls == 1
 
 
-async def test_who_is_cancelled_while_a_collection_ends_is_cancelled(tmp_path: Path) -> None:
+async def test_cancellation_during_collector_shutdown_propagates(tmp_path: Path) -> None:
     full = DirectoryStore(BlockStore(tmp_path, max_bytes=4))
-    begun, ending, may_end = asyncio.Event(), asyncio.Event(), asyncio.Event()
+    started, ending, may_end = asyncio.Event(), asyncio.Event(), asyncio.Event()
     puts: list[asyncio.Task[None]] = []
 
     async def collect_slowly() -> tuple[int, int]:
-        begun.set()
+        started.set()
         try:
             await asyncio.Event().wait()
         finally:
@@ -170,7 +166,7 @@ async def test_who_is_cancelled_while_a_collection_ends_is_cancelled(tmp_path: P
     async def serve() -> None:
         async with free_when_full(full, collect_slowly) as store:
             puts.append(asyncio.create_task(store.put(raw_cid(b"12345"), b"12345")))
-            await begun.wait()
+            await started.wait()
 
     async with asyncio.timeout(TEST_TIMEOUT_S):
         serving = asyncio.create_task(serve())
@@ -182,17 +178,17 @@ async def test_who_is_cancelled_while_a_collection_ends_is_cancelled(tmp_path: P
         assert isinstance((await asyncio.gather(*puts, return_exceptions=True))[0], StoreFull)
 
 
-async def test_the_ledger_is_read_for_a_collection_while_the_loop_goes_on(tmp_path: Path) -> None:
-    goes_on = threading.Event()
+async def test_ledger_scan_does_not_block_event_loop(tmp_path: Path) -> None:
+    loop_ran = threading.Event()
 
     class SlowReader:
         def result_cids(self) -> Iterator[str]:
-            assert goes_on.wait(TEST_TIMEOUT_S), "the loop stood still while the ledger was read"
+            assert loop_ran.wait(TEST_TIMEOUT_S), "the ledger scan blocked the event loop"
             yield from ()
 
     store = DirectoryStore(BlockStore(tmp_path, max_bytes=None))
     await store.put(raw_cid(b"old"), b"old")
     collecting = asyncio.create_task(collect_from(store, cast(Any, SlowReader()), min_age_s=-10.0))
     await asyncio.sleep(0)
-    goes_on.set()
+    loop_ran.set()
     assert (await collecting)[0] == 1

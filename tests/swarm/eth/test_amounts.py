@@ -1,4 +1,4 @@
-"""Amounts of money as people write them."""
+"""Tests for parsing and formatting amounts."""
 
 from __future__ import annotations
 
@@ -24,29 +24,29 @@ from swarm.eth.amounts import parse_wei, show_wei
         ("0.00", 0),
     ],
 )
-def test_an_amount_is_read_to_the_wei(text: str, wei: int) -> None:
+def test_amount_is_parsed_exactly(text: str, wei: int) -> None:
     assert parse_wei(text) == wei
 
 
 @pytest.mark.parametrize("text", ["", "eth", "-1eth", "1e3eth", "0x10wei", "1,5eth", ".5eth", "1eth2", "١eth", "nan"])
-def test_what_is_no_amount_is_refused(text: str) -> None:
-    with pytest.raises(ConfigurationError, match="isn't an amount"):
+def test_malformed_amount_is_rejected(text: str) -> None:
+    with pytest.raises(ConfigurationError, match="is not a valid amount"):
         parse_wei(text)
 
 
 @pytest.mark.parametrize("text", ["1", "0.5", "3dollars", "1ether"])
-def test_an_amount_without_a_known_unit_is_refused(text: str) -> None:
-    with pytest.raises(ConfigurationError, match="unit") as refused:
+def test_missing_or_unknown_unit_is_rejected(text: str) -> None:
+    with pytest.raises(ConfigurationError, match="unit") as exc_info:
         parse_wei(text)
-    assert "eth" in (refused.value.hint or "")
+    assert "eth" in (exc_info.value.hint or "")
 
 
 @pytest.mark.parametrize("text", ["0.5wei", "0.0000000001gwei"])
-def test_parts_of_a_wei_are_refused_and_not_rounded(text: str) -> None:
-    with pytest.raises(ConfigurationError, match="parts of a wei"):
+def test_fractional_wei_is_rejected(text: str) -> None:
+    with pytest.raises(ConfigurationError, match="fraction of a wei"):
         parse_wei(text)
 
 
 @given(st.integers(0, 2**100))
-def test_what_is_shown_reads_back_as_the_same_amount(wei: int) -> None:
+def test_formatted_amount_round_trips(wei: int) -> None:
     assert parse_wei(show_wei(wei)) == wei

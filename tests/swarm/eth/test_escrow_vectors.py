@@ -1,4 +1,4 @@
-"""The shared vectors, by Python; the contract's side is `tests/contracts/vectors.test.js`."""
+"""Tests of Python against the shared vectors. The contract's side is `tests/contracts/vectors.test.js`."""
 
 from __future__ import annotations
 
@@ -53,11 +53,11 @@ def voucher_of(vector: dict[str, str]) -> Voucher:
 
 
 @pytest.mark.parametrize("vector", VECTORS["chain_task_ids"], ids=lambda vector: vector["task"])
-def test_a_task_has_the_same_id_here_as_on_the_chain(vector: dict[str, str]) -> None:
+def test_task_id_matches_vector(vector: dict[str, str]) -> None:
     assert chain_task_id(vector["task"], int(vector["generation"])) == unhex(vector["id"])
 
 
-def test_tasks_chain_to_the_same_roots_here_as_on_the_chain() -> None:
+def test_tasks_root_matches_vectors() -> None:
     root = EMPTY_TASKS_ROOT
     for vector in VECTORS["tasks_root"]:
         root = next_tasks_root(
@@ -70,7 +70,7 @@ def test_tasks_chain_to_the_same_roots_here_as_on_the_chain() -> None:
 
 
 @pytest.mark.parametrize("vector", VECTORS["vouchers"], ids=lambda vector: vector["cumulative_wei"])
-def test_a_voucher_is_digested_and_signed_as_the_contract_takes_it(vector: dict[str, str]) -> None:
+def test_voucher_digest_and_signature_match_vector(vector: dict[str, str]) -> None:
     voucher = voucher_of(vector)
     assert voucher_digest(ESCROW, voucher) == unhex(vector["digest"])
     signature = sign_voucher(ESCROW, voucher, KEY)
@@ -79,18 +79,18 @@ def test_a_voucher_is_digested_and_signed_as_the_contract_takes_it(vector: dict[
 
 
 @given(st.uuids(), st.integers(0, 2**256 - 1))
-def test_an_id_is_encoded_as_eth_abi_encodes_it(task: UUID, generation: int) -> None:
+def test_task_id_matches_eth_abi(task: UUID, generation: int) -> None:
     assert chain_task_id(str(task), generation) == keccak(encode(["bytes16", "uint256"], [task.bytes, generation]))
 
 
 @given(words, words, words, amounts)
-def test_a_root_is_encoded_as_eth_abi_encodes_it(root: bytes, task: bytes, output: bytes, reward_wei: int) -> None:
+def test_tasks_root_matches_eth_abi(root: bytes, task: bytes, output: bytes, reward_wei: int) -> None:
     expected = keccak(encode(["bytes32", "bytes32", "bytes32", "uint256"], [root, task, output, reward_wei]))
     assert next_tasks_root(root, chain_task=task, output=output, reward_wei=reward_wei) == expected
 
 
 @given(st.integers(1, 2**64), amounts, words)
-def test_a_voucher_is_signed_as_eth_account_signs_typed_data(chain_id: int, cumulative_wei: int, root: bytes) -> None:
+def test_signature_matches_eth_account_typed_data(chain_id: int, cumulative_wei: int, root: bytes) -> None:
     escrow = Escrow(chain_id=chain_id, address=ESCROW.address)
     voucher = Voucher(requester=REQUESTER, worker=WORKER, cumulative_wei=cumulative_wei, tasks_root=root)
     types = {
@@ -118,7 +118,7 @@ CHANGES: list[dict[str, Any]] = [
 
 
 @pytest.mark.parametrize("change", CHANGES, ids=lambda change: next(iter(change)))
-def test_a_signature_is_nobodys_whom_we_know_once_a_voucher_is_changed(change: dict[str, Any]) -> None:
+def test_changing_voucher_invalidates_signature(change: dict[str, Any]) -> None:
     voucher = voucher_of(VECTORS["vouchers"][0])
     signature = sign_voucher(ESCROW, voucher, KEY)
     assert voucher_signer(ESCROW, attrs.evolve(voucher, **change), signature) != REQUESTER
@@ -129,17 +129,17 @@ def test_a_signature_is_nobodys_whom_we_know_once_a_voucher_is_changed(change: d
     [Escrow(chain_id=1, address=ESCROW.address), Escrow(chain_id=ESCROW.chain_id, address=WORKER)],
     ids=["another chain", "another contract"],
 )
-def test_a_voucher_is_good_for_one_contract_on_one_chain(elsewhere: Escrow) -> None:
+def test_voucher_is_bound_to_contract_and_chain(elsewhere: Escrow) -> None:
     voucher = voucher_of(VECTORS["vouchers"][0])
     assert voucher_signer(elsewhere, voucher, sign_voucher(ESCROW, voucher, KEY)) != REQUESTER
 
 
 @given(st.one_of(st.binary(max_size=80), st.binary(min_size=64, max_size=64)))
-def test_bytes_that_are_no_signature_are_nobodys(signature: bytes) -> None:
+def test_random_bytes_are_not_a_valid_signature(signature: bytes) -> None:
     assert voucher_signer(ESCROW, voucher_of(VECTORS["vouchers"][0]), signature) != REQUESTER
 
 
-def test_a_signature_whose_s_has_a_lesser_twin_is_nobodys_as_for_the_contract() -> None:
+def test_high_s_and_zero_signatures_are_rejected() -> None:
     voucher = voucher_of(VECTORS["vouchers"][0])
     signature = sign_voucher(ESCROW, voucher, KEY)
     assert voucher_signer(ESCROW, voucher, signature[:32] + b"\x7f" + b"\xff" * 31) is None
@@ -157,13 +157,13 @@ def test_a_signature_whose_s_has_a_lesser_twin_is_nobodys_as_for_the_contract() 
     ],
     ids=str,
 )
-def test_what_the_contract_could_not_hold_is_refused_before_it_is_signed(change: dict[str, Any]) -> None:
+def test_invalid_voucher_cannot_be_signed(change: dict[str, Any]) -> None:
     voucher = attrs.evolve(voucher_of(VECTORS["vouchers"][0]), **change)
     with pytest.raises(MalformedInput):
         sign_voucher(ESCROW, voucher, KEY)
 
 
 @pytest.mark.parametrize(("task", "generation"), [("", 1), ("not a task", 1), (str(UUID(int=7)), -1)])
-def test_what_is_no_task_has_no_id_on_the_chain(task: str, generation: int) -> None:
+def test_invalid_task_or_generation_is_rejected(task: str, generation: int) -> None:
     with pytest.raises(MalformedInput):
         chain_task_id(task, generation)

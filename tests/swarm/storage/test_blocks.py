@@ -1,4 +1,4 @@
-"""A directory of blocks: whole or not at all, checked, capped."""
+"""Tests for the block store's atomicity, verification and size limit."""
 
 from __future__ import annotations
 
@@ -52,8 +52,8 @@ def files(directory: Path) -> list[Path]:
 
 
 @contextmanager
-def full_after(size_bytes: int) -> Iterator[None]:
-    """The kernel refuses to let any file of this process grow beyond so many bytes."""
+def file_size_limit(size_bytes: int) -> Iterator[None]:
+    """Limit the size of any file that this process writes."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size_bytes, hard))
     try:
@@ -62,7 +62,7 @@ def full_after(size_bytes: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
-def test_what_was_put_can_be_got_by_its_cid(store: BlockStore) -> None:
+def test_put_then_get(store: BlockStore) -> None:
     cid = put(store, b"hello")
     assert store.get(cid) == b"hello"
     assert store.has(cid)
@@ -71,7 +71,7 @@ def test_what_was_put_can_be_got_by_its_cid(store: BlockStore) -> None:
     assert store.total_bytes() == 5
 
 
-def test_an_unknown_block_is_absent_not_an_error(store: BlockStore) -> None:
+def test_unknown_block_is_reported_missing(store: BlockStore) -> None:
     cid = raw_cid(b"never put")
     assert store.get(cid) is None
     assert not store.has(cid)
@@ -81,22 +81,22 @@ def test_an_unknown_block_is_absent_not_an_error(store: BlockStore) -> None:
     assert store.missing(cid) == [cid]
 
 
-def test_another_store_of_the_same_directory_sees_the_blocks(store: BlockStore, tmp_path: Path) -> None:
+def test_second_store_on_same_directory_sees_blocks(store: BlockStore, tmp_path: Path) -> None:
     cid = put(store, b"hello")
     other = BlockStore(tmp_path / "blocks", max_bytes=None)
     assert other.get(cid) == b"hello"
     assert other.total_bytes() == 5
 
 
-def test_bytes_of_another_cid_are_refused_and_nothing_is_stored(store: BlockStore, tmp_path: Path) -> None:
-    with pytest.raises(ContentMismatch) as caught:
+def test_cid_mismatch_is_rejected(store: BlockStore, tmp_path: Path) -> None:
+    with pytest.raises(ContentMismatch) as exc_info:
         store.put(raw_cid(b"asked"), b"given")
-    assert caught.value.cid == raw_cid(b"asked")
+    assert exc_info.value.cid == raw_cid(b"asked")
     assert files(tmp_path) == []
 
 
 @pytest.mark.parametrize("name", ["", "../../etc/passwd", "bafkrei/../../x", "b" + "a" * 58, raw_cid(b"x").upper()])
-def test_a_name_that_is_no_cid_never_reaches_the_disk(store: BlockStore, name: str) -> None:
+def test_invalid_cid_is_rejected(store: BlockStore, name: str) -> None:
     for call in (store.get, store.has, store.size, store.delete, store.read, store.missing):
         with pytest.raises(MalformedInput):
             call(name)
@@ -104,13 +104,13 @@ def test_a_name_that_is_no_cid_never_reaches_the_disk(store: BlockStore, name: s
         store.put(name, b"x")
 
 
-def test_a_block_longer_than_a_block_may_be_is_refused(store: BlockStore) -> None:
+def test_oversized_block_is_rejected(store: BlockStore) -> None:
     data = bytes(MAX_BLOCK_BYTES + 1)
     with pytest.raises(MalformedInput):
         store.put(raw_cid(data), data)
 
 
-def test_a_rotted_block_counts_as_absent_and_can_be_put_again(store: BlockStore, tmp_path: Path) -> None:
+def test_corrupt_block_is_missing_and_can_be_replaced(store: BlockStore, tmp_path: Path) -> None:
     data = bytes(SMALL_BYTES + 1)
     cid = put(store, data)
     (path,) = files(tmp_path)
@@ -121,26 +121,26 @@ def test_a_rotted_block_counts_as_absent_and_can_be_put_again(store: BlockStore,
     assert store.get(cid) == data
 
 
-def test_a_deleted_block_is_gone_and_its_bytes_are_free(store: BlockStore) -> None:
+def test_delete_frees_space(store: BlockStore) -> None:
     cid = put(store, b"hello")
     assert store.delete(cid)
     assert not store.has(cid)
     assert store.total_bytes() == 0
 
 
-def test_a_block_beyond_the_cap_is_refused_and_nothing_is_stored(tmp_path: Path) -> None:
+def test_size_limit_is_enforced(tmp_path: Path) -> None:
     store = BlockStore(tmp_path, max_bytes=10)
     put(store, b"123456")
-    with pytest.raises(StoreFull) as caught:
+    with pytest.raises(StoreFull) as exc_info:
         put(store, b"abcdef")
-    assert caught.value.limit_bytes == 10
+    assert exc_info.value.limit_bytes == 10
     assert list(store.cids()) == [raw_cid(b"123456")]
     put(store, b"1234")
     assert store.total_bytes() == 10
-    put(store, b"1234")  # there already: needs no room
+    put(store, b"1234")  # an existing block needs no space
 
 
-def test_room_that_another_process_made_is_found(tmp_path: Path, clock: Clock) -> None:
+def test_space_freed_by_another_process_is_detected(tmp_path: Path, clock: Clock) -> None:
     store = BlockStore(tmp_path, max_bytes=10, clock=clock)
     cid = put(store, b"12345678")
     BlockStore(tmp_path, max_bytes=None).delete(cid)
@@ -149,24 +149,24 @@ def test_room_that_another_process_made_is_found(tmp_path: Path, clock: Clock) -
     assert store.total_bytes() == 8
 
 
-def test_a_full_disk_leaves_nothing_half_written(store: BlockStore, tmp_path: Path) -> None:
+def test_full_disk_leaves_nothing_half_written(store: BlockStore, tmp_path: Path) -> None:
     whole = put(store, bytes(SMALL_BYTES + 1))
     data = os.urandom(SMALL_BYTES + 50_000)
-    with full_after(SMALL_BYTES + 1), pytest.raises(StoreFull) as caught:
+    with file_size_limit(SMALL_BYTES + 1), pytest.raises(StoreFull) as exc_info:
         put(store, data)
-    assert caught.value.limit_bytes is None
+    assert exc_info.value.limit_bytes is None
     assert [path.name for path in files(tmp_path)] == [whole]
     assert store.total_bytes() == SMALL_BYTES + 1
     assert store.get(put(store, data)) == data
 
 
-def test_a_directory_that_cannot_be_made_is_a_configuration_error(tmp_path: Path) -> None:
+def test_unusable_directory_raises_configuration_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(ConfigurationError, match="block directory"):
         BlockStore(tmp_path / "file" / "blocks", max_bytes=None)
 
 
-def test_an_abandoned_write_is_removed_and_a_fresh_one_is_not(tmp_path: Path) -> None:
+def test_only_old_temporary_files_are_removed(tmp_path: Path) -> None:
     clock = Clock()
     BlockStore(tmp_path, max_bytes=None)
     for name, age_s in (("abandoned", ABANDONED_AFTER_S + 1), ("fresh", 1)):
@@ -177,7 +177,7 @@ def test_an_abandoned_write_is_removed_and_a_fresh_one_is_not(tmp_path: Path) ->
     assert [path.name for path in files(tmp_path)] == ["fresh"]
 
 
-def test_files_that_are_no_blocks_are_left_alone(store: BlockStore, tmp_path: Path) -> None:
+def test_unrelated_files_are_ignored(store: BlockStore, tmp_path: Path) -> None:
     cid = put(store, bytes(SMALL_BYTES + 1))
     (tmp_path / "blocks" / "README").write_text("x")
     (tmp_path / "blocks" / cid[-3:-1] / "notes").write_text("x")
@@ -186,24 +186,22 @@ def test_files_that_are_no_blocks_are_left_alone(store: BlockStore, tmp_path: Pa
     assert len(files(tmp_path)) == 2
 
 
-def test_small_blocks_that_an_earlier_version_kept_as_files_are_read_put_again_and_deleted(
-    store: BlockStore, tmp_path: Path
-) -> None:
-    kept, again = raw_cid(b"kept"), raw_cid(b"put again")
-    for cid, data in ((kept, b"kept"), (again, b"put again")):
+def test_legacy_small_block_files_are_supported(store: BlockStore, tmp_path: Path) -> None:
+    legacy, again = raw_cid(b"kept"), raw_cid(b"put again")
+    for cid, data in ((legacy, b"kept"), (again, b"put again")):
         path = tmp_path / "blocks" / cid[-3:-1] / cid
         path.parent.mkdir(exist_ok=True)
         path.write_bytes(data)
     put(store, b"put again")
-    assert store.get_many([kept, again]) == {kept: b"kept", again: b"put again"}
-    assert store.missing_of([(kept, 4), (again, 9)]) == []
-    assert store.delete(kept)
+    assert store.get_many([legacy, again]) == {legacy: b"kept", again: b"put again"}
+    assert store.missing_of([(legacy, 4), (again, 9)]) == []
+    assert store.delete(legacy)
     assert store.delete(again)
-    assert files(tmp_path / "blocks" / kept[-3:-1]) == []
-    assert store.get_many([kept, again]) == {}
+    assert files(tmp_path / "blocks" / legacy[-3:-1]) == []
+    assert store.get_many([legacy, again]) == {}
 
 
-def test_a_content_of_many_blocks_comes_out_whole(store: BlockStore) -> None:
+def test_multi_block_file_round_trips(store: BlockStore) -> None:
     data = os.urandom(3 * LEAF_BYTES + 17)
     dag = build(data)
     for cid, block in dag.blocks.items():
@@ -214,7 +212,7 @@ def test_a_content_of_many_blocks_comes_out_whole(store: BlockStore) -> None:
         store.read(dag.root, max_bytes=len(data) - 1)
 
 
-def test_a_missing_leaf_is_named_and_the_content_is_not_truncated(store: BlockStore) -> None:
+def test_missing_leaf_is_reported_instead_of_truncating(store: BlockStore) -> None:
     dag = build(os.urandom(3 * LEAF_BYTES))
     for cid, block in dag.blocks.items():
         store.put(cid, block)
@@ -224,7 +222,7 @@ def test_a_missing_leaf_is_named_and_the_content_is_not_truncated(store: BlockSt
     assert store.read(dag.root) is None
 
 
-def test_a_truncated_leaf_is_found_missing_without_reading_the_others(store: BlockStore, tmp_path: Path) -> None:
+def test_truncated_leaf_is_reported_missing(store: BlockStore, tmp_path: Path) -> None:
     dag = build(os.urandom(3 * LEAF_BYTES))
     for cid, block in dag.blocks.items():
         store.put(cid, block)
@@ -234,32 +232,32 @@ def test_a_truncated_leaf_is_found_missing_without_reading_the_others(store: Blo
     assert store.missing(dag.root) == [leaf]
 
 
-def test_collecting_spares_what_is_put_meanwhile(store: BlockStore, clock: Clock) -> None:
+def test_collect_keeps_concurrent_writes(store: BlockStore, clock: Clock) -> None:
     put(store, b"old")
 
-    def named() -> Iterator[str]:
+    def referenced() -> Iterator[str]:
         clock.now += 1
         put(store, b"put meanwhile")
         yield from ()
 
-    assert store.collect(named(), min_age_s=0) == (1, 3)
+    assert store.collect(referenced(), min_age_s=0) == (1, 3)
     assert list(store.cids()) == [raw_cid(b"put meanwhile")]
 
 
-def test_collecting_keeps_contents_that_are_named_and_blocks_put_just_now(store: BlockStore, clock: Clock) -> None:
-    named = build(os.urandom(2 * LEAF_BYTES))
-    for cid, block in named.blocks.items():
+def test_collect_keeps_referenced_and_recent_blocks(store: BlockStore, clock: Clock) -> None:
+    referenced = build(os.urandom(2 * LEAF_BYTES))
+    for cid, block in referenced.blocks.items():
         store.put(cid, block)
     old, again = put(store, b"old"), put(store, b"old, put again")
     clock.now += 7200
     put(store, b"old, put again")
     fresh = put(store, b"fresh")
-    assert store.collect([named.root]) == (1, 3)
-    assert set(store.cids()) == {*named.blocks, again, fresh}
+    assert store.collect([referenced.root]) == (1, 3)
+    assert set(store.cids()) == {*referenced.blocks, again, fresh}
     assert not store.has(old)
 
 
-def test_threads_that_put_the_same_blocks_agree_on_what_is_there(tmp_path: Path) -> None:
+def test_concurrent_duplicate_writes_are_counted_once(tmp_path: Path) -> None:
     blocks = [os.urandom(1000) for _ in range(20)]
     store = BlockStore(tmp_path, max_bytes=20_000)
     start = threading.Barrier(4)
@@ -270,13 +268,13 @@ def test_threads_that_put_the_same_blocks_agree_on_what_is_there(tmp_path: Path)
             put(store, block)
 
     with ThreadPoolExecutor(4) as pool:
-        for done in [pool.submit(put_all) for _ in range(4)]:
-            done.result()
+        for future in [pool.submit(put_all) for _ in range(4)]:
+            future.result()
     assert store.total_bytes() == 20_000
     assert sorted(store.cids()) == sorted(map(raw_cid, blocks))
 
 
-def test_threads_together_keep_the_cap(tmp_path: Path) -> None:
+def test_concurrent_writes_respect_size_limit(tmp_path: Path) -> None:
     store = BlockStore(tmp_path, max_bytes=10_000)
 
     def fits(block: bytes) -> bool:
@@ -291,7 +289,7 @@ def test_threads_together_keep_the_cap(tmp_path: Path) -> None:
     assert store.total_bytes() == 10_000
 
 
-def test_a_killed_process_leaves_whole_blocks_only(tmp_path: Path) -> None:
+def test_killed_process_leaves_no_partial_blocks(tmp_path: Path) -> None:
     program = """
 import os, sys
 from pathlib import Path
@@ -322,20 +320,20 @@ def batch(*contents: bytes) -> dict[str, bytes]:
     return {raw_cid(data): data for data in contents}
 
 
-def test_blocks_that_were_put_together_are_found_one_by_one_and_by_others(store: BlockStore, tmp_path: Path) -> None:
+def test_batched_blocks_are_readable_from_any_store(store: BlockStore, tmp_path: Path) -> None:
     big = os.urandom(SMALL_BYTES + 1)
     blocks = batch(b"hello", b"", os.urandom(30_000), big)
     store.put_many(blocks.items())
-    for found in (store, BlockStore(tmp_path / "blocks", max_bytes=None)):
-        assert {cid: found.get(cid) for cid in blocks} == blocks
-        assert found.get_many([*blocks, raw_cid(b"never put")]) == blocks
-        assert found.sizes(blocks) == {cid: len(data) for cid, data in blocks.items()}
-        assert sorted(found.cids()) == sorted(blocks)
-        assert found.total_bytes() == 5 + 30_000 + len(big)
-        assert found.missing(raw_cid(b"hello"), size_bytes=5) == []
+    for reader in (store, BlockStore(tmp_path / "blocks", max_bytes=None)):
+        assert {cid: reader.get(cid) for cid in blocks} == blocks
+        assert reader.get_many([*blocks, raw_cid(b"never put")]) == blocks
+        assert reader.sizes(blocks) == {cid: len(data) for cid, data in blocks.items()}
+        assert sorted(reader.cids()) == sorted(blocks)
+        assert reader.total_bytes() == 5 + 30_000 + len(big)
+        assert reader.missing(raw_cid(b"hello"), size_bytes=5) == []
 
 
-def test_a_block_is_kept_once_whichever_way_it_is_put(store: BlockStore) -> None:
+def test_single_and_batched_writes_are_deduplicated(store: BlockStore) -> None:
     put(store, b"by itself")
     store.put_many(batch(b"by itself", b"together").items())
     put(store, b"together")
@@ -346,7 +344,7 @@ def test_a_block_is_kept_once_whichever_way_it_is_put(store: BlockStore) -> None
     assert list(store.cids()) == []
 
 
-def test_nothing_of_a_batch_is_stored_if_one_is_wrong_or_they_do_not_fit(tmp_path: Path) -> None:
+def test_invalid_or_oversized_batch_stores_nothing(tmp_path: Path) -> None:
     store = BlockStore(tmp_path, max_bytes=10)
     with pytest.raises(ContentMismatch):
         store.put_many([*batch(b"right").items(), (raw_cid(b"asked"), b"given")])
@@ -357,10 +355,10 @@ def test_nothing_of_a_batch_is_stored_if_one_is_wrong_or_they_do_not_fit(tmp_pat
     assert store.total_bytes() == 10
 
 
-def test_a_full_disk_leaves_nothing_of_a_batch(store: BlockStore) -> None:
+def test_full_disk_leaves_no_partial_batch(store: BlockStore) -> None:
     store.put_many(batch(b"small").items())
     blocks = batch(*(os.urandom(100_000) for _ in range(5)))
-    with full_after(300_000), pytest.raises(StoreFull):
+    with file_size_limit(300_000), pytest.raises(StoreFull):
         store.put_many(blocks.items())
     assert list(store.cids()) == [raw_cid(b"small")]
     assert store.total_bytes() == 5
@@ -368,9 +366,7 @@ def test_a_full_disk_leaves_nothing_of_a_batch(store: BlockStore) -> None:
     assert store.get_many(blocks) == blocks
 
 
-def test_a_block_that_rotted_among_others_counts_as_absent_and_can_be_put_again(
-    store: BlockStore, tmp_path: Path
-) -> None:
+def test_corrupt_small_block_is_missing_and_can_be_replaced(store: BlockStore, tmp_path: Path) -> None:
     store.put_many(batch(b"hello", b"world").items())
     with closing(sqlite3.connect(tmp_path / "blocks" / SMALL_FILE)) as file, file:
         file.execute("UPDATE blocks SET data = ? WHERE cid = ?", (b"hellO", raw_cid(b"hello")))
@@ -380,11 +376,11 @@ def test_a_block_that_rotted_among_others_counts_as_absent_and_can_be_put_again(
     assert store.get(raw_cid(b"hello")) == b"hello"
 
 
-def test_collecting_spares_of_a_batch_what_is_named_or_was_asked_for_just_now(
+def test_collect_keeps_referenced_and_recently_used_small_blocks(
     store: BlockStore, clock: Clock, tmp_path: Path
 ) -> None:
-    waste = batch(*(os.urandom(30_000) for _ in range(50)))
-    store.put_many([*batch(b"named", b"put again", b"relied on").items(), *waste.items()])
+    garbage = batch(*(os.urandom(30_000) for _ in range(50)))
+    store.put_many([*batch(b"named", b"put again", b"relied on").items(), *garbage.items()])
     clock.now += 7200
     store.put_many(batch(b"put again", b"fresh").items())
     assert store.missing(raw_cid(b"relied on")) == []
@@ -393,7 +389,7 @@ def test_collecting_spares_of_a_batch_what_is_named_or_was_asked_for_just_now(
     assert sum(path.stat().st_size for path in files(tmp_path)) < 500_000
 
 
-def test_a_killed_process_has_every_batch_that_it_acknowledged(tmp_path: Path) -> None:
+def test_acknowledged_batches_survive_kill(tmp_path: Path) -> None:
     program = """
 import os, sys
 from pathlib import Path
@@ -416,7 +412,7 @@ while True:
     assert store.get_many(acknowledged).keys() == set(acknowledged)
 
 
-def test_what_is_whole_in_a_damaged_file_can_be_read_and_the_rest_be_put_again(tmp_path: Path) -> None:
+def test_corrupt_database_serves_intact_blocks_and_accepts_replacements(tmp_path: Path) -> None:
     blocks = {raw_cid(block): block for block in (os.urandom(30_000) for _ in range(100))}
     BlockStore(tmp_path, max_bytes=None).put_many([*blocks.items()])
     with closing(sqlite3.connect(tmp_path / SMALL_FILE)) as file:

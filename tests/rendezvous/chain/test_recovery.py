@@ -1,4 +1,4 @@
-"""The ways out that alerts name: an operator's commands beside the running root."""
+"""Tests for recovering from payment alerts while the root is running."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.rendezvous.ledger_harness import new_task
 
 @pytest.fixture
 def options(tmp_path: Path, hardhat: Hardhat, chain: Chain, world: PayWorld) -> list[str]:
-    """What names this root, its key and its chain on a command line."""
+    """Return the command-line options that select this root's ledger and key."""
     assert run(["init", "--data", str(tmp_path / "root")]) == 0
     keystore = tmp_path / "wallet.json"
     keystore.write_text(json.dumps(Account.encrypt(chain.key, "x", iterations=2)))
@@ -28,20 +28,20 @@ def options(tmp_path: Path, hardhat: Hardhat, chain: Chain, world: PayWorld) -> 
     return ["--data", str(tmp_path / "root"), "--ledger", ledger, "--chain-key", str(keystore)]
 
 
-async def test_a_stopped_root_signs_again_after_wallet_resume(
+async def test_stopped_root_signs_again_after_wallet_resume(
     hardhat: Hardhat, chain: Chain, world: PayWorld, options: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     await world.claim_key()
-    where = ["--rpc", hardhat.url, "--contract", chain.contract]
-    assert await asyncio.to_thread(run, ["wallet", "resume", *options, *where]) == 2
-    assert "didn't stop" in capsys.readouterr().err
+    chain_options = ["--rpc", hardhat.url, "--contract", chain.contract]
+    assert await asyncio.to_thread(run, ["wallet", "resume", *options, *chain_options]) == 2
+    assert "are not stopped" in capsys.readouterr().err
     await send_foreign(chain)
     task = world.submit_one(reward_wei=REWARD)
     await world.rounds()
     assert ChainAlertCode.SENDER_STOPPED in world.condition_codes
 
-    assert await asyncio.to_thread(run, ["wallet", "resume", *options, *where]) == 0
-    assert "from nonce 1 on" in capsys.readouterr().out
+    assert await asyncio.to_thread(run, ["wallet", "resume", *options, *chain_options]) == 0
+    assert "from nonce 1\n" in capsys.readouterr().out
     await world.run_until_final(times=1)
     world.run_task()
     await world.run_until_final()
@@ -56,22 +56,22 @@ async def test_parked_intents_are_tried_again_after_wallet_retry(
     assert "0 parked intents" in capsys.readouterr().out
 
 
-async def test_payments_go_on_while_the_wallet_is_too_empty_for_fundings(chain: Chain, world: PayWorld) -> None:
+async def test_unaffordable_funding_does_not_block_payments(chain: Chain, world: PayWorld) -> None:
     paid = world.submit_one(reward_wei=REWARD)
     await world.run_until_final(times=1)
     await chain.rpc.call("hardhat_setBalance", chain.signer.address, hex(10**17))
-    dear = world.submit_one(reward_wei=10**20)  # older than the payment, and never to be paid for
+    unaffordable = world.submit_one(reward_wei=10**20)  # queued ahead of the payment
     await world.rounds()
     (first, _second) = (world.claim_one(), world.claim_one())
     assert first.task == paid
     world.complete_one(first)
     await world.run_until_final()
     assert world.view(paid).paid is not None
-    assert world.view(dear).on_chain is None
+    assert world.view(unaffordable).on_chain is None
     assert ChainAlertCode.WALLET_EMPTY in world.condition_codes
 
 
-async def test_a_batch_of_many_rewards_is_signed_in_turn(chain: Chain, world: PayWorld) -> None:
+async def test_tasks_with_different_rewards_are_all_funded(chain: Chain, world: PayWorld) -> None:
     tasks = world.submit(*(new_task(reward_wei=REWARD + n) for n in range(5)))
     await world.run_until_final()
     assert all(world.view(task).on_chain is not None for task in tasks)

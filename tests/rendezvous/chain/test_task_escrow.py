@@ -1,4 +1,4 @@
-"""The walking path on a real chain: funded, on the chain, completed, paid; or failed, and refunded."""
+"""Tests for the main flows of per-task escrow on a real chain: funding, payment and refund."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.rendezvous.chain.pay_world import ALICE, BOB, REWARD, PayWorld, asser
 from tests.rendezvous.ledger_harness import new_task
 
 
-async def test_a_completed_task_is_funded_and_paid(chain: Chain, world: PayWorld) -> None:
+async def test_completed_task_is_funded_and_paid(chain: Chain, world: PayWorld) -> None:
     before = await chain.ether(ALICE.address)
     task = world.submit_one(reward_wei=REWARD)
     await world.rounds()
@@ -35,21 +35,21 @@ async def test_a_completed_task_is_funded_and_paid(chain: Chain, world: PayWorld
     await assert_reconciled(world)
 
 
-async def test_a_failed_task_is_refunded_and_never_paid(chain: Chain, world: PayWorld) -> None:
+async def test_failed_task_is_refunded_and_never_paid(chain: Chain, world: PayWorld) -> None:
     task = world.submit_one(reward_wei=REWARD)
     await world.rounds()
     world.fail_task(ALICE)
     await world.run_until_final()
 
-    shown = world.view(task)
-    assert (shown.status, shown.paid) == (Status.FAILED, None)
-    assert shown.refunded is not None
+    view = world.view(task)
+    assert (view.status, view.paid) == (Status.FAILED, None)
+    assert view.refunded is not None
     assert (await world.chain_task(task)).state is TaskState.FAILED
     assert await world.balance() == REWARD  # it can be spent again
     await assert_reconciled(world)
 
 
-async def test_tasks_share_their_transactions_and_each_worker_is_paid_its_own(chain: Chain, world: PayWorld) -> None:
+async def test_tasks_are_batched_and_each_worker_is_paid(chain: Chain, world: PayWorld) -> None:
     before = {who: await chain.ether(who.address) for who in (ALICE, BOB)}
     world.submit(*(new_task(reward_wei=REWARD) for _ in range(30)))
     await world.rounds()
@@ -58,14 +58,14 @@ async def test_tasks_share_their_transactions_and_each_worker_is_paid_its_own(ch
     world.fail_task(BOB)
     await world.run_until_final()
 
-    first = int(await chain.rpc.call("eth_getTransactionCount", chain.signer.address, "latest"), 16)
-    assert first == 2  # one createBatch, one completeBatch
+    nonce = int(await chain.rpc.call("eth_getTransactionCount", chain.signer.address, "latest"), 16)
+    assert nonce == 2  # one createBatch, one completeBatch
     assert await chain.ether(ALICE.address) - before[ALICE] == 19 * REWARD
     assert await chain.ether(BOB.address) - before[BOB] == 10 * REWARD
     await assert_reconciled(world)
 
 
-async def test_a_refunded_reward_funds_the_next_task(chain: Chain, world: PayWorld) -> None:
+async def test_refunded_reward_funds_the_next_task(chain: Chain, world: PayWorld) -> None:
     world.submit_one(reward_wei=REWARD)
     await world.rounds()
     world.fail_task()
@@ -77,7 +77,7 @@ async def test_a_refunded_reward_funds_the_next_task(chain: Chain, world: PayWor
     await assert_reconciled(world, all_settled=False)
 
 
-async def test_a_task_cancelled_before_it_was_funded_costs_nothing(chain: Chain, world: PayWorld) -> None:
+async def test_task_cancelled_before_it_was_funded_costs_nothing(chain: Chain, world: PayWorld) -> None:
     task = world.submit_one(reward_wei=REWARD)
     world.cancel(task)
     await world.run_until_final()
@@ -86,14 +86,14 @@ async def test_a_task_cancelled_before_it_was_funded_costs_nothing(chain: Chain,
     await assert_reconciled(world)
 
 
-async def test_a_task_without_a_reward_has_nothing_to_do_with_the_chain(world: PayWorld) -> None:
+async def test_task_without_reward_creates_no_intents(world: PayWorld) -> None:
     world.submit_one()
     world.run_task()
     await world.run_until_final(times=1)
     assert world.intents() == []
 
 
-async def test_a_result_that_crossed_its_cancelling_is_honoured_and_paid(world: PayWorld) -> None:
+async def test_result_racing_with_cancellation_is_paid(world: PayWorld) -> None:
     task = world.submit_one(reward_wei=REWARD)
     await world.run_until_final(times=1)
     (lease,) = world.claim(ALICE)
@@ -107,15 +107,15 @@ async def test_a_result_that_crossed_its_cancelling_is_honoured_and_paid(world: 
     await assert_reconciled(world)
 
 
-async def test_a_result_after_the_refund_was_signed_is_refused(world: PayWorld) -> None:
+async def test_result_after_signed_refund_is_rejected(world: PayWorld) -> None:
     task = world.submit_one(reward_wei=REWARD)
     await world.run_until_final(times=1)
     (lease,) = world.claim(ALICE)
     world.cancel(task)
     world.advance(61.0)
     await world.rounds()
-    refused = world.complete(ALICE, lease)
-    assert isinstance(refused, Refusal)
+    result = world.complete(ALICE, lease)
+    assert isinstance(result, Refusal)
     await world.run_until_final()
     assert (await world.chain_task(task)).state is TaskState.FAILED
     assert world.view(task).status == "cancelled"
