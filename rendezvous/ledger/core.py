@@ -184,7 +184,7 @@ class LedgerCore:
                 return Group(results=[exc], events=[])
         retried = [self.apply([op], now=now) for op in ops]
         return Group(
-            results=[answer for group in retried for answer in group.results],
+            results=[result for group in retried for result in group.results],
             events=[event for group in retried for event in group.events],
         )
 

@@ -249,7 +249,7 @@ class Ledger:
                 group = self._apply([op for op, _ in batch])
                 self.commit_times.observe(time.monotonic() - started_at)
                 self._blocked_since = time.monotonic()  # delivery may first read other roots' events
-                deliver = partial(self._deliver, futures=[future for _, future in batch], answers=group.results)
+                deliver = partial(self._deliver, futures=[future for _, future in batch], results=group.results)
                 self._delivery.committed(group.events, deliver)
                 self._blocked_since = None
 
@@ -258,13 +258,13 @@ class Ledger:
         events: Sequence[LedgerEvent],
         *,
         futures: Sequence[asyncio.Future[Any]] = (),
-        answers: Sequence[Any] = (),
+        results: Sequence[Any] = (),
     ) -> None:
         """Pass events, and the results of their group, to the event loop."""
         if events and not futures and isinstance(self._clock, LedgerClock):
             self._clock.follow(events[-1].at)
         with contextlib.suppress(RuntimeError):  # the loop is closed, so no caller is waiting
-            self._loop.call_soon_threadsafe(self._resolve, futures, answers, events)
+            self._loop.call_soon_threadsafe(self._resolve, futures, results, events)
 
     def _on_remote_commit(self, notification: tuple[int, int] | None) -> None:
         """Deliver events that another root committed. Runs on the cluster's listener thread."""
@@ -288,17 +288,17 @@ class Ledger:
             # Supervision boundary: callers must always get a result, and the writer must keep running.
             log.exception("ledger_group_failed", operations=len(ops))
             return Group(results=[exc] * len(ops), events=[])
-        answers = group.results[1:] if stalled else group.results
+        results = group.results[1:] if stalled else group.results
         if (reconnected or any(reaps)) and not any(isinstance(result, Exception) for result in group.results):
             if stalled and self._swept_at is not None:
                 log.warning("leases_rearmed", stalled_s=round(now - self._swept_at, 1), leases=group.results[0])
             self._swept_at, self._reaping_suspended = now, False
         elif reaps and not any(reaps):
             self._reaping_suspended = True
-        return Group(results=answers, events=group.events)
+        return Group(results=results, events=group.events)
 
     def _resolve(
-        self, futures: Sequence[asyncio.Future[Any]], answers: Sequence[Any], events: Sequence[LedgerEvent]
+        self, futures: Sequence[asyncio.Future[Any]], results: Sequence[Any], events: Sequence[LedgerEvent]
     ) -> None:
         if events:
             if Status.WAITING in [event.to for event in events]:
@@ -309,7 +309,7 @@ class Ledger:
                 except Exception:
                     # A bug in a listener must not prevent callers from getting their results.
                     log.exception("ledger_listener_failed", listener=repr(listener))
-        for future, result in zip(futures, answers, strict=True):
+        for future, result in zip(futures, results, strict=True):
             if future.done():
                 continue
             if isinstance(result, BaseException):

@@ -36,7 +36,7 @@ class Loss:
 
 
 class TaskRow(msgspec.Struct, gc=False):
-    """A row of ``tasks``, joined with its job, host queue and worker. Only ``Transaction.move`` may set its status."""
+    """A task joined with its job, host queue and worker. Only ``Transaction.transition`` may set its status."""
 
     seq: int
     id: TaskId

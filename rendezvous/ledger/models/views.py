@@ -29,7 +29,7 @@ __all__ = [
 ]
 
 #: Dictionary lookups are faster than enum calls, which matters when reading thousands of another root's events.
-_MOVES: Final = {move.value: move for move in Transition}
+_TRANSITIONS: Final = {transition.value: transition for transition in Transition}
 _STATUSES: Final = {status.value: status for status in Status}
 _ACTORS: Final = {actor.value: actor for actor in Actor}
 #: Many tasks share a key, and decoding it takes as long as building the rest of the view.
@@ -40,7 +40,7 @@ MIN_EXPIRY_S: Final = 60.0
 
 def task_view(row: Any, *, now: float | None) -> TaskView:
     """Build a task view. The remaining lease time is included only if ``now`` (ledger time) is given."""
-    demand = _cached_requirements(row.key)
+    requirements = _cached_requirements(row.key)
     body = orjson.loads(row.body)
     assigned = row.status in (Status.ACTIVE, Status.COMPLETED)
     active = row.status == Status.ACTIVE
@@ -48,16 +48,16 @@ def task_view(row: Any, *, now: float | None) -> TaskView:
         id=row.id,
         job=row.job_id,
         owner=row.owner,
-        kind=demand.kind,
+        kind=requirements.kind,
         urls=tuple(body["urls"]),
         host=row.host,
         status=row.status,
         priority=row.priority,
-        tier=demand.tier,
+        tier=requirements.tier,
         created_at=row.created_at,
         spec=body.get("spec", {}),
         meta=body.get("meta", {}),
-        requires=demand.requires,
+        requires=requirements.requires,
         reward_wei=row.reward_wei,
         attempts=row.attempts,
         max_attempts=row.max_attempts,
@@ -82,18 +82,18 @@ def task_view(row: Any, *, now: float | None) -> TaskView:
 
 def export_task(row: Any, *, now: float) -> dict[str, Any]:
     """Return a task in submission format, plus its job, owner and stored dedupe key."""
-    demand = _cached_requirements(row.key)
+    requirements = _cached_requirements(row.key)
     body = orjson.loads(row.body)
     task: dict[str, Any] = {
         "id": row.id,
         "job": row.job_id,
         "owner": row.owner,
-        "kind": demand.kind,
+        "kind": requirements.kind,
         "urls": body["urls"],
         "spec": body.get("spec", {}),
         "meta": body.get("meta", {}),
         "priority": row.priority,
-        "tier": demand.tier,
+        "tier": requirements.tier,
         "reward_wei": row.reward_wei,
         "max_attempts": row.max_attempts,
         "max_run_s": row.max_run_s,
@@ -103,8 +103,8 @@ def export_task(row: Any, *, now: float) -> dict[str, Any]:
     task["expires_in_s"] = max(MIN_EXPIRY_S, row.expires_at - now)
     if row.status == Status.WAITING and row.wake_at is not None and row.wake_at > now:
         task["not_before_s"] = row.wake_at - now
-    if demand.requires != Requires():
-        task["requires"] = demand.requires
+    if requirements.requires != Requires():
+        task["requires"] = requirements.requires
     return task
 
 
@@ -121,14 +121,14 @@ def unpack(record: bytes) -> tuple[Any, list[EventView]]:
 
 def ledger_event(row: Any) -> LedgerEvent:
     """Rebuild the event that the writing transaction delivered to its own listeners."""
-    demand = _cached_requirements(row.key)
+    requirements = _cached_requirements(row.key)
     by = _ACTORS[row.actor]
     worker = None if row.address is None else WorkerRef(row.address, row.instance)
     return LedgerEvent(
         id=row.id,
         task=row.task,
         seq=row.n,
-        move=_MOVES[row.move],
+        move=_TRANSITIONS[row.move],
         source=_STATUSES.get(row.source),
         to=_STATUSES[row.target],
         by=by,
@@ -141,12 +141,12 @@ def ledger_event(row: Any) -> LedgerEvent:
         submitted_at=row.created_at,
         job=row.job,
         owner=row.owner,
-        kind=demand.kind,
+        kind=requirements.kind,
         host=row.host,
         priority=row.priority,
-        tier=demand.tier,
+        tier=requirements.tier,
         reward_wei=int(row.reward_wei),
-        requires=demand.requires,
+        requires=requirements.requires,
     )
 
 

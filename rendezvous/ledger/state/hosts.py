@@ -315,14 +315,14 @@ class Hosts:
         """
         taken = [state for state in self._hosts.values() if state.taken and not state.bucket.unlimited]
         if self._tokens is not None and not self._tokens.asked:
-            asks = [
+            requests = [
                 TokenRequest(
                     host=state.host, wanted=state.taken, rate_per_s=state.bucket.rate_per_s, burst=state.bucket.burst
                 )
                 for state in taken
                 if state.host != EVERYWHERE
             ]
-            self._tokens.want(asks)
+            self._tokens.want(requests)
         self.write({state.n: take_tokens(state.bucket, taken=state.taken, now=self._tx.now) for state in taken})
         if self._tokens is not None:
             self._sync_with_shared(self._tokens)

@@ -95,9 +95,11 @@ _VALUES_OF: Final = {statement: attrgetter(*statement.names[:-1]) for statement 
 
 
 @functools.cache
-def _insert_events(move: Transition, source: Status | None, target: Status, actor: Actor) -> Sql:
+def _insert_events(transition: Transition, source: Status | None, target: Status, actor: Actor) -> Sql:
     """Build the statement that appends events of one type. Inlining the constant columns halves the cost per event."""
-    literals = ", ".join("NULL" if member is None else f"'{member.value}'" for member in (move, source, target, actor))
+    literals = ", ".join(
+        "NULL" if member is None else f"'{member.value}'" for member in (transition, source, target, actor)
+    )
     return Sql(
         f"""
         INSERT INTO events (id, seq, n, previous, worker, fence, at, who, reason, detail, move, source, target, actor)
@@ -365,7 +367,7 @@ class Transaction:
     def _append_event(
         self,
         row: TaskRow,
-        move: Transition,
+        transition: Transition,
         source: Status | None,
         by: Actor,
         *,
@@ -379,14 +381,14 @@ class Transaction:
         held = source is Status.ACTIVE or status is Status.ACTIVE
         worker, fence, ref = (row.worker, row.fence, row.holder) if held else (None, None, None)
         event_row = (number, row.seq, row.events, previous, worker, fence, self.now, who, reason, detail)
-        self._history.setdefault((move, source, status, by), []).append(event_row)
+        self._history.setdefault((transition, source, status, by), []).append(event_row)
         requirements = row.requirements
         self.events.append(
             LedgerEvent(
                 id=number,
                 task=row.id,
                 seq=row.events,
-                move=move,
+                move=transition,
                 source=source,
                 to=status,
                 by=by,
@@ -407,10 +409,10 @@ class Transaction:
                 requires=requirements.requires,
             )
         )
-        if row.reward_wei != "0" and (status in TERMINAL or move in (Transition.SUBMIT, Transition.REPLAY)):
+        if row.reward_wei != "0" and (status in TERMINAL or transition in (Transition.SUBMIT, Transition.REPLAY)):
             # The refund for a cancelled task waits in case a result is still in flight.
-            lease_until = row.lease_until if move is Transition.CANCEL else None
-            self._paid_transitions.append(PaidTransition(row, move, status, lease_until))
+            lease_until = row.lease_until if transition is Transition.CANCEL else None
+            self._paid_transitions.append(PaidTransition(row, transition, status, lease_until))
 
     def invalidate_queue_heads(self, *queues: int) -> None:
         """Mark these host queues so that the next flush recomputes their heads."""

@@ -16,7 +16,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from rendezvous.ledger import ledger as ledger_module
-from rendezvous.ledger.cluster import neighbours
+from rendezvous.ledger.cluster import election
 from rendezvous.ledger.cluster.election import LeaderRole
 from rendezvous.ledger.db import postgres
 from rendezvous.ledger.db.engine import open_engine
@@ -94,7 +94,7 @@ async def until_unavailable(ledger: Ledger, reason: str) -> None:
 
 async def test_abandoned_write_lock_is_released(postgres_database: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(postgres, "IDLE_IN_TRANSACTION_S", 0.5)  # the server's own 5 s timeout would not fire
-    monkeypatch.setattr(neighbours, "HEARTBEAT_INTERVAL_S", 0.1)
+    monkeypatch.setattr(election, "HEARTBEAT_INTERVAL_S", 0.1)
     take_write_lock = f"BEGIN; SELECT pg_advisory_xact_lock({lock_key(WRITE_LOCK)})"
     async with opened(postgres_database) as ledger:
         with abandoned_session(postgres_database, take_write_lock, pipeline=True), capture_logs() as logs:
@@ -106,8 +106,8 @@ async def test_abandoned_write_lock_is_released(postgres_database: str, monkeypa
 async def test_leader_role_of_silent_root_is_taken_over(
     postgres_database: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(neighbours, "HEARTBEAT_INTERVAL_S", 0.1)
-    monkeypatch.setattr(neighbours, "SILENT_S", 1.0)
+    monkeypatch.setattr(election, "HEARTBEAT_INTERVAL_S", 0.1)
+    monkeypatch.setattr(election, "SILENT_S", 1.0)
     held = [f"SELECT pg_advisory_lock({lock_key(role)})" for role in LeaderRole]
     with abandoned_session(postgres_database, *held):
         async with opened(postgres_database) as ledger:
@@ -165,13 +165,13 @@ async def test_unresponsive_database_is_logged_and_calls_fail_until_it_recovers(
 
 
 @pytest.mark.parametrize(
-    ("module", "limit"), [(ledger_module, "SILENT_S"), (neighbours, "STOP_TIMEOUT_S")], ids=["writer", "cluster"]
+    ("module", "limit"), [(ledger_module, "SILENT_S"), (election, "STOP_TIMEOUT_S")], ids=["writer", "cluster"]
 )
 async def test_closing_on_frozen_server_fails_waiting_calls(
     postgres: Postgres, postgres_database: str, monkeypatch: pytest.MonkeyPatch, module: Any, limit: str
 ) -> None:
     monkeypatch.setattr(ledger_module, "SILENT_S", TEST_TIMEOUT_S)
-    monkeypatch.setattr(neighbours, "STOP_TIMEOUT_S", TEST_TIMEOUT_S)
+    monkeypatch.setattr(election, "STOP_TIMEOUT_S", TEST_TIMEOUT_S)
     monkeypatch.setattr(module, limit, 0.5)
     with capture_logs() as logs:
         async with closable_ledger(postgres_database) as (ledger, close):
@@ -222,7 +222,7 @@ async def test_close_waits_for_pending_calls_if_server_responds_in_time(
     postgres: Postgres, postgres_database: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ledger_module, "SILENT_S", TEST_TIMEOUT_S)
-    monkeypatch.setattr(neighbours, "STOP_TIMEOUT_S", TEST_TIMEOUT_S)
+    monkeypatch.setattr(election, "STOP_TIMEOUT_S", TEST_TIMEOUT_S)
     checks = 0
 
     def silent_s(ledger: Ledger) -> float:
