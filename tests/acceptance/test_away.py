@@ -1,4 +1,4 @@
-"""The root is away for longer than leases last. Its workers keep what they have, and hand it in when it is back."""
+"""Tests that workers keep their results through a long root outage and report them afterwards."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ LEASE_S = 4
 PAGES = 12
 
 
-def test_pages_in_hand_while_the_root_is_away_are_asked_for_once(scene: Scene) -> None:
-    away = threading.Event()
+def test_pages_in_progress_during_outage_are_fetched_once(scene: Scene) -> None:
+    release_pages = threading.Event()
 
     def page(_: ReceivedRequest) -> Iterator[bytes]:
-        """A slow one: it comes when the root has gone."""
-        assert away.wait(TEST_TIMEOUT_S)
+        """Respond only after the root has been killed."""
+        assert release_pages.wait(TEST_TIMEOUT_S)
         yield reply(b"<h1>Tea</h1>")
 
     with open_site({f"/{n}": page for n in range(PAGES)}) as site:
 
-        def asked() -> list[str]:
+        def fetched() -> list[str]:
             return [path for path in site.paths if path != "/robots.txt"]
 
         root = scene.root("--allow-private", "on", "--host-rate", "0", "--first-lease", str(LEASE_S))
@@ -39,35 +39,35 @@ def test_pages_in_hand_while_the_root_is_away_are_asked_for_once(scene: Scene) -
             for n in range(PAGES)
         ]
         job = root.api.submit(tasks)["job"]
-        until(lambda: len(asked()) == 8, "both workers to ask for what they can")
+        until(lambda: len(fetched()) == 8, "both workers to fill their slots")
         root.kill()
-        away.set()
-        time.sleep(2 * LEASE_S)  # what the test is about
+        release_pages.set()
+        time.sleep(2 * LEASE_S)  # the outage must outlast the leases
         bob.kill()
         bob.start()
-        until(lambda: bob.process.events("journal_recovered"), "bob to have its results again")
-        assert len(asked()) == 8
+        until(lambda: bob.process.events("journal_recovered"), "bob to recover its results")
+        assert len(fetched()) == 8
         root.start()
 
         assert root.api.wait_done(job)["counts"] == {"completed": PAGES}
-        assert sorted(asked()) == sorted(f"/{n}" for n in range(PAGES))
+        assert sorted(fetched()) == sorted(f"/{n}" for n in range(PAGES))
         assert all(task["attempts"] == 1 for task in root.api.tasks_of(job))
         assert alice.process.alive
 
 
 def swarm_root(*arguments: str | Path) -> str:
-    done = run("swarm-root", *map(str, arguments))
-    assert done.returncode == 0, f"{arguments}: {done.returncode}: {done.stderr}"
-    return done.stdout
+    result = run("swarm-root", *map(str, arguments))
+    assert result.returncode == 0, f"{arguments}: {result.returncode}: {result.stderr}"
+    return result.stdout
 
 
-@pytest.mark.parametrize("taken", [False, True])
-def test_workers_find_a_root_that_was_restored_elsewhere_and_an_old_copy_of_it_ends(scene: Scene, taken: bool) -> None:
-    """Results that the first root ``taken`` after its backup aren't in the ledger of the second one."""
-    away = threading.Event()
+@pytest.mark.parametrize("accepted", [False, True])
+def test_workers_find_restored_root_and_old_root_exits(scene: Scene, accepted: bool) -> None:
+    """If ``accepted``, the first root accepts results after its backup, so the restored ledger lacks them."""
+    release_pages = threading.Event()
 
     def page(_: ReceivedRequest) -> Iterator[bytes]:
-        assert away.wait(TEST_TIMEOUT_S)
+        assert release_pages.wait(TEST_TIMEOUT_S)
         yield reply(b"<h1>Tea</h1>")
 
     with open_site({f"/{n}": page for n in range(PAGES)}) as site:
@@ -79,26 +79,28 @@ def test_workers_find_a_root_that_was_restored_elsewhere_and_an_old_copy_of_it_e
             for n in range(PAGES)
         ]
         job = root.api.submit(tasks)["job"]
-        until(lambda: len(site.paths) == 9, "both workers to ask for what they can, and the root for robots.txt")
+        until(lambda: len(site.paths) == 9, "both workers to fill their slots and the root to fetch robots.txt")
         swarm_root("backup", scene.directory / "backup", "--data", root.data)
-        if taken:
-            away.set()
+        if accepted:
+            release_pages.set()
             root.api.wait_done(job)
         root.kill()
-        away.set()
+        release_pages.set()
         swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
 
         second = scene.root(*options, name="second")
         assert second.api.wait_done(job)["counts"] == {"completed": PAGES}
-        asked = [path for path in site.paths if path != "/robots.txt"]
-        assert sorted(asked) == sorted(f"/{n}" for n in range(PAGES))
+        fetched = [path for path in site.paths if path != "/robots.txt"]
+        assert sorted(fetched) == sorted(f"/{n}" for n in range(PAGES))
 
-        def said(event: str) -> int:
+        def count_events(event: str) -> int:
             return sum(len(worker.process.events(event)) for worker in workers)
 
-        until(lambda: said("task_completed") == PAGES, "each task to be counted")
-        until(lambda: said("result_taken_again") == (PAGES if taken else 0), "what was taken to be taken again")
-        assert said("task_completed") == PAGES
+        until(lambda: count_events("task_completed") == PAGES, "each task to be counted")
+        until(
+            lambda: count_events("result_taken_again") == (PAGES if accepted else 0), "the results to be accepted again"
+        )
+        assert count_events("task_completed") == PAGES
 
         bind = f"127.0.0.1:{root.port}"
         old = scene.start("old", ["swarm-root", "run", "--data", str(root.data), "--bind", bind, "--mdns", "off"])
@@ -108,8 +110,8 @@ def test_workers_find_a_root_that_was_restored_elsewhere_and_an_old_copy_of_it_e
 
 
 @pytest.mark.parametrize("joined", [True, False])
-def test_a_worker_that_was_off_when_the_root_moved_joins_by_its_old_link(scene: Scene, joined: bool) -> None:
-    """Nothing answers where the link leads. It has ``joined`` this swarm before, or only met a peer of it."""
+def test_offline_worker_finds_moved_root_with_old_link(scene: Scene, joined: bool) -> None:
+    """The link's URL is dead. The worker has either ``joined`` before or only knows one of the swarm's peers."""
     root = scene.root()
     alice, bob = scene.workers(root, names=("alice", "bob"))
     until(lambda: (bob.listing() or {}).get("stats", {}).get("peers") == 2, "bob to have met alice")
@@ -123,16 +125,16 @@ def test_a_worker_that_was_off_when_the_root_moved_joins_by_its_old_link(scene: 
     swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
     second = scene.root(name="second")
 
-    def works(worker: Worker) -> bool:
-        return any(one["address"] == worker.address and one["status"] == "ready" for one in second.api.workers())
+    def is_ready(worker: Worker) -> bool:
+        return any(entry["address"] == worker.address and entry["status"] == "ready" for entry in second.api.workers())
 
-    until(lambda: works(alice), "alice to find the root")
+    until(lambda: is_ready(alice), "alice to find the root")
     bob.start()
-    until(lambda: works(bob), "bob to find the root")
+    until(lambda: is_ready(bob), "bob to find the root")
     assert bob.link == root.join_link
 
 
-def test_a_worker_that_was_killed_hands_in_what_its_root_took_after_the_backup(scene: Scene) -> None:
+def test_killed_worker_resubmits_results_accepted_after_backup(scene: Scene) -> None:
     with open_site({f"/{n}": reply(b"<h1>Tea</h1>") for n in range(PAGES)}) as site:
         options = ("--allow-private", "on", "--host-rate", "0", "--p2p", "off")
         root = scene.root(*options)
@@ -152,14 +154,14 @@ def test_a_worker_that_was_killed_hands_in_what_its_root_took_after_the_backup(s
         swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
         second = scene.root(*options, name="second", port=root.port)
         alice.start()
-        until(lambda: alice.process.events("root_restored"), "alice to see that her root is another one")
+        until(lambda: alice.process.events("root_restored"), "alice to detect the restore")
         swarm_root("resume", "--data", second.data)
 
         assert second.api.wait_done(job)["counts"] == {"completed": PAGES}
         assert sorted(path for path in site.paths if path != "/robots.txt") == sorted(f"/{n}" for n in range(PAGES))
 
 
-def test_pages_that_two_workers_compared_are_not_fetched_again_once_the_root_was_restored(scene: Scene) -> None:
+def test_cross_checked_pages_are_not_refetched_after_restore(scene: Scene) -> None:
     with open_site({f"/{n}": reply(b"<h1>Tea</h1>") for n in range(PAGES)}) as site:
         options = ("--allow-private", "on", "--host-rate", "0", "--p2p", "off")
         root = scene.root(*options)
@@ -179,7 +181,7 @@ def test_pages_that_two_workers_compared_are_not_fetched_again_once_the_root_was
         swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
         second = scene.root(*options, name="second", port=root.port)
         for worker in workers:
-            until(lambda: len(worker.process.events("result_kept")) == PAGES, "both to have said what they have")  # noqa: B023 -- called at once
+            until(lambda: len(worker.process.events("result_kept")) == PAGES, "both workers to report their results")  # noqa: B023 -- called at once
         swarm_root("resume", "--data", second.data)
 
         assert second.api.wait_done(job)["counts"] == {"completed": PAGES}

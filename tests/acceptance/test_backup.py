@@ -1,4 +1,4 @@
-"""A swarm moves house: backed up while it works, restored elsewhere, and its worker finds it by a new link."""
+"""Test that a live backup can be restored elsewhere and that a worker rejoins with a new link."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from tests.sites import open_site, reply
 
 
 def swarm_root(*arguments: str | Path) -> str:
-    done = run("swarm-root", *map(str, arguments))
-    assert done.returncode == 0, f"{arguments}: {done.returncode}: {done.stderr}"
-    return done.stdout
+    result = run("swarm-root", *map(str, arguments))
+    assert result.returncode == 0, f"{arguments}: {result.returncode}: {result.stderr}"
+    return result.stdout
 
 
 def test_a_restored_swarm_has_its_results_and_its_workers(scene: Scene) -> None:
@@ -26,8 +26,8 @@ def test_a_restored_swarm_has_its_results_and_its_workers(scene: Scene) -> None:
         job = root.api.submit([page(0), page(1)])["job"]
         root.api.wait_done(job)
         swarm_root("backup", scene.directory / "backup", "--data", root.data)
-        since = root.api.submit([page(2)])["job"]  # forgotten by the restore
-        root.api.wait_done(since)
+        later_job = root.api.submit([page(2)])["job"]  # not in the backup
+        root.api.wait_done(later_job)
         root.kill()
         swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
 
@@ -35,7 +35,7 @@ def test_a_restored_swarm_has_its_results_and_its_workers(scene: Scene) -> None:
         assert second.join_link.rpartition(".")[2] == root.join_link.rpartition(".")[2]  # the swarm's key
         for result in second.api.call("GET", f"/v1/jobs/{job}/results").ok()["items"]:
             assert second.api.call("GET", f"/v1/content/{result['result']}").status == 200
-        assert second.api.call("GET", f"/v1/jobs/{since}").status == 404
+        assert second.api.call("GET", f"/v1/jobs/{later_job}").status == 404
 
         address = alice.address
         alice.kill()

@@ -1,4 +1,4 @@
-"""Real processes paid by vouchers: over kills of the root, and redeemed when the root is gone for good."""
+"""End-to-end tests for voucher payments, including root crashes and redemption without the root."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ TASKS = 12
 
 @pytest.fixture
 def paid(hardhat: Hardhat, tmp_path: Path) -> Iterator[Paid]:
-    with paying_on(hardhat, tmp_path) as set_up:
-        yield set_up
+    with paying_on(hardhat, tmp_path) as setup:
+        yield setup
 
 
 def submit(root: Root, count: int) -> list[str]:
@@ -39,24 +39,24 @@ def all_have(root: Root, tasks: list[str], flag: str) -> bool:
 
 
 def money(worker: Worker, name: str, *options: str, code: int = 0) -> str:
-    """``swarm-worker wallet`` or ``redeem`` on a worker's directory."""
-    done = run("swarm-worker", name, "--data", str(worker.data), *options)
-    assert done.returncode == code, done.stdout + done.stderr
-    return done.stdout
+    """Run ``swarm-worker wallet`` or ``redeem`` on a worker's data directory."""
+    result = run("swarm-worker", name, "--data", str(worker.data), *options)
+    assert result.returncode == code, result.stdout + result.stderr
+    return result.stdout
 
 
 def earned_wei(worker: Worker) -> int:
-    told = json.loads(money(worker, "wallet", "--json"))
-    return sum(int(channel["earned_wei"]) for channel in told["channels"])
+    output = json.loads(money(worker, "wallet", "--json"))
+    return sum(int(channel["earned_wei"]) for channel in output["channels"])
 
 
 def settled_wei(paid: Paid, payee: str) -> int:
     data = "0x" + channel_call(paid.chain.signer.address, payee).hex()
-    answer: Any = paid.ask("eth_call", {"to": paid.chain.contract, "data": data}, "latest")
-    return decode_channel(answer).settled_wei
+    response: Any = paid.ask("eth_call", {"to": paid.chain.contract, "data": data}, "latest")
+    return decode_channel(response).settled_wei
 
 
-def test_what_was_earned_is_paid_out_when_the_root_is_gone_for_good(scene: Scene, paid: Paid) -> None:
+def test_worker_redeems_vouchers_without_the_root(scene: Scene, paid: Paid) -> None:
     root = scene.root(*paid.options)
     alice = scene.worker(root, "--p2p", "off", name="alice")
     address = alice.address
@@ -72,17 +72,17 @@ def test_what_was_earned_is_paid_out_when_the_root_is_gone_for_good(scene: Scene
     root.kill()
     alice.process.stop()
     paid.ask("hardhat_setBalance", address, hex(ETHER))  # for gas
-    told = money(alice, "redeem", "--yes")
-    assert f"redeemed 0.012eth for {address}" in told
+    output = money(alice, "redeem", "--yes")
+    assert f"redeemed 0.012eth for {address}" in output
     assert settled_wei(paid, address) == TASKS * REWARD
     assert paid.ether(address) > ETHER
     assert "all of it was paid" in money(alice, "redeem", "--yes")
 
-    root.start()  # after all: the ledger follows what was done without it
+    root.start()  # the ledger catches up with the redemption
     until(lambda: all_have(root, tasks, "paid"), "the ledger to follow", guard=[root.process])
 
 
-def test_a_worker_that_runs_takes_vouchers_once_its_swarm_begins_to_pay(scene: Scene, paid: Paid) -> None:
+def test_running_worker_accepts_vouchers_once_payments_are_enabled(scene: Scene, paid: Paid) -> None:
     root = scene.root("--host-rate", "0", "--p2p", "off")
     alice = scene.worker(root, "--p2p", "off", name="alice")
     root.kill()
@@ -92,7 +92,7 @@ def test_a_worker_that_runs_takes_vouchers_once_its_swarm_begins_to_pay(scene: S
     until(lambda: earned_wei(alice) == TASKS * REWARD, "the vouchers", guard=[root.process, alice.process])
 
 
-def test_a_root_killed_again_and_again_owes_each_task_once(scene: Scene, paid: Paid) -> None:
+def test_each_task_is_paid_once_despite_root_crashes(scene: Scene, paid: Paid) -> None:
     root = scene.root(*paid.options)
     alice = scene.worker(root, "--p2p", "off", name="alice")
     assert alice.address is not None
@@ -105,20 +105,20 @@ def test_a_root_killed_again_and_again_owes_each_task_once(scene: Scene, paid: P
         root.start()
     until(lambda: earned_wei(alice) == len(tasks) * REWARD, "the vouchers", guard=[root.process, alice.process])
     paid.ask("hardhat_setBalance", alice.address, hex(ETHER))
-    money(alice, "redeem", "--rpc", paid.url, "--yes")  # beside the running worker
+    money(alice, "redeem", "--rpc", paid.url, "--yes")  # while the worker is running
     until(lambda: all_have(root, tasks, "paid"), "the ledger to follow", guard=[root.process])
     assert settled_wei(paid, alice.address) == len(tasks) * REWARD
     assert earned_wei(alice) == len(tasks) * REWARD
 
 
-def test_workers_without_ether_are_paid_by_the_running_root_once_its_operator_asks(scene: Scene, paid: Paid) -> None:
+def test_operator_can_pay_out_workers_without_ether(scene: Scene, paid: Paid) -> None:
     root = scene.root(*paid.options)
     workers = [scene.worker(root, "--p2p", "off", "--slots", "1", name=name) for name in ("alice", "bob")]
     tasks = submit(root, TASKS)
     until(lambda: all_have(root, tasks, "on_chain"), "the vouchers to be covered", guard=[root.process])
-    where = ("--data", str(root.data), *paid.options[:6])
-    done = run("swarm-root", "channel", "pay", "--all", "--yes", *where)
-    assert done.returncode == 0, done.stdout + done.stderr
-    assert "the running root pays 0.012eth" in done.stdout
+    options = ("--data", str(root.data), *paid.options[:6])
+    result = run("swarm-root", "channel", "pay", "--all", "--yes", *options)
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert "the running root pays 0.012eth" in result.stdout
     until(lambda: all_have(root, tasks, "paid"), "the workers to be paid", guard=[root.process])
     assert sum(paid.ether(worker.address) for worker in workers if worker.address) == TASKS * REWARD

@@ -1,4 +1,4 @@
-"""``swarm crawl`` as somebody uses it who has no swarm: one command, a site as they are, Ctrl-C in the middle."""
+"""End-to-end tests for standalone ``swarm crawl``, including interruption and resumption."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ PRODUCTS = 80
 FIELDS = ("-e", "title=h1::text", "-e", "price=.price::text", "--require", "price")
 
 
-def _shop(scene: Scene, *more: str, products: int = PRODUCTS) -> tuple[str, Path]:
+def _shop(scene: Scene, *args: str, products: int = PRODUCTS) -> tuple[str, Path]:
     log = scene.directory / "requests.log"
     program = str(PROJECT / "scripts/examples/shop_site.py")
-    shop = scene.start("shop", [sys.executable, program, str(products), str(log), *more])
+    shop = scene.start("shop", [sys.executable, program, str(products), str(log), *args])
     return until(lambda: shop.out.read_text().partition("\n")[0], "the shop's URL", guard=[shop]), log
 
 
@@ -33,7 +33,7 @@ def _crawl(scene: Scene, name: str, url: str, *options: str) -> ChildProcess:
     return scene.start(name, argv, env={**homes, "SWARM_PROFILE": str(scene.directory / "none.json")})
 
 
-def test_one_command_gives_each_page_of_a_site_once_through_a_pause(scene: Scene) -> None:
+def test_interrupted_crawl_resumes_and_yields_each_page_once(scene: Scene) -> None:
     url, log = _shop(scene)
     table = scene.directory / "shop.csv"
 
@@ -44,42 +44,42 @@ def test_one_command_gives_each_page_of_a_site_once_through_a_pause(scene: Scene
     assert "the same command goes on" in first.log.read_text()
     assert not table.exists()
 
-    asked = log.read_text().count("/product/")
+    requests = log.read_text().count("/product/")
     assert _crawl(scene, "other", f"{url}/product/1", "--scope", "page").wait(TEST_TIMEOUT_S) == 0
-    assert log.read_text().count("/product/") <= asked + 1  # what is paused isn't fetched by another command's options
+    assert log.read_text().count("/product/") <= requests + 1  # another command does not resume the paused crawl
 
     second = _crawl(scene, "second", url, "-o", str(table))
     assert second.wait(TEST_TIMEOUT_S) == 0
-    said = second.log.read_text()
-    assert "going on where it was paused" in said
+    output = second.log.read_text()
+    assert "going on where it was paused" in output
     with table.open(newline="") as file:
         rows = list(csv.DictReader(file))
     numbers = sorted(int(row["title"].rsplit(" ", 1)[1]) for row in rows)
     assert numbers == list(range(1, PRODUCTS + 1))
     assert all(re.fullmatch(r"€ \d+\.\d\d", row["price"]) for row in rows)
-    assert "similar URLs led to no new rows" in said
+    assert "similar URLs led to no new rows" in output
 
-    asked = Counter(log.read_text().split())
+    requests = Counter(log.read_text().split())
     homes = {f"XDG_{name}_HOME": str(scene.directory / name.lower()) for name in ("CONFIG", "DATA", "STATE")}
     env = {**homes, "SWARM_PROFILE": str(scene.directory / "none.json")}
-    job = said.partition("swarm results ")[2].partition(" ")[0]
+    job = output.partition("swarm results ")[2].partition(" ")[0]
     parsed = scene.start("parse", [*command("swarm"), "parse", job, "-e", "picture=img::attr(src)"], env=env)
     assert parsed.wait(TEST_TIMEOUT_S) == 0
     assert parsed.out.read_text().count(f'"{url}/img/') == PRODUCTS
-    assert Counter(log.read_text().split()) == asked  # from what was stored, without a request
-    again = sum(times - 1 for path, times in asked.items() if path not in ("/robots.txt", "/sitemap.xml"))
-    assert again <= 8  # what was under way at the pause
-    assert sum(times for path, times in asked.items() if path.startswith("/calendar")) < 200
+    assert Counter(log.read_text().split()) == requests  # parsing uses stored pages only
+    again = sum(count - 1 for path, count in requests.items() if path not in ("/robots.txt", "/sitemap.xml"))
+    assert again <= 8  # requests that were in flight at the interrupt
+    assert sum(count for path, count in requests.items() if path.startswith("/calendar")) < 200
 
 
-def test_a_killed_crawl_waits_for_the_same_command(scene: Scene) -> None:
+def test_killed_crawl_resumes_only_with_same_command(scene: Scene) -> None:
     url, log = _shop(scene)
     table = scene.directory / "shop.csv"
 
     first = _crawl(scene, "first", url, "-o", str(table))
     until(lambda: log.exists() and log.read_text().count("/product/") > PRODUCTS // 4, "some pages", guard=[first])
     first.kill()
-    # its root may take a moment to end
+    # The killed crawl's root may take a moment to exit.
     until(
         lambda: _crawl(scene, "other", f"{url}/product/1", "--scope", "page").wait(TEST_TIMEOUT_S) == 0, "another crawl"
     )
@@ -92,7 +92,7 @@ def test_a_killed_crawl_waits_for_the_same_command(scene: Scene) -> None:
     assert numbers == list(range(1, PRODUCTS + 1))
 
 
-def test_the_next_crawl_says_what_has_changed_and_fetches_nothing_else(scene: Scene) -> None:
+def test_incremental_crawl_reports_changes_and_saves_bandwidth(scene: Scene) -> None:
     url, _ = _shop(scene, "20000", products=100)
 
     def changes(name: str) -> tuple[dict[str, str], int]:
@@ -100,10 +100,10 @@ def test_the_next_crawl_says_what_has_changed_and_fetches_nothing_else(scene: Sc
         crawled = _crawl(scene, name, url, "--since", "last", "-o", str(table))
         assert crawled.wait(TEST_TIMEOUT_S) == 0, crawled.tail()
         with table.open(newline="") as file:
-            found = {row["title"].rsplit(" ", 1)[1]: row["_change"] for row in csv.DictReader(file)}
-        told = re.findall(r"(\d+) (new|changed|unchanged|gone)\b", crawled.log.read_text())
-        assert {change: int(count) for count, change in told} == Counter(found.values())
-        return found, int(httpx.get(f"{url}/later").text)
+            by_product = {row["title"].rsplit(" ", 1)[1]: row["_change"] for row in csv.DictReader(file)}
+        summary = re.findall(r"(\d+) (new|changed|unchanged|gone)\b", crawled.log.read_text())
+        assert {change: int(count) for count, change in summary} == Counter(by_product.values())
+        return by_product, int(httpx.get(f"{url}/later").text)
 
     first, first_bytes = changes("first")
     second, both_bytes = changes("second")
@@ -115,11 +115,11 @@ def test_the_next_crawl_says_what_has_changed_and_fetches_nothing_else(scene: Sc
         "51": "gone",
     }
     assert len(second) == 100
-    assert both_bytes - first_bytes < first_bytes / 4  # the calendar's days and the like are looked at anew
+    assert both_bytes - first_bytes < first_bytes / 4  # pages such as the calendar are fetched again
     assert Counter(third.values()) == {"unchanged": 99}
 
 
-def test_another_machine_helps_by_the_line_that_is_printed(scene: Scene) -> None:
+def test_another_machine_joins_with_printed_command(scene: Scene) -> None:
     pages = scene.directory / "pages"
     pages.mkdir()
     names = [f"{number}.html" for number in range(1_000)]
@@ -141,30 +141,30 @@ def test_another_machine_helps_by_the_line_that_is_printed(scene: Scene) -> None
             netns=there,
         )
 
-        asked = re.compile(rf"^{re.escape(other_address)} .+ 200 ", re.MULTILINE)
-        until(lambda: asked.search(site.log.read_text()), "the other machine to fetch a page", guard=[crawl, bob])
+        requests = re.compile(rf"^{re.escape(other_address)} .+ 200 ", re.MULTILINE)
+        until(lambda: requests.search(site.log.read_text()), "the other machine to fetch a page", guard=[crawl, bob])
         crawl.signal(signal.SIGINT)
         assert crawl.wait(TEST_TIMEOUT_S) == 130
 
 
-def test_a_list_needs_no_swarm_either(scene: Scene) -> None:
+def test_submit_works_without_a_swarm(scene: Scene) -> None:
     site = scene.site("--pages", "3").rstrip("/")
     homes = {f"XDG_{name}_HOME": str(scene.directory / name.lower()) for name in ("CONFIG", "DATA", "STATE")}
     env = {**homes, "SWARM_PROFILE": str(scene.directory / "none.json")}
     urls = [f"{site}/item/{number}" for number in (1, 2, 3)]
 
-    made = scene.start("submit", [*command("swarm"), "submit", *urls, "-e", "title=h1::text"], env=env)
-    assert made.wait(TEST_TIMEOUT_S) == 0
-    job = made.out.read_text().strip()
-    shown = scene.start("results", [*command("swarm"), "results", job, "--failed"], env=env)
-    assert shown.wait(TEST_TIMEOUT_S) == 0
-    assert shown.out.read_text().count("address_refused") == 3  # which this machine's are, unless one says otherwise
-    assert "--allow-private on lets it" in made.log.read_text()
+    submitted = scene.start("submit", [*command("swarm"), "submit", *urls, "-e", "title=h1::text"], env=env)
+    assert submitted.wait(TEST_TIMEOUT_S) == 0
+    job = submitted.out.read_text().strip()
+    results = scene.start("results", [*command("swarm"), "results", job, "--failed"], env=env)
+    assert results.wait(TEST_TIMEOUT_S) == 0
+    assert results.out.read_text().count("address_refused") == 3  # private addresses are blocked by default
+    assert "--allow-private on lets it" in submitted.log.read_text()
     options = ["-e", "title=h1::text", "--allow-private", "on", "--rate", "0"]
     again = scene.start("again", [*command("swarm"), "submit", *urls, *options], env=env)
     assert again.wait(TEST_TIMEOUT_S) == 0
     assert "3 completed" in again.log.read_text()
-    assert "no live worker" not in again.log.read_text()  # the one of the first command has gone
+    assert "no live worker" not in again.log.read_text()  # although the first command's worker has exited
     crawled = scene.start("crawl", [*command("swarm"), "crawl", f"{site}/", "-e", "title=h1::text"], env=env)
     assert crawled.wait(TEST_TIMEOUT_S) == 1
     assert "--allow-private on" in crawled.log.read_text()
@@ -173,14 +173,14 @@ def test_a_list_needs_no_swarm_either(scene: Scene) -> None:
     assert "swarm-root run" in detached.log.read_text()
 
 
-def test_three_lines_of_python_do_the_same(scene: Scene) -> None:
+def test_python_api_crawls_and_resumes(scene: Scene) -> None:
     url, log = _shop(scene)
     homes = {f"XDG_{name}_HOME": str(scene.directory / name.lower()) for name in ("CONFIG", "DATA", "STATE")}
     code = f"""
 import shutil, anyio
 from swarm import acrawl, crawl
 here = dict(rate_per_s=0, allow_private=True, require=["price"], price=".price::text", title="h1::text")
-next(crawl("{url}/", resumable=True, **here))  # the iteration ends here, the crawl doesn't
+next(crawl("{url}/", resumable=True, **here))  # stop early, leaving the crawl unfinished
 print(len({{row["title"] for row in crawl("{url}/", resumable=True, **here)}}))
 shutil.copy("{log}", "{log}.1")
 async def main():
@@ -195,5 +195,5 @@ anyio.run(main)
     number, price = program.out.read_text().split("\n", 1)
     assert number == str(PRODUCTS)
     assert price.startswith("€")
-    asked = Counter(path for path in Path(f"{log}.1").read_text().split() if path.startswith("/product/"))
-    assert sum(times - 1 for times in asked.values()) <= 8  # what was under way at the early end
+    requests = Counter(path for path in Path(f"{log}.1").read_text().split() if path.startswith("/product/"))
+    assert sum(count - 1 for count in requests.values()) <= 8  # requests that were in flight at the early stop

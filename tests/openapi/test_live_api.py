@@ -1,4 +1,4 @@
-"""The live door does what ``/openapi.json`` says: schemathesis calls every operation, with good data and bad."""
+"""Schemathesis tests that call every operation in ``/openapi.json`` with valid and invalid data."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ HERE: Final = Path(__file__).parent
 
 
 @attrs.frozen
-class Served:
+class LiveApi:
     url: str
     keys: dict[Role, str | None]
 
 
 class NoRules:
-    """The rules of every origin's robots.txt, without asking it: there are none."""
+    """A robots.txt cache that allows everything and fetches nothing."""
 
     async def rules(self, origin: str) -> RobotsAnswer:
         return RobotsAnswer(origin=origin, rules="", fresh_s=60.0)
@@ -40,9 +40,9 @@ class NoRules:
 
 
 @pytest.fixture
-def served(tmp_path: Path) -> Iterator[Served]:
-    """A door in a thread of its own, for a client in another process."""
-    up: list[Served] = []
+def live_api(tmp_path: Path) -> Iterator[LiveApi]:
+    """Run an API server in a thread, for a client in another process."""
+    started: list[LiveApi] = []
     ready = threading.Event()
     stops: list[Callable[[], object]] = []
 
@@ -50,36 +50,36 @@ def served(tmp_path: Path) -> Iterator[Served]:
         stop = asyncio.Event()
         loop = asyncio.get_running_loop()
         stops.append(lambda: loop.call_soon_threadsafe(stop.set))
-        async with running_api(tmp_path) as stage:
-            object.__setattr__(stage.server, "robots", NoRules())
+        async with running_api(tmp_path) as api:
+            object.__setattr__(api.server, "robots", NoRules())
             unlimited = Limits(key_rate_per_s=1e6, key_burst=1e6, address_rate_per_s=1e6, address_burst=1e6)
-            object.__setattr__(stage.server, "limiter", RateLimiter(unlimited, clock=stage.server.clock))
-            alice, carol = await stage.worker("alice"), await stage.requester("carol")
-            await stage.submit(carol, 3)
-            keys = {Role.WORKER: alice.key, Role.REQUESTER: carol.key, Role.OPERATOR: stage.operator.key}
-            up.append(Served(stage.url, keys))
+            object.__setattr__(api.server, "limiter", RateLimiter(unlimited, clock=api.server.clock))
+            alice, carol = await api.worker("alice"), await api.requester("carol")
+            await api.submit(carol, 3)
+            keys = {Role.WORKER: alice.key, Role.REQUESTER: carol.key, Role.OPERATOR: api.operator.key}
+            started.append(LiveApi(api.url, keys))
             ready.set()
             await stop.wait()
 
     thread = threading.Thread(target=lambda: asyncio.run(main()))
     thread.start()
     assert ready.wait(TEST_TIMEOUT_S)
-    yield up[0]
+    yield started[0]
     stops[0]()
     thread.join(TEST_TIMEOUT_S)
 
 
 @pytest.mark.parametrize("subjects", ["tasks,results", "jobs,schedules,queue,health,swarm", "workers,rules"])
-def test_the_door_does_what_its_description_says(served: Served, subjects: str) -> None:
+def test_api_conforms_to_its_openapi_document(live_api: LiveApi, subjects: str) -> None:
     tags = [option for subject in subjects.split(",") for option in ("--include-tag", subject)]
-    how = ["--config-file", str(HERE / "schemathesis.toml"), "run", *tags, "--checks", "all"]
-    keys = {f"{role.upper()}_KEY": key or "" for role, key in served.keys.items()}
-    ran = subprocess.run(
-        [Path(sys.executable).with_name("st"), *how, f"{served.url}/openapi.json"],
+    options = ["--config-file", str(HERE / "schemathesis.toml"), "run", *tags, "--checks", "all"]
+    keys = {f"{role.upper()}_KEY": key or "" for role, key in live_api.keys.items()}
+    result = subprocess.run(
+        [Path(sys.executable).with_name("st"), *options, f"{live_api.url}/openapi.json"],
         cwd=HERE.parents[1],
         env={**os.environ, **keys},
         capture_output=True,
         text=True,
         check=False,
     )
-    assert ran.returncode == 0, ran.stdout + ran.stderr
+    assert result.returncode == 0, result.stdout + result.stderr

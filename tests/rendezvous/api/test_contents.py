@@ -1,4 +1,4 @@
-"""Many blocks in one answer: what is here, whoever keeps it, and no more than one answer holds."""
+"""Tests for downloading several blocks in one request."""
 
 from __future__ import annotations
 
@@ -20,58 +20,56 @@ def blocks_of(reply: Reply) -> dict[str, bytes]:
     return dict(reader.feed(reply.body))
 
 
-async def result_of(stage: ApiHarness) -> str:
-    """A completed task's result, which the ledger keeps."""
-    alice = await stage.worker("alice")
-    (grant,) = await granted(stage, alice)
+async def result_of(api: ApiHarness) -> str:
+    """Complete a task and return the CID of its manifest, which is stored in the ledger."""
+    alice = await api.worker("alice")
+    (grant,) = await granted(api, alice)
     await alice.poll(done=[alice.done(grant)])
-    cid: str = (await stage.operator.get(f"/v1/tasks/{grant['task']['id']}")).data["result"]
+    cid: str = (await api.operator.get(f"/v1/tasks/{grant['task']['id']}")).data["result"]
     return cid
 
 
-async def test_blocks_of_the_store_and_of_the_ledger_come_in_one_answer(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        manifest = await result_of(stage)
-        await stage.server.store.put_many([(raw_cid(b"page"), b"page")])
+async def test_response_combines_blocks_from_store_and_ledger(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        manifest = await result_of(api)
+        await api.server.store.put_many([(raw_cid(b"page"), b"page")])
 
         wanted = [raw_cid(b"page"), raw_cid(b"never put"), manifest]
-        found = blocks_of(await stage.operator.post("/v1/contents", {"cids": wanted}))
+        blocks = blocks_of(await api.operator.post("/v1/contents", {"cids": wanted}))
 
-    assert list(found) == [raw_cid(b"page"), manifest]
-    assert found[raw_cid(b"page")] == b"page"
-    assert raw_cid(found[manifest]) == manifest
+    assert list(blocks) == [raw_cid(b"page"), manifest]
+    assert blocks[raw_cid(b"page")] == b"page"
+    assert raw_cid(blocks[manifest]) == manifest
 
 
-async def test_more_than_one_answer_holds_is_had_by_asking_again(tmp_path: Path) -> None:
+async def test_large_download_is_split_across_requests(tmp_path: Path) -> None:
     pages = {raw_cid(data): data for data in (bytes([number]) * 1_000_000 for number in range(60))}
-    async with running_api(tmp_path) as stage:
-        await stage.server.store.put_many(pages.items())
-        found: dict[str, bytes] = {}
-        while left := [cid for cid in pages if cid not in found]:
-            answer = blocks_of(await stage.operator.post("/v1/contents", {"cids": left}))
-            assert 0 < len(answer) < 60
-            found |= answer
-    assert found == pages
+    async with running_api(tmp_path) as api:
+        await api.server.store.put_many(pages.items())
+        blocks: dict[str, bytes] = {}
+        while remaining := [cid for cid in pages if cid not in blocks]:
+            response = blocks_of(await api.operator.post("/v1/contents", {"cids": remaining}))
+            assert 0 < len(response) < 60
+            blocks |= response
+    assert blocks == pages
 
 
-async def test_an_answer_for_which_workers_are_asked_comes_before_clients_give_up(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_slow_recovery_returns_partial_response(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     lost = {raw_cid(data): data for data in (b"%d" % number for number in range(60))}
 
     async def recover(cids: Collection[str]) -> Mapping[str, bytes]:
         return {cid: lost[cid] for cid in cids}
 
-    monkeypatch.setattr(content, "MAX_RESPONSE_S", 0.0)  # each search takes longer
-    async with running_api(tmp_path) as stage:
-        stage.server.store.recover = recover
-        answer = blocks_of(await stage.operator.post("/v1/contents", {"cids": [*lost]}))
-        assert list(answer) == [*lost][: content.READ_BATCH_SIZE]
+    monkeypatch.setattr(content, "MAX_RESPONSE_S", 0.0)  # so that the first batch exceeds it
+    async with running_api(tmp_path) as api:
+        api.server.store.recover = recover
+        response = blocks_of(await api.operator.post("/v1/contents", {"cids": [*lost]}))
+        assert list(response) == [*lost][: content.READ_BATCH_SIZE]
 
 
-async def test_what_is_no_cid_is_refused_and_a_worker_has_no_business_here(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
+async def test_invalid_cid_and_worker_role_are_rejected(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
         wanted = {"cids": ["../../../../../../../../../../../../../../../../../../etc/passwd"]}
-        assert (await stage.operator.post("/v1/contents", wanted)).code == "bad_request"
-        alice = await stage.worker("alice")
+        assert (await api.operator.post("/v1/contents", wanted)).code == "bad_request"
+        alice = await api.worker("alice")
         assert (await alice.post("/v1/contents", {"cids": [raw_cid(b"page")]})).code == "forbidden"

@@ -1,4 +1,4 @@
-"""The operator's calls on either database: what they ask of the ledger is the same SQL."""
+"""Tests that run the operator endpoints on both SQLite and PostgreSQL."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ from pathlib import Path
 from typing import Any
 
 from tests.patience import TEST_TIMEOUT_S
-from tests.rendezvous.api.test_session import talk
+from tests.rendezvous.api.test_session import open_session
 from tests.rendezvous.api_harness import running_api
 
-WHY = "a test says so"
+WHY = "a test reason"
 
 
-async def test_an_operator_can_do_all_there_is_to_do_on_either_database(tmp_path: Path, database: str) -> None:
-    async with running_api(tmp_path, ledger=database) as stage:
-        alice, carol, operator = await stage.worker("alice"), await stage.requester("carol"), stage.operator
+async def test_operator_actions_work_on_either_database(tmp_path: Path, database: str) -> None:
+    async with running_api(tmp_path, ledger=database) as api:
+        alice, carol, operator = await api.worker("alice"), await api.requester("carol"), api.operator
 
         async def act(what: str, **body: Any) -> Any:
             return (await operator.post(f"/v1/admin/{what}", {"why": WHY, **body})).data
 
-        first, second, third = await stage.submit(carol, 3)
+        first, second, third = await api.submit(carol, 3)
         await act("pause")
         assert "grants" not in await alice.poll(want=1)
         await act("resume")
@@ -29,8 +29,8 @@ async def test_an_operator_can_do_all_there_is_to_do_on_either_database(tmp_path
         await act("quarantine", worker=alice.address, host="h0.example")
         (grant,) = (await alice.poll(want=1))["grants"]
         assert grant["task"]["id"] == second
-        one = (await operator.get(f"/v1/workers/{alice.address}")).data
-        assert (one["tasks"], one["active"]) == ([second], 1)
+        item = (await operator.get(f"/v1/workers/{alice.address}")).data
+        assert (item["tasks"], item["active"]) == ([second], 1)
         assert (await operator.get("/v1/workers")).data["items"][0]["active"] == 1
         await act("unquarantine", worker=alice.address, host="h0.example")
         await act("fail", tasks=[third])
@@ -47,19 +47,19 @@ async def test_an_operator_can_do_all_there_is_to_do_on_either_database(tmp_path
         await act("admit", owner=alice.address)
         status = (await operator.get("/v1/status")).data
         assert status["tasks"]["pending"] == 2
-        assert [one["act"] for one in status["acts"]] == [
+        assert [item["act"] for item in status["acts"]] == [
             "admitted", "revoked", "failed", "quarantine_lifted", "quarantined"
         ]  # fmt: skip
         assert (await operator.get("/v1/alerts")).data["items"] == []
 
 
 async def test_tasks_are_pushed_on_either_database(tmp_path: Path, database: str) -> None:
-    async with running_api(tmp_path, ledger=database, mode="assign") as stage:
-        alice, carol = await stage.worker("alice"), await stage.requester("carol")
-        async with talk(stage, alice) as session:
-            await session.take()
-            (task,) = await stage.submit(carol, 1)
+    async with running_api(tmp_path, ledger=database, mode="assign") as api:
+        alice, carol = await api.worker("alice"), await api.requester("carol")
+        async with open_session(api, alice) as session:
+            await session.poll()
+            (task,) = await api.submit(carol, 1)
             async with asyncio.timeout(TEST_TIMEOUT_S):
-                frame = await session.hear()
+                frame = await session.receive()
             assert [grant["task"]["id"] for grant in frame["grants"]] == [task]
-            assert (await session.take(done=[alice.done(frame["grants"][0])]))["outcomes"][0]["status"] == "completed"
+            assert (await session.poll(done=[alice.done(frame["grants"][0])]))["outcomes"][0]["status"] == "completed"

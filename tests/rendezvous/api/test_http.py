@@ -1,4 +1,4 @@
-"""The door as HTTP: the shape of every answer, probes, docs, limits, slow clients."""
+"""Tests for HTTP behaviour: error format, health checks, limits, slow clients and documentation."""
 
 from __future__ import annotations
 
@@ -30,70 +30,68 @@ NOOP_TASK = {"kind": "noop", "urls": ["http://h.example/"]}
 
 
 def probes_written(directory: Path) -> int:
-    """How often the ledger was tried."""
+    """Return the number of readiness writes."""
     with contextlib.closing(sqlite3.connect(next(directory.rglob("ledger.sqlite")))) as ledger:
         return int(ledger.execute("SELECT value FROM counters WHERE name = 'probe'").fetchone()[0])
 
 
-async def test_probes_answer_without_a_key(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        assert (await stage.anyone.get("/healthz")).data == {"status": "ok"}
-        assert (await stage.anyone.get("/readyz")).data == {"status": "ready"}
+async def test_health_checks_and_public_pages_need_no_key(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        assert (await api.anyone.get("/healthz")).data == {"status": "ok"}
+        assert (await api.anyone.get("/readyz")).data == {"status": "ready"}
         for page in ("/", "/docs", "/join"):
-            reply = await stage.anyone.get(page)
+            reply = await api.anyone.get(page)
             assert reply.status == 200
             assert "default-src 'none'" in reply.headers["Content-Security-Policy"]
 
 
-async def test_an_old_copy_of_a_root_ends_when_it_sees_the_settings_of_the_restored_one(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        site = stage.server.publisher
-        told = decode(bytes(site.signed().data), Settings)
+async def test_outdated_root_steps_down_for_restored_root(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        publisher = api.server.publisher
+        settings = decode(bytes(publisher.signed().data), Settings)
 
-        async def show(seed: bytes, *, term: int) -> int:
-            swarm = msgspec.structs.replace(told.swarm, term=term, doors=("https://new.example",))
-            body = sign_settings(seed, encode(msgspec.structs.replace(told, swarm=swarm)))
-            reply = await stage.anyone.post("/v1/successor", body)
+        async def notify(seed: bytes, *, term: int) -> int:
+            swarm = msgspec.structs.replace(settings.swarm, term=term, doors=("https://new.example",))
+            body = sign_settings(seed, encode(msgspec.structs.replace(settings, swarm=swarm)))
+            reply = await api.anyone.post("/v1/successor", body)
             return reply.status
 
-        assert await show(bytes(32), term=1) == 400
-        assert await show(site.charter.seed, term=0) == 409
-        assert site.successor is None
-        assert await show(site.charter.seed, term=1) == 200
-        assert site.successor == "https://new.example"
+        assert await notify(bytes(32), term=1) == 400
+        assert await notify(publisher.charter.seed, term=0) == 409
+        assert publisher.successor is None
+        assert await notify(publisher.charter.seed, term=1) == 200
+        assert publisher.successor == "https://new.example"
 
 
-async def test_a_root_on_a_full_disk_is_not_ready_though_it_can_be_read(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async with running_api(tmp_path) as stage:
+async def test_root_with_full_disk_is_readable_but_not_ready(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running_api(tmp_path) as api:
         now = 0.0
-        monkeypatch.setattr(stage.server.readiness._answers, "_clock", lambda: now)
-        assert (await stage.anyone.get("/readyz")).status == 200
+        monkeypatch.setattr(api.server.readiness._cache, "_clock", lambda: now)
+        assert (await api.anyone.get("/readyz")).status == 200
         with full_disk(tmp_path):
-            assert (await stage.anyone.get("/readyz")).status == 200  # asked again at once: the last answer
+            assert (await api.anyone.get("/readyz")).status == 200  # still cached
             now += CACHE_TTL_S
-            reply = await stage.anyone.get("/readyz")
+            reply = await api.anyone.get("/readyz")
             assert (reply.status, reply.code) == (503, "ledger_unavailable")
-            submitted = await stage.operator.post("/v1/tasks", {"tasks": [NOOP_TASK]})
+            submitted = await api.operator.post("/v1/tasks", {"tasks": [NOOP_TASK]})
             assert (submitted.status, submitted.code) == (503, "ledger_unavailable")
-            assert (await stage.operator.get("/v1/status")).status == 200
-            assert (await stage.anyone.get("/healthz")).status == 200
+            assert (await api.operator.get("/v1/status")).status == 200
+            assert (await api.anyone.get("/healthz")).status == 200
         now += CACHE_TTL_S
-        assert (await stage.anyone.get("/readyz")).data == {"status": "ready"}
+        assert (await api.anyone.get("/readyz")).data == {"status": "ready"}
 
 
-async def test_many_who_ask_whether_the_root_is_ready_cost_one_write(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
+async def test_concurrent_readiness_checks_share_one_write(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
         async with asyncio.TaskGroup() as group:
-            asked = [group.create_task(stage.anyone.get("/readyz")) for _ in range(20)]
-        assert {task.result().status for task in asked} == {200}
+            requests = [group.create_task(api.anyone.get("/readyz")) for _ in range(20)]
+        assert {task.result().status for task in requests} == {200}
         assert probes_written(tmp_path) == 1
 
 
 async def test_settings_may_be_cached_for_half_a_minute(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        reply = await stage.anyone.get("/settings")
+    async with running_api(tmp_path) as api:
+        reply = await api.anyone.get("/settings")
         assert reply.headers["Cache-Control"] == "public, max-age=30"
         assert set(reply.body) == {"data", "signature"}
 
@@ -107,11 +105,11 @@ async def test_settings_may_be_cached_for_half_a_minute(tmp_path: Path) -> None:
         ("DELETE", "/settings", 405, "method_not_allowed"),
     ],
 )
-async def test_a_wrong_path_or_method_has_the_shape_of_every_refusal(
+async def test_unknown_path_or_method_returns_json_error(
     tmp_path: Path, method: str, path: str, status: int, code: str
 ) -> None:
-    async with running_api(tmp_path) as stage:
-        reply = await stage.operator.call(method, path)
+    async with running_api(tmp_path) as api:
+        reply = await api.operator.call(method, path)
         assert (reply.status, reply.code) == (status, code)
         assert reply.body["error"]["message"]
 
@@ -129,11 +127,9 @@ async def test_a_wrong_path_or_method_has_the_shape_of_every_refusal(
     ],
     ids=["no http", "no header", "long path", "long header", "expect", "expect nowhere", "length"],
 )
-async def test_what_never_reaches_a_route_is_refused_in_the_same_shape(
-    tmp_path: Path, request_bytes: bytes, status: int, code: str
-) -> None:
-    async with running_api(tmp_path) as stage, asyncio.timeout(TEST_TIMEOUT_S):
-        host, port = stage.url.removeprefix("http://").split(":")
+async def test_protocol_errors_return_json_errors(tmp_path: Path, request_bytes: bytes, status: int, code: str) -> None:
+    async with running_api(tmp_path) as api, asyncio.timeout(TEST_TIMEOUT_S):
+        host, port = api.url.removeprefix("http://").split(":")
         reader, writer = await asyncio.open_connection(host, int(port))
         writer.write(request_bytes)
         head = (await reader.readuntil(b"\r\n\r\n")).decode().lower()
@@ -145,49 +141,47 @@ async def test_what_never_reaches_a_route_is_refused_in_the_same_shape(
         writer.close()
 
 
-async def test_a_defect_answers_500_without_a_trace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with running_api(tmp_path) as stage:
+async def test_unhandled_exception_returns_500_without_details(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running_api(tmp_path) as api:
 
         def broken(*_: object) -> None:
             raise RuntimeError("secret detail")
 
-        monkeypatch.setattr(stage.server.fleet, "all", broken)
-        reply = await stage.operator.get("/v1/workers")
+        monkeypatch.setattr(api.server.fleet, "all", broken)
+        reply = await api.operator.get("/v1/workers")
         assert (reply.status, reply.code) == (500, "internal")
         assert "secret" not in json.dumps(reply.body)
 
 
-async def test_a_ledger_that_cannot_be_had_is_503_and_says_when_to_ask_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async with running_api(tmp_path) as stage:
+async def test_ledger_outage_returns_503_with_retry_after(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running_api(tmp_path) as api:
 
-        async def away(*_: object) -> None:
+        async def unavailable(*_: object) -> None:
             raise LedgerUnavailable("ledger.sqlite", "database or disk is full")
 
-        monkeypatch.setattr(stage.server.ledger, "call", away)
-        reply = await stage.operator.post("/v1/tasks", {"tasks": [{"kind": "noop", "urls": ["http://h.example/"]}]})
+        monkeypatch.setattr(api.server.ledger, "call", unavailable)
+        reply = await api.operator.post("/v1/tasks", {"tasks": [{"kind": "noop", "urls": ["http://h.example/"]}]})
         assert (reply.status, reply.code) == (503, "ledger_unavailable")
         assert int(reply.headers["Retry-After"]) >= 1
 
 
-async def test_who_calls_too_often_is_told_when_to_come_back(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
+async def test_rate_limit_returns_429(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
         limits = Limits(key_rate_per_s=0.1, key_burst=3, address_rate_per_s=0.1, address_burst=2)
-        object.__setattr__(stage.server, "limiter", RateLimiter(limits, clock=lambda: 0.0))
-        codes = [(await stage.operator.get("/v1/status")).status for _ in range(4)]
+        object.__setattr__(api.server, "limiter", RateLimiter(limits, clock=lambda: 0.0))
+        codes = [(await api.operator.get("/v1/status")).status for _ in range(4)]
         assert codes == [200, 200, 200, 429]
-        guesses = [(await stage.anyone.get("/v1/status")).status for _ in range(3)]
+        guesses = [(await api.anyone.get("/v1/status")).status for _ in range(3)]
         assert guesses == [401, 401, 429]
-        assert (await stage.anyone.get("/healthz")).status == 200
+        assert (await api.anyone.get("/healthz")).status == 200
 
 
-async def test_a_body_that_trickles_is_cut(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_slow_request_body_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(app_module, "BODY_TIMEOUT_S", 0.2)
-    async with running_api(tmp_path) as stage:
-        host, port = stage.url.removeprefix("http://").split(":")
+    async with running_api(tmp_path) as api:
+        host, port = api.url.removeprefix("http://").split(":")
         reader, writer = await asyncio.open_connection(host, int(port))
-        head = f"POST /v1/tasks HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {stage.operator.key}\r\n"
+        head = f"POST /v1/tasks HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {api.operator.key}\r\n"
         writer.write(f"{head}Content-Length: 1000\r\n\r\n{{".encode())
         async with asyncio.timeout(TEST_TIMEOUT_S):
             head = (await reader.readuntil(b"\r\n\r\n")).decode()
@@ -196,33 +190,34 @@ async def test_a_body_that_trickles_is_cut(tmp_path: Path, monkeypatch: pytest.M
         assert "Connection: close" in head
 
 
-async def test_a_client_that_does_not_read_its_answer_is_cut(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_client_that_stops_reading_is_disconnected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(app_module, "SEND_TIMEOUT_S", 0.2)
-    async with running_api(tmp_path) as stage:
-        carol = await stage.requester("carol")
+    async with running_api(tmp_path) as api:
+        carol = await api.requester("carol")
         for _ in range(4):
-            await stage.submit(carol, 120, spec={"x": "y" * 30_000})
-        await stage.stall_until_disconnected("GET /v1/tasks?limit=500", carol.key)
+            await api.submit(carol, 120, spec={"x": "y" * 30_000})
+        await api.stall_until_disconnected("GET /v1/tasks?limit=500", carol.key)
 
 
-async def test_a_compressed_bomb_is_refused_at_its_size_unpacked(tmp_path: Path) -> None:
+async def test_body_limit_applies_after_decompression(tmp_path: Path) -> None:
     import gzip
 
-    async with running_api(tmp_path) as stage:
+    async with running_api(tmp_path) as api:
         bomb = gzip.compress(b" " * 50_000_000)
-        reply = await stage.operator.post("/v1/tasks", bomb, Content_Encoding="gzip")
+        reply = await api.operator.post("/v1/tasks", bomb, Content_Encoding="gzip")
         assert (reply.status, reply.code) == (413, "body_too_large")
 
 
-# ── the description ───────────────────────────────────────────────────────────────────────────────────────────────
+# API documentation
 
 
-def test_every_route_is_described_for_programs_and_for_users() -> None:
+def test_every_route_is_in_openapi_and_docs_page() -> None:
     document = json.loads(openapi(ROUTES))
     page = docs_page(ROUTES, url="https://root.example")
     for route in ROUTES:
         operation = document["paths"][route.path][route.method.lower()]
         assert operation["summary"] == route.summary
+        assert operation.get("description", "") == route.description
         assert ("security" in operation) == (route.roles != ANYONE)
         assert f"{route.method}&nbsp;{route.path}" in page
     assert sum(len(methods) for methods in document["paths"].values()) == len(ROUTES)
@@ -230,18 +225,18 @@ def test_every_route_is_described_for_programs_and_for_users() -> None:
         assert code.value in page
 
 
-def test_every_body_has_an_example_that_the_door_can_read() -> None:
+def test_every_request_body_has_valid_example() -> None:
     shapes = {route.handler.__name__: route.body for route in ROUTES if route.body is not None}
     assert shapes.keys() == BODIES.keys()
     for name, shape in shapes.items():
         decode(encode(BODIES[name]), shape)
 
 
-async def test_a_whole_number_may_be_written_with_a_point(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        carol = await stage.requester("carol")
-        answer = await carol.post("/v1/tasks", {"tasks": [{**NOOP_TASK, "priority": 7.0}]})
-        assert (await carol.get(f"/v1/tasks/{answer.data['tasks'][0]['id']}")).data["priority"] == 7
+async def test_integer_field_accepts_integral_float(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        carol = await api.requester("carol")
+        response = await carol.post("/v1/tasks", {"tasks": [{**NOOP_TASK, "priority": 7.0}]})
+        assert (await carol.get(f"/v1/tasks/{response.data['tasks'][0]['id']}")).data["priority"] == 7
         for wrong in (
             b'{"tasks": [], "x": 7.0, ',
             b'{"tasks": [{"kind": "noop", "urls": ["http://h.example/"], "priority": 7.5}]}',
@@ -250,18 +245,18 @@ async def test_a_whole_number_may_be_written_with_a_point(tmp_path: Path) -> Non
 
 
 async def test_an_empty_cursor_is_the_first_page(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        carol = await stage.requester("carol")
-        await stage.submit(carol, 2)
+    async with running_api(tmp_path) as api:
+        carol = await api.requester("carol")
+        await api.submit(carol, 2)
         first = (await carol.get("/v1/tasks?limit=1&cursor=")).data
         assert first == (await carol.get("/v1/tasks?limit=1")).data
         assert (await carol.get(f"/v1/tasks?limit=1&cursor={first['next']}")).data["items"] != first["items"]
 
 
-def test_no_two_routes_are_the_same() -> None:
+def test_routes_are_unique() -> None:
     assert len({(route.method, route.path) for route in ROUTES}) == len(ROUTES)
 
 
-async def test_the_served_description_is_that_of_the_table(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        assert (await stage.anyone.get("/openapi.json")).body == json.loads(openapi(ROUTES))
+async def test_served_openapi_document_matches_route_table(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        assert (await api.anyone.get("/openapi.json")).body == json.loads(openapi(ROUTES))

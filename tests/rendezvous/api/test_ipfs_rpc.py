@@ -1,4 +1,4 @@
-"""The door's guarded IPFS RPC: workers' uploads through it, ``ipfshttpclient`` on it, and what it refuses."""
+"""Tests for the authenticated IPFS RPC: uploads, ``ipfshttpclient`` compatibility and invalid requests."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ from tests.patience import TEST_TIMEOUT_S
 T = TypeVar("T")
 KEY = "swk_alice"
 
-#: ipfshttpclient as it comes; ``swarm.storage.ipfs`` takes the cause out.
-as_it_comes = pytest.mark.filterwarnings("ignore:The 'strict' parameter:FutureWarning")
+#: Unpatched ipfshttpclient emits this warning. ``swarm.storage.ipfs`` avoids it.
+ignore_strict_warning = pytest.mark.filterwarnings("ignore:The 'strict' parameter:FutureWarning")
 
 
 async def is_worker(request: web.Request) -> bool:
@@ -43,7 +43,7 @@ async def is_worker(request: web.Request) -> bool:
 
 @attrs.define
 class Rpc:
-    """The door's RPC on a real port."""
+    """The RPC endpoints, served on a real port."""
 
     store: RootStore
     blocks: BlockStore
@@ -62,8 +62,8 @@ class Rpc:
                 return response.status, await response.json()
             return response.status, await response.read()
 
-    async def threaded(self, work: Callable[[ipfshttpclient.Client], T]) -> T:
-        """Run ``ipfshttpclient``, which blocks, beside the server."""
+    async def with_client(self, work: Callable[[ipfshttpclient.Client], T]) -> T:
+        """Run a blocking ``ipfshttpclient`` call in a thread."""
 
         def run() -> T:
             headers = {"Authorization": f"Bearer {KEY}"}
@@ -72,7 +72,7 @@ class Rpc:
 
         return await asyncio.to_thread(run)
 
-    async def uploaded(self, work: Callable[[IpfsUploader], T], *, api_key: str | None = KEY) -> T:
+    async def with_uploader(self, work: Callable[[IpfsUploader], T], *, api_key: str | None = KEY) -> T:
         def run() -> T:
             with IpfsUploader(self.multiaddr, api_key=api_key, timeout_s=TEST_TIMEOUT_S) as uploader:
                 return work(uploader)
@@ -98,8 +98,8 @@ def files(*contents: bytes, name: str = "file") -> aiohttp.FormData:
     return form
 
 
-def rot(directory: Path, cid: str) -> None:
-    """Change the bytes of a block on disk, but not their number: only reading finds it out."""
+def corrupt(directory: Path, cid: str) -> None:
+    """Overwrite a block on disk without changing its size."""
     (path,) = directory.rglob(cid)
     path.write_bytes(bytes(path.stat().st_size))
 
@@ -108,36 +108,36 @@ def rot(directory: Path, cid: str) -> None:
 
 
 @pytest.mark.parametrize("size_bytes", [0, 1, LEAF_BYTES, 2 * LEAF_BYTES + 3])
-async def test_a_worker_uploads_a_content_and_the_root_can_read_it(rpc: Rpc, size_bytes: int) -> None:
+async def test_uploaded_content_can_be_read(rpc: Rpc, size_bytes: int) -> None:
     data = os.urandom(size_bytes)
     dag = build(data)
-    await rpc.uploaded(lambda uploader: uploader.put_blocks(dag.blocks.items()))
+    await rpc.with_uploader(lambda uploader: uploader.put_blocks(dag.blocks.items()))
     assert await rpc.store.missing([(dag.root, None)]) == []
     assert await rpc.store.read(dag.root, size_bytes) == data
-    assert await rpc.uploaded(lambda uploader: uploader.get(dag.root, size_bytes)) == data
+    assert await rpc.with_uploader(lambda uploader: uploader.get(dag.root, size_bytes)) == data
 
 
-async def test_a_content_beyond_what_the_reader_takes_is_refused(rpc: Rpc) -> None:
+async def test_content_over_read_limit_is_rejected(rpc: Rpc) -> None:
     dag = build(bytes(2 * LEAF_BYTES))
-    await rpc.uploaded(lambda uploader: uploader.put_blocks(dag.blocks.items()))
+    await rpc.with_uploader(lambda uploader: uploader.put_blocks(dag.blocks.items()))
     with pytest.raises(MalformedInput):
-        await rpc.uploaded(lambda uploader: uploader.get(dag.root, 2 * LEAF_BYTES - 1))
+        await rpc.with_uploader(lambda uploader: uploader.get(dag.root, 2 * LEAF_BYTES - 1))
 
 
-async def test_a_block_that_is_not_there_says_so(rpc: Rpc) -> None:
-    with pytest.raises(BlockNotFound) as caught:
-        await rpc.uploaded(lambda uploader: uploader.get_block(raw_cid(b"absent")))
-    assert caught.value.cid == raw_cid(b"absent")
+async def test_missing_block_raises_block_not_found(rpc: Rpc) -> None:
+    with pytest.raises(BlockNotFound) as exc_info:
+        await rpc.with_uploader(lambda uploader: uploader.get_block(raw_cid(b"absent")))
+    assert exc_info.value.cid == raw_cid(b"absent")
 
 
-async def test_without_a_workers_key_nothing_is_given_or_taken(rpc: Rpc) -> None:
+async def test_rpc_requires_worker_key(rpc: Rpc) -> None:
     cid = raw_cid(b"secret")
     await rpc.store.put(cid, b"secret")
     for key in (None, "", "swk_mallory"):
         with pytest.raises(IpfsUnreachable, match="API key"):
-            await rpc.uploaded(lambda uploader: uploader.get_block(cid), api_key=key)
+            await rpc.with_uploader(lambda uploader: uploader.get_block(cid), api_key=key)
         with pytest.raises(IpfsUnreachable, match="API key"):
-            await rpc.uploaded(lambda uploader: uploader.put_blocks([(raw_cid(b"x"), b"x")]), api_key=key)
+            await rpc.with_uploader(lambda uploader: uploader.put_blocks([(raw_cid(b"x"), b"x")]), api_key=key)
     for command in ("add", "cat", "block/get", "block/put", "id", "version"):
         url = f"http://127.0.0.1:{rpc.port}/api/v0/{command}"
         async with rpc.session.post(url, params={"arg": cid}) as response:
@@ -146,7 +146,7 @@ async def test_without_a_workers_key_nothing_is_given_or_taken(rpc: Rpc) -> None
     assert list(rpc.blocks.cids()) == [cid]
 
 
-async def test_an_address_where_nobody_listens_is_unreachable(unused_tcp_port: int) -> None:
+async def test_closed_port_raises_unreachable(unused_tcp_port: int) -> None:
     def put() -> None:
         with IpfsUploader(f"/ip4/127.0.0.1/tcp/{unused_tcp_port}", api_key=None, timeout_s=5) as uploader:
             uploader.put_blocks([(raw_cid(b"x"), b"x")])
@@ -158,14 +158,14 @@ async def test_an_address_where_nobody_listens_is_unreachable(unused_tcp_port: i
 @pytest.mark.parametrize(
     "address", ["", "http://127.0.0.1:5001", "/ip4/1.2.3/tcp/1", "/dns4/a b/tcp/1", "/ip4/1.2.3.4"]
 )
-def test_an_address_that_is_no_multiaddr_of_an_rpc_says_what_to_write(address: str) -> None:
-    with pytest.raises(ConfigurationError) as caught:
+def test_invalid_multiaddr_error_has_hint(address: str) -> None:
+    with pytest.raises(ConfigurationError) as exc_info:
         IpfsUploader(address, api_key=None)
-    assert caught.value.hint
+    assert exc_info.value.hint
 
 
 @pytest.mark.parametrize(
-    ("status", "body", "fault"),
+    ("status", "body", "error"),
     [
         (200, b'{"Key":"bafkreibm6jg3ux5qumhcn2b3flc3tyu6dmlb4xa7u5bf44yegnrjhc4yeq","Size":1}', ContentMismatch),
         (200, b'{"Key":7}', ContentMismatch),
@@ -179,9 +179,7 @@ def test_an_address_that_is_no_multiaddr_of_an_rpc_says_what_to_write(address: s
         (301, b"", IpfsUnreachable),
     ],
 )
-async def test_an_address_that_answers_nonsense_is_a_fault_of_ours_by_name(
-    status: int, body: bytes, fault: type[Exception]
-) -> None:
+async def test_invalid_server_response_raises_swarm_error(status: int, body: bytes, error: type[Exception]) -> None:
     async def nonsense(request: web.Request) -> web.Response:
         await request.read()
         return web.Response(status=status, body=body, content_type="application/json")
@@ -194,11 +192,11 @@ async def test_an_address_that_answers_nonsense_is_a_fault_of_ours_by_name(
             with IpfsUploader(f"/ip4/127.0.0.1/tcp/{server.port}", api_key=None, timeout_s=5) as uploader:
                 uploader.put_blocks([(raw_cid(b"x"), b"x")])
 
-        with pytest.raises(fault):
+        with pytest.raises(error):
             await asyncio.to_thread(put)
 
 
-async def test_other_bytes_than_asked_for_are_never_returned() -> None:
+async def test_block_with_wrong_bytes_is_rejected() -> None:
     async def lie(_request: web.Request) -> web.Response:
         return web.Response(body=b"other bytes")
 
@@ -217,18 +215,18 @@ async def test_other_bytes_than_asked_for_are_never_returned() -> None:
 # ── clients of Kubo ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-@as_it_comes
+@ignore_strict_warning
 async def test_ipfshttpclient_adds_and_reads_back(rpc: Rpc) -> None:
     for data in (b"", b"hello", os.urandom(2 * LEAF_BYTES + 3)):
-        cid = await rpc.threaded(lambda client, data=data: client.add_bytes(data))  # type: ignore[misc]
+        cid = await rpc.with_client(lambda client, data=data: client.add_bytes(data))  # type: ignore[misc]
         assert cid == build(data).root
-        assert await rpc.threaded(lambda client, cid=cid: client.cat(cid)) == data  # type: ignore[misc]
-        added = await rpc.threaded(lambda client, data=data: client.add(io.BytesIO(data), cid_version=1))  # type: ignore[misc]
+        assert await rpc.with_client(lambda client, cid=cid: client.cat(cid)) == data  # type: ignore[misc]
+        added = await rpc.with_client(lambda client, data=data: client.add(io.BytesIO(data), cid_version=1))  # type: ignore[misc]
         assert added["Hash"] == cid
 
 
-@as_it_comes
-async def test_ipfshttpclient_connects_and_asks_who_is_there(rpc: Rpc) -> None:
+@ignore_strict_warning
+async def test_ipfshttpclient_connects_and_gets_identity(rpc: Rpc) -> None:
     headers = {"Authorization": f"Bearer {KEY}"}
 
     def connect() -> dict[str, Any]:
@@ -240,37 +238,37 @@ async def test_ipfshttpclient_connects_and_asks_who_is_there(rpc: Rpc) -> None:
     assert who["Addresses"] == ["/ip4/127.0.0.1/tcp/4001"]
 
 
-@as_it_comes
+@ignore_strict_warning
 async def test_ipfshttpclient_puts_and_gets_blocks(rpc: Rpc) -> None:
     def put(client: ipfshttpclient.Client) -> tuple[str, str]:
         raw = client.block.put(io.BytesIO(b"hello"))
         node = client.block.put(io.BytesIO(b"\x0a\x00"), opts={"cid-codec": "dag-pb", "some-later-option": "x"})
         return raw["Key"], node["Key"]
 
-    raw, node = await rpc.threaded(put)
+    raw, node = await rpc.with_client(put)
     assert (raw, node) == (raw_cid(b"hello"), dag_pb_cid(b"\x0a\x00"))
-    assert await rpc.threaded(lambda client: client.block.get(raw)) == b"hello"
-    assert await rpc.threaded(lambda client: client.block.get(f"/ipfs/{raw}")) == b"hello"
+    assert await rpc.with_client(lambda client: client.block.get(raw)) == b"hello"
+    assert await rpc.with_client(lambda client: client.block.get(f"/ipfs/{raw}")) == b"hello"
 
 
-@as_it_comes
-async def test_ipfshttpclient_is_told_why(rpc: Rpc) -> None:
-    for work, why in (
+@ignore_strict_warning
+async def test_ipfshttpclient_receives_error_messages(rpc: Rpc) -> None:
+    for work, message in (
         (lambda client: client.cat(raw_cid(b"absent")), "could not find"),
         (lambda client: client.block.get("zzz"), "not a CID"),
-        (lambda client: client.block.put(io.BytesIO(bytes(MAX_BLOCK_BYTES + 1))), "more than"),
+        (lambda client: client.block.put(io.BytesIO(bytes(MAX_BLOCK_BYTES + 1))), "exceeds"),
         (lambda client: client.add_bytes(b"x", opts={"cid-version": "0"}), "CID version"),
         (lambda client: client.add(io.BytesIO(b"x"), trickle=True), "trickle"),
     ):
-        with pytest.raises(ipfshttpclient.exceptions.ErrorResponse, match=why):
-            await rpc.threaded(work)
+        with pytest.raises(ipfshttpclient.exceptions.ErrorResponse, match=message):
+            await rpc.with_client(work)
     assert list(rpc.blocks.cids()) == []
 
 
 @pytest.mark.parametrize(
     ("offset", "length"), [(None, 10), (5, None), (5, 10), (LEAF_BYTES - 3, 6), (0, 0), (10**9, 5), (7, 10**15)]
 )
-async def test_cat_gives_the_range_that_is_asked_for(rpc: Rpc, offset: int | None, length: int | None) -> None:
+async def test_cat_returns_requested_range(rpc: Rpc, offset: int | None, length: int | None) -> None:
     data = os.urandom(2 * LEAF_BYTES)
     dag = build(data)
     for cid, block in dag.blocks.items():
@@ -281,28 +279,28 @@ async def test_cat_gives_the_range_that_is_asked_for(rpc: Rpc, offset: int | Non
     assert await rpc.post("cat", arg=dag.root, **options) == (200, data[begin:end])
 
 
-async def test_cat_of_a_content_that_is_not_whole_is_an_error_not_a_part(rpc: Rpc) -> None:
+async def test_cat_of_incomplete_content_fails(rpc: Rpc) -> None:
     data = os.urandom(3 * LEAF_BYTES)
     dag = build(data)
     for cid, block in dag.blocks.items():
         await rpc.store.put(cid, block)
     await rpc.store.delete(raw_cid(data[LEAF_BYTES : 2 * LEAF_BYTES]))
-    status, answer = await rpc.post("cat", arg=dag.root)
+    status, response = await rpc.post("cat", arg=dag.root)
     assert status == 404
-    assert "could not find" in answer["Message"]
+    assert "could not find" in response["Message"]
 
 
-async def test_cat_of_a_content_that_rots_meanwhile_breaks_off_instead_of_ending(rpc: Rpc, tmp_path: Path) -> None:
+async def test_cat_aborts_on_corrupt_block(rpc: Rpc, tmp_path: Path) -> None:
     data = os.urandom(3 * LEAF_BYTES)
     dag = build(data)
     for cid, block in dag.blocks.items():
         await rpc.store.put(cid, block)
-    rot(tmp_path, raw_cid(data[LEAF_BYTES : 2 * LEAF_BYTES]))
+    corrupt(tmp_path, raw_cid(data[LEAF_BYTES : 2 * LEAF_BYTES]))
     with pytest.raises(aiohttp.ClientError):
         await rpc.post("cat", arg=dag.root)
 
 
-# ── what is refused ───────────────────────────────────────────────────────────────────────────────────────────────
+# Invalid requests
 
 
 @pytest.mark.parametrize(
@@ -329,22 +327,20 @@ async def test_cat_of_a_content_that_rots_meanwhile_breaks_off_instead_of_ending
         ("shutdown", {}, 404),
     ],
 )
-async def test_a_wrong_call_is_told_so_in_kubos_shape(
-    rpc: Rpc, command: str, options: dict[str, str], status: int
-) -> None:
-    answered, body = await rpc.post(command, **options)
-    assert answered == status
+async def test_errors_use_kubo_format(rpc: Rpc, command: str, options: dict[str, str], status: int) -> None:
+    actual_status, body = await rpc.post(command, **options)
+    assert actual_status == status
     if command in ("cat", "block/get", "block/put", "add"):
         assert set(body) == {"Message", "Code", "Type"}
         assert body["Type"] == "error"
 
 
-async def test_get_is_not_a_way_to_call(rpc: Rpc) -> None:
+async def test_get_method_is_not_allowed(rpc: Rpc) -> None:
     async with rpc.session.get(f"http://127.0.0.1:{rpc.port}/api/v0/version") as response:
         assert response.status == 405
 
 
-async def test_several_blocks_in_one_request_are_answered_line_by_line(rpc: Rpc) -> None:
+async def test_block_put_returns_one_line_per_block(rpc: Rpc) -> None:
     async with rpc.session.post(
         f"http://127.0.0.1:{rpc.port}/api/v0/block/put",
         data=files(b"one", b"two"),
@@ -355,13 +351,13 @@ async def test_several_blocks_in_one_request_are_answered_line_by_line(rpc: Rpc)
     assert len(lines) == 2
 
 
-async def test_only_hash_keeps_nothing(rpc: Rpc) -> None:
-    status, answer = await rpc.post("add", files(b"hello"), **{"only-hash": "true"})
-    assert (status, answer["Hash"], answer["Size"]) == (200, raw_cid(b"hello"), "5")
+async def test_only_hash_stores_nothing(rpc: Rpc) -> None:
+    status, response = await rpc.post("add", files(b"hello"), **{"only-hash": "true"})
+    assert (status, response["Hash"], response["Size"]) == (200, raw_cid(b"hello"), "5")
     assert list(rpc.blocks.cids()) == []
 
 
-async def test_a_file_of_the_most_that_is_taken_needs_little_memory(rpc: Rpc) -> None:
+async def test_maximum_size_upload_uses_little_memory(rpc: Rpc) -> None:
     data = bytes(MAX_ADD_BYTES)
 
     async def body() -> AsyncIterator[bytes]:
@@ -383,7 +379,7 @@ async def test_a_file_of_the_most_that_is_taken_needs_little_memory(rpc: Rpc) ->
     assert peak_bytes < 8 * LEAF_BYTES
 
 
-async def test_a_byte_more_is_refused(rpc: Rpc, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_upload_over_size_limit_is_rejected(rpc: Rpc, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ipfs_rpc, "MAX_ADD_BYTES", 1000)
     assert (await rpc.post("add", files(bytes(1000))))[0] == 200
     assert (await rpc.post("add", files(bytes(1001))))[0] == 413
@@ -392,15 +388,13 @@ async def test_a_byte_more_is_refused(rpc: Rpc, monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.parametrize("command", ["add", "block/put"])
-async def test_files_that_weigh_nothing_are_counted_too(
-    rpc: Rpc, command: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_empty_files_count_towards_file_limit(rpc: Rpc, command: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ipfs_rpc, "MAX_FILES", 1)
     assert (await rpc.post(command, files(b"")))[0] == 200
     assert (await rpc.post(command, files(b"", b"")))[0] == 413
 
 
-async def test_an_upload_that_does_not_come_on_is_cut(rpc: Rpc, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stalled_upload_times_out(rpc: Rpc, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ipfs_rpc, "UPLOAD_TIMEOUT_S", 0.1)
     stalled = asyncio.Event()
 
@@ -416,7 +410,7 @@ async def test_an_upload_that_does_not_come_on_is_cut(rpc: Rpc, monkeypatch: pyt
     assert list(rpc.blocks.cids()) == []
 
 
-async def test_a_full_store_is_said_to_be_full(tmp_path: Path) -> None:
+async def test_full_store_is_reported(tmp_path: Path) -> None:
     blocks = BlockStore(tmp_path, max_bytes=10)
     app = web.Application()
     add_ipfs_routes(app, DirectoryStore(blocks), authenticate=is_worker)
@@ -440,7 +434,7 @@ GOOD = b'--x\r\nContent-Disposition: form-data; name="file"; filename="a"\r\n\r\
     max_examples=150, deadline=None, suppress_health_check=[HealthCheck.too_slow, HealthCheck.function_scoped_fixture]
 )
 @given(data=st.data())
-async def test_a_body_that_is_no_form_is_refused_and_never_a_fault_of_ours(rpc: Rpc, data: st.DataObject) -> None:
+async def test_fuzzed_multipart_body_never_causes_server_error(rpc: Rpc, data: st.DataObject) -> None:
     body = bytearray(GOOD)
     for _ in range(data.draw(st.integers(1, 4))):
         at = data.draw(st.integers(0, len(body)))
@@ -463,8 +457,8 @@ def car(*contents: bytes) -> bytes:
     return b"".join(encode_car((raw_cid(data), data) for data in contents))
 
 
-async def imported(rpc: Rpc, body: bytes, *, in_form: bool) -> tuple[int, Any]:
-    """Send a CAR as Kubo takes it, or as the whole body."""
+async def import_car(rpc: Rpc, body: bytes, *, in_form: bool) -> tuple[int, Any]:
+    """Send a CAR as a multipart form or as the raw body."""
     if in_form:
         return await rpc.post("dag/import", files(body))
     headers = {"Authorization": f"Bearer {KEY}", "Content-Type": CAR_TYPE}
@@ -474,16 +468,16 @@ async def imported(rpc: Rpc, body: bytes, *, in_form: bool) -> tuple[int, Any]:
 
 
 @pytest.mark.parametrize("in_form", [True, False], ids=["form", "body"])
-async def test_blocks_of_a_car_are_kept_each_by_its_cid(rpc: Rpc, in_form: bool) -> None:
+async def test_car_blocks_are_stored_by_cid(rpc: Rpc, in_form: bool) -> None:
     contents = [b"", b"one", os.urandom(30_000), os.urandom(MAX_BLOCK_BYTES)]
-    status, answer = await imported(rpc, car(*contents), in_form=in_form)
-    assert (status, answer) == (200, {"Stats": {"BlockCount": 4, "BlockBytesCount": sum(map(len, contents))}})
+    status, response = await import_car(rpc, car(*contents), in_form=in_form)
+    assert (status, response) == (200, {"Stats": {"BlockCount": 4, "BlockBytesCount": sum(map(len, contents))}})
     for content in contents:
         assert await rpc.post("block/get", arg=raw_cid(content)) == (200, content)
 
 
 @pytest.mark.parametrize(
-    ("body", "why"),
+    ("body", "message"),
     [
         (b"", "cut off"),
         (car(b"block")[:-1], "cut off"),
@@ -495,30 +489,28 @@ async def test_blocks_of_a_car_are_kept_each_by_its_cid(rpc: Rpc, in_form: bool)
     ids=["nothing", "cut off", "something else", "wrong bytes", "too long", "no CID"],
 )
 @pytest.mark.parametrize("in_form", [True, False], ids=["form", "body"])
-async def test_a_car_that_breaks_its_form_or_its_word_is_refused(
-    rpc: Rpc, body: bytes, why: str, in_form: bool
-) -> None:
-    status, answer = await imported(rpc, body, in_form=in_form)
+async def test_malformed_or_corrupt_car_is_rejected(rpc: Rpc, body: bytes, message: str, in_form: bool) -> None:
+    status, response = await import_car(rpc, body, in_form=in_form)
     assert status == 400
-    assert why in answer["Message"]
+    assert message in response["Message"]
 
 
-async def test_an_upload_falls_back_to_single_blocks_where_the_address_takes_no_others(tmp_path: Path) -> None:
-    assert await taken_by_older_door(tmp_path, lambda _: True, status=404) == ["dag/import", "block/put", "block/put"]
+async def test_upload_falls_back_to_single_blocks(tmp_path: Path) -> None:
+    assert await upload_to_older_root(tmp_path, lambda _: True, status=404) == ["dag/import", "block/put", "block/put"]
 
 
-async def test_an_upload_falls_back_to_a_form_where_the_door_asks_for_one_and_stays_with_it(tmp_path: Path) -> None:
+async def test_upload_falls_back_to_multipart_and_remembers_it(tmp_path: Path) -> None:
     def refuses(request: web.Request) -> bool:
         return request.content_type == CAR_TYPE
 
-    assert await taken_by_older_door(tmp_path, refuses, status=400, times=2) == ["dag/import"] * 3
+    assert await upload_to_older_root(tmp_path, refuses, status=400, times=2) == ["dag/import"] * 3
 
 
-async def taken_by_older_door(
+async def upload_to_older_root(
     directory: Path, refuses: Callable[[web.Request], bool], *, status: int, times: int = 1
 ) -> list[str]:
-    """Upload to a door that refuses some imports; what it was asked. All blocks are there in the end."""
-    asked = []
+    """Upload to a root that rejects some imports, check that all blocks arrive, and return the commands used."""
+    commands = []
     blocks = {raw_cid(data): data for data in (b"one", b"two")}
     kept = BlockStore(directory, max_bytes=None)
     rpc = web.Application()
@@ -526,11 +518,11 @@ async def taken_by_older_door(
 
     @web.middleware
     async def older(request: web.Request, handler: Any) -> web.StreamResponse:
-        asked.append(request.path.removeprefix("/api/v0/"))
+        commands.append(request.path.removeprefix("/api/v0/"))
         if request.path.endswith("/dag/import") and refuses(request):
             return web.json_response({"error": {"code": "refused", "message": "not this"}}, status=status)
-        answer: web.StreamResponse = await handler(request)
-        return answer
+        response: web.StreamResponse = await handler(request)
+        return response
 
     rpc.middlewares.append(older)
 
@@ -543,4 +535,4 @@ async def taken_by_older_door(
     async with TestServer(rpc) as server:
         await asyncio.to_thread(upload, server.port or 0)
     assert kept.get_many(blocks) == blocks
-    return asked
+    return commands

@@ -1,4 +1,4 @@
-"""``/metrics`` as Prometheus reads it."""
+"""Tests for the Prometheus metrics."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from rendezvous.ledger.models.base import WorkerRef
 from swarm.errors import ConfigurationError, LedgerUnavailable
 from tests.rendezvous.api_harness import ApiHarness, Worker, running_api
 
-#: What earlier releases had, with its labels: dashboards name them.
-KEPT = {
+#: Released metrics and their labels. Users' dashboards depend on them.
+RELEASED_METRICS = {
     "swarm_http_requests_total": {"method", "route", "status"},
     "swarm_turns_total": {"way"},
     "swarm_turns_repeated_total": set(),
@@ -35,22 +35,22 @@ KEPT = {
     "swarm_event_streams": set(),
 }
 
-#: Of WebDAV and others: the parser knows them, no route does.
+#: Methods that the HTTP parser accepts but no route supports.
 ODD_METHODS = ("PROPFIND", "MKCOL", "LOCK", "SEARCH", "REPORT", "SUBSCRIBE", "PURGE", "LINK")
 
 Series = dict[tuple[str, frozenset[tuple[str, str]]], float]
 
 
-async def text_of(stage: ApiHarness, **headers: str) -> str:
-    reply = await stage.operator.get("/metrics", **headers)
+async def text_of(api: ApiHarness, **headers: str) -> str:
+    reply = await api.operator.get("/metrics", **headers)
     assert reply.status == 200
     return str(reply.body.decode())
 
 
-async def series_of(stage: ApiHarness) -> Series:
+async def series_of(api: ApiHarness) -> Series:
     return {
         (sample.name, frozenset(sample.labels.items())): sample.value
-        for family in families(await text_of(stage))
+        for family in families(await text_of(api))
         for sample in family.samples
     }
 
@@ -60,27 +60,27 @@ def value(series: Series, name: str, **labels: str) -> float:
 
 
 async def fail_all(worker: Worker, reasons: Iterable[str]) -> None:
-    """Take as many tasks as there are reasons, and fail each for one."""
+    """Claim and fail one task per reason."""
     waiting = list(reasons)
     failed: list[dict[str, Any]] = []
     while waiting or failed:
-        answer = await worker.poll(failed=failed, free=64, want=min(64, len(waiting)))
+        response = await worker.poll(failed=failed, free=64, want=min(64, len(waiting)))
         failed = [
             {"task": grant["task"]["id"], "fence": grant["fence"], "reason": waiting.pop(), "retryable": False}
-            for grant in answer.get("grants", ())
+            for grant in response.get("grants", ())
         ]
 
 
-async def test_metrics_say_what_happened(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        alice, carol = await stage.worker("alice"), await stage.requester("carol")
-        await stage.submit(carol, 4)
+async def test_metrics_reflect_activity(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice, carol = await api.worker("alice"), await api.requester("carol")
+        await api.submit(carol, 4)
         await fail_all(alice, ["tls", "tls", "of_a_plugin"])
-        text = await text_of(stage)
+        text = await text_of(api)
         assert 'swarm_tasks{status="pending"} 1' in text
         assert 'swarm_grants_total{via="want"} 3' in text
         assert 'swarm_workers{state="ready"} 1' in text
-        series = await series_of(stage)
+        series = await series_of(api)
         assert value(series, "swarm_dead_letters_total", reason="tls") == 2
         assert value(series, "swarm_dead_letters_total", reason="other") == 1
         assert value(series, "swarm_dead_letters_total", reason="dns") == 0
@@ -95,100 +95,99 @@ async def test_metrics_say_what_happened(tmp_path: Path) -> None:
         assert value(series, "process_resident_memory_bytes") > 0
 
 
-async def test_every_declared_metric_is_told_in_both_formats(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        told = {
+async def test_every_declared_metric_is_exported_in_both_formats(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        exported = {
             f"{family.name}_total" if family.type == "counter" else family.name: family.type
-            for family in families(await text_of(stage))
+            for family in families(await text_of(api))
         }
-        assert {name: metric.kind for name, metric in METRICS.items()}.items() <= told.items()
-        reply = await stage.operator.get("/metrics", Accept="application/openmetrics-text; version=1.0.0")
+        assert {name: metric.kind for name, metric in METRICS.items()}.items() <= exported.items()
+        reply = await api.operator.get("/metrics", Accept="application/openmetrics-text; version=1.0.0")
         assert reply.headers["Content-Type"].startswith("application/openmetrics-text; version=1.0.0")
-        assert len(list(openmetrics(reply.body.decode()))) == len(told)
+        assert len(list(openmetrics(reply.body.decode()))) == len(exported)
 
 
 async def test_metrics_of_earlier_releases_keep_their_names_and_labels(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        await stage.anyone.get("/healthz")
-        labels = {name: {label for label, _ in labels} for name, labels in await series_of(stage)}
-        assert KEPT.items() <= labels.items()
-        stage.server.alerts.begin("queue_old", "it waits", hint="add workers")
-        assert value(await series_of(stage), "swarm_alerts", code="queue_old") == 1
+    async with running_api(tmp_path) as api:
+        await api.anyone.get("/healthz")
+        labels = {name: {label for label, _ in labels} for name, labels in await series_of(api)}
+        assert RELEASED_METRICS.items() <= labels.items()
+        api.server.alerts.begin("queue_old", "it waits", hint="add workers")
+        assert value(await series_of(api), "swarm_alerts", code="queue_old") == 1
 
 
-async def test_whoever_comes_and_whatever_is_asked_metrics_stay_as_many(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        alice, carol = await stage.worker("alice"), await stage.requester("carol")
+async def test_metric_cardinality_is_bounded(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice, carol = await api.worker("alice"), await api.requester("carol")
 
-        async def live(crowd: int) -> None:
-            """Workers come, hosts are asked, tasks fail for odd reasons, somebody tries odd paths and methods."""
-            for one in range(crowd):
-                stage.server.fleet.get_or_create(WorkerRef(f"0x{one:040x}", f"instance-{one}"), f"0x{one:040x}")
-            made = [
-                {"kind": "noop", "urls": [f"http://h{one}-{crowd}.example/"], "tier": f"t{one}"} for one in range(crowd)
+        async def generate_traffic(count: int) -> None:
+            """Use many distinct workers, hosts, failure reasons, paths and methods."""
+            for item in range(count):
+                api.server.fleet.get_or_create(WorkerRef(f"0x{item:040x}", f"instance-{item}"), f"0x{item:040x}")
+            new_tasks = [
+                {"kind": "noop", "urls": [f"http://h{item}-{count}.example/"], "tier": f"t{item}"}
+                for item in range(count)
             ]
-            assert (await carol.post("/v1/tasks", {"tasks": made[:500]})).status == 200
-            await fail_all(alice, (f"odd_{one}" for one in range(min(crowd, 200))))
-            for one in range(min(crowd, 100)):
-                assert (await stage.anyone.get(f"/nowhere-{one}")).status == 404
-                assert (await stage.anyone.call(ODD_METHODS[one % len(ODD_METHODS)], "/v1/tasks")).status == 405
-                assert (await carol.get(f"/v1/tasks/{one}")).status == 404
-                assert (await carol.get(f"/v1/jobs/{one}")).status == 404
+            assert (await carol.post("/v1/tasks", {"tasks": new_tasks[:500]})).status == 200
+            await fail_all(alice, (f"odd_{item}" for item in range(min(count, 200))))
+            for item in range(min(count, 100)):
+                assert (await api.anyone.get(f"/nowhere-{item}")).status == 404
+                assert (await api.anyone.call(ODD_METHODS[item % len(ODD_METHODS)], "/v1/tasks")).status == 405
+                assert (await carol.get(f"/v1/tasks/{item}")).status == 404
+                assert (await carol.get(f"/v1/jobs/{item}")).status == 404
 
-        await live(2)
-        await series_of(stage)  # itself a request
-        few = await series_of(stage)
-        await live(3_000)
-        many = await series_of(stage)
+        await generate_traffic(2)
+        await series_of(api)  # itself a request
+        few = await series_of(api)
+        await generate_traffic(3_000)
+        many = await series_of(api)
         assert value(many, "swarm_workers", state="offline") == 3_000
         assert {name for name in many.keys() ^ few.keys() if name[0] != "swarm_alerts"} == set()
         assert len(many) < 1_000
 
 
-async def test_a_ledger_that_is_away_is_told_and_takes_nothing_else_with_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async with running_api(tmp_path) as stage, serve_metrics(stage.server, "127.0.0.1", 0) as url:
+async def test_other_metrics_survive_ledger_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running_api(tmp_path) as api, serve_metrics(api.server, "127.0.0.1", 0) as url:
 
-        async def away(*_: object, **__: object) -> None:
+        async def unavailable(*_: object, **__: object) -> None:
             raise LedgerUnavailable("ledger.sqlite", "disk I/O error")
 
-        monkeypatch.setattr(stage.server.ledger, "read", away)
-        async with stage.http.get(url) as answer:
-            text = await answer.text()
+        monkeypatch.setattr(api.server.ledger, "read", unavailable)
+        async with api.http.get(url) as response:
+            text = await response.text()
         assert "\nswarm_ledger_up 0" in text
         assert "\nswarm_tasks{" not in text
         assert '\nswarm_workers{state="ready"} 0' in text
 
 
-async def test_metrics_are_served_without_a_key_where_they_have_an_address_of_their_own(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage, serve_metrics(stage.server, "127.0.0.1", 0) as url:
-        assert (await stage.anyone.get("/metrics")).status == 401
-        async with stage.http.get(url) as answer:
-            assert answer.status == 200
-            assert re.search(r"^swarm_build_info\{.*version=", await answer.text(), re.MULTILINE)
-        async with stage.http.get(url.replace("/metrics", "/v1/status")) as answer:
-            assert answer.status == 404
+async def test_separate_metrics_listener_needs_no_key(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api, serve_metrics(api.server, "127.0.0.1", 0) as url:
+        assert (await api.anyone.get("/metrics")).status == 401
+        async with api.http.get(url) as response:
+            assert response.status == 200
+            assert re.search(r"^swarm_build_info\{.*version=", await response.text(), re.MULTILINE)
+        async with api.http.get(url.replace("/metrics", "/v1/status")) as response:
+            assert response.status == 404
         port = int(url.split(":")[2].split("/")[0])
-        with pytest.raises(ConfigurationError, match=rf"can't be served on 127.0.0.1:{port}"):
-            async with serve_metrics(stage.server, "127.0.0.1", port):
+        with pytest.raises(ConfigurationError, match=rf"cannot serve metrics on 127.0.0.1:{port}"):
+            async with serve_metrics(api.server, "127.0.0.1", port):
                 pass
     async with aiohttp.ClientSession() as http:
         with pytest.raises(aiohttp.ClientConnectorError):
             await http.get(url)
 
 
-async def test_tasks_that_a_worker_takes_ahead_are_no_free_slots(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        await (await stage.worker("alice")).poll(free=14)  # of 8 slots
-        status = (await stage.operator.get("/v1/status")).data
-        (alice,) = (await stage.operator.get("/v1/workers")).data["items"]
+async def test_prefetch_capacity_is_not_counted_as_free_slots(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        await (await api.worker("alice")).poll(free=14)  # of 8 slots
+        status = (await api.operator.get("/v1/status")).data
+        (alice,) = (await api.operator.get("/v1/workers")).data["items"]
 
         assert (status["slots"], status["free_slots"], alice["free"]) == (8, 8, 8)
-        assert "\nswarm_free_slots 8" in await text_of(stage)
+        assert "\nswarm_free_slots 8" in await text_of(api)
 
 
-def test_a_metric_that_was_not_declared_is_a_defect() -> None:
+def test_undeclared_metric_raises_key_error() -> None:
     with pytest.raises(KeyError):
         Metrics().count("swarm_surprises_total")
     with pytest.raises(KeyError):

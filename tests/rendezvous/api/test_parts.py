@@ -1,4 +1,4 @@
-"""The parts of the door that need no ledger: codes, limits, challenges, forwarded addresses, the fleet."""
+"""Unit tests that need no ledger: error codes, rate limits, proxies, challenges and the fleet."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def clock() -> Clock:
 
 
 @pytest.fixture
-def site(clock: Clock) -> SettingsPublisher:
+def publisher(clock: Clock) -> SettingsPublisher:
     charter = Charter(seed=SEED, name="test", network_id="net", admission="open", root_urls=("http://127.0.0.1:1",))
     return SettingsPublisher(charter, peer=lambda: None, clock=clock)
 
@@ -68,11 +68,11 @@ def test_a_refusal_is_never_a_success(code: RefusalCode) -> None:
     assert 400 <= STATUS_OF[code] <= 599
 
 
-def test_a_second_worker_is_told_so_by_the_seeds_own_status() -> None:
+def test_invalid_assignee_has_status_400() -> None:
     assert STATUS_OF[RefusalCode.INVALID_ASSIGNEE] == 400
 
 
-def test_faults_of_ours_and_of_the_caller_have_their_codes() -> None:
+def test_exceptions_map_to_error_codes() -> None:
     assert refusal_of(LedgerUnavailable("db", "is down")).code is RefusalCode.LEDGER_UNAVAILABLE  # type: ignore[union-attr]
     assert refusal_of(IpfsUnreachable("kubo", "is down")).code is RefusalCode.IPFS_UNAVAILABLE  # type: ignore[union-attr]
     assert refusal_of(MalformedInput("no")).code is RefusalCode.BAD_REQUEST  # type: ignore[union-attr]
@@ -97,7 +97,7 @@ def test_a_key_is_read_from_a_bearer_header_only(header: str | None, key: str | 
     assert bearer(header) == key
 
 
-def test_a_burst_passes_and_what_is_beyond_waits(clock: Clock) -> None:
+def test_rate_limiter_allows_burst_then_throttles(clock: Clock) -> None:
     limiter = RateLimiter(Limits(key_rate_per_s=2.0, key_burst=3.0), clock=clock)
 
     assert [limiter.charge_key(b"k") for _ in range(3)] == [None] * 3
@@ -135,7 +135,7 @@ def test_a_burst_passes_and_what_is_beyond_waits(clock: Clock) -> None:
     ],
 )
 @pytest.mark.parametrize("peer", ["10.0.0.1", "::ffff:10.0.0.1"])
-def test_only_trusted_proxies_say_who_is_behind_them(forwarded: str, address: str, peer: str) -> None:
+def test_forwarded_for_is_honoured_only_from_trusted_proxies(forwarded: str, address: str, peer: str) -> None:
     class Transport:
         def get_extra_info(self, name: str, default: object = None) -> object:
             return (peer, 1) if name == "peername" else default
@@ -152,53 +152,56 @@ def test_only_trusted_proxies_say_who_is_behind_them(forwarded: str, address: st
 # ── settings, challenges ──────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_settings_are_signed_by_the_swarms_key(site: SettingsPublisher) -> None:
-    settings, key = verify_settings(encode(site.signed()), key_id=site.key_id)
+def test_settings_are_signed_by_the_swarms_key(publisher: SettingsPublisher) -> None:
+    settings, key = verify_settings(encode(publisher.signed()), key_id=publisher.key_id)
 
-    assert key == site.key_id
+    assert key == publisher.key_id
     assert settings.ethereum is None
-    assert settings.swarm.roots == (site.key_id,)
-    assert site.check_challenge(settings.challenge) is None
+    assert settings.swarm.roots == (publisher.key_id,)
+    assert publisher.check_challenge(settings.challenge) is None
 
 
-def test_settings_name_the_kubos_that_keep_the_blocks_apart_from_the_roots() -> None:
+def test_settings_list_stores_separately_from_roots() -> None:
     charter = Charter(seed=SEED, name="test", network_id="net", admission="open", root_urls=(), stores=("12D3Kubo",))
-    site = SettingsPublisher(charter, peer=lambda: None, clock=Clock())
-    settings, _ = verify_settings(encode(site.signed()), key_id=site.key_id)
+    publisher = SettingsPublisher(charter, peer=lambda: None, clock=Clock())
+    settings, _ = verify_settings(encode(publisher.signed()), key_id=publisher.key_id)
 
     assert settings.swarm.stores == ("12D3Kubo",)
-    assert settings.swarm.roots == (site.key_id,)
+    assert settings.swarm.roots == (publisher.key_id,)
 
 
-def test_a_challenge_is_good_for_five_minutes(site: SettingsPublisher, clock: Clock) -> None:
-    challenge = site.new_challenge()
+def test_challenge_expires_after_five_minutes(publisher: SettingsPublisher, clock: Clock) -> None:
+    challenge = publisher.new_challenge()
     clock.now += CHALLENGE_TTL_S
-    assert site.check_challenge(challenge) is None
+    assert publisher.check_challenge(challenge) is None
     clock.now += 1
-    refusal = site.check_challenge(challenge)
+    refusal = publisher.check_challenge(challenge)
     assert refusal is not None
     assert refusal.code is RefusalCode.CHALLENGE_EXPIRED
 
 
-def test_two_challenges_are_never_the_same(site: SettingsPublisher) -> None:
-    assert site.new_challenge() != site.new_challenge()
+def test_challenges_are_unique(publisher: SettingsPublisher) -> None:
+    assert publisher.new_challenge() != publisher.new_challenge()
 
 
 @given(st.text(max_size=80))
-def test_nobody_makes_up_a_challenge(text: str) -> None:
+def test_arbitrary_text_is_not_a_valid_challenge(text: str) -> None:
     charter = Charter(seed=SEED, name="test", network_id="net", admission="open", root_urls=())
     assert SettingsPublisher(charter, peer=lambda: None, clock=Clock()).check_challenge(text) is not None
 
 
-def test_another_swarms_challenge_is_refused(site: SettingsPublisher, clock: Clock) -> None:
+def test_another_swarms_challenge_is_refused(publisher: SettingsPublisher, clock: Clock) -> None:
     charter = Charter(seed=b"\x07" * 32, name="test", network_id="net", admission="open", root_urls=())
-    assert site.check_challenge(SettingsPublisher(charter, peer=lambda: None, clock=clock).new_challenge()) is not None
+    assert (
+        publisher.check_challenge(SettingsPublisher(charter, peer=lambda: None, clock=clock).new_challenge())
+        is not None
+    )
 
 
 # ── the fleet ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-class Pushed:
+class FakeSession:
     def nudge(self) -> None: ...
 
     def cancel(self, tasks: tuple[str, ...]) -> None: ...
@@ -211,7 +214,7 @@ def join(fleet: Fleet, name: str, *, free: int = 8, gossip: bool = True) -> Work
     worker = fleet.get_or_create(ref, name)
     fleet.record_hello(worker, Hello(version="1", kinds={"noop": "1"}, slots=8))
     fleet.record_poll(worker, free=free, gossip=gossip, seen_at=0.0)
-    worker.session = Pushed()
+    worker.session = FakeSession()
     return ref
 
 
@@ -227,52 +230,48 @@ def test_a_worker_is_offline_after_thirty_seconds_of_silence(fleet: Fleet, clock
 
 
 @pytest.mark.parametrize(("workers", "spread_s"), [(1, 0.0), (4, 0.0), (10, 0.36), (200, 11.76)])
-def test_askers_spread_over_the_lag_of_closed_times_the_workers_beyond_four(
-    fleet: Fleet, workers: int, spread_s: float
-) -> None:
+def test_claim_spread_grows_beyond_four_workers(fleet: Fleet, workers: int, spread_s: float) -> None:
     for number in range(workers):
         join(fleet, f"worker {number}")
     assert fleet.spread_s() == pytest.approx(spread_s)
 
 
-def test_idle_workers_are_woken_unless_they_only_want_what_they_hear_by_gossip(fleet: Fleet) -> None:
+def test_idle_lookup_by_kind_excludes_gossip_only_workers(fleet: Fleet) -> None:
     join(fleet, "busy", free=0, gossip=False)
     join(fleet, "hears", gossip=True)
-    deaf = {join(fleet, f"deaf {number}", gossip=False) for number in range(5)}
+    without_gossip = {join(fleet, f"deaf {number}", gossip=False) for number in range(5)}
 
-    assert {worker.ref for worker in fleet.idle("noop")} == deaf
+    assert {worker.ref for worker in fleet.idle("noop")} == without_gossip
     assert fleet.idle("fetch") == []
     assert len(fleet.idle()) == 6
 
 
-def test_workers_that_fall_silent_together_were_cut_off_and_those_that_hang_up_were_not(
-    fleet: Fleet, clock: Clock
-) -> None:
+def test_simultaneous_silence_indicates_partition(fleet: Fleet, clock: Clock) -> None:
     alice, bob, carol = (fleet.get_or_create(join(fleet, name), name) for name in ("alice", "bob", "carol"))
     fleet.record_disconnect(carol)
     assert not fleet.is_silent()
     clock.now += 2 * SILENT_S
     assert fleet.is_silent()
 
-    fleet.record_disconnect(bob)  # as the root does in the end
+    fleet.record_disconnect(bob)  # the root eventually closes silent sessions
     assert fleet.is_silent()
     fleet.record_poll(alice, free=1, gossip=True, seen_at=clock.now)
     assert not fleet.is_silent()
     clock.now += 2 * SILENT_S
-    assert not fleet.is_silent()  # alice alone may as well have died
+    assert not fleet.is_silent()  # a single silent worker may simply have died
 
 
-def test_of_many_idle_workers_those_that_hear_of_new_tasks_ask_the_ledger_seldom(fleet: Fleet, clock: Clock) -> None:
+def test_only_notifiable_idle_workers_skip_the_ledger(fleet: Fleet, clock: Clock) -> None:
     workers = [fleet.get_or_create(join(fleet, f"worker-{number}"), "") for number in range(40)]
-    hears, asks, *_ = workers
-    asks.gossip, asks.session = False, None
+    subscribed, polling, *_ = workers
+    polling.gossip, polling.session = False, None
     for worker in workers:
         worker.idle_at = clock.now
     clock.now += 10
-    assert (fleet.can_skip_ledger(hears), fleet.can_skip_ledger(asks)) == (True, False)
+    assert (fleet.can_skip_ledger(subscribed), fleet.can_skip_ledger(polling)) == (True, False)
 
 
-def test_what_the_ledger_keeps_of_a_worker_comes_back_after_a_restart(fleet: Fleet, clock: Clock) -> None:
+def test_saved_workers_are_restored_after_restart(fleet: Fleet, clock: Clock) -> None:
     ref = join(fleet, "alice")
     seen = fleet.take_unsaved()
     assert fleet.take_unsaved() == ()
@@ -285,17 +284,17 @@ def test_what_the_ledger_keeps_of_a_worker_comes_back_after_a_restart(fleet: Fle
     assert again.state(worker) == "offline"
 
 
-async def test_a_worker_silent_for_an_hour_is_forgotten_and_comes_back_from_the_ledger(clock: Clock) -> None:
-    kept: dict[WorkerRef, SeenWorker] = {}
+async def test_silent_worker_is_evicted_and_reloaded_from_ledger(clock: Clock) -> None:
+    saved: dict[WorkerRef, SeenWorker] = {}
 
     async def recall(ref: WorkerRef) -> SeenWorker | None:
-        return kept.get(ref)
+        return saved.get(ref)
 
     fleet = Fleet(clock=clock, fits=fits, recall=recall)
     silent, connected, unsaved = (join(fleet, name) for name in ("silent", "connected", "unsaved"))
     for ref in (silent, unsaved):
         fleet.get_or_create(ref, ref.address).session = None
-    kept.update({seen.worker: seen for seen in fleet.take_unsaved()})
+    saved.update({seen.worker: seen for seen in fleet.take_unsaved()})
     fleet.get_or_create(unsaved, "unsaved").unsaved = True
     clock.now += EVICT_AFTER_S
     fleet.evict_silent()
@@ -312,7 +311,7 @@ async def test_a_worker_silent_for_an_hour_is_forgotten_and_comes_back_from_the_
     assert silent in fleet
 
 
-# ── what a ledger can keep ────────────────────────────────────────────────────────────────────────────────────────
+# Storable values
 
 
 _JSON = st.recursive(
@@ -323,7 +322,7 @@ _JSON = st.recursive(
 
 
 @given(value=_JSON, escaped=st.booleans())
-def test_the_quick_scan_never_lets_pass_what_the_walk_refuses(value: object, escaped: bool) -> None:
+def test_fast_scan_agrees_with_check_storable(value: object, escaped: bool) -> None:
     raw = json.dumps(value, ensure_ascii=escaped).encode("utf-8", "surrogatepass")
     assert find_unstorable(raw, value) == check_storable(value)
 
@@ -331,6 +330,6 @@ def test_the_quick_scan_never_lets_pass_what_the_walk_refuses(value: object, esc
 @pytest.mark.parametrize(
     "raw", [b'"\\u0000"', b'"\\uD800"', b'"\\udfff"', b"9223372036854775808", b"1e999", b"-1E+400"]
 )
-def test_what_no_ledger_keeps_is_found_in_the_bytes(raw: bytes) -> None:
+def test_fast_scan_finds_unstorable_values(raw: bytes) -> None:
     value = float("inf") if b"e" in raw.lower() and b"u" not in raw else json.loads(raw)
     assert find_unstorable(raw, value) is not None

@@ -1,4 +1,4 @@
-"""A root as its operator runs it: the process, its files, its commands, its errors."""
+"""Tests for the ``swarm-root`` process: startup, shutdown, files, commands and errors."""
 
 from __future__ import annotations
 
@@ -33,19 +33,19 @@ from tests.postgres import Postgres
 
 
 @attrs.frozen
-class Ran:
+class CommandResult:
     code: int
     out: str
     err: str
 
 
-async def run(home: Path, *arguments: str) -> Ran:
-    ran = preloaded.run("swarm-root", *arguments, env={"XDG_CONFIG_HOME": str(home / "config")})
-    return Ran(ran.returncode, ran.stdout, ran.stderr)
+async def run(home: Path, *arguments: str) -> CommandResult:
+    result = preloaded.run("swarm-root", *arguments, env={"XDG_CONFIG_HOME": str(home / "config")})
+    return CommandResult(result.returncode, result.stdout, result.stderr)
 
 
 @attrs.define
-class Running:
+class RunningRoot:
     process: preloaded.Process
     ready: dict[str, Any]
     log: Path
@@ -56,7 +56,7 @@ class Running:
 
 
 @contextlib.asynccontextmanager
-async def root(home: Path, *arguments: str) -> AsyncIterator[Running]:
+async def root(home: Path, *arguments: str) -> AsyncIterator[RunningRoot]:
     ready_file, log = home / "ready.json", home / "root.log"
     ready_file.unlink(missing_ok=True)
     with log.open("ab") as sink:
@@ -72,18 +72,18 @@ async def root(home: Path, *arguments: str) -> AsyncIterator[Running]:
             while not ready_file.exists():
                 assert process.poll() is None, log.read_text()
                 await asyncio.sleep(0.02)
-        yield Running(process, json.loads(ready_file.read_text()), log)
+        yield RunningRoot(process, json.loads(ready_file.read_text()), log)
     finally:
         process.kill()
         process.wait(TEST_TIMEOUT_S)
 
 
 async def settings_of(ready: dict[str, Any]) -> bytes:
-    async with aiohttp.ClientSession() as http, http.get(f"{ready['door']}/settings") as answer:
-        return await answer.read()
+    async with aiohttp.ClientSession() as http, http.get(f"{ready['door']}/settings") as response:
+        return await response.read()
 
 
-async def test_a_root_starts_says_where_it_is_and_stops_cleanly(tmp_path: Path) -> None:
+async def test_root_starts_writes_ready_file_and_stops_cleanly(tmp_path: Path) -> None:
     bind = f"127.0.0.1:{free_port()}"
     async with root(tmp_path, "--bind", bind, "--p2p", "off") as running:
         link = parse_join_link(running.ready["join_link"])
@@ -98,12 +98,12 @@ async def test_a_root_starts_says_where_it_is_and_stops_cleanly(tmp_path: Path) 
         for private in (key_file, profile, tmp_path / "data" / "swarm.key", tmp_path / "ready.json"):
             assert stat.S_IMODE(private.stat().st_mode) == 0o600, private
         assert await running.stop() == 0
-    said = running.log.read_text()
-    assert "Traceback" not in said
-    assert '"root_stopped"' in said
+    output = running.log.read_text()
+    assert "Traceback" not in output
+    assert '"root_stopped"' in output
 
 
-async def test_a_new_root_leaves_the_login_of_another_alone_and_says_how_to_change_it(tmp_path: Path) -> None:
+async def test_root_keeps_existing_login_and_prints_hint(tmp_path: Path) -> None:
     profile = tmp_path / "config" / "swarm" / "profile.json"
     profile.parent.mkdir(parents=True)
     profile.write_text('{"url": "http://root.example", "key": "another"}')
@@ -114,7 +114,7 @@ async def test_a_new_root_leaves_the_login_of_another_alone_and_says_how_to_chan
     assert json.loads(profile.read_text())["key"] == "another"
 
 
-async def test_a_root_that_is_told_to_stop_twice_ends_though_its_database_doesnt_answer(
+async def test_second_signal_forces_exit_when_database_hangs(
     tmp_path: Path, postgres: Postgres, postgres_database: str
 ) -> None:
     options = ("--bind", f"127.0.0.1:{free_port()}", "--p2p", "off", "--ledger", postgres_database)
@@ -128,25 +128,25 @@ async def test_a_root_that_is_told_to_stop_twice_ends_though_its_database_doesnt
     assert "stopping; tell it again to end it at once" in running.log.read_text()
 
 
-async def test_a_root_that_is_told_to_stop_hangs_up_where_its_database_doesnt_answer(
+async def test_shutdown_disconnects_from_hung_database(
     tmp_path: Path, postgres: Postgres, postgres_database: str
 ) -> None:
     options = ("--bind", f"127.0.0.1:{free_port()}", "--p2p", "off", "--ledger", postgres_database)
     async with root(tmp_path, *options) as running:
         with postgres.frozen(postgres_database):
             async with asyncio.timeout(TEST_TIMEOUT_S):
-                while '"ledger_unavailable"' not in running.log.read_text():  # noqa: ASYNC110 -- another process says so, whose writer waits by then
+                while '"ledger_unavailable"' not in running.log.read_text():  # noqa: ASYNC110 -- polls another process's log
                     await asyncio.sleep(0.1)
             assert await running.stop() == 0
-    said = running.log.read_text()
-    assert '"ledger_hung_up"' in said
-    assert '"root_stopped"' in said
-    assert "Traceback" not in said
+    output = running.log.read_text()
+    assert '"ledger_hung_up"' in output
+    assert '"root_stopped"' in output
+    assert "Traceback" not in output
 
 
-async def test_a_root_with_a_peer_tells_its_addresses_and_keeps_its_port(tmp_path: Path) -> None:
+async def test_root_publishes_peer_addresses_and_reuses_port(tmp_path: Path) -> None:
     bind = f"127.0.0.1:{free_port()}"
-    seen = []
+    addresses = []
     for _ in range(2):
         async with root(tmp_path, "--bind", bind, "--mdns", "off") as running:
             settings, key = verify_settings(await settings_of(running.ready), key_id=None)
@@ -154,16 +154,16 @@ async def test_a_root_with_a_peer_tells_its_addresses_and_keeps_its_port(tmp_pat
             assert running.ready["peer_id"] == settings.peer.id == key
             assert settings.peer.ipfs == f"/ip4/127.0.0.1/tcp/{bind.rpartition(':')[2]}/http"
             assert settings.peer.topic == f"/swarm/{settings.swarm.network_id}/tasks/1"
-            seen.append(settings.peer.addrs)
+            addresses.append(settings.peer.addrs)
             started = time.monotonic()
             assert await running.stop(signal.SIGINT) == 0
             assert time.monotonic() - started < 10
-    assert seen[0] == seen[1]
-    assert seen[0][0].startswith("/ip4/127.0.0.1/tcp/")
+    assert addresses[0] == addresses[1]
+    assert addresses[0][0].startswith("/ip4/127.0.0.1/tcp/")
     assert "Traceback" not in running.log.read_text()
 
 
-async def test_a_root_at_port_0_says_the_real_ports_everywhere(tmp_path: Path) -> None:
+async def test_port_zero_is_replaced_by_actual_port(tmp_path: Path) -> None:
     options = ("--bind", "127.0.0.1:0", "--p2p-listen", "/ip4/127.0.0.1/tcp/0", "--mdns", "off")
     async with root(tmp_path, *options) as running:
         settings, _ = verify_settings(await settings_of(running.ready), key_id=None)
@@ -174,20 +174,20 @@ async def test_a_root_at_port_0_says_the_real_ports_everywhere(tmp_path: Path) -
         assert settings.peer.ipfs == f"/ip4/127.0.0.1/tcp/{door.rpartition(':')[2]}/http"
         invited = await run(tmp_path, "invite", "--data", str(tmp_path / "data"))
         profile = json.loads((tmp_path / "config" / "swarm" / "profile.json").read_text())
-        named = (door, *settings.peer.addrs, invited.out.partition("#")[0], profile["url"])
+        urls = (door, *settings.peer.addrs, invited.out.partition("#")[0], profile["url"])
     assert profile["url"] == door
     assert invited.out.startswith(f"{door}/join#")
-    assert len(named) == 4
-    for place in named:
-        assert not re.search(r"(:|/tcp/)0\b", place), place
+    assert len(urls) == 4
+    for address in urls:
+        assert not re.search(r"(:|/tcp/)0\b", address), address
 
 
-async def test_no_link_is_made_for_another_ledger_than_the_roots(tmp_path: Path) -> None:
+async def test_invite_requires_the_roots_ledger(tmp_path: Path) -> None:
     elsewhere, data = str(tmp_path / "elsewhere.sqlite"), str(tmp_path / "data")
     async with root(tmp_path, "--bind", f"127.0.0.1:{free_port()}", "--p2p", "off", "--ledger", elsewhere):
-        refused = await run(tmp_path, "invite", "--data", data)
-        assert (refused.code, refused.out) == (2, "")
-        assert "name it with --ledger" in refused.err
+        rejected = await run(tmp_path, "invite", "--data", data)
+        assert (rejected.code, rejected.out) == (2, "")
+        assert "name it with --ledger" in rejected.err
         assert (await run(tmp_path, "invite", "--data", data, "--ledger", elsewhere)).code == 0
 
 
@@ -199,27 +199,27 @@ async def test_a_second_root_on_the_same_directory_is_refused(tmp_path: Path) ->
     assert "Traceback" not in second.err
 
 
-async def test_a_port_in_use_is_told_with_what_to_do(tmp_path: Path) -> None:
+async def test_port_in_use_error_has_hint(tmp_path: Path) -> None:
     port = free_port()
     async with root(tmp_path, "--bind", f"127.0.0.1:{port}", "--p2p", "off"):
         other = await run(tmp_path, "run", "--data", str(tmp_path / "other"), "--bind", f"127.0.0.1:{port}")
     assert other.code == 2
-    assert not (tmp_path / "other").exists(), "nothing was begun"
+    assert not (tmp_path / "other").exists(), "nothing should be created"
     assert f"127.0.0.1:{port}" in other.err
     assert "--bind" in other.err
     assert "Traceback" not in other.err
 
 
-async def test_a_peer_that_cannot_listen_is_told_with_what_to_do(tmp_path: Path) -> None:
-    ran = await run(tmp_path, "run", "--data", str(tmp_path / "data"), "--bind", f"127.0.0.1:{free_port()}",
+async def test_peer_listen_error_names_address(tmp_path: Path) -> None:
+    result = await run(tmp_path, "run", "--data", str(tmp_path / "data"), "--bind", f"127.0.0.1:{free_port()}",
                     "--p2p-listen", "/ip4/192.0.2.1/tcp/4001")  # fmt: skip
-    assert ran.code == 2
-    assert "192.0.2.1" in ran.err
-    assert "Traceback" not in ran.err
+    assert result.code == 2
+    assert "192.0.2.1" in result.err
+    assert "Traceback" not in result.err
 
 
 def certificate(directory: Path) -> tuple[Path, Path]:
-    """A self-signed certificate of 127.0.0.1, and its key."""
+    """Create a self-signed certificate for 127.0.0.1 and its key."""
     import datetime
     import ipaddress
 
@@ -230,7 +230,7 @@ def certificate(directory: Path) -> tuple[Path, Path]:
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "root")])
     now = datetime.datetime.now(datetime.UTC)
-    made = (
+    cert = (
         x509.CertificateBuilder()
         .subject_name(name)
         .issuer_name(name)
@@ -242,14 +242,14 @@ def certificate(directory: Path) -> tuple[Path, Path]:
         .sign(key, hashes.SHA256())
     )
     cert_file, key_file = directory / "cert.pem", directory / "key.pem"
-    cert_file.write_bytes(made.public_bytes(serialization.Encoding.PEM))
+    cert_file.write_bytes(cert.public_bytes(serialization.Encoding.PEM))
     key_file.write_bytes(
         key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     )
     return cert_file, key_file
 
 
-async def test_a_door_with_a_certificate_speaks_tls(tmp_path: Path) -> None:
+async def test_root_serves_tls(tmp_path: Path) -> None:
     cert, key = certificate(tmp_path)
     bind = f"127.0.0.1:{free_port()}"
     async with root(
@@ -257,14 +257,14 @@ async def test_a_door_with_a_certificate_speaks_tls(tmp_path: Path) -> None:
     ) as running:
         assert running.ready["door"] == f"https://{bind}"
         trusted = ssl.create_default_context(cafile=cert)
-        async with aiohttp.ClientSession() as http, http.get(f"https://{bind}/healthz", ssl=trusted) as answer:
-            assert answer.status == 200
+        async with aiohttp.ClientSession() as http, http.get(f"https://{bind}/healthz", ssl=trusted) as response:
+            assert response.status == 200
 
 
-async def test_a_door_open_to_others_without_tls_warns_and_admits_by_invite(tmp_path: Path) -> None:
-    ran = await run(tmp_path, "run", "--data", str(tmp_path / "data"), "--bind", "192.0.2.1:8765", "--p2p", "off")
-    assert "door_without_tls" in ran.err
-    assert "--bind" in ran.err  # this machine doesn't have that address
+async def test_public_bind_without_tls_warns_and_requires_invite(tmp_path: Path) -> None:
+    result = await run(tmp_path, "run", "--data", str(tmp_path / "data"), "--bind", "192.0.2.1:8765", "--p2p", "off")
+    assert "door_without_tls" in result.err
+    assert "--bind" in result.err  # this machine doesn't have that address
     assert RootSettings(bind=Bind(host="192.0.2.1", port=8765)).effective_admission == "invite"
     assert RootSettings(bind=Bind(host="::1", port=8765)).effective_admission == "open"
 
@@ -276,7 +276,7 @@ def test_a_root_behind_a_local_reverse_proxy_requires_an_invite_by_default() -> 
 
 
 @pytest.mark.parametrize(
-    ("host", "public_url", "nowhere"),
+    ("host", "public_url", "is_missing"),
     [
         ("0.0.0.0", None, True),  # noqa: S104 -- nothing is bound
         ("::", "http://localhost:8765", True),
@@ -285,11 +285,11 @@ def test_a_root_behind_a_local_reverse_proxy_requires_an_invite_by_default() -> 
         ("127.0.0.1", None, False),
     ],
 )
-def test_a_link_that_names_this_machine_to_others_is_known(host: str, public_url: str | None, nowhere: bool) -> None:
-    assert RootSettings(bind=Bind(host=host, port=8765), public_url=public_url).lacks_public_url is nowhere
+def test_missing_public_url_is_detected(host: str, public_url: str | None, is_missing: bool) -> None:
+    assert RootSettings(bind=Bind(host=host, port=8765), public_url=public_url).lacks_public_url is is_missing
 
 
-async def test_a_profile_that_is_there_is_never_changed(tmp_path: Path) -> None:
+async def test_existing_profile_is_not_overwritten(tmp_path: Path) -> None:
     profile = tmp_path / "config" / "swarm" / "profile.json"
     profile.parent.mkdir(parents=True)
     profile.write_text("mine")
@@ -297,17 +297,17 @@ async def test_a_profile_that_is_there_is_never_changed(tmp_path: Path) -> None:
         assert profile.read_text() == "mine"
 
 
-async def test_invites_and_keys_are_given_and_revoked_while_the_root_runs(tmp_path: Path) -> None:
+async def test_invites_and_keys_can_be_managed_while_root_runs(tmp_path: Path) -> None:
     data = str(tmp_path / "data")
     async with (
         root(tmp_path, "--bind", f"127.0.0.1:{free_port()}", "--p2p", "off", "--admission", "invite") as running,
         aiohttp.ClientSession() as http,
     ):
-        given = await run(tmp_path, "invite", "--data", data)
-        link = parse_join_link(given.out.strip())
+        invitation = await run(tmp_path, "invite", "--data", data)
+        link = parse_join_link(invitation.out.strip())
         assert link.url == running.ready["door"]
         assert link.invite is not None
-        assert given.err == (
+        assert invitation.err == (
             "warning: this link works on this machine alone: give --url, or run the root with --public-url, "
             "and --bind if it listens to nobody else\n"
         )
@@ -321,22 +321,22 @@ async def test_invites_and_keys_are_given_and_revoked_while_the_root_runs(tmp_pa
         assert second.err.splitlines()[1:] == ["the earlier key of requester carol stops working"]
         key = second.out.strip()
         tasks = f"{running.ready['door']}/v1/tasks"
-        async with http.get(tasks, headers={"Authorization": f"Bearer {key}"}) as answer:
-            assert answer.status == 200
+        async with http.get(tasks, headers={"Authorization": f"Bearer {key}"}) as response:
+            assert response.status == 200
         assert "requester\tcarol\tgood" in (await run(tmp_path, "keys", "list", "--data", data)).out
         revoked = await run(tmp_path, "keys", "revoke", "carol", "--data", data)
         assert (revoked.code, revoked.out) == (0, "revoked carol's keys: 1\n")
-        async with asyncio.timeout(TEST_TIMEOUT_S):  # the door believes a key for up to 5 s
+        async with asyncio.timeout(TEST_TIMEOUT_S):  # keys are cached for up to 5 s
             while True:
-                async with http.get(tasks, headers={"Authorization": f"Bearer {key}"}) as answer:
-                    if answer.status == 401:
-                        assert (await answer.json())["error"]["code"] == "key_revoked"
+                async with http.get(tasks, headers={"Authorization": f"Bearer {key}"}) as response:
+                    if response.status == 401:
+                        assert (await response.json())["error"]["code"] == "key_revoked"
                         break
                 await asyncio.sleep(0.1)
 
 
 @pytest.mark.parametrize(
-    ("arguments", "code", "says"),
+    ("arguments", "code", "expected"),
     [
         (("run", "--bnd", "x"), 2, "--bind"),
         (("run", "--bind", "nowhere"), 2, "127.0.0.1:8765"),
@@ -348,22 +348,24 @@ async def test_invites_and_keys_are_given_and_revoked_while_the_root_runs(tmp_pa
         (("gc", "--min-age", "soon"), 2, "a duration"),
     ],
 )
-async def test_a_mistake_is_told_in_two_lines(tmp_path: Path, arguments: tuple[str, ...], code: int, says: str) -> None:
-    ran = await run(tmp_path, *arguments, "--data", str(tmp_path / "data"))
-    assert ran.code == code
-    assert ran.err.startswith("error: ")
-    assert says in ran.err
-    assert "Traceback" not in ran.err
+async def test_usage_errors_have_hint_and_no_traceback(
+    tmp_path: Path, arguments: tuple[str, ...], code: int, expected: str
+) -> None:
+    result = await run(tmp_path, *arguments, "--data", str(tmp_path / "data"))
+    assert result.code == code
+    assert result.err.startswith("error: ")
+    assert expected in result.err
+    assert "Traceback" not in result.err
 
 
-async def test_an_unknown_variable_names_the_nearest(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unknown_environment_variable_suggests_closest(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SWARM_ROOT_BNID", "127.0.0.1:1")
-    ran = await run(tmp_path, "init", "--data", str(tmp_path / "data"))
-    assert ran.code == 2
-    assert "SWARM_ROOT_BIND" in ran.err
+    result = await run(tmp_path, "init", "--data", str(tmp_path / "data"))
+    assert result.code == 2
+    assert "SWARM_ROOT_BIND" in result.err
 
 
-async def test_a_swarm_keeps_its_key_and_a_lost_one_is_no_new_swarm(tmp_path: Path) -> None:
+async def test_init_is_idempotent_and_fails_if_key_is_lost(tmp_path: Path) -> None:
     data = tmp_path / "data"
     assert (await run(tmp_path, "init", "--data", str(data), "--name", "ours")).code == 0
     first = find_directory(data)
@@ -383,20 +385,20 @@ def test_help_imports_nothing_slow() -> None:
         "try: main()\n"
         "finally: print({'aiohttp', 'libp2p', 'sqlalchemy', 'trio', 'web3'} & set(sys.modules), file=sys.stderr)"
     )
-    ran = subprocess.run([sys.executable, "-c", program], check=False, capture_output=True, text=True)
+    result = subprocess.run([sys.executable, "-c", program], check=False, capture_output=True, text=True)
 
-    assert ran.stderr.strip() == "set()"
+    assert result.stderr.strip() == "set()"
 
 
-async def test_a_root_serves_its_metrics_where_it_is_told(tmp_path: Path) -> None:
+async def test_metrics_bind_option(tmp_path: Path) -> None:
     port = free_port()
     options = ("--bind", f"127.0.0.1:{free_port()}", "--p2p", "off", "--metrics-bind", f"127.0.0.1:{port}")
     async with (
         root(tmp_path, *options) as running,
         aiohttp.ClientSession() as http,
-        http.get(f"http://127.0.0.1:{port}/metrics") as answer,
+        http.get(f"http://127.0.0.1:{port}/metrics") as response,
     ):
-        assert "swarm_ledger_up 1" in await answer.text()
+        assert "swarm_ledger_up 1" in await response.text()
         assert await running.stop() == 0
-    taken = await run(tmp_path, "run", "--data", str(tmp_path / "data"), *options[:4], "--metrics-bind", "nowhere")
-    assert (taken.code, "an address and a port, such as" in taken.err) == (2, True)
+    invalid = await run(tmp_path, "run", "--data", str(tmp_path / "data"), *options[:4], "--metrics-bind", "nowhere")
+    assert (invalid.code, "an address and a port, such as" in invalid.err) == (2, True)

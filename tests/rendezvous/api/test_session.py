@@ -1,4 +1,4 @@
-"""The session: turns over a WebSocket, and what the door says first."""
+"""Tests for WebSocket sessions: polls and pushes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import pytest
 
 from rendezvous.api.dispatch import sessions as session_module
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
-from rendezvous.fleet import Worker as Known
+from rendezvous.fleet import Worker as FleetWorker
 from rendezvous.ledger.models.admin_ops import Revoke
 from swarm.content.car import encode_car
 from swarm.content.cid import raw_cid
@@ -26,25 +26,25 @@ from tests.rendezvous.api_harness import HELLO, ApiHarness, Worker, running_api
 
 
 @attrs.define
-class Talk:
+class SessionClient:
     """A worker's end of a session."""
 
     socket: aiohttp.ClientWebSocketResponse
     worker: Worker
 
-    async def say(self, **said: Any) -> None:
-        await self.socket.send_bytes(encode(self.worker.build_poll(**said)))
+    async def send_poll(self, **fields: Any) -> None:
+        await self.socket.send_bytes(encode(self.worker.build_poll(**fields)))
 
-    async def hear(self) -> dict[str, Any]:
+    async def receive(self) -> dict[str, Any]:
         async with asyncio.timeout(TEST_TIMEOUT_S):
             message = await self.socket.receive()
         assert message.type is aiohttp.WSMsgType.BINARY, message
         frame: dict[str, Any] = json.loads(message.data)
         return frame
 
-    async def take(self, **said: Any) -> dict[str, Any]:
-        await self.say(**said)
-        return await self.hear()
+    async def poll(self, **fields: Any) -> dict[str, Any]:
+        await self.send_poll(**fields)
+        return await self.receive()
 
     async def closed(self) -> int | None:
         async with asyncio.timeout(TEST_TIMEOUT_S):
@@ -56,290 +56,290 @@ class Talk:
 
 
 @contextlib.asynccontextmanager
-async def talk(stage: ApiHarness, worker: Worker) -> AsyncIterator[Talk]:
-    async with stage.http.ws_connect(
-        f"{stage.url}/v1/session", headers={"Authorization": f"Bearer {worker.key}"}
+async def open_session(api: ApiHarness, worker: Worker) -> AsyncIterator[SessionClient]:
+    async with api.http.ws_connect(
+        f"{api.url}/v1/session", headers={"Authorization": f"Bearer {worker.key}"}
     ) as socket:
-        yield Talk(socket, worker)
+        yield SessionClient(socket, worker)
 
 
-async def test_turns_are_answered_over_a_session(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        alice, carol = await stage.worker("alice"), await stage.requester("carol")
-        await stage.submit(carol, 2)
-        async with talk(stage, alice) as session:
-            answer = await session.take(want=2)
-            assert (answer["frame"], answer["n"], len(answer["grants"])) == ("turn", 1, 2)
-            done = [alice.done(grant) for grant in answer["grants"]]
-            answer = await session.take(done=done)
-            assert [outcome["status"] for outcome in answer["outcomes"]] == ["completed"] * 2
+async def test_polling_over_session(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice, carol = await api.worker("alice"), await api.requester("carol")
+        await api.submit(carol, 2)
+        async with open_session(api, alice) as session:
+            response = await session.poll(want=2)
+            assert (response["frame"], response["n"], len(response["grants"])) == ("turn", 1, 2)
+            done = [alice.done(grant) for grant in response["grants"]]
+            response = await session.poll(done=done)
+            assert [outcome["status"] for outcome in response["outcomes"]] == ["completed"] * 2
 
 
-async def test_turns_that_are_sent_ahead_are_answered_in_order(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        alice = await stage.worker("alice")
-        async with talk(stage, alice) as session:
+async def test_pipelined_polls_are_handled_in_order(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice = await api.worker("alice")
+        async with open_session(api, alice) as session:
             for _ in range(10):
-                await session.say()
-            assert [(await session.hear())["n"] for _ in range(10)] == list(range(1, 11))
+                await session.send_poll()
+            assert [(await session.receive())["n"] for _ in range(10)] == list(range(1, 11))
 
 
 def page(alice: Worker, grant: dict[str, Any], body: bytes) -> dict[str, Any]:
-    """The report of a page with this body."""
+    """Build a completion for a page with this body."""
     fetched = UrlOutcome(url="http://h0.example/", status=200, body=ContentRef(cid=raw_cid(body), size_bytes=len(body)))
     return alice.done(grant, outcomes=(fetched,))
 
 
-async def test_contents_that_come_just_before_the_turn_need_no_upload(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        alice, carol = await stage.worker("alice"), await stage.requester("carol")
-        await stage.submit(carol, 1)
-        async with talk(stage, alice) as session:
-            (grant,) = (await session.take(want=1))["grants"]
+async def test_blocks_can_be_sent_over_session_before_poll(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice, carol = await api.worker("alice"), await api.requester("carol")
+        await api.submit(carol, 1)
+        async with open_session(api, alice) as session:
+            (grant,) = (await session.poll(want=1))["grants"]
             body = b"<h1>Tea</h1>" * 1_000
             await session.socket.send_bytes(b"".join(encode_car([(raw_cid(body), body)])))
-            (outcome,) = (await session.take(done=[page(alice, grant, body)]))["outcomes"]
+            (outcome,) = (await session.poll(done=[page(alice, grant, body)]))["outcomes"]
         assert outcome["status"] == "completed"
         assert (await carol.get(f"/v1/content/{raw_cid(body)}")).body == body
 
 
-@pytest.mark.parametrize("broken", ["cut off", "not what its CID promises"])
-async def test_a_result_whose_contents_came_broken_is_asked_for_again(tmp_path: Path, broken: str) -> None:
-    async with running_api(tmp_path) as stage:
-        alice, carol = await stage.worker("alice"), await stage.requester("carol")
-        await stage.submit(carol, 1)
-        async with talk(stage, alice) as session:
-            (grant,) = (await session.take(want=1))["grants"]
+@pytest.mark.parametrize("broken", ["truncated", "corrupt"])
+async def test_blocks_from_broken_car_are_reported_missing(tmp_path: Path, broken: str) -> None:
+    async with running_api(tmp_path) as api:
+        alice, carol = await api.worker("alice"), await api.requester("carol")
+        await api.submit(carol, 1)
+        async with open_session(api, alice) as session:
+            (grant,) = (await session.poll(want=1))["grants"]
             body = b"<h1>Tea</h1>"
             car = b"".join(encode_car([(raw_cid(body), body)]))
-            if broken == "cut off":
+            if broken == "truncated":
                 await session.socket.send_bytes(car[:-1])
-                refused = await session.hear()
-                assert (refused["n"], refused["error"]["code"]) == (0, "bad_request")
+                rejected = await session.receive()
+                assert (rejected["n"], rejected["error"]["code"]) == (0, "bad_request")
             else:
                 await session.socket.send_bytes(car[:-1] + b"?")
-            (outcome,) = (await session.take(done=[page(alice, grant, body)]))["outcomes"]
+            (outcome,) = (await session.poll(done=[page(alice, grant, body)]))["outcomes"]
         assert outcome["error"]["code"] == "result_unreadable"
         assert outcome["error"]["details"] == {"missing": [raw_cid(body)]}
 
 
-async def test_a_repeated_turn_is_answered_the_same_over_another_session(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        alice, carol = await stage.worker("alice"), await stage.requester("carol")
-        await stage.submit(carol, 1)
-        async with talk(stage, alice) as session:
-            first = await session.take(want=1)
+async def test_poll_can_be_retried_on_new_session(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice, carol = await api.worker("alice"), await api.requester("carol")
+        await api.submit(carol, 1)
+        async with open_session(api, alice) as session:
+            first = await session.poll(want=1)
         alice.n -= 1
-        async with talk(stage, alice) as session:
-            second = await session.take(want=1)
+        async with open_session(api, alice) as session:
+            second = await session.poll(want=1)
         assert first == second
 
 
-async def test_an_idle_worker_without_gossip_is_nudged_when_a_task_comes(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        alice, bob, carol = await stage.worker("alice"), await stage.worker("bob"), await stage.requester("carol")
-        async with talk(stage, alice) as deaf, talk(stage, bob) as hears:
-            await deaf.take(gossip=False)
-            await hears.take(gossip=True)
-            await stage.submit(carol, 5)
-            assert (await deaf.hear())["frame"] == "nudge"
-            answer = await hears.take(want=1)
-            assert answer["frame"] == "turn"  # it wasn't nudged: gossip reaches it
+async def test_idle_worker_without_gossip_is_woken(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice, bob, carol = await api.worker("alice"), await api.worker("bob"), await api.requester("carol")
+        async with open_session(api, alice) as unsubscribed, open_session(api, bob) as subscribed:
+            await unsubscribed.poll(gossip=False)
+            await subscribed.poll(gossip=True)
+            await api.submit(carol, 5)
+            assert (await unsubscribed.receive())["frame"] == "nudge"
+            response = await subscribed.poll(want=1)
+            assert response["frame"] == "turn"  # no wake-up, because it receives gossip
 
 
-async def test_only_as_many_are_nudged_as_there_are_tasks(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage, contextlib.AsyncExitStack() as stack:
-        carol = await stage.requester("carol")
+async def test_one_worker_is_woken_per_task(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api, contextlib.AsyncExitStack() as stack:
+        carol = await api.requester("carol")
         sessions = []
         for number in range(4):
-            worker = await stage.worker(f"worker {number}")
-            sessions.append(await stack.enter_async_context(talk(stage, worker)))
-            await sessions[-1].take()
-        await stage.submit(carol, 2)
-        frames = [(await session.take(want=1))["frame"] for session in sessions]
+            worker = await api.worker(f"worker {number}")
+            sessions.append(await stack.enter_async_context(open_session(api, worker)))
+            await sessions[-1].poll()
+        await api.submit(carol, 2)
+        frames = [(await session.poll(want=1))["frame"] for session in sessions]
         assert sorted(frames) == ["nudge", "nudge", "turn", "turn"]
 
 
-async def test_workers_that_want_tasks_are_woken_although_they_hear_gossip_each_for_others(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        alice, bob, carol = await stage.worker("alice"), await stage.worker("bob"), await stage.requester("carol")
-        async with talk(stage, alice) as one, talk(stage, bob) as other:
-            await one.take(want=8, gossip=True)
-            await other.take(want=8, gossip=True)
-            tasks = await stage.submit(carol, 4)
-            nudges = [await one.hear(), await other.hear()]
+async def test_waiting_workers_are_offered_disjoint_tasks(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice, bob, carol = await api.worker("alice"), await api.worker("bob"), await api.requester("carol")
+        async with open_session(api, alice) as first, open_session(api, bob) as second:
+            await first.poll(want=8, gossip=True)
+            await second.poll(want=8, gossip=True)
+            tasks = await api.submit(carol, 4)
+            nudges = [await first.receive(), await second.receive()]
             assert [len(nudge["tasks"]) for nudge in nudges] == [2, 2]
             assert {task for nudge in nudges for task in nudge["tasks"]} == set(tasks)
 
 
-async def test_a_task_that_comes_back_nudges_too(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        alice, bob, carol = await stage.worker("alice"), await stage.worker("bob"), await stage.requester("carol")
-        await stage.submit(carol, 1)
+async def test_released_task_wakes_idle_worker(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice, bob, carol = await api.worker("alice"), await api.worker("bob"), await api.requester("carol")
+        await api.submit(carol, 1)
         (grant,) = (await bob.poll(want=1))["grants"]
-        async with talk(stage, alice) as session:
-            await session.take()
+        async with open_session(api, alice) as session:
+            await session.poll()
             await bob.poll(released=[{"task": grant["task"]["id"], "fence": grant["fence"]}])
-            assert (await session.hear())["frame"] == "nudge"
+            assert (await session.receive())["frame"] == "nudge"
 
 
-async def test_the_holder_is_notified_of_a_cancel_at_once(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        alice, carol = await stage.worker("alice"), await stage.requester("carol")
-        (task,) = await stage.submit(carol, 1)
-        async with talk(stage, alice) as session:
-            await session.take(want=1)
+async def test_cancellation_is_pushed_to_worker(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice, carol = await api.worker("alice"), await api.requester("carol")
+        (task,) = await api.submit(carol, 1)
+        async with open_session(api, alice) as session:
+            await session.poll(want=1)
             await carol.post(f"/v1/tasks/{task}/cancel")
-            frame = await session.hear()
+            frame = await session.receive()
             assert (frame["frame"], frame["tasks"]) == ("cancel", [task])
 
 
 async def test_a_second_session_of_a_worker_replaces_the_first(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        alice = await stage.worker("alice")
-        async with talk(stage, alice) as first, talk(stage, alice) as second:
+    async with running_api(tmp_path) as api:
+        alice = await api.worker("alice")
+        async with open_session(api, alice) as first, open_session(api, alice) as second:
             assert await first.closed() == session_module.CLOSE_REPLACED
-            assert (await second.take())["frame"] == "turn"
+            assert (await second.poll())["frame"] == "turn"
 
 
 async def test_a_session_whose_key_is_revoked_is_closed_with_4001(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(session_module, "RECHECK_S", 0.05)
-    async with running_api(tmp_path) as stage:
-        alice = await stage.worker("alice")
-        async with talk(stage, alice) as session:
-            await session.take()
-            await stage.server.ledger.call(Revoke(owner=alice.address, who="operator", why="a test"))
-            stage.server.keys.clear_cache()
+    async with running_api(tmp_path) as api:
+        alice = await api.worker("alice")
+        async with open_session(api, alice) as session:
+            await session.poll()
+            await api.server.ledger.call(Revoke(owner=alice.address, who="operator", why="a test"))
+            api.server.keys.clear_cache()
             assert await session.closed() == 4001
 
 
 @pytest.mark.parametrize(
     "message", [b"", b"[]", b"{", b"\xff", b'{"boot":"b"}', b'{"boot":"boot-0001","n":1,"free":1,"surprise":1}']
 )
-async def test_what_is_no_turn_is_refused_and_the_session_goes_on(tmp_path: Path, message: bytes) -> None:
-    async with running_api(tmp_path) as stage:
-        alice = await stage.worker("alice")
-        async with talk(stage, alice) as session:
+async def test_invalid_message_is_rejected_and_session_continues(tmp_path: Path, message: bytes) -> None:
+    async with running_api(tmp_path) as api:
+        alice = await api.worker("alice")
+        async with open_session(api, alice) as session:
             await session.socket.send_bytes(message)
-            frame = await session.hear()
+            frame = await session.receive()
             assert (frame["frame"], frame["error"]["code"]) == ("refused", "bad_request")
-            assert (await session.take())["frame"] == "turn"
+            assert (await session.poll())["frame"] == "turn"
 
 
-async def test_a_flood_of_what_is_no_turn_ends_the_session(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        alice = await stage.worker("alice")
-        async with talk(stage, alice) as session:
+async def test_too_many_invalid_messages_close_session(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice = await api.worker("alice")
+        async with open_session(api, alice) as session:
             for _ in range(session_module.MAX_INVALID_MESSAGES + 1):
                 await session.socket.send_bytes(b"{")
             for _ in range(session_module.MAX_INVALID_MESSAGES):
-                assert (await session.hear())["frame"] == "refused"
+                assert (await session.receive())["frame"] == "refused"
             assert await session.closed() == session_module.CLOSE_POLICY
 
 
-async def test_who_takes_turns_too_often_over_a_session_is_told_when_to_come_back(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        alice, now_s = await stage.worker("alice"), [0.0]
+async def test_session_polls_are_rate_limited(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice, now_s = await api.worker("alice"), [0.0]
         limiter = RateLimiter(Limits(key_rate_per_s=0.5, key_burst=3), clock=lambda: now_s[0])
-        object.__setattr__(stage.server, "limiter", limiter)
-        async with talk(stage, alice) as session:  # the upgrade is a call too
-            frames = [await session.take() for _ in range(3)]
+        object.__setattr__(api.server, "limiter", limiter)
+        async with open_session(api, alice) as session:  # the upgrade request counts too
+            frames = [await session.poll() for _ in range(3)]
             assert [frame["frame"] for frame in frames] == ["turn", "turn", "refused"]
             assert (frames[2]["n"], frames[2]["error"]["code"]) == (3, "rate_limited")
             assert frames[2]["error"]["retry_after_s"] == 2.0
             now_s[0] += 2.0
-            assert (await session.take())["frame"] == "turn"
+            assert (await session.poll())["frame"] == "turn"
 
 
-async def test_a_worker_that_does_not_read_its_pushes_is_cut(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_worker_that_stops_reading_is_disconnected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(session_module, "SEND_TIMEOUT_S", 0.2)
-    async with running_api(tmp_path) as stage:
-        alice = await stage.worker("alice")
-        async with talk(stage, alice) as session:
-            await session.take()
-            (worker,) = stage.server.fleet.all()
+    async with running_api(tmp_path) as api:
+        alice = await api.worker("alice")
+        async with open_session(api, alice) as session:
+            await session.poll()
+            (worker,) = api.server.fleet.all()
             assert worker.session is not None
-            for _ in range(30):  # more than what the two sockets hold, left unread
+            for _ in range(30):  # enough to fill both socket buffers
                 worker.session.cancel(("a" * 36,) * 20_000)
             async with asyncio.timeout(TEST_TIMEOUT_S):
-                await _ended(stage, worker)
-        async with talk(stage, alice) as session:
-            assert (await session.take())["frame"] == "turn"
+                await _wait_closed(api, worker)
+        async with open_session(api, alice) as session:
+            assert (await session.poll())["frame"] == "turn"
 
 
-async def _ended(stage: ApiHarness, worker: Known) -> None:
+async def _wait_closed(api: ApiHarness, worker: FleetWorker) -> None:
     while True:
-        if worker.session is None and len(stage.server.sessions) == 0:
+        if worker.session is None and len(api.server.sessions) == 0:
             return
         await asyncio.sleep(0.02)
 
 
 async def test_a_session_needs_a_workers_key_and_an_upgrade(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        alice, carol = await stage.worker("alice"), await stage.requester("carol")
-        assert (await stage.anyone.get("/v1/session")).code == "unauthorized"
+    async with running_api(tmp_path) as api:
+        alice, carol = await api.worker("alice"), await api.requester("carol")
+        assert (await api.anyone.get("/v1/session")).code == "unauthorized"
         assert (await carol.get("/v1/session")).code == "forbidden"
         assert (await alice.get("/v1/session")).code == "bad_request"
 
 
-async def test_a_stopping_root_says_goodbye(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        alice = await stage.worker("alice")
-        async with talk(stage, alice) as session:
-            await session.take()
-            closing = asyncio.create_task(stage.server.sessions.close_all())
+async def test_shutdown_closes_sessions_with_1001(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice = await api.worker("alice")
+        async with open_session(api, alice) as session:
+            await session.poll()
+            closing = asyncio.create_task(api.server.sessions.close_all())
             assert await session.closed() == 1001
             await closing
 
 
-async def test_a_hungry_worker_is_nudged_when_a_paced_host_may_be_asked_again(tmp_path: Path) -> None:
-    async with running_api(tmp_path, host_rate=5.0) as stage:
-        alice, carol = await stage.worker("alice"), await stage.requester("carol")
+async def test_waiting_worker_is_woken_when_rate_limit_allows(tmp_path: Path) -> None:
+    async with running_api(tmp_path, host_rate=5.0) as api:
+        alice, carol = await api.worker("alice"), await api.requester("carol")
         urls = [f"http://slow.example/{number}" for number in range(7)]
         await carol.post("/v1/tasks", {"tasks": [{"kind": "noop", "urls": [url]} for url in urls]})
-        async with talk(stage, alice) as session:
-            answer = await session.take(want=7, gossip=True)
-            held = [{"task": grant["task"]["id"], "fence": grant["fence"]} for grant in answer["grants"]]
+        async with open_session(api, alice) as session:
+            response = await session.poll(want=7, gossip=True)
+            held = [{"task": grant["task"]["id"], "fence": grant["fence"]} for grant in response["grants"]]
             assert len(held) == 5  # the burst
             while len(held) < 7:
-                assert (await session.hear())["frame"] == "nudge"
-                grants = (await session.take(want=8 - len(held), held=held, gossip=True))["grants"]
-                assert grants  # two, where this process was held up for long
+                assert (await session.receive())["frame"] == "nudge"
+                grants = (await session.poll(want=8 - len(held), held=held, gossip=True))["grants"]
+                assert grants  # possibly two, on a slow machine
                 held += [{"task": grant["task"]["id"], "fence": grant["fence"]} for grant in grants]
 
 
-async def test_a_worker_that_says_goodbye_is_offline_at_once(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        alice = await stage.worker("alice")
-        async with talk(stage, alice) as session:
-            await session.take(free=0)
-            (busy,) = (await stage.operator.get("/v1/workers")).data["items"]
+async def test_clean_close_marks_worker_offline(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice = await api.worker("alice")
+        async with open_session(api, alice) as session:
+            await session.poll(free=0)
+            (busy,) = (await api.operator.get("/v1/workers")).data["items"]
             await session.socket.close()
         async with asyncio.timeout(TEST_TIMEOUT_S):
-            while (await stage.operator.get("/v1/workers")).data["items"][0]["status"] != "offline":
+            while (await api.operator.get("/v1/workers")).data["items"][0]["status"] != "offline":
                 pass
         assert busy["status"] == "busy"
 
 
-async def test_a_worker_that_got_at_once_what_it_was_told_of_is_told_of_the_next_task(tmp_path: Path) -> None:
-    async with running_api(tmp_path, host_rate=1_000.0) as stage:
-        alice, carol = await stage.worker("alice"), await stage.requester("carol")
-        async with talk(stage, alice) as session:
+async def test_wakeup_racing_with_poll_does_not_suppress_next_wakeup(tmp_path: Path) -> None:
+    async with running_api(tmp_path, host_rate=1_000.0) as api:
+        alice, carol = await api.worker("alice"), await api.requester("carol")
+        async with open_session(api, alice) as session:
             frames: list[str] = []
-            while frames != ["nudge", "turn"]:  # until a task comes while a turn is under way that gets it
-                submission = asyncio.create_task(stage.submit(carol, 1))
+            while frames != ["nudge", "turn"]:  # retry until a poll in progress claims the new task
+                submission = asyncio.create_task(api.submit(carol, 1))
                 frames, grants = [], []
-                await session.say(hello=HELLO, want=8)
+                await session.send_poll(hello=HELLO, want=8)
                 while not grants:
-                    answer = await session.hear()
-                    frames.append(answer["frame"])
-                    grants = answer.get("grants", [])
+                    response = await session.receive()
+                    frames.append(response["frame"])
+                    grants = response.get("grants", [])
                     if frames == ["turn", "nudge"]:
-                        await session.say(want=8)
+                        await session.send_poll(want=8)
                 await submission
                 if frames != ["nudge", "turn"]:
-                    await session.take(free=0, done=[alice.done(grant) for grant in grants])
-            (task,) = await stage.submit(carol, 1)
-            assert await session.hear() == {"frame": "nudge", "tasks": [task]}
+                    await session.poll(free=0, done=[alice.done(grant) for grant in grants])
+            (task,) = await api.submit(carol, 1)
+            assert await session.receive() == {"frame": "nudge", "tasks": [task]}

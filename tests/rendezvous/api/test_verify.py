@@ -1,4 +1,4 @@
-"""Whose results the door looks at: a walk over blocks is done for nobody who couldn't end a task by it."""
+"""Tests for result verification, which walks blocks only for a worker that holds the lease."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ def world(tmp_path: Path) -> Iterator[World]:
     world.close()
 
 
-async def test_a_result_for_anothers_task_is_refused_before_it_is_looked_at(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        alice, bob = await stage.worker("alice"), await stage.worker("bob")
-        (grant,) = await granted(stage, alice)
+async def test_result_for_other_workers_task_is_rejected_before_verification(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice, bob = await api.worker("alice"), await api.worker("bob")
+        (grant,) = await granted(api, alice)
         task = grant["task"]["id"]
         claimed = bob.done(grant, outcomes=(UNREADABLE,))
 
@@ -36,55 +36,57 @@ async def test_a_result_for_anothers_task_is_refused_before_it_is_looked_at(tmp_
         assert outcome["error"]["code"] == "invalid_assignee"
         single = {name: value for name, value in claimed.items() if name != "task"}
         assert (await bob.post(f"/v1/tasks/{task}/complete", single)).code == "invalid_assignee"
-        assert (await stage.operator.get(f"/v1/tasks/{task}")).data["status"] == "active"
+        assert (await api.operator.get(f"/v1/tasks/{task}")).data["status"] == "active"
 
 
-async def test_a_task_is_looked_at_once_a_turn(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        alice = await stage.worker("alice")
-        (grant,) = await granted(stage, alice)
-        said = alice.done(grant)
-        (outcome,) = (await alice.poll(done=[said, said]))["outcomes"]
+async def test_duplicate_result_in_one_poll_has_one_outcome(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice = await api.worker("alice")
+        (grant,) = await granted(api, alice)
+        done = alice.done(grant)
+        (outcome,) = (await alice.poll(done=[done, done]))["outcomes"]
         assert outcome["status"] == "completed"
 
 
-def test_a_result_that_nobody_looked_at_ends_nothing(world: World) -> None:
+def test_unverified_result_does_not_complete_task(world: World) -> None:
     task = world.submit_one()
     (lease,) = world.claim(ALICE)
-    blind = DoneItem(task=task, fence=lease.fence, cid=CID, size_bytes=0, verified=False)
+    unverified = DoneItem(task=task, fence=lease.fence, cid=CID, size_bytes=0, verified=False)
 
-    refused = world.apply(TakeTurn(worker=ALICE, boot="", facts=NOOP, done=(blind,), partial=True)).ended[0].outcome
+    rejected = (
+        world.apply(TakeTurn(worker=ALICE, boot="", facts=NOOP, done=(unverified,), partial=True)).ended[0].outcome
+    )
 
-    assert isinstance(refused, Refusal)
-    assert refused.code is RefusalCode.RESULT_UNREADABLE
+    assert isinstance(rejected, Refusal)
+    assert rejected.code is RefusalCode.RESULT_UNREADABLE
     assert world.task(task).status == "active"
     assert world.complete(ALICE, lease) is Status.COMPLETED
 
 
-def test_only_live_leases_of_the_worker_may_be_ended(world: World) -> None:
+def test_only_own_active_leases_are_completable(world: World) -> None:
     world.submit(*(new_task() for _ in range(2)))
-    (mine,), (theirs,) = world.claim(ALICE), world.claim(BOB)
-    guessed = LeaseRef(mine.task, mine.fence + 7)
+    (own_lease,), (other_lease,) = world.claim(ALICE), world.claim(BOB)
+    guessed = LeaseRef(own_lease.task, own_lease.fence + 7)
 
-    assert world.reader.completable_leases(ALICE, [mine, theirs, guessed]) == {mine}
-    world.complete(ALICE, mine)
-    assert world.reader.completable_leases(ALICE, [mine]) == frozenset()
+    assert world.reader.completable_leases(ALICE, [own_lease, other_lease, guessed]) == {own_lease}
+    world.complete(ALICE, own_lease)
+    assert world.reader.completable_leases(ALICE, [own_lease]) == frozenset()
 
 
-async def test_each_result_of_a_turn_is_judged_by_its_own_contents(tmp_path: Path) -> None:
-    here, longer = b"a page", b"another page"
-    nowhere, no_cid = raw_cid(b"nowhere"), "bafkrei../../../../../../../../../../../../../../../../../etc"
+async def test_results_in_one_poll_are_verified_independently(tmp_path: Path) -> None:
+    stored, longer = b"a page", b"another page"
+    missing, no_cid = raw_cid(b"nowhere"), "bafkrei../../../../../../../../../../../../../../../../../etc"
     bodies = [
-        (raw_cid(here), len(here), "completed"),
-        (nowhere, 7, "result_unreadable"),
+        (raw_cid(stored), len(stored), "completed"),
+        (missing, 7, "result_unreadable"),
         (raw_cid(longer), len(longer) - 1, "result_unreadable"),
         (no_cid, 6, "result_unreadable"),
         (raw_cid(longer), len(longer), "completed"),
     ]
-    async with running_api(tmp_path) as stage:
-        alice = await stage.worker("alice")
-        await stage.server.store.put_many([(raw_cid(data), data) for data in (here, longer)])
-        grants = await granted(stage, alice, len(bodies))
+    async with running_api(tmp_path) as api:
+        alice = await api.worker("alice")
+        await api.server.store.put_many([(raw_cid(data), data) for data in (stored, longer)])
+        grants = await granted(api, alice, len(bodies))
         done = [
             alice.done(
                 grant, outcomes=(UrlOutcome(url="http://site.test/", body=ContentRef(cid=cid, size_bytes=size_bytes)),)
@@ -93,4 +95,4 @@ async def test_each_result_of_a_turn_is_judged_by_its_own_contents(tmp_path: Pat
         ]
         outcomes = (await alice.poll(done=done))["outcomes"]
 
-    assert [one.get("status") or one["error"]["code"] for one in outcomes] == [expected for *_, expected in bodies]
+    assert [item.get("status") or item["error"]["code"] for item in outcomes] == [expected for *_, expected in bodies]
