@@ -26,5 +26,5 @@ def test_benchmark_compares_swarm_with_dramatiq() -> None:
     )
     assert result.returncode == 0, result.stderr[-3000:]
     for name in ("swarm, batched", "swarm, unbatched", "dramatiq, not persisted", "dramatiq, AOF always"):
-        assert re.search(rf"^1 {name} .*/s .*p50.*p99.*µs a task", result.stdout, re.MULTILINE), result.stdout
+        assert re.search(rf"^1 {name} .*/s .*p50.*p99.*µs per task", result.stdout, re.MULTILINE), result.stdout
     assert len(re.findall(r"^swarm, (?:un)?batched: x [0-9.]+ ", result.stdout, re.MULTILINE)) == 4, result.stdout

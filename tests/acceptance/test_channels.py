@@ -76,7 +76,7 @@ def test_worker_redeems_vouchers_without_the_root(scene: Scene, paid: Paid) -> N
     assert f"redeemed 0.012eth for {address}" in output
     assert settled_wei(paid, address) == TASKS * REWARD
     assert paid.ether(address) > ETHER
-    assert "all of it was paid" in money(alice, "redeem", "--yes")
+    assert "already paid in full" in money(alice, "redeem", "--yes")
 
     root.start()  # the ledger catches up with the redemption
     until(lambda: all_have(root, tasks, "paid"), "the ledger to follow", guard=[root.process])
@@ -119,6 +119,6 @@ def test_operator_can_pay_out_workers_without_ether(scene: Scene, paid: Paid) ->
     options = ("--data", str(root.data), *paid.options[:6])
     result = run("swarm-root", "channel", "pay", "--all", "--yes", *options)
     assert result.returncode == 0, result.stdout + result.stderr
-    assert "the running root pays 0.012eth" in result.stdout
+    assert "the root will pay 0.012eth" in result.stdout
     until(lambda: all_have(root, tasks, "paid"), "the workers to be paid", guard=[root.process])
     assert sum(paid.ether(worker.address) for worker in workers if worker.address) == TASKS * REWARD

@@ -41,7 +41,7 @@ def test_interrupted_crawl_resumes_and_yields_each_page_once(scene: Scene) -> No
     until(lambda: log.exists() and log.read_text().count("/product/") > PRODUCTS // 4, "some pages", guard=[first])
     first.signal(signal.SIGINT)
     assert first.wait(TEST_TIMEOUT_S) == 130
-    assert "the same command goes on" in first.log.read_text()
+    assert "command to resume" in first.log.read_text()
     assert not table.exists()
 
     requests = log.read_text().count("/product/")
@@ -51,7 +51,7 @@ def test_interrupted_crawl_resumes_and_yields_each_page_once(scene: Scene) -> No
     second = _crawl(scene, "second", url, "-o", str(table))
     assert second.wait(TEST_TIMEOUT_S) == 0
     output = second.log.read_text()
-    assert "going on where it was paused" in output
+    assert "resuming the crawl" in output
     with table.open(newline="") as file:
         rows = list(csv.DictReader(file))
     numbers = sorted(int(row["title"].rsplit(" ", 1)[1]) for row in rows)
@@ -62,7 +62,7 @@ def test_interrupted_crawl_resumes_and_yields_each_page_once(scene: Scene) -> No
     requests = Counter(log.read_text().split())
     homes = {f"XDG_{name}_HOME": str(scene.directory / name.lower()) for name in ("CONFIG", "DATA", "STATE")}
     env = {**homes, "SWARM_PROFILE": str(scene.directory / "none.json")}
-    job = output.partition("swarm results ")[2].partition(" ")[0]
+    job = output.partition("swarm results ")[2].partition("'")[0]
     parsed = scene.start("parse", [*command("swarm"), "parse", job, "-e", "picture=img::attr(src)"], env=env)
     assert parsed.wait(TEST_TIMEOUT_S) == 0
     assert parsed.out.read_text().count(f'"{url}/img/') == PRODUCTS
@@ -133,7 +133,9 @@ def test_another_machine_joins_with_printed_command(scene: Scene) -> None:
         homes = {f"XDG_{name}_HOME": str(scene.directory / name.lower()) for name in ("CONFIG", "DATA", "STATE")}
         options = ["--rate", "10", "--allow-private", "on", "--share", "-o", str(scene.directory / "pages.csv")]
         crawl = scene.start("crawl", ["swarm", "crawl", f"http://{address}:8000/", *options], netns=here, env=homes)
-        line = until(lambda: re.search(r"helps by: (.+)", crawl.log.read_text()), "how to join", guard=[crawl])[1]
+        line = until(
+            lambda: re.search(r"to add another machine, run: (.+)", crawl.log.read_text()), "how to join", guard=[crawl]
+        )[1]
 
         bob = scene.start(
             "bob",
@@ -159,7 +161,7 @@ def test_submit_works_without_a_swarm(scene: Scene) -> None:
     results = scene.start("results", [*command("swarm"), "results", job, "--failed"], env=env)
     assert results.wait(TEST_TIMEOUT_S) == 0
     assert results.out.read_text().count("address_refused") == 3  # private addresses are blocked by default
-    assert "--allow-private on lets it" in submitted.log.read_text()
+    assert "pass --allow-private on to crawl" in submitted.log.read_text()
     options = ["-e", "title=h1::text", "--allow-private", "on", "--rate", "0"]
     again = scene.start("again", [*command("swarm"), "submit", *urls, *options], env=env)
     assert again.wait(TEST_TIMEOUT_S) == 0

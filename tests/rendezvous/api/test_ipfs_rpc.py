@@ -479,14 +479,14 @@ async def test_car_blocks_are_stored_by_cid(rpc: Rpc, in_form: bool) -> None:
 @pytest.mark.parametrize(
     ("body", "message"),
     [
-        (b"", "cut off"),
-        (car(b"block")[:-1], "cut off"),
+        (b"", "truncated"),
+        (car(b"block")[:-1], "truncated"),
         (b"\x04nope", "not a CAR"),
-        (car(b"block").replace(b"block", b"other"), "aren't those of"),
-        (car(b"block") + b"\xff\xff\xff\xff\x0f", "at most"),
+        (car(b"block").replace(b"block", b"other"), "does not match"),
+        (car(b"block") + b"\xff\xff\xff\xff\x0f", "exceeds the limit"),
         (car(b"block") + b"\x02ab", "CID"),
     ],
-    ids=["nothing", "cut off", "something else", "wrong bytes", "too long", "no CID"],
+    ids=["nothing", "truncated", "something else", "wrong bytes", "too long", "no CID"],
 )
 @pytest.mark.parametrize("in_form", [True, False], ids=["form", "body"])
 async def test_malformed_or_corrupt_car_is_rejected(rpc: Rpc, body: bytes, message: str, in_form: bool) -> None:

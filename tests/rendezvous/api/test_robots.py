@@ -12,7 +12,7 @@ from tests.sites import Page, Site, head, open_site, reply
 
 #: Broken robots.txt responses, keyed by the expected error text.
 BROKEN: dict[str, Page] = {
-    "answered 503": reply(status=503),
+    "returned HTTP 503": reply(status=503),
     "peer closed connection without sending complete message body": head(200, {"Content-Length": "99"}) + b"User-agent",
     "bad_encoding": reply(gzip.compress(b"")[:10] + b"\xff" * 40, headers={"Content-Encoding": "gzip"}),
     "unreachable": b"",
@@ -44,8 +44,8 @@ async def test_unavailable_robots_txt_holds_only_that_host(tmp_path: Path) -> No
             for expected, site in broken.items():
                 for task in tasks[expected]:
                     message = (await carol.get(f"/v1/tasks/{task}/why")).data["message"]
-                    assert message.startswith(f"nothing is asked of 127.0.0.1:{site.port} for ")
-                    assert f"robots.txt of {site.url} can't be read" in message
+                    assert message.startswith(f"requests to 127.0.0.1:{site.port} are on hold for ")
+                    assert f"robots.txt of {site.url} cannot be read" in message
                     assert expected in message
 
         async with running_api(tmp_path, host_rate=0.0, allow_private=True) as api:  # restart the root

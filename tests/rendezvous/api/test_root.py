@@ -109,7 +109,7 @@ async def test_root_keeps_existing_login_and_prints_hint(tmp_path: Path) -> None
     profile.write_text('{"url": "http://root.example", "key": "another"}')
     async with root(tmp_path, "--bind", f"127.0.0.1:{free_port()}", "--p2p", "off") as running:
         login = f"swarm login {running.ready['door']} --key-file {running.ready['operator_key_file']}"
-        assert f"to use this root: {login}" in running.log.read_text()
+        assert f"to use this root, run: {login}" in running.log.read_text()
         assert await running.stop() == 0
     assert json.loads(profile.read_text())["key"] == "another"
 
@@ -125,7 +125,7 @@ async def test_second_signal_forces_exit_when_database_hangs(
                     running.process.send_signal(signal.SIGTERM)
                     await asyncio.sleep(0.1)
         assert running.process.returncode == 128 + signal.SIGTERM
-    assert "stopping; tell it again to end it at once" in running.log.read_text()
+    assert "stopping; press Ctrl-C again to exit immediately" in running.log.read_text()
 
 
 async def test_shutdown_disconnects_from_hung_database(
@@ -187,7 +187,7 @@ async def test_invite_requires_the_roots_ledger(tmp_path: Path) -> None:
     async with root(tmp_path, "--bind", f"127.0.0.1:{free_port()}", "--p2p", "off", "--ledger", elsewhere):
         rejected = await run(tmp_path, "invite", "--data", data)
         assert (rejected.code, rejected.out) == (2, "")
-        assert "name it with --ledger" in rejected.err
+        assert "pass the same --ledger" in rejected.err
         assert (await run(tmp_path, "invite", "--data", data, "--ledger", elsewhere)).code == 0
 
 
@@ -308,24 +308,24 @@ async def test_invites_and_keys_can_be_managed_while_root_runs(tmp_path: Path) -
         assert link.url == running.ready["door"]
         assert link.invite is not None
         assert invitation.err == (
-            "warning: this link works on this machine alone: give --url, or run the root with --public-url, "
-            "and --bind if it listens to nobody else\n"
+            "warning: this link works only on this machine: pass --url, or run the root with --public-url "
+            "(and --bind, if it listens only on loopback)\n"
         )
         elsewhere = await run(tmp_path, "invite", "--url", "https://root.example", "--data", data)
         assert (elsewhere.out.startswith("https://root.example/join#"), elsewhere.err) == (True, "")
         assert parse_join_link(running.ready["join_link"]).invite not in {None, link.invite}
 
         first = await run(tmp_path, "keys", "add", "requester", "carol", "--data", data)
-        assert first.err == "this is the key of requester carol; it isn't shown again\n"
+        assert first.err == "created a key for requester carol; it will not be shown again\n"
         second = await run(tmp_path, "keys", "add", "requester", "carol", "--allowance", "1eth", "--data", data)
-        assert second.err.splitlines()[1:] == ["the earlier key of requester carol stops working"]
+        assert second.err.splitlines()[1:] == ["the previous key of requester carol is revoked"]
         key = second.out.strip()
         tasks = f"{running.ready['door']}/v1/tasks"
         async with http.get(tasks, headers={"Authorization": f"Bearer {key}"}) as response:
             assert response.status == 200
-        assert "requester\tcarol\tgood" in (await run(tmp_path, "keys", "list", "--data", data)).out
+        assert "requester\tcarol\tactive" in (await run(tmp_path, "keys", "list", "--data", data)).out
         revoked = await run(tmp_path, "keys", "revoke", "carol", "--data", data)
-        assert (revoked.code, revoked.out) == (0, "revoked carol's keys: 1\n")
+        assert (revoked.code, revoked.out) == (0, "keys revoked for carol: 1\n")
         async with asyncio.timeout(TEST_TIMEOUT_S):  # keys are cached for up to 5 s
             while True:
                 async with http.get(tasks, headers={"Authorization": f"Bearer {key}"}) as response:

@@ -161,7 +161,7 @@ async def test_repeated_failures_quarantine_worker_on_all_hosts(tmp_path: Path) 
         assert "grants" not in await mallory.poll(want=8)
         rejected = await mallory.post(f"/v1/tasks/{other}/claim", {})
         assert rejected.code == "quarantined"
-        assert f"{MAX_FAILED_CHECKS} of its results weren't what their pages say" in rejected.body["error"]["message"]
+        assert f"{MAX_FAILED_CHECKS} of its results failed spot checks" in rejected.body["error"]["message"]
         (rule,) = (await api.operator.get("/v1/rules")).data["items"]
         assert (rule["kind"], rule["host"], rule["worker"]) == (
             "quarantine",
