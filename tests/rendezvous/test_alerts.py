@@ -1,4 +1,4 @@
-"""Alerts: what begins and ends them, who is told; a webhook is told each state once and keeps nobody waiting."""
+"""Tests for raising, resolving and delivering alerts."""
 
 from __future__ import annotations
 
@@ -41,42 +41,42 @@ from tests.rendezvous.api_harness import ApiHarness, Worker, full_disk, running_
 SECRET = b"a secret of the tests"
 
 
-# ── the list of alerts ────────────────────────────────────────────────────────────────────────────────────────────
+# The alert registry
 
 
 def _alerts(now: float = 100.0) -> tuple[Alerts, list[tuple[str, str, bool]]]:
-    alerts, told = Alerts(wall=lambda: now), []
-    alerts.subscribe(lambda alert, begins: told.append((alert.code, alert.subject, begins)))
-    return alerts, told
+    alerts, notifications = Alerts(wall=lambda: now), []
+    alerts.subscribe(lambda alert, begins: notifications.append((alert.code, alert.subject, begins)))
+    return alerts, notifications
 
 
-def test_only_the_two_ends_of_an_alert_are_told() -> None:
-    alerts, told = _alerts()
-    for sentence in ("bad", "worse"):
-        alerts.begin("disk", sentence, hint="delete something", since=90.0)
+def test_listeners_are_notified_once_at_start_and_end() -> None:
+    alerts, notifications = _alerts()
+    for message in ("bad", "worse"):
+        alerts.begin("disk", message, hint="delete something", since=90.0)
     assert [(alert.message, alert.since) for alert in alerts.active] == [("worse", 90.0)]
     alerts.end("disk")
     alerts.end("disk")
-    assert told == [("disk", "", True), ("disk", "", False)]
+    assert notifications == [("disk", "", True), ("disk", "", False)]
     assert alerts.active == ()
 
 
-def test_alerts_of_one_code_are_apart_by_their_subject() -> None:
-    alerts, told = _alerts()
+def test_alerts_are_keyed_by_subject() -> None:
+    alerts, notifications = _alerts()
     for host in ("a", "b", "c"):
         alerts.begin("blocks", "x", hint="y", subject=host)
     alerts.end_all_except("blocks", ["b"])
     assert [alert.subject for alert in alerts.active] == ["b"]
-    assert sorted(subject for _, subject, begins in told if not begins) == ["a", "c"]
+    assert sorted(subject for _, subject, begins in notifications if not begins) == ["a", "c"]
 
 
-def test_a_burning_fleet_fills_no_list_without_end() -> None:
-    alerts, told = _alerts()
+def test_active_alerts_are_capped() -> None:
+    alerts, notifications = _alerts()
     with capture_logs() as logs:
-        for _ in range(3):  # whoever sees a trouble says so again and again
+        for _ in range(3):  # detectors repeat their alerts
             for number in range(300):
                 alerts.begin("low", "x", hint="y", subject=str(number))
-    assert len(alerts.active) == len(told) == 200
+    assert len(alerts.active) == len(notifications) == 200
     assert [line["active"] for line in logs if line["event"] == "alerts_not_listed"] == [200]
     alerts.end("low", "0")
     with capture_logs() as logs:
@@ -85,7 +85,7 @@ def test_a_burning_fleet_fills_no_list_without_end() -> None:
     assert [line["event"] for line in logs] == ["alert_began", "alerts_not_listed"]
 
 
-def test_a_tally_forgets_what_is_older_than_its_window() -> None:
+def test_tally_discards_counts_outside_window() -> None:
     tally = Tally()
     for at in (0.0, 30.0, 61.0):
         tally.add("a", at=at)
@@ -95,150 +95,150 @@ def test_a_tally_forgets_what_is_older_than_its_window() -> None:
     assert tally.counts(now=1e6) == {}
 
 
-# ── what raises them ──────────────────────────────────────────────────────────────────────────────────────────────
+# Alert conditions
 
 
 @pytest.fixture(autouse=True)
-def _looks_often(monkeypatch: pytest.MonkeyPatch) -> None:
+def _short_check_interval(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(watch_module, "CHECK_INTERVAL_S", 0.02)
 
 
-async def _lasting(stage: ApiHarness) -> dict[str, dict[str, Any]]:
-    return {alert["code"]: alert for alert in (await stage.operator.get("/v1/alerts")).data["items"]}
+async def _active_alerts(harness: ApiHarness) -> dict[str, dict[str, Any]]:
+    return {alert["code"]: alert for alert in (await harness.operator.get("/v1/alerts")).data["items"]}
 
 
 async def _until(probe: Callable[[], Any]) -> Any:
     async with asyncio.timeout(TEST_TIMEOUT_S):
         while True:
-            found = await probe()
-            if found:
-                return found
+            result = await probe()
+            if result:
+                return result
             await asyncio.sleep(0.01)
 
 
 async def _fail(worker: Worker, number: int, reason: str) -> None:
     for _ in range(0, number, 8):
         grants = (await worker.poll(want=8)).get("grants", [])
-        failed = [{"task": one["task"]["id"], "fence": one["fence"], "reason": reason} for one in grants]
+        failed = [{"task": grant["task"]["id"], "fence": grant["fence"], "reason": reason} for grant in grants]
         await worker.poll(free=0, failed=failed)
 
 
-async def test_a_worker_whose_success_dips_is_told_of_by_name_and_no_other(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
-        alice, bob, carol = await stage.worker("alice"), await stage.worker("bob"), await stage.requester("carol")
-        await stage.submit(carol, 32)
+async def test_low_success_alert_names_only_the_failing_worker(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as harness:
+        alice, bob, carol = await harness.worker("alice"), await harness.worker("bob"), await harness.requester("carol")
+        await harness.submit(carol, 32)
         grants = (await bob.poll(want=8))["grants"]
         await bob.poll(free=0, done=[bob.done(grant) for grant in grants])
         await _fail(alice, 24, "http_4xx")
-        alert = await _until(lambda: _code(stage, SUCCESS_LOW))
+        alert = await _until(lambda: _find_alert(harness, SUCCESS_LOW))
         assert alert["subject"] == alice.address
         assert "0 of the last 24" in alert["message"]
         assert "swarm-root revoke" in alert["hint"]
-        (shown,) = (await stage.operator.get("/v1/status")).data["alerts"]
+        (shown,) = (await harness.operator.get("/v1/status")).data["alerts"]
         assert shown["code"] == SUCCESS_LOW
-        assert 'swarm_alerts{code="worker_success_low"} 1' in (await stage.operator.get("/metrics")).body.decode()
+        assert 'swarm_alerts{code="worker_success_low"} 1' in (await harness.operator.get("/metrics")).body.decode()
 
 
-async def _code(stage: ApiHarness, code: str) -> dict[str, Any] | None:
-    return (await _lasting(stage)).get(code)
+async def _find_alert(harness: ApiHarness, code: str) -> dict[str, Any] | None:
+    return (await _active_alerts(harness)).get(code)
 
 
-async def test_a_site_that_blocks_is_told_of(tmp_path: Path) -> None:
-    async with running_api(tmp_path, alert_blocks=2, host_rate=0.0) as stage:
-        alice, carol = await stage.worker("alice"), await stage.requester("carol")
-        made = [{"kind": "noop", "urls": [f"http://strict.example/{number}"]} for number in range(3)]
-        await carol.post("/v1/tasks", {"tasks": made})
+async def test_blocking_host_raises_alert(tmp_path: Path) -> None:
+    async with running_api(tmp_path, alert_blocks=2, host_rate=0.0) as harness:
+        alice, carol = await harness.worker("alice"), await harness.requester("carol")
+        tasks = [{"kind": "noop", "urls": [f"http://strict.example/{number}"]} for number in range(3)]
+        await carol.post("/v1/tasks", {"tasks": tasks})
         await _fail(alice, 3, "blocked")
-        alert = await _until(lambda: _code(stage, BLOCKED))
+        alert = await _until(lambda: _find_alert(harness, BLOCKED))
         assert alert["subject"] == "strict.example"
         assert "swarm-root pause --host strict.example" in alert["hint"]
 
 
-async def test_a_full_store_is_told_of_until_there_is_room(tmp_path: Path) -> None:
-    async with running_api(tmp_path, max_disk=3_000) as stage:
-        kept, body = os.urandom(1_000), os.urandom(2_500)
-        store = stage.server.store
-        await store.put(raw_cid(kept), kept)
+async def test_store_full_alert_ends_when_space_is_freed(tmp_path: Path) -> None:
+    async with running_api(tmp_path, max_disk=3_000) as harness:
+        stored, body = os.urandom(1_000), os.urandom(2_500)
+        store = harness.server.store
+        await store.put(raw_cid(stored), stored)
         with pytest.raises(StoreFull):
             await store.put(raw_cid(body), body)
-        alert = await _until(lambda: _code(stage, STORE_FULL))
+        alert = await _until(lambda: _find_alert(harness, STORE_FULL))
         assert "--max-disk" in alert["hint"]
-        await store.delete(raw_cid(kept))
+        await store.delete(raw_cid(stored))
         await store.put(raw_cid(body), body)
 
-        await _until(lambda: _over(stage, STORE_FULL))
+        await _until(lambda: _is_resolved(harness, STORE_FULL))
 
 
-async def _over(stage: ApiHarness, code: str) -> bool:
-    return await _code(stage, code) is None
+async def _is_resolved(harness: ApiHarness, code: str) -> bool:
+    return await _find_alert(harness, code) is None
 
 
-async def test_a_ledger_that_cant_be_written_is_told_of_until_it_can(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as stage:
+async def test_ledger_unavailable_alert_ends_on_recovery(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as harness:
         with full_disk(tmp_path):
             task = {"kind": "noop", "urls": ["http://tea.example/"]}
-            assert (await stage.operator.post("/v1/tasks", {"tasks": [task]})).status == 503
-            alert = await _until(lambda: _code(stage, LEDGER_UNAVAILABLE))
-            assert "free space on its disk" in alert["hint"]
-        await _until(lambda: _over(stage, LEDGER_UNAVAILABLE))
+            assert (await harness.operator.post("/v1/tasks", {"tasks": [task]})).status == 503
+            alert = await _until(lambda: _find_alert(harness, LEDGER_UNAVAILABLE))
+            assert "free up disk space" in alert["hint"]
+        await _until(lambda: _is_resolved(harness, LEDGER_UNAVAILABLE))
 
 
-async def test_an_old_queue_is_told_of_until_it_is_empty(tmp_path: Path) -> None:
-    async with running_api(tmp_path, alert_queue_age=0.05) as stage:
-        alice, carol = await stage.worker("alice"), await stage.requester("carol")
-        await stage.submit(carol, 1)
-        alert = await _until(lambda: _code(stage, QUEUE_OLD))
-        assert alert["lasts_s"] >= 0.05  # it began when the task began to wait
+async def test_old_queue_alert_ends_when_queue_empties(tmp_path: Path) -> None:
+    async with running_api(tmp_path, alert_queue_age=0.05) as harness:
+        alice, carol = await harness.worker("alice"), await harness.requester("carol")
+        await harness.submit(carol, 1)
+        alert = await _until(lambda: _find_alert(harness, QUEUE_OLD))
+        assert alert["lasts_s"] >= 0.05  # measured from when the task became ready
         await alice.poll(want=1)
 
-        await _until(lambda: _over(stage, QUEUE_OLD))
+        await _until(lambda: _is_resolved(harness, QUEUE_OLD))
 
 
-async def test_leases_that_run_out_are_told_of(tmp_path: Path) -> None:
-    async with running_api(tmp_path, alert_expiries=2, first_lease=0.1) as stage:
-        alice, carol = await stage.worker("alice"), await stage.requester("carol")
-        await stage.submit(carol, 2)
+async def test_expired_leases_raise_alert(tmp_path: Path) -> None:
+    async with running_api(tmp_path, alert_expiries=2, first_lease=0.1) as harness:
+        alice, carol = await harness.worker("alice"), await harness.requester("carol")
+        await harness.submit(carol, 2)
         await alice.poll(want=2)
-        alert = await _until(lambda: _code(stage, LEASES_EXPIRED))
-        assert alert["message"].startswith("2 leases ran out")
+        alert = await _until(lambda: _find_alert(harness, LEASES_EXPIRED))
+        assert alert["message"].startswith("2 leases expired")
 
 
-# ── the webhook ───────────────────────────────────────────────────────────────────────────────────────────────────
+# The webhook
 
 
 class Receiver:
-    """Whoever is called; answers what it is told to."""
+    """A webhook endpoint with scripted response statuses."""
 
     def __init__(self) -> None:
         self.statuses: list[int] = []
-        self.got: list[tuple[dict[str, Any], str | None]] = []
-        self.came = asyncio.Event()
-        self.held: asyncio.Event | None = None
+        self.received: list[tuple[dict[str, Any], str | None]] = []
+        self.arrived = asyncio.Event()
+        self.unblock: asyncio.Event | None = None
 
-    async def take(self, request: web.Request) -> web.Response:
+    async def handle(self, request: web.Request) -> web.Response:
         body = await request.read()
         header = request.headers.get("X-Swarm-Signature")
         if header is not None:
             stamp, digest = (part.split("=", 1)[1] for part in header.split(","))
             assert digest == hmac.new(SECRET, f"{stamp}.".encode() + body, hashlib.sha256).hexdigest()
-        self.got.append((json.loads(body), header))
-        self.came.set()
-        if self.held is not None:
-            await self.held.wait()
+        self.received.append((json.loads(body), header))
+        self.arrived.set()
+        if self.unblock is not None:
+            await self.unblock.wait()
         return web.Response(status=self.statuses.pop(0) if self.statuses else 204, headers={"Location": "/elsewhere"})
 
-    async def tries(self, number: int) -> list[dict[str, Any]]:
+    async def wait_for(self, number: int) -> list[dict[str, Any]]:
         async with asyncio.timeout(TEST_TIMEOUT_S):
-            while len(self.got) < number:
-                self.came.clear()
-                await self.came.wait()
-        return [body for body, _ in self.got]
+            while len(self.received) < number:
+                self.arrived.clear()
+                await self.arrived.wait()
+        return [body for body, _ in self.received]
 
 
 @contextlib.asynccontextmanager
 async def _receiving() -> AsyncIterator[tuple[Receiver, str]]:
     receiver, app = Receiver(), web.Application()
-    app.router.add_post("/hook", receiver.take)
+    app.router.add_post("/hook", receiver.handle)
     async with TestServer(app) as server:
         yield receiver, str(server.make_url("/hook"))
 
@@ -265,80 +265,80 @@ async def _posting(url: str, *, secret: bytes | None = SECRET) -> AsyncIterator[
 ALERT = Alert(code="disk", message="full", hint="delete something", since=900.0, subject="root")
 
 
-async def test_both_ends_of_an_alert_are_posted_signed_and_in_order() -> None:
+async def test_webhook_posts_signed_messages_in_order() -> None:
     async with _receiving() as (receiver, url), _posting(url) as hook:
         hook.enqueue(ALERT, True)
         hook.enqueue(ALERT, False)
-        began, ended = await receiver.tries(2)
+        began, ended = await receiver.wait_for(2)
     assert (began["state"], ended["state"]) == ("began", "ended")
     assert (began["swarm"], began["network_id"], began["at"]) == ("tests", "net", 1_000.0)
     assert began["alert"] == {
         "code": "disk", "subject": "root", "message": "full", "hint": "delete something", "since": 900.0
     }  # fmt: skip
-    assert receiver.got[0][1] is not None
+    assert receiver.received[0][1] is not None
 
 
-async def test_a_message_that_fails_is_tried_again_under_the_same_id_and_then_given_up() -> None:
+async def test_webhook_retries_with_same_id_then_gives_up() -> None:
     async with _receiving() as (receiver, url), _posting(url, secret=None) as hook:
         receiver.statuses = [500, 429, 503, 204]
         hook.enqueue(ALERT, True)
         hook.enqueue(ALERT, False)
-        tried = await receiver.tries(4)
-    assert [body["state"] for body in tried] == ["began"] * 3 + ["ended"]
-    assert len({body["id"] for body in tried}) == 2
-    assert receiver.got[0][1] is None
+        attempts = await receiver.wait_for(4)
+    assert [body["state"] for body in attempts] == ["began"] * 3 + ["ended"]
+    assert len({body["id"] for body in attempts}) == 2
+    assert receiver.received[0][1] is None
 
 
 @pytest.mark.parametrize("status", [400, 404, 302])
-async def test_an_answer_that_trying_again_does_not_change_is_taken_at_its_word(status: int) -> None:
+async def test_webhook_does_not_retry_permanent_errors(status: int) -> None:
     async with _receiving() as (receiver, url), _posting(url) as hook:
         receiver.statuses = [status]
         hook.enqueue(ALERT, True)
         hook.enqueue(ALERT, False)
-        assert [body["state"] for body in await receiver.tries(2)] == ["began", "ended"]
+        assert [body["state"] for body in await receiver.wait_for(2)] == ["began", "ended"]
 
 
-async def test_nobody_there_or_nobody_answering_keeps_nobody_waiting() -> None:
+async def test_unresponsive_webhook_does_not_block() -> None:
     async with _receiving() as (receiver, url), _posting(url) as hook:
-        receiver.held = asyncio.Event()
+        receiver.unblock = asyncio.Event()
         for _ in range(2 * MAX_QUEUED):
             hook.enqueue(ALERT, True)  # doesn't wait, and is bounded
-        await receiver.tries(1)
+        await receiver.wait_for(1)
         assert len(hook) <= MAX_QUEUED
-        receiver.held.set()
+        receiver.unblock.set()
     async with _posting("http://127.0.0.1:9/hook") as hook:
         hook.enqueue(ALERT, True)
 
-        async def given_up() -> bool:
+        async def is_drained() -> bool:
             return not len(hook)
 
-        assert await _until(given_up)
+        assert await _until(is_drained)
 
 
-async def test_a_root_posts_to_an_address_of_this_machine_that_its_operator_named(tmp_path: Path) -> None:
+async def test_webhook_may_use_loopback_address(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_bytes(SECRET + b"\n")
     secret.chmod(0o600)
     async with (
         _receiving() as (receiver, url),
-        running_api(tmp_path, alert_webhook=url, alert_secret_file=secret, alert_queue_age=0.05) as stage,
+        running_api(tmp_path, alert_webhook=url, alert_secret_file=secret, alert_queue_age=0.05) as harness,
     ):
-        alice, carol = await stage.worker("alice"), await stage.requester("carol")
-        await stage.submit(carol, 1)
-        (began,) = await receiver.tries(1)
+        alice, carol = await harness.worker("alice"), await harness.requester("carol")
+        await harness.submit(carol, 1)
+        (began,) = await receiver.wait_for(1)
         assert (began["alert"]["code"], began["state"]) == (QUEUE_OLD, "began")
         await alice.poll(want=1)
-        assert [body["state"] for body in await receiver.tries(2)] == ["began", "ended"]
+        assert [body["state"] for body in await receiver.wait_for(2)] == ["began", "ended"]
 
 
 @pytest.mark.parametrize(("holds", "posted"), [(True, ["queue_old", "wallet_empty"]), (False, ["wallet_empty"])])
-async def test_what_all_roots_of_a_ledger_see_is_posted_by_one_of_them(holds: bool, posted: list[str]) -> None:
+async def test_only_leader_posts_cluster_wide_alerts(holds: bool, posted: list[str]) -> None:
     alerts, _ = _alerts()
     charter = SimpleNamespace(name="tests", network_id="net")
     this_root: Any = SimpleNamespace(
         alerts=alerts,
-        ledger=SimpleNamespace(neighbours=SimpleNamespace(holds=lambda office: holds)),
-        site=SimpleNamespace(charter=charter),
+        ledger=SimpleNamespace(cluster=SimpleNamespace(holds=lambda role: holds)),
+        publisher=SimpleNamespace(charter=charter),
         wall=lambda: 1.0,
     )
     async with _receiving() as (receiver, url):
@@ -346,16 +346,16 @@ async def test_what_all_roots_of_a_ledger_see_is_posted_by_one_of_them(holds: bo
         assert hook is not None
         running = asyncio.create_task(hook.run())
         alerts.begin(QUEUE_OLD, "x", hint="y")
-        alerts.begin("wallet_empty", "x", hint="y")  # of the pay desk: only the root that pays has it
-        got = await receiver.tries(len(posted))
+        alerts.begin("wallet_empty", "x", hint="y")  # raised only on the root that runs the reconciler
+        received = await receiver.wait_for(len(posted))
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
-    assert [body["alert"]["code"] for body in got] == posted
+    assert [body["alert"]["code"] for body in received] == posted
 
 
-def test_a_secret_must_be_one_and_needs_a_webhook(tmp_path: Path) -> None:
+def test_secret_file_is_validated_and_requires_webhook(tmp_path: Path) -> None:
     path = tmp_path / "secret"
-    with pytest.raises(ConfigurationError, match="there is no"):
+    with pytest.raises(ConfigurationError, match="does not exist"):
         read_secret(path)
     path.write_text("short")
     path.chmod(0o600)

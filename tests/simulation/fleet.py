@@ -1,7 +1,7 @@
 """A simulated swarm without fault injection, for forecasts and benchmarks.
 
 The caller defines sites, submits tasks and inspects their grant and completion times. Invariants are still checked, so
-a grant that exceeds a rate limit raises ``Broken``.
+a grant that exceeds a rate limit raises ``InvariantError``.
 """
 
 from __future__ import annotations

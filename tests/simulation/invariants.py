@@ -252,7 +252,7 @@ class InvariantChecker:
         )
 
 
-def check_ledger(world: World, watch: InvariantChecker) -> None:
+def check_ledger(world: World, checker: InvariantChecker) -> None:
     """Check the ledger's counters, queues, histories and leases, and that no dedupe key completed twice."""
     check_consistency(world)
     with world.reading.connect() as connection:
@@ -262,7 +262,7 @@ def check_ledger(world: World, watch: InvariantChecker) -> None:
             "WHERE t.status = 'completed' GROUP BY b.dedupe HAVING count(*) > 1"
         ).all()
     stored: dict[TaskId, str] = dict(tuple(row) for row in rows)
-    for task, state in watch.tasks.items():
+    for task, state in checker.tasks.items():
         if stored.get(task) != state.status.value:
             raise InvariantError(f"{task} is {stored.get(task)} in the ledger, but its events say {state.status.value}")
     if duplicates:

@@ -413,13 +413,13 @@ class Root:
 
     # Polls
 
-    def receive(self, asked: IncomingPoll) -> None:
+    def receive(self, incoming: IncomingPoll) -> None:
         """Queue a poll to be served in the next batch."""
         if not self.is_up:
             return
-        self._inbox.append(asked)
+        self._inbox.append(incoming)
         self.counts["polls"] += 1
-        self.counts["claims"] += len(asked.poll.offers)
+        self.counts["claims"] += len(incoming.poll.offers)
         if not self._serving:
             self._serving = True
             self._timeline.after(SERVICE_S, self.in_process(self._serve))
@@ -427,35 +427,35 @@ class Root:
     def _serve(self) -> None:
         self._serving = False
         ready, later, workers = [], [], set()
-        for asked in self._inbox:  # polls from the same worker are served sequentially
-            (later if asked.worker in workers else ready).append(asked)
-            workers.add(asked.worker)
+        for incoming in self._inbox:  # polls from the same worker are served sequentially
+            (later if incoming.worker in workers else ready).append(incoming)
+            workers.add(incoming.worker)
         self._inbox = later
         if later:
             self._serving = True
             self._timeline.after(SERVICE_S, self.in_process(self._serve))
         waiting: list[tuple[IncomingPoll, Coroutine[Any, Any, PollResponse | Refusal], Op]] = []
-        for asked in ready:
-            self._connect(asked)
+        for incoming in ready:
+            self._connect(incoming)
             handler = self.poll_handler.handle(
-                asked.worker, asked.payout, asked.poll, seen_at=self.now, transport="session"
+                incoming.worker, incoming.payout, incoming.poll, seen_at=self.now, transport="session"
             )
-            self._resume_handler(asked, handler, None, waiting)
+            self._resume_handler(incoming, handler, None, waiting)
         while waiting:
             batch, waiting = waiting, []
             results = self.apply(*(op for _, _, op in batch))
-            for (asked, handler, _), result in zip(batch, results, strict=True):
-                self._resume_handler(asked, handler, result, waiting)
+            for (incoming, handler, _), result in zip(batch, results, strict=True):
+                self._resume_handler(incoming, handler, result, waiting)
 
-    def _connect(self, asked: IncomingPoll) -> None:
+    def _connect(self, incoming: IncomingPoll) -> None:
         """Attach the polling worker's session."""
-        worker = self.fleet.get_or_create(asked.worker, asked.payout)
-        worker.session = self._session(self, asked.worker)
-        self.fleet.record_network(worker, asked.address)
+        worker = self.fleet.get_or_create(incoming.worker, incoming.payout)
+        worker.session = self._session(self, incoming.worker)
+        self.fleet.record_network(worker, incoming.address)
 
     def _resume_handler(
         self,
-        asked: IncomingPoll,
+        incoming: IncomingPoll,
         handler: Coroutine[Any, Any, PollResponse | Refusal],
         result: Any,
         waiting: list[tuple[IncomingPoll, Coroutine[Any, Any, PollResponse | Refusal], Op]],
@@ -470,10 +470,10 @@ class Root:
             if response is None:
                 raise
         else:
-            waiting.append((asked, handler, op))
+            waiting.append((incoming, handler, op))
             return
         if isinstance(response, PollResponse):
-            self._checker.check_outcomes(asked.worker, asked.poll, response)
+            self._checker.check_outcomes(incoming.worker, incoming.poll, response)
         if isinstance(response, Refusal):
-            response = PollRejected(n=asked.poll.n, error=error_body(response))
-        asked.respond(response)
+            response = PollRejected(n=incoming.poll.n, error=error_body(response))
+        incoming.respond(response)

@@ -258,7 +258,7 @@ class Simulation:
         """Run the chaos and healing phases, then check the ledger.
 
         Raises:
-            Broken: an invariant was violated.
+            InvariantError: an invariant was violated.
         """
         with structlog.testing.capture_logs():
             try:

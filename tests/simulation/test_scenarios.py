@@ -1,4 +1,4 @@
-"""Small runs of what ``scripts/bench`` shows at full size: nobody starves, and trouble stays where it is."""
+"""Small versions of the fairness and isolation scenarios in ``scripts/bench``."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ from tests.simulation.sites import SimulatedSite
 SITE = SimulatedSite(name="site.test", latency_s=0.2)
 
 
-def test_a_full_bulk_tier_leaves_the_interactive_tier_its_waits(tmp_path: Path) -> None:
-    how = {"interactive": 60, "workers": 4}
-    empty = measure_tier_waits(new_database(tmp_path / "empty.sqlite"), bulk=0, **how)
-    full = measure_tier_waits(new_database(tmp_path / "full.sqlite"), bulk=2_000, **how)
+def test_bulk_backlog_does_not_delay_interactive_tier(tmp_path: Path) -> None:
+    options = {"interactive": 60, "workers": 4}
+    empty = measure_tier_waits(new_database(tmp_path / "empty.sqlite"), bulk=0, **options)
+    full = measure_tier_waits(new_database(tmp_path / "full.sqlite"), bulk=2_000, **options)
     assert (empty.granted, full.granted) == (60, 60)
     assert full.bulk > 300
     assert full.p95_s <= 2 * empty.p95_s
 
 
-def test_a_task_of_the_lowest_priority_is_done_in_the_end_however_much_of_the_highest_comes(tmp_path: Path) -> None:
+def test_lowest_priority_task_does_not_starve(tmp_path: Path) -> None:
     site = SimulatedSite(name="site.test", latency_s=20.0)
     settings = LedgerSettings(host_rate_per_s=0.0)
     with open_fleet(new_database(tmp_path / "ledger.sqlite"), [site], settings, workers=1, slots=1) as fleet:
@@ -39,37 +39,39 @@ def test_a_task_of_the_lowest_priority_is_done_in_the_end_however_much_of_the_hi
         (lowest,) = fleet.submit([site.name], priority=0)
         ages_s = 9 * AGEING_S
         while lowest not in fleet.recorder.granted_at and fleet.now < 2 * ages_s:
-            fleet.submit([site.name] * 4, priority=9)  # four where three can be done
+            fleet.submit([site.name] * 4, priority=9)  # capacity is three per minute
             fleet.run(60.0)
         (wait_s,) = fleet.waits_s([lowest])
-    assert ages_s < wait_s < 1.1 * ages_s * 4 / 3  # what came before it had aged is done first
+    assert ages_s < wait_s < 1.1 * ages_s * 4 / 3  # the backlog that built up while it aged runs first
 
 
-def test_a_liar_slows_nobody_but_itself_whatever_it_says(tmp_path: Path) -> None:
-    how = {"seconds": 400.0, "hosts": 2, "workers": 4}
-    alone = count_honest_completions(new_database(tmp_path / "alone.sqlite"), liars=0, **how)
+def test_liar_does_not_slow_honest_workers(tmp_path: Path) -> None:
+    options = {"seconds": 400.0, "hosts": 2, "workers": 4}
+    alone = count_honest_completions(new_database(tmp_path / "alone.sqlite"), liars=0, **options)
     for eternal in (True, False):
-        beside = count_honest_completions(new_database(tmp_path / f"{eternal}.sqlite"), liars=1, eternal=eternal, **how)
-        assert beside >= 0.95 * alone
+        with_liar = count_honest_completions(
+            new_database(tmp_path / f"{eternal}.sqlite"), liars=1, eternal=eternal, **options
+        )
+        assert with_liar >= 0.95 * alone
 
 
-def test_a_host_that_fails_at_everything_keeps_its_pace_and_costs_the_others_nothing(tmp_path: Path) -> None:
-    calm = run_storm(new_database(tmp_path / "calm.sqlite"), broken=False, seconds=60.0)
+def test_failing_host_stays_rate_limited_and_does_not_slow_others(tmp_path: Path) -> None:
+    control = run_storm(new_database(tmp_path / "calm.sqlite"), broken=False, seconds=60.0)
     storm = run_storm(new_database(tmp_path / "storm.sqlite"), broken=True, seconds=60.0)
     hanging = run_storm(new_database(tmp_path / "hanging.sqlite"), broken=True, hangs_s=30.0, seconds=60.0)
     assert storm.retries > 60
     assert hanging.retries > 6
-    for stormy in (storm, hanging):
-        assert stormy.peak <= stormy.allowed
-        assert stormy.others >= 0.9 * calm.others
+    for result in (storm, hanging):
+        assert result.peak <= result.allowed
+        assert result.others >= 0.9 * control.others
 
 
-def test_few_of_many_idle_workers_ask_for_a_task(tmp_path: Path) -> None:
-    found = measure_contention(new_database(tmp_path / "ledger.sqlite"), tasks=10)
-    assert 0.0 < found.claims <= 2.5
+def test_few_idle_workers_claim_each_task(tmp_path: Path) -> None:
+    contention = measure_contention(new_database(tmp_path / "ledger.sqlite"), tasks=10)
+    assert 0.0 < contention.claims <= 2.5
 
 
-def test_tasks_that_come_together_go_to_as_many_idle_workers(tmp_path: Path) -> None:
+def test_batch_is_spread_across_idle_workers(tmp_path: Path) -> None:
     with open_fleet(new_database(tmp_path / "ledger.sqlite"), [SITE], NO_RATE_LIMIT, workers=12, slots=8) as fleet:
         fleet.run(20.0)
         tasks = fleet.submit([SITE.name] * 6)
@@ -80,16 +82,16 @@ def test_tasks_that_come_together_go_to_as_many_idle_workers(tmp_path: Path) -> 
     assert len({view.instance for view in views}) == 6
 
 
-def test_many_idle_workers_stay_live_though_few_of_them_ask_the_ledger(tmp_path: Path) -> None:
+def test_idle_workers_stay_live_with_few_commits(tmp_path: Path) -> None:
     with open_fleet(new_database(tmp_path / "ledger.sqlite"), [SITE], NO_RATE_LIMIT, workers=60, slots=8) as fleet:
         fleet.run(30.0)
-        turns, commits = fleet.root.counts["polls"], fleet.root.counts["commits"]
+        polls_before, commits_before = fleet.root.counts["polls"], fleet.root.counts["commits"]
         fleet.run(60.0)
-        said, asked = fleet.root.counts["polls"] - turns, fleet.root.counts["commits"] - commits
+        polls, commits = fleet.root.counts["polls"] - polls_before, fleet.root.counts["commits"] - commits_before
         live = fleet.world.core._fleet.eligible(
             Requirements(tier="", kind="scrape", requires=Requires()), now=fleet.root.now
         )
 
-    assert said >= 300
-    assert asked < said * 0.6
+    assert polls >= 300
+    assert commits < polls * 0.6
     assert len(live) == 60

@@ -1,4 +1,4 @@
-"""A simulated swarm in virtual time: a few seeds, planted bugs, and a forecast. ``scripts/simulate`` runs more."""
+"""A few seeds of the swarm simulation. ``scripts/checks/simulate`` runs more."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.simulation.simulation import Simulation, Size
 
 @pytest.fixture(scope="module")
 def template(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """An empty ledger: making its tables takes longer than a run."""
+    """Return an empty ledger to copy. Creating the tables takes longer than a run."""
     path = tmp_path_factory.mktemp("template") / "ledger.sqlite"
     engine = open_engine(str(path))
     migrate(engine)
@@ -36,14 +36,14 @@ def simulate(
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_every_task_ends_once_whatever_happens(seed: int, template: Path, tmp_path: Path) -> None:
+def test_every_task_finishes_exactly_once(seed: int, template: Path, tmp_path: Path) -> None:
     run = simulate(seed, template, tmp_path)
     assert not run.checker.unfinished
     assert run.counts["commits"]
 
 
 @pytest.mark.parametrize(("seed", "roots", "assigns"), [(13, 2, False), (19, 1, True)])
-def test_every_task_ends_once_with_two_roots_or_where_tasks_are_pushed(
+def test_every_task_finishes_with_two_roots_or_assign_mode(
     seed: int, roots: int, assigns: bool, template: Path, tmp_path: Path
 ) -> None:
     run = simulate(seed, template, tmp_path)
@@ -52,31 +52,31 @@ def test_every_task_ends_once_with_two_roots_or_where_tasks_are_pushed(
     assert not run.checker.unfinished
 
 
-def test_a_run_is_as_big_as_is_asked_for(template: Path, tmp_path: Path) -> None:
+def test_explicit_size_is_respected(template: Path, tmp_path: Path) -> None:
     run = simulate(0, template, tmp_path, size=Size(workers=30, tasks=200))
     assert len(run.workers) == 30
-    assert 150 < len(run.checker.tasks) < 250  # some more where a submission that wasn't answered is said again
+    assert 150 < len(run.checker.tasks) < 250  # lost responses can cause extra submissions
     assert not run.checker.unfinished
 
 
 @pytest.mark.parametrize("bug", list(Bug))
 def test_a_planted_bug_is_found_within_100_seeds(bug: Bug, template: Path, tmp_path: Path) -> None:
-    def hunt() -> None:
+    def run_seeds() -> None:
         for seed in range(100):
             simulate(seed, template, tmp_path, bug)
 
     try:
         with pytest.raises(InvariantError):
-            hunt()
+            run_seeds()
     finally:
         plant(None)
 
 
-def test_a_forecast_keeps_to_what_the_hosts_allow(template: Path, tmp_path: Path) -> None:
+def test_forecast_respects_rate_limits(template: Path, tmp_path: Path) -> None:
     database = tmp_path / "ledger.sqlite"
     shutil.copy(template, database)
     job = Job(pages=400, hosts=4, every_s=0.5, latency_s=0.2, workers=2, slots=4)
-    found = Forecast(job, database).run()
-    assert found.hosts_rate_per_s == 8.0
-    assert found.rate_per_s == pytest.approx(8.0, rel=0.1)
-    assert found.done_s == pytest.approx(400 / 8, rel=0.2)
+    forecast = Forecast(job, database).run()
+    assert forecast.hosts_rate_per_s == 8.0
+    assert forecast.rate_per_s == pytest.approx(8.0, rel=0.1)
+    assert forecast.done_s == pytest.approx(400 / 8, rel=0.2)

@@ -297,7 +297,7 @@ class Users:
     def set_anti_affinity(self) -> None:
         """Temporarily limit a host to one worker per network."""
         host = self._pick_host()
-        if ("apart", host) in self._undo:
+        if ("anti-affinity", host) in self._undo:
             return
 
         def undo() -> bool:
@@ -306,7 +306,7 @@ class Users:
 
         if self.send(KeepApart(host=host, who=OPERATOR)):
             self._checker.anti_affinity.add(host)
-        self._undo_after(("apart", host), undo, self._rng.uniform(1, 60))
+        self._undo_after(("anti-affinity", host), undo, self._rng.uniform(1, 60))
 
     def hold_host(self) -> None:
         """Put a host on hold, as happens when its robots.txt is unavailable."""
@@ -316,7 +316,7 @@ class Users:
         """Change a host's rate limit, unless it has a crawl delay."""
         host = self._pick_host()
         limit = self._checker.rate_limits[host]
-        if limit.delay_s is not None or limit.rate_per_s <= 0 or ("pace", host) in self._undo:
+        if limit.delay_s is not None or limit.rate_per_s <= 0 or ("rate limit", host) in self._undo:
             return
         rate, burst = self._rng.choice((0.5, 2.0, 20.0)), self._rng.choice((1.0, 5.0))
         limit.loosen(rate_per_s=rate, burst=burst)
@@ -328,5 +328,5 @@ class Users:
             limit.set_limit(rate_per_s=rate, burst=burst, at=root.world.now)
             return True
 
-        self._undo["pace", host] = apply
-        self._lift(("pace", host))
+        self._undo["rate limit", host] = apply
+        self._lift(("rate limit", host))

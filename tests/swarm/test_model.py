@@ -1,4 +1,4 @@
-"""A task's life, seen from each status and from each actor; which failures are tried again."""
+"""Tests for the transition table and retryable reasons."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from swarm.model import (
 WAITING, PENDING, ACTIVE = Status.WAITING, Status.PENDING, Status.ACTIVE
 COMPLETED, FAILED, CANCELLED = Status.COMPLETED, Status.FAILED, Status.CANCELLED
 
-#: Whence, by which moves, whither.
-LIFE: dict[Status | None, dict[Transition, set[Status]]] = {
+#: The expected target statuses per source status and transition.
+LIFE_CYCLE: dict[Status | None, dict[Transition, set[Status]]] = {
     None: {Transition.SUBMIT: {PENDING, WAITING}},
     WAITING: {
         Transition.WAKE: {PENDING},
@@ -57,7 +57,7 @@ LIFE: dict[Status | None, dict[Transition, set[Status]]] = {
     CANCELLED: {Transition.COMPLETE: {COMPLETED}},
 }
 
-POWERS: dict[Actor, set[Transition]] = {
+PERMISSIONS: dict[Actor, set[Transition]] = {
     Actor.REQUESTER: {Transition.SUBMIT, Transition.CANCEL, Transition.REPLAY},
     Actor.WORKER: {Transition.GRANT},
     Actor.ASSIGNEE: {Transition.RENEW, Transition.COMPLETE, Transition.RELEASE, Transition.RETRY, Transition.FAIL},
@@ -82,40 +82,44 @@ POWERS: dict[Actor, set[Transition]] = {
 
 
 @pytest.mark.parametrize("status", [None, *Status])
-def test_from_each_status_a_task_moves_only_as_the_transition_table_says(status: Status | None) -> None:
-    assert {move: set(rule.targets) for move, rule in TRANSITIONS.items() if status in rule.sources} == LIFE[status]
+def test_transitions_per_status(status: Status | None) -> None:
+    assert {
+        transition: set(rule.targets) for transition, rule in TRANSITIONS.items() if status in rule.sources
+    } == LIFE_CYCLE[status]
 
 
 @pytest.mark.parametrize("actor", Actor)
-def test_each_actor_moves_tasks_only_as_is_its_own_to_do(actor: Actor) -> None:
-    assert {move for move, rule in TRANSITIONS.items() if actor in rule.actors} == POWERS[actor]
+def test_transitions_per_actor(actor: Actor) -> None:
+    assert {transition for transition, rule in TRANSITIONS.items() if actor in rule.actors} == PERMISSIONS[actor]
 
 
-@pytest.mark.parametrize("move", Transition)
-def test_every_move_is_in_the_table_and_a_new_task_comes_from_no_status(move: Transition) -> None:
-    assert targets(move) == TRANSITIONS[move].targets
-    assert sources(move) == TRANSITIONS[move].sources - {None}
-    assert (sources(move) == set()) == (move is Transition.SUBMIT)
+@pytest.mark.parametrize("transition", Transition)
+def test_only_submit_has_no_source_status(transition: Transition) -> None:
+    assert targets(transition) == TRANSITIONS[transition].targets
+    assert sources(transition) == TRANSITIONS[transition].sources - {None}
+    assert (sources(transition) == set()) == (transition is Transition.SUBMIT)
 
 
-def test_a_task_that_ended_is_granted_to_nobody() -> None:
+def test_finished_task_cannot_be_granted() -> None:
     assert {
-        status for status in Status if not {Transition.GRANT, Transition.WAKE, Transition.RENEW} & set(LIFE[status])
+        status
+        for status in Status
+        if not {Transition.GRANT, Transition.WAKE, Transition.RENEW} & set(LIFE_CYCLE[status])
     } == TERMINAL
 
 
 @pytest.mark.parametrize("reason", Reason)
-def test_a_reason_of_ours_decides_by_itself_whether_it_is_tried_again(reason: Reason) -> None:
-    passing = {"dns", "connect", "timeout", "http_5xx", "http_408", "worker_lost", "blocked", "executor_error"}
-    for said in (None, True, False):
-        assert is_retryable(reason, said) == (reason in RETRYABLE_REASONS) == (reason.value in passing)
+def test_built_in_reason_ignores_retry_hint(reason: Reason) -> None:
+    transient = {"dns", "connect", "timeout", "http_5xx", "http_408", "worker_lost", "blocked", "executor_error"}
+    for hint in (None, True, False):
+        assert is_retryable(reason, hint) == (reason in RETRYABLE_REASONS) == (reason.value in transient)
 
 
-def test_an_executors_own_word_is_tried_again_only_where_it_says_so() -> None:
+def test_custom_reason_follows_retry_hint() -> None:
     assert is_retryable("odd-page", True) is True
     assert is_retryable("odd-page", False) is False
     assert is_retryable("odd-page") is False
 
 
-def test_a_worker_stops_only_where_asking_again_can_change_nothing() -> None:
+def test_fatal_refusal_codes() -> None:
     assert {RefusalCode.KEY_REVOKED, RefusalCode.VERSION_UNSUPPORTED, RefusalCode.FORBIDDEN} == FATAL_REFUSALS

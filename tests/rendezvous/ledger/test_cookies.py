@@ -1,4 +1,4 @@
-"""The cookie jar of a job."""
+"""Tests for per-job cookie jars."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def start(world: World, *hosts: str) -> LeaseRef:
 
 def next_cookies(world: World) -> dict[str, str | None]:
     (grant,) = world.poll(BOB, want=1, partial=True).granted
-    return {one.name: one.value for one in grant.task.cookies or ()}
+    return {item.name: item.value for item in grant.task.cookies or ()}
 
 
 def test_cookies_are_replaced_deleted_and_expired(world: World) -> None:

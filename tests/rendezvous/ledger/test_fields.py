@@ -1,4 +1,4 @@
-"""What the ledger keeps of fields, on both databases."""
+"""Tests for the storage of field statistics and warnings."""
 
 from __future__ import annotations
 
@@ -30,21 +30,21 @@ def world(database: str) -> Iterator[World]:
 
 
 def _run(world: World, job: int, *, after: int) -> str:
-    """A run with a warning; the events are the ledger's own."""
+    """Complete a one-page job, and store its statistics with a warning."""
     (task,) = world.submit(new_task(spec={"extract": {"price": ".price"}}), owner="carol")
     (lease,) = world.claim(ALICE)
     world.complete(ALICE, lease, cid=CID)
     counts = FieldCounts()
     counts.add("http://a.example/tea", ["price"], [{"price": 12}])
-    kept = StoredFields(job=job, run="weekly", counts=pack_counts(counts))
+    stored = StoredFields(job=job, run="weekly", counts=pack_counts(counts))
     warning = StoredWarning(job=job, field="price", warning=PRICE)
-    world.apply(KeepFields(after=after, through=after + 1, fields=(kept,), warnings=(warning,)))
+    world.apply(KeepFields(after=after, through=after + 1, fields=(stored,), warnings=(warning,)))
     view = world.reader.task(task)
     assert view is not None
     return view.job
 
 
-def test_a_bad_run_is_no_baseline_until_it_is_accepted(world: World) -> None:
+def test_bad_run_is_not_a_baseline_until_accepted(world: World) -> None:
     reader, jobs = world.reader, []
     for number in (1, 2, 3):
         (task,) = world.submit(new_task(), name="weekly")
@@ -64,9 +64,9 @@ def test_a_bad_run_is_no_baseline_until_it_is_accepted(world: World) -> None:
     assert [task.result for task in reader.sample_tasks(2)] == [CID]
 
 
-def test_a_warning_lasts_until_its_owner_ends_it_or_the_next_run_begins(world: World) -> None:
+def test_warning_is_active_until_resolved_or_next_run(world: World) -> None:
     first = _run(world, 1, after=0)
-    assert [(job, one.field, one.since) for job, one in world.reader.active_warnings(now=world.now)] == [
+    assert [(job, warning.field, warning.since) for job, warning in world.reader.active_warnings(now=world.now)] == [
         (first, "price", world.now)
     ]
     second = _run(world, 2, after=1)
@@ -75,15 +75,15 @@ def test_a_warning_lasts_until_its_owner_ends_it_or_the_next_run_begins(world: W
     assert getattr(world.apply(EndWarnings(owner="dave", job=second, fields=("price",), how="accepted")), "code", None)
     assert world.apply(EndWarnings(owner="carol", job=second, fields=("price",), how="accepted")) == 1
     assert world.reader.active_warnings(now=world.now) == []
-    view, earlier = world.reader.job(second), world.reader.fields_before(3, "weekly")
+    view, baseline = world.reader.job(second), world.reader.fields_before(3, "weekly")
     assert view is not None
     assert view.warnings == ()
-    assert earlier is not None
-    assert earlier[0] == second
-    assert not any("price" in series for series in earlier[1].series.values())  # the next one says what is usual
+    assert baseline is not None
+    assert baseline[0] == second
+    assert not any("price" in series for series in baseline[1].series.values())  # the next run sets a new baseline
 
 
-def test_of_two_roots_that_looked_at_the_same_results_one_counts(world: World) -> None:
+def test_concurrent_check_by_second_root_is_ignored(world: World) -> None:
     job = _run(world, 1, after=0)
     world.apply(
         KeepFields(after=0, through=9, fields=(StoredFields(job=1, run="weekly", counts=pack_counts(FieldCounts())),))
@@ -95,14 +95,14 @@ def test_of_two_roots_that_looked_at_the_same_results_one_counts(world: World) -
     assert world.reader.fields(job, "dave") is None
 
 
-def test_old_runs_are_forgotten(world: World) -> None:
+def test_old_runs_are_deleted(world: World) -> None:
     for job in range(1, MAX_RUNS + 4):
-        kept = StoredFields(job=job, run="weekly", counts=pack_counts(FieldCounts()))
-        world.apply(KeepFields(after=job - 1, through=job, fields=(kept,)))
+        stored = StoredFields(job=job, run="weekly", counts=pack_counts(FieldCounts()))
+        world.apply(KeepFields(after=job - 1, through=job, fields=(stored,)))
     assert world.value("SELECT count(*) FROM job_fields") == MAX_RUNS + 1
 
 
-def test_results_are_looked_at_in_the_order_in_which_they_came(world: World) -> None:
+def test_completed_pages_are_read_from_event_log(world: World) -> None:
     job = _run(world, 1, after=0)
     last = world.reader.last_done(0)
     (done,) = world.reader.done_after(0, last, 10)

@@ -1,7 +1,7 @@
-"""The published run of a worker fleet, step by step against the real ledger, on a clock that the run owns.
+"""Replay of a published worker fleet trace against the real ledger, with a simulated clock.
 
-Outcomes, fences and all counts must be those of the published table. Its ablation (a key that is unique to each
-delivery, and no duplicate check) applied an effect twice; here no setting and no key can.
+Outcomes, fences and counts must match ``vectors/fleet.json``. The published ablation, with a unique key per delivery
+and no duplicate check, applied a side effect twice. No setting or key may cause that here.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from tests.rendezvous.ledger_harness import START, World, check_consistency, new
 
 RUN: Final = json.loads((Path(__file__).parents[2] / "vectors" / "fleet.json").read_text())
 HOST: Final = "target.test"
-#: As the file's notes say: no backoff, no pacing; the reason is declared as one that is tried again.
+#: The trace assumes no backoff and no rate limit, and that its failure reason is retryable.
 PUBLISHED: Final = LedgerSettings(
     host_rate_per_s=0,
     newcomer_budget=0,
@@ -41,12 +41,12 @@ REQUEUED: Final = {Status.PENDING: "requeued", Status.WAITING: "requeued", Statu
 
 
 class Replay:
-    """The run's steps, and the counts that it publishes.
+    """A replay of the trace that collects the published counts.
 
     Args:
-        world: a fresh ledger.
-        key_per_delivery: each delivery of a result is another one: its key, and so its content, is its own.
-        as_published: whether each step must come out as published.
+        world: an empty ledger.
+        key_per_delivery: give each delivery of a result a unique key and content.
+        as_published: assert that each step has the published outcome.
     """
 
     def __init__(self, world: World, *, key_per_delivery: bool = False, as_published: bool = True) -> None:
@@ -65,20 +65,19 @@ class Replay:
                 self.tasks[name] = world.submit(task)[0]
 
     def run(self) -> None:
-        """Do all steps."""
         for step in RUN["steps"]:
             self.world.now = START + step["at_s"]
             before = len(self.world.events)
-            found = getattr(self, step["do"])(step)
+            actual = getattr(self, step["do"])(step)
             expected = {name: value for name, value in step["expect"].items() if name != "door"}
             if self.as_published:
-                assert found == expected, step
+                assert actual == expected, step
             self.counts["side_effects"] += sum(
                 event.move is Transition.COMPLETE for event in self.world.events[before:]
             )
 
     def published(self) -> dict[str, Any]:
-        """The counts as the run's table has them; the ratio is of effects that were applied, a job."""
+        """Return the counts in the published format. The ratio is side effects per job."""
         done = {event.task for event in self.world.events if event.move is Transition.COMPLETE}
         ratio = self.counts["side_effects"] / max(1, len(done))
         return {**self.counts, "distinct_jobs": len(done), "over_apply_ratio": ratio}
@@ -90,7 +89,7 @@ class Replay:
         profile = RUN["workers"][name]["profile"]
         return WorkerFacts(kinds=frozenset({"noop"}), labels=frozenset({f"profile:{profile}"}))
 
-    # ── steps ─────────────────────────────────────────────────────────────────────────────────────────────────────
+    # Steps
 
     def claim(self, step: Any) -> dict[str, Any]:
         task, name = self.tasks[step["task"]], step["worker"]
@@ -105,18 +104,18 @@ class Replay:
 
     def take_back(self, step: Any) -> dict[str, Any]:
         held = self.world.task(self.tasks[step["task"]])
-        (ended,) = self.world.apply(TakeBack(tasks=(held.id,), who="operator"))
-        assert ended.outcome is Status.PENDING
+        (result,) = self.world.apply(TakeBack(tasks=(held.id,), who="operator"))
+        assert result.outcome is Status.PENDING
         self.counts["reaped"] += 1
         return {"held_by": held.instance}
 
     def complete(self, step: Any) -> dict[str, Any]:
         self.counts["commits"] += 1
         self.deliveries += 1
-        what = f"{step['key']}#{self.deliveries}" if self.key_per_delivery else step["key"]
+        content = f"{step['key']}#{self.deliveries}" if self.key_per_delivery else step["key"]
         lease = LeaseRef(self.tasks[step["task"]], step["fence"])
         before = len(self.world.events)
-        outcome = self.world.complete(self.worker(step["worker"]), lease, cid=raw_cid(what.encode()))
+        outcome = self.world.complete(self.worker(step["worker"]), lease, cid=raw_cid(content.encode()))
         if isinstance(outcome, Refusal):
             return self._rejected(outcome)
         assert outcome is Status.COMPLETED
@@ -146,17 +145,17 @@ class Replay:
 
     def fail(self, step: Any) -> dict[str, Any]:
         op = FailByHand(tasks=(self.tasks[step["task"]],), who=step["by"], reason=step["reason"])
-        (ended,) = self.world.apply(op)
-        if isinstance(ended.outcome, Refusal):
-            return {"refused": ended.outcome.code.value}
-        outcome = REQUEUED[ended.outcome]
+        (result,) = self.world.apply(op)
+        if isinstance(result.outcome, Refusal):
+            return {"refused": result.outcome.code.value}
+        outcome = REQUEUED[result.outcome]
         if outcome == "requeued":
             self.counts["requeued"] += 1
             return {"outcome": outcome}
-        return {"outcome": outcome, "reason": self.world.task(ended.task).reason}
+        return {"outcome": outcome, "reason": self.world.task(result.task).reason}
 
 
-def test_the_published_run_comes_out_as_published(tmp_path: Path) -> None:
+def test_replay_matches_published_trace(tmp_path: Path) -> None:
     world = World(tmp_path / "ledger.sqlite", PUBLISHED)
     replay = Replay(world)
     replay.run()
@@ -167,16 +166,16 @@ def test_the_published_run_comes_out_as_published(tmp_path: Path) -> None:
     world.close()
 
 
-def test_a_reason_that_isnt_tried_again_ends_the_task_at_its_first_failure(tmp_path: Path) -> None:
+def test_non_retryable_reason_fails_task_at_once(tmp_path: Path) -> None:
     world = World(tmp_path / "ledger.sqlite")
     task = world.submit_one()
-    (ended,) = world.apply(FailByHand(tasks=(task,), who="operator", reason="selector-removed"))
+    (result,) = world.apply(FailByHand(tasks=(task,), who="operator", reason="selector-removed"))
     view = world.task(task)
-    assert (ended.outcome, view.attempts, view.reason) == (Status.FAILED, 1, "selector-removed")
+    assert (result.outcome, view.attempts, view.reason) == (Status.FAILED, 1, "selector-removed")
     world.close()
 
 
-def test_the_fence_alone_refuses_what_the_ablation_let_through(tmp_path: Path) -> None:
+def test_fence_prevents_duplicate_effect_in_ablation(tmp_path: Path) -> None:
     world = World(tmp_path / "ledger.sqlite", PUBLISHED)
     replay = Replay(world, key_per_delivery=True, as_published=False)
     replay.run()
@@ -190,8 +189,8 @@ def test_the_fence_alone_refuses_what_the_ablation_let_through(tmp_path: Path) -
     world.close()
 
 
-def changed(value: Any) -> st.SearchStrategy[Any]:
-    """Other values of a setting of this kind."""
+def values_like(value: Any) -> st.SearchStrategy[Any]:
+    """Return a strategy for settings of the same type as ``value``."""
     if isinstance(value, bool):
         return st.booleans()
     if isinstance(value, int | float):
@@ -202,10 +201,10 @@ def changed(value: Any) -> st.SearchStrategy[Any]:
 
 
 def any_of(section: type[Any], published: Any) -> st.SearchStrategy[Any]:
-    """Any values of the settings of a section."""
+    """Return a strategy for a whole settings section."""
     fields = {field.name: getattr(published, field.name) for field in attrs.fields(section)}
     strategies = {
-        name: any_of(RetryRules, value) if isinstance(value, RetryRules) else changed(value)
+        name: any_of(RetryRules, value) if isinstance(value, RetryRules) else values_like(value)
         for name, value in fields.items()
     }
     return st.builds(section, **strategies)

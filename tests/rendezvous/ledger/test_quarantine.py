@@ -1,4 +1,4 @@
-"""What workers report of sites, quarantine by the count, networks, and how much a worker may hold."""
+"""Tests for block reports, automatic quarantine, network rules and claim budgets."""
 
 from __future__ import annotations
 
@@ -29,51 +29,51 @@ from tests.rendezvous.ledger_harness import (
     new_task,
 )
 
-#: Each worker's network: alice and carol are neighbours.
-HOME = {ALICE: "192.0.2.0/24", BOB: "198.51.100.0/24", CAROL: "192.0.2.0/24", DAVE: "203.0.113.0/24"}
+#: alice and carol share a network.
+NETWORKS = {ALICE: "192.0.2.0/24", BOB: "198.51.100.0/24", CAROL: "192.0.2.0/24", DAVE: "203.0.113.0/24"}
 OTHER = "other.test"
 
 
 class Fleet:
-    """Workers with their networks in a world."""
+    """A helper that polls on behalf of workers in different networks."""
 
     def __init__(self, world: World) -> None:
         self.world = world
 
-    def said(self, worker: WorkerRef) -> dict[str, Any]:
-        return {"facts": facts(prefix=HOME[worker]), "partial": True}
+    def poll_options(self, worker: WorkerRef) -> dict[str, Any]:
+        return {"facts": facts(prefix=NETWORKS[worker]), "partial": True}
 
     def claim(self, worker: WorkerRef, want: int = 1) -> list[LeaseRef]:
-        return self.world.claim(worker, want, **self.said(worker))
+        return self.world.claim(worker, want, **self.poll_options(worker))
 
     def fail(self, worker: WorkerRef, lease: LeaseRef, **item: Any) -> Any:
         return self.world.fail(worker, lease, item.pop("reason", "blocked"), **item)
 
     def prove(self, *workers: WorkerRef) -> None:
-        """Have some work of theirs accepted."""
+        """Give each worker one accepted result."""
         for worker in workers:
             self.world.submit_one(host="proof.test", priority=9)
             (lease,) = self.claim(worker)
             assert self.world.complete(worker, lease, cid=CID) is Status.COMPLETED
 
     def refusal(self, worker: WorkerRef, task: TaskId) -> Refusal | None:
-        """Why a claim of this very task is refused; ``why`` must say the same. Nothing is granted for good."""
-        result = self.world.poll(worker, offers=(task,), explain=True, **self.said(worker))
+        """Claim a task and return the rejection, which ``swarm why`` must match. Release the task if granted."""
+        result = self.world.poll(worker, offers=(task,), explain=True, **self.poll_options(worker))
         for grant in result.granted:
             self.world.release(worker, LeaseRef(grant.task.id, grant.fence))
         refusal = result.refused.get(task)
-        others = [(other, facts(prefix=HOME[other])) for other in HOME]
-        why = dict(self.world.reader.refusals(task, others, now=self.world.now))[worker]
+        others = [(other, facts(prefix=NETWORKS[other])) for other in NETWORKS]
+        explanation = dict(self.world.reader.refusals(task, others, now=self.world.now))[worker]
         if refusal is not None:
-            assert why == refusal
+            assert explanation == refusal
         return refusal
 
     def code(self, worker: WorkerRef, task: TaskId) -> RefusalCode | None:
         refusal = self.refusal(worker, task)
         return None if refusal is None else refusal.code
 
-    def turn_away(self, worker: WorkerRef, times: int = 3, **item: Any) -> None:
-        """Have a site turn a worker away so often, one after the other."""
+    def block(self, worker: WorkerRef, times: int = 3, **item: Any) -> None:
+        """Report several consecutive blocks for a worker."""
         for _ in range(times):
             (lease,) = self.claim(worker)
             self.fail(worker, lease, **item)
@@ -93,10 +93,10 @@ def fleet(world: World) -> Fleet:
     return Fleet(world)
 
 
-# ── reports ───────────────────────────────────────────────────────────────────────────────────────────────────────
+# Block reports
 
 
-def test_a_report_keeps_its_own_worker_off_that_host_and_nobody_else_off_anything(fleet: Fleet) -> None:
+def test_block_report_affects_only_that_worker_and_host(fleet: Fleet) -> None:
     task = fleet.world.submit(*(new_task() for _ in range(3)))[2]
     elsewhere = fleet.world.submit_one(host=OTHER)
     (lease,) = fleet.claim(ALICE)
@@ -111,11 +111,11 @@ def test_a_report_keeps_its_own_worker_off_that_host_and_nobody_else_off_anythin
     assert fleet.code(ALICE, task) is None
 
 
-def test_a_liar_with_an_absurd_retry_after_slows_nobody_but_itself(fleet: Fleet) -> None:
+def test_huge_retry_after_delays_only_the_reporter(fleet: Fleet) -> None:
     tasks = fleet.world.submit(*(new_task() for _ in range(21)))
     (lease,) = fleet.claim(ALICE)
     fleet.fail(ALICE, lease, retry_after_s=1e9)
-    assert (fleet.world.task(lease.task).not_before or 0.0) - fleet.world.now <= 60.0, "the task waits as for a block"
+    assert (fleet.world.task(lease.task).not_before or 0.0) - fleet.world.now <= 60.0, "the task's delay is normal"
     assert len(fleet.claim(BOB, 19)) == 19
     assert fleet.code(ALICE, tasks[20]) is RefusalCode.COOLING_OFF
     assert fleet.world.reader.openings(fleet.world.now) == (None, 0)
@@ -123,12 +123,12 @@ def test_a_liar_with_an_absurd_retry_after_slows_nobody_but_itself(fleet: Fleet)
     assert fleet.code(ALICE, tasks[20]) is None
 
 
-def test_a_host_rests_for_all_when_a_worker_of_another_network_agrees(fleet: Fleet) -> None:
+def test_host_is_held_when_another_network_confirms(fleet: Fleet) -> None:
     tasks = fleet.world.submit(*(new_task() for _ in range(5)))
     leases = {worker: fleet.claim(worker)[0] for worker in (ALICE, CAROL, BOB)}
     fleet.fail(ALICE, leases[ALICE], retry_after_s=500.0)
     fleet.fail(CAROL, leases[CAROL], retry_after_s=500.0)
-    assert fleet.code(DAVE, tasks[4]) is None, "two of one network are one voice"
+    assert fleet.code(DAVE, tasks[4]) is None, "reports from one network do not confirm each other"
     fleet.fail(BOB, leases[BOB], retry_after_s=200.0)
     refusal = fleet.refusal(DAVE, tasks[4])
     assert refusal is not None
@@ -138,14 +138,14 @@ def test_a_host_rests_for_all_when_a_worker_of_another_network_agrees(fleet: Fle
     assert fleet.code(DAVE, tasks[4]) is None
 
 
-# ── quarantine by the count ───────────────────────────────────────────────────────────────────────────────────────
+# Automatic quarantine
 
 
-def test_the_count_puts_a_worker_in_quarantine_and_its_work_goes_back(fleet: Fleet) -> None:
+def test_third_strike_quarantines_worker_and_requeues_its_tasks(fleet: Fleet) -> None:
     fleet.world.submit(*(new_task() for _ in range(5)))
     elsewhere = fleet.world.submit_one(host=OTHER, priority=0)
     fleet.prove(ALICE, BOB)
-    fleet.turn_away(ALICE, times=2)
+    fleet.block(ALICE, times=2)
     leases = fleet.claim(ALICE, 6)
     held = [lease for lease in leases if lease.task != elsewhere]
     fleet.fail(ALICE, held[0])
@@ -166,30 +166,30 @@ def test_the_count_puts_a_worker_in_quarantine_and_its_work_goes_back(fleet: Fle
     assert fleet.world.reader.quarantines(now=fleet.world.now) == []
 
 
-def test_what_a_turn_ends_beside_the_last_straw_ends_as_it_says_and_the_rest_goes_back(fleet: Fleet) -> None:
+def test_other_reports_in_poll_are_applied_before_quarantine(fleet: Fleet) -> None:
     fleet.world.submit(*(new_task(max_attempts=9) for _ in range(6)))
-    fleet.turn_away(ALICE, times=2)
-    blocked, failed, released, kept = fleet.claim(ALICE, 4)
-    turn = TakeTurn(
+    fleet.block(ALICE, times=2)
+    blocked, failed, released, held = fleet.claim(ALICE, 4)
+    poll = TakeTurn(
         worker=ALICE,
         boot=f"boot-of-{ALICE.instance}",
-        facts=facts(prefix=HOME[ALICE]),
+        facts=facts(prefix=NETWORKS[ALICE]),
         released=(released,),
         failed=(
             FailedItem(task=blocked.task, fence=blocked.fence, reason="blocked"),
             FailedItem(task=failed.task, fence=failed.fence, reason="http_4xx"),
         ),
     )
-    first, again = fleet.world.apply_group(turn, turn)
+    first, repeat = fleet.world.apply_group(poll, poll)
     outcomes = [Status.WAITING, Status.FAILED, Status.PENDING]
     assert [ended.outcome for ended in first.ended] == outcomes
-    assert [ended.outcome for ended in again.ended] == outcomes, "said twice within a group, answered alike"
-    assert first.granted == again.granted == (), "what isn't held is sent again, but not what was just taken back"
-    assert fleet.world.task(kept.task).status == Status.PENDING
-    assert fleet.world.transitions(kept.task)[-1] == "quarantined"
+    assert [ended.outcome for ended in repeat.ended] == outcomes, "a repeated poll gets the same outcomes"
+    assert first.granted == repeat.granted == (), "a withdrawn lease must not be resent as a lost grant"
+    assert fleet.world.task(held.task).status == Status.PENDING
+    assert fleet.world.transitions(held.task)[-1] == "quarantined"
 
 
-def test_an_agreed_rest_doesnt_shorten_a_longer_one(fleet: Fleet) -> None:
+def test_confirmed_block_does_not_shorten_existing_hold(fleet: Fleet) -> None:
     fleet.world.submit(new_task(), new_task(), new_task())
     leases = {worker: fleet.claim(worker)[0] for worker in (ALICE, BOB)}
     fleet.world.apply(HoldHost(host="site.test", for_s=2_000.0, why="its robots.txt can't be read (timeout)"))
@@ -198,14 +198,14 @@ def test_an_agreed_rest_doesnt_shorten_a_longer_one(fleet: Fleet) -> None:
     assert fleet.world.reader.openings(fleet.world.now)[0] == fleet.world.now + 2_000.0
 
 
-def test_a_burst_of_what_was_under_way_counts_once(fleet: Fleet) -> None:
+def test_concurrent_blocks_count_as_one_strike(fleet: Fleet) -> None:
     fleet.world.submit(*(new_task() for _ in range(9)))
     for lease in fleet.claim(ALICE, 8):
         fleet.fail(ALICE, lease)
     assert fleet.world.reader.quarantines(now=fleet.world.now) == []
 
 
-def test_work_from_a_quarantine_never_goes_to_the_same_or_a_brand_new_worker(fleet: Fleet) -> None:
+def test_requeued_task_avoids_same_worker_and_newcomers(fleet: Fleet) -> None:
     fleet.prove(ALICE, BOB)
     task = fleet.world.submit_one()
     fleet.claim(ALICE)
@@ -218,10 +218,10 @@ def test_work_from_a_quarantine_never_goes_to_the_same_or_a_brand_new_worker(fle
     assert [lease.task for lease in fleet.claim(BOB)] == [task]
 
 
-def test_work_from_a_quarantine_goes_by_preference_to_a_clean_record(fleet: Fleet) -> None:
+def test_requeued_task_prefers_worker_with_clean_record(fleet: Fleet) -> None:
     fleet.prove(ALICE, BOB, DAVE)
     fleet.world.submit_one()
-    fleet.turn_away(BOB, times=1)
+    fleet.block(BOB, times=1)
     fleet.world.advance(10.0)
     task = fleet.world.submit_one(priority=9)
     (lease,) = fleet.claim(ALICE)
@@ -231,11 +231,11 @@ def test_work_from_a_quarantine_goes_by_preference_to_a_clean_record(fleet: Flee
     assert fleet.code(BOB, task) is RefusalCode.PASSED_OVER
     others = [lease.task for lease in fleet.claim(BOB, 5)]
     assert task not in others
-    fleet.world.advance(40.0)  # dave is silent by now
+    fleet.world.advance(40.0)  # dave is no longer live
     assert task in [lease.task for lease in fleet.claim(BOB, 5)]
 
 
-def test_a_fleet_of_newcomers_isnt_stuck_for_good(fleet: Fleet) -> None:
+def test_requeue_restriction_expires(fleet: Fleet) -> None:
     task = fleet.world.submit_one()
     fleet.claim(ALICE)
     fleet.world.apply(Quarantine(worker=ALICE, host="site.test", for_s=600.0, who="olga", why="a test"))
@@ -244,41 +244,39 @@ def test_a_fleet_of_newcomers_isnt_stuck_for_good(fleet: Fleet) -> None:
     assert [lease.task for lease in fleet.claim(BOB)] == [task]
 
 
-def test_quarantines_of_those_who_took_over_are_counted_apart(fleet: Fleet) -> None:
+def test_second_order_quarantines_are_counted_separately(fleet: Fleet) -> None:
     fleet.prove(ALICE, BOB)
     fleet.world.submit(*(new_task(max_attempts=9) for _ in range(6)))
-    fleet.turn_away(ALICE, times=2)
+    fleet.block(ALICE, times=2)
     leases = fleet.claim(ALICE, 2)
     fleet.fail(ALICE, leases[0])
     counts = fleet.world.reader.quarantine_counts()
     assert (counts.counted, counts.second_order) == (1, 0)
     fleet.world.advance(61.0)
-    fleet.turn_away(BOB, times=3)
+    fleet.block(BOB, times=3)
     counts = fleet.world.reader.quarantine_counts()
     assert (counts.counted, counts.second_order) == (2, 1)
 
 
 @pytest.mark.parametrize("agreed", [True, False])
-def test_a_quarantine_raises_nobody_elses_rate_and_the_word_of_one_worker_slows_nobody(
-    tmp_path: Path, agreed: bool
-) -> None:
+def test_quarantine_lowers_host_rate_only_if_confirmed(tmp_path: Path, agreed: bool) -> None:
     world = World(tmp_path / "ledger.sqlite", attrs.evolve(FAST, host_rate_per_s=1.0, host_burst=4.0))
     fleet = Fleet(world)
     world.submit(*(new_task(max_attempts=9) for _ in range(400)))
 
-    def each_gets(seconds: int, *workers: WorkerRef) -> list[int]:
-        got = [0 for _ in workers]
+    def count_grants(seconds: int, *workers: WorkerRef) -> list[int]:
+        grants = [0 for _ in workers]
         for _ in range(seconds):
             world.advance(1.0)
             for index, worker in enumerate(workers):
                 for lease in fleet.claim(worker, 1):
-                    got[index] += 1
+                    grants[index] += 1
                     world.complete(worker, lease, cid=CID)
-        return got
+        return grants
 
     for worker in (ALICE, BOB, CAROL, DAVE):
         fleet.claim(worker)
-    before = sum(each_gets(60, ALICE, BOB, CAROL, DAVE))
+    before = sum(count_grants(60, ALICE, BOB, CAROL, DAVE))
     for _ in range(3):
         world.advance(61.0)
         (lease,) = fleet.claim(ALICE)
@@ -287,54 +285,57 @@ def test_a_quarantine_raises_nobody_elses_rate_and_the_word_of_one_worker_slows_
         if agreed:
             fleet.fail(DAVE, others)
         fleet.fail(ALICE, lease)
-    assert ALICE in {each.worker for each in fleet.world.reader.quarantines(now=world.now)}
+    assert ALICE in {view.worker for view in fleet.world.reader.quarantines(now=world.now)}
     world.advance(61.0)
     fleet.claim(BOB, 9)
-    after = sum(each_gets(60, BOB, CAROL))
+    after = sum(count_grants(60, BOB, CAROL))
     assert after <= before * 3 / 4 + 2 if agreed else after >= before - 2
     world.close()
 
 
-# ── networks ──────────────────────────────────────────────────────────────────────────────────────────────────────
+# Networks
 
 
-def test_a_network_is_flagged_when_several_of_its_workers_are_in_quarantine(fleet: Fleet) -> None:
+def test_network_is_flagged_when_several_workers_are_quarantined(fleet: Fleet) -> None:
     fleet.prove(ALICE, CAROL, BOB)
     task = fleet.world.submit(*(new_task(max_attempts=20) for _ in range(9)))[-1]
-    fleet.turn_away(ALICE)
-    neighbour = WorkerRef("0x" + "e" * 40, "newly-there")
-    moved = {neighbour: HOME[ALICE]}
-    with patch.dict(HOME, moved):
-        assert fleet.code(neighbour, task) is None, "one worker is no network"
-        fleet.turn_away(CAROL)
-        assert fleet.code(neighbour, task) is RefusalCode.EGRESS_FLAGGED
-        assert fleet.claim(neighbour) == []
+    fleet.block(ALICE)
+    newcomer = WorkerRef("0x" + "e" * 40, "newly-there")
+    moved = {newcomer: NETWORKS[ALICE]}
+    with patch.dict(NETWORKS, moved):
+        assert fleet.code(newcomer, task) is None, "one quarantine does not flag a network"
+        fleet.block(CAROL)
+        assert fleet.code(newcomer, task) is RefusalCode.EGRESS_FLAGGED
+        assert fleet.claim(newcomer) == []
         assert fleet.code(BOB, task) is None
-    with patch.dict(HOME, {neighbour: HOME[BOB], ALICE: HOME[BOB]}):
-        assert fleet.code(neighbour, task) is None, "it is the network that is flagged"
-        assert fleet.code(ALICE, task) is RefusalCode.QUARANTINED, "and the worker stays so wherever it goes"
+    with patch.dict(NETWORKS, {newcomer: NETWORKS[BOB], ALICE: NETWORKS[BOB]}):
+        assert fleet.code(newcomer, task) is None, "the flag does not follow the worker"
+        assert fleet.code(ALICE, task) is RefusalCode.QUARANTINED, "the quarantine follows the worker"
 
 
-def test_no_two_workers_of_a_network_hold_tasks_of_a_host_where_they_are_kept_apart(fleet: Fleet) -> None:
+def test_anti_affinity_allows_one_worker_per_network(fleet: Fleet) -> None:
     tasks = fleet.world.submit(*(new_task() for _ in range(6)))
     elsewhere = fleet.world.submit_one(host=OTHER, priority=0)
     fleet.world.apply(KeepApart(host="site.test", who="olga", why="its owner asked"))
     alice, carol, bob = fleet.world.apply_group(
-        *(TakeTurn(worker=worker, boot="some-boot", want=1, **fleet.said(worker)) for worker in (ALICE, CAROL, BOB))
+        *(
+            TakeTurn(worker=worker, boot="some-boot", want=1, **fleet.poll_options(worker))
+            for worker in (ALICE, CAROL, BOB)
+        )
     )
     assert [grant.task.id for grant in alice.granted] == [tasks[0]]
     assert [grant.task.id for grant in carol.granted] == [elsewhere]
     assert [grant.task.id for grant in bob.granted] == [tasks[1]]
     assert fleet.code(CAROL, tasks[2]) is RefusalCode.PREFIX_TAKEN
-    assert fleet.code(ALICE, tasks[2]) is None, "the one that is there may have more"
+    assert fleet.code(ALICE, tasks[2]) is None, "the current holder may claim more"
     fleet.world.release(ALICE, LeaseRef(tasks[0], alice.granted[0].fence))
     assert fleet.code(CAROL, tasks[2]) is None
     fleet.world.apply(KeepApart(host="site.test", apart=False, who="olga"))
     assert len(fleet.claim(ALICE) + fleet.claim(CAROL)) == 2
-    assert [one.act for one in fleet.world.reader.operations()] == ["let_together", "kept_apart"]
+    assert [operation.act for operation in fleet.world.reader.operations()] == ["let_together", "kept_apart"]
 
 
-# ── how much a worker may hold ────────────────────────────────────────────────────────────────────────────────────
+# Claim budgets
 
 
 @pytest.fixture
@@ -345,7 +346,7 @@ def strict(tmp_path: Path) -> Iterator[Fleet]:
     world.close()
 
 
-def test_a_newcomer_holds_sixteen_and_more_with_each_accepted_piece(strict: Fleet) -> None:
+def test_claim_budget_starts_at_sixteen_and_grows(strict: Fleet) -> None:
     tasks = strict.world.submit(*(new_task() for _ in range(200)))
     leases = strict.claim(ALICE, 100)
     assert len(leases) == 16
@@ -357,14 +358,14 @@ def test_a_newcomer_holds_sixteen_and_more_with_each_accepted_piece(strict: Flee
     assert len(strict.claim(ALICE, 100)) == 0
 
 
-def test_a_budget_holds_for_whole_turns_and_within_a_group(strict: Fleet) -> None:
+def test_claim_budget_applies_across_polls_in_one_batch(strict: Fleet) -> None:
     strict.world.submit(*(new_task() for _ in range(100)))
-    turn = TakeTurn(worker=ALICE, boot="some-boot", facts=facts(prefix=HOME[ALICE]), want=10)
-    first, second = strict.world.apply_group(turn, turn)
+    poll = TakeTurn(worker=ALICE, boot="some-boot", facts=facts(prefix=NETWORKS[ALICE]), want=10)
+    first, second = strict.world.apply_group(poll, poll)
     assert len(first.granted) + len(second.granted) == 16
 
 
-def test_leases_that_run_out_halve_the_budget_once_and_it_outlives_the_process(strict: Fleet) -> None:
+def test_expired_leases_halve_budget_once_and_persistently(strict: Fleet) -> None:
     strict.world.submit(*(new_task(max_attempts=20) for _ in range(100)))
     assert len(strict.claim(ALICE, 100)) == 16
     strict.world.advance(61.0)
@@ -379,7 +380,7 @@ def test_leases_that_run_out_halve_the_budget_once_and_it_outlives_the_process(s
     assert len(strict.claim(ALICE, 100)) == 8
 
 
-def test_a_worker_that_very_many_sites_turn_away_gets_nothing_for_a_while(fleet: Fleet) -> None:
+def test_widely_blocked_worker_temporarily_gets_no_tasks(fleet: Fleet) -> None:
     for number in range(100):
         fleet.world.submit_one(host=f"host{number}.test")
     good = fleet.world.submit_one(host="good.test", priority=0)
@@ -395,7 +396,7 @@ def test_a_worker_that_very_many_sites_turn_away_gets_nothing_for_a_while(fleet:
     assert fleet.code(ALICE, good) is None
 
 
-def test_a_pace_that_is_set_anew_keeps_what_a_quarantine_left_of_it(fleet: Fleet) -> None:
+def test_setting_rate_limit_leaves_share_unset(fleet: Fleet) -> None:
     fleet.world.submit_one()
     fleet.world.apply(SetHostPace(host="site.test", rate_per_s=5.0, burst=1.0))
     assert fleet.world.value("SELECT share FROM hosts WHERE host = 'site.test'") is None

@@ -1,4 +1,4 @@
-"""What looks at results mean in the ledger: who is paid, who runs a task again, and who gets no more work."""
+"""Tests for the effects of spot checks on payment, retries and bans."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ VIEW = {"title": "a"}
 
 @pytest.fixture
 def world(database: str) -> Iterator[World]:
-    made = World(database, LedgerSettings(host_rate_per_s=0, payer=PAYER))
+    world = World(database, LedgerSettings(host_rate_per_s=0, payer=PAYER))
     for worker in (ALICE, BOB, CAROL):
-        made.apply(TakeTurn(worker=worker, boot="boot", facts=NOOP))
-    yield made
-    check_consistency(made)
-    made.close()
+        world.apply(TakeTurn(worker=worker, boot="boot", facts=NOOP))
+    yield world
+    check_consistency(world)
+    world.close()
 
 
 def claim(world: World, worker: WorkerRef) -> LeaseRef:
@@ -37,54 +37,54 @@ def claim(world: World, worker: WorkerRef) -> LeaseRef:
 
 
 @pytest.mark.parametrize("settle", list(Settle))
-def test_a_task_is_paid_once_to_who_first_saw_the_page_that_a_second_worker_saw(world: World, settle: Settle) -> None:
+def test_confirmed_result_pays_first_worker_once(world: World, settle: Settle) -> None:
     (task,) = world.submit(new_task(reward_wei=REWARD), settle=settle, acceptance="spot-check")
-    refused = world.complete(ALICE, claim(world, ALICE), refuted="title is another one")
-    assert isinstance(refused, Refusal)
-    assert refused.code is RefusalCode.RESULT_REFUTED
+    refusal = world.complete(ALICE, claim(world, ALICE), refuted="title is another one")
+    assert isinstance(refusal, Refusal)
+    assert refusal.code is RefusalCode.RESULT_REFUTED
     first = claim(world, BOB)
     assert world.complete(BOB, first, is_right=True, waits=VIEW) is Status.PENDING
-    _, asked = world.reader.spot_check_tasks(CAROL, [task])
-    assert asked == {}  # nobody holds it
+    _, checks = world.reader.spot_check_tasks(CAROL, [task])
+    assert checks == {}  # nobody holds it
     last = claim(world, CAROL)
-    _, asked = world.reader.spot_check_tasks(CAROL, [task])
-    assert asked[task].previous == [(first.fence, BOB.address, VIEW)]
+    _, checks = world.reader.spot_check_tasks(CAROL, [task])
+    assert checks[task].previous == [(first.fence, BOB.address, VIEW)]
     assert world.complete(CAROL, last, OTHER_CID, is_right=True, agreed=(first.fence,)) is Status.PENDING
     view = world.task(task)
     assert (view.status, view.assignee, view.result) == (Status.COMPLETED, BOB.address, CID)
-    assert world.complete(BOB, first) is Status.COMPLETED  # if its answer was lost
+    assert world.complete(BOB, first) is Status.COMPLETED  # a retry after a lost response
 
     if settle is Settle.CHANNEL:
-        owed = {who: world.reader.channel(PAYER, who.address) for who in (ALICE, BOB, CAROL)}
-        assert {who: row.owed_wei for who, row in owed.items() if row is not None} == {BOB: REWARD}
+        owed = {worker: world.reader.channel(PAYER, worker.address) for worker in (ALICE, BOB, CAROL)}
+        assert {worker: row.owed_wei for worker, row in owed.items() if row is not None} == {BOB: REWARD}
     else:
-        (paid,) = [one for one in world.reader.intents(PAYER) if one.kind is not IntentKind.CREATE]
+        (paid,) = [entry for entry in world.reader.intents(PAYER) if entry.kind is not IntentKind.CREATE]
         assert (paid.kind, paid.payee, paid.output) == (IntentKind.COMPLETE, BOB.address, CID)
-    right = {who: one.right for who, one in world.reader.spot_checks(now=world.now).items()}
+    right = {worker: entry.right for worker, entry in world.reader.spot_checks(now=world.now).items()}
     assert right == {ALICE: 0, BOB: 1, CAROL: 1}
 
 
-def test_who_was_alone_with_a_page_isnt_paid_for_the_next_that_a_second_worker_confirms(world: World) -> None:
+def test_outvoted_worker_is_not_paid_for_next_confirmed_result(world: World) -> None:
     world.submit(*(new_task(reward_wei=REWARD) for _ in range(2)), settle=Settle.CHANNEL, acceptance="spot-check")
 
-    def fetch(worker: WorkerRef, **found: Any) -> int:
+    def fetch(worker: WorkerRef, **check: Any) -> int:
         lease = claim(world, worker)
-        world.complete(worker, lease, is_right=True, **found)
+        world.complete(worker, lease, is_right=True, **check)
         return lease.fence
 
-    alone, first = fetch(ALICE, waits={"title": "b"}), fetch(BOB, waits=VIEW)
-    fetch(CAROL, alone=(alone,), agreed=(first,))
+    outvoted, first = fetch(ALICE, waits={"title": "b"}), fetch(BOB, waits=VIEW)
+    fetch(CAROL, outvoted=(outvoted,), agreed=(first,))
     fetch(CAROL, agreed=(fetch(ALICE, waits=VIEW),))
-    owed = {who: world.reader.channel(PAYER, who.address) for who in (ALICE, BOB, CAROL)}
-    assert {who: row.owed_wei for who, row in owed.items() if row is not None} == {BOB: REWARD, CAROL: REWARD}
+    owed = {payee: world.reader.channel(PAYER, payee.address) for payee in (ALICE, BOB, CAROL)}
+    assert {payee: row.owed_wei for payee, row in owed.items() if row is not None} == {BOB: REWARD, CAROL: REWARD}
 
 
-def test_who_was_taken_off_the_list_isnt_paid_at_an_address_that_it_didnt_give(world: World) -> None:
+def test_removed_worker_is_not_paid_for_held_result(world: World) -> None:
     world.submit(new_task(reward_wei=REWARD), settle=Settle.CHANNEL, acceptance="spot-check")
     first = claim(world, ALICE)
     world.complete(ALICE, first, is_right=True, waits=VIEW)
     assert world.reader.is_owed(PAYER, ALICE.address)
-    world.apply(RemoveWorker(worker=ALICE, who="olga"))  # with it goes where it wants to be paid
+    world.apply(RemoveWorker(worker=ALICE, who="olga"))  # also deletes its payout address
     assert not world.reader.is_owed(PAYER, ALICE.address)
     assert world.complete(BOB, claim(world, BOB), is_right=True, agreed=(first.fence,)) is Status.COMPLETED
     assert world.reader.channel(PAYER, ALICE.address) is None
@@ -93,35 +93,38 @@ def test_who_was_taken_off_the_list_isnt_paid_at_an_address_that_it_didnt_give(w
     assert channel.owed_wei == REWARD
 
 
-def test_an_invented_result_of_a_task_that_is_called_off_isnt_paid_however_often_it_is_said(world: World) -> None:
+def test_fabricated_result_for_cancelled_task_is_not_paid(world: World) -> None:
     (task,) = world.submit(new_task(reward_wei=REWARD), settle=Settle.CHANNEL, acceptance="spot-check")
     lease = claim(world, ALICE)
     world.cancel(task)
-    _, asked = world.reader.spot_check_tasks(ALICE, [task])
-    assert list(asked) == [task]
-    for _ in range(2):  # its answer was lost
-        refused = world.complete(ALICE, lease, refuted="no rows")
-        assert isinstance(refused, Refusal)
-        assert refused.code is RefusalCode.RESULT_REFUTED
+    _, checks = world.reader.spot_check_tasks(ALICE, [task])
+    assert list(checks) == [task]
+    for _ in range(2):  # a retry after a lost response
+        refusal = world.complete(ALICE, lease, refuted="no rows")
+        assert isinstance(refusal, Refusal)
+        assert refusal.code is RefusalCode.RESULT_REFUTED
     assert world.reader.spot_checks(now=world.now)[ALICE].refuted == 1
     assert world.reader.channel(PAYER, ALICE.address) is None
-    assert world.complete(ALICE, lease, is_right=True) is Status.COMPLETED  # what was promised is paid
+    assert world.complete(ALICE, lease, is_right=True) is Status.COMPLETED  # a valid result is still paid
     owed = world.reader.channel(PAYER, ALICE.address)
     assert owed is not None
     assert owed.owed_wei == REWARD
 
 
-def test_nothing_is_kept_of_first_results_once_their_task_is_done(world: World) -> None:
+def test_held_results_are_deleted_on_completion(world: World) -> None:
     world.submit(new_task(), acceptance="spot-check")
     first = claim(world, ALICE)
     world.complete(ALICE, first, is_right=True, waits=VIEW)
-    assert list(world.reader.result_cids()) == [CID]  # it mustn't be deleted meanwhile
+    assert list(world.reader.result_cids()) == [CID]  # protected from garbage collection while held
     world.complete(BOB, claim(world, BOB), is_right=True, agreed=(first.fence,))
     assert world.value("SELECT count(*) FROM first_results") == 0
-    assert {who: one.right for who, one in world.reader.spot_checks(now=world.now).items()} == {ALICE: 1, BOB: 1}
+    assert {worker: entry.right for worker, entry in world.reader.spot_checks(now=world.now).items()} == {
+        ALICE: 1,
+        BOB: 1,
+    }
 
 
-def test_a_task_on_which_nobody_is_right_ends_as_a_dead_letter(world: World) -> None:
+def test_task_that_fails_every_check_becomes_dead_letter(world: World) -> None:
     task = world.submit_one(max_attempts=2)
     for worker in (ALICE, BOB):
         world.complete(worker, claim(world, worker), refuted="no rows")
@@ -129,18 +132,18 @@ def test_a_task_on_which_nobody_is_right_ends_as_a_dead_letter(world: World) -> 
     assert (view.status, view.reason, view.detail) == ("failed", "refuted", "no rows")
 
 
-def test_who_may_have_misread_pages_is_looked_at_more_often_and_gets_as_much_work(world: World) -> None:
+def test_possible_parser_mismatch_halves_streak_without_ban(world: World) -> None:
     world.submit(*(new_task() for _ in range(12)))
     for _ in range(5):
         world.complete(ALICE, claim(world, ALICE), is_right=True)
     for right in (2, 1, 0, 0):
         world.complete(ALICE, claim(world, ALICE), refuted="price is another one", may_be_misread=True)
-        found = world.reader.spot_checks(now=world.now)[ALICE]
-        assert (found.right, found.refuted) == (right, 0)
+        check = world.reader.spot_checks(now=world.now)[ALICE]
+        assert (check.right, check.refuted) == (right, 0)
     assert world.complete(ALICE, claim(world, ALICE)) is Status.COMPLETED
 
 
-def test_no_task_is_kept_for_a_worker_that_gets_no_more_work(world: World) -> None:
+def test_tasks_are_not_reserved_for_banned_worker(world: World) -> None:
     world.submit(*(new_task() for _ in range(3)))
     for _ in range(3):
         world.complete(ALICE, claim(world, ALICE), refuted="no rows")
@@ -149,10 +152,10 @@ def test_no_task_is_kept_for_a_worker_that_gets_no_more_work(world: World) -> No
     world.apply(TakeTurn(worker=ALICE, boot="boot", facts=NOOP))
     refusals = dict(world.reader.refusals(lost.task, [(ALICE, NOOP), (BOB, NOOP)], now=world.now))
     assert refusals[BOB] is None
-    assert len(world.claim(BOB, want=3, boot="boot")) == 3  # the one that it lost, too
+    assert len(world.claim(BOB, want=3, boot="boot")) == 3  # including the task that it lost
 
 
-def test_refuted_results_of_more_than_a_week_ago_are_forgiven(world: World) -> None:
+def test_failed_checks_expire_after_a_week(world: World) -> None:
     world.submit(*(new_task() for _ in range(4)))
     for _ in range(2):
         world.complete(ALICE, claim(world, ALICE), refuted="no rows")

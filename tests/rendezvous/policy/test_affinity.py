@@ -1,4 +1,4 @@
-"""Profiles and sessions, and the hours of a region."""
+"""Tests for profiles, sessions and regional working hours."""
 
 from __future__ import annotations
 
@@ -29,29 +29,29 @@ OSAKA = Context(worker=1, used_at=100.0)
 READY = attrs.evolve(OSAKA, accepted=MATURE_AFTER)
 
 
-def test_a_profile_matures_is_ready_and_is_retired() -> None:
+def test_profile_life_cycle() -> None:
     assert state_of(None) is ProfileState.MATURING
     assert state_of(attrs.evolve(OSAKA, accepted=MATURE_AFTER - 1)) is ProfileState.MATURING
     assert state_of(READY) is ProfileState.READY
-    turned_away = READY
+    blocked = READY
     for _ in range(RETIRED_AFTER):
-        assert state_of(turned_away) is ProfileState.READY
-        turned_away = add_challenge(turned_away)
-    assert state_of(turned_away) is ProfileState.RETIRED
-    refusal = check_profile("osaka", turned_away, 1, now=1e9)
+        assert state_of(blocked) is ProfileState.READY
+        blocked = add_challenge(blocked)
+    assert state_of(blocked) is ProfileState.RETIRED
+    refusal = check_profile("osaka", blocked, 1, now=1e9)
     assert refusal is not None
     assert refusal.code is RefusalCode.PROFILE_RETIRED
-    assert refusal.message == "the profile osaka was turned away 3 times and is retired: use another name"
+    assert refusal.message == "profile osaka was retired after being blocked 3 times; use another name"
     assert refusal.details == {"profile": "osaka", "challenges": 3}
 
 
-def test_a_maturing_profile_has_a_task_a_while_and_a_ready_one_as_many_as_there_are() -> None:
+def test_only_maturing_profile_is_rate_limited() -> None:
     assert check_profile("osaka", None, 1, now=0.0) is None
     refusal = check_profile("osaka", OSAKA, 1, now=101.0)
     assert refusal is not None
     assert (refusal.code, refusal.retry_after_s) == (RefusalCode.PROFILE_MATURING, MATURING_INTERVAL_S - 1.0)
     assert refusal.message == (
-        "the profile osaka is maturing (0 of 10 tasks accepted): one task in 60 s, the next in 59 s"
+        "profile osaka is maturing (0 of 10 tasks accepted) and is limited to one task every 60 s; next task in 59 s"
     )
     assert refusal.details == {"profile": "osaka", "accepted": 0}
     assert check_profile("osaka", OSAKA, 1, now=99.5 + MATURING_INTERVAL_S) is not None, "half a second too early"
@@ -63,19 +63,19 @@ def test_a_profile_never_leaves_its_worker() -> None:
     refusal = check_profile("osaka", READY, 2, now=1e9)
     assert refusal is not None
     assert refusal.code is RefusalCode.PROFILE
-    assert refusal.message == "the profile osaka is another worker's, and never leaves it"
+    assert refusal.message == "profile osaka is permanently bound to another worker"
 
 
-def test_a_session_stays_where_it_began_while_it_is_used() -> None:
+def test_session_is_bound_to_worker_until_idle() -> None:
     assert check_session("s", None, 1, now=0.0) is None
     assert check_session("s", OSAKA, 1, now=1e9) is None
     refusal = check_session("s", OSAKA, 2, now=160.0)
     assert refusal is not None
     assert (refusal.code, refusal.retry_after_s) == (RefusalCode.SESSION_ELSEWHERE, SESSION_IDLE_S - 60.0)
-    assert refusal.message == "another worker began the session s: its tasks stay there while it is used"
+    assert refusal.message == "session s is bound to another worker while it is in use"
     assert refusal.details == {"session": "s"}
-    lately = attrs.evolve(OSAKA, used_at=1e9)
-    assert check_session("s", lately, 2, now=1e9 + 60.0) is not None
+    recent = attrs.evolve(OSAKA, used_at=1e9)
+    assert check_session("s", recent, 2, now=1e9 + 60.0) is not None
     assert check_session("s", OSAKA, 2, now=100.0 + SESSION_IDLE_S) is None
 
 
@@ -83,14 +83,14 @@ def at(hour: int, minute: int = 0) -> float:
     return datetime(2026, 7, 1, hour, minute, 30, tzinfo=UTC).timestamp()
 
 
-def test_a_region_works_in_its_own_time() -> None:
+def test_working_hours_use_regional_time_zone() -> None:
     hours = dict([parse_hours("eu=Europe/Berlin,08:00-22:00")])  # two hours ahead of UTC in July
     assert check_hours("eu", hours, now=at(6)) is None
     assert check_hours("eu", hours, now=at(19, 59)) is None
     refusal = check_hours("eu", hours, now=at(20))
     assert refusal is not None
     assert refusal.code is RefusalCode.OUTSIDE_HOURS
-    assert refusal.message == "it is 22:00 in eu, which works from 08:00 to 22:00"
+    assert refusal.message == "it is 22:00 in eu, outside its working hours of 08:00 to 22:00"
     assert refusal.retry_after_s == 10 * 3600.0 - 30.0
     assert check_hours("us", hours, now=at(20)) is None
     assert check_hours(None, hours, now=at(20)) is None
@@ -104,8 +104,8 @@ def test_hours_may_span_midnight() -> None:
 
 
 @given(st.integers(0, 24 * 60 - 1), st.sampled_from(["a=+05:30,09:00-17:00", "a=-03:00,20:00-04:00"]))
-def test_who_asks_when_it_was_told_to_is_let_in(minute: int, given_: str) -> None:
-    hours = dict([parse_hours(given_)])
+def test_retry_after_points_to_opening_time(minute: int, text: str) -> None:
+    hours = dict([parse_hours(text)])
     now = at(0) + minute * 60.0
     refusal = check_hours("a", hours, now=now)
     if refusal is not None:
@@ -114,51 +114,51 @@ def test_who_asks_when_it_was_told_to_is_let_in(minute: int, given_: str) -> Non
         assert check_hours("a", hours, now=now + refusal.retry_after_s - 61.0) is not None
 
 
-FORM = "a region, its time zone and its hours, such as eu=Europe/Berlin,08:00-22:00"
-OF_A_DAY = "hours of a day, such as 08:00-22:00"
-OFFSET = "an offset of less than a day, such as +02:00"
-ZONE = "a time zone that is known here, such as Europe/Berlin or +02:00; {} isn't"
+BAD_FORMAT = "a region, time zone and time range, such as eu=Europe/Berlin,08:00-22:00"
+BAD_RANGE = "a valid time range, such as 08:00-22:00"
+BAD_OFFSET = "an offset of less than a day, such as +02:00"
+BAD_ZONE = "a known time zone, such as Europe/Berlin or +02:00 ({} is unknown)"
 
 
 @pytest.mark.parametrize(
-    ("given_", "fault"),
+    ("text", "message"),
     [
-        ("eu", FORM),
-        ("eu=UTC,8-22", FORM),
-        ("=UTC,08:00-09:00", FORM),
-        ("eu=UTC,25:00-26:00", OF_A_DAY),
-        ("eu=UTC,08:00-24:01", OF_A_DAY),
-        ("eu=UTC,08:00-08:00", OF_A_DAY),
-        ("eu=UTC,08:61-09:00", OF_A_DAY),
-        ("eu=UTC,08:60-09:30", OF_A_DAY),
-        ("eu=+24:00,08:00-09:00", OFFSET),
-        ("eu=+30:00,08:00-09:00", OFFSET),
-        ("eu=-99:00,08:00-09:00", OFFSET),
-        ("eu=Nowhere/Atall,08:00-22:00", ZONE.format("Nowhere/Atall")),
-        ("eu=../../etc/passwd,08:00-09:00", ZONE.format("../../etc/passwd")),
+        ("eu", BAD_FORMAT),
+        ("eu=UTC,8-22", BAD_FORMAT),
+        ("=UTC,08:00-09:00", BAD_FORMAT),
+        ("eu=UTC,25:00-26:00", BAD_RANGE),
+        ("eu=UTC,08:00-24:01", BAD_RANGE),
+        ("eu=UTC,08:00-08:00", BAD_RANGE),
+        ("eu=UTC,08:61-09:00", BAD_RANGE),
+        ("eu=UTC,08:60-09:30", BAD_RANGE),
+        ("eu=+24:00,08:00-09:00", BAD_OFFSET),
+        ("eu=+30:00,08:00-09:00", BAD_OFFSET),
+        ("eu=-99:00,08:00-09:00", BAD_OFFSET),
+        ("eu=Nowhere/Atall,08:00-22:00", BAD_ZONE.format("Nowhere/Atall")),
+        ("eu=../../etc/passwd,08:00-09:00", BAD_ZONE.format("../../etc/passwd")),
     ],
 )
-def test_hours_that_make_no_sense_are_refused_with_an_example(given_: str, fault: str) -> None:
+def test_invalid_hours_are_rejected_with_example(text: str, message: str) -> None:
     with pytest.raises(ValueError, match=r".") as raised:
-        parse_hours(given_)
-    assert str(raised.value) == fault
+        parse_hours(text)
+    assert str(raised.value) == message
 
 
 @pytest.mark.parametrize(
-    ("given_", "opens_min", "closes_min", "offset"),
+    ("text", "opens_min", "closes_min", "offset"),
     [
         ("eu=+00:00,08:30-22:45", 510, 1365, timedelta(0)),
         (" eu=+05:30,00:59-24:00 ", 59, 1440, timedelta(hours=5, minutes=30)),
         ("eu=-03:30,20:00-04:00", 1200, 240, -timedelta(hours=3, minutes=30)),
     ],
 )
-def test_hours_are_read_to_the_minute(given_: str, opens_min: int, closes_min: int, offset: timedelta) -> None:
-    region, hours = parse_hours(given_)
+def test_hours_are_parsed(text: str, opens_min: int, closes_min: int, offset: timedelta) -> None:
+    region, hours = parse_hours(text)
     assert (region, hours.opens_min, hours.closes_min) == ("eu", opens_min, closes_min)
     assert hours.zone.utcoffset(None) == offset
 
 
-def test_a_second_before_it_opens_a_region_is_asked_again_in_a_second() -> None:
+def test_retry_after_is_one_second_just_before_opening() -> None:
     hours = dict([parse_hours("eu=+00:00,08:00-22:00")])
     refusal = check_hours("eu", hours, now=at(7, 59) + 29.0)
     assert refusal is not None
@@ -167,7 +167,7 @@ def test_a_second_before_it_opens_a_region_is_asked_again_in_a_second() -> None:
     assert check_hours("eu", hours, now=at(7, 59) + 30.0) is None
 
 
-def test_a_session_is_its_owners_own() -> None:
+def test_sessions_are_scoped_to_requester() -> None:
     assert session_of("alice", "shop") == "alice\nshop"
     assert session_of("alice", None) is None
     assert session_of(None, "shop") == "shop"

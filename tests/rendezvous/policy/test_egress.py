@@ -1,4 +1,4 @@
-"""Networks, and claim budgets."""
+"""Tests for network rules and claim budgets."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ from swarm.model import RefusalCode
         ("example.org", None),
     ],
 )
-def test_a_prefix_is_a_24_or_a_48(address: str | None, prefix: str | None) -> None:
+def test_prefix_of_address(address: str | None, prefix: str | None) -> None:
     assert prefix_of(address) == prefix
 
 
 @given(st.text())
-def test_no_address_breaks_it(address: str) -> None:
+def test_prefix_of_accepts_any_text(address: str) -> None:
     prefix_of(address)
 
 
@@ -41,39 +41,39 @@ def test_only_known_prefixes_differ() -> None:
     assert not are_different_networks(None, None)
 
 
-def test_a_flagged_network_is_refused_until_then() -> None:
-    flag = Flag(until=60.0, why="2 workers of it are in quarantine there")
+def test_flagged_network_is_rejected_until_flag_expires() -> None:
+    flag = Flag(until=60.0, why="2 of its workers are quarantined there")
     refusal = check_egress(flag, "site.test", "192.0.2.0/24", now=10.0)
     assert refusal is not None
     assert (refusal.code, refusal.retry_after_s) == (RefusalCode.EGRESS_FLAGGED, 50.0)
     assert refusal.message == (
-        "the network 192.0.2.0/24 is kept off site.test for 50 s more: 2 workers of it are in quarantine there"
+        "network 192.0.2.0/24 is excluded from site.test for another 50 s: 2 of its workers are quarantined there"
     )
     assert refusal.details == {"host": "site.test", "prefix": "192.0.2.0/24"}
     assert check_egress(flag, "site.test", "192.0.2.0/24", now=60.0) is None
     assert check_egress(None, "site.test", "192.0.2.0/24", now=0.0) is None
 
 
-def test_a_second_worker_of_a_network_is_refused_where_they_are_kept_apart() -> None:
+def test_anti_affinity_rejects_second_worker_in_network() -> None:
     refusal = check_anti_affinity("site.test", "192.0.2.0/24", crowded=True)
     assert refusal is not None
     assert refusal.code is RefusalCode.PREFIX_TAKEN
     assert refusal.message == (
-        "another worker of the network 192.0.2.0/24 has a task of site.test, where one at a time is wanted"
+        "site.test is limited to one worker per network, and another worker in 192.0.2.0/24 has a task there"
     )
     assert refusal.details == {"host": "site.test", "prefix": "192.0.2.0/24"}
     assert check_anti_affinity("site.test", "192.0.2.0/24", crowded=False) is None
 
 
-def test_a_budget_doubles_when_as_much_was_accepted_and_is_halved_by_losses() -> None:
+def test_budget_doubles_and_halves() -> None:
     assert grow_budget(NEWCOMER_BUDGET, NEWCOMER_BUDGET - 1) == NEWCOMER_BUDGET
     assert grow_budget(NEWCOMER_BUDGET, NEWCOMER_BUDGET) == 2 * NEWCOMER_BUDGET
     assert shrink_budget(NEWCOMER_BUDGET) == NEWCOMER_BUDGET // 2
-    assert shrink_budget(5) == 2, "tasks are counted by whole ones"
+    assert shrink_budget(5) == 2, "rounds down"
 
 
 @given(st.lists(st.booleans(), max_size=200))
-def test_a_budget_stays_within_its_bounds_and_never_stops_growing(steps: list[bool]) -> None:
+def test_budget_stays_in_bounds_and_can_recover(steps: list[bool]) -> None:
     budget = NEWCOMER_BUDGET
     for accepted in steps:
         budget = grow_budget(budget, budget) if accepted else shrink_budget(budget)
@@ -81,10 +81,10 @@ def test_a_budget_stays_within_its_bounds_and_never_stops_growing(steps: list[bo
     assert grow_budget(budget, budget) > budget or budget == MAX_BUDGET
 
 
-def test_who_holds_as_much_as_it_may_is_refused_with_the_numbers() -> None:
+def test_worker_at_budget_is_rejected() -> None:
     refusal = check_budget(16, 16)
     assert refusal is not None
     assert (refusal.code, refusal.details) == (RefusalCode.CLAIM_BUDGET, {"held": 16, "budget": 16})
-    assert refusal.message.startswith("this worker holds 16 tasks and may hold 16: ")
+    assert refusal.message.startswith("this worker holds 16 tasks and its limit is 16; ")
     assert check_budget(15, 16) is None
     assert check_budget(1_000, None) is None

@@ -1,4 +1,4 @@
-"""May this worker have that task?"""
+"""Tests for the eligibility of workers."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ BUCKET = new_bucket(rate_per_s=1.0, burst=1.0, now=0.0)
 
 
 @attrs.frozen(kw_only=True)
-class Said:
+class FakeFacts:
     kinds: frozenset[str] = frozenset({"fetch"})
     labels: frozenset[str] = frozenset()
     region: str | None = None
@@ -42,19 +42,19 @@ class Said:
     slots: int = 8
 
 
-def demand(**requires: Any) -> Requirements:
+def requiring(**requires: Any) -> Requirements:
     return Requirements(tier="bulk", kind="fetch", requires=Requires(**requires))
 
 
-def test_a_worker_without_the_kind_is_refused() -> None:
-    refusal = check_requirements(demand(), Said(kinds=frozenset({"noop"})))
+def test_unsupported_kind_is_rejected() -> None:
+    refusal = check_requirements(requiring(), FakeFacts(kinds=frozenset({"noop"})))
     assert refusal is not None
     assert refusal.code is RefusalCode.KIND_UNSUPPORTED
-    assert refusal.message == "this worker doesn't run tasks of the kind fetch"
+    assert refusal.message == "this worker does not support tasks of kind fetch"
 
 
 @pytest.mark.parametrize(
-    ("requires", "said"),
+    ("requires", "facts"),
     [
         ({"region": "eu"}, {"region": "eu"}),
         ({"labels": ("gpu", "big")}, {"labels": frozenset({"gpu", "big", "more"})}),
@@ -62,11 +62,9 @@ def test_a_worker_without_the_kind_is_refused() -> None:
         ({"profile": "osaka"}, {"labels": frozenset({"profile:osaka"})}),
     ],
 )
-def test_each_requirement_is_met_by_who_says_so_and_by_nobody_else(
-    requires: dict[str, Any], said: dict[str, Any]
-) -> None:
-    assert check_requirements(demand(**requires), Said(**said)) is None
-    refusal = check_requirements(demand(**requires), Said())
+def test_each_requirement_must_be_advertised(requires: dict[str, Any], facts: dict[str, Any]) -> None:
+    assert check_requirements(requiring(**requires), FakeFacts(**facts)) is None
+    refusal = check_requirements(requiring(**requires), FakeFacts())
     assert refusal is not None
     assert refusal.code is (RefusalCode.PROFILE if "profile" in requires else RefusalCode.REQUIRES_UNMET)
 
@@ -74,83 +72,83 @@ def test_each_requirement_is_met_by_who_says_so_and_by_nobody_else(
 @pytest.mark.parametrize(
     ("requires", "message"),
     [
-        ({"profile": "osaka"}, "the task is of the profile osaka, which this worker doesn't have"),
-        ({"region": "eu"}, "the task asks for the region eu, which this worker doesn't have"),
-        ({"labels": ("gpu",)}, "the task asks for the label gpu, which this worker doesn't have"),
-        ({"versions": {"fetch": "2"}}, "the task asks for fetch 2, which this worker doesn't have"),
+        ({"profile": "osaka"}, "the task requires profile osaka, which this worker does not have"),
+        ({"region": "eu"}, "the task requires region eu, which this worker does not have"),
+        ({"labels": ("gpu",)}, "the task requires label gpu, which this worker does not have"),
+        ({"versions": {"fetch": "2"}}, "the task requires fetch 2, which this worker does not have"),
     ],
 )
-def test_who_lacks_something_is_told_what(requires: dict[str, Any], message: str) -> None:
-    refusal = check_requirements(demand(**requires), Said())
+def test_refusal_names_unmet_requirement(requires: dict[str, Any], message: str) -> None:
+    refusal = check_requirements(requiring(**requires), FakeFacts())
     assert refusal is not None
     assert refusal.message == message
 
 
-def test_a_profile_and_a_session_are_this_workers_to_use_or_it_is_refused() -> None:
-    both = demand(profile="osaka", session="s")
-    mine, other = Context(worker=1, used_at=0.0), Context(worker=2, used_at=0.0)
+def test_profile_and_session_must_belong_to_worker() -> None:
+    both = requiring(profile="osaka", session="s")
+    own, other = Context(worker=1, used_at=0.0), Context(worker=2, used_at=0.0)
 
-    def code(asked: Requirements, **known: Context) -> RefusalCode | None:
-        refusal = check_contexts(asked, Contexts(**known), 1, now=100.0)
+    def code(requirements: Requirements, **state: Context) -> RefusalCode | None:
+        refusal = check_contexts(requirements, Contexts(**state), 1, now=100.0)
         return None if refusal is None else refusal.code
 
     assert code(both) is None
-    assert code(both, profile=mine, session=mine) is None
+    assert code(both, profile=own, session=own) is None
     assert code(both, profile=other, session=other) is RefusalCode.PROFILE
-    assert code(both, profile=mine, session=other) is RefusalCode.SESSION_ELSEWHERE
-    assert code(demand(profile="osaka"), profile=mine, session=other) is None
-    assert code(demand(session="s"), profile=other, session=mine) is None
-    assert [each.has_context for each in (demand(), demand(profile="osaka"), demand(session="s"))] == [
+    assert code(both, profile=own, session=other) is RefusalCode.SESSION_ELSEWHERE
+    assert code(requiring(profile="osaka"), profile=own, session=other) is None
+    assert code(requiring(session="s"), profile=other, session=own) is None
+    assert [item.has_context for item in (requiring(), requiring(profile="osaka"), requiring(session="s"))] == [
         False,
         True,
         True,
     ]
 
 
-def test_a_refused_context_is_named() -> None:
+def test_refusal_names_profile_or_session() -> None:
     other = Context(worker=2, used_at=0.0)
     contexts = Contexts(profile=other, session=other)
-    for asked, name in ((demand(profile="osaka"), "the profile osaka"), (demand(session="s9"), "the session s9")):
-        refusal = check_contexts(asked, contexts, 1, now=1.0)
+    for requirements, name in ((requiring(profile="osaka"), "profile osaka"), (requiring(session="s9"), "session s9")):
+        refusal = check_contexts(requirements, contexts, 1, now=1.0)
         assert refusal is not None
         assert name in refusal.message
 
 
-def test_who_lost_it_is_passed_over_only_while_another_can_run_it() -> None:
-    lost = attrs.evolve(demand(), passed_over=frozenset({7}))
+def test_worker_is_passed_over_only_if_another_is_available() -> None:
+    lost = attrs.evolve(requiring(), passed_over=frozenset({7}))
     refusal = check_passed_over(lost, 7, has_other_worker=True)
     assert refusal is not None
     assert (refusal.code, refusal.retry_after_s) == (RefusalCode.PASSED_OVER, PASSED_OVER_S)
-    assert refusal.message == "this worker had the task before; others are asked first for up to 10 min"
+    assert refusal.message == "this worker already tried the task; other workers are preferred for up to 10 min"
     assert check_passed_over(lost, 7, has_other_worker=False) is None
     assert check_passed_over(lost, 8, has_other_worker=True) is None
 
 
-def test_who_holds_a_suspect_task_gets_no_other_suspect() -> None:
-    suspect = attrs.evolve(demand(), suspect=True)
+def test_worker_holds_at_most_one_suspect_task() -> None:
+    suspect = attrs.evolve(requiring(), suspect=True)
     refusal = check_suspect(suspect, holds_suspect=True)
     assert refusal is not None
     assert refusal.code is RefusalCode.SUSPECT_HELD
-    assert "one at a time, so that it shows which of them it was" in refusal.message
+    assert "one at a time to identify the cause" in refusal.message
     assert check_suspect(suspect, holds_suspect=False) is None
-    assert check_suspect(demand(), holds_suspect=True) is None
+    assert check_suspect(requiring(), holds_suspect=True) is None
 
 
-def test_the_first_rule_that_refuses_is_the_one_that_is_said() -> None:
+def test_rules_are_checked_in_order() -> None:
     empty = attrs.evolve(BUCKET, tokens=0.0)
-    lost = attrs.evolve(demand(region="eu"), passed_over=frozenset({1}), suspect=True)
-    suspect = attrs.evolve(demand(), suspect=True)
+    lost = attrs.evolve(requiring(region="eu"), passed_over=frozenset({1}), suspect=True)
+    suspect = attrs.evolve(requiring(), suspect=True)
     pause = Pause(scope=Scope.JOB, name="a-job", who="olga", why="a test", since=0.0)
     quarantine = start_quarantine(CLEAN, for_s=60.0, by="olga", why="a test", now=0.0)
 
-    def code(asked: Requirements, said: Said, bucket: Bucket = empty, **known: Any) -> Any:
-        rules = OperatorRules(**{name: known.pop(name) for name in ("pauses", "approved") if name in known})
-        slow = known.pop("slow", False)
+    def code(requirements: Requirements, facts: FakeFacts, bucket: Bucket = empty, **state: Any) -> Any:
+        rules = OperatorRules(**{name: state.pop(name) for name in ("pauses", "approved") if name in state})
+        slow = state.pop("slow", False)
         refusal = decide(
-            asked,
+            requirements,
             "site.test",
             bucket,
-            Candidate(number=1, facts=said, **{"holds_suspect": True, **known}),
+            Candidate(number=1, facts=facts, **{"holds_suspect": True, **state}),
             rules=rules,
             job="a-job",
             has_other_worker=True,
@@ -159,29 +157,29 @@ def test_the_first_rule_that_refuses_is_the_one_that_is_said() -> None:
         )
         return None if refusal is None else refusal.code
 
-    assert code(lost, Said(), pauses=pauses_of([pause])) is RefusalCode.PAUSED
-    assert code(lost, Said()) is RefusalCode.REQUIRES_UNMET
-    europe = Said(region="eu")
+    assert code(lost, FakeFacts(), pauses=pauses_of([pause])) is RefusalCode.PAUSED
+    assert code(lost, FakeFacts()) is RefusalCode.REQUIRES_UNMET
+    europe = FakeFacts(region="eu")
     assert code(lost, europe, approved={"fetch": {"2"}}, record=quarantine) is RefusalCode.VERSION_NOT_APPROVED
     flag = Flag(until=60.0, why="a test")
-    careful = attrs.evolve(lost, from_quarantine=True)
+    requeued = attrs.evolve(lost, from_quarantine=True)
     assert code(lost, europe, held=16, budget=16, troubled=100) is RefusalCode.CLAIM_BUDGET
     assert code(lost, europe, troubled=100, flag=flag) is RefusalCode.QUARANTINED
     assert code(lost, europe, flag=flag, record=quarantine) is RefusalCode.EGRESS_FLAGGED
     assert code(lost, europe, record=quarantine, crowded=True) is RefusalCode.QUARANTINED
-    assert code(careful, europe, crowded=True, proven=False) is RefusalCode.PREFIX_TAKEN
-    assert code(careful, europe, proven=False) is RefusalCode.NEWCOMER
+    assert code(requeued, europe, crowded=True, proven=False) is RefusalCode.PREFIX_TAKEN
+    assert code(requeued, europe, proven=False) is RefusalCode.NEWCOMER
     assert code(lost, europe) is RefusalCode.PASSED_OVER
-    assert code(suspect, Said(), slow=True, slow_held=4, others=True) is RefusalCode.SUSPECT_HELD
-    assert code(demand(), Said(), slow=True, slow_held=4, others=True) is RefusalCode.HOST_SLOW
-    assert code(demand(), Said()) is RefusalCode.HOST_PACED
-    assert code(demand(), Said(), attrs.evolve(BUCKET, paused=True)) is RefusalCode.PAUSED
-    assert code(demand(), Said(), BUCKET) is None
+    assert code(suspect, FakeFacts(), slow=True, slow_held=4, others=True) is RefusalCode.SUSPECT_HELD
+    assert code(requiring(), FakeFacts(), slow=True, slow_held=4, others=True) is RefusalCode.HOST_SLOW
+    assert code(requiring(), FakeFacts()) is RefusalCode.HOST_PACED
+    assert code(requiring(), FakeFacts(), attrs.evolve(BUCKET, paused=True)) is RefusalCode.PAUSED
+    assert code(requiring(), FakeFacts(), BUCKET) is None
 
 
 NOW = 12 * 3_600.0  #: noon, UTC
 QUARANTINE = start_quarantine(CLEAN, for_s=60.0, by="olga", why="a test", now=NOW)
-WAITS = HostRecord(held_until=NOW + 60.0, held_why="blocked", reports=(NOW,))
+COOLING_OFF = HostRecord(held_until=NOW + 60.0, held_why="blocked", reports=(NOW,))
 EMPTY = attrs.evolve(BUCKET, tokens=0.0, refilled_at=NOW)
 ELSEWHERE = Contexts(session=Context(worker=2, used_at=NOW))
 
@@ -191,7 +189,7 @@ def pause(scope: Scope, name: str) -> Pause:
 
 
 @pytest.mark.parametrize(
-    ("asked", "known", "said"),
+    ("requirements", "state", "message"),
     [
         (
             {},
@@ -204,90 +202,110 @@ def pause(scope: Scope, name: str) -> Pause:
             {"rules": OperatorRules(pauses=pauses_of([pause(Scope.HOST, "other.test"), pause(Scope.JOB, "other")]))},
             None,
         ),
-        ({}, {"rules": OperatorRules(approved={"worker": {"2.0"}})}, "worker 1.0 isn't approved here; approved: 2.0"),
-        ({}, {"rules": OperatorRules(approved={"fetch": {"2"}})}, "fetch of no known version isn't approved here"),
+        (
+            {},
+            {"rules": OperatorRules(approved={"worker": {"2.0"}})},
+            "worker 1.0 is not approved; approved versions: 2.0",
+        ),
+        ({}, {"rules": OperatorRules(approved={"fetch": {"2"}})}, "fetch (unknown version) is not approved"),
         ({}, {"rules": OperatorRules(hours=dict([parse_hours("eu=UTC,13:00-14:00")]))}, "it is 12:00 in eu"),
         ({}, {"rules": OperatorRules(hours=dict([parse_hours("eu=UTC,11:00-14:00")]))}, None),
-        ({"session": "s"}, {"contexts": ELSEWHERE}, "another worker began the session s"),
+        ({"session": "s"}, {"contexts": ELSEWHERE}, "session s is bound to another worker"),
         ({"session": "s"}, {"contexts": Contexts(session=Context(worker=1, used_at=NOW))}, None),
         ({"session": "s"}, {}, None),
         ({"session": "s"}, {"contexts": Contexts(session=Context(worker=2, used_at=NOW - 3_600.0))}, None),
-        ({}, {"held": 4, "budget": 4}, "this worker holds 4 tasks and may hold 4"),
+        ({}, {"held": 4, "budget": 4}, "this worker holds 4 tasks and its limit is 4"),
         ({}, {"held": 3, "budget": 4}, None),
-        ({}, {"troubled": 100}, "100 sites turn this worker away at once"),
-        ({}, {"flag": Flag(until=NOW + 60.0, why="a test")}, "192.0.2.0/24 is kept off site.test for 60 s more"),
+        ({}, {"troubled": 100}, "100 sites are blocking this worker"),
+        (
+            {},
+            {"flag": Flag(until=NOW + 60.0, why="a test")},
+            "192.0.2.0/24 is excluded from site.test for another 60 s",
+        ),
         ({}, {"flag": Flag(until=NOW, why="a test")}, None),
-        ({}, {"record": QUARANTINE}, "this worker is in quarantine on site.test by olga for 60 s more: a test"),
-        ({}, {"record": WAITS}, "requests to site.test resume in 60 s (blocked)"),
-        ({}, {"crowded": True}, "another worker of the network 192.0.2.0/24 has a task of site.test"),
-        ({"careful": True}, {"proven": False}, "none of this worker's work has been accepted yet"),
-        ({"careful": True}, {}, None),
-        ({"careful": True}, {"record": attrs.evolve(WAITS, held_until=None), "cleaner": True}, "with a clean record"),
-        ({"careful": True}, {"record": attrs.evolve(WAITS, held_until=None)}, None),
-        ({"careful": True}, {"record": HostRecord(reports=(NOW - 1_800.0,)), "cleaner": True}, None),
-        ({}, {"proven": False, "record": attrs.evolve(WAITS, held_until=None), "cleaner": True}, None),
-        ({"passed_over": frozenset({1})}, {"another": True}, "this worker had the task before"),
+        ({}, {"record": QUARANTINE}, "this worker is quarantined on site.test by olga for another 60 s: a test"),
+        ({}, {"record": COOLING_OFF}, "requests to site.test resume in 60 s (blocked)"),
+        ({}, {"crowded": True}, "site.test is limited to one worker per network, and another worker in 192.0.2.0/24"),
+        ({"from_quarantine": True}, {"proven": False}, "this worker has no accepted results yet"),
+        ({"from_quarantine": True}, {}, None),
+        (
+            {"from_quarantine": True},
+            {"record": attrs.evolve(COOLING_OFF, held_until=None), "has_cleaner_worker": True},
+            "with a clean record",
+        ),
+        ({"from_quarantine": True}, {"record": attrs.evolve(COOLING_OFF, held_until=None)}, None),
+        ({"from_quarantine": True}, {"record": HostRecord(reports=(NOW - 1_800.0,)), "has_cleaner_worker": True}, None),
+        ({}, {"proven": False, "record": attrs.evolve(COOLING_OFF, held_until=None), "has_cleaner_worker": True}, None),
+        ({"passed_over": frozenset({1})}, {"has_other_worker": True}, "this worker already tried the task"),
         ({"passed_over": frozenset({1})}, {}, None),
-        ({"passed_over": frozenset({1}), "careful": True}, {}, "this worker had the task before"),
-        ({"passed_over": frozenset({2})}, {"another": True}, None),
-        ({"suspect": True}, {"holds_suspect": True}, "this worker holds another such task"),
+        ({"passed_over": frozenset({1}), "from_quarantine": True}, {}, "this worker already tried the task"),
+        ({"passed_over": frozenset({2})}, {"has_other_worker": True}, None),
+        ({"suspect": True}, {"holds_suspect": True}, "this worker already holds such a task"),
         ({"suspect": True}, {}, None),
-        ({}, {"slow": True, "slow_held": 4, "others": True}, "site.test keeps tasks for more than 3 s; of its 8 slots"),
+        (
+            {},
+            {"slow": True, "slow_held": 4, "others": True},
+            "site.test takes more than 3 s per task; this worker limits slow sites to 4 of its 8 slots",
+        ),
         ({}, {"slow": True, "slow_held": 3, "others": True}, None),
         ({}, {"slow": True, "slow_held": 4}, None),
         ({}, {"slow_held": 4, "others": True}, None),
-        ({}, {"swarm": EMPTY}, "the swarm sends at most 1 requests a second; the next turn is in 1.0 s"),
+        ({}, {"swarm": EMPTY}, "the swarm is limited to 1 requests per second; next request in 1.0 s"),
         ({}, {"swarm": BUCKET}, None),
-        ({}, {"bucket": EMPTY}, "site.test gets at most 1 request a second; the next turn is in 1.0 s"),
+        ({}, {"bucket": EMPTY}, "site.test is limited to 1 request per second; next request in 1.0 s"),
         ({}, {}, None),
     ],
 )
-def test_each_rule_is_asked_of_what_is_known_and_says_so(
-    asked: dict[str, Any], known: dict[str, Any], said: str | None
-) -> None:
-    requires = Requires(session=asked.get("session"))
-    marks = {name: value for name, value in asked.items() if name != "session"}
-    facts = Said(region="eu", prefix="192.0.2.0/24", versions={"worker": "1.0"})
-    own = ("rules", "contexts", "another", "cleaner", "slow", "swarm", "bucket")
-    candidate = Candidate(number=1, facts=facts, **{name: known[name] for name in known if name not in own})
+def test_decide_applies_each_rule(requirements: dict[str, Any], state: dict[str, Any], message: str | None) -> None:
+    requires = Requires(session=requirements.get("session"))
+    flags = {name: value for name, value in requirements.items() if name != "session"}
+    facts = FakeFacts(region="eu", prefix="192.0.2.0/24", versions={"worker": "1.0"})
+    decide_options = ("rules", "contexts", "has_other_worker", "has_cleaner_worker", "slow", "swarm", "bucket")
+    candidate = Candidate(number=1, facts=facts, **{name: state[name] for name in state if name not in decide_options})
     refusal = decide(
-        Requirements(tier="bulk", kind="fetch", requires=requires, **marks),
+        Requirements(tier="bulk", kind="fetch", requires=requires, **flags),
         "site.test",
-        known.get("bucket", BUCKET),
+        state.get("bucket", BUCKET),
         candidate,
-        rules=known.get("rules", OperatorRules()),
+        rules=state.get("rules", OperatorRules()),
         job="a-job",
-        has_other_worker=known.get("another", False),
+        has_other_worker=state.get("has_other_worker", False),
         now=NOW,
-        **{name: known[name] for name in ("contexts", "cleaner", "slow", "swarm") if name in known},
+        **{name: state[name] for name in ("contexts", "has_cleaner_worker", "slow", "swarm") if name in state},
     )
-    assert (None if refusal is None else said is not None and said in refusal.message) == (
-        None if said is None else True
+    assert (None if refusal is None else message is not None and message in refusal.message) == (
+        None if message is None else True
     )
 
 
-def test_against_a_worker_of_whom_nothing_is_known_nothing_is_held() -> None:
-    candidate = Candidate(number=1, facts=Said(), budget=1)
+def test_default_candidate_is_eligible() -> None:
+    candidate = Candidate(number=1, facts=FakeFacts(), budget=1)
     assert (candidate.held, candidate.troubled, candidate.proven) == (0, 0, True)
     assert (candidate.slow_held, candidate.others) == (0, False)
-    marks = (candidate.crowded, candidate.holds_suspect, demand().suspect, demand().from_quarantine, demand().parked)
-    assert not any(marks)
+    flags = (
+        candidate.crowded,
+        candidate.holds_suspect,
+        requiring().suspect,
+        requiring().from_quarantine,
+        requiring().parked,
+    )
+    assert not any(flags)
     assert (
         decide(
-            demand(), "site.test", BUCKET, candidate, rules=OperatorRules(), job=None, has_other_worker=True, now=0.0
+            requiring(), "site.test", BUCKET, candidate, rules=OperatorRules(), job=None, has_other_worker=True, now=0.0
         )
         is None
     )
 
 
-def test_a_worker_that_never_said_how_many_slots_it_has_is_kept_from_no_slow_site() -> None:
+def test_slow_host_limit_is_skipped_if_slots_are_unknown() -> None:
     candidate = Candidate(number=1, facts=WorkerFacts(kinds=frozenset({"fetch"})), slow_held=4, others=True)
-    rules = {"rules": OperatorRules(), "job": None, "another": True, "now": 0.0}
-    assert decide(demand(), "site.test", BUCKET, candidate, slow=True, **rules) is None
+    rules = {"rules": OperatorRules(), "job": None, "has_other_worker": True, "now": 0.0}
+    assert decide(requiring(), "site.test", BUCKET, candidate, slow=True, **rules) is None
 
 
-def test_sessions_of_one_name_are_different_ones_for_each_requester() -> None:
+def test_same_session_name_differs_between_requesters() -> None:
     requires = Requires(session="shop")
-    mine, yours = (Requirements(tier="bulk", kind="fetch", requires=requires, owner=owner) for owner in ("ann", "bob"))
-    assert mine.session is not None
-    assert mine.session != yours.session
+    ann, bob = (Requirements(tier="bulk", kind="fetch", requires=requires, owner=owner) for owner in ("ann", "bob"))
+    assert ann.session is not None
+    assert ann.session != bob.session

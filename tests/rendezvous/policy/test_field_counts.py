@@ -1,4 +1,4 @@
-"""What is counted of a job's fields, and what the next run is compared with."""
+"""Tests for field statistics and baselines."""
 
 from __future__ import annotations
 
@@ -10,21 +10,27 @@ import pytest
 from rendezvous.policy.field_counts import Example, FieldCount, FieldCounts, Recheck, page_letter
 from rendezvous.policy.fields import EMPTY, Drop
 
-KIND = "shop.example/p/*"
+PATTERN = "shop.example/p/*"
 
 
 def url(number: int) -> str:
     return f"https://shop.example/p/{number}"
 
 
-def a_drop(**changes: Any) -> Drop:
-    usual: dict[str, Any] = {
-        "letter": "n", "found": 0, "pages": 10, "found_before": 50, "pages_before": 50, "gives": EMPTY, "is_sure": True,
-    }  # fmt: skip
-    return Drop(**{**usual, **changes})
+def make_drop(**changes: Any) -> Drop:
+    defaults: dict[str, Any] = {
+        "letter": "n",
+        "found": 0,
+        "pages": 10,
+        "found_before": 50,
+        "pages_before": 50,
+        "new_letter": EMPTY,
+        "is_sure": True,
+    }
+    return Drop(**{**defaults, **changes})
 
 
-# ── pages ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+# Counting pages
 
 
 @pytest.mark.parametrize(
@@ -35,11 +41,11 @@ def a_drop(**changes: Any) -> Drop:
         ([None, "Tea"], "t"),
         ([None, None, 5], "n"),
         (["Tea", 5, 6], "n"),
-        (["Tea", 5], "n"),  # as many of each: the same one whatever their order
+        (["Tea", 5], "n"),  # ties do not depend on row order
         ([5, "Tea"], "n"),
     ],
 )
-def test_a_page_gave_what_most_of_its_rows_have(values: list[object], letter: str) -> None:
+def test_page_letter_is_most_common_type(values: list[object], letter: str) -> None:
     assert page_letter([{"price": value, "title": "T"} for value in values], "price") == letter
 
 
@@ -58,36 +64,36 @@ def test_rows_pages_and_tasks_are_counted() -> None:
             rows={"t": 3, EMPTY: 1, "n": 1}, examples={"t": Example("Pot", url(4)), "n": Example("9", url(5))}
         ),
     }
-    assert counts.series == {KIND: {"price": "n--nn", "title": "tt-tn"}}
-    assert counts.latest == {KIND: [url(3), url(4), url(5)]}
-    assert counts.had == {KIND: {"n price": [14, 15], "t title": [12, 14], "n title": [15]}}
+    assert counts.series == {PATTERN: {"price": "n--nn", "title": "tt-tn"}}
+    assert counts.latest == {PATTERN: [url(3), url(4), url(5)]}
+    assert counts.had == {PATTERN: {"n price": [14, 15], "t title": [12, 14], "n title": [15]}}
 
 
-def test_a_field_that_has_dropped_is_counted_but_its_series_has_ended() -> None:
-    counts = FieldCounts(series={KIND: {"price": "nn"}})
+def test_dropped_field_is_counted_but_its_series_is_frozen() -> None:
+    counts = FieldCounts(series={PATTERN: {"price": "nn"}})
     counts.add(url(1), ["price", "title"], [{"price": 5, "title": "Tea"}], dropped={"price"})
 
-    assert counts.series == {KIND: {"price": "nn", "title": "t"}}
+    assert counts.series == {PATTERN: {"price": "nn", "title": "t"}}
     assert counts.fields["price"].rows == {"n": 1}
-    assert counts.had == {KIND: {"n price": [0], "t title": [0]}}
+    assert counts.had == {PATTERN: {"n price": [0], "t title": [0]}}
 
 
-def test_a_long_series_is_shortened() -> None:
-    counts = FieldCounts(series={KIND: {"price": "n" * 600}})
+def test_long_series_is_trimmed() -> None:
+    counts = FieldCounts(series={PATTERN: {"price": "n" * 600}})
     counts.add(url(1), ["price"], [])
 
-    assert counts.series[KIND]["price"] == "n" * 599 + EMPTY
+    assert counts.series[PATTERN]["price"] == "n" * 599 + EMPTY
 
 
-def test_a_site_with_very_many_kinds_of_pages_has_600_series() -> None:
+def test_number_of_series_is_capped() -> None:
     counts = FieldCounts()
     urls = [f"https://shop.example/{'x' * x}/{'y' * y}/{'z' * z}/a" for x, y, z in product(range(1, 10), repeat=3)]
-    for one in urls:
-        counts.add(one, ["a"], [{"a": 1}])
+    for page_url in urls:
+        counts.add(page_url, ["a"], [{"a": 1}])
 
     assert len(counts.series) == len(counts.latest) == 600
     assert counts.fields["a"].rows == {"n": len(urls)}
-    counts.add(urls[0], ["a"], [{"a": 1}])  # one of those that it knows
+    counts.add(urls[0], ["a"], [{"a": 1}])  # a known pattern is still updated
     assert counts.series["shop.example/x/y/z/*"]["a"] == "nn"
 
 
@@ -97,10 +103,10 @@ def test_a_site_with_very_many_kinds_of_pages_has_600_series() -> None:
         ("  green \n tea ", "green tea"),
         ("x" * 100, "x" * 80),
         ([1, "a"], '[1,"a"]'),
-        (" " * 799 + "ab", "a"),  # of a text without an end only the begin is looked at
+        (" " * 799 + "ab", "a"),  # only the start of a long text is examined
     ],
 )
-def test_an_example_is_short(value: object, shown: str) -> None:
+def test_examples_are_truncated(value: object, shown: str) -> None:
     counts = FieldCounts()
     counts.add("https://shop.example/" + "p" * 2_000, ["x"], [{"x": None}, {"x": value}])
     (example,) = counts.fields["x"].examples.values()
@@ -109,50 +115,50 @@ def test_an_example_is_short(value: object, shown: str) -> None:
     assert example.url == "https://shop.example/" + "p" * 979
 
 
-# ── drops ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+# Drops
 
 
-def test_a_run_is_compared_with_the_one_before_kind_by_kind() -> None:
+def test_runs_are_compared_per_url_pattern() -> None:
     other = "shop.example/c/*"
-    before = FieldCounts(series={KIND: {"price": "n" * 50}, other: {"price": EMPTY * 50}})
-    now = FieldCounts(series={KIND: {"price": EMPTY * 20, "title": "t" * 20}, other: {"price": EMPTY * 20}})
+    baseline = FieldCounts(series={PATTERN: {"price": "n" * 50}, other: {"price": EMPTY * 50}})
+    current = FieldCounts(series={PATTERN: {"price": EMPTY * 20, "title": "t" * 20}, other: {"price": EMPTY * 20}})
 
-    assert [(name, kind, drop.is_sure) for name, kind, drop in now.drops(before, [KIND, other, "unknown"])] == [
-        ("price", KIND, True)
-    ]
-    assert [*now.drops(before, [other])] == []
-    assert [*now.drops(None, [KIND, other])] == []
+    assert [
+        (name, kind, drop.is_sure) for name, kind, drop in current.drops(baseline, [PATTERN, other, "unknown"])
+    ] == [("price", PATTERN, True)]
+    assert [*current.drops(baseline, [other])] == []
+    assert [*current.drops(None, [PATTERN, other])] == []
 
 
-def test_what_the_run_before_never_had_is_looked_at_as_in_a_first_run() -> None:
+def test_field_without_baseline_is_treated_as_first_run() -> None:
     other = "shop.example/c/*"
-    now = FieldCounts(series={KIND: {"price": "n" * 50 + EMPTY * 14}, other: {"price": "n" * 50 + EMPTY * 14}})
-    before = FieldCounts(series={KIND: {"title": "t"}})
+    current = FieldCounts(series={PATTERN: {"price": "n" * 50 + EMPTY * 14}, other: {"price": "n" * 50 + EMPTY * 14}})
+    baseline = FieldCounts(series={PATTERN: {"title": "t"}})
 
-    assert [drop.is_sure for _, _, drop in now.drops(before, [KIND, other])] == [False, False]
+    assert [drop.is_sure for _, _, drop in current.drops(baseline, [PATTERN, other])] == [False, False]
 
 
-def test_another_selector_may_give_another_type() -> None:
-    before = FieldCounts(asked={"extract": {"price": ".old::text"}}, series={KIND: {"price": "n" * 50}})
-    now = FieldCounts(asked={"extract": {"price": ".old::text"}}, series={KIND: {"price": "t" * 50}})
+def test_changed_selector_may_change_type() -> None:
+    baseline = FieldCounts(asked={"extract": {"price": ".old::text"}}, series={PATTERN: {"price": "n" * 50}})
+    current = FieldCounts(asked={"extract": {"price": ".old::text"}}, series={PATTERN: {"price": "t" * 50}})
 
-    ((_, _, drop),) = now.drops(before, [KIND])
+    ((_, _, drop),) = current.drops(baseline, [PATTERN])
     assert (drop.letter, drop.new_letter) == ("n", "t")
-    now.asked = {"extract": {"price": ".new::text"}}
-    assert [*now.drops(before, [KIND])] == []
+    current.asked = {"extract": {"price": ".new::text"}}
+    assert [*current.drops(baseline, [PATTERN])] == []
 
 
-def test_how_often_pages_had_a_field_is_known_once_there_was_one() -> None:
-    counts = FieldCounts(series={KIND: {"price": "n", "title": ""}})
+def test_has_series_requires_a_page() -> None:
+    counts = FieldCounts(series={PATTERN: {"price": "n", "title": ""}})
 
-    assert counts.has_series("price", KIND)
-    assert not counts.has_series("title", KIND)
-    assert not counts.has_series("sku", KIND)
+    assert counts.has_series("price", PATTERN)
+    assert not counts.has_series("title", PATTERN)
+    assert not counts.has_series("sku", PATTERN)
     assert not counts.has_series("price", "shop.example/c/*")
 
 
-def test_pages_are_asked_for_once_more_but_not_all_the_time() -> None:
-    counts = FieldCounts(pages=30, rechecks=[Recheck(field="title", kind=KIND, letter="t", tasks=())])
+def test_rechecks_back_off() -> None:
+    counts = FieldCounts(pages=30, rechecks=[Recheck(field="title", kind=PATTERN, letter="t", tasks=())])
     assert counts.wants_recheck("price")
     assert not counts.wants_recheck("title")
 
@@ -165,22 +171,24 @@ def test_pages_are_asked_for_once_more_but_not_all_the_time() -> None:
     assert counts.wants_recheck("price")
 
 
-# ── what the next run is compared with ────────────────────────────────────────────────────────────────────────────
+# Baselines
 
 
 def test_a_series_ends_with_the_last_good_page() -> None:
-    counts = FieldCounts(fields={"price": FieldCount()}, series={KIND: {"price": "nn-n--" + EMPTY * 10, "title": "t"}})
-    counts.end_series("price", KIND, a_drop(), None)
+    counts = FieldCounts(
+        fields={"price": FieldCount()}, series={PATTERN: {"price": "nn-n--" + EMPTY * 10, "title": "t"}}
+    )
+    counts.end_series("price", PATTERN, make_drop(), None)
 
-    assert counts.series == {KIND: {"price": "nn-n", "title": "t"}}
+    assert counts.series == {PATTERN: {"price": "nn-n", "title": "t"}}
 
 
-def test_what_the_run_before_knew_of_a_field_is_kept() -> None:
+def test_end_series_merges_previous_baseline() -> None:
     old, older, new = (Example(value, url(1)) for value in ("old", "older", "new"))
-    before = FieldCounts(
+    baseline = FieldCounts(
         fields={"price": FieldCount(examples={"n": old, "t": older})},
         series={
-            KIND: {"price": "n" * 598, "title": "t"},
+            PATTERN: {"price": "n" * 598, "title": "t"},
             "shop.example/c/*": {"price": "nnn", "title": "t"},
             "shop.example/d/*": {"price": "nn"},
             "shop.example/e/*": {"title": "t"},
@@ -188,22 +196,24 @@ def test_what_the_run_before_knew_of_a_field_is_kept() -> None:
     )
     counts = FieldCounts(
         fields={"price": FieldCount(examples={"n": new})},
-        series={KIND: {"price": "-nnn" + EMPTY * 10}, "shop.example/c/*": {"price": "-", "sku": "n"}},
+        series={PATTERN: {"price": "-nnn" + EMPTY * 10}, "shop.example/c/*": {"price": "-", "sku": "n"}},
     )
-    counts.end_series("price", KIND, a_drop(), before)
+    counts.end_series("price", PATTERN, make_drop(), baseline)
 
     assert counts.fields["price"].examples == {"n": new, "t": older}
     assert counts.series == {
-        KIND: {"price": "n" * 300 + "n" * 296 + "-nnn"},
+        PATTERN: {"price": "n" * 300 + "n" * 296 + "-nnn"},
         "shop.example/c/*": {"price": "nnn", "sku": "n"},
         "shop.example/d/*": {"price": "nn"},
     }
 
 
-def test_a_run_that_never_had_a_field_leaves_no_example_of_it() -> None:
+def test_baseline_without_field_adds_no_examples() -> None:
     new = Example("new", url(1))
-    counts = FieldCounts(fields={"price": FieldCount(examples={"n": new})}, series={KIND: {"price": "nn" + EMPTY * 10}})
-    counts.end_series("price", KIND, a_drop(), FieldCounts(series={"shop.example/c/*": {"price": "n"}}))
+    counts = FieldCounts(
+        fields={"price": FieldCount(examples={"n": new})}, series={PATTERN: {"price": "nn" + EMPTY * 10}}
+    )
+    counts.end_series("price", PATTERN, make_drop(), FieldCounts(series={"shop.example/c/*": {"price": "n"}}))
 
     assert counts.fields["price"].examples == {"n": new}
-    assert counts.series == {KIND: {"price": "nn"}, "shop.example/c/*": {"price": "n"}}
+    assert counts.series == {PATTERN: {"price": "nn"}, "shop.example/c/*": {"price": "n"}}

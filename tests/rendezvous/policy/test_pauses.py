@@ -1,4 +1,4 @@
-"""What is paused, by whom and why."""
+"""Tests for pauses."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def pause(scope: Scope, name: str = "", why: str = "a test") -> Pause:
 EVERYTHING, SITE, JOB = pause(Scope.SWARM), pause(Scope.HOST, "site.test"), pause(Scope.JOB, "a-job")
 
 
-def test_pauses_are_sorted_by_what_they_stop() -> None:
+def test_pauses_are_grouped_by_scope() -> None:
     assert pauses_of([SITE, EVERYTHING, JOB]) == Pauses(
         swarm=EVERYTHING, hosts={"site.test": SITE}, jobs={"a-job": JOB}
     )
@@ -27,28 +27,28 @@ def test_pauses_are_sorted_by_what_they_stop() -> None:
 
 
 @pytest.mark.parametrize(
-    ("paused", "what"),
+    ("paused", "target"),
     [([EVERYTHING], "the swarm"), ([SITE], "host site.test"), ([JOB], "job a-job")],
     ids=["swarm", "host", "job"],
 )
-def test_a_pause_is_said_with_what_who_when_and_why(paused: list[Pause], what: str) -> None:
+def test_refusal_describes_pause(paused: list[Pause], target: str) -> None:
     refusal = check_paused(pauses_of(paused), host="site.test", job="a-job")
     assert refusal is not None
     assert refusal.code is RefusalCode.PAUSED
-    assert refusal.message == f"{what} was paused by olga at 2026-11-03 14:05:09 UTC: a test"
-    (one,) = paused
+    assert refusal.message == f"{target} was paused by olga at 2026-11-03 14:05:09 UTC: a test"
+    (active,) = paused
     assert refusal.details == {
-        "scope": one.scope.value, "name": one.name, "who": "olga", "why": "a test", "since": AT
+        "scope": active.scope.value, "name": active.name, "who": "olga", "why": "a test", "since": AT
     }  # fmt: skip
 
 
-def test_a_pause_without_a_reason_says_so() -> None:
+def test_pause_without_reason() -> None:
     refusal = check_paused(pauses_of([pause(Scope.SWARM, why="")]))
     assert refusal is not None
     assert refusal.message.endswith(" UTC: no reason given")
 
 
-def test_of_several_pauses_the_widest_is_said() -> None:
+def test_broadest_pause_is_reported() -> None:
     for paused, widest in (([JOB, SITE, EVERYTHING], EVERYTHING), ([JOB, SITE], SITE)):
         refusal = check_paused(pauses_of(paused), host="site.test", job="a-job")
         assert refusal is not None
@@ -56,12 +56,12 @@ def test_of_several_pauses_the_widest_is_said() -> None:
         assert refusal.details["scope"] == widest.scope.value
 
 
-def test_other_hosts_and_jobs_go_on() -> None:
+def test_other_hosts_and_jobs_are_unaffected() -> None:
     assert check_paused(pauses_of([SITE, JOB]), host="other.test", job="another") is None
     assert check_paused(pauses_of([SITE, JOB])) is None
     assert check_paused(Pauses(), host="site.test", job="a-job") is None
 
 
-def test_whoever_asks_about_no_host_or_no_job_is_told_of_the_other() -> None:
+def test_host_and_job_can_be_checked_separately() -> None:
     assert check_paused(pauses_of([SITE, JOB]), job="a-job") is not None
     assert check_paused(pauses_of([SITE, JOB]), host="site.test") is not None

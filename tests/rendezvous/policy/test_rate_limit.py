@@ -1,4 +1,4 @@
-"""A bucket per host."""
+"""Tests for the per-host token bucket."""
 
 from __future__ import annotations
 
@@ -26,53 +26,53 @@ from swarm.model import RefusalCode
 NOW = 1_000_000_000.0
 
 
-def test_a_full_bucket_gives_its_burst_and_then_one_a_second() -> None:
+def test_bucket_allows_burst_then_steady_rate() -> None:
     bucket = new_bucket(rate_per_s=1.0, burst=5.0, now=NOW)
     bucket = take_tokens(bucket, taken=5, now=NOW)
     refusal = check_host("site.test", bucket, now=NOW)
     assert refusal is not None
     assert refusal.code is RefusalCode.HOST_PACED
     assert refusal.retry_after_s == pytest.approx(1.0)
-    assert refusal.message == "site.test gets at most 1 request a second; the next turn is in 1.0 s"
+    assert refusal.message == "site.test is limited to 1 request per second; next request in 1.0 s"
     assert check_host("site.test", bucket, now=NOW + 1.0) is None
 
 
-def test_it_never_holds_more_than_its_burst() -> None:
+def test_tokens_are_capped_at_burst() -> None:
     bucket = take_tokens(new_bucket(rate_per_s=1.0, burst=5.0, now=NOW), taken=1, now=NOW)
     assert tokens_now(bucket, now=NOW + 1e6) == pytest.approx(5.0)
 
 
 @pytest.mark.parametrize("rate", [0.0, math.inf])
-def test_a_rate_of_zero_or_infinity_is_no_limit(rate: float) -> None:
+def test_zero_or_infinite_rate_is_unlimited(rate: float) -> None:
     bucket = take_tokens(new_bucket(rate_per_s=rate, burst=1.0, now=NOW), taken=1000, now=NOW)
     assert opens_at(bucket, now=NOW) is None
 
 
-def test_a_held_host_says_why_and_until_when() -> None:
+def test_hold_reports_reason_and_duration() -> None:
     bucket = attrs.evolve(
         new_bucket(rate_per_s=0.0, burst=1.0, now=NOW), held_until=NOW + 30.0, held_why="its robots.txt can't be read"
     )
     refusal = check_host("site.test", bucket, now=NOW)
     assert refusal is not None
     assert (refusal.code, refusal.retry_after_s) == (RefusalCode.HOST_HELD, 30.0)
-    assert refusal.message == "nothing is asked of site.test for 30 s: its robots.txt can't be read"
+    assert refusal.message == "requests to site.test are on hold for 30 s: its robots.txt can't be read"
     assert check_host("site.test", bucket, now=NOW + 30.0) is None
 
 
-def test_a_hold_that_is_over_is_no_reason_any_more() -> None:
+def test_expired_hold_is_ignored() -> None:
     bucket = attrs.evolve(new_bucket(rate_per_s=1.0, burst=1.0, now=NOW), tokens=0.0, held_until=NOW, held_why="over")
     refusal = check_host("site.test", bucket, now=NOW)
     assert refusal is not None
     assert refusal.code is RefusalCode.HOST_PACED
 
 
-def test_a_part_of_a_token_shortens_the_wait_and_one_that_lacks_a_rounding_error_is_one() -> None:
+def test_fractional_tokens_and_rounding_tolerance() -> None:
     bucket = new_bucket(rate_per_s=1.0, burst=1.0, now=NOW)
     assert opens_at(attrs.evolve(bucket, tokens=0.25), now=NOW) == pytest.approx(NOW + 0.75, abs=1e-3)
     assert opens_at(attrs.evolve(bucket, tokens=1.0 - 1e-9), now=NOW) is None
 
 
-def test_a_burst_below_one_still_gives_one() -> None:
+def test_burst_is_at_least_one() -> None:
     assert opens_at(new_bucket(rate_per_s=0.1, burst=0.0, now=NOW), now=NOW) is None
 
 
@@ -81,45 +81,43 @@ def test_a_burst_below_one_still_gives_one() -> None:
     burst=st.floats(1.0, 20.0),
     steps=st.lists(st.floats(0.0, 5.0), max_size=60),
 )
-def test_in_any_stretch_it_gives_at_most_burst_plus_rate_times_time(
-    rate: float, burst: float, steps: list[float]
-) -> None:
-    now, given_out = NOW, 0
+def test_grants_never_exceed_burst_plus_rate_times_time(rate: float, burst: float, steps: list[float]) -> None:
+    now, granted = NOW, 0
     bucket = new_bucket(rate_per_s=rate, burst=burst, now=now)
     for step in steps:
         now += step
         while opens_at(bucket, now=now) is None:
             bucket = take_tokens(bucket, taken=1, now=now)
-            given_out += 1
-        assert given_out <= burst + rate * (now - NOW) + 1e-3
+            granted += 1
+        assert granted <= burst + rate * (now - NOW) + 1e-3
 
 
 @given(rate=st.floats(0.001, 1000.0), taken=st.integers(1, 5), passed=st.floats(0.0, 10.0))
-def test_it_opens_when_it_says(rate: float, taken: int, passed: float) -> None:
+def test_bucket_is_open_at_predicted_time(rate: float, taken: int, passed: float) -> None:
     bucket = take_tokens(new_bucket(rate_per_s=rate, burst=5.0, now=NOW), taken=taken, now=NOW)
     opening = opens_at(bucket, now=NOW + passed)
     if opening is not None:
         assert opens_at(bucket, now=opening + 1e-6) is None
 
 
-def test_a_host_that_asks_for_a_delay_is_closed_while_a_grant_is_unfinished_and_a_delay_longer() -> None:
+def test_crawl_delay_starts_when_request_finishes() -> None:
     bucket = attrs.evolve(new_bucket(rate_per_s=0.5, burst=1.0, now=NOW), unfinished=0)
     assert opens_at(bucket, now=NOW) is None
-    begun = update_in_flight(take_tokens(bucket, taken=1, now=NOW), started=1, finished=0, now=NOW)
-    assert opens_at(begun, now=NOW + 1_000.0) == FOREVER
-    refusal = check_host("site.test", begun, now=NOW + 1_000.0)
+    in_flight = update_in_flight(take_tokens(bucket, taken=1, now=NOW), started=1, finished=0, now=NOW)
+    assert opens_at(in_flight, now=NOW + 1_000.0) == FOREVER
+    refusal = check_host("site.test", in_flight, now=NOW + 1_000.0)
     assert refusal is not None
     assert refusal.code is RefusalCode.HOST_BUSY
     assert refusal.message == (
-        "site.test asks for 2 s between requests, and one is under way: the next comes so long after it is finished"
+        "site.test requires 2 s between requests; the delay starts when the current request finishes"
     )
-    ended = update_in_flight(begun, started=0, finished=1, now=NOW + 1_000.0)
-    assert opens_at(ended, now=NOW + 1_000.0) == pytest.approx(NOW + 1_002.0)
-    assert check_host("site.test", ended, now=NOW + 1_002.0) is None
-    assert ended.unfinished == 0, "it asks for a delay as before"
+    finished = update_in_flight(in_flight, started=0, finished=1, now=NOW + 1_000.0)
+    assert opens_at(finished, now=NOW + 1_000.0) == pytest.approx(NOW + 1_002.0)
+    assert check_host("site.test", finished, now=NOW + 1_002.0) is None
+    assert finished.unfinished == 0, "the crawl delay still applies"
 
 
-def test_the_delay_begins_at_each_end_whatever_the_bucket_held_and_only_when_all_are_finished() -> None:
+def test_crawl_delay_waits_for_all_requests_and_ignores_burst() -> None:
     bucket = attrs.evolve(new_bucket(rate_per_s=0.5, burst=5.0, now=NOW), unfinished=0)
     two = update_in_flight(bucket, started=2, finished=0, now=NOW)
     one = update_in_flight(two, started=0, finished=1, now=NOW + 1.0)
@@ -128,7 +126,7 @@ def test_the_delay_begins_at_each_end_whatever_the_bucket_held_and_only_when_all
     assert opens_at(none, now=NOW + 10.0) == pytest.approx(NOW + 12.0)
 
 
-def test_the_share_of_a_host_counts_until_then() -> None:
+def test_reduced_rate_expires() -> None:
     bucket = attrs.evolve(new_bucket(rate_per_s=2.0, burst=1.0, now=NOW), share=0.5, share_until=NOW + 10.0)
     assert effective_rate(bucket, now=NOW) == 1.0
     assert effective_rate(bucket, now=NOW + 10.0) == 2.0
@@ -136,7 +134,7 @@ def test_the_share_of_a_host_counts_until_then() -> None:
     assert opens_at(empty, now=NOW) == pytest.approx(NOW + 1.0)
 
 
-def test_a_paused_host_opens_at_no_time_that_comes() -> None:
+def test_paused_host_never_opens() -> None:
     bucket = attrs.evolve(new_bucket(rate_per_s=0.0, burst=1.0, now=NOW), paused=True)
     assert opens_at(bucket, now=NOW) == FOREVER
     refusal = check_host("site.test", bucket, now=NOW)
@@ -145,16 +143,16 @@ def test_a_paused_host_opens_at_no_time_that_comes() -> None:
     assert refusal.message == "host site.test is paused"
 
 
-def test_the_swarms_own_bucket_says_when_there_is_more() -> None:
+def test_swarm_limit_reports_retry_after() -> None:
     bucket = new_bucket(rate_per_s=2.0, burst=1.0, now=NOW)
     assert check_swarm(bucket, now=NOW) is None
     refusal = check_swarm(take_tokens(bucket, taken=1, now=NOW), now=NOW)
     assert refusal is not None
     assert (refusal.code, refusal.retry_after_s) == (RefusalCode.SWARM_PACED, pytest.approx(0.5))
-    assert refusal.message == "the swarm sends at most 2 requests a second; the next turn is in 0.5 s"
+    assert refusal.message == "the swarm is limited to 2 requests per second; next request in 0.5 s"
 
 
-def test_a_root_whose_clock_lies_behind_brings_no_token_a_second_time() -> None:
+def test_clock_skew_does_not_add_tokens() -> None:
     ahead, behind = NOW + 30.0, NOW
     bucket = take_tokens(new_bucket(rate_per_s=1.0, burst=5.0, now=ahead), taken=5, now=ahead)
     bucket = take_tokens(bucket, taken=0, now=behind)
@@ -163,7 +161,7 @@ def test_a_root_whose_clock_lies_behind_brings_no_token_a_second_time() -> None:
     assert opens_at(bucket, now=behind) == pytest.approx(ahead + 1.0)
 
 
-def test_a_delay_that_began_by_a_clock_that_lies_ahead_isnt_cut_short_by_another() -> None:
+def test_clock_skew_does_not_shorten_crawl_delay() -> None:
     ahead, behind = NOW + 30.0, NOW
     bucket = attrs.evolve(new_bucket(rate_per_s=0.5, burst=1.0, now=behind), unfinished=1)
     bucket = update_in_flight(bucket, started=0, finished=1, now=ahead)
@@ -171,11 +169,11 @@ def test_a_delay_that_began_by_a_clock_that_lies_ahead_isnt_cut_short_by_another
     assert opens_at(bucket, now=ahead) == pytest.approx(ahead + 2.0)
 
 
-def test_a_pace_of_several_requests_is_told_as_such() -> None:
+def test_message_uses_plural_for_higher_rates() -> None:
     bucket = take_tokens(new_bucket(rate_per_s=2.0, burst=5.0, now=NOW), taken=5, now=NOW)
     refusal = check_host("site.test", bucket, now=NOW)
     assert refusal is not None
-    assert refusal.message == "site.test gets at most 2 requests a second; the next turn is in 0.5 s"
+    assert refusal.message == "site.test is limited to 2 requests per second; next request in 0.5 s"
 
 
 @pytest.mark.parametrize(("rate", "once", "twice"), [(16, 12, 9), (0.12, 0.1, 0.1), (0.05, 0.05, 0.05)])

@@ -1,4 +1,4 @@
-"""What follows a failure, and how long a dedupe key must live."""
+"""Tests for retry delays and the minimum dedupe TTL."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ RULES = RetryRules()
 
 
 def delay(reason: str, *, attempts: int = 1, **changes: object) -> float | None:
-    values: dict[str, object] = {"said_retryable": None, "max_attempts": 3, "rules": RULES}
+    values: dict[str, object] = {"retry_hint": None, "max_attempts": 3, "rules": RULES}
     return retry_delay_s(reason, attempts=attempts, rng=random.Random(1), **{**values, **changes})  # type: ignore[arg-type]
 
 
@@ -38,22 +38,22 @@ def test_backoff_doubles_with_jitter_up_to_an_hour(failures: int, base_s: float)
 
 
 @pytest.mark.parametrize("reason", ["dns", "connect", "timeout", "http_5xx", "http_408", "blocked"])
-def test_retryable_reasons_wait(reason: str) -> None:
+def test_retryable_reasons_are_retried(reason: str) -> None:
     assert delay(reason) is not None
 
 
 @pytest.mark.parametrize("reason", ["http_4xx", "tls", "robots", "too_large", "selector_missing", "bad_spec"])
-def test_other_reasons_are_final_whatever_the_executor_says(reason: str) -> None:
-    assert delay(reason, said_retryable=True) is None
+def test_retry_hint_is_ignored_for_built_in_reasons(reason: str) -> None:
+    assert delay(reason, retry_hint=True) is None
 
 
-def test_an_executors_own_word_is_retried_as_it_says_or_as_the_operator_declares() -> None:
+def test_custom_reason_is_retried_if_executor_or_operator_allows() -> None:
     assert delay("selector-removed") is None
-    assert delay("selector-removed", said_retryable=True) is not None
+    assert delay("selector-removed", retry_hint=True) is not None
     assert delay("selector-removed", rules=RetryRules(extra_retryable=frozenset({"selector-removed"}))) is not None
 
 
-def test_the_first_page_of_a_crawl_is_asked_for_again_sooner() -> None:
+def test_first_page_is_retried_sooner() -> None:
     soon, later = delay("dns", is_first_page=True), delay("dns")
     assert soon is not None
     assert later is not None
@@ -65,21 +65,21 @@ def test_the_last_attempt_is_final() -> None:
     assert delay("timeout", attempts=3) is None
 
 
-def test_a_block_cools_off_for_a_minute_at_least() -> None:
+def test_block_cools_off_for_a_minute() -> None:
     assert delay(Reason.BLOCKED) == 60.0
 
 
-def test_the_first_page_of_a_crawl_is_given_up_soon_where_its_site_is_out_of_reach() -> None:
+def test_unreachable_first_page_fails_quickly() -> None:
     assert (delay("connect", is_first_page=True) or 0.0) < 3.0
     assert (delay("connect", is_first_page=True, attempts=2) or 0.0) <= 5.0
     assert delay("connect", is_first_page=True, rules=RetryRules(backoff_s=0.0)) == 0.0
 
 
-def test_no_backoff_is_possible() -> None:
+def test_backoff_can_be_disabled() -> None:
     assert delay("timeout", rules=RetryRules(backoff_s=0.0)) == 0.0
 
 
-def test_a_dedupe_ttl_shorter_than_the_retries_is_refused_with_the_arithmetic() -> None:
+def test_short_dedupe_ttl_is_rejected_with_calculation() -> None:
     horizon_s = retry_horizon_s(max_attempts=3, max_run_s=300.0, rules=RULES)
     assert horizon_s == 2 * 3600.0 + 2 * 1200.0
     least_s = horizon_s + longest_hold_s(300.0)
@@ -87,7 +87,7 @@ def test_a_dedupe_ttl_shorter_than_the_retries_is_refused_with_the_arithmetic() 
     assert refusal is not None
     assert refusal.code is RefusalCode.DEDUPE_TTL_TOO_SHORT
     assert "9600 s (retries) + 1200 s (longest lease) = 10800 s" in refusal.message
-    assert refusal.message.endswith("ask for more than 10800")
+    assert refusal.message.endswith("use a value above 10800")
     assert refusal.details == {"retry_horizon_s": 9_600.0, "longest_lease_s": 1_200.0, "least_ttl_s": 10_800.0}
     assert check_dedupe_ttl(least_s + 1.0, max_attempts=3, max_run_s=300.0, rules=RULES) is None
 
@@ -100,9 +100,9 @@ def test_a_dedupe_ttl_shorter_than_the_retries_is_refused_with_the_arithmetic() 
         (RetryRules(cool_off_s=7_200.0), 7_200.0),
         (RetryRules(backoff_s=0.0, cool_off_s=0.0), 3_600.0),
     ],
-    ids=["capped backoff", "backoff", "cooling off", "what a site asks for"],
+    ids=["capped backoff", "backoff", "cooling off", "retry-after"],
 )
-def test_the_horizon_holds_the_longest_wait_that_there_can_be(rules: RetryRules, wait_s: float) -> None:
+def test_retry_horizon_covers_longest_delay(rules: RetryRules, wait_s: float) -> None:
     assert retry_horizon_s(max_attempts=2, max_run_s=100.0, rules=rules) == wait_s + longest_hold_s(100.0)
     assert retry_horizon_s(max_attempts=1, max_run_s=100.0, rules=rules) == 0.0
 
@@ -132,12 +132,12 @@ def test_a_task_never_outlives_a_dedupe_ttl_that_is_accepted(max_attempts: int, 
     assert elapsed_s < accepted_s
 
 
-def test_the_first_restart_is_forgiven_and_makes_a_suspect_all_the_same() -> None:
+def test_first_restart_is_free_but_marks_task_suspect() -> None:
     assert [counts_restart(restarts) for restarts in (1, 2, 3)] == [False, True, True]
     assert is_suspect(losses=1, restarts=1, attempts=0, max_attempts=3)
 
 
-def test_leases_that_ran_out_make_a_suspect_before_the_last_attempt() -> None:
+def test_expired_lease_marks_task_suspect_for_last_attempt() -> None:
     assert not is_suspect(losses=1, restarts=0, attempts=1, max_attempts=3)
     assert is_suspect(losses=1, restarts=0, attempts=2, max_attempts=3)
     assert not is_suspect(losses=0, restarts=0, attempts=2, max_attempts=3)

@@ -1,4 +1,4 @@
-"""The rules for bad runs. A run is written as one letter per page."""
+"""Tests for bad run detection. A run is written as one letter per page."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def make_run(letters: str, *, is_chain: bool = False, first: int = 0, **options:
         ("rrrrr F", "rrrrr - rrrrr", True),
     ],
 )
-def test_lost_access_is_told_from_members_only_pages(now: str, before: str, is_bad: bool) -> None:
+def test_lost_access_is_distinguished_from_members_only_pages(now: str, before: str, is_bad: bool) -> None:
     assert (check_access(make_run(now), make_run(before)) is not None) == is_bad
 
 
@@ -77,11 +77,11 @@ def test_one_blocked_page_that_cuts_off_pagination_is_an_expired_login() -> None
         ("rr", "rrrrrrrrrr", False),
     ],
 )
-def test_lost_rows_are_told_from_ordinary_changes(now: str, before: str, is_bad: bool) -> None:
+def test_lost_rows_are_distinguished_from_ordinary_changes(now: str, before: str, is_bad: bool) -> None:
     assert (check_rows(make_run(now), make_run(before)) is not None) == is_bad
 
 
-def test_narrower_options_and_a_short_emptied_list_are_no_loss() -> None:
+def test_narrower_options_and_short_lists_are_not_bad_runs() -> None:
     baseline = make_run("r" * 20)
     assert not check_rows(make_run("r", rules="page"), baseline)
     assert not check_rows(make_run("r-----", extraction="other"), baseline)

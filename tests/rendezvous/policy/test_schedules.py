@@ -1,4 +1,4 @@
-"""When schedules are due, and what becomes of runs that were missed or overlap."""
+"""Tests for due times, missed runs and overlapping runs."""
 
 from __future__ import annotations
 
@@ -16,36 +16,36 @@ HOUR_S = 3600.0
 
 
 def at(text: str, fold: int = 0) -> float:
-    """A moment in Berlin."""
+    """Convert a local time in Berlin to a Unix time."""
     return datetime.fromisoformat(text).replace(tzinfo=BERLIN, fold=fold).timestamp()
 
 
 def runs(cron: str, after: str, count: int) -> list[str]:
-    """The next runs, as clocks in Berlin and in Greenwich show them."""
-    timing, moment, found = Timing(cron=cron, timezone="Europe/Berlin"), at(after), []
+    """Return the next due times, formatted in Berlin time."""
+    timing, moment, times = Timing(cron=cron, timezone="Europe/Berlin"), at(after), []
     for _ in range(count):
         due = due_after(timing, moment)
         assert due is not None
         assert due > moment
         moment = due
-        found.append(f"{datetime.fromtimestamp(due, BERLIN):%d %H:%M %Z}")
-    return found
+        times.append(f"{datetime.fromtimestamp(due, BERLIN):%d %H:%M %Z}")
+    return times
 
 
-def test_a_run_at_an_hour_that_the_clock_skips_comes_right_after_it() -> None:
-    # On 28 March 2027 it is 3 o'clock after 1:59.
+def test_run_in_skipped_hour_starts_right_after_it() -> None:
+    # On 28 March 2027, the clock jumps from 01:59 to 03:00.
     assert runs("30 2 * * *", "2027-03-27T12:00", 2) == ["28 03:00 CEST", "29 02:30 CEST"]
     assert runs("0,30 2 * * *", "2027-03-27T12:00", 2) == ["28 03:00 CEST", "29 02:00 CEST"]
 
 
-def test_a_run_at_an_hour_that_the_clock_repeats_comes_once() -> None:
-    # On 31 October 2027 it is 2 o'clock after 2:59.
+def test_run_in_repeated_hour_starts_once() -> None:
+    # On 31 October 2027, the clock goes back from 02:59 to 02:00.
     assert runs("30 2 * * *", "2027-10-30T12:00", 2) == ["31 02:30 CEST", "01 02:30 CET"]
     between = at("2027-10-31T02:10", fold=1)
     assert due_after(Timing(cron="30 2 * * *", timezone="Europe/Berlin"), between) == at("2027-11-01T02:30")
 
 
-def test_runs_that_name_no_hour_go_on_through_both() -> None:
+def test_interval_schedule_is_unaffected_by_dst() -> None:
     assert runs("*/30 * * * *", "2027-03-28T01:15", 3) == ["28 01:30 CET", "28 03:00 CEST", "28 03:30 CEST"]
     assert runs("*/30 * * * *", "2027-10-31T02:15", 4) == [
         "31 02:30 CEST",
@@ -55,12 +55,12 @@ def test_runs_that_name_no_hour_go_on_through_both() -> None:
     ]
 
 
-def test_six_o_clock_stays_six_o_clock() -> None:
+def test_local_time_is_kept_across_dst() -> None:
     assert runs("0 6 * * 1", "2027-03-20T12:00", 3) == ["22 06:00 CET", "29 06:00 CEST", "05 06:00 CEST"]
 
 
 @pytest.mark.parametrize(
-    ("word", "line"),
+    ("alias", "expression"),
     [
         ("@hourly", "0 * * * *"),
         ("@Daily", "0 0 * * *"),
@@ -69,30 +69,30 @@ def test_six_o_clock_stays_six_o_clock() -> None:
         ("@YEARLY", "0 0 1 1 *"),
     ],
 )
-def test_words_stand_for_cron_lines(word: str, line: str) -> None:
-    named, written = (Timing(cron=cron, timezone="UTC") for cron in (word, line))
+def test_cron_aliases(alias: str, expression: str) -> None:
+    named, written = (Timing(cron=cron, timezone="UTC") for cron in (alias, expression))
     assert due_after(named, 0.0) == due_after(written, 0.0)
 
 
 @pytest.mark.parametrize(
-    ("cron", "timezone", "said"),
+    ("cron", "timezone", "message"),
     [
-        ("0 6 * *", "UTC", "isn't a cron line: minute, hour"),
-        ("* * * * * *", "UTC", "isn't a cron line: minute, hour"),  # not each second
+        ("0 6 * *", "UTC", r"invalid cron expression .*: expected five fields \(minute, hour"),
+        ("* * * * * *", "UTC", r"invalid cron expression .*: expected five fields \(minute, hour"),  # no seconds field
         ("0 25 * * *", "UTC", "bad hour"),
         ("0 0 30 2 *", "UTC", "bad day"),
         ("daily", "UTC", "@hourly, @daily, @weekly"),
-        ("0 6 * * *", "Berlin", "no time zone 'Berlin'"),
-        ("0 6 * * *", "Europe", "no time zone"),
-        ("0 6 * * *", "../etc/passwd", "no time zone"),
+        ("0 6 * * *", "Berlin", "unknown time zone 'Berlin'"),
+        ("0 6 * * *", "Europe", "unknown time zone"),
+        ("0 6 * * *", "../etc/passwd", "unknown time zone"),
     ],
 )
-def test_what_cannot_be_read_is_told_with_an_example(cron: str, timezone: str, said: str) -> None:
-    with pytest.raises(MalformedInput, match=said):
+def test_invalid_timing_is_rejected(cron: str, timezone: str, message: str) -> None:
+    with pytest.raises(MalformedInput, match=message):
         due_after(Timing(cron=cron, timezone=timezone), 0.0)
 
 
-def test_a_day_that_never_comes_is_none() -> None:
+def test_impossible_date_is_never_due() -> None:
     assert due_after(Timing(cron="0 0 */20 * 1L", timezone="UTC"), 0.0) is None
 
 
@@ -102,38 +102,38 @@ def step(
     *,
     late_s: float = 0.0,
     waited: bool = False,
-    last_goes: bool = False,
+    is_running: bool = False,
 ) -> tuple[Step, float | None]:
-    """What is done with the run of hour 10, and the hour of the next one."""
+    """Return the action for the run due at hour 10, and the hour of the next run."""
     timing = Timing(cron="0 * * * *", timezone="UTC", after_downtime=after_downtime, overlap=overlap)
     due_at = 10 * HOUR_S
-    found, following = next_step(timing, due_at, waited=waited, is_running=last_goes, now=due_at + late_s)
-    return found, None if following is None else following / HOUR_S
+    action, next_due = next_step(timing, due_at, waited=waited, is_running=is_running, now=due_at + late_s)
+    return action, None if next_due is None else next_due / HOUR_S
 
 
-def test_a_run_on_time_starts_whatever_is_said_of_downtime() -> None:
-    assert {step(each, late_s=60.0) for each in AfterDowntime} == {(Step.START, 11)}
+def test_punctual_run_ignores_downtime_policy() -> None:
+    assert {step(policy, late_s=60.0) for policy in AfterDowntime} == {(Step.START, 11)}
 
 
-def test_runs_that_were_missed_are_made_up_for_once_or_never_or_each() -> None:
+def test_downtime_policies() -> None:
     late_s = 3.5 * HOUR_S
     assert step(AfterDowntime.ONCE, late_s=late_s) == (Step.START, 14)
     assert step(AfterDowntime.SKIP, late_s=late_s) == (Step.SKIP_MISSED, 14)
     assert step(AfterDowntime.ALL, late_s=late_s) == (Step.START, 11)
 
 
-def test_a_run_that_overlaps_is_left_out_or_waits_or_starts() -> None:
-    assert step(overlap=Overlap.SKIP, last_goes=True) == (Step.SKIP_OVERLAP, 11)
-    assert step(overlap=Overlap.WAIT, last_goes=True) == (Step.WAIT, 10)
-    assert step(overlap=Overlap.ALLOW, last_goes=True) == (Step.START, 11)
+def test_overlap_policies() -> None:
+    assert step(overlap=Overlap.SKIP, is_running=True) == (Step.SKIP_OVERLAP, 11)
+    assert step(overlap=Overlap.WAIT, is_running=True) == (Step.WAIT, 10)
+    assert step(overlap=Overlap.ALLOW, is_running=True) == (Step.START, 11)
 
 
-def test_what_waited_starts_once_for_all_that_were_due_meanwhile() -> None:
-    for each in (AfterDowntime.ONCE, AfterDowntime.SKIP):
-        assert step(each, Overlap.WAIT, late_s=2.5 * HOUR_S, waited=True) == (Step.START, 13)
+def test_postponed_run_replaces_runs_due_in_the_meantime() -> None:
+    for policy in (AfterDowntime.ONCE, AfterDowntime.SKIP):
+        assert step(policy, Overlap.WAIT, late_s=2.5 * HOUR_S, waited=True) == (Step.START, 13)
 
 
-def test_runs_that_are_all_made_up_for_come_one_after_another() -> None:
-    assert step(AfterDowntime.ALL, late_s=3 * HOUR_S, last_goes=True) == (Step.WAIT, 10)
-    assert step(AfterDowntime.ALL, late_s=3 * HOUR_S, last_goes=True, waited=True) == (Step.WAIT, 10)
-    assert step(AfterDowntime.ALL, last_goes=True) == (Step.SKIP_OVERLAP, 11)
+def test_catch_up_runs_are_sequential() -> None:
+    assert step(AfterDowntime.ALL, late_s=3 * HOUR_S, is_running=True) == (Step.WAIT, 10)
+    assert step(AfterDowntime.ALL, late_s=3 * HOUR_S, is_running=True, waited=True) == (Step.WAIT, 10)
+    assert step(AfterDowntime.ALL, is_running=True) == (Step.SKIP_OVERLAP, 11)

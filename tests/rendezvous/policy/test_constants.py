@@ -1,13 +1,23 @@
-"""The numbers of the rules are those that operators, requesters and workers were told."""
+"""Tests that pin the documented policy constants."""
 
 from __future__ import annotations
 
 import pytest
 
-from rendezvous.policy import affinity as contexts
-from rendezvous.policy import alarms, budget, collateral, egress, leases, order, retry, schedules, slow_hosts
-from rendezvous.policy import quarantine as records
-from rendezvous.policy import rate_limit as pacing
+from rendezvous.policy import (
+    affinity,
+    alarms,
+    budget,
+    collateral,
+    egress,
+    leases,
+    order,
+    quarantine,
+    rate_limit,
+    retry,
+    schedules,
+    slow_hosts,
+)
 from rendezvous.policy.alarms import AlarmRules, Counts
 from rendezvous.policy.retry import RetryRules
 
@@ -15,8 +25,8 @@ from rendezvous.policy.retry import RetryRules
 @pytest.mark.parametrize(
     ("number", "published"),
     [
-        (pacing.HOST_RATE_PER_S, 1.0),
-        (pacing.HOST_BURST, 5.0),
+        (rate_limit.HOST_RATE_PER_S, 1.0),
+        (rate_limit.HOST_BURST, 5.0),
         (order.AGEING_S, 600.0),
         (leases.MIN_LEASE_S, 15.0),
         (leases.MAX_LEASE_S, 900.0),
@@ -35,12 +45,12 @@ from rendezvous.policy.retry import RetryRules
         (retry.FORGIVEN_RESTARTS, 1),
         (retry.UNREACHABLE_REASONS, {"dns", "connect"}),
         (schedules.LATE_S, 60.0),
-        (records.MAX_STRIKES, 3),
-        (records.WINDOW_S, 1_800.0),
-        (records.QUARANTINE_S, 1_800.0),
-        (records.MAX_QUARANTINE_S, 86_400.0),
-        (records.MAX_BLOCKING_HOSTS, 100),
-        (records.REQUEUE_RESTRICTION_S, 3_600.0),
+        (quarantine.MAX_STRIKES, 3),
+        (quarantine.WINDOW_S, 1_800.0),
+        (quarantine.QUARANTINE_S, 1_800.0),
+        (quarantine.MAX_QUARANTINE_S, 86_400.0),
+        (quarantine.MAX_BLOCKING_HOSTS, 100),
+        (quarantine.REQUEUE_RESTRICTION_S, 3_600.0),
         (budget.NEWCOMER_BUDGET, 16),
         (budget.MAX_BUDGET, 512),
         (budget.MIN_BUDGET, 1),
@@ -49,10 +59,10 @@ from rendezvous.policy.retry import RetryRules
         (egress.IPV4_BITS, 24),
         (egress.IPV6_BITS, 48),
         (egress.FLAGGED_AFTER, 2),
-        (contexts.MATURE_AFTER, 10),
-        (contexts.MATURING_INTERVAL_S, 60.0),
-        (contexts.RETIRED_AFTER, 3),
-        (contexts.SESSION_IDLE_S, 3_600.0),
+        (affinity.MATURE_AFTER, 10),
+        (affinity.MATURING_INTERVAL_S, 60.0),
+        (affinity.RETIRED_AFTER, 3),
+        (affinity.SESSION_IDLE_S, 3_600.0),
         (slow_hosts.SLOW_S, 3.0),
         (slow_hosts.SLOW_FOR_S, 60.0),
         (slow_hosts.SOON_S, 10.0),
@@ -60,15 +70,15 @@ from rendezvous.policy.retry import RetryRules
         (alarms.MIN_OUTCOMES, 20),
     ],
 )  # fmt: skip
-def test_a_rule_keeps_to_the_number_that_was_told(number: float, published: float) -> None:
+def test_constant_matches_documented_value(number: float, published: float) -> None:
     assert number == published
 
 
-def test_the_tiers_share_seventy_to_thirty() -> None:
+def test_default_tier_shares() -> None:
     assert order.TIER_SHARES == {"interactive": 70.0, "bulk": 30.0}
 
 
-def test_what_nobody_set_is_as_the_rules_say() -> None:
+def test_default_rules() -> None:
     assert AlarmRules() == AlarmRules(success=0.5, queue_age_s=3_600.0, expiries=20, blocks=5)
     assert RetryRules() == RetryRules(backoff_s=15.0, cool_off_s=60.0, extra_retryable=frozenset())
     assert (Counts().total, Counts().share) == (0, 1.0)

@@ -1,4 +1,4 @@
-"""The root is away for an hour of virtual time, while its workers have pages in hand."""
+"""A one-hour root outage in virtual time, while workers have requests in flight."""
 
 from __future__ import annotations
 
@@ -13,20 +13,18 @@ from tests.simulation.scenarios import new_database
 from tests.simulation.sites import SimulatedSite
 
 HOUR_S = 3600.0
-#: Longer than the shortest lease: answers come when leases are over, and nobody renews them.
+#: Longer than the lease, so responses arrive after the leases have expired.
 LATENCY_S = 20.0
 
 
 def finish(fleet: Fleet, tasks: int) -> None:
-    """Let the swarm work until all tasks have ended, for ten minutes at most."""
+    """Run until all tasks have completed, for at most ten minutes."""
     fleet.timeline.run_until(fleet.now + 600.0, unless=lambda: fleet.completed == tasks)
     assert fleet.completed == tasks
 
 
 @pytest.mark.parametrize("restarted", [False, True])
-def test_a_root_that_is_back_after_an_hour_gets_what_was_in_hand_and_no_page_is_asked_for_twice(
-    tmp_path: Path, restarted: bool
-) -> None:
+def test_results_survive_root_outage_without_refetching(tmp_path: Path, restarted: bool) -> None:
     site = SimulatedSite(name="site.test", latency_s=LATENCY_S)
     settings = LedgerSettings(host_rate_per_s=0.0, first_lease_s=15.0)
     with open_fleet(new_database(tmp_path / "ledger.sqlite"), [site], settings, workers=3, slots=8) as fleet:
@@ -34,18 +32,18 @@ def test_a_root_that_is_back_after_an_hour_gets_what_was_in_hand_and_no_page_is_
         fleet.run(10.0)
         done = fleet.completed
         fleet.root.kill()
-        in_hand = len(site.request_times) - done
+        in_flight = len(site.request_times) - done
         fleet.run(HOUR_S / 2)
         if restarted:
             for worker in fleet.workers.values():
                 worker.kill()
                 worker.start()
         fleet.run(HOUR_S / 2)
-        assert len(site.request_times) == done + in_hand  # without a root no page is begun
+        assert len(site.request_times) == done + in_flight  # no request starts during the outage
         fleet.root.start()
         fleet.run(5.0)
-        assert fleet.completed >= done + in_hand
+        assert fleet.completed >= done + in_flight
         finish(fleet, len(tasks))
-        assert in_hand > 20
+        assert in_flight > 20
         assert len(site.request_times) == len(tasks)
         assert fleet.recorder.transitions[Transition.EXPIRE_LEASE.value] == 0
