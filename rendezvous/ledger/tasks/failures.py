@@ -176,7 +176,7 @@ def reconsider_passed_over(tx: Transaction, row: TaskRow) -> None:
         row,
         passed_over=frozenset(loss.worker for loss in recent),
         suspect=is_suspect(losses=len(losses), restarts=restarts, attempts=row.attempts, max_attempts=row.max_attempts),
-        careful=row.requirements.from_quarantine and (row.passed_until or 0.0) > tx.now,
+        from_quarantine=row.requirements.from_quarantine and (row.passed_until or 0.0) > tx.now,
     )
 
 

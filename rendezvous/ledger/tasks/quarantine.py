@@ -79,7 +79,7 @@ def requeue_held(
     for row in held:
         row.lease_until = None
         row.passed_until = tx.now + REQUEUE_RESTRICTION_S
-        tx.hosts.place(row, passed_over=row.requirements.passed_over | {worker}, careful=True)
+        tx.hosts.place(row, passed_over=row.requirements.passed_over | {worker}, from_quarantine=True)
         tx.transition(row, Transition.QUARANTINE, Status.PENDING, by, who=who, detail=why)
     return tuple(row.id for row in held)
 

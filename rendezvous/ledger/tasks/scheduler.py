@@ -56,10 +56,10 @@ READY_QUEUES: Final = Sql("""
            held_why, paused, unfinished, share, share_until
     FROM lanes JOIN hosts ON hosts.n = lanes.host
     WHERE demand = :demand AND head_seq IS NOT NULL AND opens_at IS NULL
-    ORDER BY head_rank, head_seq LIMIT :most
+    ORDER BY head_rank, head_seq LIMIT :limit
 """)
 READY_TASKS: Final = Sql("""
-    SELECT rank, seq FROM tasks WHERE lane = :lane AND status = 'pending' ORDER BY rank, seq LIMIT :most
+    SELECT rank, seq FROM tasks WHERE lane = :lane AND status = 'pending' ORDER BY rank, seq LIMIT :limit
 """)
 HELD_COUNTS: Final = Sql("""
     SELECT tasks.worker, count(*) FROM json_each(:workers) AS j
@@ -368,7 +368,7 @@ class ReadyTasks:
                 for item in self._requirements
                 if any(self._is_eligible(claimant.poll, *item) for claimant in self._claimants.values())
             ]
-            batch = [{"demand": number, "most": self._read_limit} for number, _ in claimable]
+            batch = [{"demand": number, "limit": self._read_limit} for number, _ in claimable]
             for (number, _), rows in zip(claimable, self._tx.db.each(READY_QUEUES, batch), strict=True):
                 self._build_heap(number, rows)
         return self._requirements
@@ -376,7 +376,7 @@ class ReadyTasks:
     def _heap(self, number: int) -> list[_HeapEntry]:
         """Return the heap of queue heads for a set of requirements."""
         if number not in self._heaps:  # no claimant was eligible when the heaps were first loaded
-            self._build_heap(number, self._tx.db.rows(READY_QUEUES, demand=number, most=self._read_limit))
+            self._build_heap(number, self._tx.db.rows(READY_QUEUES, demand=number, limit=self._read_limit))
         return self._heaps[number]
 
     def _build_heap(self, requirements: int, rows: Iterable[Sequence[Any]]) -> None:
@@ -412,6 +412,6 @@ class ReadyTasks:
         """Load more tasks for each queue: its share of the tasks wanted, or as many again as it has consumed."""
         share = MAX_READ_AHEAD if len(queues) == 1 else 2 * self._read_limit // len(queues)
         limits = [queue.consumed + min(self._read_ahead_size(queue), max(share, queue.consumed)) for queue in queues]
-        batch = [{"lane": queue.n, "most": limit} for queue, limit in zip(queues, limits, strict=True)]
+        batch = [{"lane": queue.n, "limit": limit} for queue, limit in zip(queues, limits, strict=True)]
         for queue, limit, loaded in zip(queues, limits, self._tx.db.each(READY_TASKS, batch), strict=True):
             queue.loaded, queue.exhausted = loaded, len(loaded) < limit
