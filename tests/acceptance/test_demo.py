@@ -1,4 +1,4 @@
-"""``scripts/demo`` as somebody meets it on the first day: it ends with its own verdict, and leaves nothing behind."""
+"""End-to-end tests of ``scripts/demo``, including its cleanup."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ UNPAID = COUNTED + r"[\d.]+ s"
 
 @pytest.fixture(autouse=True)
 def _installed() -> None:
-    """The demo runs the programs as they are installed."""
+    """Check for the console scripts, which the demo needs."""
     if not Path(sys.executable).with_name("swarm-root").exists():
-        pytest.fail("swarm-root isn't installed beside this Python; ./scripts/setup dev does it")
+        pytest.fail("swarm-root is not installed in this environment; run ./scripts/setup dev")
 
 
 def start(directory: Path, out: Path, *options: str) -> subprocess.Popen[bytes]:
@@ -43,63 +43,61 @@ def start(directory: Path, out: Path, *options: str) -> subprocess.Popen[bytes]:
         )
 
 
-def left_behind(directory: Path) -> list[str]:
-    """The command lines of living processes that name the demo's directory."""
-    found = []
+def leftover_processes(directory: Path) -> list[str]:
+    """Return the command lines of running processes that mention the directory."""
+    commands = []
     for entry in Path("/proc").glob("[0-9]*/cmdline"):
         try:
             line = entry.read_bytes().replace(b"\0", b" ").decode(errors="replace")
         except OSError:
-            continue  # it has just ended
+            continue  # the process just exited
         if str(directory) in line:
-            found.append(line)
-    return found
+            commands.append(line)
+    return commands
 
 
-def test_the_demo_ends_with_its_verdict_and_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_demo_prints_summary_and_cleans_up(tmp_path: Path) -> None:
     directory, out = tmp_path / "demo", tmp_path / "out"
     directory.mkdir()
     code = start(directory, out).wait(DEMO_S)
 
     text = out.read_text()
-    verdict = re.fullmatch(PAID, text.splitlines()[-1])
+    summary = re.fullmatch(PAID, text.splitlines()[-1])
     assert code == 0, text
-    assert verdict, text
-    assert int(verdict[1]) >= 6
+    assert summary, text
+    assert int(summary[1]) >= 6
     assert list(directory.iterdir()) == []
-    assert left_behind(directory) == []
+    assert leftover_processes(directory) == []
 
 
 @pytest.mark.parametrize(("number", "options"), [(signal.SIGINT, ()), (signal.SIGTERM, ("--unpaid",))])
-def test_a_demo_that_is_stopped_ends_its_own_processes(
-    tmp_path: Path, number: signal.Signals, options: tuple[str, ...]
-) -> None:
+def test_interrupted_demo_stops_its_processes(tmp_path: Path, number: signal.Signals, options: tuple[str, ...]) -> None:
     directory, out = tmp_path / "demo", tmp_path / "out"
     directory.mkdir()
     demo = start(directory, out, *options)
-    until(lambda: "the root's door is open" in out.read_text(), "the demo's root")
-    assert left_behind(directory)
+    until(lambda: "root listening at" in out.read_text(), "the demo's root")
+    assert leftover_processes(directory)
 
     demo.send_signal(number)
 
     assert demo.wait(TEST_TIMEOUT_S) == 128 + number
     assert "all processes of the demo have ended" in out.read_text()
-    assert left_behind(directory) == []
+    assert leftover_processes(directory) == []
     assert list(directory.iterdir()) == []
 
 
-def test_a_demo_that_stays_says_so_when_it_stops(tmp_path: Path) -> None:
+def test_demo_with_keep_runs_until_interrupted(tmp_path: Path) -> None:
     directory, out = tmp_path / "demo", tmp_path / "out"
     directory.mkdir()
     demo = start(directory, out, "--unpaid", "--keep")
-    until(lambda: "Ctrl-C here ends it all" in out.read_text(), "the demo to be done", within_s=DEMO_S)
-    (verdict,) = filter(None, (re.fullmatch(UNPAID, line) for line in out.read_text().splitlines()))
-    assert int(verdict[1]) >= 6
-    assert left_behind(directory)
+    until(lambda: "Press Ctrl-C to stop" in out.read_text(), "the demo to be done", within_s=DEMO_S)
+    (summary,) = filter(None, (re.fullmatch(UNPAID, line) for line in out.read_text().splitlines()))
+    assert int(summary[1]) >= 6
+    assert leftover_processes(directory)
 
     demo.send_signal(signal.SIGINT)
-    until(lambda: "stopping all processes" in out.read_text(), "a word of the demo")
+    until(lambda: "stopping the demo" in out.read_text(), "the shutdown message")
 
     assert demo.wait(TEST_TIMEOUT_S) == 0
     assert list(directory.iterdir()) == []
-    assert left_behind(directory) == []
+    assert leftover_processes(directory) == []

@@ -1,4 +1,4 @@
-"""A site's layout changes while somebody scrapes it: what the commands say, and how the table is whole again."""
+"""Detection and repair of a selector that breaks during a crawl."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.patience import TEST_TIMEOUT_S
 from tests.sites import ReceivedRequest, open_site, reply
 
 PRODUCTS = 240
-#: Products that are asked for before the class of their prices changes.
+#: The number of products served before the price's CSS class changes.
 OLD_LAYOUT = 110
 
 
@@ -28,13 +28,13 @@ def _prices(file: Path) -> int:
         return sum(bool(row["price"]) for row in csv.DictReader(table))
 
 
-def test_a_new_layout_is_told_of_and_its_rows_are_repaired_from_what_was_stored(scene: Scene) -> None:
+def test_layout_change_warns_and_rows_are_repaired_from_stored_pages(scene: Scene) -> None:
     served = count()
 
-    def product(asked: ReceivedRequest) -> bytes:
+    def product(request: ReceivedRequest) -> bytes:
         name = "price" if next(served) < OLD_LAYOUT else "cost"
         return reply(
-            f"<h1>{asked.target}</h1><p class={name}>€ 12.50</p>".encode(), headers={"Content-Type": "text/html"}
+            f"<h1>{request.target}</h1><p class={name}>€ 12.50</p>".encode(), headers={"Content-Type": "text/html"}
         )
 
     paths = [f"/products/{number}" for number in range(PRODUCTS)]
@@ -43,19 +43,19 @@ def test_a_new_layout_is_told_of_and_its_rows_are_repaired_from_what_was_stored(
         table, fields = scene.directory / "shop.csv", ("-e", "title=h1::text")
         options = ("--rate", "0", "--allow-private", "on", "-o", str(table))
         crawl = _swarm(scene, "crawl", f"{site.url}/", *fields, "-e", "price=.price::text", *options)
-        asked = len(site.requests)
+        request_count = len(site.requests)
 
         assert crawl.code == 6, crawl.tail()
-        said = crawl.log.read_text()
-        assert "warning: price is missing: " in said
-        assert "such as € 12.50" in said
-        assert "-e title=h1::text -e price='NEW SELECTOR'" in said
+        stderr = crawl.log.read_text()
+        assert "warning: price is missing: " in stderr
+        assert "such as € 12.50" in stderr
+        assert "-e title=h1::text -e price='NEW SELECTOR'" in stderr
         assert _prices(table) == OLD_LAYOUT
 
         repaired = scene.directory / "repaired.csv"
         parse = _swarm(scene, "parse", *fields, "-e", "price=.price::text, .cost::text", "-o", str(repaired))
         assert parse.code == 0, parse.tail()
-        assert "price is there again: its warning has ended" in parse.log.read_text()
+        assert "price was found again, so its warning is cleared" in parse.log.read_text()
         assert _prices(repaired) == PRODUCTS
         assert "warning" not in _swarm(scene, "fields").log.read_text()
-        assert len(site.requests) == asked
+        assert len(site.requests) == request_count

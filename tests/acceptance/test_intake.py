@@ -1,4 +1,4 @@
-"""A producer that knows only Redis feeds the swarm; the root is killed while it drains: each message is one task."""
+"""Exactly-once import from Redis while the root is killed repeatedly."""
 
 from __future__ import annotations
 
@@ -12,12 +12,11 @@ MESSAGES = 2_000
 KILLS = 2
 
 
-def done(redis: RedisServer) -> int:
-    """How many messages were acknowledged."""
+def count_acknowledged(redis: RedisServer) -> int:
     return int(redis.client.hget("{pages}:totals", "done") or 0)
 
 
-def test_a_root_killed_while_it_drains_a_queue_takes_each_message_once(scene: Scene) -> None:
+def test_each_message_is_imported_once_despite_root_kills(scene: Scene) -> None:
     (scene.directory / "redis").mkdir()
     rng = random.Random(5)
     pushed = 0
@@ -27,12 +26,12 @@ def test_a_root_killed_while_it_drains_a_queue_takes_each_message_once(scene: Sc
 
         def push() -> None:
             nonlocal pushed
-            # the same page each time: nothing but a message's own id tells them apart
+            # The URLs are identical, so only the message IDs distinguish them.
             redis.client.lpush("pages", *(["https://site.invalid/"] * MESSAGES))
             pushed += MESSAGES
 
         def is_stopped_with_messages() -> bool:
-            """Stop the root at this moment, and let it go on unless messages are in its hands."""
+            """Suspend the root, and resume it unless it has messages in flight."""
             if not redis.client.llen("pages"):
                 push()
             root.process.signal(signal.SIGSTOP)
@@ -44,11 +43,11 @@ def test_a_root_killed_while_it_drains_a_queue_takes_each_message_once(scene: Sc
         for _ in range(KILLS):
             enough = pushed + rng.randrange(1, MESSAGES // 2)
             push()
-            until(lambda enough=enough: done(redis) >= enough, "some to be acknowledged")
-            until(is_stopped_with_messages, "the root to have messages in its hands")
+            until(lambda enough=enough: count_acknowledged(redis) >= enough, "some to be acknowledged")
+            until(is_stopped_with_messages, "the root to have messages in flight")
             root.kill()
             root.start()
-            until(lambda: done(redis) >= pushed, "the rest", guard=[root.process])
+            until(lambda: count_acknowledged(redis) >= pushed, "the rest", guard=[root.process])
         status = root.api.call("GET", "/v1/status").ok()
         assert sum(status["tasks"].values()) == pushed
         assert redis.client.llen("{pages}:dead") == 0

@@ -1,4 +1,4 @@
-"""Results with a real Kubo behind the door, fetched from the worker that made them, and with Kubo away for a while."""
+"""Result storage and retrieval with real Kubo nodes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.kubo import Kubo, make_kubo, running_kubo
 PAGES = 12
 
 
-def test_result_of_the_demos_flow_comes_by_bitswap_from_the_worker_that_made_it(scene: Scene) -> None:
+def test_result_is_fetched_from_its_worker_over_bitswap(scene: Scene) -> None:
     with running_kubo(scene.directory / "kubo-root") as kubo, running_kubo(scene.directory / "kubo-friend") as friend:
         site = scene.site("--pages", str(PAGES))
         root = scene.root("--host-rate", "0", "--allow-private", "on", "--ipfs", kubo.multiaddr)
@@ -29,13 +29,13 @@ def test_result_of_the_demos_flow_comes_by_bitswap_from_the_worker_that_made_it(
         urls.write_text("".join(f"{site}/item/{number}\n" for number in range(1, PAGES + 1)) + f"{site}/missing\n")
         job = scene.swarm("submit", str(urls), "--extract", "title=h1::text").strip()
         assert root.api.wait_done(job)["counts"] == {"completed": PAGES, "failed": 1}
-        found = scene.directory / "found.jsonl"
-        scene.swarm("results", job, "-o", str(found))
-        records = [json.loads(line) for line in found.read_text().splitlines()]
+        output = scene.directory / "found.jsonl"
+        scene.swarm("results", job, "-o", str(output))
+        records = [json.loads(line) for line in output.read_text().splitlines()]
         assert sorted(record["title"] for record in records) == sorted(f"Item {n}" for n in range(1, PAGES + 1))
         results = [task for task in root.api.tasks_of(job) if task["status"] == "completed"]
         for task in results:
-            for content in assert_whole(root.api, task).content_refs():
+            for content in assert_result_stored(root.api, task).content_refs():
                 assert kubo.command("block", "stat", "--offline", content.cid)
 
         kubo.stop()
@@ -49,7 +49,7 @@ def test_result_of_the_demos_flow_comes_by_bitswap_from_the_worker_that_made_it(
             assert len(_fetch(friend, content.cid)) == content.size_bytes
 
 
-def test_kubos_find_by_dht_which_worker_made_a_result_and_fetch_it_there(scene: Scene) -> None:
+def test_kubo_finds_result_provider_through_dht(scene: Scene) -> None:
     friend = scene.closing.enter_context(running_kubo(scene.directory / "kubo-friend", routing="dhtserver"))
     stranger = scene.closing.enter_context(running_kubo(scene.directory / "kubo-stranger", routing="dhtserver"))
     friends_address = next(address for address in friend.addresses() if "/tcp/" in address and "/ws" not in address)
@@ -69,30 +69,30 @@ def test_kubos_find_by_dht_which_worker_made_a_result_and_fetch_it_there(scene: 
         assert len(_fetch(stranger, content.cid)) == content.size_bytes
 
 
-def test_results_wait_while_kubo_is_away_and_none_is_lost(scene: Scene) -> None:
+def test_no_result_is_lost_during_kubo_outage(scene: Scene) -> None:
     kubo = make_kubo(scene.directory / "kubo", configuration={"Addresses.API": f'"/ip4/127.0.0.1/tcp/{free_port()}"'})
     scene.closing.callback(kubo.stop)
     kubo.start()
     root = scene.root("--host-rate", "0", "--ipfs", kubo.multiaddr)
     workers = scene.workers(root, names=("alice", "bob"))
-    door = root.api
-    before = door.submit([noop(size=20_000) for _ in range(10)])["job"]
-    door.wait_done(before)
+    api = root.api
+    before = api.submit([noop(size=20_000) for _ in range(10)])["job"]
+    api.wait_done(before)
 
     kubo.stop()
-    during = door.submit([noop(size=20_000) for _ in range(30)])["job"]
+    during = api.submit([noop(size=20_000) for _ in range(30)])["job"]
     until(lambda: _waiting_uploads(workers), "uploads to wait for Kubo")
-    assert not door.job(during)["done"]
+    assert not api.job(during)["done"]
     kubo.start()
 
-    assert door.wait_done(during)["counts"] == {"completed": 30}
+    assert api.wait_done(during)["counts"] == {"completed": 30}
     for job in (before, during):
-        for task in door.tasks_of(job):
-            assert_finished_once(door.history(task["id"]))
-            assert_whole(door, task)
+        for task in api.tasks_of(job):
+            assert_finished_once(api.history(task["id"]))
+            assert_result_stored(api, task)
 
 
-def test_small_results_get_into_kubo_and_its_gateway_shows_them_also_after_an_outage_and_a_kill(scene: Scene) -> None:
+def test_inline_manifests_are_copied_to_kubo_despite_outage_and_restart(scene: Scene) -> None:
     gateway = free_port()
     addresses = {
         "Addresses.API": f'"/ip4/127.0.0.1/tcp/{free_port()}"',
@@ -115,26 +115,26 @@ def test_small_results_get_into_kubo_and_its_gateway_shows_them_also_after_an_ou
     root.kill()
     kubo.start()
     root.start()
-    until(lambda: second <= _pinned(kubo), "the manifests to be copied after all")
+    until(lambda: second <= _pinned(kubo), "the manifests to be copied after the restart")
 
 
-def _small_results(door: RootApi, number: int) -> set[str]:
-    """Results whose manifests come inside the turns, with nothing else to upload."""
-    job = door.submit([noop() for _ in range(number)])["job"]
-    assert door.wait_done(job)["counts"] == {"completed": number}
-    return {task["result"] for task in door.tasks_of(job)}
+def _small_results(api: RootApi, number: int) -> set[str]:
+    """Produce results that consist only of an inline manifest, and return their CIDs."""
+    job = api.submit([noop() for _ in range(number)])["job"]
+    assert api.wait_done(job)["counts"] == {"completed": number}
+    return {task["result"] for task in api.tasks_of(job)}
 
 
 def _pinned(kubo: Kubo) -> set[str]:
     return set(kubo.command("pin", "ls", "--type=direct", "--quiet").split())
 
 
-def assert_whole(door: RootApi, task: dict[str, Any]) -> Manifest:
-    """The door has the manifest of a task and all that it names. Returns the manifest."""
-    manifest = decode_manifest(door.call("GET", f"/v1/content/{task['result']}").raw)
+def assert_result_stored(api: RootApi, task: dict[str, Any]) -> Manifest:
+    """Assert that the root has a task's manifest and all of its content, and return the manifest."""
+    manifest = decode_manifest(api.call("GET", f"/v1/content/{task['result']}").raw)
     assert manifest.task == task["id"]
     for content in manifest.content_refs():
-        assert len(door.call("GET", f"/v1/content/{content.cid}").raw) == content.size_bytes
+        assert len(api.call("GET", f"/v1/content/{content.cid}").raw) == content.size_bytes
     return manifest
 
 
@@ -147,7 +147,7 @@ def _providers(kubo: Kubo, cid: str) -> list[str]:
 
 
 def _fetch(kubo: Kubo, cid: str) -> bytes:
-    """A block's bytes, from whomever this Kubo is connected with."""
+    """Fetch content through a Kubo node's connected peers."""
     path = Path(kubo.repository) / "fetched"
     kubo.command("block", "stat", "--timeout=20s", cid)
     kubo.command("get", "--timeout=20s", "-o", str(path), cid)

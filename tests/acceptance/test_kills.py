@@ -1,4 +1,4 @@
-"""Processes die at the worst moment, without a word. Every task ends once, and as it should."""
+"""Tests that every task finishes exactly once when processes are killed."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ from tests.patience import TEST_TIMEOUT_S
 ROOT_KILLS = 10
 SUBMISSIONS_PER_KILL, TASKS_PER_SUBMISSION = 3, 20
 WORKERS_KILLED_TO_GIVE_UP = 3
-#: The first one is forgiven.
+#: The first restart does not count.
 RESTARTS_TO_GIVE_UP = 1 + 3
 
 
-def test_workers_killed_mid_task_lose_nothing_and_repeat_no_ending(scene: Scene) -> None:
+def test_tasks_complete_once_when_workers_are_killed(scene: Scene) -> None:
     root = scene.root("--host-rate", "0")
     workers = scene.workers(root, "--slots", "4", names=("alice", "bob"))
     job = root.api.submit([noop(sleep_s=0.3) for _ in range(40)])["job"]
 
     for victim in (*workers, *workers):
-        until(lambda victim=victim: _holds(victim, job), f"{victim.name} to hold a task")
+        until(lambda victim=victim: _has_active_task(victim, job), f"{victim.name} to hold a task")
         victim.kill()
         victim.start()
 
@@ -38,22 +38,22 @@ def test_workers_killed_mid_task_lose_nothing_and_repeat_no_ending(scene: Scene)
         assert_finished_once(root.api.history(task["id"]))
 
 
-def test_worker_killed_mid_upload_sends_its_result_when_it_is_back(scene: Scene) -> None:
+def test_worker_killed_during_upload_reports_result_after_restart(scene: Scene) -> None:
     uploading = threading.Event()
 
-    def hold_first_upload(piece: bytes) -> Verdict:
-        if b"POST /api/v0/" not in piece or uploading.is_set():
+    def hold_first_upload(chunk: bytes) -> Verdict:
+        if b"POST /api/v0/" not in chunk or uploading.is_set():
             return Verdict.FORWARD
         uploading.set()
         return Verdict.HOLD
 
     port = free_port()
     with Proxy(("127.0.0.1", port), on_upstream=hold_first_upload) as proxy:
-        # Named as the public URL, so that the uploads go by the proxy too.
+        # Make the proxy the public URL, so that uploads also go through it.
         root = scene.root("--host-rate", "0", "--public-url", f"http://127.0.0.1:{proxy.port}", port=port)
         alice = scene.worker(root, name="alice")
         task = root.api.submit([noop(size=1_500_000)])["tasks"][0]["id"]  # too large for the session
-        assert uploading.wait(TEST_TIMEOUT_S), "no upload came by the proxy"
+        assert uploading.wait(TEST_TIMEOUT_S), "no upload reached the proxy"
         alice.kill()
         assert root.api.task(task)["status"] == "active"
         alice.start()
@@ -64,7 +64,7 @@ def test_worker_killed_mid_upload_sends_its_result_when_it_is_back(scene: Scene)
     assert_finished_once(history)
 
 
-def test_root_killed_at_ten_random_moments_ends_every_task_exactly_once(scene: Scene) -> None:
+def test_tasks_complete_once_when_root_is_killed_at_random(scene: Scene) -> None:
     seed = random.randrange(2**32)
     print(f"seed {seed}")
     rng = random.Random(seed)
@@ -76,31 +76,29 @@ def test_root_killed_at_ten_random_moments_ends_every_task_exactly_once(scene: S
     submitter = Submitter(job, lambda: root.api, batches)
     for _ in range(ROOT_KILLS):
         submitter.allow(SUBMISSIONS_PER_KILL)
-        time.sleep(rng.uniform(0.0, 0.5))  # the random moment
+        time.sleep(rng.uniform(0.0, 0.5))
         root.kill()
         root.start()
     submitter.finish()
 
     total = 1 + submissions * TASKS_PER_SUBMISSION
     assert root.api.wait_done(job)["counts"] == {"completed": total}
-    seen = [task["id"] for task in root.api.tasks_of(job)]
-    assert len(set(seen)) == len(seen) == total
-    for task in seen:
+    task_ids = [task["id"] for task in root.api.tasks_of(job)]
+    assert len(set(task_ids)) == len(task_ids) == total
+    for task in task_ids:
         assert_finished_once(root.api.history(task))
 
 
-def test_task_that_kills_its_workers_fails_naming_three_and_its_neighbours_complete(
-    scene: Scene, tmp_path: Path
-) -> None:
+def test_poison_task_fails_after_killing_three_workers(scene: Scene, tmp_path: Path) -> None:
     poisoned_env = install(tmp_path / "plugins", POISON)
     root = scene.root("--host-rate", "0", "--first-lease", "2")
     victims = scene.workers(root, names=("alice", "bob", "carol"), env=poisoned_env)
-    neighbours = [noop(sleep_s=0.5) for _ in range(40)]
+    healthy_tasks = [noop(sleep_s=0.5) for _ in range(40)]
     poison = {"kind": "poison", "urls": ["http://poison.invalid/"]}
-    submitted = root.api.submit([*neighbours[:20], poison, *neighbours[20:]])
+    submitted = root.api.submit([*healthy_tasks[:20], poison, *healthy_tasks[20:]])
     poisoned = submitted["tasks"][20]["id"]
 
-    task = until(lambda: _ended(root.api.task(poisoned)), "the task to be given up")
+    task = until(lambda: _if_finished(root.api.task(poisoned)), "the task to fail")
     assert (task["status"], task["reason"]) == ("failed", Reason.WORKER_LOST)
     assert len(victims) == WORKERS_KILLED_TO_GIVE_UP
     for victim in victims:
@@ -113,21 +111,19 @@ def test_task_that_kills_its_workers_fails_naming_three_and_its_neighbours_compl
     assert root.api.wait_done(submitted["job"])["counts"] == {"completed": 40, "failed": 1}
 
 
-def test_task_that_kills_workers_that_are_started_again_is_given_up_and_its_neighbours_complete(
-    scene: Scene, tmp_path: Path
-) -> None:
+def test_poison_task_fails_when_workers_restart_and_other_tasks_complete(scene: Scene, tmp_path: Path) -> None:
     poisoned_env = install(tmp_path / "plugins", POISON)
     root = scene.root("--host-rate", "0")
     victims = scene.workers(root, "--slots", "8", names=("alice", "bob"), env=poisoned_env)
     poison = {"kind": "poison", "urls": ["http://poison.invalid/"]}
-    # long enough to be in hand when the poison beside them kills the worker
-    neighbours = [noop(sleep_s=1.0, more={"max_attempts": attempts}) for attempts in (1, 3) for _ in range(12)]
-    submitted = root.api.submit([*neighbours[:6], poison, *neighbours[6:]])
+    # Slow enough to be running when the poison task kills the worker.
+    healthy_tasks = [noop(sleep_s=1.0, more={"max_attempts": attempts}) for attempts in (1, 3) for _ in range(12)]
+    submitted = root.api.submit([*healthy_tasks[:6], poison, *healthy_tasks[6:]])
     poisoned = submitted["tasks"][6]["id"]
     deaths = 0
 
     def done() -> bool:
-        """Whether the job is; a worker that died is started again, as a supervisor does."""
+        """Restart dead workers like a supervisor, and return whether the job has finished."""
         nonlocal deaths
         for victim in victims:
             if not victim.process.alive:
@@ -135,24 +131,23 @@ def test_task_that_kills_workers_that_are_started_again_is_given_up_and_its_neig
                 victim.start()
         return bool(root.api.job(submitted["job"])["done"])
 
-    until(done, "the job to be done in spite of the poison", within_s=3 * TEST_TIMEOUT_S)
+    until(done, "the job to finish", within_s=3 * TEST_TIMEOUT_S)
 
     task = root.api.task(poisoned)
     assert (task["status"], task["reason"]) == ("failed", Reason.WORKER_LOST)
     assert any(str(victim.address) in task["detail"] for victim in victims)
     assert root.api.job(submitted["job"])["counts"] == {"completed": 24, "failed": 1}
     assert deaths == RESTARTS_TO_GIVE_UP
-    for each in root.api.tasks_of(submitted["job"]):
-        ended = Status.FAILED if each["id"] == poisoned else Status.COMPLETED
-        assert_finished_once(root.api.history(each["id"]), status=ended)
+    for view in root.api.tasks_of(submitted["job"]):
+        expected = Status.FAILED if view["id"] == poisoned else Status.COMPLETED
+        assert_finished_once(root.api.history(view["id"]), status=expected)
 
 
-def _holds(worker: Worker, job: str) -> bool:
-    """Whether a worker holds a task of a job right now."""
-    door, address = worker.root.api, worker.address
-    active = door.call("GET", "/v1/tasks", job=job, status="active", limit=100).ok()["items"]
+def _has_active_task(worker: Worker, job: str) -> bool:
+    api, address = worker.root.api, worker.address
+    active = api.call("GET", "/v1/tasks", job=job, status="active", limit=100).ok()["items"]
     return any(task["assignee"] == address for task in active)
 
 
-def _ended(task: dict[str, object]) -> dict[str, object] | None:
+def _if_finished(task: dict[str, object]) -> dict[str, object] | None:
     return task if task["status"] in {"completed", "failed", "cancelled"} else None

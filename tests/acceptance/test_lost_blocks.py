@@ -1,4 +1,4 @@
-"""Results that the root's disk has lost come back from the workers that made them, and stay."""
+"""Recovery of lost blocks from the workers that produced them."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from tests.preloaded import run
 PAGES = 30
 
 
-def test_results_whose_blocks_were_deleted_come_from_the_workers_and_stay(scene: Scene) -> None:
-    root, workers, job = crawled(scene)
+def test_deleted_blocks_are_recovered_from_workers_and_stored(scene: Scene) -> None:
+    root, workers, job = run_job(scene)
     before = sorted(scene.swarm("results", job).splitlines())
     assert len(before) == PAGES
 
     lose_blocks(root)
 
     def recovered() -> str | None:
-        """What ``swarm results`` says, once the workers' peers are there again."""
-        done = read(scene, job)
-        return done.stderr if sorted(done.stdout.splitlines()) == before else None
+        """Return the standard error of ``swarm results`` once it prints every row."""
+        result = read(scene, job)
+        return result.stderr if sorted(result.stdout.splitlines()) == before else None
 
-    assert "the root has it again" in until(recovered, "the results to come from the workers")
+    assert "recovered them from workers" in until(recovered, "the results to come from the workers")
     assert root.process.events("blocks_recovered")
 
     for worker in workers:
@@ -33,21 +33,21 @@ def test_results_whose_blocks_were_deleted_come_from_the_workers_and_stay(scene:
     assert sorted(scene.swarm("results", job).splitlines()) == before
 
 
-def test_what_no_worker_has_any_more_is_named(scene: Scene) -> None:
-    root, workers, job = crawled(scene)
+def test_unrecoverable_results_are_reported(scene: Scene) -> None:
+    root, workers, job = run_job(scene)
     for worker in workers:
         worker.process.stop()
     lose_blocks(root)
 
-    done = read(scene, job)
+    result = read(scene, job)
 
-    assert done.returncode
-    assert done.stderr.count("isn't here (any more), and no worker that is there has it") == PAGES
-    assert "/item/7)" in done.stderr
+    assert result.returncode
+    assert result.stderr.count("was not found on the root or on any connected worker") == PAGES
+    assert "/item/7)" in result.stderr
 
 
-def crawled(scene: Scene) -> tuple[Root, list[Worker], str]:
-    """A root, its workers, and a job of theirs that has ended."""
+def run_job(scene: Scene) -> tuple[Root, list[Worker], str]:
+    """Run a job to completion and return the root, the workers and the job ID."""
     site = scene.site("--pages", str(PAGES))
     root = scene.root("--host-rate", "0", "--allow-private", "on")
     workers = scene.workers(root, "--allow-private", "on", "--slots", "2", names=("alice", "bob"))

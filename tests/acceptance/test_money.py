@@ -1,4 +1,4 @@
-"""A requester pays within an allowance by the command line and gets receipts; the key that pays is told nowhere."""
+"""An end-to-end test of deposits, allowances, receipts and the secrecy of the payer key."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ PAGES = 4
 
 @attrs.frozen
 class Wallet:
-    """A chain that mines, and the secrets of the key that pays on it."""
+    """A running chain and the payer's secret files."""
 
     url: str
     chain: Chain
@@ -58,25 +58,25 @@ def wallet(hardhat: Hardhat, tmp_path: Path) -> Iterator[Wallet]:
 
 
 class Programs:
-    """The command lines, run to their end."""
+    """A command runner that records all output."""
 
     def __init__(self, directory: Path, wallet: Wallet) -> None:
         self._environment = {
             "XDG_STATE_HOME": str(directory / "state"),
             "SWARM_ROOT_PASSPHRASE_FILE": str(wallet.passphrase_file),
         }
-        self.said: list[str] = []
+        self.outputs: list[str] = []
 
     def run(self, program: str, *arguments: str, code: int = 0, **environment: str) -> str:
-        """A command's standard output, and what it said beside; its exit code must be this."""
-        done = run(program, *arguments, env={**self._environment, **environment})
-        self.said.append(done.stdout + done.stderr)
-        assert done.returncode == code, done.stdout + done.stderr
-        return done.stdout.strip() if code == 0 else done.stderr
+        """Assert a command's exit code. Return its standard output on success, and otherwise its standard error."""
+        result = run(program, *arguments, env={**self._environment, **environment})
+        self.outputs.append(result.stdout + result.stderr)
+        assert result.returncode == code, result.stdout + result.stderr
+        return result.stdout.strip() if code == 0 else result.stderr
 
 
-def has(told: str, name: str, amount: str) -> bool:
-    return any(line.split() == [*name.split(), amount] for line in told.splitlines())
+def has_field(output: str, name: str, amount: str) -> bool:
+    return any(line.split() == [*name.split(), amount] for line in output.splitlines())
 
 
 def settled(root: Root, tasks: list[str]) -> list[dict[str, Any]] | None:
@@ -84,17 +84,16 @@ def settled(root: Root, tasks: list[str]) -> list[dict[str, Any]] | None:
     return views if all(view.get("paid") or view.get("refunded") for view in views) else None
 
 
-def holding(directory: Path, secrets_: Iterable[bytes], *, but: Path) -> list[str]:
-    """The files that hold one of these."""
-    found = []
+def files_containing(directory: Path, secrets_: Iterable[bytes], *, exclude: Path) -> list[str]:
+    paths = []
     for path in directory.rglob("*"):
-        if path.is_file() and but not in path.parents:
+        if path.is_file() and exclude not in path.parents:
             body = path.read_bytes().lower()
-            found += [str(path) for secret in secrets_ if secret.lower() in body]
-    return found
+            paths += [str(path) for secret in secrets_ if secret.lower() in body]
+    return paths
 
 
-def test_a_requester_pays_within_its_allowance_and_the_key_that_pays_is_told_nowhere(
+def test_requester_pays_within_allowance_and_payer_key_never_leaks(
     scene: Scene, wallet: Wallet, tmp_path: Path
 ) -> None:
     programs, data = Programs(scene.directory, wallet), str(scene.directory / "root-data")
@@ -108,17 +107,17 @@ def test_a_requester_pays_within_its_allowance_and_the_key_that_pays_is_told_now
     site = scene.site("--pages", str(PAGES))
     alice = scene.worker(root, "--p2p", "off", "--allow-private", "on", name="alice")
 
-    # the contract's balance goes up, and down again to an address of choice
+    # Deposit and withdraw.
     programs.run("swarm-root", "deposit", "1eth", "--data", data, *chain)
     show = ("wallet", "show", "--data", data, *chain)
-    until(lambda: has(programs.run("swarm-root", *show), "in the contract", "1eth"), "the deposit")
-    nobody = "0x000000000000000000000000000000000000dEaD"
-    programs.run("swarm-root", "withdraw", "0.25eth", "--to", nobody, "--data", data, *chain)
-    until(lambda: has(programs.run("swarm-root", *show), "in the contract", "0.75eth"), "the withdrawal")
-    assert "less than 1eth" in programs.run("swarm-root", "withdraw", "1eth", "--to", nobody, "--data", data, *chain,
+    until(lambda: has_field(programs.run("swarm-root", *show), "in the contract", "1eth"), "the deposit")
+    recipient = "0x000000000000000000000000000000000000dEaD"
+    programs.run("swarm-root", "withdraw", "0.25eth", "--to", recipient, "--data", data, *chain)
+    until(lambda: has_field(programs.run("swarm-root", *show), "in the contract", "0.75eth"), "the withdrawal")
+    assert "less than 1eth" in programs.run("swarm-root", "withdraw", "1eth", "--to", recipient, "--data", data, *chain,
                                             code=2)  # fmt: skip
 
-    # a requester may spend 0.006 ether
+    # The requester may spend 0.006 ETH.
     keys = ("swarm-root", "keys")
     key = programs.run(*keys, "add", "requester", "carol", "--allowance", "0.006eth", "--data", data)
     carol = {"SWARM_URL": root.url, "SWARM_KEY": key}
@@ -126,45 +125,47 @@ def test_a_requester_pays_within_its_allowance_and_the_key_that_pays_is_told_now
     quoted = json.loads(programs.run("swarm", "quote", *urls, "--reward", "0.001eth", "--json", **carol))
     assert (quoted["rewards_wei"], quoted["fits"]) == (str(5 * 10**15), True)
     assert int(quoted["gas_wei"]) > 0
-    told = programs.run("swarm", "submit", *urls, "--reward", "0.002eth", code=1, **carol)
-    assert "allowance_exceeded" in told
-    told = programs.run("swarm", "submit", *urls, "--reward", "0.001eth", "--budget", "0.004eth", code=2, **carol)
-    assert "budget_exceeded" in told
+    output = programs.run("swarm", "submit", *urls, "--reward", "0.002eth", code=1, **carol)
+    assert "allowance_exceeded" in output
+    output = programs.run("swarm", "submit", *urls, "--reward", "0.001eth", "--budget", "0.004eth", code=2, **carol)
+    assert "budget_exceeded" in output
     paid = ("--extract", "title=h1::text", "--reward", "0.001eth", "--budget", "0.005eth", "--detach")
     job = programs.run("swarm", "submit", *urls, *paid, **carol)
 
     tasks = [task["id"] for task in root.api.tasks_of(job)]
     views = until(lambda: settled(root, tasks), "every task to be settled", guard=[root.process])
     assert sorted(view["status"] for view in views) == ["completed"] * PAGES + ["failed"]
-    told = programs.run(*keys, "allowance", "carol", "--data", data)
-    assert "spent or promised 0.004eth" in told  # the failed one's came back with its refund
+    output = programs.run(*keys, "allowance", "carol", "--data", data)
+    assert "spent or reserved 0.004eth" in output  # the failed task was refunded
 
-    # the operator sees the transactions in a browser
+    # The dashboard lists the transactions.
     with httpx.Client(base_url=root.url, follow_redirects=True, trust_env=False) as browser:
         browser.post("/login", data={"key": root.operator_key, "to": "/money"})
-        shown = browser.get("/money").text
-    assert all(said in shown for said in ("1 deposits", "1 withdrawals", "tasks paid", "1 tasks refunded"))
+        page = browser.get("/money").text
+    assert all(text in page for text in ("1 deposits", "1 withdrawals", "tasks paid", "1 tasks refunded"))
 
-    # receipts, checked without the swarm
+    # Receipts can be verified offline.
     for view in views:
         if view["status"] != "completed":
             programs.run("swarm", "receipt", view["id"], code=1, **carol)
             continue
         path = str(scene.directory / "receipt.json")
         programs.run("swarm", "receipt", view["id"], "-o", path, **carol)
-        shown = programs.run("swarm", "verify", path, "--signer", address)
+        page = programs.run("swarm", "verify", path, "--signer", address)
         assert alice.address is not None
-        assert alice.address in shown
-        assert "0.001eth" in shown
+        assert alice.address in page
+        assert "0.001eth" in page
 
-    # no log, ledger, message or command line has the key or its passphrase
+    # Neither the key nor its passphrase appears in any log, ledger, output or command line.
     hidden = [wallet.chain.key, wallet.chain.key.hex().encode(), PASSPHRASE.encode()]
     command_lines = [Path(f"/proc/{process.pid}/cmdline").read_bytes() for process in scene.running if process.alive]
     assert len(command_lines) == 3
-    root.process.stop()  # the write-ahead log is in the ledger then
-    assert holding(tmp_path, hidden, but=wallet.key_file.parent) == []
-    heap = b"\0".join([*command_lines, *(said.encode() for said in programs.said), scene.tails().encode()]).lower()
-    assert [secret for secret in hidden if secret.lower() in heap] == []
+    root.process.stop()  # checkpoints the write-ahead log
+    assert files_containing(tmp_path, hidden, exclude=wallet.key_file.parent) == []
+    haystack = b"\0".join(
+        [*command_lines, *(text.encode() for text in programs.outputs), scene.tails().encode()]
+    ).lower()
+    assert [secret for secret in hidden if secret.lower() in haystack] == []
     with sqlite3.connect(f"file:{data}/ledger.sqlite?mode=ro", uri=True) as ledger:
         dump = "\n".join(ledger.iterdump()).encode().lower()
     assert [secret for secret in hidden if secret.lower() in dump or secret.hex().encode() in dump] == []

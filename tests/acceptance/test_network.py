@@ -1,4 +1,4 @@
-"""A swarm on a network that loses and delays packets, and falls in two. ``scripts/network`` does it at length."""
+"""A swarm under packet loss, latency and partitions. ``scripts/checks/network`` is a longer version."""
 
 from __future__ import annotations
 
@@ -11,36 +11,36 @@ from tests.acceptance.network import Network
 TASKS = 40
 
 
-def test_each_task_completes_once_whoever_is_cut_off_or_killed(scene: Scene) -> None:
+def test_tasks_complete_once_despite_partitions_and_kills(scene: Scene) -> None:
     with Network(seed=1) as network:
         network.loss, network.delay_s = 0.05, 0.05
-        door, *places = [network.host(name) for name in ("root", "alice", "bob")]
-        root = scene.root("--host-rate", "0", netns=door, host=door.address)
+        root_host, *hosts = [network.host(name) for name in ("root", "alice", "bob")]
+        root = scene.root("--host-rate", "0", netns=root_host, host=root_host.address)
         alice, bob = (
-            scene.worker(root, name=name, netns=place) for name, place in zip(("alice", "bob"), places, strict=True)
+            scene.worker(root, name=name, netns=host) for name, host in zip(("alice", "bob"), hosts, strict=True)
         )
 
         def submit() -> str:
             job: str = root.api.submit([noop(sleep_s=0.8) for _ in range(TASKS)])["job"]
             return job
 
-        def both_work_at(job: str) -> bool:
+        def both_have_tasks(job: str) -> bool:
             return {alice.address, bob.address} <= {task.get("assignee") for task in root.api.tasks_of(job)}
 
         until(lambda: all(worker.process.events("session_opened") for worker in (alice, bob)), "both to have sessions")
         jobs = [submit()]
-        until(lambda: both_work_at(jobs[0]), "both to have tasks")
-        noticed = [_once_more(worker, "session_lost") for worker in (alice, bob)]
-        are_back = [_once_more(worker, "session_opened") for worker in (alice, bob)]
-        with network.partition([door]):
+        until(lambda: both_have_tasks(jobs[0]), "both to have tasks")
+        disconnected = [_watch_for(worker, "session_lost") for worker in (alice, bob)]
+        reconnected = [_watch_for(worker, "session_opened") for worker in (alice, bob)]
+        with network.partition([root_host]):
             jobs.append(submit())
-            until(lambda: all(one() for one in noticed), "both to notice that the root is away")
-        until(lambda: all(one() for one in are_back), "both to be back")
+            until(lambda: all(check() for check in disconnected), "both workers to lose their sessions")
+        until(lambda: all(check() for check in reconnected), "both to be back")
 
         jobs.append(submit())
-        until(lambda: both_work_at(jobs[2]), "both to have tasks again")
+        until(lambda: both_have_tasks(jobs[2]), "both to have tasks again")
         bob.kill()
-        is_back = _once_more(bob, "session_opened")
+        is_back = _watch_for(bob, "session_opened")
         with network.partition([alice.netns]):
             bob.start()
             until(is_back, "bob to be back while alice is cut off")
@@ -51,7 +51,7 @@ def test_each_task_completes_once_whoever_is_cut_off_or_killed(scene: Scene) -> 
                 assert_finished_once(root.api.history(task["id"]))
 
 
-def _once_more(worker: Worker, event: str) -> Callable[[], bool]:
-    """Whether a worker has logged an event since this was called."""
+def _watch_for(worker: Worker, event: str) -> Callable[[], bool]:
+    """Return a function that checks whether the worker has logged the event since this call."""
     before = len(worker.process.events(event))
     return lambda: len(worker.process.events(event)) > before

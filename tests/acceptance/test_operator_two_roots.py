@@ -1,4 +1,4 @@
-"""An operator acts at one root; what it says holds at the other."""
+"""Operator actions in a cluster of two roots."""
 
 from __future__ import annotations
 
@@ -21,19 +21,19 @@ def kubo(tmp_path: Path) -> Iterator[Kubo]:
         yield daemon
 
 
-def test_what_an_operator_says_at_one_root_holds_at_the_other(scene: Scene, postgres: Postgres, kubo: Kubo) -> None:
+def test_operator_actions_apply_to_both_roots(scene: Scene, postgres: Postgres, kubo: Kubo) -> None:
     options = ("--ledger", postgres.new_database(), "--ipfs", kubo.multiaddr, "--host-rate", "0", "--p2p", "off")
     one = scene.root(*options, "--mode", "assign", name="one")
     two = second_root(scene, one, *options, "--mode", "assign")
     alice = scene.worker(one, name="alice")
     bob = scene.worker(two, name="bob")
 
-    # A task that is submitted at one door is pushed by whichever root has the worker.
+    # Each root assigns tasks to its own workers, wherever the tasks were submitted.
     job, tasks = _submit(one, *(noop(sleep_s=0.2) for _ in range(40)))
     assert two.api.wait_done(job)["counts"] == {"completed": 40}
-    seen = [one.api.task(task) for task in tasks]
-    assert {task["via"] for task in seen} == {"assign"}
-    assert {task["assignee"] for task in seen} == {alice.address, bob.address}
+    views = [one.api.task(task) for task in tasks]
+    assert {task["via"] for task in views} == {"assign"}
+    assert {task["assignee"] for task in views} == {alice.address, bob.address}
 
     _root(one, "pause", "--why", "both are to stop")
     job, (task,) = _submit(two, noop())
@@ -43,7 +43,7 @@ def test_what_an_operator_says_at_one_root_holds_at_the_other(scene: Scene, post
     _root(one, "resume")
     one.api.wait_done(job)
 
-    # Bob's session is two's; one revokes it.
+    # Bob is connected to the second root and is revoked through the first.
     _root(one, "revoke", str(bob.address), "--why", "sends broken results")
     assert bob.process.wait(TEST_TIMEOUT_S) == 5
     assert "sends broken results" in bob.process.tail()

@@ -1,4 +1,4 @@
-"""A paid swarm of real processes on a real chain: what is funded, paid and refunded, also over a root's kills."""
+"""Funding, payment and refunds with real processes and a Hardhat chain."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ BLOCK_MS = 200
 
 @attrs.frozen
 class Paid:
-    """A chain for one root: where it is, and the options that the root needs for it."""
+    """A chain, and the options that connect a root to it."""
 
     url: str
     chain: Chain
     options: tuple[str, ...]
 
     def ask(self, method: str, *params: Any) -> Any:
-        """A call of the node."""
+        """Make a JSON-RPC call."""
 
         async def call() -> Any:
             async with open_rpc(self.url) as rpc:
@@ -45,12 +45,12 @@ class Paid:
         return asyncio.run(call())
 
     def state(self, task: str, generation: int = 1) -> TaskState:
-        """A task's state in the contract."""
+        """Return a task's state in the contract."""
         data = task_call(self.chain.signer.address, chain_task_id(task, generation))
         return decode_task(self.ask("eth_call", {"to": self.chain.contract, "data": "0x" + data.hex()}, "latest")).state
 
     def ether(self, address: str) -> int:
-        """An account's wei."""
+        """Return an account's balance in wei."""
         return int(self.ask("eth_getBalance", address, "latest"), 16)
 
 
@@ -62,7 +62,7 @@ def paid(hardhat: Hardhat, tmp_path: Path) -> Iterator[Paid]:
 
 @contextmanager
 def paying_on(hardhat: Hardhat, directory: Path) -> Iterator[Paid]:
-    """A contract and a payer on a node that mines by the clock."""
+    """Deploy a contract, create a payer and enable interval mining."""
 
     async def set_up() -> Chain:
         async with open_rpc(hardhat.url) as rpc:
@@ -93,16 +93,16 @@ LATER = {"not_before_s": 3}
 
 
 def settled(root: Root, tasks: list[str]) -> list[dict[str, Any]] | None:
-    """The tasks, once each was paid or refunded."""
+    """Return the tasks if all of them have been paid or refunded."""
     views = [root.api.task(task) for task in tasks]
     return views if all(view.get("paid") or view.get("refunded") for view in views) else None
 
 
 def test_completed_tasks_are_paid_and_failed_ones_refunded(scene: Scene, paid: Paid) -> None:
     root = scene.root(*paid.options)
-    told = root.api.call("GET", "/settings").ok()
-    where = {"network": "hardhat", "chain_id": 31337, "contract": paid.chain.contract}
-    assert told["ethereum"] == {**where, "payer": paid.chain.signer.address, "rpc": paid.url}
+    settings = root.api.call("GET", "/settings").ok()
+    chain_info = {"network": "hardhat", "chain_id": 31337, "contract": paid.chain.contract}
+    assert settings["ethereum"] == {**chain_info, "payer": paid.chain.signer.address, "rpc": paid.url}
     alice = scene.worker(root, "--p2p", "off", name="alice")
     before = paid.ether(alice.address)
     reward = {"reward_wei": str(REWARD)}
@@ -120,11 +120,11 @@ def test_completed_tasks_are_paid_and_failed_ones_refunded(scene: Scene, paid: P
 
 
 def enough_steps(root: Root, steps: int) -> bool:
-    """Whether the outbox made so many steps."""
+    """Return whether the root has logged at least this many transaction steps."""
     return len(root.process.events("chain_signed", "chain_sent", "chain_mined", "chain_finalized")) >= steps
 
 
-def test_a_root_killed_again_and_again_pays_each_task_once(scene: Scene, paid: Paid) -> None:
+def test_each_task_is_paid_once_despite_root_kills(scene: Scene, paid: Paid) -> None:
     root = scene.root(*paid.options)
     alice = scene.worker(root, "--p2p", "off", name="alice")
     before = paid.ether(alice.address)
@@ -132,7 +132,7 @@ def test_a_root_killed_again_and_again_pays_each_task_once(scene: Scene, paid: P
     for wave in range(5):
         submitted = root.api.submit([noop(more={"reward_wei": str(REWARD + wave)}) for _ in range(4)])
         tasks += [task["id"] for task in submitted["tasks"]]
-        # the moments differ: before signing, signed, sent, mined, final
+        # Kill the root at a different stage each time: unsigned, signed, sent, mined, final.
         until(partial(enough_steps, root, wave), f"{wave} steps of transactions", guard=[root.process])
         root.kill()
         root.start()
@@ -144,14 +144,14 @@ def test_a_root_killed_again_and_again_pays_each_task_once(scene: Scene, paid: P
 
 
 def pay_one(root: Root) -> str:
-    """A task that is paid."""
+    """Submit a task and wait until it is paid."""
     (task,) = root.api.submit([noop(more={"reward_wei": str(REWARD)})])["tasks"]
     until(lambda: settled(root, [task["id"]]), "the task to be paid", guard=[root.process])
     return str(task["id"])
 
 
 def alerts(root: Root) -> set[str]:
-    """What the root told its operator of."""
+    """Return the codes of the chain alerts that the root has logged."""
     return {entry["code"] for entry in root.process.events("chain_alert")}
 
 
@@ -159,9 +159,7 @@ def nonce(paid: Paid) -> int:
     return int(paid.ask("eth_getTransactionCount", paid.chain.signer.address, "latest"), 16)
 
 
-def test_a_second_root_on_the_ledger_refuses_and_one_with_a_ledger_of_its_own_but_this_key_stops(
-    scene: Scene, paid: Paid
-) -> None:
+def test_second_root_cannot_share_data_directory_or_payer_key(scene: Scene, paid: Paid) -> None:
     root, other = scene.root(*paid.options), scene.root(*paid.options, name="other")
     second = scene.start(
         "second",
@@ -186,7 +184,7 @@ def test_a_second_root_on_the_ledger_refuses_and_one_with_a_ledger_of_its_own_bu
     assert alerts(root) == set()
 
 
-def test_a_node_that_lost_its_state_is_told_and_nothing_is_paid_on_it(scene: Scene, tmp_path: Path) -> None:
+def test_chain_state_loss_raises_alert_and_stops_payments(scene: Scene, tmp_path: Path) -> None:
     port = free_port()
     with running_hardhat(port) as node, paying_on(node, tmp_path) as paid:
         root = scene.root(*paid.options)
@@ -196,15 +194,15 @@ def test_a_node_that_lost_its_state_is_told_and_nothing_is_paid_on_it(scene: Sce
     with running_hardhat(port):
         paid.ask("hardhat_setBalance", paid.chain.signer.address, hex(10**21))
         paid.ask("hardhat_mine", hex(50))
-        until(lambda: "chain_lost" in alerts(root), "the root to tell it", guard=[root.process])
-        (told,) = [entry for entry in root.process.events("chain_alert") if entry["code"] == "chain_lost"]
-        assert "nothing is signed or sent" in told["message"]
-        assert "bring the chain back" in told["hint"] or "the node lost its state" in told["hint"]
+        until(lambda: "chain_lost" in alerts(root), "the chain_lost alert", guard=[root.process])
+        (alert,) = [entry for entry in root.process.events("chain_alert") if entry["code"] == "chain_lost"]
+        assert "nothing is signed or sent" in alert["message"]
+        assert "restore the node's data" in alert["hint"] or "the node lost its state" in alert["hint"]
 
         (later,) = root.api.submit([noop(more={"reward_wei": str(REWARD)})])["tasks"]
         view = until(
-            lambda: found if (found := root.api.task(later["id"]))["status"] == "completed" else None,
-            "tasks to go on",
+            lambda: current if (current := root.api.task(later["id"]))["status"] == "completed" else None,
+            "the task to complete",
             guard=[root.process],
         )
         assert (view.get("on_chain"), view.get("paid")) == (None, None)

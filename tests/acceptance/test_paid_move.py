@@ -1,4 +1,4 @@
-"""A root that pays moves: restored from a backup that is older than what it paid for, it pays nothing twice."""
+"""Restoring a paid root from a backup that predates some payments."""
 
 from __future__ import annotations
 
@@ -22,31 +22,31 @@ def paid(hardhat: Hardhat, tmp_path: Path) -> Iterator[Paid]:
         yield set_up
 
 
-def test_what_was_paid_after_the_backup_is_not_paid_again_by_the_restored_root(scene: Scene, paid: Paid) -> None:
+def test_restored_root_does_not_repeat_payments(scene: Scene, paid: Paid) -> None:
     root = scene.root(*paid.options)
     alice = scene.worker(root, "--p2p", "off", name="alice")
     assert alice.address is not None
     first = submit(root, TASKS)
     until(lambda: earned_wei(alice) == TASKS * REWARD, "the first vouchers", guard=[root.process])
-    swarm_root("pause", "--why", "it moves", "--data", root.data)
+    swarm_root("pause", "--why", "migration", "--data", root.data)
     by_voucher = submit(root, TASKS)
     submitted = root.api.submit([noop(more={"reward_wei": str(REWARD)}) for _ in range(TASKS)])
     by_task = [task["id"] for task in submitted["tasks"]]
     swarm_root("backup", scene.directory / "backup", "--data", root.data)
     swarm_root("resume", "--data", root.data)
     until(lambda: earned_wei(alice) == 2 * TASKS * REWARD, "the vouchers after the backup", guard=[root.process])
-    until(lambda: settled(root, by_task), "what is paid by the task", guard=[root.process])
+    until(lambda: settled(root, by_task), "the per-task payments", guard=[root.process])
     before = paid.ether(alice.address)
     assert before == TASKS * REWARD
 
     root.kill()
     swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
     second = scene.root(*paid.options, name="second", port=root.port)
-    until(lambda: alice.process.events("root_restored"), "alice to see that her root is another one")
+    until(lambda: alice.process.events("root_restored"), "alice to detect the restore")
     swarm_root("resume", "--data", second.data)
-    until(lambda: "sender_stopped" in alerts(second), "it to see what was signed since", guard=[second.process])
+    until(lambda: "sender_stopped" in alerts(second), "the nonce conflict", guard=[second.process])
     swarm_root("wallet", "resume", "--data", second.data, *paid.options[:6])
-    until(lambda: settled(second, by_task), "the restored root to see what was paid", guard=[second.process])
+    until(lambda: settled(second, by_task), "the restored root to detect the payments", guard=[second.process])
     until(lambda: all_have(second, by_voucher, "accepted"), "all to be accepted again", guard=[second.process])
     last = submit(second, TASKS)
     until(lambda: earned_wei(alice) == 3 * TASKS * REWARD, "the vouchers for new work", guard=[second.process])

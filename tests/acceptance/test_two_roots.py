@@ -1,4 +1,4 @@
-"""Two roots, one swarm: a ledger on PostgreSQL, a Kubo, and what is killed comes back or is done without."""
+"""Tests of two roots that share a PostgreSQL ledger and a Kubo node."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ WORKERS = ("alice", "bob", "carol", "dave", "erin", "frank")
 
 @pytest.fixture
 def own_postgres() -> Iterator[Postgres]:
-    """A cluster that may crash."""
+    """Start a dedicated cluster that the test may crash."""
     with postgres_cluster(durable=True) as cluster:
         yield cluster
 
@@ -42,7 +42,7 @@ def kubo(tmp_path: Path) -> Iterator[Kubo]:
 
 
 def second_root(scene: Scene, first: Root, *options: str) -> Root:
-    """A root of the same swarm on another data directory."""
+    """Start another root of the same swarm in its own data directory."""
     _share_swarm(first.data, scene.directory / "two-data")
     return scene.root(*options, name="two")
 
@@ -51,7 +51,7 @@ def _share_swarm(first: Path, second: Path) -> None:
     run("swarm-root", "init", "--data", str(second), "--swarm-of", str(first)).check_returncode()
 
 
-def test_two_roots_are_one_swarm_and_one_of_them_can_go(scene: Scene, postgres: Postgres, kubo: Kubo) -> None:
+def test_swarm_survives_loss_of_one_root(scene: Scene, postgres: Postgres, kubo: Kubo) -> None:
     options = ("--ledger", postgres.new_database(), "--ipfs", kubo.multiaddr, "--host-rate", "0")
     one = scene.root(*options, name="one")
     two = second_root(scene, one, *options)
@@ -61,53 +61,53 @@ def test_two_roots_are_one_swarm_and_one_of_them_can_go(scene: Scene, postgres: 
         return swarm
 
     for root in (one, two):
-        until(lambda root=root: len(swarm_of(root)["doors"]) == 2, "both doors to be told")
+        until(lambda root=root: len(swarm_of(root)["doors"]) == 2, "both roots to be advertised")
     assert set(swarm_of(one)["doors"]) == {one.url, two.url}
     assert len(set(swarm_of(one)["roots"])) == 2
 
     alice = scene.worker(one, name="alice")
     known = one.api.submit([noop()])["job"]
     one.api.wait_done(known)
-    assert "warnings" not in two.api.submit([noop()])  # a worker of the other door runs it
-    until(lambda: alice.address in [each["address"] for each in two.api.workers()], "two to know one's worker")
-    job = two.api.submit([noop() for _ in range(20)])["job"]  # told at one door, done at the other
+    assert "warnings" not in two.api.submit([noop()])  # the other root has a suitable worker
+    until(lambda: alice.address in [worker["address"] for worker in two.api.workers()], "two to know one's worker")
+    job = two.api.submit([noop() for _ in range(20)])["job"]  # submitted to one root, run through the other
     assert one.api.wait_done(job)["counts"] == {"completed": 20}
     job = one.api.submit([noop(sleep_s=0.2) for _ in range(60)])["job"]
     one.kill()
     assert two.api.wait_done(job)["counts"] == {"completed": 60}
-    until(lambda: swarm_of(two)["doors"] == [two.url], "the dead door to be told no more")
-    later = two.api.submit([noop(more={"not_before_s": 0.5})])["job"]  # somebody reaps
+    until(lambda: swarm_of(two)["doors"] == [two.url], "the dead root to be delisted")
+    later = two.api.submit([noop(more={"not_before_s": 0.5})])["job"]  # needs the reaper role
     assert two.api.wait_done(later)["counts"] == {"completed": 1}
 
 
-def test_a_root_that_may_not_share_the_ledger_says_why_and_ends(scene: Scene, postgres: Postgres, kubo: Kubo) -> None:
+def test_misconfigured_second_root_exits_with_reason(scene: Scene, postgres: Postgres, kubo: Kubo) -> None:
     ledger = postgres.new_database()
     one = scene.root("--ledger", ledger, "--ipfs", kubo.multiaddr, "--p2p", "off", name="one")
     shared, stranger = scene.directory / "shared", scene.directory / "stranger"
     _share_swarm(one.data, shared)
 
-    def refused(data: Path, *options: str) -> str:
+    def startup_error(data: Path, *options: str) -> str:
         bind = f"127.0.0.1:{free_port()}"
         profile = str(scene.directory / "profile.json")
-        done = run("swarm-root", "run", "--data", str(data), "--bind", bind, *options, env={"SWARM_PROFILE": profile})
-        assert "Traceback" not in done.stderr
-        assert (done.returncode, done.stdout) in ((2, ""), (3, "")), done.stderr
-        return done.stderr
+        result = run("swarm-root", "run", "--data", str(data), "--bind", bind, *options, env={"SWARM_PROFILE": profile})
+        assert "Traceback" not in result.stderr
+        assert (result.returncode, result.stdout) in ((2, ""), (3, "")), result.stderr
+        return result.stderr
 
-    private = refused(shared, "--ledger", ledger, "--p2p", "off")
-    assert f"the root at {one.url} shares this ledger, and this root would keep its blocks to itself" in private
-    assert "--ipfs" in private
-    strange = refused(stranger, "--ledger", ledger, "--p2p", "off", "--ipfs", kubo.multiaddr)
-    assert "belongs to the swarm with the key" in strange
-    assert "--swarm-of" in strange
-    nowhere = refused(stranger, "--ledger", "postgresql://root:secret@127.0.0.1:1/swarm", "--p2p", "off")
-    assert "127.0.0.1:1" in nowhere
-    assert "refused" in nowhere
-    assert "secret" not in nowhere
+    no_kubo_error = startup_error(shared, "--ledger", ledger, "--p2p", "off")
+    assert f"the root at {one.url} shares this ledger, but this root would store its blocks locally" in no_kubo_error
+    assert "--ipfs" in no_kubo_error
+    wrong_key_error = startup_error(stranger, "--ledger", ledger, "--p2p", "off", "--ipfs", kubo.multiaddr)
+    assert "belongs to the swarm with the key" in wrong_key_error
+    assert "--swarm-of" in wrong_key_error
+    connect_error = startup_error(stranger, "--ledger", "postgresql://root:secret@127.0.0.1:1/swarm", "--p2p", "off")
+    assert "127.0.0.1:1" in connect_error
+    assert "refused" in connect_error
+    assert "secret" not in connect_error
     assert not (stranger / "ledger.sqlite").exists()
 
 
-def test_a_root_the_database_and_workers_killed_at_random_moments_complete_each_task_once(
+def test_tasks_complete_once_when_root_database_and_workers_are_killed(
     scene: Scene, own_postgres: Postgres, kubo: Kubo
 ) -> None:
     seed = random.randrange(2**32)
@@ -125,13 +125,13 @@ def test_a_root_the_database_and_workers_killed_at_random_moments_complete_each_
         worker.wait_listed()
     job = one.api.submit([noop()])["job"]
     batches = [[noop(sleep_s=0.02) for _ in range(TASKS_PER_SUBMISSION)] for _ in range(SUBMISSIONS)]
-    doors = itertools.cycle((one, two))
-    submitter = Submitter(job, lambda: next(doors).api, batches)
+    roots = itertools.cycle((one, two))
+    submitter = Submitter(job, lambda: next(roots).api, batches)
     victims = [rng.choice((one, two)), own_postgres, *rng.sample(workers, 2)]
     rng.shuffle(victims)
     for victim in victims:
         submitter.allow(SUBMISSIONS // len(victims))
-        time.sleep(rng.uniform(0.0, 1.0))  # the random moment
+        time.sleep(rng.uniform(0.0, 1.0))
         _kill_and_start(victim, down_s=rng.uniform(0.0, 2.0))
     submitter.finish()
 
@@ -143,17 +143,17 @@ def test_a_root_the_database_and_workers_killed_at_random_moments_complete_each_
 
 
 def _histories(ledger: str) -> dict[str, list[dict[str, Any]]]:
-    """The events of each task, oldest first, as the door shows them; two thousand calls would take a minute."""
+    """Read every task's events from the database, because 2,000 API calls would take a minute."""
     engine = open_reading_engine(ledger)
     reader = LedgerReader(engine)
-    found: dict[str, list[dict[str, Any]]] = {}
+    histories: dict[str, list[dict[str, Any]]] = {}
     after = 0
     while events := reader.events_after(after):
         for event in events:
-            found.setdefault(event.task, []).append(msgspec.to_builtins(event))
+            histories.setdefault(event.task, []).append(msgspec.to_builtins(event))
         after = events[-1].id
     engine.dispose()
-    return found
+    return histories
 
 
 def _kill_and_start(victim: Root | Worker | Postgres, *, down_s: float) -> None:

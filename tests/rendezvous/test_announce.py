@@ -1,4 +1,4 @@
-"""What the root says over gossip: little, in time, and never more than can soon be taken."""
+"""Tests of gossip announcements."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ class Clock:
 
 
 @attrs.define
-class Crowd:
-    """Workers that all may have everything but what asks for ``region``."""
+class FakeFleet:
+    """A fleet that can run any task without a region requirement."""
 
     slots: int = 8
     live: int = 1
@@ -86,29 +86,29 @@ def clock() -> Clock:
 
 
 @pytest.fixture
-def crowd() -> Crowd:
-    return Crowd()
+def fleet() -> FakeFleet:
+    return FakeFleet()
 
 
 @pytest.fixture
-def announcer(clock: Clock, crowd: Crowd) -> Announcer:
-    return Announcer(crowd, root=ROOT, epoch=7, clock=clock)
+def announcer(clock: Clock, fleet: FakeFleet) -> Announcer:
+    return Announcer(fleet, root=ROOT, epoch=7, clock=clock)
 
 
-def said(announcer: Announcer) -> Announcement:
+def next_message(announcer: Announcer) -> Announcement:
     return decode(announcer.message(), Announcement, max_bytes=MAX_GOSSIP_BYTES)
 
 
-def test_a_new_task_is_announced_at_once_when_idle(announcer: Announcer) -> None:
+def test_idle_announcer_sends_new_task_immediately(announcer: Announcer) -> None:
     announcer.message()
     announcer._clock.now += 1  # type: ignore[attr-defined]
     announcer.handle_events([event("0" * 36)])
 
     assert announcer.due_in_s() == 0
-    assert [offer.id for offer in said(announcer).offers] == ["0" * 36]
+    assert [offer.id for offer in next_message(announcer).offers] == ["0" * 36]
 
 
-def test_what_follows_within_the_gathering_time_waits_for_its_end(announcer: Announcer, clock: Clock) -> None:
+def test_messages_respect_minimum_interval(announcer: Announcer, clock: Clock) -> None:
     announcer.message()
     announcer.handle_events([event()])
     clock.now += MIN_INTERVAL_S / 2
@@ -116,76 +116,76 @@ def test_what_follows_within_the_gathering_time_waits_for_its_end(announcer: Ann
     assert announcer.due_in_s() == pytest.approx(MIN_INTERVAL_S / 2)
 
 
-def test_no_more_is_announced_than_twice_the_free_slots(announcer: Announcer) -> None:
+def test_offers_are_limited_to_twice_the_free_slots(announcer: Announcer) -> None:
     announcer.handle_events([event() for _ in range(1000)])
-    assert len(said(announcer).offers) == 16
+    assert len(next_message(announcer).offers) == 16
 
     announcer.handle_events([event() for _ in range(10)])
-    assert said(announcer).offers == ()
+    assert next_message(announcer).offers == ()
 
 
-def test_closing_makes_room_for_more(announcer: Announcer) -> None:
+def test_closing_an_offer_frees_capacity(announcer: Announcer) -> None:
     first = event()
     announcer.handle_events([first, *(event() for _ in range(15))])
-    said(announcer)
+    next_message(announcer)
     announcer.handle_events([event(first.task, source=Status.PENDING, to=Status.ACTIVE)])
     announcer.handle_events([event(), event()])
 
-    message = said(announcer)
+    message = next_message(announcer)
     assert message.closed == (first.task,)
     assert len(message.offers) == 1
 
 
-def test_only_what_was_announced_is_closed(announcer: Announcer) -> None:
+def test_only_announced_tasks_are_closed(announcer: Announcer) -> None:
     events = [event() for _ in range(20)]
     announcer.handle_events(events)
-    said(announcer)
-    announcer.handle_events([event(one.task, source=Status.PENDING, to=Status.ACTIVE) for one in events])
+    next_message(announcer)
+    announcer.handle_events([event(submitted.task, source=Status.PENDING, to=Status.ACTIVE) for submitted in events])
 
-    assert len(said(announcer).closed) == 16
+    assert len(next_message(announcer).closed) == 16
 
 
-def test_a_task_granted_before_its_offer_left_is_never_mentioned(announcer: Announcer) -> None:
-    one = event()
-    announcer.handle_events([one])
-    announcer.handle_events([event(one.task, source=Status.PENDING, to=Status.ACTIVE)])
+def test_task_granted_before_sending_is_not_announced(announcer: Announcer) -> None:
+    submitted = event()
+    announcer.handle_events([submitted])
+    announcer.handle_events([event(submitted.task, source=Status.PENDING, to=Status.ACTIVE)])
 
-    message = said(announcer)
+    message = next_message(announcer)
     assert message.offers == ()
     assert message.closed == ()
 
 
-def test_a_task_that_comes_back_is_offered_again_and_not_closed(announcer: Announcer) -> None:
-    one = event()
-    announcer.handle_events([one])
-    said(announcer)
-    announcer.handle_events([event(one.task, source=Status.PENDING, to=Status.ACTIVE)])
-    announcer.handle_events([event(one.task, source=Status.ACTIVE, to=Status.PENDING)])
+def test_requeued_task_is_offered_again(announcer: Announcer) -> None:
+    submitted = event()
+    announcer.handle_events([submitted])
+    next_message(announcer)
+    announcer.handle_events([event(submitted.task, source=Status.PENDING, to=Status.ACTIVE)])
+    announcer.handle_events([event(submitted.task, source=Status.ACTIVE, to=Status.PENDING)])
 
-    message = said(announcer)
-    assert [offer.id for offer in message.offers] == [one.task]
+    message = next_message(announcer)
+    assert [offer.id for offer in message.offers] == [submitted.task]
     assert message.closed == ()
 
 
-def test_tasks_that_nobody_here_may_have_are_not_announced(announcer: Announcer) -> None:
+def test_task_without_eligible_workers_is_not_announced(announcer: Announcer) -> None:
     announcer.handle_events([event(requires=Requires(region="mars"))])
-    assert said(announcer).offers == ()
+    assert next_message(announcer).offers == ()
 
 
-def test_offers_that_nobody_takes_do_not_silence_the_next_ones(announcer: Announcer, clock: Clock) -> None:
+def test_expired_offers_free_capacity(announcer: Announcer, clock: Clock) -> None:
     announcer.handle_events([event() for _ in range(16)])
-    said(announcer)
+    next_message(announcer)
     clock.now += OFFER_TTL_S
     announcer.handle_events([event()])
 
-    assert len(said(announcer).offers) == 1
+    assert len(next_message(announcer).offers) == 1
 
 
-def test_a_message_never_holds_more_than_a_hundred_offers_or_60_kb(announcer: Announcer, crowd: Crowd) -> None:
-    crowd.slots = 1000
-    fat = Requires(labels=tuple(f"{number:02}" + "x" * 60 for number in range(16)))
+def test_message_respects_offer_and_size_limits(announcer: Announcer, fleet: FakeFleet) -> None:
+    fleet.slots = 1000
+    large = Requires(labels=tuple(f"{number:02}" + "x" * 60 for number in range(16)))
     announcer.handle_events([event() for _ in range(150)])
-    announcer.handle_events([event(requires=fat) for _ in range(150)])
+    announcer.handle_events([event(requires=large) for _ in range(150)])
 
     sizes = []
     while announcer._offers:
@@ -196,15 +196,15 @@ def test_a_message_never_holds_more_than_a_hundred_offers_or_60_kb(announcer: An
     assert max(sizes) == MAX_OFFERS_PER_MESSAGE
 
 
-def test_numbers_rise_strictly_and_the_fleet_is_told_its_size(announcer: Announcer, crowd: Crowd) -> None:
-    crowd.live, crowd.spread = 9, 0.3
-    first, second = said(announcer), said(announcer)
+def test_messages_have_increasing_sequence_and_fleet_size(announcer: Announcer, fleet: FakeFleet) -> None:
+    fleet.live, fleet.spread = 9, 0.3
+    first, second = next_message(announcer), next_message(announcer)
 
     assert (first.epoch, first.seq) < (second.epoch, second.seq)
     assert (second.live_workers, second.spread_s, second.root) == (9, 0.3, ROOT)
 
 
-def test_an_idle_root_speaks_every_ten_seconds(announcer: Announcer, clock: Clock) -> None:
+def test_idle_root_sends_heartbeats(announcer: Announcer, clock: Clock) -> None:
     announcer.message()
     clock.now += HEARTBEAT_S - 1
     assert announcer.due_in_s() == pytest.approx(1)
@@ -212,9 +212,9 @@ def test_an_idle_root_speaks_every_ten_seconds(announcer: Announcer, clock: Cloc
     assert announcer.due_in_s() == 0
 
 
-async def test_the_loop_sends_when_it_is_woken(crowd: Crowd) -> None:
+async def test_loop_sends_when_woken(fleet: FakeFleet) -> None:
     loop = asyncio.get_running_loop()
-    announcer = Announcer(crowd, root=ROOT, epoch=7, clock=loop.time)
+    announcer = Announcer(fleet, root=ROOT, epoch=7, clock=loop.time)
     woken = asyncio.Event()
     sent: asyncio.Queue[bytes] = asyncio.Queue()
     sending = asyncio.create_task(announce(announcer, woken, sent.put_nowait))
@@ -227,31 +227,31 @@ async def test_the_loop_sends_when_it_is_woken(crowd: Crowd) -> None:
     await asyncio.wait([sending])
 
 
-async def test_what_is_taken_at_once_is_not_announced(crowd: Crowd) -> None:
+async def test_loop_skips_immediately_claimed_tasks(fleet: FakeFleet) -> None:
     loop = asyncio.get_running_loop()
-    announcer = Announcer(crowd, root=ROOT, epoch=7, clock=loop.time)
+    announcer = Announcer(fleet, root=ROOT, epoch=7, clock=loop.time)
     woken = asyncio.Event()
     sent: asyncio.Queue[bytes] = asyncio.Queue()
     sending = asyncio.create_task(announce(announcer, woken, sent.put_nowait))
     await sent.get()
-    taken, left = event(), event()
-    announcer.handle_events([taken, left])
+    claimed, unclaimed = event(), event()
+    announcer.handle_events([claimed, unclaimed])
     woken.set()
     await asyncio.sleep(0)
-    announcer.handle_events([event(taken.task, source=Status.PENDING, to=Status.ACTIVE)])
+    announcer.handle_events([event(claimed.task, source=Status.PENDING, to=Status.ACTIVE)])
     async with asyncio.timeout(HEARTBEAT_S / 2):
-        assert [offer.id for offer in decode(await sent.get(), Announcement).offers] == [left.task]
+        assert [offer.id for offer in decode(await sent.get(), Announcement).offers] == [unclaimed.task]
     sending.cancel()
     await asyncio.wait([sending])
 
 
-def test_a_newcomer_gets_its_first_announcement_within_a_second(clock: Clock) -> None:
-    crowd = Crowd()
-    announcer = Announcer(crowd, root=ROOT, epoch=7, clock=clock)
+def test_new_worker_gets_heartbeat_within_a_second(clock: Clock) -> None:
+    fleet = FakeFleet()
+    announcer = Announcer(fleet, root=ROOT, epoch=7, clock=clock)
     announcer.message()
     assert announcer.due_in_s() == HEARTBEAT_S
 
-    crowd.newcomer = True
+    fleet.newcomer = True
     assert announcer.due_in_s() == NEWCOMER_HEARTBEAT_S
     clock.now += NEWCOMER_HEARTBEAT_S
     assert announcer.due_in_s() == 0

@@ -1,4 +1,4 @@
-"""What a restored root tells others of itself."""
+"""Tests of failover to a restored root."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api_harness import running_api
 
 
-async def test_a_backup_that_is_tried_out_on_this_machine_doesnt_take_the_roots_place(tmp_path: Path) -> None:
+async def test_local_restore_does_not_replace_public_root(tmp_path: Path) -> None:
     former = "https://root.example"
     peer = PeerThread(PeerConfig(seed=bytes(32), topic="/swarm/test", rendezvous_tag="/swarm/test"), psk=None)
-    async with running_api(tmp_path) as stage, asyncio.timeout(TEST_TIMEOUT_S):  # else they go on for ever
+    async with running_api(tmp_path) as stage, asyncio.timeout(TEST_TIMEOUT_S):  # a real failover never returns
         await notify_former_root(former, stage.server.publisher)
         await publish_root_record(former, peer, stage.server)

@@ -1,4 +1,4 @@
-"""``--intake``: what other programs push to a Redis becomes tasks of the ledger, each message one."""
+"""Tests of importing tasks from Redis with ``--intake``."""
 
 from __future__ import annotations
 
@@ -45,24 +45,24 @@ def name() -> str:
 
 @pytest.fixture
 def queue(server: RedisServer, name: str) -> Iterator[RedisQueue]:
-    with looking_at(server, name) as queue:
+    with open_queue(server, name) as queue:
         yield queue
 
 
-def looking_at(server: RedisServer, name: str) -> RedisQueue:
+def open_queue(server: RedisServer, name: str) -> RedisQueue:
     return open_redis_queue(read_redis_url(f"{server.url}?queue={name}", known=("queue",)))
 
 
 async def until(probe: Callable[[], Any], what: str) -> Any:
-    """Poll until the probe, or what it awaits, is true."""
+    """Poll a sync or async probe until it returns a truthy value."""
     try:
         async with asyncio.timeout(TEST_TIMEOUT_S):
             while True:
-                found = probe()
-                if asyncio.iscoroutine(found):
-                    found = await found
-                if found:
-                    return found
+                result = probe()
+                if asyncio.iscoroutine(result):
+                    result = await result
+                if result:
+                    return result
                 await asyncio.sleep(0.02)
     except TimeoutError:
         raise AssertionError(f"waited {TEST_TIMEOUT_S} s for {what}") from None
@@ -73,16 +73,16 @@ async def tasks_of(stage: ApiHarness) -> list[dict[str, Any]]:
     return list(page["items"])
 
 
-async def has(stage: ApiHarness, number: int) -> list[dict[str, Any]] | None:
-    found = await tasks_of(stage)
-    return found if len(found) >= number else None
+async def tasks_if_at_least(stage: ApiHarness, number: int) -> list[dict[str, Any]] | None:
+    result = await tasks_of(stage)
+    return result if len(result) >= number else None
 
 
-def counted(stage: ApiHarness) -> dict[str, float]:
+def outcome_counts(stage: ApiHarness) -> dict[str, float]:
     return {outcome: value for (outcome,), value in stage.server.metrics.counts["swarm_intake_total"].items()}
 
 
-async def test_what_a_producer_pushes_becomes_tasks_of_one_job(
+async def test_messages_become_tasks_of_one_job(
     server: RedisServer, name: str, queue: RedisQueue, tmp_path: Path
 ) -> None:
     server.client.lpush(
@@ -101,14 +101,14 @@ async def test_what_a_producer_pushes_becomes_tasks_of_one_job(
         assert tasks["https://b.test/json"]["meta"] == {"depth": 2}
         assert tasks["https://b.test/json"]["priority"] == 8
         assert tasks["https://c.test/"]["kind"] == "scrape"
-        assert counted(stage) == {"created": 4}
+        assert outcome_counts(stage) == {"created": 4}
         job = (await stage.operator.get(f"/v1/jobs/{tasks['https://c.test/']['job']}")).data
         assert (job["name"], job["total"]) == (name, 4)
         server.client.lpush(name, "https://e.test/later")
         await until(lambda: queue.stats().done == 5, "a later message")
 
 
-async def test_what_cant_be_a_task_is_a_dead_letter_with_its_reason_and_the_rest_goes_on(
+async def test_invalid_messages_become_dead_letters(
     server: RedisServer, name: str, queue: RedisQueue, tmp_path: Path
 ) -> None:
     bad = {
@@ -122,37 +122,37 @@ async def test_what_cant_be_a_task_is_a_dead_letter_with_its_reason_and_the_rest
         await until(lambda: queue.stats().dead == len(bad), "the dead letters")
         letters = {letter.message: letter.reason for letter in queue.dead()}
         assert {message: reason.partition(":")[0] for message, reason in letters.items()} == bad
-        await until(lambda: has(stage, 1), "the good one")
+        await until(lambda: tasks_if_at_least(stage, 1), "the good one")
         assert queue.stats().pending == queue.stats().in_flight == 0
-        await until(lambda: counted(stage) == {"created": 1, "dead": float(len(bad))}, "the counts")
+        await until(lambda: outcome_counts(stage) == {"created": 1, "dead": float(len(bad))}, "the counts")
 
 
-async def test_a_redis_that_dies_between_commit_and_acknowledgement_doubles_nothing(tmp_path: Path) -> None:
+async def test_redis_crash_before_acknowledgement_creates_no_duplicates(tmp_path: Path) -> None:
     (tmp_path / "redis").mkdir()
-    with running_redis(tmp_path / "redis") as own:
-        own.client.lpush("pages", *(f"https://h{number}.test/" for number in range(50)))
-        # each message a task of its own: nothing but its id tells that it came before
-        async with running_api(tmp_path, intake=(f"{own.url}?queue=pages&visible=200ms&dedupe=off",)) as stage:
+    with running_redis(tmp_path / "redis") as dedicated:
+        dedicated.client.lpush("pages", *(f"https://h{number}.test/" for number in range(50)))
+        # With dedupe=off, only the message ID identifies a redelivery.
+        async with running_api(tmp_path, intake=(f"{dedicated.url}?queue=pages&visible=200ms&dedupe=off",)) as stage:
             killed = asyncio.Event()
 
             def kill_once(events: Sequence[LedgerEvent]) -> None:
                 if any(event.move == "submitted" for event in events) and not killed.is_set():
-                    own.kill()  # committed; the intake is about to acknowledge
+                    dedicated.kill()  # committed; the intake is about to acknowledge
                     killed.set()
 
             stage.server.ledger.subscribe(kill_once)
             await until(killed.is_set, "the commit")
             assert len(await tasks_of(stage)) == 50
-            own.start()
-            with looking_at(own, "pages") as queue:
+            dedicated.start()
+            with open_queue(dedicated, "pages") as queue:
                 await until(lambda: queue.stats().done == 50, "the acknowledgements")
                 assert queue.stats().pending == queue.stats().in_flight == queue.stats().dead == 0
             assert len(await tasks_of(stage)) == 50
-            own.client.lpush("pages", "https://after.test/")
-            await until(lambda: has(stage, 51), "what came after")
+            dedicated.client.lpush("pages", "https://after.test/")
+            await until(lambda: tasks_if_at_least(stage, 51), "the later message")
 
 
-async def test_two_roots_that_drain_one_queue_share_it(server: RedisServer, queue: RedisQueue, tmp_path: Path) -> None:
+async def test_two_intakes_can_share_a_queue(server: RedisServer, queue: RedisQueue, tmp_path: Path) -> None:
     server.client.lpush(queue.name, *(["https://a.test/"] * 600))
     location = f"{server.url}?queue={queue.name}&dedupe=off"
     async with (
@@ -169,7 +169,7 @@ async def test_two_roots_that_drain_one_queue_share_it(server: RedisServer, queu
         assert sum(counts.values()) == 600
 
 
-async def test_a_ledger_that_cant_be_written_leaves_messages_where_they_are(
+async def test_messages_stay_queued_while_ledger_is_locked(
     server: RedisServer, queue: RedisQueue, tmp_path: Path
 ) -> None:
     server.client.lpush(queue.name, *(f"https://h{number}.test/" for number in range(5)))
@@ -183,19 +183,19 @@ async def test_a_ledger_that_cant_be_written_leaves_messages_where_they_are(
         with contextlib.closing(sqlite3.connect(database, isolation_level=None)) as other:
             other.execute("BEGIN IMMEDIATE")
             running = asyncio.create_task(intake.run())
-            await until(lambda: intake.error, "the intake to say that it waits")
+            await until(lambda: intake.error, "the intake to report an error")
             assert str(database) in str(intake.error)
             assert (len(queue), queue.in_flight(), queue.stats().dead) == (5, 0, 0)
             other.execute("ROLLBACK")
         await until(lambda: queue.stats().done == 5, "the messages")
-        await until(lambda: intake.error is None, "the intake to be well")
+        await until(lambda: intake.error is None, "the intake to recover")
         running.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await running
 
 
 @pytest.mark.parametrize(("dedupe", "tasks"), [("on", 1), ("off", 2)])
-async def test_the_same_page_pushed_twice_is_one_task_unless_the_url_says_otherwise(
+async def test_dedupe_option_controls_repeated_urls(
     server: RedisServer, queue: RedisQueue, tmp_path: Path, dedupe: str, tasks: int
 ) -> None:
     server.client.lpush(queue.name, "https://a.test/", "https://a.test/")
@@ -204,7 +204,7 @@ async def test_the_same_page_pushed_twice_is_one_task_unless_the_url_says_otherw
         assert len(await tasks_of(stage)) == tasks
 
 
-async def test_a_message_repeated_with_its_id_is_one_task(
+async def test_repeated_message_id_creates_one_task(
     server: RedisServer, name: str, queue: RedisQueue, tmp_path: Path
 ) -> None:
     message = '{"url": "https://a.test/", "id": "order-17"}'
@@ -215,19 +215,21 @@ async def test_a_message_repeated_with_its_id_is_one_task(
         assert queue.dead()[0].reason.startswith("idempotency_mismatch")
 
 
-async def test_what_the_ledger_doesnt_need_yet_stays_in_its_queue(
+async def test_intake_pauses_at_backlog_limit(
     server: RedisServer, name: str, queue: RedisQueue, tmp_path: Path
 ) -> None:
     server.client.lpush(name, *(f"https://h{number}.test/" for number in range(10)))
     async with running_api(tmp_path, intake=(f"{server.url}?queue={name}&backlog=3",)) as stage:
-        tasks = await until(lambda: has(stage, 3), "the first three")
+        tasks = await until(lambda: tasks_if_at_least(stage, 3), "the first three")
         assert len(queue) == 7
         await stage.operator.post(f"/v1/tasks/{tasks[0]['id']}/cancel")
-        await until(lambda: has(stage, 4), "the fourth")
+        await until(lambda: tasks_if_at_least(stage, 4), "the fourth")
         assert len(queue) == 6
 
 
-async def test_tasks_are_whose_the_url_says(server: RedisServer, name: str, queue: RedisQueue, tmp_path: Path) -> None:
+async def test_url_options_set_owner_and_kind(
+    server: RedisServer, name: str, queue: RedisQueue, tmp_path: Path
+) -> None:
     server.client.lpush(name, "https://a.test/")
     async with running_api(tmp_path, intake=(f"{server.url}?queue={name}&owner=alice&kind=scrape",)) as stage:
         await until(lambda: queue.stats().done == 1, "the message")
@@ -236,7 +238,7 @@ async def test_tasks_are_whose_the_url_says(server: RedisServer, name: str, queu
         assert (task["owner"], task["kind"]) == ("alice", "scrape")
 
 
-async def test_a_stopped_root_leaves_nothing_in_its_hands(
+async def test_shutdown_leaves_no_messages_in_flight(
     server: RedisServer, name: str, queue: RedisQueue, tmp_path: Path
 ) -> None:
     async with running_api(tmp_path, intake=(f"{server.url}?queue={name}",)):
@@ -245,21 +247,21 @@ async def test_a_stopped_root_leaves_nothing_in_its_hands(
     assert queue.stats().pending + queue.stats().done == 2_000
 
 
-async def test_a_root_doesnt_start_without_its_queue(tmp_path: Path) -> None:
+async def test_root_does_not_start_if_redis_is_unreachable(tmp_path: Path) -> None:
     port = free_port()
     with pytest.raises(QueueUnreachable, match=f"redis://127.0.0.1:{port}.*refused"):
         async with running_api(tmp_path, intake=(f"redis://127.0.0.1:{port}?queue=pages",)):
             raise AssertionError("it started")
 
 
-async def test_an_unknown_option_of_the_url_is_refused_with_the_nearest(tmp_path: Path) -> None:
-    with pytest.raises(ConfigurationError, match="no option ownr") as refused:
+async def test_unknown_url_option_suggests_closest_match(tmp_path: Path) -> None:
+    with pytest.raises(ConfigurationError, match="no option ownr") as excinfo:
         async with running_api(tmp_path, intake=("redis://127.0.0.1?ownr=alice",)):
             raise AssertionError("it started")
-    assert refused.value.hint == "did you mean owner?"
+    assert excinfo.value.hint == "did you mean owner?"
 
 
-def test_the_command_says_address_and_reason_and_ends_with_3(tmp_path: Path) -> None:
+def test_unreachable_redis_exits_3_without_leaking_password(tmp_path: Path) -> None:
     port = free_port()
     done = run(
         *("swarm-root", "run", "--data", str(tmp_path / "root"), "--p2p", "off", "--bind", f"127.0.0.1:{free_port()}"),
@@ -272,55 +274,53 @@ def test_the_command_says_address_and_reason_and_ends_with_3(tmp_path: Path) -> 
     assert "hunter2" not in done.stderr + done.stdout
 
 
-async def test_a_damaged_message_goes_aside_with_an_alert_and_the_rest_flows(
+async def test_damaged_message_raises_alert_without_blocking_others(
     server: RedisServer, name: str, queue: RedisQueue, tmp_path: Path
 ) -> None:
     damaged, _ = queue.batch_submit(("https://a.test/", "https://b.test/"))
     server.client.hset(f"{{{name}}}:about", damaged, b"rubbish")
     async with running_api(tmp_path, intake=(f"{server.url}?queue={name}",)) as stage:
         await until(lambda: queue.stats().done == 1, "the other one")
-        await until(lambda: counted(stage) == {"created": 1, "dead": 1.0}, "the counts")
+        await until(lambda: outcome_counts(stage) == {"created": 1, "dead": 1.0}, "the counts")
         stage.server.watch.check_counts()
         (alert,) = stage.server.alerts.active
         assert (alert.code, alert.subject) == (INTAKE_DEAD, f"{name} of {queue.where.shown}")
-        assert alert.message == f"1 dead letters of {alert.subject} in 10 min"
+        assert alert.message == f"1 dead letters from {alert.subject} in 10 min"
 
 
-async def test_an_intake_that_waits_is_an_alert_until_it_goes_on(
+async def test_stalled_intake_raises_alert_until_it_recovers(
     server: RedisServer, name: str, queue: RedisQueue, tmp_path: Path
 ) -> None:
     async with running_api(tmp_path, intake=(f"{server.url}?queue={name}",)) as stage:
         server.client.set(name, "a text, not a list")
 
-        def looked() -> list[str]:
+        def active_alerts() -> list[str]:
             stage.server.watch.check_counts()
             return [alert.code for alert in stage.server.alerts.active]
 
-        await until(lambda: looked() == [INTAKE_STALLED], "the alert")
+        await until(lambda: active_alerts() == [INTAKE_STALLED], "the alert")
         server.client.delete(name)
-        await until(lambda: looked() == [], "its end")
+        await until(lambda: active_alerts() == [], "the alert to clear")
 
 
-async def test_queues_of_one_name_in_two_databases_are_told_apart_by_a_name_of_their_own(
-    server: RedisServer, name: str, tmp_path: Path
-) -> None:
+async def test_queues_with_same_name_require_an_alias(server: RedisServer, name: str, tmp_path: Path) -> None:
     databases = [server.url, f"{server.url.removesuffix('/0')}/1"]
-    places = [f"{url}?queue={name}" for url in databases]
-    with pytest.raises(ConfigurationError, match=f"two intakes are called {name}: .*/0 and of .*/1"):
-        async with running_api(tmp_path / "refused", intake=places):
+    locations = [f"{url}?queue={name}" for url in databases]
+    with pytest.raises(ConfigurationError, match=f"two intakes are named {name}: .*/0 and .*/1"):
+        async with running_api(tmp_path / "refused", intake=locations):
             raise AssertionError("it was opened")
-    async with running_api(tmp_path / "root", intake=[places[0], f"{places[1]}&as={name}-2"]) as stage:
+    async with running_api(tmp_path / "root", intake=[locations[0], f"{locations[1]}&as={name}-2"]) as stage:
         for url in databases:
             with Redis.from_url(url) as client:
                 client.lpush(name, json.dumps({"id": "1", "kind": "noop", "urls": [f"https://site.test{url[-2:]}"]}))
-        await until(lambda: counted(stage) == {"created": 2}, "a task of each, whatever their ids")
+        await until(lambda: outcome_counts(stage) == {"created": 2}, "one task from each queue")
         for url in databases:
             with Redis.from_url(url) as client:
                 client.set(name, "a text, not a list")
 
-        def looked() -> list[tuple[str, str]]:
+        def active_alerts() -> list[tuple[str, str]]:
             stage.server.watch.check_counts()
             return sorted((alert.code, alert.subject) for alert in stage.server.alerts.active)
 
-        await until(lambda: len(looked()) == len(databases), "their alerts")
-        assert looked() == [(INTAKE_STALLED, f"{name} of {url}") for url in databases]
+        await until(lambda: len(active_alerts()) == len(databases), "their alerts")
+        assert active_alerts() == [(INTAKE_STALLED, f"{name} of {url}") for url in databases]

@@ -1,4 +1,4 @@
-"""The alert rules and the dashboard in ``deploy/`` ask for metrics, labels and values that there are."""
+"""Checks that the Prometheus and Grafana files in ``deploy/`` use existing metrics and commands."""
 
 from __future__ import annotations
 
@@ -23,31 +23,31 @@ RULES: Final = [
     for rule in group["rules"]
 ]  # fmt: skip
 
-#: What Prometheus adds to every series, and what a histogram's buckets have.
+#: Labels that Prometheus adds to every series.
 ADDED_LABELS: Final = {"job", "instance"}
-#: Told by prometheus-client, or by Prometheus itself.
-OTHERS: Final[Mapping[str, Mapping[str, tuple[str, ...]]]] = {
+#: Metrics provided by prometheus-client or Prometheus itself.
+BUILTIN_METRICS: Final[Mapping[str, Mapping[str, tuple[str, ...]]]] = {
     "up": {},
     "swarm_build_info": {"version": (), "python": ()},
     "process_cpu_seconds_total": {},
     "process_resident_memory_bytes": {},
 }
-WORDS: Final = {"by", "on", "and", "or", "sum", "max", "min"}
+KEYWORDS: Final = {"by", "on", "and", "or", "sum", "max", "min"}
 SELECTOR: Final = re.compile(r"(?P<name>[a-z_]+)(?:\{(?P<matchers>[^}]*)\})?(?P<call>\s*\()?")
 MATCHER: Final = re.compile(r'(\w+)\s*(?:=~|!~|!=|=)\s*"([^"]*)"')
 GROUPING: Final = re.compile(r"\b(?:by|on)\s*\(([^)]*)\)")
 
 
 def series() -> dict[str, Mapping[str, tuple[str, ...]]]:
-    """Every name that a query may ask for, with its labels and their values."""
-    found = dict(OTHERS)
+    """Return the labels and label values of every series, by name."""
+    by_name = dict(BUILTIN_METRICS)
     for name, metric in METRICS.items():
         if metric.kind == "histogram":
-            found |= {f"{name}_bucket": {**metric.labels, "le": ()}, f"{name}_sum": metric.labels}
-            found[f"{name}_count"] = metric.labels
+            by_name |= {f"{name}_bucket": {**metric.labels, "le": ()}, f"{name}_sum": metric.labels}
+            by_name[f"{name}_count"] = metric.labels
         else:
-            found[name] = metric.labels
-    return found
+            by_name[name] = metric.labels
+    return by_name
 
 
 def queries() -> Iterator[Any]:
@@ -59,25 +59,25 @@ def queries() -> Iterator[Any]:
 
 
 @pytest.mark.parametrize("query", [*queries()])
-def test_a_query_asks_for_what_there_is(query: str) -> None:
-    known, asked = series(), set[str]()
+def test_query_uses_existing_metrics_and_labels(query: str) -> None:
+    known, available_labels = series(), set[str]()
     grouped = {label.strip() for labels in GROUPING.findall(query) for label in labels.split(",")}
-    for found in SELECTOR.finditer(GROUPING.sub("", re.sub(r"\[[^]]*\]", "", query))):
-        name = found["name"]
-        if found["call"] or name in WORDS:
+    for match in SELECTOR.finditer(GROUPING.sub("", re.sub(r"\[[^]]*\]", "", query))):
+        name = match["name"]
+        if match["call"] or name in KEYWORDS:
             continue
         assert name in known, name
-        asked |= known[name].keys()
-        for label, wanted in MATCHER.findall(found["matchers"] or ""):
+        available_labels |= known[name].keys()
+        for label, wanted in MATCHER.findall(match["matchers"] or ""):
             values = {**dict.fromkeys(ADDED_LABELS, ()), **known[name]}[label]
             assert not values or set(wanted.split("|")) <= set(values), (name, label)
-    assert grouped <= asked | ADDED_LABELS
+    assert grouped <= available_labels | ADDED_LABELS
 
 
 @pytest.mark.parametrize("rule", [pytest.param(rule, id=rule["alert"]) for rule in RULES])
-def test_an_alert_names_a_command_that_mends_it(rule: dict[str, Any]) -> None:
-    named = re.findall(r"\b(swarm|swarm-root) ([a-z]+)", rule["annotations"]["mend"])
-    assert named
-    for program, command in named:
+def test_alert_suggests_existing_command(rule: dict[str, Any]) -> None:
+    commands = re.findall(r"\b(swarm|swarm-root) ([a-z]+)", rule["annotations"]["mend"])
+    assert commands
+    for program, command in commands:
         group: click.Group = swarm_cli if program == "swarm" else root_cli
         assert group.get_command(click.Context(group), command), f"{program} {command}"

@@ -1,4 +1,4 @@
-"""The root's peer, as the root's loop sees it."""
+"""Tests of the peer thread's asyncio interface."""
 
 from __future__ import annotations
 
@@ -19,22 +19,20 @@ LOST = raw_cid(b"lost")
 
 @pytest_asyncio.fixture
 async def peer(monkeypatch: pytest.MonkeyPatch) -> PeerThread:
-    """One that isn't started."""
+    """Create a peer thread without starting it."""
     monkeypatch.setattr(peer_thread, "FIND_TIMEOUT_S", 10 * TEST_TIMEOUT_S)
     config = PeerConfig(seed=bytes(32), topic="/swarm/test", rendezvous_tag="/swarm/test", dht=False)
     return PeerThread(config, psk=None)
 
 
-async def test_nobody_waits_for_blocks_while_there_is_no_peer(peer: PeerThread) -> None:
+async def test_find_blocks_returns_immediately_without_peer(peer: PeerThread) -> None:
     async with asyncio.timeout(TEST_TIMEOUT_S):
         assert await peer.find_blocks([LOST]) == {}
 
 
-async def test_a_search_that_fails_finds_nothing_and_the_peer_lives_on(
-    peer: PeerThread, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_failed_search_does_not_stop_peer(peer: PeerThread, monkeypatch: pytest.MonkeyPatch) -> None:
     async def fail(*_: Any, **__: Any) -> None:
-        raise RuntimeError("one of libp2p's many")
+        raise RuntimeError("libp2p error")
 
     async def find(*_: Any, **__: Any) -> dict[str, bytes]:
         return {LOST: b"lost"}

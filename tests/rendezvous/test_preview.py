@@ -1,4 +1,4 @@
-"""What selectors find, shown by the root before a crawl begins."""
+"""Tests of selector previews."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ PAGES = {
 }
 
 
-async def test_a_preview_has_the_rows_and_says_what_is_wrong() -> None:
+async def test_preview_returns_rows_and_warnings() -> None:
     previews = Previews(allow_private=True)
     with open_site(PAGES) as site:
         rows = await previews.make(f"{site.url}/", fields={"-kind": "text()"}, each="li")

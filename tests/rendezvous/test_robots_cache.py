@@ -28,7 +28,7 @@ RULES = b"User-agent: *\nDisallow: /private\nCrawl-delay: 2\n\nUser-agent: other
 
 
 class Clock:
-    """Time that a test moves."""
+    """A manually advanced clock."""
 
     def __init__(self) -> None:
         self.now = 1_000.0
@@ -42,21 +42,21 @@ def cache(clock: Clock | None = None, **options: Any) -> RobotsCache:
     return RobotsCache(clock=clock or Clock(), **options)
 
 
-async def ask(robots: RobotsCache, origin: str) -> RobotsAnswer | Refusal:
+async def lookup(robots: RobotsCache, origin: str) -> RobotsAnswer | Refusal:
     async with asyncio.timeout(TEST_TIMEOUT_S):
         return await robots.rules(origin)
 
 
 async def rules_of(robots: RobotsCache, origin: str) -> RobotsAnswer:
-    answer = await ask(robots, origin)
-    assert isinstance(answer, RobotsAnswer), answer
-    return answer
+    response = await lookup(robots, origin)
+    assert isinstance(response, RobotsAnswer), response
+    return response
 
 
 async def refusal_of(robots: RobotsCache, origin: str) -> Refusal:
-    answer = await ask(robots, origin)
-    assert isinstance(answer, Refusal), answer
-    return answer
+    response = await lookup(robots, origin)
+    assert isinstance(response, Refusal), response
+    return response
 
 
 @pytest.fixture
@@ -70,10 +70,10 @@ def site(pages: dict[str, Page]) -> Iterator[Site]:
         yield running
 
 
-async def test_a_worker_gets_the_group_of_our_agent_and_its_crawl_delay(site: Site) -> None:
-    answer = await rules_of(cache(), site.url)
+async def test_rules_contain_our_group_and_crawl_delay(site: Site) -> None:
+    response = await rules_of(cache(), site.url)
 
-    assert answer == RobotsAnswer(
+    assert response == RobotsAnswer(
         origin=site.url,
         rules="User-agent: task-swarm\nDisallow: /private\nCrawl-delay: 2\n",
         fresh_s=DAY_S,
@@ -83,7 +83,7 @@ async def test_a_worker_gets_the_group_of_our_agent_and_its_crawl_delay(site: Si
     assert site.requests[0].headers["user-agent"] == "task-swarm/test (root)"
 
 
-async def test_the_file_is_fetched_once_a_day(site: Site) -> None:
+async def test_file_is_fetched_once_per_day(site: Site) -> None:
     clock = Clock()
     robots = cache(clock)
 
@@ -96,27 +96,27 @@ async def test_the_file_is_fetched_once_a_day(site: Site) -> None:
     assert len(site.requests) == 2
 
 
-async def test_many_that_ask_at_once_cause_one_fetch(site: Site) -> None:
+async def test_concurrent_lookups_share_one_fetch(site: Site) -> None:
     robots = cache()
 
-    answers = await asyncio.gather(*(rules_of(robots, site.url) for _ in range(50)))
+    responses = await asyncio.gather(*(rules_of(robots, site.url) for _ in range(50)))
 
-    assert len({answer.rules for answer in answers}) == 1
+    assert len({response.rules for response in responses}) == 1
     assert len(site.requests) == 1
 
 
-async def test_one_who_gives_up_leaves_the_fetch_to_the_next(site: Site, pages: dict[str, Page]) -> None:
-    began, release = threading.Event(), threading.Event()
+async def test_cancelled_lookup_does_not_cancel_fetch(site: Site, pages: dict[str, Page]) -> None:
+    fetch_started, release = threading.Event(), threading.Event()
 
-    def slow(asked: ReceivedRequest) -> bytes:
-        began.set()
+    def slow(request: ReceivedRequest) -> bytes:
+        fetch_started.set()
         release.wait(TEST_TIMEOUT_S)
         return reply(RULES)
 
     pages["/robots.txt"] = slow
     robots = cache()
     first = asyncio.create_task(robots.rules(site.url))
-    await asyncio.to_thread(began.wait, TEST_TIMEOUT_S)
+    await asyncio.to_thread(fetch_started.wait, TEST_TIMEOUT_S)
     second = asyncio.create_task(rules_of(robots, site.url))
     first.cancel()
     release.set()
@@ -126,12 +126,12 @@ async def test_one_who_gives_up_leaves_the_fetch_to_the_next(site: Site, pages: 
 
 
 @pytest.mark.parametrize("status", [400, 401, 403, 404, 410, 451])
-async def test_a_4xx_means_that_there_are_no_rules(site: Site, pages: dict[str, Page], status: int) -> None:
+async def test_4xx_means_no_rules(site: Site, pages: dict[str, Page], status: int) -> None:
     pages["/robots.txt"] = reply(b"User-agent: *\nDisallow: /\n", status)
 
-    answer = await rules_of(cache(), site.url)
+    response = await rules_of(cache(), site.url)
 
-    assert (answer.rules, answer.fresh_s) == ("", DAY_S)
+    assert (response.rules, response.fresh_s) == ("", DAY_S)
 
 
 @pytest.mark.parametrize(
@@ -146,35 +146,35 @@ async def test_a_4xx_means_that_there_are_no_rules(site: Site, pages: dict[str, 
     ],
     ids=["no-gzip", "unknown-encoding", "cut", "cut-chunk", "large", "bomb"],
 )
-async def test_the_body_of_a_4xx_makes_no_difference(site: Site, pages: dict[str, Page], broken: bytes) -> None:
+async def test_4xx_body_is_ignored(site: Site, pages: dict[str, Page], broken: bytes) -> None:
     pages["/robots.txt"] = broken
 
     assert (await rules_of(cache(), site.url)).rules == ""
 
 
 @pytest.mark.parametrize(
-    ("answer", "reason", "said"),
+    ("response", "reason", "message"),
     [
-        (head(200, {"Content-Length": "100"}) + RULES[:20], "unreachable", "broke HTTP"),
+        (head(200, {"Content-Length": "100"}) + RULES[:20], "unreachable", "sent invalid HTTP"),
         (reply(gzip.compress(RULES)[:-12], headers={"Content-Encoding": "gzip"}), "unreachable", "ended early"),
         (reply(b"\x1f\x8b\x08" + RULES, headers={"Content-Encoding": "gzip"}), "bad_encoding", "header flags"),
         (b"", "unreachable", "127.0.0.1"),
-        (b"220 mail.example ESMTP\r\n", "unreachable", "broke HTTP"),
+        (b"220 mail.example ESMTP\r\n", "unreachable", "sent invalid HTTP"),
     ],
     ids=["cut", "cut-gzip", "spoilt-gzip", "nothing", "no-http"],
 )
-async def test_a_site_that_is_there_but_whose_file_cannot_be_read_is_told_from_one_that_is_down(
-    site: Site, pages: dict[str, Page], answer: bytes, reason: str, said: str
+async def test_unreadable_file_is_distinguished_from_site_outage(
+    site: Site, pages: dict[str, Page], response: bytes, reason: str, message: str
 ) -> None:
-    pages["/robots.txt"] = answer
+    pages["/robots.txt"] = response
 
     refusal = await refusal_of(cache(), site.url)
 
     assert (refusal.code, refusal.details) == (RefusalCode.ROBOTS_UNAVAILABLE, {"reason": reason})
-    assert said in refusal.message
+    assert message in refusal.message
 
 
-async def test_a_redirect_to_a_dead_site_says_nothing_of_the_first_ones_pages() -> None:
+async def test_redirect_to_dead_host_is_not_a_site_outage() -> None:
     with open_site({}) as gone:
         pass
     with open_site({"/robots.txt": redirect(f"{gone.url}/robots.txt")}) as site:
@@ -182,7 +182,7 @@ async def test_a_redirect_to_a_dead_site_says_nothing_of_the_first_ones_pages() 
 
 
 @pytest.mark.parametrize(("status", "reason"), [(500, "http_5xx"), (503, "http_5xx"), (429, "blocked")])
-async def test_a_5xx_or_429_means_wait(site: Site, pages: dict[str, Page], status: int, reason: str) -> None:
+async def test_5xx_and_429_are_retried_later(site: Site, pages: dict[str, Page], status: int, reason: str) -> None:
     pages["/robots.txt"] = reply(status=status)
 
     refusal = await refusal_of(cache(), site.url)
@@ -194,7 +194,7 @@ async def test_a_5xx_or_429_means_wait(site: Site, pages: dict[str, Page], statu
 
 
 @pytest.mark.parametrize(("was_readable", "waits"), [(False, [60, 120]), (True, [60, 120, 240, 480, 960, 1920])])
-async def test_the_wait_grows_until_tasks_fail_and_a_success_resets_it(
+async def test_backoff_grows_until_tasks_fail_and_resets_on_success(
     site: Site, pages: dict[str, Page], was_readable: bool, waits: list[int]
 ) -> None:
     clock = Clock()
@@ -218,7 +218,7 @@ async def test_the_wait_grows_until_tasks_fail_and_a_success_resets_it(
     assert (await refusal_of(robots, site.url)).retry_after_s == 60
 
 
-async def test_while_it_waits_the_site_is_left_alone(site: Site, pages: dict[str, Page]) -> None:
+async def test_no_requests_are_sent_during_backoff(site: Site, pages: dict[str, Page]) -> None:
     pages["/robots.txt"] = reply(status=503)
     clock = Clock()
     robots = cache(clock)
@@ -229,19 +229,19 @@ async def test_while_it_waits_the_site_is_left_alone(site: Site, pages: dict[str
     assert len(site.requests) == 1
 
 
-@pytest.mark.parametrize(("asked_s", "waits_s"), [("7200", 7200), ("10", 60), ("1000000000", DAY_S)])
-async def test_a_longer_retry_after_of_the_site_is_honoured_for_a_day_at_most(
-    site: Site, pages: dict[str, Page], asked_s: str, waits_s: float
+@pytest.mark.parametrize(("retry_after", "waits_s"), [("7200", 7200), ("10", 60), ("1000000000", DAY_S)])
+async def test_retry_after_is_honoured_up_to_one_day(
+    site: Site, pages: dict[str, Page], retry_after: str, waits_s: float
 ) -> None:
-    pages["/robots.txt"] = reply(status=503, headers={"Retry-After": asked_s})
+    pages["/robots.txt"] = reply(status=503, headers={"Retry-After": retry_after})
 
     assert (await refusal_of(cache(), site.url)).retry_after_s == waits_s
 
 
-async def test_a_site_that_is_slow_means_wait(site: Site, pages: dict[str, Page]) -> None:
+async def test_timeout_is_retried_later(site: Site, pages: dict[str, Page]) -> None:
     release = threading.Event()
 
-    def silent(asked: ReceivedRequest) -> bytes:
+    def silent(request: ReceivedRequest) -> bytes:
         release.wait(TEST_TIMEOUT_S)
         return reply()
 
@@ -252,12 +252,10 @@ async def test_a_site_that_is_slow_means_wait(site: Site, pages: dict[str, Page]
     assert refusal.details == {"reason": "timeout"}
 
 
-async def test_who_wants_the_rules_of_a_slow_site_is_told_so_soon_while_it_is_asked_on(
-    site: Site, pages: dict[str, Page]
-) -> None:
+async def test_slow_fetch_continues_in_background(site: Site, pages: dict[str, Page]) -> None:
     release = threading.Event()
 
-    def slow(asked: ReceivedRequest) -> bytes:
+    def slow(request: ReceivedRequest) -> bytes:
         release.wait(TEST_TIMEOUT_S)
         return reply(RULES)
 
@@ -268,22 +266,22 @@ async def test_who_wants_the_rules_of_a_slow_site_is_told_so_soon_while_it_is_as
 
     release.set()
     async with asyncio.timeout(TEST_TIMEOUT_S):
-        while not isinstance(answer := await robots.rules(site.url), RobotsAnswer):
+        while not isinstance(response := await robots.rules(site.url), RobotsAnswer):
             pass
-    assert answer.crawl_delay_s == 2
+    assert response.crawl_delay_s == 2
     assert len(site.requests) == 1
 
 
 @pytest.mark.parametrize("before", [RULES, None], ids=["read-before", "never-read"])
-async def test_after_thirty_days_what_the_file_said_before_holds_or_nothing(
+async def test_last_known_rules_apply_after_thirty_days(
     tmp_path: Path, site: Site, pages: dict[str, Page], before: bytes | None
 ) -> None:
     now = Clock()
 
-    def started() -> RobotsCache:
+    def new_cache() -> RobotsCache:
         return cache(now, wall_clock=now, outages=Outages(tmp_path / "robots.sqlite"))
 
-    robots = started()
+    robots = new_cache()
     if before is not None:
         await rules_of(robots, site.url)
         now.now += DAY_S
@@ -291,20 +289,20 @@ async def test_after_thirty_days_what_the_file_said_before_holds_or_nothing(
     assert (await refusal_of(robots, site.url)).retry_after_s == 60
     for _ in range(29):
         now.now += DAY_S
-        await refusal_of(started(), site.url)  # the root starts anew each day
+        await refusal_of(new_cache(), site.url)  # the root restarts every day
     now.now += DAY_S
 
-    lost = await rules_of(started(), site.url)
+    lost = await rules_of(new_cache(), site.url)
     assert lost.rules == ("" if before is None else "User-agent: task-swarm\nDisallow: /private\nCrawl-delay: 2\n")
-    assert (lost.crawl_delay_s, lost.fresh_s) == (None if before is None else 2, 3600)  # then it is asked again
+    assert (lost.crawl_delay_s, lost.fresh_s) == (None if before is None else 2, 3600)  # retried hourly
     pages["/robots.txt"] = reply(RULES)
     now.now += 3600
-    assert (await rules_of(started(), site.url)).fresh_s == DAY_S
+    assert (await rules_of(new_cache(), site.url)).fresh_s == DAY_S
     pages["/robots.txt"] = reply(status=503)
-    assert (await refusal_of(started(), site.url)).retry_after_s == 60
+    assert (await refusal_of(new_cache(), site.url)).retry_after_s == 60
 
 
-async def test_days_on_which_nobody_asked_say_nothing_of_the_site(site: Site, pages: dict[str, Page]) -> None:
+async def test_idle_days_do_not_count_towards_outage(site: Site, pages: dict[str, Page]) -> None:
     pages["/robots.txt"] = reply(status=503)
     clock = Clock()
     robots = cache(clock, wall_clock=clock)
@@ -314,14 +312,14 @@ async def test_days_on_which_nobody_asked_say_nothing_of_the_site(site: Site, pa
     assert (await refusal_of(robots, site.url)).retry_after_s == 60
 
 
-async def test_a_site_that_is_down_is_told_from_one_that_is_slow() -> None:
+async def test_connection_failure_is_distinguished_from_timeout() -> None:
     with open_site({}) as gone:
         pass
 
     assert (await refusal_of(cache(), gone.url)).details == {"reason": "connect"}
 
 
-async def test_each_attempt_of_a_task_finds_out_whether_its_site_is_back() -> None:
+async def test_each_task_attempt_rechecks_unreachable_site() -> None:
     port = free_port()
     clock = Clock()
     robots = cache(clock)
@@ -332,14 +330,14 @@ async def test_each_attempt_of_a_task_finds_out_whether_its_site_is_back() -> No
         assert (await rules_of(robots, site.url)).crawl_delay_s == 2
 
 
-async def test_a_private_origin_is_refused_without_being_asked(site: Site) -> None:
+async def test_private_origin_is_rejected_without_request(site: Site) -> None:
     refusal = await refusal_of(cache(allow_private=False), site.url)
 
     assert refusal.details == {"reason": "address_refused"}
     assert site.requests == []
 
 
-async def test_a_redirect_to_a_private_address_is_refused() -> None:
+async def test_redirect_to_private_address_is_rejected() -> None:
     async def resolve(host: str, port: int) -> Sequence[str]:
         return {"shop.example": ["127.0.0.1"], "evil.example": ["169.254.169.254"]}[host]
 
@@ -351,50 +349,50 @@ async def test_a_redirect_to_a_private_address_is_refused() -> None:
     assert "metadata" in refusal.message
 
 
-async def test_five_redirects_are_followed_and_the_rules_are_the_first_origins() -> None:
+async def test_five_redirects_are_followed() -> None:
     pages: dict[str, Page] = {f"/{n}": redirect(f"/{n + 1}") for n in range(1, 5)}
     with open_site(pages | {"/robots.txt": redirect("/1"), "/5": reply(RULES)}) as site:
-        answer = await rules_of(cache(), site.url)
+        response = await rules_of(cache(), site.url)
 
-    assert answer.origin == site.url
-    assert answer.crawl_delay_s == 2
+    assert response.origin == site.url
+    assert response.crawl_delay_s == 2
 
 
-async def test_redirects_without_end_mean_that_there_are_no_rules(site: Site, pages: dict[str, Page]) -> None:
+async def test_redirect_loop_means_no_rules(site: Site, pages: dict[str, Page]) -> None:
     pages["/robots.txt"] = redirect("/robots.txt")
 
     assert (await rules_of(cache(), site.url)).rules == ""
     assert len(site.requests) == 6
 
 
-async def test_a_huge_file_is_read_up_to_the_cap(site: Site, pages: dict[str, Page]) -> None:
-    def endless(asked: ReceivedRequest) -> Iterator[bytes]:
+async def test_endless_file_is_truncated(site: Site, pages: dict[str, Page]) -> None:
+    def endless(request: ReceivedRequest) -> Iterator[bytes]:
         yield head(200, {"Content-Type": "text/plain"})
         yield b"User-agent: *\nDisallow: /private\n"
         while True:
             yield b"Disallow: /abcdefgh\n" * 1_000
 
     pages["/robots.txt"] = endless
-    answer = await rules_of(cache(), site.url)
+    response = await rules_of(cache(), site.url)
 
-    assert len(answer.rules) <= MAX_ROBOTS_BYTES + 100
-    assert not RobotsRules(answer.rules).allowed(f"{site.url}/private")
+    assert len(response.rules) <= MAX_ROBOTS_BYTES + 100
+    assert not RobotsRules(response.rules).allowed(f"{site.url}/private")
 
 
-async def test_a_declared_length_over_the_cap_is_read_up_to_it_too(site: Site, pages: dict[str, Page]) -> None:
+async def test_file_with_large_content_length_is_truncated(site: Site, pages: dict[str, Page]) -> None:
     pages["/robots.txt"] = reply(RULES + b"# long\n" * 1_000_000)
 
     assert (await rules_of(cache(), site.url)).crawl_delay_s == 2
 
 
-async def test_a_compressed_bomb_is_read_up_to_the_cap(site: Site, pages: dict[str, Page]) -> None:
-    packed = gzip.compress(RULES + b"# long\n" * 10_000_000)
-    pages["/robots.txt"] = reply(packed, headers={"Content-Encoding": "gzip"})
+async def test_compression_bomb_is_truncated(site: Site, pages: dict[str, Page]) -> None:
+    compressed = gzip.compress(RULES + b"# long\n" * 10_000_000)
+    pages["/robots.txt"] = reply(compressed, headers={"Content-Encoding": "gzip"})
 
     assert (await rules_of(cache(), site.url)).crawl_delay_s == 2
 
 
-async def test_the_least_recently_asked_origin_is_forgotten(pages: dict[str, Page]) -> None:
+async def test_least_recently_used_origin_is_evicted(pages: dict[str, Page]) -> None:
     robots = cache(max_origins=2)
     with open_site(pages) as one, open_site(pages) as two, open_site(pages) as three:
         for site in (one, two, one, three, one, two):
@@ -403,13 +401,13 @@ async def test_the_least_recently_asked_origin_is_forgotten(pages: dict[str, Pag
     assert [len(site.requests) for site in (one, two, three)] == [1, 2, 1]
 
 
-async def test_rules_at_hand_cost_no_fetch(site: Site) -> None:
+async def test_get_cached_never_fetches(site: Site) -> None:
     clock = Clock()
     robots = cache(clock)
     assert robots.get_cached(site.url) is None
 
-    answer = await rules_of(robots, site.url)
-    assert robots.get_cached(site.url) == answer
+    response = await rules_of(robots, site.url)
+    assert robots.get_cached(site.url) == response
     clock.now += DAY_S
     assert robots.get_cached(site.url) is None
     assert len(site.requests) == 1
@@ -418,11 +416,11 @@ async def test_rules_at_hand_cost_no_fetch(site: Site) -> None:
 @pytest.mark.parametrize(
     "origin", ["", "shop.example", "ftp://shop.example", "http://", "http://user@shop.example", "http://x:99999", "\0"]
 )
-async def test_what_is_no_origin_is_a_bad_url(origin: str) -> None:
+async def test_invalid_origin_is_bad_url(origin: str) -> None:
     assert (await refusal_of(cache(), origin)).code is RefusalCode.BAD_URL
 
 
-async def test_other_spellings_of_an_origin_are_one(site: Site) -> None:
+async def test_equivalent_origins_share_an_entry(site: Site) -> None:
     robots = cache()
     for spelling in (site.url, f"{site.url}/", f"HTTP://127.0.0.1:{site.port}/some/page?x#y"):
         assert (await rules_of(robots, spelling)).origin == site.url
@@ -433,12 +431,12 @@ async def test_other_spellings_of_an_origin_are_one(site: Site) -> None:
 @settings(
     max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow, HealthCheck.function_scoped_fixture]
 )
-@given(answer=st.one_of(st.binary(max_size=200), st.binary(max_size=200).map(reply)))
-async def test_no_bytes_break_the_cache(answer: bytes) -> None:
-    with open_site({"/robots.txt": answer}) as site:
-        said = await ask(cache(), site.url)
+@given(response=st.one_of(st.binary(max_size=200), st.binary(max_size=200).map(reply)))
+async def test_arbitrary_response_does_not_crash_cache(response: bytes) -> None:
+    with open_site({"/robots.txt": response}) as site:
+        result = await lookup(cache(), site.url)
 
-    assert isinstance(said, RobotsAnswer) or said.code is RefusalCode.ROBOTS_UNAVAILABLE
+    assert isinstance(result, RobotsAnswer) or result.code is RefusalCode.ROBOTS_UNAVAILABLE
 
 
 async def test_a_slow_connection_failure_is_cached_until_the_released_task_returns() -> None:

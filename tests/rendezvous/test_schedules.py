@@ -1,4 +1,4 @@
-"""Schedules as the door takes them, and the roots that run them."""
+"""Tests of the schedule API and the scheduler."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def stage(tmp_path: Path) -> AsyncIterator[ApiHarness]:
         yield opened
 
 
-async def test_a_schedule_is_added_seen_changed_and_removed(stage: ApiHarness) -> None:
+async def test_schedule_can_be_added_read_changed_and_removed(stage: ApiHarness) -> None:
     carol, dave = await stage.requester("carol"), await stage.requester("dave")
     added = (await carol.post("/v1/schedules", {**HOURLY, "timezone": "Europe/Berlin"})).data
     assert 0 < added["next_at"] - stage.server.wall() <= HOUR_S
@@ -53,25 +53,23 @@ async def test_a_schedule_is_added_seen_changed_and_removed(stage: ApiHarness) -
 
 
 @pytest.mark.parametrize(
-    ("changes", "said"),
+    ("changes", "message"),
     [
-        ({"cron": "0 6 * *"}, "isn't a cron line"),
+        ({"cron": "0 6 * *"}, "invalid cron expression"),
         ({"timezone": "Berlin"}, "Europe/Berlin"),
         ({"name": "a/b"}, "name"),
         ({"submission": {"tasks": [{"kind": "noop", "urls": ["ftp://x"]}]}}, "tasks[0]"),
-        ({"submission": {"tasks": [PAGE], "job": str(uuid_utils.uuid7())}}, "leave job out"),
+        ({"submission": {"tasks": [PAGE], "job": str(uuid_utils.uuid7())}}, "job must be omitted"),
         ({"submission": {"tasks": [{"kind": "noop", "urls": ["http://x/"], "reward_wei": "5"}]}}, "no contract"),
     ],
 )
-async def test_what_no_run_could_be_made_of_is_refused_at_once(
-    stage: ApiHarness, changes: dict[str, Any], said: str
-) -> None:
-    refused = await stage.operator.post("/v1/schedules", {**HOURLY, **changes})
-    assert refused.status == 400
-    assert said in refused.body["error"]["message"]
+async def test_invalid_schedule_is_rejected(stage: ApiHarness, changes: dict[str, Any], message: str) -> None:
+    response = await stage.operator.post("/v1/schedules", {**HOURLY, **changes})
+    assert response.status == 400
+    assert message in response.body["error"]["message"]
 
 
-async def test_a_run_by_hand_is_a_job_like_others(stage: ApiHarness) -> None:
+async def test_manual_run_creates_ordinary_job(stage: ApiHarness) -> None:
     carol = await stage.requester("carol")
     await carol.post("/v1/schedules", HOURLY)
     started = (await carol.post("/v1/schedules/hourly/run", Idempotency_Key="once")).data["job"]
@@ -82,12 +80,12 @@ async def test_a_run_by_hand_is_a_job_like_others(stage: ApiHarness) -> None:
     (grant,) = (await alice.poll(want=1))["grants"]
     assert grant["task"]["job"] == started
     await alice.poll(done=[alice.done(grant)])
-    shown = (await carol.get("/v1/schedules/hourly")).data
-    assert (shown["job"]["id"], shown["job"]["name"], shown["job"]["done"]) == (started, "hourly", True)
+    view = (await carol.get("/v1/schedules/hourly")).data
+    assert (view["job"]["id"], view["job"]["name"], view["job"]["done"]) == (started, "hourly", True)
     assert [run["job"]["id"] for run in (await carol.get("/v1/schedules/hourly/runs")).data["items"]] == [started]
 
 
-async def test_a_run_has_all_parts_of_a_long_list(stage: ApiHarness) -> None:
+async def test_run_includes_all_parts(stage: ApiHarness) -> None:
     await stage.operator.post("/v1/schedules", HOURLY)
     for number in (1, 2, 2):
         part = {"number": number, "submission": {"tasks": [{"kind": "noop", "urls": [f"https://site.test/{number}"]}]}}
@@ -98,7 +96,7 @@ async def test_a_run_has_all_parts_of_a_long_list(stage: ApiHarness) -> None:
             pass
 
 
-async def test_secrets_of_requests_are_shown_to_nobody(stage: ApiHarness) -> None:
+async def test_request_secrets_are_not_exposed(stage: ApiHarness) -> None:
     submission = {"tasks": [PAGE], "request": {"headers": {"Authorization": "s3cret"}}}
     added = await stage.operator.post("/v1/schedules", {**HOURLY, "submission": submission})
     assert added.status == 200
@@ -108,7 +106,7 @@ async def test_secrets_of_requests_are_shown_to_nobody(stage: ApiHarness) -> Non
 
 @pytest.mark.parametrize("spec", [{}, {"_request": "of another job"}, {"_request": 5}])
 @pytest.mark.parametrize("more", [{"request": {"headers": {"Accept-Language": "de"}}}, {}])
-async def test_a_run_starts_whatever_its_requests_carry(stage: ApiHarness, more: dict[str, Any], spec: Any) -> None:
+async def test_run_starts_with_any_request_options(stage: ApiHarness, more: dict[str, Any], spec: Any) -> None:
     urls = ["https://site.test/"]
     for kind, crawl in (("noop", {}), ("crawl-page", {"crawl": {"start": urls}})):
         submission = {"tasks": [{"kind": kind, "urls": urls, "spec": spec}], **more, **crawl}
@@ -118,11 +116,11 @@ async def test_a_run_starts_whatever_its_requests_carry(stage: ApiHarness, more:
             assert "job" in (await stage.operator.post(f"/v1/schedules/{kind}/run")).data
 
 
-# ── roots that run them ───────────────────────────────────────────────────────────────────────────────────────────
+# ── scheduler ───────── ───────────────────────────────────────────────────────────────────────────────────────────
 
 
-class Time:
-    """The ledger's clock, which tests set."""
+class Clock:
+    """A manually advanced clock."""
 
     def __init__(self) -> None:
         self.now = 1_800_000_000.0
@@ -132,8 +130,8 @@ class Time:
 
 
 @asynccontextmanager
-async def root(location: str, clock: Time) -> AsyncIterator[tuple[Ledger, Scheduler]]:
-    """A root's ledger, and what starts its schedules; it looks when it is told."""
+async def root(location: str, clock: Clock) -> AsyncIterator[tuple[Ledger, Scheduler]]:
+    """Open a ledger with a scheduler that the test drives."""
     async with open_ledger(location, clock=clock) as ledger:
         yield ledger, Scheduler(ledger, Alerts(wall=clock), asyncio.Event(), paid=False)
 
@@ -153,17 +151,17 @@ async def add(ledger: Ledger, name: str, submission: Submission | None = None) -
 
 
 @pytest_asyncio.fixture
-async def alone(tmp_path: Path) -> AsyncIterator[tuple[Ledger, Scheduler, Time]]:
+async def single_root(tmp_path: Path) -> AsyncIterator[tuple[Ledger, Scheduler, Clock]]:
     write_empty_ledger(tmp_path / "ledger.sqlite")
-    clock = Time()
+    clock = Clock()
     async with root(str(tmp_path / "ledger.sqlite"), clock) as (ledger, scheduler):
         await ledger.call(PutKey(digest=b"key", role=Role.REQUESTER, owner="carol"))
         yield ledger, scheduler, clock
 
 
-async def test_a_root_looks_again_when_something_is_due(alone: tuple[Ledger, Scheduler, Time]) -> None:
-    ledger, scheduler, clock = alone
-    assert await scheduler.start_due() == 60.0  # nothing ever
+async def test_scheduler_sleeps_until_next_run(single_root: tuple[Ledger, Scheduler, Clock]) -> None:
+    ledger, scheduler, clock = single_root
+    assert await scheduler.start_due() == 60.0  # no schedules yet
     await add(ledger, "hourly")
     due_at = ledger.reader.next_wake()
     assert due_at is not None
@@ -175,8 +173,8 @@ async def test_a_root_looks_again_when_something_is_due(alone: tuple[Ledger, Sch
     assert [job.name for job in ledger.reader.jobs().items] == ["hourly"]
 
 
-async def test_each_crawl_is_compared_with_the_one_before(alone: tuple[Ledger, Scheduler, Time]) -> None:
-    ledger, scheduler, clock = alone
+async def test_scheduled_crawl_keeps_since_last(single_root: tuple[Ledger, Scheduler, Clock]) -> None:
+    ledger, scheduler, clock = single_root
     url = "https://site.test/"
     crawl = Submission(tasks=(NewTask(kind="crawl-page", urls=(url,)),), crawl=CrawlRules(start=(url,), since="last"))
     await add(ledger, "nightly", crawl)
@@ -184,11 +182,11 @@ async def test_each_crawl_is_compared_with_the_one_before(alone: tuple[Ledger, S
     await scheduler.start_due()
     (job,) = ledger.reader.jobs().items
     assert job.crawl is not None
-    assert job.crawl.rules.since == "last"  # there is none before it
+    assert job.crawl.rules.since == "last"  # there is no previous run
 
 
-async def test_a_run_that_cannot_start_is_an_alert_until_one_does(alone: tuple[Ledger, Scheduler, Time]) -> None:
-    ledger, _, clock = alone
+async def test_failed_start_raises_alert_until_a_run_starts(single_root: tuple[Ledger, Scheduler, Clock]) -> None:
+    ledger, _, clock = single_root
     alerts = Alerts(wall=clock)
     scheduler = Scheduler(ledger, alerts, asyncio.Event(), paid=False)
     await add(ledger, "hourly")
@@ -197,7 +195,7 @@ async def test_a_run_that_cannot_start_is_an_alert_until_one_does(alone: tuple[L
     await scheduler.start_due()
     (alert,) = alerts.active
     assert (alert.code, alert.subject) == ("schedule_failed", "carol/hourly")
-    assert "carol has no key any more" in alert.message
+    assert "carol no longer has a valid API key" in alert.message
 
     await ledger.call(PutKey(digest=b"other", role=Role.REQUESTER, owner="carol"))
     clock.now += HOUR_S
@@ -205,8 +203,8 @@ async def test_a_run_that_cannot_start_is_an_alert_until_one_does(alone: tuple[L
     assert alerts.active == ()
 
 
-async def test_two_roots_start_each_run_once_though_one_goes_in_the_middle(postgres_database: str) -> None:
-    clock, count = Time(), 150
+async def test_two_roots_start_each_run_once_if_one_is_interrupted(postgres_database: str) -> None:
+    clock, count = Clock(), 150
     async with AsyncExitStack() as stack:
         ledger, first = await stack.enter_async_context(root(postgres_database, clock))
         _, second = await stack.enter_async_context(root(postgres_database, clock))
@@ -217,9 +215,9 @@ async def test_two_roots_start_each_run_once_though_one_goes_in_the_middle(postg
             starting = asyncio.create_task(first.start_due())
             while not await ledger.read(lambda reader: reader.jobs().items):
                 pass
-            starting.cancel()  # whatever it had asked for is done, or isn't
+            starting.cancel()  # its pending operations may or may not commit
             await asyncio.gather(second.start_due(), second.start_due())
         names = [schedule.name for schedule in ledger.reader.schedules(None, None, 1_000).items]
         assert len(names) == count
         runs = [job.name for job in ledger.reader.jobs(limit=1_000).items]
-        assert sorted(runs) == sorted(names)  # the second ones were left out: the first still go
+        assert sorted(runs) == sorted(names)  # the second runs were skipped as overlapping

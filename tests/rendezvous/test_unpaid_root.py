@@ -1,4 +1,4 @@
-"""A root that pays nothing never loads what is about money."""
+"""A test that an unpaid root never imports the payment modules."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from rendezvous.settings import RootSettings
 from tests.rendezvous.ledger_harness import ALICE, CID, NOOP, new_task
 
 
-async def live(data: Path) -> None:
-    """A root, and what tasks go through in it: done, failed, called off, looked at."""
+async def exercise_root(data: Path) -> None:
+    """Complete, fail, cancel and inspect tasks on an unpaid root."""
     settings = RootSettings(data=data, p2p=False, host_rate=0)
-    async with open_root(settings, stop=asyncio.Event()) as opened:
-        ledger = opened.server.ledger
+    async with open_root(settings, stop=asyncio.Event()) as root:
+        ledger = root.server.ledger
         tasks = tuple(new_task(max_attempts=1) for _ in range(3))
         await ledger.call(Submit(owner="owner", job="job", job_named=False, name=None, tasks=tasks))
-        turn = await ledger.call(TakeTurn(worker=ALICE, boot="boot", facts=NOOP, want=2, partial=True))
-        done, failed = turn.granted
+        poll = await ledger.call(TakeTurn(worker=ALICE, boot="boot", facts=NOOP, want=2, partial=True))
+        done, failed = poll.granted
         await ledger.call(
             TakeTurn(
                 worker=ALICE,
@@ -36,21 +36,21 @@ async def live(data: Path) -> None:
             )
         )
         await ledger.call(Cancel(owner="owner", who="owner", tasks=tuple(task.id for task in tasks)))
-        key = {"Authorization": f"Bearer {opened.directory.operator_key()}"}
-        async with TestServer(opened.app) as server, aiohttp.ClientSession(headers=key) as session:
+        key = {"Authorization": f"Bearer {root.directory.operator_key()}"}
+        async with TestServer(root.app) as server, aiohttp.ClientSession(headers=key) as session:
             for path in ("/v1/status", f"/v1/tasks/{failed.task.id}", "/v1/account", "/metrics"):
-                async with session.get(server.make_url(path)) as answer:
-                    assert answer.status == 200, await answer.text()
+                async with session.get(server.make_url(path)) as response:
+                    assert response.status == 200, await response.text()
 
 
-def test_an_unpaid_root_loads_nothing_about_money(tmp_path: Path) -> None:
+def test_unpaid_root_does_not_import_payment_modules(tmp_path: Path) -> None:
     program = (
-        "import asyncio, pathlib, sys; from tests.rendezvous.test_unpaid_root import live\n"
-        "asyncio.run(live(pathlib.Path(sys.argv[1])))\n"
+        "import asyncio, pathlib, sys; from tests.rendezvous.test_unpaid_root import exercise_root\n"
+        "asyncio.run(exercise_root(pathlib.Path(sys.argv[1])))\n"
         "print([name for name in sys.modules if name.startswith(('rendezvous.money', 'rendezvous.chain', 'web3'))])"
     )
-    ran = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", program, str(tmp_path / "data")], check=False, capture_output=True, text=True
     )
 
-    assert ran.stdout.splitlines()[-1:] == ["[]"], ran.stderr
+    assert result.stdout.splitlines()[-1:] == ["[]"], result.stderr

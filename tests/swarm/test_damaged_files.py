@@ -1,4 +1,4 @@
-"""Files that a crash, a full disk or somebody's editor damaged: an error that names the file, never a traceback."""
+"""Tests that a damaged file produces an error with its name instead of a traceback."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ CONTRACT = ContractFile(
 )
 
 
-async def _book(path: Path) -> None:
-    async with open_voucher_store(path, clock=lambda: 1_000.0) as book:
-        await book.note_account(ACCOUNT, rpc=None)
-        await book.save_voucher(verified_voucher(signed_voucher(0, 2)), tasks=())
+async def _create_voucher_store(path: Path) -> None:
+    async with open_voucher_store(path, clock=lambda: 1_000.0) as store:
+        await store.note_account(ACCOUNT, rpc=None)
+        await store.save_voucher(verified_voucher(signed_voucher(0, 2)), tasks=())
 
 
 @pytest.mark.parametrize(
@@ -48,23 +48,21 @@ async def _book(path: Path) -> None:
         ("chain_id", "main"),
     ],
 )
-async def test_a_voucher_that_makes_no_sense_is_told_by_the_name_of_its_book(
-    tmp_path: Path, column: str, value: Any
-) -> None:
+async def test_invalid_voucher_error_names_the_file(tmp_path: Path, column: str, value: Any) -> None:
     path = tmp_path / VOUCHERS_FILE
-    await _book(path)
+    await _create_voucher_store(path)
     with contextlib.closing(sqlite3.connect(path)) as file, file:
         file.execute(f"UPDATE vouchers SET {column} = ?", (value,))  # noqa: S608  # a name from above
     with pytest.raises(ConfigurationError, match=VOUCHERS_FILE):
         read_voucher_store(path)
     with pytest.raises(ConfigurationError, match=VOUCHERS_FILE):
-        async with open_voucher_store(path, clock=lambda: 1_000.0) as book:
-            book.last_voucher(ACCOUNT.escrow, ACCOUNT.payer, ACCOUNT.payee)
+        async with open_voucher_store(path, clock=lambda: 1_000.0) as store:
+            store.last_voucher(ACCOUNT.escrow, ACCOUNT.payer, ACCOUNT.payee)
 
 
-async def test_an_expectation_or_an_account_that_makes_no_sense_is_told_too(tmp_path: Path) -> None:
+async def test_invalid_expectation_or_account_error_names_the_file(tmp_path: Path) -> None:
     path = tmp_path / VOUCHERS_FILE
-    await _book(path)
+    await _create_voucher_store(path)
     with contextlib.closing(sqlite3.connect(path)) as file, file:
         file.execute("INSERT INTO expected VALUES (?, 1, 'cid', 'much', 1000)", (TASKS[0].task,))
         file.execute("UPDATE accounts SET rpc = ?", (b"\xff",))
@@ -75,36 +73,36 @@ async def test_an_expectation_or_an_account_that_makes_no_sense_is_told_too(tmp_
         read_voucher_store(path)
 
 
-def test_a_book_whose_maker_was_killed_at_once_has_no_vouchers_and_one_cut_short_is_named(tmp_path: Path) -> None:
+def test_empty_voucher_store_is_valid_but_truncated_one_is_not(tmp_path: Path) -> None:
     path = tmp_path / VOUCHERS_FILE
     path.write_bytes(b"")
     assert read_voucher_store(path) == []
-    trio.run(_book, path)
-    whole = path.read_bytes()
-    for size in (100, 5_000, len(whole) - 100):
-        path.write_bytes(whole[:size])
-        for beside in tmp_path.glob(f"{VOUCHERS_FILE}-*"):
-            beside.unlink()
+    trio.run(_create_voucher_store, path)
+    content = path.read_bytes()
+    for size in (100, 5_000, len(content) - 100):
+        path.write_bytes(content[:size])
+        for sidecar in tmp_path.glob(f"{VOUCHERS_FILE}-*"):
+            sidecar.unlink()
         with pytest.raises(ConfigurationError, match=VOUCHERS_FILE):
             read_voucher_store(path)
 
 
-async def test_a_book_that_is_damaged_under_way_keeps_the_worker_working(tmp_path: Path) -> None:
+async def test_voucher_store_damaged_while_open_raises_store_full(tmp_path: Path) -> None:
     path = tmp_path / VOUCHERS_FILE
-    async with open_voucher_store(path, clock=lambda: 1_000.0) as book:
-        book._connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+    async with open_voucher_store(path, clock=lambda: 1_000.0) as store:
+        store._connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
         with path.open("r+b") as file:
             file.seek(100)
             file.write(b"\xff" * (path.stat().st_size - 100))
-        book._connection.execute("PRAGMA shrink_memory")
+        store._connection.execute("PRAGMA shrink_memory")
         with contextlib.closing(sqlite3.connect(path)) as other, contextlib.suppress(sqlite3.DatabaseError):
             other.execute("PRAGMA journal_mode=DELETE")
-        with pytest.raises(StoreFull, match=VOUCHERS_FILE) as said:
-            await book.save_voucher(verified_voucher(signed_voucher(0, 2)), tasks=())
-        assert "no space" not in str(said.value)
+        with pytest.raises(StoreFull, match=VOUCHERS_FILE) as excinfo:
+            await store.save_voucher(verified_voucher(signed_voucher(0, 2)), tasks=())
+        assert "no space" not in str(excinfo.value)
 
 
-def test_redeem_and_release_name_a_book_that_is_none(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_payment_commands_report_invalid_voucher_store(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     with open_identity(tmp_path / "worker"):
         pass
     (tmp_path / "worker" / VOUCHERS_FILE).write_bytes(b"\0" * 5_000)
@@ -114,7 +112,7 @@ def test_redeem_and_release_name_a_book_that_is_none(tmp_path: Path, capsys: pyt
 
 
 @pytest.mark.parametrize(("column", "value"), [("state", "odd"), ("report", 5), ("size_bytes", "big")])
-async def test_a_journal_with_a_record_that_makes_no_sense_is_named(tmp_path: Path, column: str, value: Any) -> None:
+async def test_invalid_journal_record_is_reported(tmp_path: Path, column: str, value: Any) -> None:
     path = tmp_path / "journal.db"
     async with open_journal(path, clock=lambda: 1_000.0):
         pass
@@ -141,7 +139,7 @@ async def test_a_journal_with_a_record_that_makes_no_sense_is_named(tmp_path: Pa
     ],
     ids=lambda body: repr(body[-12:]),
 )
-def test_a_damaged_contract_file_is_named(tmp_path: Path, body: bytes) -> None:
+def test_damaged_contract_file_is_reported(tmp_path: Path, body: bytes) -> None:
     with open_directory(tmp_path / "root") as directory:
         directory.save_contract(CONTRACT)
         assert directory.contract() == CONTRACT
@@ -151,7 +149,7 @@ def test_a_damaged_contract_file_is_named(tmp_path: Path, body: bytes) -> None:
 
 
 @pytest.mark.parametrize("body", [b"", b"\n", b"\xff\xff", b"a\0b", b"two words\nand more"], ids=repr)
-def test_a_damaged_operator_key_is_named(tmp_path: Path, body: bytes) -> None:
+def test_damaged_operator_key_is_reported(tmp_path: Path, body: bytes) -> None:
     with open_directory(tmp_path / "root") as directory:
         directory.save_operator_key("good")
         assert directory.operator_key() == "good"
@@ -173,22 +171,22 @@ def test_a_damaged_operator_key_is_named(tmp_path: Path, body: bytes) -> None:
     ],
     ids=lambda body: repr(body[-12:]),
 )
-def test_a_damaged_membership_is_as_good_as_none(tmp_path: Path, body: bytes) -> None:
+def test_damaged_membership_is_ignored(tmp_path: Path, body: bytes) -> None:
     save_membership(tmp_path, Membership(key_id="k", network_id="n", api_key="swk_good"))
-    kept = read_membership(tmp_path)
-    assert kept is not None
-    assert kept.api_key == "swk_good"
+    membership = read_membership(tmp_path)
+    assert membership is not None
+    assert membership.api_key == "swk_good"
     write_private(tmp_path / MEMBERSHIP_FILE, body)
     assert read_membership(tmp_path) is None
 
 
-def test_a_membership_that_cant_be_read_is_named(tmp_path: Path) -> None:
+def test_unreadable_membership_is_reported(tmp_path: Path) -> None:
     (tmp_path / MEMBERSHIP_FILE).mkdir()
     with pytest.raises(ConfigurationError, match=MEMBERSHIP_FILE):
         read_membership(tmp_path)
 
 
-def test_a_roots_directory_that_was_copied_without_its_lock_is_the_same_swarm(tmp_path: Path) -> None:
+def test_directory_copied_without_lock_keeps_its_identity(tmp_path: Path) -> None:
     with open_directory(tmp_path / "root") as root:
         pass
     shutil.copytree(tmp_path / "root", tmp_path / "copy", ignore=shutil.ignore_patterns("lock"))

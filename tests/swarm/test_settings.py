@@ -1,4 +1,4 @@
-"""Each setting is declared once, and every mistake names what was meant."""
+"""Tests of setting declarations, parsing and error messages."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Section:
     secret: str | None = setting("a secret", default=None, parse=choice("correct-horse"), secret=True)
 
 
-def test_the_command_line_wins_over_the_environment_and_that_over_the_default() -> None:
+def test_command_line_overrides_environment_and_default() -> None:
     environment = {"SWARM_SLOTS": "4", "SWARM_MAX_DISK": "2kB"}
 
     section = load(Section, {"slots": "2", "labels": ()}, environment)
@@ -33,94 +33,92 @@ def test_the_command_line_wins_over_the_environment_and_that_over_the_default() 
     assert section == Section(slots=2, max_disk_bytes=2000)
 
 
-def test_a_setting_that_may_be_given_often_is_separated_by_commas_in_the_environment() -> None:
+def test_repeatable_setting_is_comma_separated_in_environment() -> None:
     assert load(Section, {}, {"SWARM_LABEL": "fast, eu"}).labels == ("fast", "eu")
     assert load(Section, {"labels": ("a", "b")}, {}).labels == ("a", "b")
 
 
 @attrs.frozen(kw_only=True)
-class Keeper:
+class DataSection:
     data: Path = setting("where", default=Path("~/.local/share/task-swarm/x"), parse=directory, in_data_home=True)
 
 
-def test_data_are_kept_below_the_data_home_where_one_is_set(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_data_directory_follows_xdg_data_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     home = tmp_path / "data"
 
-    assert load(Keeper, {}, {"XDG_DATA_HOME": str(home)}).data == home / "task-swarm" / "x"
+    assert load(DataSection, {}, {"XDG_DATA_HOME": str(home)}).data == home / "task-swarm" / "x"
     for unset in ({}, {"XDG_DATA_HOME": ""}, {"XDG_DATA_HOME": "relative"}):
-        assert load(Keeper, {}, unset).data == Keeper().data
-    assert load(Keeper, {"data": "/given"}, {"XDG_DATA_HOME": str(home)}).data == Path("/given")
+        assert load(DataSection, {}, unset).data == DataSection().data
+    assert load(DataSection, {"data": "/given"}, {"XDG_DATA_HOME": str(home)}).data == Path("/given")
 
 
-def test_data_of_before_the_data_home_was_heeded_stay_in_use(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_existing_default_directory_stays_in_use(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     home = tmp_path / "data"
     usual = tmp_path / "home/.local/share/task-swarm/x"
     usual.mkdir(parents=True)
 
-    assert load(Keeper, {}, {"XDG_DATA_HOME": str(home)}).data.expanduser() == usual
+    assert load(DataSection, {}, {"XDG_DATA_HOME": str(home)}).data.expanduser() == usual
     (home / "task-swarm" / "x").mkdir(parents=True)
-    assert load(Keeper, {}, {"XDG_DATA_HOME": str(home)}).data == home / "task-swarm" / "x"
+    assert load(DataSection, {}, {"XDG_DATA_HOME": str(home)}).data == home / "task-swarm" / "x"
 
 
-def test_root_and_worker_keep_their_data_apart_below_the_data_home(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_root_and_worker_have_separate_data_directories(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     environment = {"XDG_DATA_HOME": str(tmp_path)}
     assert load(WorkerSettings, {}, environment).data == tmp_path / "task-swarm" / "worker"
     root = load(RootSettings, {}, environment, prefix="SWARM_ROOT_").data
-    assert root in {tmp_path / "task-swarm" / "root", DEFAULT_DATA}  # where this very machine has a root, it stays
+    assert root in {tmp_path / "task-swarm" / "root", DEFAULT_DATA}  # this machine may already have a root
 
 
-def test_an_unknown_environment_variable_names_the_nearest() -> None:
-    with pytest.raises(ConfigurationError) as caught:
+def test_unknown_variable_suggests_closest_match() -> None:
+    with pytest.raises(ConfigurationError) as excinfo:
         load(Section, {}, {"SWARM_SLOT": "4"})
 
-    assert "SWARM_SLOT" in str(caught.value)
-    assert caught.value.hint == "did you mean SWARM_SLOTS?"
+    assert "SWARM_SLOT" in str(excinfo.value)
+    assert excinfo.value.hint == "did you mean SWARM_SLOTS?"
 
 
-def test_an_unknown_setting_names_the_nearest() -> None:
-    with pytest.raises(ConfigurationError) as caught:
+def test_unknown_setting_suggests_closest_match() -> None:
+    with pytest.raises(ConfigurationError) as excinfo:
         load(Section, {"label": "x"}, {})
 
-    assert caught.value.hint == "did you mean labels?"
+    assert excinfo.value.hint == "did you mean labels?"
 
 
-def test_variables_of_other_programs_are_left_alone() -> None:
+def test_other_programs_variables_are_ignored() -> None:
     environment = {"SWARM_ROOT_LISTEN": "x", "SWARM_KUBO": "y", "SWARM_URL": "z", "HOME": "/"}
 
     assert load(Section, {}, environment, other_prefixes=["SWARM_ROOT_"]) == Section()
 
 
-def test_a_value_that_cannot_be_parsed_says_what_is_taken() -> None:
-    with pytest.raises(ConfigurationError, match=r"--slots: '300' isn't a whole number from 1 to 256"):
+def test_invalid_value_error_describes_valid_input() -> None:
+    with pytest.raises(ConfigurationError, match=r"--slots: '300' is not a whole number from 1 to 256"):
         load(Section, {"slots": "300"}, {})
 
 
 @pytest.mark.parametrize("option", ["public_url", "rpc", "alert_webhook"])
 @pytest.mark.parametrize("url", ["http://root.example:99999", "http://[::1", "root.example", "http://"])
-def test_a_url_that_cannot_be_reached_is_refused_as_what_it_is(option: str, url: str) -> None:
-    with pytest.raises(ConfigurationError, match="isn't a URL such as https://root"):
+def test_invalid_url_is_rejected(option: str, url: str) -> None:
+    with pytest.raises(ConfigurationError, match="is not a URL such as https://root"):
         load(RootSettings, {option: url}, {})
 
 
-def test_a_secret_shows_in_no_error_and_no_repr() -> None:
-    with pytest.raises(ConfigurationError) as caught:
+def test_secret_is_omitted_from_errors_and_repr() -> None:
+    with pytest.raises(ConfigurationError) as excinfo:
         load(Section, {"secret": "hunter2"}, {})
 
-    assert "hunter2" not in str(caught.value)
+    assert "hunter2" not in str(excinfo.value)
     assert "correct-horse" not in repr(load(Section, {"secret": "correct-horse"}, {}))
 
 
-def test_a_required_setting_that_is_missing_is_named() -> None:
+def test_missing_required_setting_is_reported() -> None:
     @attrs.frozen(kw_only=True)
     class Required:
         link: str = setting("where the swarm is", parse=text)
 
-    with pytest.raises(ConfigurationError, match="--link is missing"):
+    with pytest.raises(ConfigurationError, match="--link is required"):
         load(Required, {}, {})
 
 
@@ -137,10 +135,10 @@ def test_durations_are_seconds(given_text: str, expected: float) -> None:
 
 
 @given(st.text(max_size=20))
-def test_any_text_is_a_value_or_a_value_error(said: str) -> None:
+def test_parsers_raise_only_value_error(raw: str) -> None:
     for parse in (bytes_size, duration_s, count(0, 9), switch, choice("a", "b")):
         try:
-            parse(said)
+            parse(raw)
         except ValueError:
             continue
 
@@ -149,11 +147,11 @@ def test_every_declaration_has_an_option_a_variable_and_help() -> None:
     slots, *_ = declared(Section)
 
     assert (slots.option, slots.variable, slots.unit) == ("slots", "SWARM_SLOTS", "tasks")
-    assert all(one.help for one in declared(Section))
+    assert all(declaration.help for declaration in declared(Section))
 
 
 @pytest.mark.parametrize(
-    ("addresses", "alone"),
+    ("addresses", "expected"),
     [
         (("/ip4/127.0.0.1/tcp/0",), True),
         (("/ip6/::1/tcp/4001", "/dns4/localhost/tcp/4001"), True),
@@ -162,5 +160,5 @@ def test_every_declaration_has_an_option_a_variable_and_help() -> None:
         (("nonsense",), False),
     ],
 )
-def test_a_peer_that_only_this_machine_reaches_looks_for_none_by_mdns(addresses: tuple[str, ...], alone: bool) -> None:
-    assert is_loopback_only(addresses) is alone
+def test_is_loopback_only(addresses: tuple[str, ...], expected: bool) -> None:
+    assert is_loopback_only(addresses) is expected

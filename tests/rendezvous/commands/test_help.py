@@ -1,4 +1,4 @@
-"""``swarm-root`` explains itself: all is in a section of the help, every command shows what to type, errors hint."""
+"""Tests of ``swarm-root``'s help and usage errors."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from rendezvous.commands.help import COMMAND_SECTIONS, OPTION_SECTIONS
 from rendezvous.settings import RootSettings
 from swarm.settings import declared
 
-#: What ends the list of options of every program, below the sections.
-LAST = {"ready_file", "log_level"}
+#: Settings listed under the final "Options" heading.
+UNSECTIONED = {"ready_file", "log_level"}
 COLUMNS = 80
 
 
 def leaves(group: click.Group, *path: str) -> Iterator[tuple[str, ...]]:
-    """The words of every command that does something."""
+    """Yield the path of every leaf command."""
     for name, command in group.commands.items():
         if isinstance(command, click.Group):
             yield from leaves(command, *path, name)
@@ -32,51 +32,49 @@ def leaves(group: click.Group, *path: str) -> Iterator[tuple[str, ...]]:
 
 
 @pytest.mark.parametrize("words", list(leaves(cli)), ids=" ".join)
-def test_every_command_of_the_root_shows_an_example(words: tuple[str, ...], capsys: pytest.CaptureFixture[str]) -> None:
+def test_every_command_has_an_example(words: tuple[str, ...], capsys: pytest.CaptureFixture[str]) -> None:
     assert run([*words, "--help"]) == 0
 
     example = capsys.readouterr().out.split("Examples:")[1]
     assert re.search(rf"swarm-root {words[0]}( .*)?{' '.join(words[1:])}", example)
 
 
-def test_the_help_has_each_command_in_one_section_and_cuts_no_sentence(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_lists_each_command_once_without_truncation(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["--help"]) == 0
-    shown = capsys.readouterr().out
+    output = capsys.readouterr().out
 
-    named = [name for section in COMMAND_SECTIONS.values() for name in section]
-    assert sorted(named) == sorted(cli.commands)
-    assert not [line for line in shown.splitlines()[1:] if "..." in line]
-    assert all(len(line) <= COLUMNS for line in shown.splitlines())
-    assert [line for line in shown.splitlines() if line.endswith(":") and not line.startswith(" ")] == [
+    listed = [name for section in COMMAND_SECTIONS.values() for name in section]
+    assert sorted(listed) == sorted(cli.commands)
+    assert not [line for line in output.splitlines()[1:] if "..." in line]
+    assert all(len(line) <= COLUMNS for line in output.splitlines())
+    assert [line for line in output.splitlines() if line.endswith(":") and not line.startswith(" ")] == [
         "Options:",
         *(f"{title}:" for title in COMMAND_SECTIONS),
     ]
 
 
-def test_every_setting_of_a_root_is_in_one_section_of_the_help_of_run(capsys: pytest.CaptureFixture[str]) -> None:
+def test_run_help_lists_each_setting_once(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["run", "--help"]) == 0
-    shown = capsys.readouterr().out
+    output = capsys.readouterr().out
 
-    settings = [one for one in declared(RootSettings, prefix=ENV_PREFIX) if not one.hidden]
-    named = [name for section in OPTION_SECTIONS.values() for name in section]
-    assert sorted(named) == sorted({one.field for one in settings} - LAST)
-    assert all(len(re.findall(rf"^  --{one.option} ", shown, re.MULTILINE)) == 1 for one in settings)
-    assert all(f"\n{title}:\n" in shown for title in OPTION_SECTIONS)
+    settings = [setting for setting in declared(RootSettings, prefix=ENV_PREFIX) if not setting.hidden]
+    listed = [name for section in OPTION_SECTIONS.values() for name in section]
+    assert sorted(listed) == sorted({setting.field for setting in settings} - UNSECTIONED)
+    assert all(len(re.findall(rf"^  --{setting.option} ", output, re.MULTILINE)) == 1 for setting in settings)
+    assert all(f"\n{title}:\n" in output for title in OPTION_SECTIONS)
 
 
-def test_a_further_root_that_is_given_no_swarm_is_told_which_files_to_copy(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_init_with_invalid_swarm_of_names_required_files(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["init", "--data", str(tmp_path / "two"), "--swarm-of", str(tmp_path)]) == 2
 
-    told = capsys.readouterr().err
-    assert f"there is no swarm.key in {tmp_path}" in told
-    assert "copies of its swarm.key and swarm.json" in told
+    stderr = capsys.readouterr().err
+    assert f"there is no swarm.key in {tmp_path}" in stderr
+    assert "copies of its swarm.key and swarm.json" in stderr
     assert not (tmp_path / "two").exists()
 
 
 @pytest.mark.parametrize(
-    ("line", "says"),
+    ("line", "message"),
     [
         ("invite --use 5", "swarm-root invite has no option --use; did you mean --uses?"),
         ("run --legder x", "swarm-root run has no option --legder; did you mean --ledger?"),
@@ -87,28 +85,28 @@ def test_a_further_root_that_is_given_no_swarm_is_told_which_files_to_copy(
         ("run --version", "it goes before run, as in swarm-root --version … run\n"),
     ],
 )
-def test_an_unknown_option_names_only_what_the_command_itself_or_one_before_it_has(
-    line: str, says: str, capsys: pytest.CaptureFixture[str]
+def test_unknown_option_suggests_only_applicable_options(
+    line: str, message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run(line.split()) == 2
 
-    assert says in capsys.readouterr().err
+    assert message in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("line", ["", "keys", "queue"])
-def test_without_a_command_the_help_is_shown_and_no_error(line: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_missing_command_shows_help(line: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(line.split()) == 2
 
-    said = capsys.readouterr()
-    assert said.out == ""
-    assert said.err.startswith(f"Usage: swarm-root {line}".rstrip())
+    captured = capsys.readouterr()
+    assert captured.out == ""
+    assert captured.err.startswith(f"Usage: swarm-root {line}".rstrip())
 
 
-def test_a_full_disk_below_the_output_is_told_in_one_line() -> None:
+def test_full_disk_on_stdout_gives_one_line_error() -> None:
     program = "import sys; from rendezvous.cli import run; sys.exit(run(['--help']))"
     with open("/dev/full", "w") as full:
-        ran = subprocess.run(
+        result = subprocess.run(
             [sys.executable, "-c", program], stdout=full, stderr=subprocess.PIPE, text=True, check=False
         )
 
-    assert (ran.returncode, ran.stderr) == (1, "error: the output can't be written: No space left on device\n")
+    assert (result.returncode, result.stderr) == (1, "error: cannot write the output: No space left on device\n")

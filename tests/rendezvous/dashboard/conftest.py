@@ -113,7 +113,7 @@ def visitor(browser: Browser, root: Root) -> Iterator[Page]:
 
 
 @pytest.fixture
-def look(visitor: Page, root: Root) -> Page:
+def dashboard(visitor: Page, root: Root) -> Page:
     """Log in as the operator and open the overview."""
     visitor.goto("/")
     visitor.get_by_label("Operator key").fill(root.stage.operator.key or "")

@@ -1,4 +1,4 @@
-"""A crawl by the dashboard alone: begun by its form, watched, paused, mended and read; by a real worker."""
+"""A complete crawl managed through the dashboard, with a real worker."""
 
 from __future__ import annotations
 
@@ -25,16 +25,16 @@ PRODUCTS = 8
 
 @attrs.define
 class Shop:
-    """A site whose last product is missing at first, and whose first one comes when the test wants it to."""
+    """A site whose last product is initially missing, and whose first product blocks until released."""
 
-    is_whole: bool = False
+    is_complete: bool = False
     is_open: threading.Event = attrs.field(factory=threading.Event)
 
-    def product(self, asked: ReceivedRequest) -> bytes:
-        number = int(asked.target.rpartition("/")[2])
+    def product(self, request: ReceivedRequest) -> bytes:
+        number = int(request.target.rpartition("/")[2])
         if number == 1:
             self.is_open.wait(TEST_TIMEOUT_S)
-        if number == PRODUCTS and not self.is_whole:
+        if number == PRODUCTS and not self.is_complete:
             return reply(b"gone", status=404, headers=HTML)
         return reply(f"<h1>&lt;b&gt;Tea&lt;/b&gt; {number}</h1><p>=1+{number}</p>".encode(), headers=HTML)
 
@@ -57,7 +57,7 @@ def site(shop: Shop) -> Iterator[Site]:
 
 @pytest.fixture
 def operator(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
-    """The operator's browser, at a root with a worker."""
+    """Start a root and a worker, and log in as the operator."""
     with Scene(tmp_path_factory.mktemp("scene")) as scene:
         root = scene.root("--p2p", "off", "--allow-private", "on", "--host-rate", "0")
         scene.worker(root, "--p2p", "off", "--allow-private", "on", name="alice")
@@ -65,13 +65,13 @@ def operator(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iter
         context.set_default_timeout(ELEMENT_TIMEOUT_MS)
         page = context.new_page()
         page.goto("/start")
-        page.get_by_label("Operator's key").fill(root.operator_key)
+        page.get_by_label("Operator key").fill(root.operator_key)
         page.get_by_role("button", name="Log in").click()
         yield page
         context.close()
 
 
-def test_a_crawl_is_begun_watched_paused_mended_and_read(operator: Page, shop: Shop, site: Site) -> None:
+def test_crawl_can_be_started_paused_retried_and_downloaded(operator: Page, shop: Shop, site: Site) -> None:
     page = operator
     page.get_by_label("Start URL", exact=True).fill(site.url)
     for number, (name, selector) in enumerate([("title", "h1::text"), ("sum", "p::text")], start=1):
@@ -82,7 +82,7 @@ def test_a_crawl_is_begun_watched_paused_mended_and_read(operator: Page, shop: S
     expect(page.get_by_role("cell", name="<b>Tea</b> 3")).to_be_visible()
 
     page.get_by_role("button", name="Start").click()
-    expect(page.get_by_text("The crawl has begun.")).to_be_visible()
+    expect(page.get_by_text("Crawl started.")).to_be_visible()
     page.get_by_role("link", name="Pause").click()
     page.get_by_label("Reason").fill("the owner called")
     page.get_by_role("button", name="Pause").click()
@@ -92,8 +92,8 @@ def test_a_crawl_is_begun_watched_paused_mended_and_read(operator: Page, shop: S
     shop.is_open.set()
 
     work_ms = TEST_TIMEOUT_S * 1000
-    expect(page.get_by_role("heading", name="ended")).to_be_visible(timeout=work_ms)  # the page keeps itself up to date
-    shop.is_whole = True
+    expect(page.get_by_role("heading", name="finished")).to_be_visible(timeout=work_ms)  # updates live
+    shop.is_complete = True
     page.get_by_role("row", name="http_4xx").get_by_role("link", name=f"/product/{PRODUCTS}").click()
     expect(page.get_by_role("heading", name="failed")).to_be_visible()
     page.get_by_role("link", name="Retry").click()
@@ -102,11 +102,11 @@ def test_a_crawl_is_begun_watched_paused_mended_and_read(operator: Page, shop: S
     expect(page.get_by_role("cell", name=f"<b>Tea</b> {PRODUCTS}", exact=True)).to_be_visible()
 
     task = page.url
-    page.get_by_role("link", name="To the job").click()
+    page.get_by_role("link", name="Back to job").click()
     page.get_by_role("link", name="Rows").click()
     expect(page.get_by_role("row", name=re.compile("Tea"))).to_have_count(PRODUCTS)
     with page.expect_download() as download:
-        page.get_by_role("link", name="CSV").click()
+        page.get_by_role("link", name="CSV", exact=True).click()
     with Path(download.value.path()).open(newline="") as file:
         rows = list(csv.DictReader(file))
     assert {row["title"] for row in rows} == {f"<b>Tea</b> {number}" for number in range(1, PRODUCTS + 1)}
@@ -116,4 +116,4 @@ def test_a_crawl_is_begun_watched_paused_mended_and_read(operator: Page, shop: S
     assert accessibility_problems(page, task, job, f"{job}/rows", "/start") == []
 
     page.get_by_role("button", name="Log out").click()
-    expect(page.get_by_label("Operator's key")).to_be_visible()
+    expect(page.get_by_label("Operator key")).to_be_visible()

@@ -1,4 +1,4 @@
-"""What needs a person stands beside what mends it."""
+"""Tests of the overview's "Needs attention" section."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from rendezvous.policy.pauses import Pause, Scope
         ("queue_old", "", "workers"),
     ],
 )
-def test_an_alert_has_the_button_that_mends_it(code: str, subject: str, to: str) -> None:
+def test_alert_links_to_its_fix(code: str, subject: str, to: str) -> None:
     alert = Alert(code=code, subject=subject, message="it is bad", hint="look", since=5.0)
     (problem,) = problems.from_alerts([alert], is_running=lambda job: True)
 
@@ -27,28 +27,28 @@ def test_an_alert_has_the_button_that_mends_it(code: str, subject: str, to: str)
     assert (problem.message, problem.since, problem.is_urgent) == ("It is bad", 5.0, True)
 
 
-def test_a_job_that_has_ended_is_looked_at_and_not_paused() -> None:
+def test_finished_job_has_no_pause_button() -> None:
     alert = Alert(code="field_dropped", subject="price of 0190-7", message="it is bad", hint="look", since=5.0)
     (problem,) = problems.from_alerts([alert], is_running=lambda job: False)
 
     assert [button.to for button in problem.buttons] == ["jobs/0190-7"]
 
 
-def test_tasks_without_a_worker_are_urgent_and_an_idle_swarm_is_not() -> None:
+def test_missing_workers_are_a_problem_only_with_queued_tasks() -> None:
     (problem,) = problems.without_workers(unfinished=3, live=0)
     assert problem.command == "swarm-root invite"
     assert not list(problems.without_workers(unfinished=0, live=0))
     assert not list(problems.without_workers(unfinished=3, live=1))
 
 
-def test_a_pause_is_ended_where_it_is_named() -> None:
+def test_each_pause_has_a_resume_button() -> None:
     pauses = [Pause(scope=scope, name=name, who="bob", why="x", since=1.0) for scope, name in
               ((Scope.SWARM, ""), (Scope.HOST, "tea.example"), (Scope.JOB, "0190"))]  # fmt: skip
-    found = list(problems.from_pauses(pauses))
+    listed = list(problems.from_pauses(pauses))
 
-    assert [button.to for one in found for button in one.buttons] == [
+    assert [button.to for problem in listed for button in problem.buttons] == [
         "do/resume-swarm",
         "do/resume-site?host=tea.example",
         "do/resume-job?job=0190",
     ]
-    assert [one.is_urgent for one in found] == [True, False, False]
+    assert [problem.is_urgent for problem in listed] == [True, False, False]

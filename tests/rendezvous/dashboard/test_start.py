@@ -1,4 +1,4 @@
-"""The form that starts a crawl, as a browser without scripts sends it."""
+"""Tests of the crawl form, submitted without JavaScript."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ FIELDS = {"name-0": "title", "selector-0": "h1::text"}
 
 
 async def send(browser: aiohttp.ClientSession, **form: str) -> tuple[int, str, str]:
-    """Fill in the form as it is, and press a button: the status, where that leads, and the page."""
-    async with browser.get("/start") as answer:
-        hidden = dict(re.findall(r'name="(csrf|once)" value="([^"]+)"', await answer.text()))
-    async with browser.post("/start", data={**hidden, **form}) as answer:
-        return answer.status, answer.url.path, unescape(await answer.text())
+    """Submit the form and return the status, final path and page."""
+    async with browser.get("/start") as response:
+        hidden = dict(re.findall(r'name="(csrf|once)" value="([^"]+)"', await response.text()))
+    async with browser.post("/start", data={**hidden, **form}) as response:
+        return response.status, response.url.path, unescape(await response.text())
 
 
-async def test_a_second_click_begins_no_second_crawl(tmp_path: Path) -> None:
+async def test_double_submit_starts_one_crawl(tmp_path: Path) -> None:
     async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
         form = {"url": "https://tea.example/", "do": "start", **FIELDS}
         _, first, page = await send(browser, **form)
@@ -35,7 +35,7 @@ async def test_a_second_click_begins_no_second_crawl(tmp_path: Path) -> None:
         _, fourth, _ = await send(browser, **{**form, "max_pages": "5"}, once=once)
         jobs = (await stage.operator.get("/v1/jobs")).data["items"]
 
-    assert "The crawl has begun." in page
+    assert "Crawl started." in page
     assert second == third
     assert len({first, second, fourth}) == len(jobs) == 3
     assert jobs[0]["owner"] == "operator"
@@ -43,32 +43,32 @@ async def test_a_second_click_begins_no_second_crawl(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("form", "said"),
+    ("form", "message"),
     [
-        ({"url": ""}, "say where the crawl begins"),
+        ({"url": ""}, "enter a start URL"),
         ({"url": "javascript:alert(1)"}, "javascript"),
         ({"selector-0": "h1[["}, "can't be read"),
         ({"name-0": "", "selector-0": "h1::text"}, "needs a name"),
         ({"name-1": "title", "selector-1": "h2::text"}, "the same name"),
-        ({"name-0": "_url"}, "the results' own"),
+        ({"name-0": "_url"}, "are reserved"),
         ({"depth": "-1"}, "depth"),
         ({"scope": "everything"}, "scope"),
     ],
 )
-async def test_what_makes_no_sense_is_said_above_the_form_which_stays(
-    form: Mapping[str, str], said: str, tmp_path: Path
+async def test_invalid_input_shows_error_and_keeps_values(
+    form: Mapping[str, str], message: str, tmp_path: Path
 ) -> None:
     async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
         for button in ("preview", "start"):
             sent = {"url": "https://tea.example/", "exclude": "/<b>*", "do": button, **FIELDS, **form}
             status, path, page = await send(browser, **sent)
             assert (status, path) == (400, "/start")
-            assert said in page
+            assert message in page
             assert "/<b>*" in page
         assert (await stage.operator.get("/v1/jobs")).data["items"] == []
 
 
-async def test_another_field_is_added_without_a_script(tmp_path: Path) -> None:
+async def test_add_field_works_without_javascript(tmp_path: Path) -> None:
     async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
         three = {f"{part}-{number}": f"f{number}" for number in range(3) for part in ("name", "selector")}
         _, _, page = await send(browser, url="", do="add", **three)
@@ -77,7 +77,7 @@ async def test_another_field_is_added_without_a_script(tmp_path: Path) -> None:
     assert 'value="f2"' in page
 
 
-async def test_a_site_that_is_paused_is_left_alone_by_previews(tmp_path: Path) -> None:
+async def test_preview_does_not_fetch_paused_site(tmp_path: Path) -> None:
     with open_site({"/": reply(b"<h1>Tea</h1>")}) as site:
         async with (
             running_api(tmp_path, allow_private=True) as stage,
