@@ -80,7 +80,7 @@ def crawl(swarm, site, capsys):
             served.requests.clear()
             rules = CrawlRules(start=normalize_start_urls([served.origin + start]), **{"max_pages": 1_000, **rules})
             job = start_crawl(client, rules, {"extract": {"t": selector}, **dict(spec)}, request=request)
-            root.door.wait_done(job)
+            root.api.wait_done(job)
             tally = CrawlStats(no_ids=True)
             rows = [row["t"] for row in tally.rows(client.results(job))]
             print_summary(client, client.job(job), tally, has_fields=True)
@@ -117,7 +117,7 @@ def test_following_nofollow_links_still_obeys_robots_txt(site, crawl):
 
     assert run.is_complete
     assert run.passes_strict
-    assert "/secret" not in run.served.asked
+    assert "/secret" not in run.served.requests
 
 
 def test_a_nofollow_link_is_fetched_once_another_page_links_to_it(site, crawl):
@@ -172,7 +172,7 @@ def test_action_links_are_skipped_only_with_credentials(site, crawl):
 
     assert run.is_complete
     assert run.skipped == {"action": 3, "logout": 2}
-    assert not run.served.asked.keys() & {"/bye", *actions}
+    assert not run.served.requests.keys() & {"/bye", *actions}
     assert crawl().skipped == crawl(request=login, disabled_guards=("actions", "logout")).skipped == {}
 
 
@@ -190,7 +190,7 @@ def test_discontinued_products_and_a_staff_page_do_not_make_a_run_bad(site, craw
 @pytest.mark.parametrize(("header", "is_bad"), [("Accept-Language", False), ("Authorization", True)])
 def test_only_a_crawl_with_credentials_can_have_an_expired_login(site, crawl, header, is_bad):
     site.page("/", *site.items("/p/{}", 10), *(f"/p/{n}" for n in range(11, 17)))
-    site.other = lambda target: Response(status=403) if "/p/" in target else MISSING
+    site.fallback = lambda target: Response(status=403) if "/p/" in target else MISSING
 
     run = crawl(request=RequestOptions(headers={header: "de"}))
 
@@ -212,7 +212,7 @@ def test_rules_apply_to_the_target_of_a_redirect(site, crawl):
     site.redirect("/docs", "/docs/")
     redirects = site.redirect("/docs/go", "/blog/2"), site.redirect("/docs/old", "/docs/private/a")
     site.page("/docs/", site.item("/docs/a"), "/blog/1", *redirects)
-    site.other = lambda target: html(f"<h1>{target}</h1>")
+    site.fallback = lambda target: html(f"<h1>{target}</h1>")
 
     run = crawl("/docs", scope="prefix", exclude=("/docs/private/*",))
 
@@ -386,7 +386,7 @@ def endless_path(target):
 )
 def test_a_trap_ends_after_some_dozens_of_pages_and_is_reported(site, crawl, entry, respond):
     site.page("/", site.item("/p"), entry)
-    site.other = lambda target: respond(target) if target.startswith(entry[:3]) else MISSING
+    site.fallback = lambda target: respond(target) if target.startswith(entry[:3]) else MISSING
 
     run = crawl()
 
@@ -407,7 +407,7 @@ def test_a_table_that_passes_its_sort_order_to_its_items_ends(site, crawl):
         orders = [f"/?o={column}.{order}".rstrip(".") for column in "123456" if column not in order]
         return html("Users", *orders, *(f"{item}?o={order}" for item in items))
 
-    site.other = respond
+    site.fallback = respond
 
     run = crawl()
 
@@ -423,18 +423,18 @@ def test_feeds_exports_and_images_are_sampled(site, crawl):
         Response(b"<rss><channel/></rss>", content_type=XML),
         Response(b"{}", content_type="application/octet-stream"),
     )
-    site.other = lambda target: feed if target.endswith("feed/") else binary if "/p/" in target else MISSING
+    site.fallback = lambda target: feed if target.endswith("feed/") else binary if "/p/" in target else MISSING
 
     run = crawl()
 
     assert run.is_complete
     assert run.skipped == {"trap": 10, "file_type": 10, "no_page": 28}
-    assert not any("oembed" in target for target in run.served.asked)
+    assert not any("oembed" in target for target in run.served.requests)
 
 
 def test_a_pattern_that_only_returns_files_is_learned(site, crawl):
     site.page("/", site.paginate("/list/{}", [f"/get?id={n}" for n in range(120)], by=5))
-    site.other = lambda target: Response(b"PK", content_type="application/zip") if "/get" in target else MISSING
+    site.fallback = lambda target: Response(b"PK", content_type="application/zip") if "/get" in target else MISSING
 
     assert crawl().skipped["file_type"] > 40
 
@@ -456,7 +456,7 @@ def test_different_pages_with_one_canonical_and_equal_rows_stay_apart(site, craw
 
 def test_tracking_parameters_are_stripped_after_a_sample_matches(site, crawl):
     site.page("/", *(f"{item}?utm_source=home" for item in site.items("/p/{}")))
-    site.other = lambda target: site.pages.get(target.partition("?")[0], MISSING)
+    site.fallback = lambda target: site.pages.get(target.partition("?")[0], MISSING)
 
     run = crawl()
 
@@ -478,7 +478,7 @@ def test_the_suggested_options_remove_repeated_rows_and_noindex_views(site, craw
             return html(f"<meta name=robots content=noindex><h1>Editing {path}</h1>")
         return html(f"{site.pages[path].body.decode()} {next(counter)} ms") if query else MISSING
 
-    site.other = respond
+    site.fallback = respond
 
     summary = crawl().summary
 
@@ -515,7 +515,7 @@ def test_a_sitemap_is_retried_and_may_be_larger_than_a_page(site, crawl):
     site.page("/")
     sitemap = urlset(site.items("/p/{}", 9)).replace("<url>", f"<url><x>{'.' * 2_000_000}</x>")
     responses = [Response(sitemap.encode(), content_type=XML), Response(status=502)]
-    site.other = lambda target: responses.pop() if target == "/sitemap.xml" else MISSING
+    site.fallback = lambda target: responses.pop() if target == "/sitemap.xml" else MISSING
 
     assert crawl().is_complete
 

@@ -29,7 +29,7 @@ class Case(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
     Args:
         source: where such a list was seen.
         arguments: what is given beside the file.
-        said: what a person has to be told of it.
+        notice: what a person has to be told of it.
     """
 
     name: str
@@ -38,7 +38,7 @@ class Case(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
     source: str | None = None
     arguments: tuple[str, ...] = ()
     tasks: list[Expected] = []
-    said: str | None = None
+    notice: str | None = None
     error: str | None = None
 
 
@@ -46,31 +46,31 @@ CASES = msgspec.toml.decode((LISTS / "cases.toml").read_bytes(), type=dict[str, 
 
 
 @pytest.fixture
-def door(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[FakeApi]:
-    """A door that answers, named in the environment; the lists are in the working directory."""
+def api(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[FakeApi]:
+    """A api that answers, named in the environment; the lists are in the working directory."""
     monkeypatch.chdir(LISTS)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    door = FakeApi()
-    with door.served() as url:
+    api = FakeApi()
+    with api.served() as url:
         monkeypatch.setenv("SWARM_URL", url)
         monkeypatch.setenv("SWARM_KEY", KEY)
-        yield door
+        yield api
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
-def test_a_list_gives_its_tasks_or_says_why_not(door: FakeApi, case: Case, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_list_gives_its_tasks_or_says_why_not(api: FakeApi, case: Case, capsys: pytest.CaptureFixture[str]) -> None:
     code = run(cli, ["submit", case.file, *case.arguments], program="swarm")
 
     err = capsys.readouterr().err
     submitted: list[Any] = [
-        Expected(task["urls"][0], task.get("meta", {}).get("_rows", [])) for task in door.tasks.values()
+        Expected(task["urls"][0], task.get("meta", {}).get("_rows", [])) for task in api.tasks.values()
     ]
     assert submitted == case.tasks, err
     if case.error is not None:
         assert f"error: {case.error}" in err
         assert len(err.splitlines()) < 10
-    assert (code, door.requests == []) == ((2, True) if case.error else (0, False))
-    assert (case.said or "") in err
+    assert (code, api.requests == []) == ((2, True) if case.error else (0, False))
+    assert (case.notice or "") in err
 
 
 def test_each_file_has_a_case() -> None:

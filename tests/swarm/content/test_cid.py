@@ -176,8 +176,8 @@ def test_a_node_of_kubos_older_profiles_has_bytes_of_its_own() -> None:
 @pytest.mark.parametrize(
     ("block", "why"),
     [
-        (b"", "isn't a file"),
-        (b"\xff", "cut off"),
+        (b"", "is not a file"),
+        (b"\xff", "truncated"),
         (encode_field(1, b""), "type"),
         (encode_field(1, encode_field(1, 1)), "type 1"),  # a directory
         (encode_field(1, encode_field(1, 2)), "sum"),
@@ -186,8 +186,8 @@ def test_a_node_of_kubos_older_profiles_has_bytes_of_its_own() -> None:
         (file_node([(HELLO, 5)]) + file_node([], data=b"x"), "field 1"),
         (file_node([(HELLO, 1)] * (MAX_LINKS + 1)), "links"),
         (file_node([(HELLO, 5)]) + encode_field(3, 1), "field 3"),
-        (encode_field(2, encode_field(1, cid_bytes(HELLO))) + file_node([], data=b"x"), "1 links and 0 sizes"),
-        (encode_field(2, b"") + file_node([(HELLO, 5)]), "without a CID"),
+        (encode_field(2, encode_field(1, cid_bytes(HELLO))) + file_node([], data=b"x"), "1 links but 0 sizes"),
+        (encode_field(2, b"") + file_node([(HELLO, 5)]), "has no CID"),
         (encode_field(2, encode_field(1, b"\x01\x55")) + file_node([(HELLO, 5)]), "not a CID"),
         (encode_field(2, encode_field(1, cid_bytes(HELLO)) * 2) + file_node([]), "field 1"),
         (encode_field(2, encode_field(2, b"name")) + file_node([]), "field 2"),
@@ -281,7 +281,7 @@ def test_only_the_blocks_of_the_range_are_read() -> None:
 
 def test_a_content_beyond_the_cap_is_refused_at_its_root() -> None:
     dag = build(content(2 * LEAF_BYTES))
-    with pytest.raises(MalformedInput, match="at most"):
+    with pytest.raises(MalformedInput, match="the limit is"):
         read(dag.root, {dag.root: dag.blocks[dag.root]}, max_bytes=2 * LEAF_BYTES - 1)
 
 
@@ -310,7 +310,7 @@ def test_a_tree_that_names_itself_over_and_over_costs_few_blocks(monkeypatch: py
     root, blocks = repetitive(3)
     with pytest.raises(MalformedInput, match="blocks"):
         missing(root, blocks)
-    with pytest.raises(MalformedInput, match="at most"):
+    with pytest.raises(MalformedInput, match="the limit is"):
         read(root, blocks, max_bytes=2**20)
     with pytest.raises(MalformedInput, match="blocks"):
         read(root, blocks, max_bytes=2**60)

@@ -138,7 +138,7 @@ async def test_the_main_text_comes_as_markdown(monkeypatch: pytest.MonkeyPatch) 
     async with open_parser(max_processes=1) as parser:
         found = json.loads((await parser.extract(capture, fields)).records)
         monkeypatch.setitem(sys.modules, "trafilatura", None)  # as where it isn't installed
-        with pytest.raises(TaskFailed, match="without its extra markdown"):
+        with pytest.raises(TaskFailed, match="markdown extra is not installed"):
             await parser.extract(capture, fields)
 
     markdown = found["text"]

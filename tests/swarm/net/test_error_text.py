@@ -79,7 +79,7 @@ def test_a_port_where_nobody_listens_is_a_refused_connection(ask: Callable[[str]
 
 @ASKING
 def test_silence_is_no_answer_in_time(ask: Callable[[str], Any], silent: str) -> None:
-    assert reason_of(fault_of(ask, silent)) == "no answer in time"
+    assert reason_of(fault_of(ask, silent)) == "timed out"
 
 
 def test_what_no_system_gave_is_said_as_it_is() -> None:

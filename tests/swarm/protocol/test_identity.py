@@ -85,7 +85,7 @@ def test_a_directory_of_something_else_is_refused_and_left_alone(tmp_path: Path)
     (tmp_path / "thesis.txt").write_text("…")
     before = mode(tmp_path)
 
-    with pytest.raises(ConfigurationError, match="other files"), open_identity(tmp_path):
+    with pytest.raises(ConfigurationError, match="is not empty"), open_identity(tmp_path):
         pass
 
     assert mode(tmp_path) == before

@@ -16,7 +16,7 @@ SHAPES = {
         b"}}]}",
     ),
     "gossip": ("swarm.wire", "Announcement", b'{"later":', b"}"),
-    "an answer of the door": ("swarm.protocol.poll", "TurnAnswer", b'{"frame":"turn","n":1,"later":', b"}"),
+    "a poll response": ("swarm.protocol.poll", "PollResponse", b'{"frame":"turn","n":1,"later":', b"}"),
     "a manifest": ("swarm.content.manifest", "Manifest", b'{"meta":{"a":', b"}}"),
 }
 #: In a process of its own, since what is tested is that the process lives. eth_account brings py_ecc.
@@ -29,8 +29,8 @@ module, shape, head, tail, depth = sys.argv[1:]
 body = head.encode() + b"[" * int(depth) + b"]" * int(depth) + tail.encode()
 try:
     decode(body, getattr(importlib.import_module(module), shape))
-except MalformedInput as fault:
-    print(fault)
+except MalformedInput as exc:
+    print(exc)
 """
 
 

@@ -121,7 +121,7 @@ def test_a_completion_that_was_changed_is_found(field: str, value: Any) -> None:
     changed = msgspec.structs.replace(PAID.completion, **{field: value})
     fault = check_receipt(Receipt(v=1, completion=changed, acceptance=PAID.acceptance))
     assert fault is not None
-    assert "completion isn't signed by its worker" in fault
+    assert "completion is not signed by its worker" in fault
 
 
 @pytest.mark.parametrize("receipt", [PAID, UNPAID], ids=["paid", "unpaid"])
@@ -143,13 +143,13 @@ def test_an_acceptance_that_was_changed_is_found(receipt: Receipt, field: str, v
     changed = msgspec.structs.replace(receipt.acceptance, **{field: value})
     fault = check_receipt(Receipt(v=1, completion=receipt.completion, acceptance=changed))
     assert fault is not None
-    assert "acceptance isn't signed by" in fault
+    assert "acceptance is not signed by" in fault
 
 
 def test_an_acceptance_of_another_completion_is_found() -> None:
     fault = check_receipt(Receipt(v=1, completion=PAID.completion, acceptance=REPLAYED.acceptance))
     assert fault is not None
-    assert "acceptance isn't signed by" in fault
+    assert "acceptance is not signed by" in fault
 
 
 def test_a_receipt_by_somebody_else_than_expected_says_by_whom() -> None:

@@ -82,7 +82,7 @@ def test_our_own_output_is_a_list_and_keeps_its_fields(read: Read) -> None:
 
 def test_records_without_a_url_are_reported(read: Read, capsys: pytest.CaptureFixture[str]) -> None:
     assert read('[\n{"url": $A},\n{"url": null},\n{"url": []},\n{"name": "tea"},\n{}]') == {A: []}
-    assert "rows without a URL, left out: 4, the first on line 3" in capsys.readouterr().err
+    assert "skipped rows without a URL: 4, first on line 3" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("indent", [None, 2])
@@ -97,9 +97,9 @@ def test_records_may_span_chunks(read: Read, indent: int | None) -> None:
         ('{"url": $A}\n{"url": "https://sho', "invalid JSON on line 2: Unterminated string"),
         ("[$A,\n$B", "invalid JSON on line 2"),
         ("[$A,\n", "invalid JSON on line 2"),
-        ("[$A,\n7]", "list:2: '7' can't be fetched"),
-        ("[]", "holds no URL"),
-        ('{"from": $A, "to": $B}', "several columns hold URLs: from, to"),
+        ("[$A,\n7]", "list:2: invalid URL '7'"),
+        ("[]", "contains no URLs"),
+        ('{"from": $A, "to": $B}', "several columns contain URLs: from, to"),
         ('{"next": $A, "items": [{"url": $B}]}', "URLs nested under 'items'"),
         ('{"url": {"0": $A, "1": $B}}', "URLs nested under 'url'"),
     ],
@@ -159,7 +159,7 @@ def test_sheet_layouts_give_the_same_urls(read: Read, rows: list[list[object]]) 
 
 
 def test_errors_name_the_row_of_the_sheet(read: Read) -> None:
-    with pytest.raises(ConfigurationError, match="list:4: 'soon'"):
+    with pytest.raises(ConfigurationError, match="list:4: invalid URL 'soon'"):
         read(make_workbook(["url", "note"], [A, "two\nlines"], [], ["soon"], [B]))
 
 

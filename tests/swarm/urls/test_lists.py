@@ -64,9 +64,9 @@ def test_two_urls_that_run_together_are_a_fault_that_names_the_line(first: str) 
     _, entry = read(f"http://a.example/0\n{first}http://b.example/2.html\n".encode())
 
     assert isinstance(entry, InvalidLine)
-    assert (entry.line, entry.why) == (2, "two URLs without a line end between them")
+    assert (entry.line, entry.why) == (2, "two URLs without a line break between them")
     assert entry.hint is not None
-    assert entry.hint.startswith("http://b.example/2.html goes on a line of its own")
+    assert entry.hint.startswith("put http://b.example/2.html on its own line")
 
 
 @pytest.mark.parametrize(
@@ -106,7 +106,7 @@ def test_the_name_of_a_file_is_no_host(name: str) -> None:
     (entry,) = read(name.encode())
 
     assert isinstance(entry, InvalidLine)
-    assert entry.hint == f"write the whole URL, such as https://example.com/{name}"
+    assert entry.hint == f"use the full URL, such as https://example.com/{name}"
 
 
 @pytest.mark.parametrize("url", ["example.com/report.pdf", "get.zip/", "a.sh/index.html"])
@@ -125,7 +125,7 @@ def test_a_host_needs_no_scheme(url: str) -> None:
         ("www,example.com", "did you mean https://www.example.com?"),
         ("[P1](http://a.example/1.html)", "did you mean http://a.example/1.html?"),
         ("127.0.0.1:8000/x", "did you mean http://127.0.0.1:8000/x?"),
-        ("/path/x", "what begins with # is left out"),
+        ("/path/x", "start a line with # to skip it"),
     ],
 )
 def test_what_is_suggested_is_the_url_that_was_meant(typed: str, hint: str) -> None:

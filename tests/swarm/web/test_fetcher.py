@@ -209,7 +209,7 @@ async def test_a_site_that_says_nothing_fails_with_timeout() -> None:
         release.set()
 
     assert failure.reason == "timeout"
-    assert failure.detail == "no whole answer within 0.2 s"
+    assert failure.detail == "no complete response within 0.2 s"
 
 
 async def test_a_site_that_drips_for_ever_fails_with_timeout() -> None:
@@ -628,7 +628,7 @@ async def test_a_rate_limited_robots_query_is_repeated_and_a_lasting_outage_fail
 
 async def test_a_door_that_is_away_defers_the_task() -> None:
     async def away(origin: str) -> RobotsAnswer:
-        raise ApiUnreachable("http://door.example", "nobody answers")
+        raise ApiUnreachable("http://root.example", "timed out")
 
     with open_site({"/": reply()}) as site, pytest.raises(TaskDeferred):
         await get(f"{site.url}/", away)

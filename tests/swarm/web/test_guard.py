@@ -124,7 +124,7 @@ async def test_an_owner_may_open_one_network_and_no_other() -> None:
 
 
 def test_a_network_that_is_none_is_a_configuration_error() -> None:
-    with pytest.raises(ConfigurationError, match=r"'10\.1\.0\.0/99' isn't a network"):
+    with pytest.raises(ConfigurationError, match=r"'10\.1\.0\.0/99' is not a network"):
         Guard(allow_networks=("10.1.0.0/99",))
 
 

@@ -148,7 +148,7 @@ def test_407_from_a_proxy_is_a_failure(site: Site, capsys: pytest.CaptureFixture
         code, out, err = tried(capsys, f"{site.url}/", "--proxy", proxy.url)
 
     assert (code, out) == (1, "")
-    assert "connect: the proxy answered 407; check the user and password" in err
+    assert "connect: the proxy returned HTTP 407; check the user and password" in err
 
 
 async def test_proxy_resolves_names_that_are_unknown_locally(site: Site) -> None:
@@ -245,9 +245,9 @@ def test_a_socks_proxy_connects_for_us(site: Site, capsys: pytest.CaptureFixture
         _, _, nobody = tried(capsys, f"{site.url}/", "--proxy", f"socks5://{where}")
 
     assert json.loads(out)["h"] == "here"
-    assert "its rules don't allow it" in refused
-    assert "doesn't take the user and password" in unknown
-    assert "wants another login" in nobody
+    assert "not allowed by its rules" in refused
+    assert "rejected the user name and password" in unknown
+    assert "requires different authentication" in nobody
     assert len(pages(site)) == 1
 
 
@@ -266,7 +266,7 @@ async def test_a_proxy_reads_nothing_of_what_is_encrypted(tmp_path: Path) -> Non
             with tunnel(site.port, 200) as (proxy, heard):
                 options = read_options({"proxy": proxy, "cookies": {"session": "4f2a"}})
                 assert (await fetcher.get(url, options=options)).body == b"safe"
-            with tunnel(site.port, 407) as (proxy, _), pytest.raises(TaskFailed, match="the proxy answered 407"):
+            with tunnel(site.port, 407) as (proxy, _), pytest.raises(TaskFailed, match="the proxy returned HTTP 407"):
                 await fetcher.get(url, options=read_options({"proxy": proxy}))
 
     assert pages(site)[0].headers["cookie"] == "session=4f2a"
@@ -281,7 +281,7 @@ async def test_a_proxy_is_told_an_address_of_ipv6_in_brackets() -> None:
         return RobotsAnswer(origin=origin, rules="", fresh_s=3600)
 
     async with open_fetcher(FetchSettings(allow_private=True), robots=no_rules, worker="0x" + "0" * 40) as fetcher:
-        with tunnel(0, 407) as (proxy, heard), pytest.raises(TaskFailed, match="the proxy answered 407"):
+        with tunnel(0, 407) as (proxy, heard), pytest.raises(TaskFailed, match="the proxy returned HTTP 407"):
             await fetcher.get("https://[::1]/", options=read_options({"proxy": proxy}))
 
     assert heard[0].startswith(b"CONNECT [::1]:443 ")
