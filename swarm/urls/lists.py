@@ -1,7 +1,7 @@
 """Parsing of user-supplied URL lists: one URL per line, or a table with a URL column. No I/O.
 
 Quotes, brackets, commas and comments around a URL are removed, and a line may contain several URLs. Ambiguous input is
-never resolved silently: it yields a ``InvalidLine``, or a ``ListedUrl`` that records the assumption.
+never resolved silently: it yields an ``InvalidLine``, or a ``ListedUrl`` that records the assumption.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A schedule as somebody meets it who wants a table each Monday."""
+"""A weekly scheduled crawl, end to end."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.acceptance.harness import Scene, until
 from tests.patience import TEST_TIMEOUT_S
 
 
-def test_a_shop_is_crawled_by_itself_and_its_rows_are_had_by_the_name_of_the_schedule(scene: Scene) -> None:
+def test_scheduled_crawl_results_are_available_by_schedule_name(scene: Scene) -> None:
     root = scene.root("--p2p", "off", "--allow-private", "on", "--host-rate", "0")
     scene.worker(root, "--p2p", "off", "--allow-private", "on", name="alice")
     site = scene.site("--pages", "3")
@@ -32,6 +32,6 @@ def test_a_shop_is_crawled_by_itself_and_its_rows_are_had_by_the_name_of_the_sch
     assert rows
     assert {row["_change"] for row in rows} == {"new"}
     assert scene.swarm("results", "shop").count("\n") == len(rows)
-    until(lambda: "still going" not in scene.swarm("schedule", "list"), "the run to have ended")
+    until(lambda: "still running" not in scene.swarm("schedule", "list"), "the run to finish")
     assert f"{len(rows)} completed" in scene.swarm("schedule", "list")
     assert job in scene.swarm("schedule", "show", "shop")

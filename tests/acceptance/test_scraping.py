@@ -1,4 +1,4 @@
-"""What people ask of pages, through a real root and worker."""
+"""Extraction and request options with a real root and worker."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ def site() -> Iterator[Site]:
 
 
 def rows_of(scene: Scene, *options: str) -> list[dict[str, Any]]:
-    """The rows of the latest job, once it has ended."""
+    """Wait for the latest job and return its rows."""
     file = scene.directory / "rows.jsonl"
     scene.swarm("results", "-o", str(file), *options)
     return [json.loads(line) for line in file.read_text().splitlines()]
 
 
-def test_a_worker_takes_data_without_selectors(scene: Scene, site: Site) -> None:
+def test_markdown_links_json_ld_and_schema(scene: Scene, site: Site) -> None:
     root = scene.root("--allow-private", "on")
     scene.worker(root, "--allow-private", "on", name="alice")
     schema = scene.directory / "schema.json"
@@ -50,29 +50,33 @@ def test_a_worker_takes_data_without_selectors(scene: Scene, site: Site) -> None
     assert broken["_detail"] == "price: 4.2 is greater than the maximum of 4"
 
 
-def test_what_requests_carry_reaches_the_site_and_nobody_else(scene: Scene) -> None:
-    def found(asked: ReceivedRequest) -> bytes:
-        who = asked.headers.get("authorization", "nobody")
-        return reply(f"<h1>{asked.method} {asked.body.decode()}</h1><p>{len(who)}</p>".encode())
+def test_credentials_reach_the_site_and_do_not_leak(scene: Scene) -> None:
+    def search(request: ReceivedRequest) -> bytes:
+        authorization = request.headers.get("authorization", "nobody")
+        return reply(f"<h1>{request.method} {request.body.decode()}</h1><p>{len(authorization)}</p>".encode())
 
     root = scene.root("--allow-private", "on")
     worker = scene.worker(root, "--allow-private", "on", name="alice")
     secrets = ("q=s3cret", "Bearer s3cret", "s3cret-cookie")
-    own = ("--body", secrets[0], "-H", f"Authorization: {secrets[1]}", "--cookie", f"session={secrets[2]}")
+    credentials = ("--body", secrets[0], "-H", f"Authorization: {secrets[1]}", "--cookie", f"session={secrets[2]}")
     html = {"Content-Type": "text/html"}
     pages = {"/": reply(b"<a href=/club>in</a>", headers=html), "/club": reply(b"<h1>club</h1>", headers=html)}
-    with open_site({"/robots.txt": reply(b""), "/search": found, **pages}) as site:
-        scene.swarm("submit", f"{site.url}/search", *own, "-e", "asked=h1::text", "-e", "known=p::text", "--detach")
+    with open_site({"/robots.txt": reply(b""), "/search": search, **pages}) as site:
+        scene.swarm(
+            "submit", f"{site.url}/search", *credentials, "-e", "asked=h1::text", "-e", "known=p::text", "--detach"
+        )
         (row,) = rows_of(scene)
-        (asked,) = [asked for asked in site.requests if asked.target == "/search"]
-        crawled = scene.swarm("crawl", f"{site.url}/", *own[2:], "-e", "title=h1::text")
-        (inside,) = [asked for asked in site.requests if asked.target == "/club"]
+        (request,) = [request for request in site.requests if request.target == "/search"]
+        crawled = scene.swarm("crawl", f"{site.url}/", *credentials[2:], "-e", "title=h1::text")
+        (inside,) = [request for request in site.requests if request.target == "/club"]
 
     assert (row["asked"], row["known"]) == ("POST q=s3cret", str(len(secrets[1])))
-    assert asked.headers["cookie"] == f"session={secrets[2]}"
+    assert request.headers["cookie"] == f"session={secrets[2]}"
     assert json.loads(crawled)["title"] == "club"
     assert (inside.headers["authorization"], inside.headers["cookie"]) == (secrets[1], f"session={secrets[2]}")
-    told = [crawled, scene.swarm("show", row["_task"]), scene.swarm("show", row["_task"], "--json")]
-    told += [process.log.read_text() + process.out.read_text() for process in scene.running]
-    told += [str(file.read_bytes()) for file in worker.data.rglob("*") if file.is_file() and "blocks" not in file.parts]
-    assert not [secret for secret in secrets[1:] for text in told if secret in text]
+    outputs = [crawled, scene.swarm("show", row["_task"]), scene.swarm("show", row["_task"], "--json")]
+    outputs += [process.log.read_text() + process.out.read_text() for process in scene.running]
+    outputs += [
+        str(file.read_bytes()) for file in worker.data.rglob("*") if file.is_file() and "blocks" not in file.parts
+    ]
+    assert not [secret for secret in secrets[1:] for text in outputs if secret in text]

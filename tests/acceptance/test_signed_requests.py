@@ -1,4 +1,4 @@
-"""A swarm that signs its requests, as a site sees it: it knows who asks, until that worker is revoked."""
+"""Signed requests and key revocation, from a site's point of view."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from tests.signed import check_request
 from tests.sites import open_site, redirect, reply
 
 AGENT = "https://bots.example"
-#: After which sites, too, have forgotten a revoked key, seconds.
+#: The time within which a revoked key must expire, including from sites' caches.
 GONE_WITHIN_S = 60.0
 
 
-def test_a_site_knows_who_asks_until_the_worker_is_revoked(scene: Scene) -> None:
+def test_signatures_verify_until_the_worker_is_revoked(scene: Scene) -> None:
     with open_site({"/old": redirect("/new"), "/new": reply(b"<h1>Tea</h1>")}) as site:
         root = scene.root("--p2p", "off", "--allow-private", "on", "--signature-agent", AGENT)
         alice = scene.worker(root, "--p2p", "off", "--allow-private", "on", name="alice")
@@ -25,12 +25,15 @@ def test_a_site_knows_who_asks_until_the_worker_is_revoked(scene: Scene) -> None
         job = root.api.submit([{"kind": "scrape", "urls": [f"{site.url}/old"], "spec": {"extract": {"t": "h1"}}}])
         assert root.api.wait_done(job["job"])["counts"] == {"completed": 1}
 
-        signed = [(one.target, check_request(site.url, one, directory().content)["keyid"]) for one in site.requests]
-        (_, roots), (_, workers), _ = signed
-        assert signed == [("/robots.txt", roots), ("/old", workers), ("/new", workers)]
-        assert roots != workers
+        signed = [
+            (request.target, check_request(site.url, request, directory().content)["keyid"])
+            for request in site.requests
+        ]
+        (_, root_key), (_, worker_key), _ = signed
+        assert signed == [("/robots.txt", root_key), ("/old", worker_key), ("/new", worker_key)]
+        assert root_key != worker_key
 
         assert alice.address is not None
         root.api.call("POST", "/v1/admin/revoke", {"owner": alice.address, "why": "lost"}).ok()
-        kept_s = int(directory().headers["Cache-Control"].rpartition("=")[2])
-        until(lambda: workers not in directory().text, "the key to be gone", within_s=GONE_WITHIN_S - kept_s)
+        max_age_s = int(directory().headers["Cache-Control"].rpartition("=")[2])
+        until(lambda: worker_key not in directory().text, "the key to be gone", within_s=GONE_WITHIN_S - max_age_s)

@@ -48,7 +48,7 @@ def test_workers_share_a_rotated_session_cookie_on_a_site_with_a_private_ca(scen
             start = [f"{site.url}/"]
             job = root.api.submit([{"kind": "crawl-page", "urls": start}], crawl={"start": start}, request=request)
             root.api.wait_done(job["job"], guard=workers)
-        return [asked.headers.get("cookie") for asked in site.requests if asked.target in items]
+        return [received.headers.get("cookie") for received in site.requests if received.target in items]
 
     assert crawl({}) == ["session=s3cret"] * 20
     assert crawl({"cookies": {"session": "old"}}) == ["session=s3cret"] * 20

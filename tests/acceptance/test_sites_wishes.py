@@ -1,4 +1,4 @@
-"""What sites ask for is heeded by a whole swarm of real processes: crawl-delays, and waits within reason."""
+"""Crawl-delay and Retry-After across a swarm of real processes."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ from tests.postgres import Postgres
 CRAWL_DELAY_S = 2.0
 NAMES = ("alice", "bob", "carol", "dave", "erin", "frank", "grace", "heidi", "ivan", "judy")
 PAGES = 12
-#: So many are killed with a task of the site in hand; the last of them comes back at once.
+#: The number of workers killed while holding a task. The last one is restarted immediately.
 KILLED = 3
-#: The site's clock and the ledger's are one; what is told of it is rounded.
+#: The site and the ledger share a clock, but reported times are rounded.
 ROUNDING_S = 0.001
 
 
@@ -37,9 +37,7 @@ def page(url: str, **more: Any) -> dict[str, Any]:
     return {"kind": "scrape", "urls": [url], "spec": {"extract": {"title": "h1::text"}}, **more}
 
 
-def test_a_crawl_delay_holds_on_two_roots_and_ten_workers_of_which_some_are_killed(
-    scene: Scene, postgres: Postgres, kubo: Kubo
-) -> None:
+def test_crawl_delay_holds_across_roots_and_worker_crashes(scene: Scene, postgres: Postgres, kubo: Kubo) -> None:
     log = scene.directory / "requests.jsonl"
     site = scene.site(
         *("--pages", str(PAGES), "--delay", "0.7", "--crawl-delay", str(CRAWL_DELAY_S), "--log", str(log))
@@ -50,21 +48,24 @@ def test_a_crawl_delay_holds_on_two_roots_and_ten_workers_of_which_some_are_kill
     )
     one = scene.root(*options, name="one")
     two = second_root(scene, one, *options)
-    how = ("--slots", "2", "--allow-private", "on", "--p2p", "off")
-    workers = [scene.worker((one, two)[number % 2], *how, name=name, wait=False) for number, name in enumerate(NAMES)]
+    worker_options = ("--slots", "2", "--allow-private", "on", "--p2p", "off")
+    workers = [
+        scene.worker((one, two)[number % 2], *worker_options, name=name, wait=False)
+        for number, name in enumerate(NAMES)
+    ]
     for worker in workers:
         worker.wait_listed()
     urls = [f"{site}/item/{number}" for number in range(1, PAGES + 1)]
     job = one.api.submit([page(url, max_attempts=9) for url in urls])["job"]
 
     killed: list[Worker] = []
-    seen = len(_asked(log))
+    seen = len(_read_requests(log))
     while len(killed) < KILLED:
-        until(lambda seen=seen: len(_asked(log)) > seen, "a worker to be at the site")
-        with _frozen(scene):  # the site still thinks about the page, or has just sent it
-            asked = _asked(log)
-            seen = len(asked)
-            holder = _holder(two, job, workers, asked[-1]["path"])
+        until(lambda seen=seen: len(_read_requests(log)) > seen, "a worker to be at the site")
+        with _frozen(scene):  # the response is pending or has just been sent
+            requests = _read_requests(log)
+            seen = len(requests)
+            holder = _holder(two, job, workers, requests[-1]["path"])
             if holder is not None:
                 holder.kill()
                 killed.append(holder)
@@ -74,28 +75,28 @@ def test_a_crawl_delay_holds_on_two_roots_and_ten_workers_of_which_some_are_kill
     histories = [one.api.history(task["id"]) for task in one.api.tasks_of(job)]
     for history in histories:
         assert_finished_once(history)
-    asked_at = [entry["at"] for entry in _asked(log)]
-    gaps_s = [later - earlier for earlier, later in pairwise(asked_at)]
-    print(f"{len(asked_at)} requests, {min(gaps_s):.3f} s apart at least")
-    assert len(asked_at) >= PAGES
+    request_times = [entry["at"] for entry in _read_requests(log)]
+    gaps_s = [later - earlier for earlier, later in pairwise(request_times)]
+    print(f"{len(request_times)} requests, {min(gaps_s):.3f} s apart at least")
+    assert len(request_times) >= PAGES
     assert min(gaps_s) >= CRAWL_DELAY_S - ROUNDING_S
     events = [event for history in histories for event in history]
     ends = [event["at"] for event in events if event.get("source") == "active" != event["to"]]
     lost = [event for event in events if event["move"] == "lease_expired"]
     assert len(lost) >= KILLED - 1
-    for at in asked_at:  # not only from request to request: from the end of whatever was granted, a lease's too
+    for at in request_times:  # the delay also applies after a lease ends for any reason
         assert not [end for end in ends if end - ROUNDING_S < at < end + CRAWL_DELAY_S - ROUNDING_S]
 
 
-def _asked(log: Path) -> list[dict[str, Any]]:
-    """What the site was asked for, but for its robots.txt, in order."""
+def _read_requests(log: Path) -> list[dict[str, Any]]:
+    """Return the site's request log without robots.txt."""
     lines = [json.loads(line) for line in log.read_text().splitlines()]
     return [line for line in lines if line["path"] != "/robots.txt"]
 
 
 @contextlib.contextmanager
 def _frozen(scene: Scene) -> Iterator[None]:
-    """The site answers nobody while the block is open."""
+    """Suspend the site's process."""
     (site,) = [process for process in scene.running if process.name == "site"]
     site.signal(signal.SIGSTOP)
     try:
@@ -105,37 +106,37 @@ def _frozen(scene: Scene) -> Iterator[None]:
 
 
 def _holder(root: Root, job: str, workers: Sequence[Worker], path: str) -> Worker | None:
-    """The live worker that holds the task of a page of the site."""
+    """Return the live worker that holds the task for a path."""
     active = root.api.call("GET", "/v1/tasks", job=job, status="active", limit=10).ok()["items"]
     holding = {task["assignee"] for task in active if task["urls"][0].endswith(path)}
     return next((worker for worker in workers if worker.address in holding and worker.process.alive), None)
 
 
-def test_an_endless_retry_after_binds_only_the_worker_that_was_told_and_only_for_an_hour(scene: Scene) -> None:
+def test_huge_retry_after_pauses_only_that_worker_for_an_hour(scene: Scene) -> None:
     site = scene.site("--pages", "3")
     root = scene.root("--host-rate", "0", "--p2p", "off", "--allow-private", "on")
-    how = ("--slots", "4", "--allow-private", "on", "--p2p", "off")
-    alice = scene.worker(root, *how, name="alice")
-    said = {
+    worker_options = ("--slots", "4", "--allow-private", "on", "--p2p", "off")
+    alice = scene.worker(root, *worker_options, name="alice")
+    expected = {
         "/status/429?retry_after=1000000000": "blocked",
         "/status/429?retry_after=Fri,%2031%20Dec%209999%2023:59:59%20GMT": "blocked",
         "/status/503?retry_after=1e999": "http_5xx",
         "/status/403?retry_after=-1%20soon": "forbidden",
     }
-    job = root.api.submit([page(f"{site}{path}", max_attempts=1) for path in said])["job"]
-    assert root.api.wait_done(job, guard=[alice.process])["counts"] == {"failed": len(said)}
-    found = {task["urls"][0].removeprefix(site): task["reason"] for task in root.api.tasks_of(job)}
-    assert found == said
+    job = root.api.submit([page(f"{site}{path}", max_attempts=1) for path in expected])["job"]
+    assert root.api.wait_done(job, guard=[alice.process])["counts"] == {"failed": len(expected)}
+    reasons = {task["urls"][0].removeprefix(site): task["reason"] for task in root.api.tasks_of(job)}
+    assert reasons == expected
     assert not [event for event in alice.process.events() if "malformed" in json.dumps(event)]
 
     later = root.api.submit([page(f"{site}/item/1")])
-    (why,) = _refusals(root, later["tasks"][0]["id"])
-    assert why["code"] == "cooling_off"
-    assert 3_000 < why["retry_after_s"] <= 3_600
-    scene.worker(root, *how, name="bob")
+    (refusal,) = _refusals(root, later["tasks"][0]["id"])
+    assert refusal["code"] == "cooling_off"
+    assert 3_000 < refusal["retry_after_s"] <= 3_600
+    scene.worker(root, *worker_options, name="bob")
     assert root.api.wait_done(later["job"])["counts"] == {"completed": 1}
 
 
 def _refusals(root: Root, task: str) -> list[dict[str, Any]]:
-    why = root.api.call("GET", f"/v1/tasks/{task}/why").ok()
-    return [worker["refusal"] for worker in why["workers"]]
+    explanation = root.api.call("GET", f"/v1/tasks/{task}/why").ok()
+    return [worker["refusal"] for worker in explanation["workers"]]

@@ -1,4 +1,4 @@
-"""A supervisor such as systemd is told when a service is ready, and not before."""
+"""Readiness notification for supervisors such as systemd."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.acceptance.harness import Scene
 from tests.patience import TEST_TIMEOUT_S
 
 
-def test_root_and_worker_say_when_they_are_ready(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_root_and_worker_notify_when_ready(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:
         supervisor.bind(str(scene.directory / "notify"))
         supervisor.settimeout(TEST_TIMEOUT_S)
@@ -24,6 +24,6 @@ def test_root_and_worker_say_when_they_are_ready(scene: Scene, monkeypatch: pyte
         assert supervisor.recv(100) == b"READY=1"
 
 
-def test_a_supervisor_that_is_out_of_reach_is_no_fault(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreachable_supervisor_is_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", "/run/of-the-host/notify")
     notify_ready()

@@ -1,6 +1,6 @@
-"""What a browser shows, a requester gets: each case is one page, asked for by a real worker of a real root.
+"""End-to-end checks that each recorded response yields what a browser would show.
 
-One root and one worker serve all cases, which are submitted together. CONTRIBUTING.md says how to add one.
+One root and one worker run all cases as a single job. See CONTRIBUTING.md for how to add a case.
 """
 
 from __future__ import annotations
@@ -22,25 +22,25 @@ CASES = read_cases()
 
 @pytest.fixture(scope="module")
 def results(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mapping[str, Result | str]]:
-    """What became of each case by its name; of one that hasn't ended in time, why."""
+    """The result of each case by name, or the timeout message if it did not finish."""
     robots = {case.name: case.robots for case in CASES}
     with open_hosts(robots) as origins, Scene(tmp_path_factory.mktemp("conformance")) as scene:
         limits = ("--host-rate", "0", "--newcomer-budget", "0", "--first-lease", f"{TEST_TIMEOUT_S:g}")
         root = scene.root("--p2p", "off", "--allow-private", "on", *limits)
-        how = ("--p2p", "off", "--allow-private", "on", "--slots", "16")
-        worker = scene.worker(root, *how, name="alice")
+        options = ("--p2p", "off", "--allow-private", "on", "--slots", "16")
+        worker = scene.worker(root, *options, name="alice")
         with Client(root.url, root.operator_key) as client:
             job = client.submit([case.task(origins[case.name]) for case in CASES]).job
-            late = ""
+            timeout_error = ""
             try:
                 root.api.wait_done(job, guard=[worker.process])
-            except WaitTimeout as fault:
-                late = str(fault)
-            yield dict.fromkeys(robots, late) | {result.meta["case"]: result for result in client.results(job)}
+            except WaitTimeout as exc:
+                timeout_error = str(exc)
+            yield dict.fromkeys(robots, timeout_error) | {result.meta["case"]: result for result in client.results(job)}
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
-def test_the_page_gives_what_a_browser_would_show(case: Case, results: Mapping[str, Result | str]) -> None:
+def test_recorded_response_yields_expected_rows(case: Case, results: Mapping[str, Result | str]) -> None:
     result = results[case.name]
     assert isinstance(result, Result), result
     assert result.problem is None

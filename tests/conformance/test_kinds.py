@@ -1,6 +1,6 @@
-"""``swarm crawl`` with no option but ``-e`` finds on each kind of site what a person would, once, and ends by itself.
+"""With default options, a crawl finds every item of each site model exactly once and terminates.
 
-One root and one worker crawl all of them at once, each at a loopback address of its own.
+One root and one worker crawl all sites concurrently, each on its own loopback address.
 """
 
 from __future__ import annotations
@@ -26,18 +26,15 @@ pytestmark = [pytest.mark.acceptance, pytest.mark.xdist_group("kinds")]
 
 
 @attrs.frozen
-class Found:
-    """What a crawl of a kind came to."""
-
+class CrawlResult:
     site: SiteModel
     titles: Counter[str]
-    asked: Counter[str]
-    late: str
+    requests: Counter[str]
+    timeout_error: str
 
 
 @pytest.fixture(scope="module")
-def crawls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mapping[str, Found]]:
-    """What was found on each kind of site."""
+def crawls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mapping[str, CrawlResult]]:
     sites = {name: SiteModel() for name in KINDS}
     for name, fill in KINDS.items():
         fill(sites[name])
@@ -54,25 +51,25 @@ def crawls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mapping[str, Fo
                 )
                 for name, each in served.items()
             }
-            found = {}
+            results = {}
             for name, job in jobs.items():
-                late = ""
+                timeout_error = ""
                 try:
                     root.api.wait_done(job, guard=[worker.process])
-                except WaitTimeout as fault:
-                    late = str(fault)
+                except WaitTimeout as exc:
+                    timeout_error = str(exc)
                     client.cancel_job(job)
                 titles = Counter(str(record["title"]) for result in client.results(job) for record in result.records)
-                found[name] = Found(sites[name], titles, served[name].requests, late)
-            yield found
+                results[name] = CrawlResult(sites[name], titles, served[name].requests, timeout_error)
+            yield results
 
 
 @pytest.mark.parametrize("name", KINDS)
-def test_a_crawl_finds_what_a_person_would_expect(name: str, crawls: Mapping[str, Found]) -> None:
-    found = crawls[name]
+def test_crawl_finds_every_item_once(name: str, crawls: Mapping[str, CrawlResult]) -> None:
+    result = crawls[name]
 
-    assert not found.late
-    expected = Counter(found.site.titles)
-    assert not expected - found.titles, "missing"
-    assert not {title: times for title, times in found.titles.items() if title in expected and times > 1}, "twice"
-    assert found.asked.total() <= len(found.site.pages) + found.site.max_extra_requests
+    assert not result.timeout_error
+    expected = Counter(result.site.titles)
+    assert not expected - result.titles, "missing"
+    assert not {title: times for title, times in result.titles.items() if title in expected and times > 1}, "twice"
+    assert result.requests.total() <= len(result.site.pages) + result.site.max_extra_requests

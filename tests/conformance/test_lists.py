@@ -1,4 +1,4 @@
-"""Lists of URLs as people bring them, byte for byte, and the tasks that have to come of them: ``lists/cases.toml``."""
+"""Real-world URL list files and the tasks they must produce. The cases are in ``lists/cases.toml``."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ LISTS = Path(__file__).parent / "lists"
 
 
 class Expected(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A task: its URL, and the other cells of the rows that have it."""
+    """A task's URL, and the other cells of its rows."""
 
     url: str
     rows: list[dict[str, str]] = []
 
 
 class Case(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A list and what has to come of it: ``tasks``, or an ``error`` and nothing submitted.
+    """A list file with its expected ``tasks``, or an ``error`` that prevents submission.
 
     Args:
-        source: where such a list was seen.
-        arguments: what is given beside the file.
-        notice: what a person has to be told of it.
+        source: The report that the case is based on.
+        arguments: Additional command-line arguments.
+        notice: Text that must appear on stderr.
     """
 
     name: str
@@ -47,7 +47,7 @@ CASES = msgspec.toml.decode((LISTS / "cases.toml").read_bytes(), type=dict[str, 
 
 @pytest.fixture
 def api(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[FakeApi]:
-    """A api that answers, named in the environment; the lists are in the working directory."""
+    """A fake API server, configured in the environment. The lists are in the working directory."""
     monkeypatch.chdir(LISTS)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     api = FakeApi()
@@ -58,7 +58,7 @@ def api(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[FakeApi]:
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
-def test_a_list_gives_its_tasks_or_says_why_not(api: FakeApi, case: Case, capsys: pytest.CaptureFixture[str]) -> None:
+def test_list_is_submitted_or_rejected(api: FakeApi, case: Case, capsys: pytest.CaptureFixture[str]) -> None:
     code = run(cli, ["submit", case.file, *case.arguments], program="swarm")
 
     err = capsys.readouterr().err

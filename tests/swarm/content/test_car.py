@@ -1,4 +1,4 @@
-"""CARs: what is written can be read, however it is cut; anything else is refused."""
+"""CAR encoding and incremental parsing."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ def read(pieces: Iterable[bytes]) -> list[tuple[str, bytes]]:
 
 
 @given(st.lists(st.integers(0, len(CAR)), max_size=20))
-def test_blocks_come_out_as_they_went_in_however_the_stream_is_cut(cuts: list[int]) -> None:
+def test_blocks_round_trip_with_any_chunking(cuts: list[int]) -> None:
     edges = itertools.pairwise([0, *sorted(cuts), len(CAR)])
     assert read(CAR[start:end] for start, end in edges) == BLOCKS
 
 
 @given(st.binary(max_size=200))
-def test_what_is_no_car_is_refused(body: bytes) -> None:
+def test_invalid_car_is_rejected(body: bytes) -> None:
     with pytest.raises(MalformedInput):
         read([body])

@@ -1,4 +1,4 @@
-"""CIDs, the blocks of a file, and walks over the blocks of peers."""
+"""CIDs, UnixFS encoding and DAG traversal."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from swarm.content.protobuf import encode_field, encode_varint, read_fields
 from swarm.content.walk import FileWalk, MissingWalk
 from swarm.errors import ContentMismatch, MalformedInput, PeerError
 
-HELLO = "bafkreibm6jg3ux5qumhcn2b3flc3tyu6dmlb4xa7u5bf44yegnrjhc4yeq"  # what Kubo says of b"hello"
+HELLO = "bafkreibm6jg3ux5qumhcn2b3flc3tyu6dmlb4xa7u5bf44yegnrjhc4yeq"  # Kubo's CID for b"hello"
 EMPTY = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku"
 
 
@@ -42,7 +42,7 @@ def content(size_bytes: int) -> bytes:
 
 
 def file_node(children: Iterable[tuple[str, int]], *, size_bytes: int | None = None, data: bytes = b"") -> bytes:
-    """A node as ``build`` would make it, but of any children."""
+    """Encode a file node with arbitrary children."""
     children = tuple(children)
     block = b"".join(
         encode_field(2, encode_field(1, cid_bytes(child)) + encode_field(2, b"") + encode_field(3, size))
@@ -56,12 +56,12 @@ def file_node(children: Iterable[tuple[str, int]], *, size_bytes: int | None = N
 # ── CIDs ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_the_cid_of_bytes_is_the_one_that_ipfs_gives_them() -> None:
+def test_raw_cid_matches_kubo() -> None:
     assert raw_cid(b"hello") == HELLO
     assert raw_cid(b"") == EMPTY
 
 
-def test_a_cid_can_be_taken_apart_and_put_together() -> None:
+def test_cid_round_trips() -> None:
     parsed = parse_cid(HELLO)
     assert parsed.codec is Codec.RAW
     assert parsed.digest == hashlib.sha256(b"hello").digest()
@@ -78,7 +78,7 @@ def test_a_cid_can_be_taken_apart_and_put_together() -> None:
         HELLO + "a",
         HELLO.upper(),
         "B" + HELLO[1:],
-        HELLO[:-1] + "r",  # another spelling of the same bytes: stray bits
+        HELLO[:-1] + "r",  # the same bytes with non-zero padding
         HELLO[:10] + "1" + HELLO[11:],
         HELLO[:10] + "=" + HELLO[11:],
         HELLO[:10] + "ſ" + HELLO[11:],  # upper() makes it an S
@@ -89,12 +89,12 @@ def test_a_cid_can_be_taken_apart_and_put_together() -> None:
         "bafkrmibm6jg3ux5qumhcn2b3flc3tyu6dmlb4xa7u5bf44yegnrjhc4yeq",  # another hash
     ],
 )
-def test_another_form_of_cid_is_refused(text: str) -> None:
+def test_unsupported_cid_form_is_rejected(text: str) -> None:
     with pytest.raises(MalformedInput):
         parse_cid(text)
 
 
-def test_bytes_that_are_not_those_of_the_cid_are_found_out() -> None:
+def test_block_hash_mismatch_is_detected() -> None:
     verify_block(HELLO, b"hello")
     with pytest.raises(ContentMismatch) as caught:
         verify_block(HELLO, b"hellO")
@@ -102,7 +102,7 @@ def test_bytes_that_are_not_those_of_the_cid_are_found_out() -> None:
 
 
 @given(st.text(max_size=70) | st.text("abcdefghijklmnopqrstuvwxyz234567", min_size=58, max_size=58).map("b".__add__))
-def test_any_text_is_a_cid_of_one_spelling_or_refused(text: str) -> None:
+def test_accepted_cid_text_is_canonical(text: str) -> None:
     try:
         parse_cid(text)
     except MalformedInput:
@@ -111,7 +111,7 @@ def test_any_text_is_a_cid_of_one_spelling_or_refused(text: str) -> None:
 
 
 @given(st.binary(max_size=40) | st.binary(min_size=32, max_size=32).map(b"\x01\x70\x12\x20".__add__))
-def test_any_bytes_are_a_binary_cid_or_refused(binary: bytes) -> None:
+def test_accepted_binary_cid_round_trips(binary: bytes) -> None:
     try:
         text = cid_from_bytes(binary)
     except MalformedInput:
@@ -123,7 +123,7 @@ def test_any_bytes_are_a_binary_cid_or_refused(binary: bytes) -> None:
 
 
 @pytest.mark.parametrize("size_bytes", [0, 1, LEAF_BYTES - 1, LEAF_BYTES])
-def test_a_content_of_up_to_a_leaf_is_one_raw_block(size_bytes: int) -> None:
+def test_small_file_is_one_raw_block(size_bytes: int) -> None:
     data = content(size_bytes)
     dag = build(data)
     assert dag.root == raw_cid(data)
@@ -131,7 +131,7 @@ def test_a_content_of_up_to_a_leaf_is_one_raw_block(size_bytes: int) -> None:
     assert links(dag.root, data) == ()
 
 
-def test_a_longer_content_is_leaves_under_a_node_that_names_their_sizes() -> None:
+def test_large_file_is_split_into_leaves() -> None:
     data = content(2 * LEAF_BYTES + 5)
     dag = build(data)
     leaves = [data[:LEAF_BYTES], data[LEAF_BYTES : 2 * LEAF_BYTES], data[2 * LEAF_BYTES :]]
@@ -140,7 +140,7 @@ def test_a_longer_content_is_leaves_under_a_node_that_names_their_sizes() -> Non
 
 
 @given(st.lists(st.binary(max_size=40), max_size=20))
-def test_pieces_of_any_length_give_the_same_blocks(pieces: list[bytes]) -> None:
+def test_blocks_do_not_depend_on_chunking(pieces: list[bytes]) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(cid_module, "LEAF_BYTES", 8)
         patch.setattr(cid_module, "MAX_LINKS", 3)
@@ -168,7 +168,7 @@ def test_a_file_of_many_leaves_is_a_balanced_tree(leaves: int, monkeypatch: pyte
 # ── blocks of peers ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_node_of_kubos_older_profiles_has_bytes_of_its_own() -> None:
+def test_node_with_inline_data_is_parsed() -> None:
     node = parse_file_node(file_node([], data=b"hello"))
     assert (node.data, node.links, node.size_bytes) == (b"hello", (), 5)
 
@@ -198,13 +198,13 @@ def test_a_node_of_kubos_older_profiles_has_bytes_of_its_own() -> None:
         (bytes(MAX_BLOCK_BYTES + 1), "bytes"),
     ],
 )
-def test_a_block_that_is_no_file_node_is_refused(block: bytes, why: str) -> None:
+def test_invalid_file_node_is_rejected(block: bytes, why: str) -> None:
     with pytest.raises(MalformedInput, match=why):
         parse_file_node(block)
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_are_a_file_node_that_adds_up_or_refused(block: bytes) -> None:
+def test_accepted_file_node_has_consistent_sizes(block: bytes) -> None:
     try:
         node = parse_file_node(block)
     except MalformedInput:
@@ -213,7 +213,7 @@ def test_any_bytes_are_a_file_node_that_adds_up_or_refused(block: bytes) -> None
 
 
 @given(st.data())
-def test_a_node_with_bytes_changed_adds_up_or_is_refused(data: st.DataObject) -> None:
+def test_mutated_node_is_consistent_or_rejected(data: st.DataObject) -> None:
     block = bytearray(file_node([(HELLO, 5), (raw_cid(b"x"), 300), (dag_pb_cid(b""), 7)], data=b"own"))
     for _ in range(data.draw(st.integers(1, 3))):
         at = data.draw(st.integers(0, len(block) - 1))
@@ -227,7 +227,7 @@ def test_a_node_with_bytes_changed_adds_up_or_is_refused(data: st.DataObject) ->
 
 
 @given(st.binary(max_size=100))
-def test_any_bytes_are_fields_or_refused(message: bytes) -> None:
+def test_accepted_protobuf_round_trips(message: bytes) -> None:
     try:
         fields = list(read_fields(message))
     except MalformedInput:
@@ -261,7 +261,7 @@ def missing(root: str, blocks: Mapping[str, bytes]) -> list[str]:
 @given(
     size=st.integers(0, 60), offset=st.integers(0, 70), length=st.none() | st.integers(0, 70), leaf=st.integers(1, 9)
 )
-def test_a_range_is_the_same_as_that_slice_of_the_whole(size: int, offset: int, length: int | None, leaf: int) -> None:
+def test_range_read_matches_slice(size: int, offset: int, length: int | None, leaf: int) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(cid_module, "LEAF_BYTES", leaf)
         patch.setattr(cid_module, "MAX_LINKS", 3)
@@ -279,15 +279,15 @@ def test_only_the_blocks_of_the_range_are_read() -> None:
     assert read(dag.root, blocks, offset=2 * LEAF_BYTES + 1, length=10) == data[2 * LEAF_BYTES + 1 :][:10]
 
 
-def test_a_content_beyond_the_cap_is_refused_at_its_root() -> None:
+def test_oversized_file_is_rejected_at_its_root() -> None:
     dag = build(content(2 * LEAF_BYTES))
     with pytest.raises(MalformedInput, match="the limit is"):
         read(dag.root, {dag.root: dag.blocks[dag.root]}, max_bytes=2 * LEAF_BYTES - 1)
 
 
-@pytest.mark.parametrize("said", [4, 6])
-def test_a_parent_that_lies_about_a_size_is_found_out(said: int) -> None:
-    block = file_node([(HELLO, said)])
+@pytest.mark.parametrize("declared", [4, 6])
+def test_false_declared_size_is_detected(declared: int) -> None:
+    block = file_node([(HELLO, declared)])
     blocks = {dag_pb_cid(block): block, HELLO: b"hello"}
     with pytest.raises(ContentMismatch):
         read(dag_pb_cid(block), blocks)
@@ -296,7 +296,7 @@ def test_a_parent_that_lies_about_a_size_is_found_out(said: int) -> None:
 
 
 def repetitive(levels: int) -> tuple[str, dict[str, bytes]]:
-    """1,024 links to one child, so many levels deep: a lot of bytes said by a few kilobytes."""
+    """Build a small DAG that declares a huge size, with 1,024 links to one child per level."""
     child, size, blocks = raw_cid(b"x"), 1, {raw_cid(b"x"): b"x"}
     for _ in range(levels):
         block = file_node([(child, size)] * MAX_LINKS)
@@ -305,7 +305,7 @@ def repetitive(levels: int) -> tuple[str, dict[str, bytes]]:
     return child, blocks
 
 
-def test_a_tree_that_names_itself_over_and_over_costs_few_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repeated_links_hit_the_block_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(walk_module, "MAX_DAG_BLOCKS", 2_000)
     root, blocks = repetitive(3)
     with pytest.raises(MalformedInput, match="blocks"):
@@ -316,13 +316,13 @@ def test_a_tree_that_names_itself_over_and_over_costs_few_blocks(monkeypatch: py
         read(root, blocks, max_bytes=2**60)
 
 
-def test_a_tree_that_says_more_bytes_than_any_content_has_is_refused() -> None:
+def test_excessive_declared_size_is_rejected() -> None:
     root, blocks = repetitive(5)
     with pytest.raises(MalformedInput, match="bytes"):
         missing(root, blocks)
 
 
-def test_missing_names_what_is_absent_and_nothing_else() -> None:
+def test_missing_walk_lists_only_absent_blocks() -> None:
     dag = build(content(3 * LEAF_BYTES))
     first, second, *_ = dag.blocks
     assert missing(dag.root, dag.blocks) == []
@@ -333,7 +333,7 @@ def test_missing_names_what_is_absent_and_nothing_else() -> None:
 
 
 @given(st.dictionaries(st.sampled_from("abc"), st.binary(max_size=80), min_size=1))
-def test_a_walk_over_any_blocks_ends_with_a_content_or_a_peers_fault(names: dict[str, bytes]) -> None:
+def test_walk_over_arbitrary_blocks_terminates(names: dict[str, bytes]) -> None:
     blocks = {dag_pb_cid(block): block for block in names.values()}
     for root in blocks:
         try:

@@ -1,4 +1,4 @@
-"""What a crawl's worker makes of a page that an earlier crawl had."""
+"""Change detection for pages of a previous crawl."""
 
 from __future__ import annotations
 
@@ -23,44 +23,44 @@ from tests.swarm.executors.test_executors import ALICE, Store, no_rules, task
 SPEC = {"extract": {"price": ".price::text"}, "require": ["price"]}
 
 
-class Day:
-    """A site whose one page is what a test says, and knows its version."""
+class Product:
+    """A mutable product page that supports ETags."""
 
     def __init__(self) -> None:
         self.price: str | None = "1"
         self.note = ""
         self.status = 200
 
-    def page(self, asked: ReceivedRequest) -> bytes:
+    def page(self, request: ReceivedRequest) -> bytes:
         version = f'"{self.price}"'
-        if self.status == 200 and asked.headers.get("if-none-match") == version:
+        if self.status == 200 and request.headers.get("if-none-match") == version:
             return reply(status=304, headers={"ETag": version})
-        shown = f'<p class="price">{self.price}</p>' if self.price else "<p>sold out</p>"
+        markup = f'<p class="price">{self.price}</p>' if self.price else "<p>sold out</p>"
         headers = {"Content-Type": "text/html", "ETag": version}
-        return reply(f"<h1>Tea</h1>{shown}{self.note}".encode(), self.status, headers)
+        return reply(f"<h1>Tea</h1>{markup}{self.note}".encode(), self.status, headers)
 
 
-async def crawl(site: Site, store: Store, earlier: UrlOutcome | None, **known: Any) -> UrlOutcome:
-    """Fetch the page, as one that an earlier crawl had or hadn't."""
-    told = msgspec.to_builtins(PreviousPage(outcome=earlier, **known))
+async def crawl(site: Site, store: Store, earlier: UrlOutcome | None, **state: Any) -> UrlOutcome:
+    """Crawl the page, given its previous outcome, if any."""
+    previous = msgspec.to_builtins(PreviousPage(outcome=earlier, **state))
     async with open_fetcher(FetchSettings(allow_private=True), robots=no_rules, worker=ALICE) as fetcher:
         tools = Tools(fetch=fetcher.get, refetch=fetcher.get, store=store.put, worker=ALICE)
-        granted = msgspec.structs.replace(task("crawl-page", f"{site.url}/tea", spec=SPEC), earlier=told)
+        granted = msgspec.structs.replace(task("crawl-page", f"{site.url}/tea", spec=SPEC), earlier=previous)
         with trio.fail_after(TEST_TIMEOUT_S):
             (outcome,) = (await Crawl().run(granted, tools)).outcomes
     return outcome
 
 
 async def test_a_page_is_new_then_unchanged_then_changed_then_gone() -> None:
-    day, store = Day(), Store()
-    with open_site({"/tea": day.page}) as site:
+    product, store = Product(), Store()
+    with open_site({"/tea": product.page}) as site:
         first = await crawl(site, store, None)
         stored = len(store.contents)
         second = await crawl(site, store, first)
         assert len(store.contents) == stored
-        day.price = "2"
+        product.price = "2"
         third = await crawl(site, store, second)
-        day.status = 410
+        product.status = 410
         fourth = await crawl(site, store, third)
 
     assert [outcome.change for outcome in (first, second, third, fourth)] == ["new", "unchanged", "changed", "gone"]
@@ -72,11 +72,11 @@ async def test_a_page_is_new_then_unchanged_then_changed_then_gone() -> None:
     assert (fourth.records, fourth.status, fourth.body) == (third.records, 410, None)
 
 
-async def test_a_page_that_has_lost_its_rows_is_gone_for_the_table() -> None:
-    day, store = Day(), Store()
-    with open_site({"/tea": day.page}) as site:
+async def test_page_that_lost_its_rows_is_gone() -> None:
+    product, store = Product(), Store()
+    with open_site({"/tea": product.page}) as site:
         first = await crawl(site, store, None)
-        day.price = None
+        product.price = None
         second = await crawl(site, store, first)
 
     assert second.change == "gone"
@@ -84,52 +84,52 @@ async def test_a_page_that_has_lost_its_rows_is_gone_for_the_table() -> None:
     assert second.body != first.body
 
 
-async def test_a_page_is_fetched_whole_where_its_rows_cant_be_taken_over() -> None:
-    day, store = Day(), Store()
-    with open_site({"/tea": day.page}) as site:
+async def test_request_is_unconditional_if_rows_cannot_be_reused() -> None:
+    product, store = Product(), Store()
+    with open_site({"/tea": product.page}) as site:
         first = await crawl(site, store, None)
         other_fields = await crawl(site, store, first, is_alike=False)
         deleted = await crawl(site, store, first, is_here=False)
-        day.note = "for Ann"
+        product.note = "for Ann"
         other_cookies = await crawl(site, store, first, is_asked_alike=False)
 
-        assert [asked.headers.get("if-none-match") for asked in site.requests] == [None] * 4
+        assert [request.headers.get("if-none-match") for request in site.requests] == [None] * 4
     assert other_fields.change == deleted.change == other_cookies.change == "unchanged"
     assert other_fields.taken_over == deleted.taken_over == other_cookies.taken_over == ()
     assert other_cookies.body != first.body
 
 
-async def test_a_sitemap_is_trusted_where_the_site_cant_be_asked() -> None:
-    day, store = Day(), Store()
-    with open_site({"/tea": day.page}) as site:
+async def test_lastmod_is_trusted_only_without_validators() -> None:
+    product, store = Product(), Store()
+    with open_site({"/tea": product.page}) as site:
         versioned = await crawl(site, store, None)
         plain = msgspec.structs.replace(versioned, headers={"content-type": "text/html"})
 
-        kept = await crawl(site, store, plain, modified=1_000, begun_at=2_000.0)
+        reused = await crawl(site, store, plain, modified=1_000, begun_at=2_000.0)
         assert len(site.requests) == 1
         await crawl(site, store, plain, modified=3_000, begun_at=2_000.0)
         await crawl(site, store, plain, begun_at=2_000.0)
         await crawl(site, store, versioned, modified=1_000, begun_at=2_000.0)
         assert len(site.requests) == 4
 
-    assert kept.change == "unchanged"
-    assert kept.records == versioned.records
+    assert reused.change == "unchanged"
+    assert reused.records == versioned.records
 
 
-async def test_a_version_is_told_to_the_address_alone_that_said_it() -> None:
-    day, store = Day(), Store()
-    with open_site({"/tea": redirect("/teas/1"), "/teas/1": day.page}) as site:
+async def test_etag_is_sent_only_to_its_own_url() -> None:
+    product, store = Product(), Store()
+    with open_site({"/tea": redirect("/teas/1"), "/teas/1": product.page}) as site:
         first = await crawl(site, store, None)
         second = await crawl(site, store, first)
 
-        assert [asked.headers.get("if-none-match") for asked in site.requests] == [None, None, None, '"1"']
+        assert [request.headers.get("if-none-match") for request in site.requests] == [None, None, None, '"1"']
     assert second.change == "unchanged"
     assert second.final_url == f"{site.url}/teas/1"
 
 
-async def test_a_page_is_gone_that_leads_to_another_one_now() -> None:
-    day, store = Day(), Store()
-    with open_site({"/tea": day.page}) as site:
+async def test_page_that_now_redirects_is_gone() -> None:
+    product, store = Product(), Store()
+    with open_site({"/tea": product.page}) as site:
         first = await crawl(site, store, None)
     other = reply(b'<p class="price">from 2</p>', headers={"Content-Type": "text/html"})
     with open_site({"/tea": redirect("/teas"), "/teas": other}) as site:
@@ -141,10 +141,10 @@ async def test_a_page_is_gone_that_leads_to_another_one_now() -> None:
         assert msgspec.json.decode(store.read(second.links), type=Outlinks) == Outlinks(links=(f"{site.url}/teas",))
 
 
-async def test_a_page_that_was_never_there_fails_as_ever() -> None:
-    day, store = Day(), Store()
-    day.status = 404
-    with open_site({"/tea": day.page}) as site, pytest.raises(TaskFailed, match="404"):
+async def test_404_for_a_new_page_fails() -> None:
+    product, store = Product(), Store()
+    product.status = 404
+    with open_site({"/tea": product.page}) as site, pytest.raises(TaskFailed, match="404"):
         await crawl(site, store, None)
 
 

@@ -1,4 +1,4 @@
-"""A content whose blocks say different things of its length can't be read, so it isn't whole."""
+"""Size checks and block limits in DAG traversal."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def field(number: int, content: bytes) -> bytes:
 
 
 def node(*children: tuple[str, int]) -> bytes:
-    """A file node of dag-pb, that says what its children hold."""
+    """Encode a dag-pb file node with the given child sizes."""
     file = b"\x08\x02\x18" + varint(sum(size for _, size in children))
     file += b"".join(b"\x20" + varint(size) for _, size in children)
     links = b"".join(field(2, field(1, cid_bytes(cid)) + b"\x12\0\x18" + varint(size)) for cid, size in children)
@@ -57,7 +57,7 @@ LEAF = b"leaf"
 LEAF_CID = raw_cid(LEAF)
 
 
-def test_what_is_said_of_the_whole_is_checked() -> None:
+def test_declared_file_size_is_verified() -> None:
     top = node((LEAF_CID, 4), (LEAF_CID, 4))
     assert missing(dag_pb_cid(top), stored(LEAF, top), size_bytes=8) == []
     assert missing(LEAF_CID, stored(LEAF), size_bytes=4) == []
@@ -66,14 +66,14 @@ def test_what_is_said_of_the_whole_is_checked() -> None:
             missing(root, stored(LEAF, top), size_bytes=size_bytes)
 
 
-def test_a_block_that_two_parents_give_two_lengths_is_found_out() -> None:
+def test_conflicting_declared_sizes_are_detected() -> None:
     honest, liar = node((LEAF_CID, 4)), node((LEAF_CID, 5))
     top = node((dag_pb_cid(liar), 5), (dag_pb_cid(honest), 4))
     with pytest.raises(ContentMismatch):
         missing(dag_pb_cid(top), stored(LEAF, honest, liar, top))
 
 
-def test_a_few_nodes_that_claim_more_than_can_be_read_are_refused() -> None:
+def test_excessive_declared_size_is_rejected() -> None:
     block, size_bytes, blocks = LEAF, 4, [LEAF]
     cid = LEAF_CID
     while size_bytes <= MAX_CONTENT_BYTES:
@@ -84,8 +84,8 @@ def test_a_few_nodes_that_claim_more_than_can_be_read_are_refused() -> None:
         missing(cid, stored(*blocks))
 
 
-def test_a_block_that_is_named_again_and_again_counts_each_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Few blocks, long to read: a root that let it pass would keep what no client can have."""
+def test_repeated_block_counts_once_per_visit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the root could accept a file that no client can read."""
     row = node(*[(LEAF_CID, 4)] * 10)
     top = node(*[(dag_pb_cid(row), 40)] * 10)
     blocks = stored(LEAF, row, top)
@@ -100,20 +100,20 @@ def test_a_block_that_is_named_again_and_again_counts_each_time(monkeypatch: pyt
 
 @given(
     levels=st.lists(st.lists(st.integers(0, 9), min_size=1, max_size=4), min_size=1, max_size=6),
-    most=st.integers(1, 60),
+    limit=st.integers(1, 60),
 )
-def test_what_is_found_whole_can_be_read_and_nothing_else(levels: list[list[int]], most: int) -> None:
-    """Each level is a node that names some of the blocks before it."""
-    made = [(LEAF_CID, LEAF)]
+def test_both_walks_agree_on_the_block_limit(levels: list[list[int]], limit: int) -> None:
+    """Each level is a node that links to some of the preceding blocks."""
+    nodes = [(LEAF_CID, LEAF)]
     lengths = {LEAF_CID: len(LEAF)}
     for names in levels:
-        children = [made[name % len(made)][0] for name in names]
+        children = [nodes[name % len(nodes)][0] for name in names]
         block = node(*((cid, lengths[cid]) for cid in children))
-        made.append((dag_pb_cid(block), block))
-        lengths[made[-1][0]] = sum(lengths[cid] for cid in children)
-    root, blocks = made[-1][0], dict(made)
+        nodes.append((dag_pb_cid(block), block))
+        lengths[nodes[-1][0]] = sum(lengths[cid] for cid in children)
+    root, blocks = nodes[-1][0], dict(nodes)
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr("swarm.content.walk.MAX_DAG_BLOCKS", most)
+        patched.setattr("swarm.content.walk.MAX_DAG_BLOCKS", limit)
         outcomes = []
         for walk in (missing, read):
             try:

@@ -1,4 +1,4 @@
-"""Which response bodies a crawl downloads."""
+"""Download limits and skipped response bodies in crawls."""
 
 from __future__ import annotations
 

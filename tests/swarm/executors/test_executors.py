@@ -28,7 +28,7 @@ LIMIT_S = TEST_TIMEOUT_S
 
 
 class Store:
-    """Keeps contents by a text of a CID's length; the real blocks are another room's."""
+    """An in-memory content store with fake CIDs."""
 
     def __init__(self) -> None:
         self.contents: dict[str, bytes] = {}
@@ -54,7 +54,7 @@ def task(kind: str, *urls: str, spec: Mapping[str, Any] | None = None) -> TaskBo
 async def run(
     executor: Executor, pages: Mapping[str, Page], paths: list[str], spec: Mapping[str, Any] | None = None
 ) -> tuple[Execution, Store, list[str]]:
-    """Run a task against a real site; gives the execution, what was stored, and what was asked of the site."""
+    """Run a task against a test server. Return the execution, the store and the requested paths."""
     store = Store()
     with open_site(pages) as site:
         async with open_fetcher(FetchSettings(allow_private=True), robots=no_rules, worker=ALICE) as fetcher:
@@ -65,7 +65,7 @@ async def run(
         return execution, store, site.paths
 
 
-async def failing(
+async def expect_failure(
     executor: Executor, pages: Mapping[str, Page], paths: list[str], spec: Mapping[str, Any] | None = None
 ) -> TaskFailed:
     with pytest.raises(TaskFailed) as failed:
@@ -94,7 +94,7 @@ ITEM = page('<h1>A thing</h1><p class="price">€ 9.50</p><ul><li>red</li><li>bl
 # ── fetch ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_fetch_stores_the_body_and_the_facts_of_the_answer() -> None:
+async def test_fetch_stores_body_and_metadata() -> None:
     execution, store, _ = await run(Fetch(), {"/a": redirect("/b"), "/b": ITEM}, ["/a"])
 
     (outcome,) = execution.outcomes
@@ -104,35 +104,35 @@ async def test_fetch_stores_the_body_and_the_facts_of_the_answer() -> None:
     assert outcome.final_url is not None
     assert outcome.final_url.endswith("/b")
     assert outcome.headers == {"content-type": "text/html; charset=utf-8"}
-    assert [answer.head.split()[1] for answer in outcome.answers] == ["302", "200"]
+    assert [response.head.split()[1] for response in outcome.answers] == ["302", "200"]
     assert b"A thing" in store.read(outcome.body)
     assert outcome.records is None
 
 
 @pytest.mark.parametrize("status", [201, 404, 410, 500, 503])
-async def test_fetch_takes_any_answer_as_data(status: int) -> None:
+async def test_fetch_accepts_error_statuses(status: int) -> None:
     execution, store, _ = await run(Fetch(), {"/": reply(b"as it is", status)}, ["/"])
 
     assert (execution.outcomes[0].status, execution.outcomes[0].reason) == (status, None)
     assert store.read(execution.outcomes[0].body) == b"as it is"
 
 
-async def test_fetch_reports_a_403_as_a_block_unless_it_is_asked_for() -> None:
+async def test_fetch_treats_403_as_a_block_unless_in_ok_status() -> None:
     pages = {"/": reply(b"no", 403, {"Retry-After": "30"})}
 
-    failure = await failing(Fetch(), pages, ["/"])
+    failure = await expect_failure(Fetch(), pages, ["/"])
     assert (failure.reason, failure.retry_after_s) == ("blocked", 30)
     execution, _, _ = await run(Fetch(), pages, ["/"], {"ok_status": [200, 403]})
     assert execution.outcomes[0].status == 403
 
 
-async def test_fetch_never_takes_a_429_or_a_challenge_as_data() -> None:
-    for answer in (reply(status=429), reply(status=403, headers={"cf-mitigated": "challenge"})):
-        failure = await failing(Fetch(), {"/": answer}, ["/"], {"ok_status": [403, 429]})
+async def test_fetch_never_accepts_429_or_challenge() -> None:
+    for response in (reply(status=429), reply(status=403, headers={"cf-mitigated": "challenge"})):
+        failure = await expect_failure(Fetch(), {"/": response}, ["/"], {"ok_status": [403, 429]})
         assert failure.reason == "blocked"
 
 
-# ── what a status means ───────────────────────────────────────────────────────────────────────────────────────────
+# ── HTTP statuses ───── ───────────────────────────────────────────────────────────────────────────────────────────
 
 
 @pytest.mark.parametrize(
@@ -151,8 +151,8 @@ async def test_fetch_never_takes_a_429_or_a_challenge_as_data() -> None:
     ],
 )
 async def test_scrape_fails_with_the_reason_of_the_status(status: int, reason: str, retryable: bool) -> None:
-    answer = reply(status=status, headers={"Retry-After": "7"})
-    failure = await failing(Scrape(), {"/": answer}, ["/"], {"extract": {"a": "h1::text"}})
+    response = reply(status=status, headers={"Retry-After": "7"})
+    failure = await expect_failure(Scrape(), {"/": response}, ["/"], {"extract": {"a": "h1::text"}})
 
     assert failure.reason == reason
     assert failure.retry_after_s == (7 if reason in ("blocked", "http_5xx") else None)
@@ -196,24 +196,24 @@ async def test_scrape_of_the_same_page_gives_the_same_bytes() -> None:
     assert results[0] == '{"title":"A thing","price":"€ 9.50"}\n'.encode()
 
 
-async def test_a_required_field_that_is_not_found_fails_for_good() -> None:
+async def test_missing_required_field_fails_permanently() -> None:
     spec = {"extract": {"title": "h1::text", "sku": ".sku::text"}, "require": ["title", "sku"]}
-    failure = await failing(Scrape(), {"/": ITEM}, ["/"], spec)
+    failure = await expect_failure(Scrape(), {"/": ITEM}, ["/"], spec)
 
     assert (failure.reason, failure.detail) == ("selector_missing", "nothing found for sku")
     assert not is_retryable(failure.reason)
 
 
-async def test_a_required_field_of_no_element_at_all_is_missing() -> None:
+async def test_required_field_is_missing_if_no_row_matches() -> None:
     spec = {"extract": {"colour": "::text"}, "each": "li.none", "require": ["colour"]}
 
-    assert (await failing(Scrape(), {"/": ITEM}, ["/"], spec)).reason == "selector_missing"
+    assert (await expect_failure(Scrape(), {"/": ITEM}, ["/"], spec)).reason == "selector_missing"
 
 
-async def test_another_status_is_data_where_ok_status_says_so() -> None:
-    answer = reply(b"<h1>Gone</h1>", 410)
+async def test_ok_status_allows_other_statuses() -> None:
+    response = reply(b"<h1>Gone</h1>", 410)
     execution, store, _ = await run(
-        Scrape(), {"/": answer}, ["/"], {"extract": {"title": "h1::text"}, "ok_status": [200, 410]}
+        Scrape(), {"/": response}, ["/"], {"extract": {"title": "h1::text"}, "ok_status": [200, 410]}
     )
 
     assert store.records(execution.outcomes[0].records) == [{"title": "Gone"}]
@@ -224,7 +224,7 @@ async def test_another_status_is_data_where_ok_status_says_so() -> None:
 TITLE = {"extract": {"title": "h1::text"}}
 
 
-async def test_a_task_completes_if_any_url_gave_data_and_each_has_its_own_outcome() -> None:
+async def test_task_completes_if_any_url_succeeds() -> None:
     pages = {"/good": ITEM, "/bad": reply(b"oops", 500)}
     execution, _, _ = await run(Scrape(), pages, ["/gone", "/good", "/bad"], TITLE)
 
@@ -236,21 +236,21 @@ async def test_a_task_completes_if_any_url_gave_data_and_each_has_its_own_outcom
     assert [outcome.records is not None for outcome in execution.outcomes] == [False, True, False]
 
 
-async def test_a_task_of_which_no_url_gave_data_fails_with_the_first_reason() -> None:
-    failure = await failing(Scrape(), {"/bad": reply(status=500)}, ["/gone", "/bad"], TITLE)
+async def test_task_fails_with_first_reason_if_all_urls_fail() -> None:
+    failure = await expect_failure(Scrape(), {"/bad": reply(status=500)}, ["/gone", "/bad"], TITLE)
 
     assert failure.reason == "http_4xx"
 
 
-async def test_after_a_block_the_host_is_asked_for_nothing_more() -> None:
+async def test_remaining_urls_are_skipped_after_a_block() -> None:
     pages = {"/1": ITEM, "/2": reply(status=429), "/3": ITEM}
-    execution, _, asked = await run(Scrape(), pages, ["/1", "/2", "/3"], TITLE)
+    execution, _, paths = await run(Scrape(), pages, ["/1", "/2", "/3"], TITLE)
 
-    assert asked == ["/1", "/2"]
+    assert paths == ["/1", "/2"]
     assert [outcome.reason for outcome in execution.outcomes] == [None, "blocked", "blocked"]
 
 
-async def test_a_deferral_gives_the_task_back_while_nothing_was_got() -> None:
+async def test_deferral_before_any_success_defers_the_task() -> None:
     async def deferring(url: str) -> Capture:
         raise TaskDeferred("robots.txt answers 503", retry_after_s=60)
 
@@ -259,7 +259,7 @@ async def test_a_deferral_gives_the_task_back_while_nothing_was_got() -> None:
         await Fetch().run(task("fetch", "http://shop.example/"), tools)
 
 
-async def test_a_deferral_after_data_was_got_is_that_urls_own_outcome() -> None:
+async def test_deferral_after_a_success_fails_only_that_url() -> None:
     async def second_deferred(url: str) -> Capture:
         if url.endswith("2"):
             raise TaskDeferred("robots.txt answers 503", retry_after_s=60)
@@ -303,7 +303,7 @@ async def test_a_manifest_of_a_hundred_urls_can_be_written_and_read() -> None:
         (Noop(), {"size": 10**12}, "size"),
     ],
 )
-async def test_a_spec_that_does_not_fit_fails_for_good_and_names_the_field(
+async def test_invalid_spec_fails_permanently_and_names_the_field(
     executor: Executor, spec: dict[str, Any], named: str
 ) -> None:
     with pytest.raises(TaskFailed) as failed:
@@ -323,21 +323,21 @@ async def test_noop_gives_an_outcome_for_each_url_and_touches_no_network() -> No
     assert execution.outcomes == (UrlOutcome(url="http://a.example/1"), UrlOutcome(url="http://a.example/2"))
 
 
-async def test_noop_takes_as_long_as_asked(autojump_clock: trio.testing.MockClock) -> None:
-    began = trio.current_time()
+async def test_noop_sleeps(autojump_clock: trio.testing.MockClock) -> None:
+    started_at = trio.current_time()
     await Noop().run(task("noop", "http://a.example/", spec={"sleep_s": 30}), offline())
 
-    assert trio.current_time() - began == pytest.approx(30)
+    assert trio.current_time() - started_at == pytest.approx(30)
 
 
-async def test_noop_fails_as_asked() -> None:
+async def test_noop_fails_with_the_given_reason() -> None:
     with pytest.raises(TaskFailed) as failed:
         await Noop().run(task("noop", "http://a.example/", spec={"fail": "timeout"}), offline())
 
     assert failed.value.reason == "timeout"
 
 
-async def test_noop_stores_what_is_asked_the_same_each_time() -> None:
+async def test_noop_content_is_deterministic() -> None:
     store = Store()
     runs = [
         await Noop().run(task("noop", "http://a.example/", "http://a.example/2", spec={"size": 1000}), offline(store))
@@ -367,11 +367,11 @@ def plugin(kind: str, name: str, module: str = __name__) -> EntryPoint:
     return EntryPoint(kind, f"{module}:{name}", "swarm.executors")
 
 
-def test_the_built_in_kinds_are_there_with_their_versions() -> None:
-    found = kinds()
+def test_built_in_kinds_have_versions() -> None:
+    versions = kinds()
 
-    assert found.keys() >= {"fetch", "scrape", "noop"}
-    assert all(found.values())
+    assert versions.keys() >= {"fetch", "scrape", "noop"}
+    assert all(versions.values())
 
 
 def test_the_built_in_kinds_need_no_installed_distribution() -> None:
@@ -386,11 +386,11 @@ def test_a_plugin_adds_a_kind() -> None:
     assert executors["echo"] is executors["echo"]
 
 
-def test_an_executor_of_ones_own_wins() -> None:
-    mine = Echo()
-    executors = load_executors({"fetch": mine, "crawl": mine}, plugins=[])
+def test_explicit_executor_overrides_built_in() -> None:
+    custom = Echo()
+    executors = load_executors({"fetch": custom, "crawl": custom}, plugins=[])
 
-    assert executors["fetch"] is mine
+    assert executors["fetch"] is custom
     assert executors.kinds()["crawl"] == "7"
 
 
@@ -404,7 +404,7 @@ def test_an_executor_of_ones_own_wins() -> None:
         plugin("Not A Kind", "Echo"),
     ],
 )
-def test_a_plugin_that_cannot_be_loaded_is_left_out_and_the_others_work(broken: EntryPoint) -> None:
+def test_broken_plugin_is_skipped(broken: EntryPoint) -> None:
     executors = load_executors(plugins=[broken, plugin("echo", "Echo")])
 
     assert set(executors.kinds()) == {"crawl-page", "echo", "fetch", "noop", "scrape"}
@@ -428,11 +428,11 @@ def test_no_parser_is_loaded_until_something_is_scraped() -> None:
     import sys
 
     code = "import sys; from swarm.executors.registry import kinds; kinds(); print('parsel' in sys.modules)"
-    said = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=TEST_TIMEOUT_S
     )
 
-    assert said.stdout.strip() == "False"
+    assert result.stdout.strip() == "False"
 
 
 # ── crawl-page ────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -441,22 +441,22 @@ FIELDS = {"title": "h1::text", "price": ".price::text"}
 
 
 @pytest.mark.parametrize(
-    ("spec", "reason", "fault"),
+    ("spec", "reason", "failure"),
     [({}, "http_5xx", "http_5xx"), ({}, "unreachable", "connect"), ({"depth": 1}, "timeout", None)],
 )
-async def test_a_crawl_doesnt_wait_for_ever_for_the_robots_txt_of_its_first_page(
-    spec: dict[str, Any], reason: str, fault: str | None
+async def test_unavailable_robots_txt_counts_as_attempt_for_start_page(
+    spec: dict[str, Any], reason: str, failure: str | None
 ) -> None:
     async def deferring(url: str) -> Capture:
         raise TaskDeferred("robots.txt can't be read", retry_after_s=60, site_held=True, reason=reason)
 
     tools = Tools(fetch=deferring, store=Store().put, worker=ALICE)
-    with pytest.raises(TaskFailed if fault else TaskDeferred) as said:
+    with pytest.raises(TaskFailed if failure else TaskDeferred) as raised:
         await Crawl().run(task("crawl-page", "http://shop.example/", spec=spec), tools)
-    assert getattr(said.value, "reason", None) == (fault or reason)
+    assert getattr(raised.value, "reason", None) == (failure or reason)
 
 
-async def test_a_crawled_page_gives_its_records_and_where_it_leads() -> None:
+async def test_crawled_page_yields_records_and_links() -> None:
     pages = {"/": page('<h1>A thing</h1><p class="price">9</p><a href="/b">b</a>')}
 
     execution, store, _ = await run(Crawl(), pages, ["/"], {"extract": FIELDS, "require": ["price"]})
@@ -467,7 +467,7 @@ async def test_a_crawled_page_gives_its_records_and_where_it_leads() -> None:
 
 
 @pytest.mark.parametrize("spec", [{"extract": {"price": ".price"}}, {"extract": FIELDS, "require": ["price"]}])
-async def test_a_page_that_only_leads_on_gives_no_row(spec: dict[str, Any]) -> None:
+async def test_navigation_page_yields_no_row(spec: dict[str, Any]) -> None:
     execution, store, _ = await run(Crawl(), {"/": page('<h1>List</h1><a href="/b">b</a>')}, ["/"], spec)
 
     (outcome,) = execution.outcomes
@@ -475,7 +475,7 @@ async def test_a_page_that_only_leads_on_gives_no_row(spec: dict[str, Any]) -> N
     assert json.loads(store.read(outcome.links))["links"]
 
 
-async def test_the_first_page_brings_the_sites_own_list() -> None:
+async def test_start_page_includes_sitemap_links() -> None:
     sitemap = reply(
         b"<urlset><url><loc>http://a.example/listed</loc></url></urlset>", headers={"Content-Type": "text/xml"}
     )
@@ -488,7 +488,7 @@ async def test_the_first_page_brings_the_sites_own_list() -> None:
     assert "links" not in json.loads(store.read(without.outcomes[0].links))
 
 
-async def test_what_is_no_text_is_stored_and_leads_nowhere() -> None:
+async def test_binary_response_is_stored_without_links() -> None:
     picture = reply(b"\x89PNG<a href='/b'>", headers={"Content-Type": "image/png"})
 
     execution, store, _ = await run(Crawl(), {"/": picture}, ["/"], {})
@@ -498,7 +498,7 @@ async def test_what_is_no_text_is_stored_and_leads_nowhere() -> None:
 
 
 @pytest.mark.parametrize(
-    "said",
+    "paging",
     [
         '"next": "/list?page=2&per=5"',
         '"next_page_url": "http://a.example/list?page=2&per=5"',
@@ -506,32 +506,34 @@ async def test_what_is_no_text_is_stored_and_leads_nowhere() -> None:
         '"meta": {"paging": {"next": "/list?page=2&per=5", "next_token": "/x"}}',
     ],
 )
-async def test_an_answer_of_json_leads_to_the_next_one_alone(said: str) -> None:
-    body = f'{{"items": [{{"n": 1, "next": "/other"}}], "url": "/other", {said}}}'.encode()
-    answer = reply(body, headers={"Content-Type": "application/json"})
+async def test_json_response_links_only_to_next_page(paging: str) -> None:
+    body = f'{{"items": [{{"n": 1, "next": "/other"}}], "url": "/other", {paging}}}'.encode()
+    response = reply(body, headers={"Content-Type": "application/json"})
 
-    found, store, _ = await run(
-        Crawl(), {"/list": answer}, ["/list"], {"each": "json:items", "extract": {"n": "json:n"}}
+    execution, store, _ = await run(
+        Crawl(), {"/list": response}, ["/list"], {"each": "json:items", "extract": {"n": "json:n"}}
     )
 
-    (link,) = json.loads(store.read(found.outcomes[0].links))["links"]
+    (link,) = json.loads(store.read(execution.outcomes[0].links))["links"]
     assert link.endswith("/list?page=2&per=5")
 
 
-async def test_the_next_part_of_a_list_may_be_named_in_the_head_of_an_answer() -> None:
-    named = '<http://a.example/teas?page=1>; rel="prev", <http://a.example/teas?page=3>; rel="next"'
-    answer = reply(b'[{"n": 1}]', headers={"Content-Type": "application/json", "Link": named})
+async def test_link_header_gives_next_page() -> None:
+    header = '<http://a.example/teas?page=1>; rel="prev", <http://a.example/teas?page=3>; rel="next"'
+    response = reply(b'[{"n": 1}]', headers={"Content-Type": "application/json", "Link": header})
 
-    found, store, _ = await run(Crawl(), {"/teas": answer}, ["/teas"], {"each": "json:@", "extract": {"n": "json:n"}})
+    execution, store, _ = await run(
+        Crawl(), {"/teas": response}, ["/teas"], {"each": "json:@", "extract": {"n": "json:n"}}
+    )
 
-    assert json.loads(store.read(found.outcomes[0].links))["links"] == ["http://a.example/teas?page=3"]
+    assert json.loads(store.read(execution.outcomes[0].links))["links"] == ["http://a.example/teas?page=3"]
 
 
-async def test_an_answer_of_json_gives_rows_to_a_crawl_that_asks_for_them_and_leads_nowhere() -> None:
-    answer = reply(b'{"text": "<a href=/b>b</a><h1>no</h1>", "n": 1}', headers={"Content-Type": "application/json"})
-    asked, store, _ = await run(Crawl(), {"/": answer}, ["/"], {"extract": {"n": "json:n"}})
-    others, _, _ = await run(Crawl(), {"/": answer}, ["/"], {"extract": {"n": "h1::text"}})
+async def test_json_response_is_not_parsed_as_html() -> None:
+    response = reply(b'{"text": "<a href=/b>b</a><h1>no</h1>", "n": 1}', headers={"Content-Type": "application/json"})
+    as_json, store, _ = await run(Crawl(), {"/": response}, ["/"], {"extract": {"n": "json:n"}})
+    as_html, _, _ = await run(Crawl(), {"/": response}, ["/"], {"extract": {"n": "h1::text"}})
 
-    assert store.records(asked.outcomes[0].records) == [{"n": 1}]
-    assert "links" not in json.loads(store.read(asked.outcomes[0].links))
-    assert others.outcomes[0].record_count == 0
+    assert store.records(as_json.outcomes[0].records) == [{"n": 1}]
+    assert "links" not in json.loads(store.read(as_json.outcomes[0].links))
+    assert as_html.outcomes[0].record_count == 0

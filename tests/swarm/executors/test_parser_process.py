@@ -30,19 +30,19 @@ def page(body: bytes, charset: str | None = None) -> Capture:
     return Capture(url=url, final_url=url, status=200, headers={}, body=body, charset=charset, took_s=0.1)
 
 
-#: A minute's work and more for libxml2: 100,000 attributes in one tag take it quadratic time.
+#: Takes over a minute to parse, because the time is quadratic in the number of attributes.
 HOSTILE = page(b"<a " + b" ".join(b"a%d=1" % number for number in range(100_000)) + b">")
 
 
 def children() -> set[int]:
-    """The parser processes of this test's process that live."""
-    found = set()
+    """Return the PIDs of this process's live parsers."""
+    pids = set()
     for stat in _stats():
         pid, rest = stat.split(" ", 1)
         state, parent = rest.rpartition(")")[2].split()[:2]
         if int(parent) == os.getpid() and state != "Z" and b"parser_process" in _command(int(pid)):
-            found.add(int(pid))
-    return found
+            pids.add(int(pid))
+    return pids
 
 
 def _stats() -> Iterator[str]:
@@ -50,7 +50,7 @@ def _stats() -> Iterator[str]:
         try:
             yield file.read_text()
         except OSError:
-            continue  # ended meanwhile
+            continue  # the process has exited
 
 
 def _command(pid: int) -> bytes:
@@ -65,7 +65,7 @@ async def extract(parser: Parser, capture: Capture, selectors: dict[str, str] = 
         return await parser.extract(capture, selectors, **options)
 
 
-async def test_records_come_back_as_json_lines_with_what_was_found() -> None:
+async def test_records_are_returned_as_json_lines() -> None:
     async with open_parser() as parser:
         parsed = await extract(parser, page("<h1>Ä</h1><p>".encode()), {"title": "h1::text", "none": ".none"})
         several = await extract(parser, page(b"<li>a<li>b"), {"item": "::text"}, each="li")
@@ -74,7 +74,7 @@ async def test_records_come_back_as_json_lines_with_what_was_found() -> None:
     assert [json.loads(line) for line in several.records.splitlines()] == [{"item": "a"}, {"item": "b"}]
 
 
-async def test_the_charset_of_the_answer_counts() -> None:
+async def test_response_charset_is_used() -> None:
     async with open_parser() as parser:
         parsed = await extract(parser, page("<h1>Ä</h1>".encode("latin-1"), "iso8859-1"))
 
@@ -92,7 +92,7 @@ async def test_one_process_serves_many_pages() -> None:
         assert len(first) == 1
 
 
-async def test_a_page_that_takes_too_long_is_given_up_and_the_next_is_parsed() -> None:
+async def test_slow_page_times_out() -> None:
     async with open_parser(max_processes=1, deadline_s=0.5) as parser:
         with pytest.raises(TaskFailed) as failed:
             await extract(parser, HOSTILE)
@@ -103,7 +103,7 @@ async def test_a_page_that_takes_too_long_is_given_up_and_the_next_is_parsed() -
         assert (await extract(parser, page(b"<h1>next</h1>"))).count == 1
 
 
-async def test_a_selector_that_takes_too_long_is_given_up() -> None:
+async def test_slow_selector_times_out() -> None:
     async with open_parser(deadline_s=0.5) as parser:
         cubic = {"a": "//*[count(//*[count(//*) > 1]) > 1]"}
         with pytest.raises(TaskFailed) as failed:
@@ -112,7 +112,7 @@ async def test_a_selector_that_takes_too_long_is_given_up() -> None:
     assert failed.value.reason == "parse_too_long"
 
 
-async def test_a_regular_expression_that_takes_too_long_is_given_up() -> None:
+async def test_slow_regex_times_out() -> None:
     async with open_parser(deadline_s=0.5) as parser:
         with pytest.raises(TaskFailed) as failed:
             await extract(parser, page(b"<p>" + b"a" * 100), {"a": "p::text regex:(a|a)+b"})
@@ -120,7 +120,7 @@ async def test_a_regular_expression_that_takes_too_long_is_given_up() -> None:
     assert failed.value.reason == "parse_too_long"
 
 
-async def test_a_schema_that_takes_too_long_is_given_up() -> None:
+async def test_slow_schema_times_out() -> None:
     steps = {f"a{number}": {"allOf": [{"$ref": f"#/$defs/a{number + 1}"}] * 2} for number in range(40)}
     doubling = {"$defs": {**steps, "a40": {}}, "$ref": "#/$defs/a0"}
     async with open_parser(deadline_s=0.5) as parser:
@@ -130,7 +130,7 @@ async def test_a_schema_that_takes_too_long_is_given_up() -> None:
     assert failed.value.reason == "parse_too_long"
 
 
-async def test_a_page_over_the_cap_is_too_large() -> None:
+async def test_oversized_page_is_rejected() -> None:
     async with open_parser() as parser:
         with pytest.raises(TaskFailed) as failed:
             await extract(parser, page(bytes(17 * 1024 * 1024)))
@@ -138,7 +138,7 @@ async def test_a_page_over_the_cap_is_too_large() -> None:
     assert failed.value.reason == "too_large"
 
 
-async def test_a_parser_that_died_meanwhile_is_replaced() -> None:
+async def test_dead_idle_parser_is_replaced() -> None:
     async with open_parser(max_processes=1) as parser:
         await extract(parser, page(b"<h1>first</h1>"))
         (pid,) = children()
@@ -148,17 +148,17 @@ async def test_a_parser_that_died_meanwhile_is_replaced() -> None:
 
 
 async def kill_the_next(times: int, *, spare: set[int] | None = None) -> None:
-    """Kill so many parser processes, each as it appears."""
+    """Kill the next ``times`` parser processes as they start."""
     killed = set(spare or ())
     for _ in range(times):
-        while not (found := children() - killed):
+        while not (pids := children() - killed):
             await trio.lowlevel.checkpoint()
-        for pid in found:
+        for pid in pids:
             os.kill(pid, signal.SIGKILL)
-        killed |= found
+        killed |= pids
 
 
-async def test_a_page_that_kills_its_parser_and_then_one_of_its_own_fails_for_good() -> None:
+async def test_page_that_crashes_two_parsers_fails_permanently() -> None:
     async with open_parser(max_processes=1) as parser, trio.open_nursery() as nursery:
         nursery.start_soon(kill_the_next, 2)
         with pytest.raises(TaskFailed) as failed:
@@ -167,32 +167,32 @@ async def test_a_page_that_kills_its_parser_and_then_one_of_its_own_fails_for_go
     assert failed.value.reason == "too_large"
 
 
-async def test_a_page_whose_parser_was_killed_for_anothers_sake_is_parsed_again() -> None:
-    """As when the machine runs out of memory: the kernel doesn't ask whose page it was."""
+async def test_page_is_retried_after_one_crash() -> None:
+    """The OOM killer may pick a parser whose page was not the cause."""
     async with open_parser(max_processes=1) as parser, trio.open_nursery() as nursery:
         nursery.start_soon(kill_the_next, 1)
         assert (await extract(parser, page(b"<h1>innocent</h1>"))).count == 1
 
 
-async def test_a_page_that_is_parsed_again_has_nothing_beside_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    beside: list[int] = []
+async def test_retry_runs_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+    concurrency: list[int] = []
     parsing: set[bytes] = set()
-    ask_one = Parser._request
+    original = Parser._request
 
     async def watched(self: Parser, process: Any, head: bytes, body: bytes) -> tuple[bytes, bytes]:
-        again = body == HOSTILE.body and body in seen
+        is_retry = body == HOSTILE.body and body in seen
         seen.add(body)
         parsing.add(body)
         try:
             if body == HOSTILE.body:
                 await trio.testing.wait_all_tasks_blocked()
-                beside.append(len(parsing))
-                if not again:
+                concurrency.append(len(parsing))
+                if not is_retry:
                     process._process.kill()
                 else:
                     await process.aclose()
                     return b'{"count": 1, "found": []}', b""
-            return await ask_one(self, process, head, body)
+            return await original(self, process, head, body)
         finally:
             parsing.discard(body)
 
@@ -205,8 +205,8 @@ async def test_a_page_that_is_parsed_again_has_nothing_beside_it(monkeypatch: py
                     nursery.start_soon(extract, parser, page(b"<h1>%d</h1>" % number))
                     if number == 2:
                         nursery.start_soon(extract, parser, HOSTILE)
-    assert len(beside) == 2
-    assert beside[1] == 1
+    assert len(concurrency) == 2
+    assert concurrency[1] == 1
 
 
 async def test_a_cancelled_page_leaves_no_process() -> None:
@@ -217,7 +217,7 @@ async def test_a_cancelled_page_leaves_no_process() -> None:
         assert children() == set()
 
 
-async def test_leaving_the_block_ends_the_processes() -> None:
+async def test_closing_the_pool_kills_its_processes() -> None:
     async with open_parser() as parser:
         await extract(parser, page(b"<h1>a</h1>"))
         assert len(children()) == 1
@@ -225,7 +225,7 @@ async def test_leaving_the_block_ends_the_processes() -> None:
     assert children() == set()
 
 
-async def test_a_parser_sees_no_secret_of_the_worker(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_parser_does_not_inherit_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SWARM_KEY", "a secret")
     async with open_parser() as parser:
         await extract(parser, page(b"<h1>a</h1>"))

@@ -1,4 +1,4 @@
-"""From bytes to text, in the browsers' order."""
+"""Encoding detection and decoding."""
 
 from __future__ import annotations
 
@@ -49,11 +49,11 @@ NEWS = {
         ("hz-gb-2312", "hz", "新闻"),
     ],
 )
-def test_a_label_means_what_it_means_to_browsers(label: str, encoding: str, text: str) -> None:
+def test_labels_follow_the_encoding_standard(label: str, encoding: str, text: str) -> None:
     charset = charset_of(f"text/html; Charset={label}")
     assert charset is not None
     assert decode(text.encode(encoding), charset) == text
-    assert text.encode(encoding).decode(charset) == text  # an executor of one's own may do so
+    assert text.encode(encoding).decode(charset) == text  # custom executors may decode like this
 
 
 @pytest.mark.parametrize(
@@ -101,24 +101,24 @@ PADDING = f"<!--{'x' * 5_000}-->"
         ("<html>{}", "utf-16-be"),
     ],
 )
-def test_a_page_says_its_encoding_itself(page: str, encoding: str) -> None:
+def test_declared_encoding_is_used(page: str, encoding: str) -> None:
     whole = page.format("Цена")
     assert decode(whole.encode(encoding), None) == whole
 
 
 @pytest.mark.parametrize("opened", ["<!-- ", "<script>", "<title>", "<meta ", "<meta a='", '<meta a="'])
-def test_a_page_of_what_is_never_closed_is_read_once(opened: str) -> None:
-    page = "<p charset>" + opened * 500_000  # begun again at each of them, it would take hours
+def test_unclosed_constructs_take_linear_time(opened: str) -> None:
+    page = "<p charset>" + opened * 500_000  # a quadratic search would take hours
     assert decode(page.encode(), None) == page
 
 
 @pytest.mark.parametrize("encoding", NEWS)
-def test_a_page_that_says_nothing_is_guessed_right(encoding: str) -> None:
+def test_undeclared_encoding_is_detected(encoding: str) -> None:
     whole = f"<html><head><title>News</title></head><body class=a>{'<p>' * 2_000}{NEWS[encoding]}</p>"
     assert decode(whole.encode(encoding), None) == whole
 
 
-def test_what_came_first_in_the_browsers_order_counts() -> None:
+def test_encoding_precedence_matches_browsers() -> None:
     page = "<meta charset=windows-1251><p>Zürich"
     assert decode(page.encode("utf-8-sig"), "windows-1251") == page
     assert decode(page.encode(), "utf-8") == page
@@ -142,7 +142,7 @@ def test_utf_8_with_a_character_cut_in_two_is_still_utf_8() -> None:
         (b"\xa1", "euc-jp", "�"),
     ],
 )
-def test_characters_that_python_does_not_have_in_an_encoding(body: bytes, charset: str, text: str) -> None:
+def test_characters_missing_from_python_codecs(body: bytes, charset: str, text: str) -> None:
     assert decode(body, charset) == text
 
 
@@ -150,6 +150,6 @@ def test_characters_that_python_does_not_have_in_an_encoding(body: bytes, charse
     st.binary(max_size=300),
     st.sampled_from([None, "utf-8", "utf-16", "euc-jp", "gbk", "shift_jis", "x", "\x00", "idna"]),
 )
-def test_any_bytes_are_text(body: bytes, charset: str | None) -> None:
+def test_arbitrary_bytes_are_decoded(body: bytes, charset: str | None) -> None:
     assert len(decode(body, charset)) <= len(body)
     assert len(decode(b"<meta " + body, charset)) <= len(body) + 6

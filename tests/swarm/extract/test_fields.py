@@ -1,4 +1,4 @@
-"""Fields that no selector finds alone: of JSON, by a regular expression, of what a page says of itself."""
+"""Field sources and filters: JSON, regular expressions, JSON-LD, links and Markdown."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from swarm.extract.row_schema import read_schema
 from swarm.web.capture import Capture, TaskFailed
 
 URL = "https://tea.example/green?x=1"
-ANSWER = json.dumps({"items": [{"name": "Sencha", "price": 4.2}, {"name": "Bancha", "price": 0}], "next": None})
+JSON_BODY = json.dumps({"items": [{"name": "Sencha", "price": 4.2}, {"name": "Bancha", "price": 0}], "next": None})
 PAGE = """<!doctype html><base href="/all/"><h1>Green tea</h1><p class=price>EUR 4.20 each</p>
 <a href="uji" rel="next  nofollow"><img src=x> From <b>Uji</b></a><a name=top>up</a>
 <script id=__NEXT_DATA__ type="application/json">{"props": {"title": "Sencha"}}</script>
 <script>var state = {"user": {"name": "Ann"}};</script>"""
 
 
-def taken(page: str, selector: str, **options: Any) -> Any:
+def extract_field(page: str, selector: str, **options: Any) -> Any:
     (record,) = extract(page.encode(), "utf-8", {"field": selector}, base_url=URL, **options)
     return record["field"]
 
@@ -52,8 +52,8 @@ def capture_of(page: str) -> Capture:
         ("//a[@rel='json: x']", None),
     ],
 )
-def test_a_part_of_what_a_page_has_is_taken(selector: str, value: Any) -> None:
-    assert taken(PAGE, selector) == value
+def test_filters_and_sources(selector: str, value: Any) -> None:
+    assert extract_field(PAGE, selector) == value
 
 
 @pytest.mark.parametrize(
@@ -69,25 +69,25 @@ def test_a_part_of_what_a_page_has_is_taken(selector: str, value: Any) -> None:
         ("json: regex:next", "next"),
     ],
 )
-def test_an_answer_of_json_keeps_its_types(selector: str, value: Any) -> None:
-    assert taken(ANSWER, selector, content_type="application/json") == value
+def test_json_values_keep_their_types(selector: str, value: Any) -> None:
+    assert extract_field(JSON_BODY, selector, content_type="application/json") == value
 
 
-def test_lines_of_json_are_a_list() -> None:
-    assert taken('{"a": 1}\r\n{"a": 2}\r\n', "json:[*].a") == [1, 2]
+def test_json_lines_are_a_list() -> None:
+    assert extract_field('{"a": 1}\r\n{"a": 2}\r\n', "json:[*].a") == [1, 2]
 
 
-def test_a_list_of_json_gives_a_record_for_each_thing_in_it() -> None:
+def test_json_list_yields_one_record_per_item() -> None:
     fields = {"name": "json:name", "price": "json:price"}
-    assert extract(ANSWER.encode(), None, fields, base_url=URL, each="json:items") == [
+    assert extract(JSON_BODY.encode(), None, fields, base_url=URL, each="json:items") == [
         {"name": "Sencha", "price": 4.2},
         {"name": "Bancha", "price": 0},
     ]
-    assert extract(ANSWER.encode(), None, {"all": "json:"}, base_url=URL, each="json:items[].name") == [
+    assert extract(JSON_BODY.encode(), None, {"all": "json:"}, base_url=URL, each="json:items[].name") == [
         {"all": "Sencha"},
         {"all": "Bancha"},
     ]
-    assert extract(ANSWER.encode(), None, fields, base_url=URL, each="json:nothing") == []
+    assert extract(JSON_BODY.encode(), None, fields, base_url=URL, each="json:nothing") == []
     (row,) = extract(PAGE.encode(), None, {"to": "json:url"}, base_url=URL, each="links:")
     assert row == {"to": "https://tea.example/all/uji"}
 
@@ -108,13 +108,13 @@ def test_a_list_of_json_gives_a_record_for_each_thing_in_it() -> None:
         '{"@type": "Product", "sku": 123456789012345678901234567890, "name": "Sencha"',
     ],
 )
-def test_linked_data_is_found_by_its_type_however_the_site_writes_it(script: str) -> None:
+def test_json_ld_variants_are_indexed_by_type(script: str) -> None:
     page = f'<script type="application/ld+json">nothing</script><script type="application/LD+JSON">{script}</script>'
-    assert taken(page, "jsonld:Product[0].name") == "Sencha"
-    assert "Sencha" in json.dumps(taken(page, "jsonld:"))
+    assert extract_field(page, "jsonld:Product[0].name") == "Sencha"
+    assert "Sencha" in json.dumps(extract_field(page, "jsonld:"))
 
 
-def test_tasks_that_older_workers_cannot_do_ask_for_newer_ones() -> None:
+def test_newer_syntax_requires_worker_labels() -> None:
     assert labels_of({"extract": {"a": "h1::text", "b": "//a[contains(., ' json:')]"}, "each": "tr"}) == ()
     assert labels_of({"extract": {"a": "h1::text regex:a"}}) == ("fields",)
     assert labels_of({"extract": {"a": "h1::text"}, "schema": {"type": "object"}}) == ("fields",)
@@ -125,43 +125,43 @@ def test_tasks_that_older_workers_cannot_do_ask_for_newer_ones() -> None:
 
 
 @pytest.mark.parametrize("page", ["", "null", "[]", '"text"', "1", "{" * 5_000, "[" * 5_000, "{]", "<p>"])
-def test_what_is_hardly_json_has_no_parts(page: str) -> None:
-    assert taken(page, "json:a.b") is None
-    assert taken(f"<script type=application/ld+json>{page}</script>", "jsonld:Product[0]") is None
+def test_degenerate_json_yields_none(page: str) -> None:
+    assert extract_field(page, "json:a.b") is None
+    assert extract_field(f"<script type=application/ld+json>{page}</script>", "jsonld:Product[0]") is None
 
 
-async def test_the_main_text_comes_as_markdown(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_main_content_is_converted_to_markdown(monkeypatch: pytest.MonkeyPatch) -> None:
     story = "It is steamed at once, so that it stays green, and rolled until it looks like needles. " * 3
     page = f"<nav><a href=/>Home</a></nav><main><h1>Sencha</h1><p>{story}<a href=/uji>Uji</a><ul><li>50 g</ul></main>"
     fields = {"text": "markdown:", "title": "markdown: regex:# (.*)"}
     capture = capture_of(page)
     async with open_parser(max_processes=1) as parser:
-        found = json.loads((await parser.extract(capture, fields)).records)
-        monkeypatch.setitem(sys.modules, "trafilatura", None)  # as where it isn't installed
+        extracted = json.loads((await parser.extract(capture, fields)).records)
+        monkeypatch.setitem(sys.modules, "trafilatura", None)  # simulate a missing extra
         with pytest.raises(TaskFailed, match="markdown extra is not installed"):
             await parser.extract(capture, fields)
 
-    markdown = found["text"]
+    markdown = extracted["text"]
     assert markdown.startswith("# Sencha\n")
     assert "[Uji](https://tea.example/uji)" in markdown
     assert "- 50 g" in markdown
     assert "Home" not in markdown
-    assert found["title"] == "Sencha"
+    assert extracted["title"] == "Sencha"
 
 
-async def test_a_heading_above_the_main_text_begins_the_markdown_once() -> None:
+async def test_heading_outside_main_content_is_included_once() -> None:
     tea = "<h1>Green <b>tea</b></h1>"
     story = f"<h2>Leaves</h2><p>{'They are steamed at once, and rolled until they look like needles. ' * 4}"
     above, within = f"<header>{tea}</header><main>{story}</main>", f"<main>{tea}{story}</main>"
     async with open_parser(max_processes=1) as parser:
-        found = [
+        extracted = [
             json.loads((await parser.extract(capture_of(page), {"text": "markdown:"})).records)["text"]
             for page in (above, within, f"<h1>Shop</h1>{above}")
         ]
 
-    assert found[0].startswith("# Green tea\n\n## Leaves\n")
-    assert found[1].count("Green") == 1
-    assert "Shop" not in found[2]  # which of them would be the page's?
+    assert extracted[0].startswith("# Green tea\n\n## Leaves\n")
+    assert extracted[1].count("Green") == 1
+    assert "Shop" not in extracted[2]  # with several h1 elements, the title is ambiguous
 
 
 @pytest.mark.parametrize(
@@ -176,7 +176,7 @@ async def test_a_heading_above_the_main_text_begins_the_markdown_once() -> None:
         ("h1::text", "json:items"),
     ],
 )
-def test_what_cannot_be_read_is_named(selector: str, each: str | None) -> None:
+def test_invalid_field_is_named_in_the_error(selector: str, each: str | None) -> None:
     with pytest.raises(MalformedInput, match="'price'"):
         check_selectors({"price": selector}, each=each)
 
@@ -192,16 +192,16 @@ def test_what_cannot_be_read_is_named(selector: str, each: str | None) -> None:
         ({"name": "x"}, None, '"price" is a required property'),
     ],
 )
-def test_a_record_is_judged_with_its_numbers(record: dict[str, Any], price: object, detail: str | None) -> None:
+def test_numbers_are_converted_before_validation(record: dict[str, Any], price: object, detail: str | None) -> None:
     schema = {
         "properties": {"price": {"type": "number", "minimum": 0}, "name": {"type": "string"}},
         "required": ["price"],
     }
-    judged = read_schema(schema).validate(record)
+    validated = read_schema(schema).validate(record)
 
-    assert judged.get("price") == price
-    assert judged.get("_detail") == detail
-    assert ("_reason" in judged) == (detail is not None)
+    assert validated.get("price") == price
+    assert validated.get("_detail") == detail
+    assert ("_reason" in validated) == (detail is not None)
 
 
 @pytest.mark.parametrize(
@@ -213,12 +213,12 @@ def test_a_record_is_judged_with_its_numbers(record: dict[str, Any], price: obje
         functools.reduce(lambda inner, _: {"not": inner}, range(1_000), {}),
     ],
 )
-def test_a_schema_is_short_and_refers_to_no_other(schema: dict[str, Any]) -> None:
+def test_oversized_or_external_schema_is_rejected(schema: dict[str, Any]) -> None:
     with pytest.raises(MalformedInput, match="schema"):
         read_schema(schema)
 
 
-def test_a_row_is_no_text() -> None:
+def test_row_selector_cannot_return_text() -> None:
     with pytest.raises(MalformedInput, match="'each'"):
         check_selectors({"price": "json:price"}, each="h1::text regex:a")
 
@@ -241,13 +241,13 @@ def test_a_row_is_no_text() -> None:
     ],
 )
 def test_malformed_json_gives_the_written_value_or_null(script: str, value: Any) -> None:
-    assert taken(f"<script>{script}</script>", "script::text json:") == value
+    assert extract_field(f"<script>{script}</script>", "script::text json:") == value
 
 
 def test_a_json_response_is_rejected_wherever_it_is_cut_off() -> None:
-    for length in range(2, len(ANSWER)):
+    for length in range(2, len(JSON_BODY)):
         with pytest.raises(MalformedInput, match="cut off"):
-            taken(ANSWER[:length], "json:items")
+            extract_field(JSON_BODY[:length], "json:items")
 
 
 CYCLE = '[{"@type":"C","@id":"#c","by":{"@id":"#a"}},{"@id":"#a","name":"Ann","wrote":{"@id":"#c"}}]'
@@ -267,4 +267,6 @@ CYCLE = '[{"@type":"C","@id":"#c","by":{"@id":"#a"}},{"@id":"#a","name":"Ann","w
     ],
 )
 def test_common_forms_of_linked_data_are_read(script: str, path: str, value: Any) -> None:
-    assert taken(f'<script type="application/ld+json; charset=utf-8">{script}</script>', f"jsonld:{path}") == value
+    assert (
+        extract_field(f'<script type="application/ld+json; charset=utf-8">{script}</script>', f"jsonld:{path}") == value
+    )

@@ -1,4 +1,4 @@
-"""Whether a page has a value anywhere: whoever reads it by another version of the parser invents nothing."""
+"""The parser-independent check that a value occurs in a page."""
 
 from __future__ import annotations
 
@@ -37,12 +37,12 @@ PAGE = """
         [3.5, {"name": "tea"}],
     ],
 )
-def test_a_page_has_what_may_be_read_from_it(value: Any) -> None:
+def test_extractable_value_is_found(value: Any) -> None:
     assert mentions(PAGE, leaves(value))
 
 
 @pytest.mark.parametrize("value", ["Gold", "12.49", 35.5, 2.5, 123, 1200, "金", "green gold silver", ["tea", "Gold"]])
-def test_a_page_hasnt_what_was_invented(value: Any) -> None:
+def test_invented_value_is_not_found(value: Any) -> None:
     assert not mentions(PAGE, leaves(value))
 
 

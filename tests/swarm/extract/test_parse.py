@@ -17,7 +17,7 @@ PAGE = b"""<html><head><title> Books </title></head><body>
 URL = "https://books.example/shop/index.html"
 
 
-def one(selector: str, page: bytes = PAGE, charset: str | None = "utf-8") -> str | None:
+def extract_one(selector: str, page: bytes = PAGE, charset: str | None = "utf-8") -> str | None:
     (record,) = extract(page, charset, {"value": selector}, base_url=URL)
     return record["value"]
 
@@ -41,13 +41,13 @@ def one(selector: str, page: bytes = PAGE, charset: str | None = "utf-8") -> str
     ],
 )
 def test_a_selector_gives_its_first_match_or_none(selector: str, value: str | None) -> None:
-    assert one(selector) == value
+    assert extract_one(selector) == value
 
 
-def test_a_number_or_truth_of_xpath_comes_out_as_text() -> None:
-    assert one("count(//article)") == one("(count(//article))") == "2"
-    assert one("count(//article) div 4") == "0.5"
-    assert one("(count(//article) = 2)") == "1"
+def test_xpath_numbers_and_booleans_are_strings() -> None:
+    assert extract_one("count(//article)") == extract_one("(count(//article))") == "2"
+    assert extract_one("count(//article) div 4") == "0.5"
+    assert extract_one("(count(//article) = 2)") == "1"
 
 
 def test_each_gives_a_record_for_each_match_with_selectors_relative_to_it() -> None:
@@ -94,10 +94,10 @@ ROWS = b"""<h2>Page</h2><p>before</p>
         ("::attr(class)", ["row", "row"]),
     ],
 )
-def test_a_selector_in_a_row_finds_what_is_in_that_row(selector: str, values: list[str | None]) -> None:
+def test_row_selectors_are_relative_to_the_row(selector: str, values: list[str | None]) -> None:
     for each in (".row", "//div[@class='row']"):
-        found = extract(ROWS, None, {"value": selector}, base_url=URL, each=each)
-        assert [record["value"] for record in found] == values
+        records = extract(ROWS, None, {"value": selector}, base_url=URL, each=each)
+        assert [record["value"] for record in records] == values
 
 
 TABLES = b"""<table id=a><tr><td>1<td>one</table><table id=b><tbody><tr><td>2</table>
@@ -118,7 +118,7 @@ TABLES = b"""<table id=a><tr><td>1<td>one</table><table id=b><tbody><tr><td>2</t
     ],
 )
 def test_rows_are_found_with_and_without_the_tbody_that_browsers_add(selector: str, value: str | None) -> None:
-    assert one(selector, TABLES) == value
+    assert extract_one(selector, TABLES) == value
 
 
 @pytest.mark.parametrize(
@@ -152,20 +152,20 @@ def test_rows_are_found_with_and_without_the_tbody_that_browsers_add(selector: s
     ],
 )
 def test_a_page_is_read_as_browsers_read_it(page: bytes, selector: str, value: str | None) -> None:
-    assert one(selector, page) == value
+    assert extract_one(selector, page) == value
 
 
 def test_each_without_a_match_gives_no_record() -> None:
     assert extract(PAGE, None, {"title": "a::text"}, base_url=URL, each="section") == []
 
 
-def test_the_base_element_of_a_page_counts_for_its_addresses() -> None:
+def test_base_href_is_used_for_relative_urls() -> None:
     page = b'<base href="/elsewhere/"><a href="x">'
-    assert one("a::attr(href)", page) == "https://books.example/elsewhere/x"
+    assert extract_one("a::attr(href)", page) == "https://books.example/elsewhere/x"
 
 
-def test_an_address_that_cannot_be_read_is_given_as_it_is() -> None:
-    assert one("a::attr(href)", b'<a href="http://[">') == "http://["
+def test_invalid_url_is_returned_unchanged() -> None:
+    assert extract_one("a::attr(href)", b'<a href="http://[">') == "http://["
 
 
 @pytest.mark.parametrize(
@@ -179,23 +179,23 @@ def test_an_address_that_cannot_be_read_is_given_as_it_is() -> None:
         ("<p>Zürich".encode("utf-16"), None),
     ],
 )
-def test_the_charset_is_what_the_answer_says_or_what_the_page_says(page: bytes, charset: str | None) -> None:
-    assert one("p::text", page, charset) == "Zürich"
+def test_charset_comes_from_header_or_page(page: bytes, charset: str | None) -> None:
+    assert extract_one("p::text", page, charset) == "Zürich"
 
 
-def test_bytes_that_are_no_text_give_replacement_characters_not_an_error() -> None:
-    assert one("p::text", b"<p>a\xff\xfeb\x00c", "utf-8") == "a��bc"
+def test_invalid_bytes_become_replacement_characters() -> None:
+    assert extract_one("p::text", b"<p>a\xff\xfeb\x00c", "utf-8") == "a��bc"
 
 
 @pytest.mark.parametrize("page", [b"", b" ", b"\x00", b"<", b"<!--", b"\xff\xfe", b"not html"])
-def test_a_page_that_is_hardly_one_has_no_heading(page: bytes) -> None:
-    assert one("h1::text", page) is None
+def test_degenerate_page_has_no_match(page: bytes) -> None:
+    assert extract_one("h1::text", page) is None
 
 
 @pytest.mark.parametrize(
     "selector", ["", "h1[", "h1::nonsense", "//h1[", "//x:y()", "no-function(//a)", "/" * 3000, "a" * 3000]
 )
-def test_a_selector_that_cannot_be_read_is_named(selector: str) -> None:
+def test_invalid_selector_is_named_in_the_error(selector: str) -> None:
     with pytest.raises(MalformedInput, match="'price'"):
         extract(PAGE, None, {"price": selector}, base_url=URL)
     with pytest.raises(MalformedInput, match="'price'"):
@@ -204,15 +204,15 @@ def test_a_selector_that_cannot_be_read_is_named(selector: str) -> None:
         check_selectors({"price": "h1::text"}, each=selector)
 
 
-def test_good_selectors_pass_the_check_and_none_at_all_do_not() -> None:
+def test_at_least_one_selector_is_required() -> None:
     check_selectors({"title": "h1::text", "n": "(count(//a))"}, each="//article")
     with pytest.raises(MalformedInput):
         check_selectors({})
 
 
-def test_a_page_or_records_beyond_the_caps_are_refused() -> None:
+def test_page_and_record_limits_are_enforced() -> None:
     with pytest.raises(MalformedInput, match="bytes"):
-        one("p::text", bytes(MAX_PAGE_BYTES + 1))
+        extract_one("p::text", bytes(MAX_PAGE_BYTES + 1))
     with pytest.raises(MalformedInput, match="records"):
         extract(b"<p>" * (MAX_RECORDS + 1), None, {"x": "(.)"}, base_url=URL, each="p")
     page = b"<div>" + b"<p>x" * 5_000
@@ -223,9 +223,9 @@ def test_a_page_or_records_beyond_the_caps_are_refused() -> None:
 @pytest.mark.parametrize("tag", ["div", "b", "table", "ul><li", "font", "a", "template"])
 def test_a_page_with_thousands_of_unclosed_tags_is_read_to_its_end(tag: str) -> None:
     page = f"<h1>top</h1>{f'<{tag}>' * 3_000}<i>end".encode()
-    assert one("h1::text", page) == "top"
-    assert one("template i::text" if tag == "template" else "i::text", page) == "end"
-    assert one("string(//h1)", page) == "top"
+    assert extract_one("h1::text", page) == "top"
+    assert extract_one("template i::text" if tag == "template" else "i::text", page) == "end"
+    assert extract_one("string(//h1)", page) == "top"
 
 
 @given(st.binary(max_size=300), st.sampled_from([None, "utf-8", "utf-16", "shift_jis", "x"]))
@@ -271,4 +271,4 @@ def test_selectors_from_browsers_and_parsel_keep_their_meaning(
 
 def test_browser_only_css_is_rejected_in_xml() -> None:
     with pytest.raises(MalformedInput, match="use XPath"):
-        one("item:not(.x, .y)", b"<rss><item/></rss>")
+        extract_one("item:not(.x, .y)", b"<rss><item/></rss>")

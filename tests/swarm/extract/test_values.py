@@ -1,4 +1,4 @@
-"""``text:`` and ``number:``: what a person reads in a piece of a page."""
+"""The ``text:`` and ``number:`` filters."""
 
 from __future__ import annotations
 
@@ -81,16 +81,16 @@ def test_a_number_is_read_as_users_write_it(text: str, number: float | None) -> 
     assert number_in(text) == number
 
 
-def test_the_decimal_mark_can_be_told() -> None:
+def test_explicit_decimal_mark() -> None:
     assert (number_in("3.141", "."), number_in("3.141", ",")) == (3.141, 3141)
 
 
-def test_text_has_a_space_where_a_page_has_a_new_line() -> None:
+def test_line_breaks_become_spaces() -> None:
     assert text_in("<td>a</td><td>b<br>c<i>d</i></td>") == "a b cd"
     assert text_in("a &lt; b") == "a < b"
 
 
-def test_fields_take_all_text_of_an_element_and_numbers() -> None:
+def test_text_and_number_filters_on_html() -> None:
     fields = {
         "about": ".about text:",
         "price": ".price number:",
@@ -112,11 +112,11 @@ def test_fields_take_all_text_of_an_element_and_numbers() -> None:
     ]
 
 
-def test_fields_of_json_are_read_in_the_same_way() -> None:
+def test_text_and_number_filters_on_json() -> None:
     fields = {"about": "json:about text:", "price": "json:price number:,", "count": "json:count number:"}
-    answer = b'{"about": "<p>a</p><p>b</p>", "price": "1.299 EUR", "count": 3}'
+    body = b'{"about": "<p>a</p><p>b</p>", "price": "1.299 EUR", "count": 3}'
 
-    assert extract(answer, None, fields, base_url="http://site/", content_type="application/json") == [
+    assert extract(body, None, fields, base_url="http://site/", content_type="application/json") == [
         {"about": "a b", "price": 1299, "count": 3}
     ]
 

@@ -24,7 +24,7 @@ ATOM = b"""<feed xmlns="http://www.w3.org/2005/Atom"><title>A</title><link rel="
 URL = "http://news.example/feed.xml"
 
 
-def one(selector: str, page: bytes = RSS, **options: str) -> str | None:
+def extract_one(selector: str, page: bytes = RSS, **options: str) -> str | None:
     (record,) = extract(page, None, {"value": selector}, base_url=URL, **options)
     return record["value"]
 
@@ -57,7 +57,7 @@ def one(selector: str, page: bytes = RSS, **options: str) -> str | None:
 )
 def test_a_feed_is_read_with_names_with_and_without_prefixes(selector: str, value: str | None) -> None:
     check_selectors({"value": selector})
-    assert one(selector) == value
+    assert extract_one(selector) == value
 
 
 def test_each_item_of_a_feed_is_a_record() -> None:
@@ -87,27 +87,27 @@ def test_atom_is_read_whether_or_not_its_namespace_is_named(each: str) -> None:
         (b"<?xml version='1.0'?><html xmlns='http://www.w3.org/1999/xhtml'><link>a", "application/xhtml+xml", False),
     ],
 )
-def test_xml_is_told_from_html(page: bytes, content_type: str, is_xml: bool) -> None:
-    assert one("link::text", page, content_type=content_type) == ("a" if is_xml else None)
+def test_xml_is_distinguished_from_html(page: bytes, content_type: str, is_xml: bool) -> None:
+    assert extract_one("link::text", page, content_type=content_type) == ("a" if is_xml else None)
 
 
-def test_a_packed_sitemap_is_unpacked() -> None:
+def test_gzipped_sitemap_is_decompressed() -> None:
     page = gzip.compress(b"<urlset xmlns='http://www.sitemaps.org/schemas/sitemap/0.9'><url><loc>http://a/</loc></url>")
-    assert one("loc::text", page, content_type="application/x-gzip") == "http://a/"
-    assert one("loc::text", page[:-9]) == "http://a/"
-    assert one("loc::text", page + b"rubbish") == "http://a/"
+    assert extract_one("loc::text", page, content_type="application/x-gzip") == "http://a/"
+    assert extract_one("loc::text", page[:-9]) == "http://a/"
+    assert extract_one("loc::text", page + b"rubbish") == "http://a/"
 
 
-def test_a_sitemap_that_was_packed_in_parts_is_whole() -> None:
+def test_multi_member_gzip_sitemap_is_decompressed() -> None:
     parts = b"<urlset>", b"<url><loc>http://a/</loc></url>", b"</urlset>"
-    assert one("loc::text", b"".join(map(gzip.compress, parts))) == "http://a/"
+    assert extract_one("loc::text", b"".join(map(gzip.compress, parts))) == "http://a/"
 
 
-def test_a_feed_of_what_is_never_closed_is_read_once() -> None:
-    assert one("x::text", b"<rss><x>a</x>" + b"<![CDATA[" * 200_000) == "a"
+def test_unclosed_cdata_takes_linear_time() -> None:
+    assert extract_one("x::text", b"<rss><x>a</x>" + b"<![CDATA[" * 200_000) == "a"
 
 
 @given(st.text(alphabet="<>/&;![]?x: ='\"CDATA-", max_size=80))
 def test_any_xml_gives_a_record(text: str) -> None:
-    one("x::text", b"<?xml version='1.0'?><rss>" + text.encode())
-    one("//x:x/@x", b"<?xml version='1.0'?>" + text.encode())
+    extract_one("x::text", b"<?xml version='1.0'?><rss>" + text.encode())
+    extract_one("//x:x/@x", b"<?xml version='1.0'?>" + text.encode())

@@ -1,4 +1,4 @@
-"""Why somebody can't be reached: the same words, whichever client met it."""
+"""Connection errors have the same description for every HTTP client."""
 
 from __future__ import annotations
 
@@ -16,73 +16,74 @@ import trio
 from swarm.net.error_text import reason_of
 from tests.free_port import free_port
 
-#: What a silent server is waited for, seconds.
-SHORT_S = 0.2
+TIMEOUT_S = 0.2
 
 
-def ask_httpx(url: str) -> None:
-    httpx.get(url, timeout=SHORT_S)
+def get_with_httpx(url: str) -> None:
+    httpx.get(url, timeout=TIMEOUT_S)
 
 
-def ask_httpx_in_trio(url: str) -> None:
-    async def ask() -> None:
-        async with httpx.AsyncClient(timeout=SHORT_S) as client:
+def get_with_httpx_on_trio(url: str) -> None:
+    async def fetch() -> None:
+        async with httpx.AsyncClient(timeout=TIMEOUT_S) as client:
             await client.get(url)
 
-    trio.run(ask)
+    trio.run(fetch)
 
 
-def ask_requests(url: str) -> None:
-    requests.get(url, timeout=SHORT_S)
+def get_with_requests(url: str) -> None:
+    requests.get(url, timeout=TIMEOUT_S)
 
 
-def ask_aiohttp(url: str) -> None:
-    async def ask() -> None:
-        limit = aiohttp.ClientTimeout(total=SHORT_S)
+def get_with_aiohttp(url: str) -> None:
+    async def fetch() -> None:
+        limit = aiohttp.ClientTimeout(total=TIMEOUT_S)
         async with aiohttp.ClientSession(timeout=limit) as session, session.get(url):
             pass
 
-    asyncio.run(ask())
+    asyncio.run(fetch())
 
 
-def ask_trio(url: str) -> None:
-    where = httpx.URL(url)
+def get_with_trio(url: str) -> None:
+    target = httpx.URL(url)
 
-    async def ask() -> None:
-        with trio.fail_after(SHORT_S):
-            async with await trio.open_tcp_stream(where.host, where.port or 80) as stream:
+    async def fetch() -> None:
+        with trio.fail_after(TIMEOUT_S):
+            async with await trio.open_tcp_stream(target.host, target.port or 80) as stream:
                 await stream.receive_some()
 
-    trio.run(ask)
+    trio.run(fetch)
 
 
 @pytest.fixture
 def silent() -> Iterator[str]:
-    """A server that takes connections and says nothing."""
+    """A server that accepts connections but never responds."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
         yield f"http://127.0.0.1:{listening.getsockname()[1]}/"
 
 
-def fault_of(ask: Callable[[str], Any], url: str) -> BaseException:
+def catch_error(fetch: Callable[[str], Any], url: str) -> BaseException:
     with pytest.raises(Exception) as failed:  # noqa: PT011 -- each client has its own
-        ask(url)
+        fetch(url)
     return failed.value
 
 
-ASKING = pytest.mark.parametrize("ask", [ask_httpx, ask_httpx_in_trio, ask_requests, ask_aiohttp, ask_trio])
+each_client = pytest.mark.parametrize(
+    "fetch", [get_with_httpx, get_with_httpx_on_trio, get_with_requests, get_with_aiohttp, get_with_trio]
+)
 
 
-@ASKING
-def test_a_port_where_nobody_listens_is_a_refused_connection(ask: Callable[[str], Any]) -> None:
-    assert reason_of(fault_of(ask, f"http://127.0.0.1:{free_port()}/")) == "Connection refused"
+@each_client
+def test_closed_port_is_connection_refused(fetch: Callable[[str], Any]) -> None:
+    assert reason_of(catch_error(fetch, f"http://127.0.0.1:{free_port()}/")) == "Connection refused"
 
 
-@ASKING
-def test_silence_is_no_answer_in_time(ask: Callable[[str], Any], silent: str) -> None:
-    assert reason_of(fault_of(ask, silent)) == "timed out"
+@each_client
+def test_unresponsive_server_is_a_timeout(fetch: Callable[[str], Any], silent: str) -> None:
+    assert reason_of(catch_error(fetch, silent)) == "timed out"
 
 
-def test_what_no_system_gave_is_said_as_it_is() -> None:
+def test_other_errors_keep_their_message() -> None:
     assert reason_of(ValueError("not a number")) == "not a number"
     assert reason_of(ValueError()) == "ValueError"
     assert reason_of(ExceptionGroup("several", [OSError("odd"), ValueError("more")])) == "several (2 sub-exceptions)"

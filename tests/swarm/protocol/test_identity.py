@@ -1,4 +1,4 @@
-"""Two keys on disk: private, kept, locked, never half-written."""
+"""Key files: creation, permissions, locking and atomic writes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def mode(path: Path) -> int:
     return stat.S_IMODE(path.stat().st_mode)
 
 
-def test_a_first_use_makes_keys_and_a_second_one_finds_them(tmp_path: Path) -> None:
+def test_keys_are_created_once_and_reloaded(tmp_path: Path) -> None:
     with open_identity(tmp_path / "alice") as first:
         pass
     with open_identity(tmp_path / "alice") as second:
@@ -32,12 +32,12 @@ def test_a_first_use_makes_keys_and_a_second_one_finds_them(tmp_path: Path) -> N
     assert first.peer_id == peer_id_from_seed(first.peer_seed)
 
 
-def test_two_directories_are_two_members(tmp_path: Path) -> None:
+def test_each_directory_has_its_own_identity(tmp_path: Path) -> None:
     with open_identity(tmp_path / "alice") as alice, open_identity(tmp_path / "bob") as bob:
         assert len({alice.address, alice.peer_id, alice.instance, bob.address, bob.peer_id, bob.instance}) == 6
 
 
-def test_the_address_is_that_of_the_key(tmp_path: Path) -> None:
+def test_address_matches_the_key(tmp_path: Path) -> None:
     from eth_account import Account
 
     with open_identity(tmp_path / "alice") as alice:
@@ -51,7 +51,7 @@ def test_files_are_private_and_so_is_the_directory(tmp_path: Path) -> None:
         assert {mode(path) for path in alice.directory.iterdir()} == {0o600}
 
 
-def test_secrets_do_not_show(tmp_path: Path) -> None:
+def test_repr_omits_secrets(tmp_path: Path) -> None:
     with open_identity(tmp_path / "alice") as alice:
         shown = repr(alice)
 
@@ -74,14 +74,14 @@ def test_a_killed_process_leaves_no_lock_behind(tmp_path: Path) -> None:
         "import os, sys, pathlib; from swarm.protocol.identity import lock_directory\n"
         "with lock_directory(pathlib.Path(sys.argv[1])): os.kill(os.getpid(), 9)"
     )
-    ended = subprocess.run([sys.executable, "-c", program, str(tmp_path / "alice")], check=False)
-    assert ended.returncode == -9
+    result = subprocess.run([sys.executable, "-c", program, str(tmp_path / "alice")], check=False)
+    assert result.returncode == -9
 
     with open_identity(tmp_path / "alice") as alice:
         assert alice.address
 
 
-def test_a_directory_of_something_else_is_refused_and_left_alone(tmp_path: Path) -> None:
+def test_unrelated_directory_is_rejected_and_unchanged(tmp_path: Path) -> None:
     (tmp_path / "thesis.txt").write_text("…")
     before = mode(tmp_path)
 

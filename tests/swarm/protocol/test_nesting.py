@@ -1,4 +1,4 @@
-"""Input nested so deeply that a parser runs out of stack is refused; it doesn't end the process."""
+"""Deeply nested input is rejected instead of crashing the process."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-#: What a stranger may send: to the root, to a worker by gossip, to a requester as a result.
+#: Untrusted messages that roots, workers and requesters decode.
 SHAPES = {
     "a submission": (
         "swarm.wire",
@@ -19,7 +19,7 @@ SHAPES = {
     "a poll response": ("swarm.protocol.poll", "PollResponse", b'{"frame":"turn","n":1,"later":', b"}"),
     "a manifest": ("swarm.content.manifest", "Manifest", b'{"meta":{"a":', b"}}"),
 }
-#: In a process of its own, since what is tested is that the process lives. eth_account brings py_ecc.
+#: Runs in a subprocess, because a failure is a crash. eth_account imports py_ecc, which raises the recursion limit.
 PROGRAM = """
 import importlib, sys
 import eth_account
@@ -37,11 +37,11 @@ except MalformedInput as exc:
 @pytest.mark.parametrize("shape", SHAPES)
 def test_nesting_that_overruns_the_stack_is_refused(shape: str) -> None:
     module, name, head, tail = SHAPES[shape]
-    ran = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", PROGRAM, module, name, head.decode(), tail.decode(), "200000"],
         capture_output=True,
         text=True,
         check=False,
     )
-    assert ran.returncode == 0, ran.stderr[-500:]
-    assert "recursion" in ran.stdout
+    assert result.returncode == 0, result.stderr[-500:]
+    assert "recursion" in result.stdout

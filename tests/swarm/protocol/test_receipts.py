@@ -1,6 +1,6 @@
-"""Receipts: what both sides sign, that the vectors hold, and that whatever is changed is found.
+"""Receipt signatures, test vectors and tamper detection.
 
-Solidity's and ethers' side of the vectors is `tests/contracts/vectors.test.js`.
+``tests/contracts/vectors.test.js`` checks the same vectors with Solidity and ethers.
 """
 
 from __future__ import annotations
@@ -40,14 +40,14 @@ OTHER = REPLAYED.completion.payout
 
 
 def typed(domain: dict[str, Any], name: str, fields: dict[str, tuple[str, Any]]) -> bytes:
-    """A digest by another implementation than ours."""
+    """Compute an EIP-712 digest with eth_account, as a reference."""
     types = {name: [{"name": field, "type": kind} for field, (kind, _) in fields.items()]}
     signable = encode_typed_data(domain, types, {field: value for field, (_, value) in fields.items()})
     return bytes(keccak(b"\x19" + signable.version + signable.header + signable.body))
 
 
 @pytest.mark.parametrize("vector", VECTORS["receipts"], ids=lambda vector: vector["about"])
-def test_digests_and_signatures_are_those_of_the_vectors(vector: dict[str, Any]) -> None:
+def test_digests_and_signatures_match_the_vectors(vector: dict[str, Any]) -> None:
     receipt = read_receipt(json.dumps(vector["receipt"]).encode())
     completion, acceptance = receipt.completion, receipt.acceptance
 
@@ -74,7 +74,7 @@ def test_digests_and_signatures_are_those_of_the_vectors(vector: dict[str, Any])
     reward=st.integers(0, 2**96 - 1),
     at=st.integers(0, 2**63 - 1),
 )  # fmt: skip
-def test_another_implementation_of_eip_712_computes_the_same(  # noqa: PLR0917 -- each is drawn by its name
+def test_digests_match_eth_account(  # noqa: PLR0917 -- Hypothesis passes them by keyword
     network: str, task: UUID, generation: int, body: bytes, fence: int, reward: int, at: int
 ) -> None:
     completion = msgspec.structs.replace(
@@ -117,11 +117,11 @@ def test_another_implementation_of_eip_712_computes_the_same(  # noqa: PLR0917 -
         ("signature", UNSIGNED),
     ],
 )
-def test_a_completion_that_was_changed_is_found(field: str, value: Any) -> None:
+def test_modified_completion_is_rejected(field: str, value: Any) -> None:
     changed = msgspec.structs.replace(PAID.completion, **{field: value})
-    fault = check_receipt(Receipt(v=1, completion=changed, acceptance=PAID.acceptance))
-    assert fault is not None
-    assert "completion is not signed by its worker" in fault
+    error = check_receipt(Receipt(v=1, completion=changed, acceptance=PAID.acceptance))
+    assert error is not None
+    assert "completion is not signed by its worker" in error
 
 
 @pytest.mark.parametrize("receipt", [PAID, UNPAID], ids=["paid", "unpaid"])
@@ -137,37 +137,37 @@ def test_a_completion_that_was_changed_is_found(field: str, value: Any) -> None:
         ("ethereum", PaidBy(chain_id=1, contract=OTHER)),
     ],
 )
-def test_an_acceptance_that_was_changed_is_found(receipt: Receipt, field: str, value: Any) -> None:
+def test_modified_acceptance_is_rejected(receipt: Receipt, field: str, value: Any) -> None:
     if getattr(receipt.acceptance, field) == value:
-        return  # the payer is who it says already
+        return  # not a modification
     changed = msgspec.structs.replace(receipt.acceptance, **{field: value})
-    fault = check_receipt(Receipt(v=1, completion=receipt.completion, acceptance=changed))
-    assert fault is not None
-    assert "acceptance is not signed by" in fault
+    error = check_receipt(Receipt(v=1, completion=receipt.completion, acceptance=changed))
+    assert error is not None
+    assert "acceptance is not signed by" in error
 
 
-def test_an_acceptance_of_another_completion_is_found() -> None:
-    fault = check_receipt(Receipt(v=1, completion=PAID.completion, acceptance=REPLAYED.acceptance))
-    assert fault is not None
-    assert "acceptance is not signed by" in fault
+def test_acceptance_of_another_completion_is_rejected() -> None:
+    error = check_receipt(Receipt(v=1, completion=PAID.completion, acceptance=REPLAYED.acceptance))
+    assert error is not None
+    assert "acceptance is not signed by" in error
 
 
-def test_a_receipt_by_somebody_else_than_expected_says_by_whom() -> None:
+def test_unexpected_signer_is_reported() -> None:
     assert check_receipt(PAID, signer=PAID.acceptance.signer) is None
-    fault = check_receipt(PAID, signer=UNPAID.acceptance.signer)
-    assert fault == f"it was accepted by {PAID.acceptance.signer}, not by {UNPAID.acceptance.signer}"
+    error = check_receipt(PAID, signer=UNPAID.acceptance.signer)
+    assert error == f"it was accepted by {PAID.acceptance.signer}, not by {UNPAID.acceptance.signer}"
 
 
-def test_a_malformed_part_is_told_and_raises_nothing() -> None:
+def test_malformed_field_is_reported_without_raising() -> None:
     for changes in ({"result": "b" + "a" * 58}, {"worker": "0x" + "z" * 40}, {"task": "x" * 36}):
-        fault = check_completion(msgspec.structs.replace(PAID.completion, **changes))
-        assert fault is not None
-        assert "malformed" in fault
+        error = check_completion(msgspec.structs.replace(PAID.completion, **changes))
+        assert error is not None
+        assert "malformed" in error
     newer = msgspec.structs.replace(PAID, v=2)
     assert "version 2" in (check_receipt(newer) or "")
 
 
 @given(st.binary(max_size=200))
-def test_bytes_that_are_no_receipt_are_malformed_and_nothing_else(body: bytes) -> None:
+def test_arbitrary_bytes_raise_malformed_input(body: bytes) -> None:
     with pytest.raises(MalformedInput):
         read_receipt(body)

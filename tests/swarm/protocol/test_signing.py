@@ -1,4 +1,4 @@
-"""Enrolments, settings and join links: what is signed, by whom, and what is refused."""
+"""Signing and verification of enrolments and settings, and join links."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def enrolment(**changes: object) -> Enrolment:
     return Enrolment(**fields)  # type: ignore[arg-type]
 
 
-def fault_of(request: Enrolment) -> str | None:
+def enrolment_error(request: Enrolment) -> str | None:
     return signing.check_enrolment(request, network_id=NETWORK, root_peer=signing.peer_id_from_seed(SEED))
 
 
@@ -65,7 +65,7 @@ def settings() -> Settings:
     return Settings(peer=None, ethereum=None, swarm=swarm, challenge=CHALLENGE)
 
 
-def test_the_peer_id_of_an_ed25519_key_is_the_one_libp2p_gives() -> None:
+def test_peer_id_matches_libp2p() -> None:
     from libp2p.crypto.ed25519 import create_new_key_pair
     from libp2p.peer.id import ID
 
@@ -75,7 +75,7 @@ def test_the_peer_id_of_an_ed25519_key_is_the_one_libp2p_gives() -> None:
     assert signing.public_key_of(signing.peer_id_from_seed(SEED)) == pair.public_key.to_bytes()
 
 
-def test_a_wallet_that_shows_eip_712_signs_the_same_digest() -> None:
+def test_enrolment_digest_matches_eth_account() -> None:
     typed = {
         "types": {
             "EIP712Domain": [{"name": "name", "type": "string"}, {"name": "version", "type": "string"}],
@@ -104,8 +104,8 @@ def test_a_wallet_that_shows_eip_712_signs_the_same_digest() -> None:
     assert signing.recover(digest_of(), "0x" + bytes(by_wallet.signature).hex()) == ADDRESS
 
 
-def test_an_enrolment_signed_by_both_keys_is_taken() -> None:
-    assert fault_of(enrolment()) is None
+def test_valid_enrolment_is_accepted() -> None:
+    assert enrolment_error(enrolment()) is None
 
 
 @pytest.mark.parametrize(
@@ -124,25 +124,25 @@ def test_an_enrolment_signed_by_both_keys_is_taken() -> None:
     ],
 )
 def test_an_enrolment_changed_after_signing_is_refused(changes: dict[str, object]) -> None:
-    assert fault_of(enrolment(**changes)) is not None
+    assert enrolment_error(enrolment(**changes)) is not None
 
 
 @given(st.text(alphabet="0123456789abcdef", min_size=130, max_size=130))
-def test_no_signature_of_the_right_shape_breaks_recovery(text: str) -> None:
-    found = signing.recover(digest_of(), "0x" + text)
-    assert found is None or signing.is_address(found)
+def test_recovery_handles_arbitrary_signatures(text: str) -> None:
+    result = signing.recover(digest_of(), "0x" + text)
+    assert result is None or signing.is_address(result)
 
 
-def test_settings_come_back_as_they_were_signed() -> None:
+def test_signed_settings_round_trip() -> None:
     body = encode(signing.sign_settings(SEED, encode(settings())))
 
-    found, key = signing.verify_settings(body, key_id=signing.peer_id_from_seed(SEED))
+    result, key = signing.verify_settings(body, key_id=signing.peer_id_from_seed(SEED))
 
-    assert found == settings()
+    assert result == settings()
     assert key == signing.peer_id_from_seed(SEED)
 
 
-def test_settings_signed_by_another_key_than_the_link_names_are_refused() -> None:
+def test_settings_signed_by_unexpected_key_are_rejected() -> None:
     body = encode(signing.sign_settings(SEED, encode(settings())))
 
     with pytest.raises(UntrustedSettings):
@@ -176,7 +176,7 @@ def test_a_link_without_a_fragment_trusts_on_first_use(text: str, url: str) -> N
     assert signing.parse_join_link(text) == signing.JoinLink(url=url)
 
 
-def test_a_join_link_survives_being_written_and_read() -> None:
+def test_join_link_round_trips() -> None:
     link = signing.JoinLink(url="https://root.example", invite="abc-_9", key_id=signing.peer_id_from_seed(SEED))
 
     assert signing.parse_join_link(signing.format_join_link(link)) == link
@@ -188,28 +188,28 @@ def test_a_join_link_survives_being_written_and_read() -> None:
     ["", "root.example", "ftp://root.example/join", "https://u:p@root.example/join", "https://root.example/join#a b.c",
      "https://root.example/join#abc.12D3KooWshort", "https://root.example:99999/join", "https://[::1/join"],
 )  # fmt: skip
-def test_a_damaged_join_link_is_refused_with_a_sentence(text: str) -> None:
+def test_invalid_join_link_is_rejected(text: str) -> None:
     with pytest.raises(MalformedInput, match=r"\w+ \w+"):
         signing.parse_join_link(text)
 
 
-@given(address=st.binary(min_size=20, max_size=20), place=st.integers(0, 41), digit=st.sampled_from("0aAfFgxX \n"))
-def test_an_address_is_what_ethereum_says_it_is(address: bytes, place: int, digit: str) -> None:
+@given(address=st.binary(min_size=20, max_size=20), index=st.integers(0, 41), digit=st.sampled_from("0aAfFgxX \n"))
+def test_address_checksum_matches_eth_utils(address: bytes, index: int, digit: str) -> None:
     text = checksummed(address)
-    other = text[:place] + digit + text[place + 1 :]
+    other = text[:index] + digit + text[index + 1 :]
 
     assert text == to_checksum_address(address)
-    for said in (text, other, text[2:], text.lower(), text + digit):
-        assert signing.is_address(said) == is_checksum_address(said)
+    for candidate in (text, other, text[2:], text.lower(), text + digit):
+        assert signing.is_address(candidate) == is_checksum_address(candidate)
 
 
-def test_who_signs_without_being_paid_needs_no_ethereum_library() -> None:
-    """They take 11 MB of each root and worker."""
+def test_signing_does_not_import_ethereum_libraries() -> None:
+    """They would add 11 MB to every root and worker."""
     program = (
         "import sys; from swarm import signing\n"
         "assert signing.is_address(signing.address_of(bytes(31) + b'1'))\n"
         "sys.exit(str({'eth_utils', 'eth_account', 'pydantic'} & set(sys.modules)))"
     )
-    ran = subprocess.run([sys.executable, "-c", program], check=False, capture_output=True, text=True)
+    result = subprocess.run([sys.executable, "-c", program], check=False, capture_output=True, text=True)
 
-    assert ran.stderr.strip() == "set()"
+    assert result.stderr.strip() == "set()"

@@ -1,4 +1,4 @@
-"""Words that cross the network are what their patterns say, and nothing around them."""
+"""Constrained string types of the wire format."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from swarm.wire import KindText, ReasonText, SignatureText, TierText, WeiText, d
         (TierText, "bulk"),
     ],
 )
-def test_a_line_break_behind_a_word_makes_it_another_word(shape: Any, text: str) -> None:
+def test_leading_or_trailing_newline_is_rejected(shape: Any, text: str) -> None:
     assert decode(json.dumps(text), shape) == text
     for odd in (text + "\n", "\n" + text, text + "\r\n"):
         with pytest.raises(MalformedInput):

@@ -51,7 +51,7 @@ from swarm.urls.canonical import MAX_URL_CHARACTERS, PLAIN, canonical, host_of
         ("http://a.example/#?x=1", "http://a.example/"),
     ],
 )
-def test_two_spellings_of_one_address_become_one_text(url: str, expected: str) -> None:
+def test_canonical_form(url: str, expected: str) -> None:
     assert canonical(url) == expected
 
 
@@ -102,7 +102,7 @@ def test_two_spellings_of_one_address_become_one_text(url: str, expected: str) -
         "http://a.example/" + "é" * (MAX_URL_CHARACTERS // 2),
     ],
 )
-def test_what_is_no_public_web_address_is_refused(url: str) -> None:
+def test_invalid_url_is_rejected(url: str) -> None:
     with pytest.raises(MalformedInput):
         canonical(url)
 
@@ -116,7 +116,7 @@ def test_what_is_no_public_web_address_is_refused(url: str) -> None:
         ("http://[::1]:8000/", "[::1]:8000"),
     ],
 )
-def test_pacing_goes_by_host_and_unusual_port(url: str, host: str) -> None:
+def test_host_includes_only_non_default_port(url: str, host: str) -> None:
     assert host_of(url) == host
 
 
@@ -126,28 +126,28 @@ URLS = st.builds("{}://{}{}/{}?{}".format, st.sampled_from(["http", "HTTPS"]), H
 
 
 @given(URLS)
-def test_the_canonical_form_of_a_canonical_url_is_itself(url: str) -> None:
+def test_canonical_is_idempotent(url: str) -> None:
     once = canonical(url)
     assert canonical(once) == once
     assert set(once) <= set(string.printable) - set(string.whitespace)
 
 
 @given(URLS)
-def test_what_is_asked_of_the_site_is_the_canonical_form_to_the_letter(url: str) -> None:
+def test_httpx_leaves_canonical_url_unchanged(url: str) -> None:
     once = canonical(url)
-    asked = httpx.URL(once)
-    assert asked.raw_path.decode() == "/" + once.split("/", 3)[3]
-    assert str(asked) == once
+    parsed = httpx.URL(once)
+    assert parsed.raw_path.decode() == "/" + once.split("/", 3)[3]
+    assert str(parsed) == once
 
 
 @given(TEXT.filter(lambda text: "#" not in text))
-def test_the_query_still_means_the_same(query: str) -> None:
-    kept = urlsplit(canonical(f"http://a.example/?q={query}.")).query
-    assert unquote_to_bytes(kept) == unquote_to_bytes(f"q={query}.")
+def test_query_meaning_is_preserved(query: str) -> None:
+    normalized = urlsplit(canonical(f"http://a.example/?q={query}.")).query
+    assert unquote_to_bytes(normalized) == unquote_to_bytes(f"q={query}.")
 
 
 @given(st.text(max_size=100) | TEXT.map("http://".__add__))
-def test_any_text_is_taken_or_refused(text: str) -> None:
+def test_arbitrary_text_is_canonicalized_or_rejected(text: str) -> None:
     try:
         once = canonical(text)
     except MalformedInput:
@@ -157,11 +157,11 @@ def test_any_text_is_taken_or_refused(text: str) -> None:
 
 
 @given(st.from_regex(PLAIN, fullmatch=True))
-def test_what_looks_canonical_is_what_taking_it_apart_gives(url: str) -> None:
+def test_fast_path_matches_full_parsing(url: str) -> None:
     try:
-        taken_apart = canonical(f" {url}")
+        expected = canonical(f" {url}")
     except MalformedInput:
         with pytest.raises(MalformedInput):
             canonical(url)
     else:
-        assert canonical(url) == taken_apart
+        assert canonical(url) == expected

@@ -1,4 +1,4 @@
-"""Whatever surrounds the URLs of a list, they are the ones that come out: never another one, never fewer."""
+"""Parsing of URL lists in text and CSV files."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from swarm.urls.plain_text import open_text
 URLS = st.from_regex(
     r"https://[a-z]{1,8}\.example/[a-z0-9/]{0,8}(,[0-9]{1,3})?(\?[a-z]=[a-z0-9]{1,4})?", fullmatch=True
 )
-AROUND = st.sampled_from(
+WRAPPERS = st.sampled_from(
     ["{}", " {} ", '"{}"', '"{}",', "'{}'", "<{}>", "{},", "{};", "{} # a, comment", "{}\t#1", "- {}", "\u200b{}\u00a0"]
 )
 ENCODINGS = st.sampled_from(["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
@@ -29,12 +29,12 @@ def read(data: bytes) -> list[ListedUrl | InvalidLine]:
         return [entry for entry in read_list(lines).entries if isinstance(entry, ListedUrl | InvalidLine)]
 
 
-@given(st.lists(st.tuples(URLS, AROUND), min_size=1, max_size=6), ENCODINGS, LINE_ENDS)
+@given(st.lists(st.tuples(URLS, WRAPPERS), min_size=1, max_size=6), ENCODINGS, LINE_ENDS)
 def test_a_list_gives_the_urls_that_were_typed(lines: list[tuple[str, str]], encoding: str, end: str) -> None:
-    found = read("".join(around.format(url) + end for url, around in lines).encode(encoding))
+    parsed = read("".join(around.format(url) + end for url, around in lines).encode(encoding))
 
-    assert [entry.url for entry in found if isinstance(entry, ListedUrl)] == [url for url, _ in lines]
-    assert len(found) == len(lines)
+    assert [entry.url for entry in parsed if isinstance(entry, ListedUrl)] == [url for url, _ in lines]
+    assert len(parsed) == len(lines)
 
 
 @given(
@@ -50,9 +50,9 @@ def test_a_table_gives_its_urls_and_cells_as_typed(
     csv.writer(file, dialect, delimiter=delimiter, quoting=csv.QUOTE_ALL).writerows([("name", "url", "note")])
     csv.writer(file, dialect, delimiter=delimiter).writerows((name, url, note) for url, name, note in rows)
 
-    found = read(file.getvalue().encode(encoding))
+    parsed = read(file.getvalue().encode(encoding))
 
-    assert [(entry.url, entry.columns) for entry in found if isinstance(entry, ListedUrl)] == [
+    assert [(entry.url, entry.columns) for entry in parsed if isinstance(entry, ListedUrl)] == [
         (url, {"name": name, "note": note}) for url, name, note in rows
     ]
 
@@ -60,7 +60,7 @@ def test_a_table_gives_its_urls_and_cells_as_typed(
 @pytest.mark.parametrize(
     "first", ["http://a.example/1.html", "http://a.example", "http://a.example/?page=1", "a.example/1"]
 )
-def test_two_urls_that_run_together_are_a_fault_that_names_the_line(first: str) -> None:
+def test_concatenated_urls_are_reported_with_their_line(first: str) -> None:
     _, entry = read(f"http://a.example/0\n{first}http://b.example/2.html\n".encode())
 
     assert isinstance(entry, InvalidLine)
@@ -78,14 +78,14 @@ def test_two_urls_that_run_together_are_a_fault_that_names_the_line(first: str) 
         "https://a.example/?next=/login%3Fto%3Dhttp://b.example/",
     ],
 )
-def test_a_url_within_a_url_is_a_part_of_it(url: str) -> None:
+def test_embedded_url_is_not_split(url: str) -> None:
     (entry,) = read(url.encode())
 
     assert isinstance(entry, ListedUrl)
     assert entry.url == url
 
 
-def test_a_row_that_is_commented_out_is_left_out() -> None:
+def test_commented_row_is_skipped() -> None:
     table = "name;url\nA;http://a.example/1\n#B;http://a.example/2\n# C, D;http://a.example/3;\n"
 
     listed, *others = read_list(io.StringIO(table)).entries
@@ -95,14 +95,14 @@ def test_a_row_that_is_commented_out_is_left_out() -> None:
     assert others == [SkippedRow(line=3, is_comment=True), SkippedRow(line=4, is_comment=True)]
 
 
-def test_rows_that_all_begin_with_a_number_sign_are_no_comments() -> None:
-    found = read(b"rank,url\n#1,http://a.example/1\n#2,http://a.example/2\n")
+def test_rows_that_all_start_with_a_hash_are_data() -> None:
+    parsed = read(b"rank,url\n#1,http://a.example/1\n#2,http://a.example/2\n")
 
-    assert [entry.columns for entry in found if isinstance(entry, ListedUrl)] == [{"rank": "#1"}, {"rank": "#2"}]
+    assert [entry.columns for entry in parsed if isinstance(entry, ListedUrl)] == [{"rank": "#1"}, {"rank": "#2"}]
 
 
 @pytest.mark.parametrize("name", ["report.pdf", "index.html", "Photo.JPG", "index.php?id=7"])
-def test_the_name_of_a_file_is_no_host(name: str) -> None:
+def test_file_name_is_not_a_host(name: str) -> None:
     (entry,) = read(name.encode())
 
     assert isinstance(entry, InvalidLine)
@@ -128,7 +128,7 @@ def test_a_host_needs_no_scheme(url: str) -> None:
         ("/path/x", "start a line with # to skip it"),
     ],
 )
-def test_what_is_suggested_is_the_url_that_was_meant(typed: str, hint: str) -> None:
+def test_mistyped_url_gets_a_suggestion(typed: str, hint: str) -> None:
     (entry,) = read(typed.encode())
 
     assert isinstance(entry, InvalidLine)
@@ -142,7 +142,7 @@ def test_a_row_of_a_million_empty_cells_is_read() -> None:
     assert entry.url == "https://shop.example/a"
 
 
-def test_a_file_of_many_comments_is_told_from_a_web_page() -> None:
+def test_html_detection_handles_many_comments() -> None:
     comments = b"<!-- a -->\n" * 2_000
 
     assert read(comments + b"<div>")
@@ -151,7 +151,7 @@ def test_a_file_of_many_comments_is_told_from_a_web_page() -> None:
 
 
 @given(st.text(max_size=60) | st.binary(max_size=60).map(lambda data: data.decode("latin-1")))
-def test_any_text_is_read_or_has_its_faults(text: str) -> None:
+def test_arbitrary_text_yields_only_http_urls(text: str) -> None:
     for entry in read_list(io.StringIO(text, newline="")).entries:
         if isinstance(entry, ListedUrl):
             assert entry.url.startswith(("http://", "https://"))

@@ -1,4 +1,4 @@
-"""Which addresses belong to a crawl, and when two are one."""
+"""Crawl scope, globs and URL cleaning."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ START = "https://shop.example/books/new.html"
         ("HTTPS://Shop.Example:443/a/../b#part", "https://shop.example/b"),
     ],
 )
-def test_what_tells_visitors_apart_makes_no_new_page(url: str, same: str) -> None:
+def test_session_and_tracking_parameters_are_stripped(url: str, same: str) -> None:
     assert clean_url(url) == same
     assert clean_url(same) == same
 
@@ -30,14 +30,14 @@ def test_what_tells_visitors_apart_makes_no_new_page(url: str, same: str) -> Non
 @pytest.mark.parametrize(
     "url",
     [
-        "https://shop.example/a?b=2&a=1",  # a site may heed the order
+        "https://shop.example/a?b=2&a=1",  # the order may matter
         "https://shop.example/a?sid=42",  # a shop's id, not a session
         "https://shop.example/a?s=hammer",  # a search
         "https://shop.example/wiki/Mercury_(planet)",
         "https://shop.example/a?ref=home",
     ],
 )
-def test_what_may_tell_pages_apart_stays(url: str) -> None:
+def test_significant_parameters_are_kept(url: str) -> None:
     assert clean_url(url) == url
 
 
@@ -64,7 +64,7 @@ def test_scopes(scope: str, followed: list[str]) -> None:
     assert [url for url in urls if rules.refuses(url) is None] == followed
 
 
-def test_patterns_are_of_paths_or_whole_urls_and_the_start_is_always_in() -> None:
+def test_globs_match_paths_or_urls_and_exempt_start_urls() -> None:
     rules = Scope(CrawlRules(start=(START,), include=("/books/*", "*?page=*", "/größe/*"), exclude=("*/reviews",)))
 
     def refuses(path: str) -> str | None:
@@ -78,21 +78,21 @@ def test_patterns_are_of_paths_or_whole_urls_and_the_start_is_always_in() -> Non
 def test_a_pattern_with_many_stars_is_quick() -> None:
     rules = Scope(CrawlRules(start=(START,), exclude=("*a" * 30 + "*b", "/x*y*z")))
 
-    assert rules.refuses(f"https://shop.example/{'a' * 3_000}") is None  # which took longer than the world is old
+    assert rules.refuses(f"https://shop.example/{'a' * 3_000}") is None  # would never finish with backtracking
     assert rules.refuses("https://shop.example/x1y2y3z") == "excluded"
     assert rules.refuses("https://shop.example/x1z2y") is None
 
 
-def test_pictures_and_archives_are_no_pages_unless_asked_for() -> None:
+def test_media_files_are_skipped_unless_included() -> None:
     start = CrawlRules(start=(START,))
 
     assert Scope(start).refuses("https://shop.example/a/photo.JPG?size=2") == "no_page"
     assert Scope(start).refuses("https://shop.example/data.csv") is None
     assert Scope(start).refuses("https://shop.example/v1.zip/notes") is None
-    asked = CrawlRules(start=(START,), include=("*.pdf",))
-    assert Scope(asked).refuses("https://shop.example/a.pdf") is None
+    with_pdfs = CrawlRules(start=(START,), include=("*.pdf",))
+    assert Scope(with_pdfs).refuses("https://shop.example/a.pdf") is None
 
 
-def test_addresses_that_differ_in_numbers_have_one_pattern() -> None:
+def test_urls_that_differ_in_numbers_share_a_pattern() -> None:
     assert pattern_of("https://a.example/2031/05/?d=1&m=2") == pattern_of("https://a.example/2032/11/?m=3&d=9")
     assert pattern_of("https://a.example/x/1") != pattern_of("https://a.example/y/1")

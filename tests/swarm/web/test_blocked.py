@@ -41,5 +41,7 @@ def test_a_challenge_in_place_of_the_page_is_a_block(status: int, headers: dict[
         (200, {"x-amzn-waf-action": "allow"}, PAGE),
     ],
 )
-def test_a_page_behind_a_protection_service_is_a_page(status: int, headers: dict[str, str], body: bytes) -> None:
+def test_ordinary_page_behind_a_protection_service_is_not_a_block(
+    status: int, headers: dict[str, str], body: bytes
+) -> None:
     assert why_blocked(status, headers, body) is None

@@ -6,7 +6,7 @@ from swarm.web.cookies import Cookies
 
 
 @pytest.mark.parametrize(
-    ("set_by", "cookie", "asked", "sent"),
+    ("set_by", "cookie", "url", "sent"),
     [
         ("http://shop.example/", "a=1", "http://shop.example/b", ["a=1"]),
         ("http://shop.example/", "a=1", "http://www.shop.example/", []),
@@ -29,11 +29,11 @@ from swarm.web.cookies import Cookies
         ("http://localhost/", "a=1", "http://localhost/", ["a=1"]),
     ],
 )
-def test_a_cookie_goes_where_browsers_send_it(set_by: str, cookie: str, asked: str, sent: list[str]) -> None:
+def test_cookie_scope_matches_browsers(set_by: str, cookie: str, url: str, sent: list[str]) -> None:
     cookies = Cookies()
     cookies.extract(set_by, [cookie])
-    assert cookies.headers_for(asked) == sent
-    assert Cookies(cookies.take_changes()).headers_for(asked) == sent
+    assert cookies.headers_for(url) == sent
+    assert Cookies(cookies.take_changes()).headers_for(url) == sent
 
 
 def test_a_cookie_that_is_set_again_is_sent_once() -> None:
@@ -43,7 +43,7 @@ def test_a_cookie_that_is_set_again_is_sent_once() -> None:
     assert cookies.headers_for("http://shop.example/") == ["a=3; b=2"]
 
 
-def test_of_thousands_of_cookies_some_are_kept() -> None:
+def test_cookie_count_is_limited() -> None:
     cookies = Cookies()
     cookies.extract("http://shop.example/", [f"a{number}=1" for number in range(5_000)])
     (cookie,) = cookies.headers_for("http://shop.example/")

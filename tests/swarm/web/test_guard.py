@@ -65,31 +65,31 @@ def resolving(*addresses: str):
 
 
 @pytest.mark.parametrize("address", PUBLIC)
-def test_an_ordinary_public_address_may_be_dialled(address: str) -> None:
+def test_public_address_is_allowed(address: str) -> None:
     assert why_refused(address) is None
 
 
 @pytest.mark.parametrize(("address", "why"), REFUSED.items())
-def test_a_special_address_is_refused_by_its_name(address: str, why: str) -> None:
+def test_special_address_is_classified(address: str, why: str) -> None:
     assert why_refused(address) == why
 
 
 @given(st.ip_addresses())
-def test_nothing_that_python_knows_as_special_is_let_through(ip: IPv4Address | IPv6Address) -> None:
+def test_addresses_that_ipaddress_deems_special_are_rejected(ip: IPv4Address | IPv6Address) -> None:
     if isinstance(ip, IPv6Address) and (ip.ipv4_mapped or ip.sixtofour or ip in IPv6Network("64:ff9b::/96")):
-        return  # as good as the IPv4 address in it: see below
+        return  # covered by the next test
     if ip.is_private or ip.is_loopback or ip.is_link_local or ip.is_multicast or ip.is_reserved or ip.is_unspecified:
         assert why_refused(str(ip)) is not None
 
 
 @given(st.ip_addresses(v=4))
-def test_an_ipv6_form_of_an_ipv4_address_is_as_good_as_that(ip: IPv4Address) -> None:
+def test_embedded_ipv4_address_gets_the_same_verdict(ip: IPv4Address) -> None:
     is_refused = why_refused(str(ip)) is not None
     for form in (f"::ffff:{ip}", f"64:ff9b::{ip}", str(IPv6Address((0x2002 << 112) | (int(ip) << 80)))):
         assert (why_refused(form) is not None) == is_refused
 
 
-async def test_a_name_with_one_private_address_is_refused_whole() -> None:
+async def test_host_with_any_private_address_is_rejected() -> None:
     guard = Guard(resolve=resolving("93.184.216.34", "10.0.0.7"))
 
     with pytest.raises(TaskFailed) as refused:
@@ -99,14 +99,14 @@ async def test_a_name_with_one_private_address_is_refused_whole() -> None:
     assert refused.value.detail == "half.example is 10.0.0.7, a private address"
 
 
-async def test_an_owner_may_let_tasks_reach_private_addresses() -> None:
+async def test_allow_private_permits_private_addresses() -> None:
     guard = Guard(allow_private=True, resolve=resolving("10.0.0.7", "::1"))
 
     assert await guard.vet("inside.example", 80) == ("10.0.0.7", "::1")
 
 
 @pytest.mark.parametrize("address", ["169.254.169.254", "168.63.129.16", "fd00:ec2::254", "64:ff9b::a9fe:a9fe"])
-async def test_a_clouds_metadata_service_is_opened_by_name_only(address: str) -> None:
+async def test_metadata_address_must_be_allowed_explicitly(address: str) -> None:
     with pytest.raises(TaskFailed, match="metadata"):
         await Guard(allow_private=True, resolve=resolving("10.0.0.7", address)).vet("inside.example", 80)
 
@@ -114,7 +114,7 @@ async def test_a_clouds_metadata_service_is_opened_by_name_only(address: str) ->
     assert await named.vet("inside.example", 80) == (address,)
 
 
-async def test_an_owner_may_open_one_network_and_no_other() -> None:
+async def test_allow_networks_permits_only_those_networks() -> None:
     guard = Guard(allow_networks=("10.1.0.0/16", "fd00::/8"), resolve=resolving("10.1.2.3", "fd00::7", "8.8.8.8"))
     assert len(await guard.vet("inside.example", 80)) == 3
 
@@ -123,7 +123,7 @@ async def test_an_owner_may_open_one_network_and_no_other() -> None:
         await guard.vet("beside.example", 80)
 
 
-def test_a_network_that_is_none_is_a_configuration_error() -> None:
+def test_invalid_network_is_a_configuration_error() -> None:
     with pytest.raises(ConfigurationError, match=r"'10\.1\.0\.0/99' is not a network"):
         Guard(allow_networks=("10.1.0.0/99",))
 
@@ -145,14 +145,14 @@ async def test_a_name_that_is_unknown_fails_with_dns() -> None:
 @pytest.mark.parametrize(
     "spelling", ["localhost", "127.1", "0x7f.1", "2130706433", "017700000001", "[::1]".strip("[]")]
 )
-async def test_another_spelling_of_this_machine_is_refused(spelling: str) -> None:
+async def test_alternative_loopback_spellings_are_rejected(spelling: str) -> None:
     with pytest.raises(TaskFailed) as refused, trio.fail_after(TEST_TIMEOUT_S):
         await Guard().vet(spelling, 80)
 
     assert refused.value.reason == "address_refused"
 
 
-async def test_the_next_address_is_dialled_where_the_first_refuses() -> None:
+async def test_next_address_is_tried_after_connection_refused() -> None:
     with open_site({"/": reply(b"hello")}) as site, trio.fail_after(TEST_TIMEOUT_S):
         stream = await dial(["127.0.0.2", "127.0.0.1"], site.port, timeout_s=TEST_TIMEOUT_S)
 
@@ -161,7 +161,7 @@ async def test_the_next_address_is_dialled_where_the_first_refuses() -> None:
         await stream.aclose()
 
 
-async def test_a_port_where_nobody_listens_fails_with_connect() -> None:
+async def test_closed_port_fails_with_connect() -> None:
     with open_site({}) as site:
         port = site.port
 

@@ -16,7 +16,7 @@ SHORT = b"<h1>Tea</h1>"
 
 
 def inflate(content_encoding: str, body: bytes, *, step: int = 0, max_bytes: int = 1 << 20) -> bytes:
-    """A body that comes in pieces of ``step`` bytes, or at once."""
+    """Decompress a body in chunks of ``step`` bytes, or all at once."""
     inflater = Inflater(content_encoding, max_bytes=max_bytes)
     step = step or max(len(body), 1)
     for begin in range(0, len(body), step):
@@ -53,12 +53,12 @@ def frames(data: bytes) -> bytes:
         ("zstd", frames),
         ("deflate, gzip", lambda data: gzip.compress(zlib.compress(data))),
         ("gzip, gzip", lambda data: gzip.compress(gzip.compress(data))),
-        ("gzip, gzip", gzip.compress),  # a proxy that says again what the site has said
+        ("gzip, gzip", gzip.compress),  # a proxy repeated the header
         ("UTF-8", gzip.compress),
         ("aws-chunked,gzip", gzip.compress),
     ],
 )
-def test_a_packed_page_is_unpacked(label: str, pack: Callable[[bytes], bytes], page: bytes, step: int) -> None:
+def test_compressed_body_is_decompressed(label: str, pack: Callable[[bytes], bytes], page: bytes, step: int) -> None:
     assert inflate(label, pack(page), step=step) == page
 
 
@@ -67,7 +67,7 @@ def test_a_packed_page_is_unpacked(label: str, pack: Callable[[bytes], bytes], p
     ["none", "UTF-8", "binary", "7bit", "identity", "aws-chunked", "", ",", "gzip", "deflate", "br", "zstd", "gzip,br"],
 )
 @pytest.mark.parametrize("page", [PAGE, SHORT, b"", b"{}"])
-def test_a_page_that_is_plain_stays_as_it_is_whatever_its_label(label: str, page: bytes) -> None:
+def test_uncompressed_body_is_unchanged_whatever_its_label(label: str, page: bytes) -> None:
     assert inflate(label, page) == page
     assert inflate(label, page, step=1) == page
 
@@ -83,12 +83,12 @@ def test_a_page_that_is_plain_stays_as_it_is_whatever_its_label(label: str, page
         ("zstd", frames),
     ],
 )
-def test_rubbish_behind_a_packed_page_is_ignored(label: str, pack: Callable[[bytes], bytes], rubbish: bytes) -> None:
+def test_trailing_garbage_is_ignored(label: str, pack: Callable[[bytes], bytes], rubbish: bytes) -> None:
     for step in (0, 1):
         assert inflate(label, pack(PAGE) + rubbish, step=step) == PAGE
 
 
-def test_a_file_that_is_gzip_itself_stays_one() -> None:
+def test_gzip_file_stays_compressed() -> None:
     archive = gzip.compress(PAGE)
     assert inflate("", archive) == archive
     assert inflate("identity", archive) == archive
@@ -97,14 +97,12 @@ def test_a_file_that_is_gzip_itself_stays_one() -> None:
 
 @pytest.mark.parametrize(("label", "pack"), [("gzip", gzip.compress), ("deflate", zlib.compress)])
 @pytest.mark.parametrize("missing_bytes", [1, 4])
-def test_a_packed_page_without_its_checksum_is_whole(
-    label: str, pack: Callable[[bytes], bytes], missing_bytes: int
-) -> None:
+def test_missing_checksum_is_tolerated(label: str, pack: Callable[[bytes], bytes], missing_bytes: int) -> None:
     assert inflate(label, pack(PAGE)[:-missing_bytes]) == PAGE
 
 
 @pytest.mark.parametrize(("label", "pack"), [("gzip", gzip.compress), ("br", brotli.compress), ("zstd", zstd.compress)])
-def test_a_packed_page_that_is_cut_is_no_page(label: str, pack: Callable[[bytes], bytes]) -> None:
+def test_truncated_stream_fails_with_connect(label: str, pack: Callable[[bytes], bytes]) -> None:
     noise = random.Random(1).randbytes(10_000)
     for missing_bytes in (9, 10, 99, 5_000):
         with pytest.raises(TaskFailed) as failed:
@@ -116,7 +114,7 @@ def test_a_packed_page_that_is_cut_is_no_page(label: str, pack: Callable[[bytes]
     ("label", "body"),
     [("gzip", b"\x1f\x8b\x08" + bytes(99)), ("br", b"\xff" * 99), ("deflate", b"\xff" * 99), ("gzip," * 6, b"x")],
 )
-def test_what_cannot_be_unpacked_fails_for_good(label: str, body: bytes) -> None:
+def test_corrupt_body_fails_with_bad_encoding(label: str, body: bytes) -> None:
     with pytest.raises(TaskFailed) as failed:
         inflate(label, body)
     assert failed.value.reason == "bad_encoding"
@@ -137,15 +135,15 @@ def test_a_bomb_is_stopped_at_the_cap(label: str, pack: Callable[[bytes], bytes]
     assert failed.value.reason == "too_large"
 
 
-def test_thousands_of_empty_streams_in_a_small_answer_are_refused() -> None:
+def test_stream_count_is_limited() -> None:
     bomb = gzip.compress(gzip.compress(b"") * 500_000)  # 24 kB, which would keep a worker busy for hours
     with pytest.raises(TaskFailed) as failed:
         inflate("gzip, gzip", bomb, max_bytes=64 << 20)
     assert failed.value.reason == "bad_encoding"
 
 
-def test_what_is_large_between_two_encodings_is_refused() -> None:
-    hollow = gzip.compress(gzip.compress(b"") + bytes(32 << 20))  # which is rubbish behind an empty page
+def test_oversized_intermediate_layer_is_rejected() -> None:
+    hollow = gzip.compress(gzip.compress(b"") + bytes(32 << 20))  # an empty body followed by garbage
     with pytest.raises(TaskFailed) as failed:
         inflate("gzip, gzip", hollow)
     assert failed.value.reason == "too_large"

@@ -28,11 +28,11 @@ def hop(body: str, *, status: int = 200, **headers: str) -> Hop:
         ('é<meta http-equiv="refresh" content="0; url=//other.example/">', "http://other.example/"),
     ],
 )
-def test_a_page_that_is_shown_for_no_time_leads_to_the_next(page: str, target: str) -> None:
+def test_immediate_refresh_is_a_redirect(page: str, target: str) -> None:
     assert refresh_of(hop(page, content_type="text/html; charset=latin-1")) == target
 
 
-def test_the_header_refresh_does_the_same() -> None:
+def test_refresh_header_is_a_redirect() -> None:
     assert refresh_of(hop("", refresh='0; url="/new"')) == "http://shop.example/new"
 
 
@@ -48,18 +48,18 @@ def test_the_header_refresh_does_the_same() -> None:
         "<p>How to refresh a page</p>",
     ],
 )
-def test_a_page_that_stays_is_the_page(page: str) -> None:
+def test_delayed_or_inactive_refresh_is_ignored(page: str) -> None:
     assert refresh_of(hop(page)) is None
 
 
-def test_only_a_page_that_is_there_leads_on() -> None:
+def test_only_successful_html_responses_can_refresh() -> None:
     page = '<meta http-equiv="refresh" content="0;url=/">'
     assert refresh_of(hop(page, status=404)) is None
     assert refresh_of(hop(page, content_type="text/plain")) is None
 
 
 @pytest.mark.parametrize("target", ["mailto:a@shop.example", "http://[é/", "http://shop.example:port/"])
-def test_a_page_that_leads_to_no_page_says_so(target: str) -> None:
+def test_invalid_target_fails_with_bad_redirect(target: str) -> None:
     with pytest.raises(TaskFailed) as failed:
         refresh_of(hop(f'<meta http-equiv="refresh" content="0;url={target}">'))
     assert failed.value.reason == "bad_redirect"
@@ -70,7 +70,7 @@ TAGS = ["meta http-equiv=refresh content='0;url={}'", "base href='{}'"]
 
 @settings(max_examples=300)
 @given(url=st.text(max_size=40), tag=st.sampled_from(TAGS))
-def test_no_page_breaks_the_fetcher(url: str, tag: str) -> None:
+def test_fuzzed_refresh(url: str, tag: str) -> None:
     page = f"<{tag.format(url)}><meta http-equiv=refresh content='0;url=next'>"
     with contextlib.suppress(TaskFailed):
         refresh_of(Hop(url=URL, status=200, headers={}, location=None, body=page.encode("utf-8", "replace")))

@@ -1,4 +1,4 @@
-"""Requests as people need them: headers, cookies, a body, a proxy; and who doesn't get to see them."""
+"""Custom headers, cookies, bodies and proxies, and the protection of credentials."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from swarm.wire import RobotsAnswer
 from tests.sites import ReceivedRequest, Site, certificate, open_site, redirect, reply
 
 ROBOTS = {"/robots.txt": reply(b"")}
-OWN = ("-H", "Accept-Language: de", "-H", "Authorization: Bearer s3cret", "--cookie", "session=4f2a; lang=de")
+CREDENTIALS = ("-H", "Accept-Language: de", "-H", "Authorization: Bearer s3cret", "--cookie", "session=4f2a; lang=de")
 
 
 @pytest.fixture
@@ -49,16 +49,16 @@ def site(other: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterat
 
 def tried(capsys: pytest.CaptureFixture[str], *arguments: str) -> tuple[int, str, str]:
     code = run(cli, ("try", "--allow-private", "on", *arguments, "-e", "h=h1::text"), program="swarm")
-    said = capsys.readouterr()
-    return code, said.out, said.err
+    output = capsys.readouterr()
+    return code, output.out, output.err
 
 
 def pages(site: Site) -> list[ReceivedRequest]:
-    return [asked for asked in site.requests if asked.target != "/robots.txt"]
+    return [request for request in site.requests if request.target != "/robots.txt"]
 
 
-def test_a_site_gets_headers_and_cookies_of_ones_own(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
-    code, out, _ = tried(capsys, f"{site.url}/again", *OWN, "-H", "accept: text/html", "-H", "X-City: Zürich")
+def test_custom_headers_and_cookies_are_sent(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    code, out, _ = tried(capsys, f"{site.url}/again", *CREDENTIALS, "-H", "accept: text/html", "-H", "X-City: Zürich")
     first, second = pages(site)
 
     assert (code, json.loads(out)["h"]) == (0, "here")
@@ -67,29 +67,29 @@ def test_a_site_gets_headers_and_cookies_of_ones_own(site: Site, capsys: pytest.
     assert first.headers["accept"] == "text/html"
     assert first.headers["x-city"] == "Zürich"
     assert first.headers["cookie"] == "session=4f2a; lang=de"
-    assert second.headers["cookie"] == "session=new; lang=de"  # as the site says since
+    assert second.headers["cookie"] == "session=new; lang=de"  # the site's cookie overrides the job's
     assert first.headers["user-agent"].startswith("task-swarm/")
-    assert "authorization" not in site.requests[0].headers  # robots.txt is everybody's
+    assert "authorization" not in site.requests[0].headers  # robots.txt is fetched without credentials
 
 
 @pytest.mark.parametrize(
     "own", [("-H", "cookie: a=1; b=x=y"), ("--cookie", "Cookie: a=1; b=x=y"), ("--cookie", "@one.txt")]
 )
-def test_cookies_are_taken_as_browsers_show_them(
-    site: Site, capsys: pytest.CaptureFixture[str], own: tuple[str, str]
-) -> None:
+def test_cookie_option_formats(site: Site, capsys: pytest.CaptureFixture[str], own: tuple[str, str]) -> None:
     Path("one.txt").write_text("a=1\nb=x=y\n")
     assert tried(capsys, f"{site.url}/", *own)[0] == 0
 
     assert pages(site)[0].headers["cookie"] == "a=1; b=x=y"
 
 
-def test_another_site_gets_none_of_it(site: Site, other: Site, capsys: pytest.CaptureFixture[str]) -> None:
-    _, out, _ = tried(capsys, f"{site.url}/away", *OWN)
+def test_options_are_dropped_on_cross_site_redirect(
+    site: Site, other: Site, capsys: pytest.CaptureFixture[str]
+) -> None:
+    _, out, _ = tried(capsys, f"{site.url}/away", *CREDENTIALS)
 
     assert json.loads(out)["h"] == "other"
-    (asked,) = pages(other)
-    assert not {"accept-language", "authorization", "cookie"} & asked.headers.keys()
+    (request,) = pages(other)
+    assert not {"accept-language", "authorization", "cookie"} & request.headers.keys()
 
 
 @pytest.mark.parametrize(
@@ -103,7 +103,7 @@ def test_another_site_gets_none_of_it(site: Site, other: Site, capsys: pytest.Ca
         ("https://shop.example.evil.example/", False),
     ],
 )
-def test_a_site_is_one_host_and_port_and_stays_encrypted(url: str, gets_it: bool) -> None:
+def test_options_require_same_host_and_port_without_downgrade(url: str, gets_it: bool) -> None:
     options = read_options({"headers": {"X-Key": "1"}, "cookies": {"session": "4f2a"}})
     sent = RequestBuilder(options, "https://shop.example/", Cookies()).build(url, {})
 
@@ -124,18 +124,18 @@ def test_a_post_has_its_body_and_is_a_get_after_a_redirect(site: Site, capsys: p
     assert (again.method, again.body) == ("POST", b'{"q": "tea"}')
 
 
-def test_a_body_isnt_sent_on_to_another_site(site: Site, other: Site, capsys: pytest.CaptureFixture[str]) -> None:
-    code, _, said = tried(capsys, f"{site.url}/307-away", "--body", "password=s3cret")
+def test_post_is_not_redirected_to_another_site(site: Site, other: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    code, _, output = tried(capsys, f"{site.url}/307-away", "--body", "password=s3cret")
 
     assert code == 1
-    assert "bad_redirect: a POST is redirected to another site" in said
+    assert "bad_redirect: a POST is redirected to another site" in output
     assert not pages(other)
 
 
-def test_a_proxy_asks_for_us(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+def test_http_proxy_is_used(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
     with open_site({f"{site.url}/": reply(b"<h1>by proxy</h1>")}) as proxy:
-        where = proxy.url.replace("//", "//ann:s3cret@")
-        _, out, _ = tried(capsys, f"{site.url}/", "--proxy", where)
+        address = proxy.url.replace("//", "//ann:s3cret@")
+        _, out, _ = tried(capsys, f"{site.url}/", "--proxy", address)
 
     assert json.loads(out)["h"] == "by proxy"
     assert proxy.requests[0].headers["proxy-authorization"] == "Basic YW5uOnMzY3JldA=="
@@ -169,24 +169,24 @@ async def test_proxy_resolves_names_that_are_unknown_locally(site: Site) -> None
 
 @contextlib.contextmanager
 def tunnel(port: int, status: int) -> Iterator[tuple[str, list[bytes]]]:
-    """A proxy that passes on to a port of this machine: its address, and what it was asked."""
-    heard: list[bytes] = []
+    """Run a CONNECT proxy to a loopback port. Yield its URL and its request log."""
+    received: list[bytes] = []
 
     class Handler(socketserver.BaseRequestHandler):
         def handle(self) -> None:
-            heard.append(self.request.recv(4096))
+            received.append(self.request.recv(4096))
             self.request.sendall(f"HTTP/1.1 {status} Said So\r\n\r\n".encode())
             if status == 200:
                 join(self.request, ("127.0.0.1", port))
 
-    with serving(Handler) as where:
-        yield f"http://ann:s3cret@{where}", heard
+    with serving(Handler) as address:
+        yield f"http://ann:s3cret@{address}", received
 
 
-def join(asker: socket.socket, address: tuple[str, int]) -> None:
-    """Pass on what both sides say, until both are done."""
+def join(client: socket.socket, address: tuple[str, int]) -> None:
+    """Relay data in both directions until both sides close."""
 
-    def pass_on(source: socket.socket, sink: socket.socket) -> None:
+    def forward(source: socket.socket, sink: socket.socket) -> None:
         with contextlib.suppress(OSError):
             while data := source.recv(4096):
                 sink.sendall(data)
@@ -194,15 +194,15 @@ def join(asker: socket.socket, address: tuple[str, int]) -> None:
             sink.shutdown(socket.SHUT_WR)
 
     with socket.create_connection(address) as site:
-        back = threading.Thread(target=pass_on, args=(site, asker))
+        back = threading.Thread(target=forward, args=(site, client))
         back.start()
-        pass_on(asker, site)
+        forward(client, site)
         back.join()
 
 
 @contextlib.contextmanager
 def serving(handler: type[socketserver.BaseRequestHandler]) -> Iterator[str]:
-    """Serve on a port of this machine: its address."""
+    """Run a loopback server and yield its address."""
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), handler) as server:
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
@@ -212,7 +212,7 @@ def serving(handler: type[socketserver.BaseRequestHandler]) -> Iterator[str]:
 
 
 class Socks(socketserver.StreamRequestHandler):
-    """A proxy of SOCKS5 that connects for ann, and not for bob."""
+    """A SOCKS5 proxy that allows only the user ann."""
 
     def handle(self) -> None:
         if self.rfile.read(3) != b"\5\1\2":
@@ -237,12 +237,12 @@ class Socks(socketserver.StreamRequestHandler):
         join(self.request, (address, port))
 
 
-def test_a_socks_proxy_connects_for_us(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
-    with serving(Socks) as where:
-        _, out, _ = tried(capsys, f"{site.url}/", "--proxy", f"socks5://ann:s3cret@{where}")
-        _, _, refused = tried(capsys, f"{site.url}/", "--proxy", f"socks5://bob:s3cret@{where}")
-        _, _, unknown = tried(capsys, f"{site.url}/", "--proxy", f"socks5://ann:guess@{where}")
-        _, _, nobody = tried(capsys, f"{site.url}/", "--proxy", f"socks5://{where}")
+def test_socks_proxy_is_used(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    with serving(Socks) as address:
+        _, out, _ = tried(capsys, f"{site.url}/", "--proxy", f"socks5://ann:s3cret@{address}")
+        _, _, refused = tried(capsys, f"{site.url}/", "--proxy", f"socks5://bob:s3cret@{address}")
+        _, _, unknown = tried(capsys, f"{site.url}/", "--proxy", f"socks5://ann:guess@{address}")
+        _, _, nobody = tried(capsys, f"{site.url}/", "--proxy", f"socks5://{address}")
 
     assert json.loads(out)["h"] == "here"
     assert "not allowed by its rules" in refused
@@ -251,19 +251,21 @@ def test_a_socks_proxy_connects_for_us(site: Site, capsys: pytest.CaptureFixture
     assert len(pages(site)) == 1
 
 
-async def test_a_proxy_reads_nothing_of_what_is_encrypted(tmp_path: Path) -> None:
+async def test_https_is_tunnelled_through_the_proxy(tmp_path: Path) -> None:
     async def here(host: str, port: int) -> list[str]:
         return ["127.0.0.1"]
 
     async def no_rules(origin: str) -> RobotsAnswer:
         return RobotsAnswer(origin=origin, rules="", fresh_s=3600)
 
-    serves, trusts = certificate(tmp_path, "shop.example")
+    server_tls, client_tls = certificate(tmp_path, "shop.example")
     limits = FetchSettings(allow_private=True)
-    with open_site({"/": reply(b"safe")}, tls=serves) as site:
+    with open_site({"/": reply(b"safe")}, tls=server_tls) as site:
         url = f"https://shop.example:{site.port}/"
-        async with open_fetcher(limits, robots=no_rules, worker="0x" + "0" * 40, resolve=here, tls=trusts) as fetcher:
-            with tunnel(site.port, 200) as (proxy, heard):
+        async with open_fetcher(
+            limits, robots=no_rules, worker="0x" + "0" * 40, resolve=here, tls=client_tls
+        ) as fetcher:
+            with tunnel(site.port, 200) as (proxy, received):
                 options = read_options({"proxy": proxy, "cookies": {"session": "4f2a"}})
                 assert (await fetcher.get(url, options=options)).body == b"safe"
             with tunnel(site.port, 407) as (proxy, _), pytest.raises(TaskFailed, match="the proxy returned HTTP 407"):
@@ -271,27 +273,27 @@ async def test_a_proxy_reads_nothing_of_what_is_encrypted(tmp_path: Path) -> Non
 
     assert pages(site)[0].headers["cookie"] == "session=4f2a"
     assert "proxy-authorization" not in site.requests[0].headers
-    _robots, asked = heard
-    assert asked.startswith(b"CONNECT shop.example:")
-    assert b"4f2a" not in asked
+    _robots, request = received
+    assert request.startswith(b"CONNECT shop.example:")
+    assert b"4f2a" not in request
 
 
-async def test_a_proxy_is_told_an_address_of_ipv6_in_brackets() -> None:
+async def test_connect_target_brackets_ipv6_address() -> None:
     async def no_rules(origin: str) -> RobotsAnswer:
         return RobotsAnswer(origin=origin, rules="", fresh_s=3600)
 
     async with open_fetcher(FetchSettings(allow_private=True), robots=no_rules, worker="0x" + "0" * 40) as fetcher:
-        with tunnel(0, 407) as (proxy, heard), pytest.raises(TaskFailed, match="the proxy returned HTTP 407"):
+        with tunnel(0, 407) as (proxy, received), pytest.raises(TaskFailed, match="the proxy returned HTTP 407"):
             await fetcher.get("https://[::1]/", options=read_options({"proxy": proxy}))
 
-    assert heard[0].startswith(b"CONNECT [::1]:443 ")
+    assert received[0].startswith(b"CONNECT [::1]:443 ")
 
 
-def test_cookies_and_keys_are_for_one_site(site: Site, other: Site, capsys: pytest.CaptureFixture[str]) -> None:
-    code, _, said = tried(capsys, f"{site.url}/", f"{other.url}/", *OWN)
+def test_credentials_are_limited_to_one_site(site: Site, other: Site, capsys: pytest.CaptureFixture[str]) -> None:
+    code, _, output = tried(capsys, f"{site.url}/", f"{other.url}/", *CREDENTIALS)
 
     assert code == 2
-    assert "for one site" in said
+    assert "to only one site" in output
     assert not site.requests
     assert not other.requests
     assert tried(capsys, f"{site.url}/", f"{other.url}/", "-H", "Accept-Language: de")[0] == 0
@@ -315,19 +317,19 @@ def test_cookies_and_keys_are_for_one_site(site: Site, other: Site, capsys: pyte
         ("--header", "@no-such-file", "no-such-file"),
     ],
 )
-def test_what_isnt_sent_is_refused_and_not_repeated(
+def test_invalid_option_is_rejected_without_echoing_secrets(
     site: Site, capsys: pytest.CaptureFixture[str], option: str, value: str, hint: str
 ) -> None:
-    code, out, said = tried(capsys, f"{site.url}/", option, value)
+    code, out, output = tried(capsys, f"{site.url}/", option, value)
 
     assert (code, out) == (2, "")
-    assert hint in said
-    assert "s3cret" not in said
+    assert hint in output
+    assert "s3cret" not in output
     assert not site.requests
 
 
 @pytest.mark.parametrize(
-    "asked",
+    "request",
     [
         {"method": "GET", "body": b"x"},
         {"method": "DELETE"},
@@ -336,7 +338,7 @@ def test_what_isnt_sent_is_refused_and_not_repeated(
         {"headers": {"Ünicode": "x"}},
     ],
 )
-def test_a_program_is_told_what_cannot_be_sent(asked: dict[str, Any]) -> None:
+def test_read_options_rejects_invalid_options(request: dict[str, Any]) -> None:
     with pytest.raises(MalformedInput):
-        read_options(asked)
+        read_options(request)
     assert "s3cret" not in repr(read_options({"headers": {"Authorization": "s3cret"}}))

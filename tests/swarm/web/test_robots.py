@@ -12,44 +12,44 @@ SITE = "https://shop.example"
 
 
 def allowed(text: str, path: str) -> bool:
-    """What a worker makes of what the root has cut."""
+    """Reduce a robots.txt as the root does, then check a path as a worker does."""
     return RobotsRules(reduce_robots(text)).allowed(SITE + path)
 
 
-def test_no_file_lets_everything_in() -> None:
+def test_empty_file_allows_everything() -> None:
     assert reduce_robots("") == ""
     assert allowed("", "/anything")
 
 
-def test_the_group_of_all_agents_holds_where_none_names_us() -> None:
+def test_wildcard_group_is_the_fallback() -> None:
     text = "User-agent: *\nDisallow: /private\n\nUser-agent: otherbot\nDisallow: /\n"
 
     assert not allowed(text, "/private/1")
     assert allowed(text, "/public")
 
 
-def test_the_group_that_names_us_holds_alone() -> None:
+def test_own_group_overrides_wildcard_group() -> None:
     text = "User-agent: *\nDisallow: /\n\nUser-agent: Task-Swarm\nDisallow: /private\n"
 
     assert allowed(text, "/public")
     assert not allowed(text, "/private")
 
 
-def test_a_group_that_names_us_without_a_rule_lets_us_in_where_all_others_are_kept_out() -> None:
+def test_empty_own_group_overrides_wildcard_group() -> None:
     assert allowed("User-agent: *\nDisallow: /\n\nUser-agent: task-swarm\nDisallow:\n", "/")
     assert allowed("User-agent: *\nDisallow: /\n\nUser-agent: task-swarm\n", "/")
 
 
-def test_a_version_behind_our_name_still_names_us() -> None:
+def test_agent_version_is_ignored() -> None:
     assert not allowed("User-agent: task-swarm/1.0\nDisallow: /x\n", "/x")
 
 
 @pytest.mark.parametrize("name", ["task", "task-swarm-images", "swarm", "a task-swarm"])
-def test_another_agent_with_a_similar_name_is_not_us(name: str) -> None:
+def test_similar_agent_name_does_not_match(name: str) -> None:
     assert allowed(f"User-agent: {name}\nDisallow: /\n", "/")
 
 
-def test_several_groups_that_name_us_count_as_one() -> None:
+def test_groups_for_the_same_agent_are_merged() -> None:
     text = (
         "User-agent: task-swarm\nDisallow: /a\n\nUser-agent: x\nDisallow: /\n\nUser-agent: task-swarm\nDisallow: /b\n"
     )
@@ -73,7 +73,7 @@ def test_the_longest_matching_rule_wins_and_allow_wins_a_tie() -> None:
     assert allowed(text, "/a/b.pdf?x=1")
 
 
-def test_only_our_group_and_the_sites_lists_travel_to_the_workers() -> None:
+def test_reduced_file_has_only_our_group_and_sitemaps() -> None:
     text = (
         "Sitemap: https://shop.example/map.xml\n"
         "User-agent: *\nDisallow: /p # private\nCrawl-delay: 2\n"
@@ -93,12 +93,12 @@ def test_a_crawl_delay_is_read_and_capped() -> None:
     assert RobotsRules(reduce_robots("User-agent: *\nCrawl-delay: nan\n")).crawl_delay_s is None
 
 
-def test_the_file_itself_may_always_be_asked_for() -> None:
+def test_robots_txt_itself_is_always_allowed() -> None:
     assert allowed("User-agent: *\nDisallow: /\n", "/robots.txt")
 
 
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-def test_any_end_of_line_will_do(end: str) -> None:
+def test_all_line_endings_are_accepted(end: str) -> None:
     assert not allowed(end.join(["User-agent: *", "Disallow: /a", ""]), "/a")
 
 
@@ -119,7 +119,7 @@ def test_any_end_of_line_will_do(end: str) -> None:
         ("/a\u2028b", "/a\u2028b", True),
     ],
 )
-def test_escaped_paths_are_the_same_where_the_rfc_says_so(url: str, rule: str, same: bool) -> None:
+def test_percent_encoding_follows_rfc_9309(url: str, rule: str, same: bool) -> None:
     assert allowed(f"User-agent: *\nDisallow: {rule}\n", canonical(SITE + url).removeprefix(SITE)) is not same
 
 
@@ -159,7 +159,7 @@ def test_a_byte_order_mark_and_utf_16_are_read(body: bytes) -> None:
     assert allowed(decode_robots(body), "/a")
 
 
-def test_a_path_in_latin_1_is_closed_as_the_site_spells_it() -> None:
+def test_latin_1_path_is_matched_by_its_bytes() -> None:
     text = decode_robots("User-agent: *\nDisallow: /ä\nDisallow: /b\n".encode("latin-1"))
 
     assert not allowed(text, "/%E4/1")
@@ -167,7 +167,7 @@ def test_a_path_in_latin_1_is_closed_as_the_site_spells_it() -> None:
     assert allowed(text, "/a")
 
 
-def test_a_file_over_the_cap_loses_its_last_half_line() -> None:
+def test_truncated_file_drops_its_partial_line() -> None:
     rules = b"User-agent: *\n" + b"Disallow: /abcdefgh\n" * 40_000
     text = decode_robots(rules[:MAX_ROBOTS_BYTES])
 
@@ -175,7 +175,7 @@ def test_a_file_over_the_cap_loses_its_last_half_line() -> None:
     assert not allowed(text, "/abcdefgh")
 
 
-def test_a_page_served_as_robots_txt_lets_everything_in() -> None:
+def test_html_response_allows_everything() -> None:
     assert allowed("<!doctype html><html><body>Disallow: everything? user-agent</body></html>", "/")
 
 
@@ -194,16 +194,16 @@ lines = st.one_of(
 
 
 @given(st.lists(lines, max_size=12), st.text(alphabet="ab/", max_size=6))
-def test_cutting_changes_no_answer_of_the_parser(chosen: list[str], path: str) -> None:
+def test_reduction_preserves_protego_results(chosen: list[str], path: str) -> None:
     text = "\n".join(chosen)
-    rules = Protego.parse("\n".join(line for line in chosen if line != DELAY))  # there, a delay ends a list of agents
+    rules = Protego.parse("\n".join(line for line in chosen if line != DELAY))  # in Protego, a delay ends an agent list
 
     assert allowed(text, f"/{path}") == rules.can_fetch(f"{SITE}/{path}", "task-swarm")
     assert RobotsRules(reduce_robots(text)).crawl_delay_s == Protego.parse(text).crawl_delay("task-swarm")
 
 
 @given(st.binary(max_size=400))
-def test_no_bytes_break_the_reading(body: bytes) -> None:
+def test_fuzzed_file(body: bytes) -> None:
     rules = RobotsRules(reduce_robots(decode_robots(body)))
 
     assert rules.allowed(f"{SITE}/a") in (True, False)
@@ -211,12 +211,12 @@ def test_no_bytes_break_the_reading(body: bytes) -> None:
 
 
 @given(st.text(max_size=200))
-def test_cutting_twice_is_cutting_once(text: str) -> None:
+def test_reduction_is_idempotent(text: str) -> None:
     assert reduce_robots(reduce_robots(text)) == reduce_robots(text)
     assert reduce_robots(reduce_robots(f"User-agent: *\n{text}")) == reduce_robots(f"User-agent: *\n{text}")
 
 
-def test_the_sites_lists_travel_with_its_rules() -> None:
+def test_reduction_keeps_sitemaps() -> None:
     text = (
         "Sitemap: https://shop.example/a.xml\r\nUser-agent: other\nDisallow: /\n sitemap:https://shop.example/b.xml \n"
     )

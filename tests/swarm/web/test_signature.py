@@ -1,4 +1,4 @@
-"""Sites can tell who asks: each request is signed anew for its own site, and nothing of a job says otherwise."""
+"""Request signing with Web Bot Auth."""
 
 from __future__ import annotations
 
@@ -33,36 +33,41 @@ async def get(
 ) -> None:
     limits = FetchSettings(allow_private=True)
     with trio.fail_after(TEST_TIMEOUT_S):
-        async with open_fetcher(limits, robots=no_rules, worker="0x" + "0" * 40, tls=tls, signer=lambda: signer) as one:
-            await one.get(url, options=options)
+        async with open_fetcher(
+            limits, robots=no_rules, worker="0x" + "0" * 40, tls=tls, signer=lambda: signer
+        ) as fetcher:
+            await fetcher.get(url, options=options)
 
 
-def published(signer: RequestSigner) -> bytes:
+def key_directory(signer: RequestSigner) -> bytes:
     key = signer.public_key
     return json.dumps({"keys": [{"kid": thumbprint(key), "x": base64url(key)}]}).encode()
 
 
 async def test_each_hop_is_signed_for_its_own_site(tmp_path: Path) -> None:
     signer = RequestSigner(SEED, AGENT)
-    serves, trusts = certificate(tmp_path, "127.0.0.1")
-    with open_site({"/": reply(b"here")}, tls=serves) as second, open_site({"/": redirect(f"{second.url}/")}) as first:
-        await get(f"{first.url}/", signer, RequestOptions(), trusts)
+    server_tls, client_tls = certificate(tmp_path, "127.0.0.1")
+    with (
+        open_site({"/": reply(b"here")}, tls=server_tls) as second,
+        open_site({"/": redirect(f"{second.url}/")}) as first,
+    ):
+        await get(f"{first.url}/", signer, RequestOptions(), client_tls)
 
         for site in (first, second):
-            (asked,) = site.requests
-            said = check_request(site.url, asked, published(signer))
-            assert said["keyid"] == thumbprint(signer.public_key)
-            assert 0 < said["expires"] - said["created"] <= 300
-            assert asked.headers["signature-agent"] == f'sig1="{AGENT}"'
-        with pytest.raises(InvalidSignature):  # shown to another site it says nothing
+            (request,) = site.requests
+            params = check_request(site.url, request, key_directory(signer))
+            assert params["keyid"] == thumbprint(signer.public_key)
+            assert 0 < params["expires"] - params["created"] <= 300
+            assert request.headers["signature-agent"] == f'sig1="{AGENT}"'
+        with pytest.raises(InvalidSignature):  # it cannot be replayed to another site
             check_request(
                 second.url,
                 ReceivedRequest("/", first.requests[0].headers | {"host": second.url[8:]}),
-                published(signer),
+                key_directory(signer),
             )
 
 
-async def test_a_job_cant_sign_in_the_swarms_stead() -> None:
+async def test_job_cannot_override_signature_headers() -> None:
     signer = RequestSigner(SEED, AGENT)
     forged = {
         "signature-agent": 'sig1="https://other.example"',
@@ -75,20 +80,20 @@ async def test_a_job_cant_sign_in_the_swarms_stead() -> None:
         await get(f"{site.url}/", None, options)
 
         signed, unsigned = site.requests
-        check_request(site.url, signed, published(signer))
-        assert unsigned.headers["signature"] == "sig1=:AA==:"  # where we sign nothing, it is a header like others
+        check_request(site.url, signed, key_directory(signer))
+        assert unsigned.headers["signature"] == "sig1=:AA==:"  # an ordinary header if signing is disabled
 
 
-async def test_sites_that_want_the_earlier_form_get_it() -> None:
+async def test_legacy_signature_agent_form() -> None:
     signer = RequestSigner(SEED, AGENT, form="string")
     with open_site({"/": reply(b"here")}) as site:
         await get(f"{site.url}/", signer, RequestOptions())
 
-        check_request(site.url, site.requests[0], published(signer), covered=('"@authority"', '"signature-agent"'))
+        check_request(site.url, site.requests[0], key_directory(signer), covered=('"@authority"', '"signature-agent"'))
         assert site.requests[0].headers["signature-agent"] == f'"{AGENT}"'
 
 
-def test_keys_are_named_as_json_web_keys_are() -> None:
+def test_key_id_is_the_jwk_thumbprint() -> None:
     assert thumbprint(RFC_KEY) == "poqkLGiymh_W0uP6PZFw-dvez3QJT5SolqXBCW38r0U"
 
 
