@@ -237,7 +237,7 @@ class FieldReader(Reader):
         sql = """
             SELECT n, id, owner, name, rules, counts, on_drop, EXISTS (
                     SELECT 1 FROM job_counts WHERE job_counts.job = n AND tasks > 0 AND status = 'cancelled'
-                ) AS is_called_off
+                ) AS is_cancelled
             FROM jobs
             LEFT JOIN crawls ON crawls.job = n LEFT JOIN job_fields ON job_fields.job = n
             WHERE n IN (SELECT value FROM json_each(:jobs))
