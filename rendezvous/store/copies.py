@@ -109,10 +109,10 @@ class _Retry:
         self._delays = backoff(FIRST_RETRY_S, MAX_RETRY_S)
         self._is_down = False
 
-    async def wait(self, fault: SwarmError) -> None:
+    async def wait(self, error: SwarmError) -> None:
         if not self._is_down:
             self._is_down = True
-            log.warning("manifest_copies_wait", reason=str(fault))
+            log.warning("manifest_copies_wait", reason=str(error))
         await asyncio.sleep(next(self._delays))
 
     def reset(self) -> None:

@@ -3,7 +3,7 @@ import { describe, it } from "node:test";
 
 import { DELAY, HOUR, events, id, refusal, seen, setUp } from "./escrow.js";
 
-const NOBODY = "0x0000000000000000000000000000000000000000";
+const ZERO_ADDRESS = "0x0000000000000000000000000000000000000000";
 const OUTPUT = id(0xbeef);
 
 describe("free balances", () => {
@@ -22,7 +22,7 @@ describe("free balances", () => {
     const { escrow, other } = await setUp();
     assert.equal(await refusal(escrow, escrow.deposit({ value: 0n })), "ZeroAmount()");
     assert.equal(await refusal(escrow, escrow.withdraw(other.address, 0n)), "ZeroAmount()");
-    assert.equal(await refusal(escrow, escrow.withdraw(NOBODY, 1n)), "ZeroAddress()");
+    assert.equal(await refusal(escrow, escrow.withdraw(ZERO_ADDRESS, 1n)), "ZeroAddress()");
     assert.equal(await refusal(escrow, escrow.withdraw(other.address, 1n)), "InsufficientBalance(0, 1)");
   });
 
@@ -117,8 +117,8 @@ describe("per-task escrow", () => {
   it("returns the reward of a failed task to the requester's balance", async () => {
     const { escrow, requester, now } = await setUp();
     await escrow.create(id(1), 10n, (await now()) + HOUR, { value: 10n });
-    assert.deepEqual(await events(escrow, escrow.complete(id(1), NOBODY, OUTPUT, false)), [
-      `TaskFailed(${requester.address}, ${id(1)}, ${NOBODY}, 10, ${OUTPUT})`,
+    assert.deepEqual(await events(escrow, escrow.complete(id(1), ZERO_ADDRESS, OUTPUT, false)), [
+      `TaskFailed(${requester.address}, ${id(1)}, ${ZERO_ADDRESS}, 10, ${OUTPUT})`,
     ]);
     assert.equal(await escrow.balanceOf(requester.address), 10n);
   });
@@ -126,7 +126,7 @@ describe("per-task escrow", () => {
   it("rejects a zero assignee and another requester's task", async () => {
     const { escrow, other, worker, now } = await setUp();
     await escrow.create(id(1), 10n, (await now()) + HOUR, { value: 10n });
-    assert.equal(await refusal(escrow, escrow.complete(id(1), NOBODY, OUTPUT, true)), "ZeroAddress()");
+    assert.equal(await refusal(escrow, escrow.complete(id(1), ZERO_ADDRESS, OUTPUT, true)), "ZeroAddress()");
     assert.equal(
       await refusal(escrow, escrow.connect(other).complete(id(1), worker.address, OUTPUT, true)),
       `TaskNotOpen(${id(1)})`,
@@ -140,7 +140,7 @@ describe("per-task escrow", () => {
     await escrow.completeBatch([
       [id(1), worker.address, OUTPUT, true],
       [id(2), worker.address, OUTPUT, true],
-      [id(3), NOBODY, OUTPUT, false],
+      [id(3), ZERO_ADDRESS, OUTPUT, false],
       [id(4), other.address, OUTPUT, true],
     ]);
     assert.equal((await ethers.provider.getBalance(worker.address)) - before[0], 10n);
@@ -180,8 +180,8 @@ describe("per-task escrow", () => {
     ]) {
       const payee = await (await ethers.deployContract(name)).getAddress();
       await escrow.create(id(number), 10n, (await now()) + HOUR, { value: 10n });
-      const said = await events(escrow, escrow.complete(id(number), payee, OUTPUT, true));
-      assert.equal(said.at(-1), `PushFailed(${payee}, 10)`);
+      const actual = await events(escrow, escrow.complete(id(number), payee, OUTPUT, true));
+      assert.equal(actual.at(-1), `PushFailed(${payee}, 10)`);
       assert.equal(await escrow.balanceOf(payee), 10n);
     }
     const rejecting = await ethers.deployContract("RejectingWorker");
@@ -223,8 +223,8 @@ describe("per-task escrow", () => {
         await (await escrow.connect(relayer).redeem(await voucher(cumulative, { to }), { gasLimit })).wait();
         outcomes.add("paid");
         assert.equal((await ethers.provider.getBalance(to)) > held, true, `at ${gasLimit} gas the payment was diverted`);
-      } catch (fault) {
-        if (fault.code === "ERR_ASSERTION") throw fault;
+      } catch (error) {
+        if (error.code === "ERR_ASSERTION") throw error;
         outcomes.add("reverted");
       }
     }
@@ -253,7 +253,7 @@ describe("payment channels", () => {
 
   it("rejects funding with a zero address or amount", async () => {
     const { escrow, worker } = await setUp();
-    assert.equal(await refusal(escrow, escrow.fund([[NOBODY, 1n]], { value: 1n })), "ZeroAddress()");
+    assert.equal(await refusal(escrow, escrow.fund([[ZERO_ADDRESS, 1n]], { value: 1n })), "ZeroAddress()");
     assert.equal(await refusal(escrow, escrow.fund([[worker.address, 0n]])), "ZeroAmount()");
     assert.equal(await refusal(escrow, escrow.fund([])), "ZeroAmount()");
     assert.equal(await refusal(escrow, escrow.fund([[worker.address, 1n]], { value: 2n })), "ExcessValue(2, 1)");
@@ -274,9 +274,9 @@ describe("payment channels", () => {
       `WrongSigner(${other.address}, ${requester.address})`,
     );
     for (const over of [{ chainId: 1n }, { verifyingContract: other.address }]) {
-      const said = await refusal(escrow, escrow.redeem(await voucher(40n, { over })));
-      assert.match(said, /^WrongSigner\(0x[0-9a-fA-F]{40}, /);
-      assert.ok(said.endsWith(`, ${requester.address})`));
+      const actual = await refusal(escrow, escrow.redeem(await voucher(40n, { over })));
+      assert.match(actual, /^WrongSigner\(0x[0-9a-fA-F]{40}, /);
+      assert.ok(actual.endsWith(`, ${requester.address})`));
     }
     const bent = { ...(await voucher(40n)), cumulative: 41n };
     assert.match(await refusal(escrow, escrow.redeem(bent)), /^WrongSigner\(/);
@@ -357,9 +357,9 @@ describe("payment channels", () => {
     await escrow.fund([[worker.address, 10n]], { value: 10n });
     assert.equal(await refusal(escrow, escrow.finishExit([worker.address])), `ExitNotReady(${worker.address}, 0)`);
     await provider.request({ method: "evm_setNextBlockTimestamp", params: [Number((await now()) + 100n)] });
-    const said = await events(escrow, escrow.startExit([worker.address, other.address]));
+    const actual = await events(escrow, escrow.startExit([worker.address, other.address]));
     const exitAt = (await now()) + DELAY;
-    assert.deepEqual(said, [`ExitStarted(${requester.address}, ${worker.address}, ${exitAt})`]);
+    assert.deepEqual(actual, [`ExitStarted(${requester.address}, ${worker.address}, ${exitAt})`]);
     assert.deepEqual(await events(escrow, escrow.startExit([worker.address])), []);
     assert.equal(await refusal(escrow, escrow.finishExit([worker.address])), `ExitNotReady(${worker.address}, ${exitAt})`);
     await escrow.fund([[worker.address, 1n]], { value: 1n });
@@ -417,7 +417,7 @@ describe("events", () => {
     await escrow.createBatch([2, 3, 4, 5].map(id), 5n, deadline, { value: 20n });
     await escrow.completeBatch([
       [id(1), worker.address, OUTPUT, true],
-      [id(2), NOBODY, OUTPUT, false],
+      [id(2), ZERO_ADDRESS, OUTPUT, false],
       [id(3), rejecting, OUTPUT, true],
     ]);
     const fundings = [worker.address, rejecting, other.address].map((who) => [who, 20n]);
@@ -436,9 +436,9 @@ describe("events", () => {
     const { balances, tasks, channels } = await rebuild(escrow);
     for (const [account, balance] of balances) assert.equal(await escrow.balanceOf(account), balance, account);
     assert.deepEqual([...balances.keys()].sort(), [requester.address, rejecting].sort());
-    for (const [task, facts] of tasks) assert.deepEqual([...(await escrow.taskOf(requester.address, task))], facts);
+    for (const [task, state] of tasks) assert.deepEqual([...(await escrow.taskOf(requester.address, task))], state);
     assert.equal(tasks.size, 5);
-    for (const [to, facts] of channels) assert.deepEqual([...(await escrow.channelOf(requester.address, to))], facts);
+    for (const [to, state] of channels) assert.deepEqual([...(await escrow.channelOf(requester.address, to))], state);
     assert.equal(channels.size, 3);
     const open = [...tasks.values()].filter(([, , state]) => state === OPEN).reduce((sum, [reward]) => sum + reward, 0n);
     const locked = [...channels.values()].reduce((sum, [amount]) => sum + amount, 0n);

@@ -47,10 +47,10 @@ export const id = (number) => "0x" + BigInt(number).toString(16).padStart(64, "0
 export async function refusal(contract, call) {
   try {
     await (await call).wait();
-  } catch (fault) {
-    const data = fault.data ?? fault.error?.data ?? fault.info?.error?.data?.data ?? fault.info?.error?.data;
+  } catch (error) {
+    const data = error.data ?? error.error?.data ?? error.info?.error?.data?.data ?? error.info?.error?.data;
     const parsed = data && contract.interface.parseError(typeof data === "string" ? data : data.data);
-    if (!parsed) throw fault;
+    if (!parsed) throw error;
     return sentence(parsed);
   }
   throw new Error("the call did not revert");

@@ -147,7 +147,7 @@ class PayWorld(World):
     @property
     def condition_codes(self) -> set[ChainAlertCode]:
         """The codes of the last round's alert conditions."""
-        return {worry.code for worry in self.conditions}
+        return {condition.code for condition in self.conditions}
 
     def view(self, task: TaskId) -> TaskView:
         view = self.reader.task(task)

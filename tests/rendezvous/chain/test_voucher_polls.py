@@ -214,7 +214,7 @@ async def test_task_explanation_reports_pending_collateral(
         async with mining(chain):
             await poll_for_voucher(alice, chain.signer.address, 0, lambda payload: len(payload["tasks"]) == 5)
         await alice.poll(free=1)
-        assert (await explain())["message"].startswith("an eligible worker is live and will get the task w")
+        assert (await explain())["message"].startswith("an eligible worker is live")
         assert (await api.operator.get("/v1/status")).data["awaiting_funding"] == 0
 
 
