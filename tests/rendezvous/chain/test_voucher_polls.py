@@ -12,10 +12,10 @@ from typing import Any
 import msgspec
 import pytest
 from eth_account import Account
-from swarm.eth.poll_for_voucher import EMPTY_TASKS_ROOT, Escrow, Voucher, chain_task_id, next_tasks_root, voucher_signer
 
 from swarm.content.cid import parse_cid
 from swarm.eth.calldata import redeem_data
+from swarm.eth.vouchers import EMPTY_TASKS_ROOT, Escrow, Voucher, chain_task_id, next_tasks_root, voucher_signer
 from swarm.protocol.receipts import accepted_work, check_receipt
 from swarm.wire import Receipt
 from tests.patience import TEST_TIMEOUT_S
