@@ -18,7 +18,7 @@ def test_upgrade_creates_a_restorable_backup(
     upgrade = ["upgrade", str(backup), "--data", str(stored)]
     assert run(upgrade) == 0
     output = capsys.readouterr().out
-    assert "has tables 0013; to apply: 0014" in output
+    assert "has schema 0013; pending migrations: 0014" in output
     assert f"swarm-root migrate --data {stored} restore {backup / 'ledger.before-0014'}" in output
     check(snapshot, str(stored / "ledger.sqlite"))
     assert run(["backup", str(backup), "--data", str(stored)]) == 0  # must keep the pre-upgrade copy
