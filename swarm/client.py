@@ -180,8 +180,8 @@ class Client(ScheduleCalls):
 
         Raises:
             MalformedInput: A task is too large, or a new job has no tasks.
-            DoorRefused: The root rejected a request. Tasks from earlier requests remain submitted.
-            DoorUnreachable: The root was unreachable for longer than ``patience_s``.
+            ApiError: The root rejected a request. Tasks from earlier requests remain submitted.
+            ApiUnreachable: The root was unreachable for longer than ``patience_s``.
         """
         token = token or uuid.uuid4().hex
         ids: list[TaskId] = []
@@ -363,7 +363,7 @@ class Client(ScheduleCalls):
             A ``Result`` for each finished task, including failed ones.
 
         Raises:
-            DoorUnreachable: The root was unreachable for longer than ``patience_s``.
+            ApiUnreachable: The root was unreachable for longer than ``patience_s``.
             JobPaused: ``follow`` is set, and a field warning paused the job.
         """
         if follow:
@@ -387,7 +387,7 @@ class Client(ScheduleCalls):
             other work or stop.
 
         Raises:
-            DoorUnreachable: The root was unreachable for longer than ``patience_s``.
+            ApiUnreachable: The root was unreachable for longer than ``patience_s``.
             JobPaused: A field warning paused the job.
         """
         get_page = partial(self._connection.get_page, f"/v1/jobs/{job}/results", ResultView)
@@ -414,7 +414,7 @@ class Client(ScheduleCalls):
         Raises:
             ContentMismatch: The data does not match the CID.
             MalformedInput: The content exceeds ``max_bytes`` or is not a file.
-            DoorRefused: The content does not exist or is not yours (``not_found``).
+            ApiError: The content does not exist or is not yours (``not_found``).
         """
         return self._reader.read(cid, max_bytes)
 

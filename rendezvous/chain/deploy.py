@@ -188,7 +188,7 @@ def deploy(chain: Web3, signer: LocalSigner, plan: DeployPlan) -> Deployment:
     Raises:
         ConfigurationError: The transaction reverted or was not confirmed in time.
         RpcUnreachable: The node did not respond. The contract may still have been deployed.
-        RpcSaid: The node rejected the transaction.
+        RpcError: The node rejected the transaction.
     """
     from web3.exceptions import TransactionNotFound
 

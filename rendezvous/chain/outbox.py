@@ -117,7 +117,7 @@ class Outbox:
 
         Raises:
             RpcUnreachable: The node did not respond. Progress so far is kept.
-            RpcSaid: A required query failed. No decision is based on the error.
+            RpcError: A required query failed. No decision is based on the error.
             SenderLost: Another process took over the key.
         """
         backlog = await read_money(self._ledger, MoneyReader.backlog, self._signer.address, now=self._ledger.now())

@@ -355,7 +355,7 @@ async def open_reconciler(ledger: Ledger, signer: LocalSigner, settings: ChainSe
     Raises:
         ConfigurationError: There is no contract at the address, or the ledger's funds are elsewhere.
         RpcUnreachable: The node did not respond, and the chain ID is unknown because the key is new to this ledger.
-        RpcSaid: The node returned an error in the same situation.
+        RpcError: The node returned an error in the same situation.
     """
     async with open_rpc(settings.url) as rpc:
         sender = await read_money(ledger, MoneyReader.sender, signer.address)

@@ -89,7 +89,7 @@ class Rpc:
 
         Raises:
             RpcUnreachable: No valid response arrived in time. The call may still have taken effect.
-            RpcSaid: The node returned an error.
+            RpcError: The node returned an error.
         """
         with response_errors(self._display_url):
             result = result_of(await self._post(self._request(method, params)))
@@ -102,7 +102,7 @@ class Rpc:
 
         Raises:
             RpcUnreachable: No valid response arrived in time.
-            RpcSaid: The node rejected the whole batch, and splitting it does not help.
+            RpcError: The node rejected the whole batch, and splitting it does not help.
         """
         results: list[Any] = []
         while len(results) < len(calls):

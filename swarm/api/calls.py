@@ -38,8 +38,8 @@ async def call(
     ``body`` is JSON. ``timeout_s`` covers the whole exchange, so ``http`` should have no timeout of its own.
 
     Raises:
-        DoorRefused: The root returned an error response.
-        DoorUnreachable: The request failed or timed out, or the response did not come from a root.
+        ApiError: The root returned an error response.
+        ApiUnreachable: The request failed or timed out, or the response did not come from a root.
     """
     headers = {"Content-Type": "application/json"} if body is not None else {}
     if api_key is not None:

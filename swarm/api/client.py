@@ -119,8 +119,8 @@ class ApiClient(ApiMember):
         """Send a poll and return its response. Only one poll may be in flight.
 
         Raises:
-            DoorUnreachable: No response arrived. Resend the same poll.
-            DoorRefused: The root rejected this worker.
+            ApiUnreachable: No response arrived. Resend the same poll.
+            ApiError: The root rejected this worker.
         """
         if self._session is not None and self._session.ending.is_set():
             self._on_session_closed("the session is being closed")
@@ -166,8 +166,8 @@ class ApiClient(ApiMember):
         """Return an origin's robots.txt rules for the swarm's user agent.
 
         Raises:
-            DoorRefused: The site's robots.txt could not be fetched (``robots_unavailable``).
-            DoorUnreachable: The root did not respond.
+            ApiError: The site's robots.txt could not be fetched (``robots_unavailable``).
+            ApiUnreachable: The root did not respond.
         """
         body = await call(
             self._http,
@@ -191,8 +191,8 @@ class ApiClient(ApiMember):
         """Update the cookie jar of a task's job.
 
         Raises:
-            DoorRefused: this worker no longer holds the lease.
-            DoorUnreachable: the root does not respond.
+            ApiError: this worker no longer holds the lease.
+            ApiUnreachable: the root does not respond.
         """
         await call(self._http, "POST", f"{self.url}/v1/tasks/{task}/cookies", api_key=self.api_key, body=encode(update))
 
@@ -200,8 +200,8 @@ class ApiClient(ApiMember):
         """Ask the root to publish the public key that verifies this worker's requests to sites.
 
         Raises:
-            DoorRefused: The root declined to publish the key.
-            DoorUnreachable: The root did not respond.
+            ApiError: The root declined to publish the key.
+            ApiUnreachable: The root did not respond.
         """
         await call(self._http, "PUT", f"{self.url}/v1/signing-key", api_key=self.api_key, body=encode(key))
 
@@ -238,7 +238,7 @@ class ApiClient(ApiMember):
         """Keep a session open with any reachable root until ``close`` is called.
 
         Raises:
-            DoorRefused: The root rejected this worker permanently.
+            ApiError: The root rejected this worker permanently.
             UntrustedSettings: The settings are no longer signed by the trusted key.
         """
         delays = self._retry_delays()
@@ -355,8 +355,8 @@ async def open_api_client(
         on_join: Called with the client after it has joined, before the first session.
 
     Raises:
-        DoorUnreachable: No root responded.
-        DoorRefused: The swarm did not admit this worker, or rejected it permanently.
+        ApiUnreachable: No root responded.
+        ApiError: The swarm did not admit this worker, or rejected it permanently.
         UntrustedSettings: The settings are not signed by the trusted key.
     """
     context = trust_certificates() if tls is None else tls

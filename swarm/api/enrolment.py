@@ -149,7 +149,7 @@ class ApiMember:
             The URL that served them, which is not necessarily trusted with the API key.
 
         Raises:
-            DoorUnreachable: No root responded.
+            ApiUnreachable: No root responded.
             UntrustedSettings: Every URL responded, but none with settings signed by the trusted key.
         """
         unreachable: ApiUnreachable | None = None
@@ -240,8 +240,8 @@ class ApiMember:
             again: Ignore the saved key, because the root has rejected it.
 
         Raises:
-            DoorRefused: The swarm did not admit this worker.
-            DoorUnreachable: The root did not respond.
+            ApiError: The swarm did not admit this worker.
+            ApiUnreachable: The root did not respond.
         """
         member = read_membership(self._directory)
         is_reusable = (
@@ -319,8 +319,8 @@ class ApiMember:
         """Fetch the settings and enrol. If the root is down, fall back to the saved settings.
 
         Raises:
-            DoorUnreachable: No root responded, and the worker is not yet enrolled.
-            DoorRefused: The swarm did not admit this worker.
+            ApiUnreachable: No root responded, and the worker is not yet enrolled.
+            ApiError: The swarm did not admit this worker.
             UntrustedSettings: The settings are not signed by the trusted key.
         """
         delays = self._retry_delays()
@@ -371,8 +371,8 @@ class ApiMember:
             True if the worker now has a valid key. Otherwise, retry later.
 
         Raises:
-            DoorRefused: The root rejected this worker.
-            DoorUnreachable: The root is unreachable or temporarily unavailable.
+            ApiError: The root rejected this worker.
+            ApiUnreachable: The root is unreachable or temporarily unavailable.
         """
         try:
             await call(self._http, "GET", f"{self.url}/v1/robots", api_key=self.api_key)
@@ -387,8 +387,8 @@ class ApiMember:
         """Replace the API key if the root rejects it. If the root is down, the key is assumed to be valid.
 
         Raises:
-            DoorRefused: The root rejected this worker.
-            DoorUnreachable: The root rejected the key and issued no new one within ``JOIN_TIMEOUT_S``.
+            ApiError: The root rejected this worker.
+            ApiUnreachable: The root rejected the key and issued no new one within ``JOIN_TIMEOUT_S``.
         """
         delays = self._retry_delays()
         deadline = trio.current_time() + JOIN_TIMEOUT_S

@@ -126,8 +126,8 @@ class ApiHttp:
             options: ``params`` and ``headers`` for httpx.
 
         Raises:
-            DoorUnreachable: No response arrived.
-            DoorRefused: The response is an error. Its code is ``NOT_A_ROOT`` if it did not come from a root.
+            ApiUnreachable: No response arrived.
+            ApiError: The response is an error. Its code is ``NOT_A_ROOT`` if it did not come from a root.
             ClosedError: The client is closed.
         """
         with self.stream(method, path, body=body, **options) as response:

@@ -67,7 +67,7 @@ class ScheduleCalls:
 
         Raises:
             MalformedInput: The name is invalid, or there are no tasks or too many.
-            DoorRefused: The name is already in use, or the root rejected the timing or the tasks.
+            ApiError: The name is already in use, or the root rejected the timing or the tasks.
         """
         if not re.match(SCHEDULE_NAME, name):
             raise MalformedInput(f"invalid schedule name {name!r}: use letters, digits, _, . and -, as in my-shop")
@@ -105,7 +105,7 @@ class ScheduleCalls:
             The updated schedule.
 
         Raises:
-            DoorRefused: The schedule does not exist, or the root rejected the timing or the tasks.
+            ApiError: The schedule does not exist, or the root rejected the timing or the tasks.
         """
         parts = [] if tasks is None else _build_submissions(tasks, **job_options)
         first, rest = next(iter(parts), None), parts[1:]

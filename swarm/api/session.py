@@ -88,8 +88,8 @@ class Session:
         """Send a poll and wait for its response.
 
         Raises:
-            DoorUnreachable: No response arrived and the session has ended. Resend the poll in a new session.
-            DoorRefused: The root closed the session because the key was revoked.
+            ApiUnreachable: No response arrived and the session has ended. Resend the poll in a new session.
+            ApiError: The root closed the session because the key was revoked.
         """
         async with self._locked():
             try:
@@ -197,8 +197,8 @@ async def run_session(
         opened: Called with the session when it is ready for polls.
 
     Raises:
-        DoorUnreachable: The session could not be opened, or has ended.
-        DoorRefused: The root rejected this worker.
+        ApiUnreachable: The session could not be opened, or has ended.
+        ApiError: The root rejected this worker.
     """
     parts = urlsplit(url)
     stream = await _connect(url, parts, tls)

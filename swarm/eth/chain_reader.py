@@ -116,7 +116,7 @@ class ChainReader:
 
         Raises:
             RpcUnreachable: No valid response arrived in time.
-            RpcSaid: The node returned an error.
+            RpcError: The node returned an error.
         """
         body = orjson.dumps(build_request(1, method, params))
         headers = {"Content-Type": "application/json", "Accept-Encoding": "identity"}
@@ -206,7 +206,7 @@ class ChainReader:
 
         Raises:
             ConfigurationError: The call would revert. The message gives the reason.
-            RpcSaid: The node could not simulate the call.
+            RpcError: The node could not simulate the call.
         """
         request = {"from": sender, "to": contract, "data": "0x" + data.hex()}
         try:

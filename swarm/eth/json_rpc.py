@@ -87,7 +87,7 @@ def decode_body(raw: bytes, *, status: int) -> Any:
     """Parse a JSON body whatever the HTTP status, since an HTTP error may carry a JSON-RPC error.
 
     Raises:
-        NoAnswer: The body is not JSON.
+        InvalidResponse: The body is not JSON.
     """
     try:
         return orjson.loads(raw)
@@ -99,7 +99,7 @@ def result_of(response: Any) -> Any:
     """Return a response's result, or its error as an ``RpcError`` value.
 
     Raises:
-        NoAnswer: The response has neither.
+        InvalidResponse: The response has neither.
     """
     if not isinstance(response, dict):
         raise InvalidResponse("not a JSON object")

@@ -144,8 +144,8 @@ class _Consumer:
         """Return the response body, or a ``Refusal`` if the lease was lost.
 
         Raises:
-            DoorUnreachable: the root did not respond.
-            DoorRefused: the root rejected the request for any other reason.
+            ApiUnreachable: the root did not respond.
+            ApiError: the root rejected the request for any other reason.
         """
         try:
             return self._http.send("POST", path, body=body)
@@ -310,8 +310,8 @@ def open_api_queue(
 
     Raises:
         ConfigurationError: neither ``key`` nor ``worker`` was given, or another process is using the directory.
-        DoorUnreachable: the worker needs to enrol or replace its key, and the root is unavailable.
-        DoorRefused: the swarm does not admit this worker.
+        ApiUnreachable: the worker needs to enrol or replace its key, and the root is unavailable.
+        ApiError: the swarm does not admit this worker.
         MalformedInput: the location is not a valid URL or join link.
     """
     configure_fallback("warning")

@@ -49,8 +49,8 @@ def open_queue(
     Raises:
         ConfigurationError: the location is invalid.
         QueueUnreachable: Redis did not respond. There is no fallback to another backend.
-        DoorUnreachable: the root did not respond.
-        DoorRefused: the swarm does not admit this worker.
+        ApiUnreachable: the root did not respond.
+        ApiError: the swarm does not admit this worker.
     """
     scheme = location.partition(":")[0]
     if scheme == "memory":

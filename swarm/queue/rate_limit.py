@@ -1,6 +1,6 @@
 """Per-host token buckets in Redis, which let several swarms and other crawlers share a rate limit.
 
-    with open_pace("redis://127.0.0.1:6379/0") as limiter:
+    with open_rate_limiter("redis://127.0.0.1:6379/0") as limiter:
         limiter.wait("example.com", rate_per_s=1.0, burst=5.0)
         fetch("https://example.com/")
 

@@ -160,8 +160,8 @@ class Guard:
             At least one address, in order of preference.
 
         Raises:
-            OutOfReach: With reason ``dns``, or ``address_refused`` if any address is forbidden. A name with both public
-                and private addresses is treated as an attack.
+            HostUnreachable: With reason ``dns``, or ``address_refused`` if any address is forbidden. A name with both
+                public and private addresses is treated as an attack.
         """
         try:
             addresses = tuple(await self.resolve(host, port))
@@ -205,7 +205,7 @@ async def dial(addresses: Sequence[str], port: int, *, timeout_s: float) -> Sock
     """Connect to the first reachable address, without another DNS lookup. The caller must close the stream.
 
     Raises:
-        OutOfReach: With reason ``connect``, if the last address refused the connection.
+        HostUnreachable: With reason ``connect``, if the last address refused the connection.
         TaskFailed: With reason ``timeout``.
     """
     failure: TaskFailed = HostUnreachable(Reason.CONNECT, "no address")

@@ -38,7 +38,7 @@ async def connect_by(stream: ByteStream, address: str, port: int, *, user: str, 
         password: The password.
 
     Raises:
-        OutOfReach: With reason ``connect``, if the proxy rejects the request.
+        HostUnreachable: With reason ``connect``, if the proxy rejects the request.
     """
     method = _LOGIN if user else _NO_LOGIN
     await stream.send(bytes((_VERSION, 1, method)))

@@ -165,7 +165,7 @@ async def resolve_route(guard: Guard, url: str, proxy: Proxy | None) -> tuple[Se
         The host's addresses, and the proxy with its own. A name that does not resolve locally is left to the proxy.
 
     Raises:
-        OutOfReach: ``dns`` or ``address_refused``.
+        HostUnreachable: ``dns`` or ``address_refused``.
     """
     host, port = host_and_port(url)
     if proxy is None:

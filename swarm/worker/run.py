@@ -156,8 +156,8 @@ async def run(
         started: called once the worker is running and handles stop requests.
 
     Raises:
-        DoorUnreachable: no root responded on the first start.
-        DoorRefused: the swarm does not admit this worker, or has revoked it.
+        ApiUnreachable: no root responded on the first start.
+        ApiError: the swarm does not admit this worker, or has revoked it.
         UntrustedSettings: the root's key is not the trusted one.
         ConfigurationError: a setting is invalid.
     """

@@ -335,7 +335,7 @@ class Transaction:
             detail: a free-text explanation.
 
         Raises:
-            IllegalMove: the transition table doesn't allow this change.
+            IllegalTransition: the transition table doesn't allow this change.
         """
         source, rule = row.status, TRANSITIONS[transition]
         if source not in rule.sources or to not in rule.targets or by not in rule.actors:

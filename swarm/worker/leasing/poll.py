@@ -62,7 +62,7 @@ async def poll_loop(
     """Poll whenever a poll is due, until cancelled. ``reconnected`` is called for each new session.
 
     Raises:
-        DoorRefused: the root has permanently rejected this worker.
+        ApiError: the root has permanently rejected this worker.
     """
     sessions = api.sessions
     while True:

@@ -60,7 +60,7 @@ def check_channel(url: str, account: Account, last: VerifiedVoucher | None, key:
 
     Raises:
         RpcUnreachable: the node did not respond.
-        RpcSaid: the node returned an error.
+        RpcError: the node returned an error.
         ConfigurationError: the chain is wrong, the contract is missing, or the gas is unaffordable or exceeds the
             payout.
     """
