@@ -51,7 +51,7 @@ def test_healthy_swarm_passes_for_every_role(scene: Scene) -> None:
     code, findings = _doctor(scene)
     assert (code, findings["workers"]["verdict"]) == (1, "wrong")
     assert "swarm-root invite" in findings["workers"]["next_step"]
-    assert "no worker" in findings["jobs"]["says"]
+    assert "no live workers" in findings["jobs"]["says"]
 
     alice = scene.worker(root, name="alice")
     root.api.wait_done(job)

@@ -255,7 +255,7 @@ async def test_root_does_not_start_if_redis_is_unreachable(tmp_path: Path) -> No
 
 
 async def test_unknown_url_option_suggests_closest_match(tmp_path: Path) -> None:
-    with pytest.raises(ConfigurationError, match="no option ownr") as excinfo:
+    with pytest.raises(ConfigurationError, match="unknown option ownr") as excinfo:
         async with running_api(tmp_path, intake=("redis://127.0.0.1?ownr=alice",)):
             raise AssertionError("it started")
     assert excinfo.value.hint == "did you mean owner?"

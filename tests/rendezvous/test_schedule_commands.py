@@ -102,7 +102,7 @@ async def test_schedule_timing_and_job_can_be_changed(swarm: Commands) -> None:
     [
         (["crawl", "https://a.example/", "-o", "a.csv"], "swarm results shop --follow -o FILE"),
         (["submit", "https://a.example/", "--wait"], "swarm results shop --follow -o FILE"),
-        (["crawl", "https://a.example/", "--rate", "5"], "for the operator"),
+        (["crawl", "https://a.example/", "--rate", "5"], "whose operator controls"),
         (["crawl", "https://a.example/", "--scop", "page"], "--scope"),
         (["watch"], "watch cannot be scheduled"),
         (["6", "*", "*", "1", "crawl", "https://a.example/"], "quote the cron expression"),

@@ -61,7 +61,7 @@ async def test_commands_call_the_root_and_print_results(tmp_path: Path) -> None:
         assert (alerts.out, alerts.err) == ("", "No active alerts.\n")
 
         failed = await run(tmp_path, "fail", UNKNOWN_TASK, "--why", "a test", "--data", data)
-        assert (failed.code, failed.out) == (1, f"{UNKNOWN_TASK}\tnot_found: there is no task {UNKNOWN_TASK}\n")
+        assert (failed.code, failed.out) == (1, f"{UNKNOWN_TASK}\tnot_found: task {UNKNOWN_TASK} not found\n")
         admitted = await run(
             tmp_path,
             *("admit", "carol", "--why", "came back", "--url", running.ready["door"]),

@@ -63,8 +63,8 @@ async def test_other_keys_are_rejected_with_reason(tmp_path: Path) -> None:
         alice = await stage.requester("alice")
         for key, status, message in (
             (alice.key, 403, "requires an operator key, not a requester key"),
-            ("sop_guess", 401, "unknown API key"),
-            ("", 401, "unknown API key"),
+            ("sop_guess", 401, "Unknown API key"),
+            ("", 401, "Unknown API key"),
         ):
             async with stage.http.post(stage.url + "/login", data={"key": key, "to": "/"}) as response:
                 assert response.status == status
@@ -161,7 +161,7 @@ async def test_rate_limited_request_shows_retry_time_instead_of_login(tmp_path: 
                     async with client.get(other.make_url("/")) as response:
                         page = await response.text()
                         assert response.status == status
-                assert "rate limit of 0.01 requests per second exceeded" in page
+                assert "Rate limit of 0.01 requests per second exceeded" in page
                 assert "Try again in 100 s" in page
                 assert "Operator key" not in page
 

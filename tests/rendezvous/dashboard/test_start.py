@@ -47,7 +47,7 @@ async def test_double_submit_starts_one_crawl(tmp_path: Path) -> None:
     [
         ({"url": ""}, "enter a start URL"),
         ({"url": "javascript:alert(1)"}, "javascript"),
-        ({"selector-0": "h1[["}, "can't be read"),
+        ({"selector-0": "h1[["}, "is invalid"),
         ({"name-0": "", "selector-0": "h1::text"}, "needs a name"),
         ({"name-1": "title", "selector-1": "h2::text"}, "the same name"),
         ({"name-0": "_url"}, "are reserved"),
