@@ -329,7 +329,7 @@ def test_invalid_option_is_rejected_without_echoing_secrets(
 
 
 @pytest.mark.parametrize(
-    "request",
+    "values",
     [
         {"method": "GET", "body": b"x"},
         {"method": "DELETE"},
@@ -338,7 +338,7 @@ def test_invalid_option_is_rejected_without_echoing_secrets(
         {"headers": {"Ünicode": "x"}},
     ],
 )
-def test_read_options_rejects_invalid_options(request: dict[str, Any]) -> None:
+def test_read_options_rejects_invalid_options(values: dict[str, Any]) -> None:
     with pytest.raises(MalformedInput):
-        read_options(request)
+        read_options(values)
     assert "s3cret" not in repr(read_options({"headers": {"Authorization": "s3cret"}}))
