@@ -1028,7 +1028,7 @@ RENAMED: Final = {
     "swarm.cli.submit:Token.forget": "delete",
     "swarm.cli.submit:read_urls": "swarm.legacy:read_urls",
     "swarm.cli.watch:Site": "swarm.cli.watch:WaitingHost",
-    "swarm.cli.watch:WaitingHost.__init__(why)": "reason",
+    "swarm.cli.watch:WaitingHost.__new__(why)": "reason",
     "swarm.cli.watch:WaitingHost.why": "reason",
     "swarm.cli.watch:held_sites": "swarm.cli.watch:find_waiting_hosts",
     "swarm.cli.watch:watch_job(all_matter)": "strict",
