@@ -76,7 +76,7 @@ def thinning_out(rng: random.Random, pages: int, per_s: float) -> Scenario:
     ), iter(lambda: per_s, None)
 
 
-def worker_churn(rng: random.Random, pages: int, per_s: float) -> Scenario:
+def workers_that_come_and_go(rng: random.Random, pages: int, per_s: float) -> Scenario:
     """Simulate between one and ten workers joining and leaving."""
     stay = pages / per_s / STEP_S / rng.uniform(3, 20)
 
@@ -102,7 +102,7 @@ def samples_of(scenario: Scenario, rng: random.Random, pages: int) -> list[Sampl
     return samples
 
 
-@pytest.mark.parametrize("kind", [steady, slowing, growing, thinning_out, worker_churn])
+@pytest.mark.parametrize("kind", [steady, slowing, growing, thinning_out, workers_that_come_and_go])
 def test_range_is_90_percent_accurate_after_halfway(
     kind: Callable[[random.Random, int, float], Scenario],
 ) -> None:

@@ -215,7 +215,7 @@ def test_full_disk_leaves_no_partial_body(swarm: Swarm, api: FakeApi, workdir: P
         resource.setrlimit(resource.RLIMIT_FSIZE, limit)
 
     assert result.code == 1
-    assert result.err.startswith("error: pages/")
+    assert result.err.startswith("error: cannot write pages/")
     assert "File too large" in result.err
     assert os.listdir() == ["pages"]
     assert os.listdir("pages") == []

@@ -149,7 +149,7 @@ def test_markdown_without_extra_gives_install_hint(
     code, _, errors = run_try(capsys, f"{site.url}/tea", "--markdown")
 
     assert (code, site.requests) == (2, [])
-    assert "pip install trafilatura" in errors
+    assert "pip install 'html-to-markdown<4' trafilatura" in errors
 
 
 def test_json_keys_are_listed_if_field_is_missing(site: Site, capsys: pytest.CaptureFixture[str]) -> None:
