@@ -128,7 +128,7 @@ def test_unreachable_limiter_error_has_address_and_reason() -> None:
     port = free_port()
     with pytest.raises(QueueUnreachable, match=f"redis://127.0.0.1:{port}.*refused"):
         open_rate_limiter(f"redis://127.0.0.1:{port}")
-    with pytest.raises(ConfigurationError, match="no option prefx"):
+    with pytest.raises(ConfigurationError, match="unknown option prefx"):
         open_rate_limiter("redis://127.0.0.1?prefx=a")
 
 

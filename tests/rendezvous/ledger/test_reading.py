@@ -65,17 +65,17 @@ def test_terminated_session_is_replaced(postgres_database: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("module", "name"),
+    ("module", "name", "current_name"),
     [
-        ("queries", "LedgerReader"),
-        ("queries", "KeyRow"),
-        ("channel_queries", "VoucherPage"),
-        ("audit_queries", "Walked"),
+        ("queries", "LedgerReader", "LedgerReader"),
+        ("queries", "KeyRow", "KeyRow"),
+        ("channel_queries", "VoucherPage", "VoucherPage"),
+        ("audit_queries", "Walked", "TransactionStatus"),
     ],
 )
-def test_moved_names_can_be_imported_from_old_modules(module: str, name: str) -> None:
+def test_moved_names_can_be_imported_from_old_modules(module: str, name: str, current_name: str) -> None:
     moved = getattr(importlib.import_module(f"rendezvous.ledger.{module}"), name)
-    assert moved.__name__ == name
+    assert moved.__name__ == current_name
     with pytest.raises(ModuleNotFoundError):
         importlib.import_module("rendezvous.ledger.never_was")
 
