@@ -35,7 +35,7 @@ class NoRules:
     async def rules(self, origin: str) -> RobotsAnswer:
         return RobotsAnswer(origin=origin, rules="", fresh_s=60.0)
 
-    def at_hand(self, origin: str) -> RobotsAnswer | None:
+    def get_cached(self, origin: str) -> RobotsAnswer | None:
         return RobotsAnswer(origin=origin, rules="", fresh_s=60.0)
 
 

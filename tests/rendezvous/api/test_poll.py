@@ -378,7 +378,7 @@ class _FakeRobots:
         self.lookups.append(origin)
         return RobotsAnswer(origin=origin, rules="", fresh_s=60.0, crawl_delay_s=self._crawl_delay_s)
 
-    def at_hand(self, _origin: str) -> RobotsAnswer | None:
+    def get_cached(self, _origin: str) -> RobotsAnswer | None:
         return None
 
 
