@@ -114,7 +114,7 @@ async def test_invalid_schedule_is_rejected_with_hint(swarm: Commands, job: list
     assert result.code == 2
     assert message in result.err
     bad_name = await swarm("schedule", "add", "my shop", "@daily", "crawl", "https://a.example/")
-    assert "such as my-shop" in bad_name.err
+    assert "as in my-shop" in bad_name.err
     assert "no schedules yet" in (await swarm("schedule", "list")).err
 
 
