@@ -1028,8 +1028,6 @@ RENAMED: Final = {
     "swarm.cli.submit:Token.forget": "delete",
     "swarm.cli.submit:read_urls": "swarm.legacy:read_urls",
     "swarm.cli.watch:Site": "swarm.cli.watch:WaitingHost",
-    "swarm.cli.watch:WaitingHost.__new__(why)": "reason",
-    "swarm.cli.watch:WaitingHost.why": "reason",
     "swarm.cli.watch:held_sites": "swarm.cli.watch:find_waiting_hosts",
     "swarm.cli.watch:watch_job(all_matter)": "strict",
     "swarm.cli.watch:watch_job(own)": "local_settings",

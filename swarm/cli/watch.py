@@ -216,10 +216,10 @@ class _LogDisplay:
             self._pause_s *= 2
             self._stalled_at = now + self._pause_s
             for site in find_waiting_hosts(self._client, self._job, self._forecast):
-                kind = re.sub(r"\S*[0-9./]\S*", "", site.reason)  # without times, ids, hosts and URLs
+                kind = re.sub(r"\S*[0-9./]\S*", "", site.why)  # without times, ids, hosts and URLs
                 if kind not in self._reported:
                     self._reported.add(kind)
-                    click.echo(f"waiting: {site.reason}; for details: swarm why {site.task}", err=True)
+                    click.echo(f"waiting: {site.why}; for details: swarm why {site.task}", err=True)
 
 
 class _LiveDisplay:
@@ -301,7 +301,7 @@ class WaitingHost(NamedTuple):
     """A host with waiting tasks: an example task, the reason, and whether it is blocked for every worker."""
 
     task: TaskId
-    reason: str
+    why: str
     is_held: bool
 
 
