@@ -327,7 +327,7 @@ async def work(
         uploads.recover()
         dispatch.resubmit_if_restored()
 
-        def heard(announcement: Announcement) -> None:
+        def on_announcement(announcement: Announcement) -> None:
             counters.announcements += 1
             means.on_announcement(announcement)
             machine.announced(announcement, clock())
@@ -358,7 +358,7 @@ async def work(
             p2p.trust(machine.roots)
             dispatch.apply(effects)
 
-        def may_ask(fence: int) -> None:
+        def check_lease(fence: int) -> None:
             overdue = machine.check_before_fetch(fence, clock())
             if overdue:
                 apply(overdue)
@@ -366,7 +366,9 @@ async def work(
         async def run_peer() -> None:
             config = await peer_config(settings, identity, api.settings, root_url=api.url)
             if config is not None:
-                await p2p.run(config, storage, root=lambda: api.settings.peer, on_announcement=heard, opened=opened)
+                await p2p.run(
+                    config, storage, root=lambda: api.settings.peer, on_announcement=on_announcement, opened=opened
+                )
 
         slot = partial(
             execute,
@@ -379,7 +381,7 @@ async def work(
                 counters,
                 worker=identity.address,
                 max_bytes=settings.max_disk_bytes,
-                check_lease=may_ask,
+                check_lease=check_lease,
                 sitemaps=means.sitemaps,
                 save_cookies=means.save_cookies,
             ),

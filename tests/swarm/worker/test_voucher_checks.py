@@ -232,7 +232,7 @@ async def test_voucher_lost_to_full_disk_is_covered_by_next(tmp_path: Path) -> N
         class Disk:
             last_voucher, expected, expect = store.last_voucher, store.expected, store.expect
 
-            async def keep_voucher(self, verified: VerifiedVoucher, **kwargs: Any) -> None:
+            async def save_voucher(self, verified: VerifiedVoucher, **kwargs: Any) -> None:
                 if full:
                     raise StoreFull("disk")
                 await store.save_voucher(verified, **kwargs)
