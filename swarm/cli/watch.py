@@ -258,7 +258,7 @@ class _LiveDisplay:
             self._counts = dict(view.counts)
             before, self._latest_reasons = (
                 self._latest_reasons,
-                [one.reason for one in sites if one.is_held or is_stalled],
+                [site.why for site in sites if site.is_held or is_stalled],
             )
             self._shown_reasons = (
                 self._latest_reasons or before
