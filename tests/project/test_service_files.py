@@ -41,23 +41,23 @@ def test_systemd_accepts_units(tmp_path: Path) -> None:
 
 def test_services_do_not_restart_after_permanent_errors() -> None:
     root = {root_cli.EXIT_USAGE, root_cli.EXIT_LOCKED}
-    of_worker = {worker_cli.EXIT_USAGE, worker_cli.EXIT_VERSION, worker_cli.EXIT_REVOKED, worker_cli.EXIT_LOCKED}
+    worker = {worker_cli.EXIT_USAGE, worker_cli.EXIT_VERSION, worker_cli.EXIT_REVOKED, worker_cli.EXIT_LOCKED}
 
     assert {int(code) for code in read_directive("swarm-root.service", "RestartPreventExitStatus")[0].split()} == root
     assert {
         int(code) for code in read_directive("swarm-worker.service", "RestartPreventExitStatus")[0].split()
-    } == of_worker
+    } == worker
 
 
 def test_units_use_valid_settings() -> None:
     root = dict(line.split("=", 1) for line in read_directive("swarm-root.service", "Environment"))
-    of_worker = dict(line.split("=", 1) for line in read_directive("swarm-worker.service", "Environment"))
+    worker = dict(line.split("=", 1) for line in read_directive("swarm-worker.service", "Environment"))
 
     assert load(RootSettings, {}, root, prefix=ENV_PREFIX).data == Path("/var/lib/task-swarm/root")
-    assert load(WorkerSettings, {}, of_worker).data == Path("/var/lib/task-swarm/worker")
+    assert load(WorkerSettings, {}, worker).data == Path("/var/lib/task-swarm/worker")
 
 
-@pytest.mark.parametrize("more", ["", "postgres", "kubo"])
+@pytest.mark.parametrize("variant", ["", "postgres", "kubo"])
 def test_compose_files_use_valid_settings(variant: str) -> None:
     content: dict[str, Any] = yaml.safe_load((DEPLOY / f"compose{variant and '.'}{variant}.yaml").read_text())
     environment = {
