@@ -801,7 +801,6 @@ RENAMED: Final = {
     "rendezvous.ledger.state.shared_rate_limit:SharedPace": "rendezvous.ledger.state.shared_rate_limit:SharedRateLimiter",
     "rendezvous.ledger.state.shared_rate_limit:SharedRateLimiter.__init__(pace)": "backend",
     "rendezvous.ledger.state.shared_rate_limit:Tokens.most": "limit",
-    "rendezvous.ledger.state.shared_rate_limit:Tokens.want(taken)": "asks",
     "rendezvous.ledger.state.shared_rate_limit:open_shared_pace": "rendezvous.ledger.state.shared_rate_limit:open_shared_rate_limiter",
     "rendezvous.ledger.state.transaction:IllegalMove": "rendezvous.ledger.state.transaction:IllegalTransition",
     "rendezvous.ledger.state.transaction:Transaction.ask_tasks": "prefetch_tasks",

@@ -22,7 +22,6 @@ from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE, RETRY_AFTER_S,
 from rendezvous.policy.eligibility import Requirements
 from rendezvous.policy.rate_limit import Bucket, new_bucket, opens_at, take_tokens, tokens_now, update_in_flight
 from swarm.model import Status
-from swarm.queue.rate_limit import TokenRequest
 
 __all__ = ["EVERYWHERE", "HostState", "Hosts", "apply_default_rate_limit", "bucket_of"]
 
@@ -315,14 +314,7 @@ class Hosts:
         """
         taken = [state for state in self._hosts.values() if state.taken and not state.bucket.unlimited]
         if self._tokens is not None and not self._tokens.asked:
-            requests = [
-                TokenRequest(
-                    host=state.host, wanted=state.taken, rate_per_s=state.bucket.rate_per_s, burst=state.bucket.burst
-                )
-                for state in taken
-                if state.host != EVERYWHERE
-            ]
-            self._tokens.want(requests)
+            self._tokens.want(taken)
         self.write({state.n: take_tokens(state.bucket, taken=state.taken, now=self._tx.now) for state in taken})
         if self._tokens is not None:
             self._sync_with_shared(self._tokens)

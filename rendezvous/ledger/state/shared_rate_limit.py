@@ -14,12 +14,13 @@ import asyncio
 import contextlib
 import math
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from typing import Final, Protocol
 
 import attrs
 import structlog
 
+from rendezvous.policy.rate_limit import Bucket
 from swarm.errors import ConfigurationError, QueueUnreachable
 from swarm.queue.rate_limit import RedisRateLimiter, TokenGrant, TokenRequest, open_rate_limiter
 
@@ -33,6 +34,12 @@ EVERYWHERE: Final = "*"
 TIMEOUT_S: Final = 0.25
 #: The delay before retrying Redis after an error, so that the writer can get on with other work.
 RETRY_AFTER_S: Final = 1.0
+
+
+class _HostUsage(Protocol):
+    host: str
+    taken: int
+    bucket: Bucket
 
 
 class _Backend(Protocol):
@@ -109,10 +116,17 @@ class Tokens:
         reply = self.given.get(host)
         return 0 if reply is None else reply.taken
 
-    def want(self, asks: Sequence[TokenRequest]) -> None:
-        """Raise ``TokensWanted`` if any tokens are needed."""
-        if asks:
-            raise TokensWanted(asks)
+    def want(self, taken: Iterable[_HostUsage]) -> None:
+        """Raise ``TokensWanted`` if the grants for these hosts need any tokens."""
+        requests = [
+            TokenRequest(
+                host=usage.host, wanted=usage.taken, rate_per_s=usage.bucket.rate_per_s, burst=usage.bucket.burst
+            )
+            for usage in taken
+            if usage.host != EVERYWHERE
+        ]
+        if requests:
+            raise TokensWanted(requests)
 
 
 @contextlib.asynccontextmanager

@@ -34,7 +34,9 @@ def test_links_are_resolved_cleaned_and_deduplicated() -> None:
 
 def test_base_href_and_nofollow_are_honoured() -> None:
     assert links_of('<base href="/other/"><a href="1">one</a>').links == ("https://shop.example/other/1",)
-    assert links_of('<a rel="ugc nofollow" href="1">one</a><a href="2">two</a>').links == ("https://shop.example/books/2",)
+    assert links_of('<a rel="ugc nofollow" href="1">one</a><a href="2">two</a>').links == (
+        "https://shop.example/books/2",
+    )
     assert links_of('<meta name="Robots" content="noindex, nofollow"><a href="1">one</a>').links == ()
 
 
