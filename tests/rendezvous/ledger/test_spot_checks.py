@@ -73,7 +73,7 @@ def test_outvoted_worker_is_not_paid_for_next_confirmed_result(world: World) -> 
         return lease.fence
 
     outvoted, first = fetch(ALICE, waits={"title": "b"}), fetch(BOB, waits=VIEW)
-    fetch(CAROL, outvoted=(outvoted,), agreed=(first,))
+    fetch(CAROL, alone=(outvoted,), agreed=(first,))
     fetch(CAROL, agreed=(fetch(ALICE, waits=VIEW),))
     owed = {payee: world.reader.channel(PAYER, payee.address) for payee in (ALICE, BOB, CAROL)}
     assert {payee: row.owed_wei for payee, row in owed.items() if row is not None} == {BOB: REWARD, CAROL: REWARD}
