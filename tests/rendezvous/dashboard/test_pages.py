@@ -66,7 +66,7 @@ def test_dashboard_works_without_javascript(browser: Browser, root: Root) -> Non
     page.goto("/")
     page.get_by_label("Operator key").fill(root.stage.operator.key or "")
     page.get_by_role("button", name="Log in").click()
-    expect(page.get_by_role("heading", name="Workers")).to_be_visible()
+    expect(page.get_by_role("heading", name="Workers", exact=True)).to_be_visible()
     context.close()
 
 
