@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from functools import reduce, wraps
 from importlib import import_module
 from importlib.machinery import ModuleSpec
-from types import ModuleType
+from types import FunctionType, ModuleType
 from typing import Any
 
 from swarm._aliases import MOVED, RENAMED
@@ -87,7 +87,7 @@ class _AliasLoader:
             if keyword:
                 setattr(owner, name, _alias_keyword(vars(owner).get(name) or getattr(owner, name), keyword, new))
             elif parents:
-                setattr(owner, name, _MemberAlias(new))
+                _alias_member(owner, name, new)
             else:
                 names[name] = new
         _alias_names(module, names)
@@ -96,14 +96,32 @@ class _AliasLoader:
 class _MemberAlias:
     """A descriptor that forwards to another member, including a subclass's override of it."""
 
-    def __init__(self, name: str) -> None:
-        self._name = name
+    def __init__(self, old: str, new: str) -> None:
+        self._old, self._new = old, new
 
     def __get__(self, instance: object, owner: type) -> Any:
-        return getattr(owner if instance is None else instance, self._name)
+        target: Any = owner if instance is None else instance
+        for base in reversed(owner.__mro__):
+            if isinstance(vars(base).get(self._old), FunctionType):
+                # An override under the old name called super(). Continue above it.
+                return getattr(super(base, target), self._new)  # type: ignore[arg-type,unused-ignore]
+        return getattr(target, self._new)
 
     def __set__(self, instance: object, value: object) -> None:
-        setattr(instance, self._name, value)
+        setattr(instance, self._new, value)
+
+
+def _alias_member(owner: Any, old: str, new: str) -> None:
+    """Add a member's old name. A subclass that overrides a method by that name also overrides the new one."""
+    setattr(owner, old, _MemberAlias(old, new))
+    previous = vars(owner).get("__init_subclass__")
+
+    def init_subclass(cls: Any, /, **kwargs: Any) -> None:
+        (previous.__get__(None, cls) if previous else super(owner, cls).__init_subclass__)(**kwargs)
+        if isinstance(vars(cls).get(old), FunctionType) and new not in vars(cls):
+            setattr(cls, new, vars(cls)[old])
+
+    owner.__init_subclass__ = classmethod(init_subclass)
 
 
 def _alias_names(module: ModuleType, names: dict[str, str]) -> None:

@@ -55,6 +55,12 @@ def test_a_moved_package_loads_once_and_keeps_its_old_names(tmp_path: Path, monk
     assert cart.Basket().put(thing="tea") == cart.Cart().add(item="tea") == "tea"
     assert not hasattr(cart, "Trolley")
 
+    class LoudCart(cart.Cart):
+        def put(self, item):
+            return super().put(item).upper()
+
+    assert LoudCart().add("tea") == LoudCart().put("tea") == "TEA"
+
 
 def test_renamed_fields_and_class_methods_keep_working(tmp_path, monkeypatch):
     (tmp_path / "orders.py").write_text(

@@ -1,4 +1,4 @@
-"""mDNS tests, which ``test_mdns.py`` runs in a separate network namespace. They are not collected directly."""
+"""Tests that need more than loopback. ``test_mdns.py`` runs them in a network namespace."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 import trio
+from libp2p.peer.id import ID
+from multiaddr import Multiaddr
 from zeroconf import ServiceInfo, Zeroconf
 
 from swarm.cli.worker import EXIT_UNREACHABLE, main
@@ -18,12 +20,13 @@ from swarm.peer.mdns import SERVICE, encode_txt, run_mdns, scope_of
 from swarm.peer.node import SHUTDOWN_BUDGET_S, Peer, PeerConfig, open_peer
 from tests.kubo import running_kubo
 from tests.patience import TEST_TIMEOUT_S
-from tests.swarm.peer.harness import TAG, config, eventually
+from tests.swarm.peer.harness import TAG, config, eventually, open_host
 from tests.swarm.peer.test_kubo import Rpc
 
 ADDRESS = "10.78.0.1"
 #: A public address that is assigned only inside the namespace.
 PUBLIC = "9.78.0.1"
+WILDCARD = "/ip4/0.0.0.0/"
 SCOPE = scope_of(TAG)
 KEY = "12D3KooWQYhTNQdmr3ArTeUHRYzFg94BKyTkoWBDWez9kSCVe2Xo"
 
@@ -165,3 +168,24 @@ async def test_kubo_discovers_peer(kubo: Rpc) -> None:
     kubo_id = await kubo.id()
     async with open_peer(lan_config("alice")) as alice:
         await eventually(lambda: kubo_id in alice.peers())
+
+
+async def test_loopback_is_dialled_although_another_address_is_known() -> None:
+    async with open_host() as alice, open_host() as bob:
+        elsewhere = Multiaddr("/ip4/0.0.0.1/tcp/1")  # has no route in the namespace
+        alice.get_peerstore().add_addrs(bob.get_id(), [elsewhere, bob.get_transport_addrs()[0]], 60)
+        with trio.fail_after(TEST_TIMEOUT_S):
+            await alice.get_network().dial_peer(bob.get_id())
+
+        assert bob.get_id() in alice.get_network().connections
+
+
+async def test_wildcard_is_announced_as_dialable_addresses() -> None:
+    async with open_peer(config(listen=("/ip4/0.0.0.0/tcp/0",))) as alice, open_peer(config()) as bob:
+        assert alice.addrs
+        assert not any(WILDCARD in address for address in alice.addrs)
+        loopback = next(address for address in alice.addrs if "/127.0.0.1/" in address)
+        assert await bob.dial(loopback)
+        identified = bob._alive().host.get_peerstore()
+        await eventually(lambda: len(identified.addrs(ID.from_string(alice.id))) >= len(alice.addrs))
+        assert not any(WILDCARD in str(address) for address in identified.addrs(ID.from_string(alice.id)))

@@ -9,15 +9,12 @@ import threading
 
 import pytest
 import trio
-from libp2p.peer.id import ID
 
 from swarm.errors import ClosedError, ConfigurationError, MalformedInput
 from swarm.peer.dialer import ROOT_BACKOFF_MAX_S
 from swarm.peer.node import SHUTDOWN_BUDGET_S, Peer, PeerConfig, open_peer
 from tests.patience import TEST_TIMEOUT_S
 from tests.swarm.peer.harness import announcement, config, eventually, seed_of
-
-WILDCARD = "/ip4/0.0.0.0/"
 
 
 def worker_config(root: Peer, **changes: object) -> PeerConfig:
@@ -119,17 +116,6 @@ async def test_non_local_listen_address_is_rejected() -> None:
     with pytest.raises(ConfigurationError, match=r"cannot listen on 192\.0\.2\.1 port 0"):
         async with open_peer(config(listen=("/ip4/192.0.2.1/tcp/0",))):
             pass
-
-
-async def test_wildcard_is_announced_as_dialable_addresses() -> None:
-    async with open_peer(config(listen=("/ip4/0.0.0.0/tcp/0",))) as alice, open_peer(config()) as bob:
-        assert alice.addrs
-        assert not any(WILDCARD in address for address in alice.addrs)
-        loopback = next(address for address in alice.addrs if "/127.0.0.1/" in address)
-        assert await bob.dial(loopback)
-        identified = bob._alive().host.get_peerstore()
-        await eventually(lambda: len(identified.addrs(ID.from_string(alice.id))) >= len(alice.addrs))
-        assert not any(WILDCARD in str(address) for address in identified.addrs(ID.from_string(alice.id)))
 
 
 async def test_wrong_seed_length_is_rejected() -> None:

@@ -476,16 +476,6 @@ async def test_failed_dial_does_not_block_next_attempt() -> None:
         assert bob.get_id() in alice.get_network().connections
 
 
-async def test_loopback_is_dialled_although_another_address_is_known() -> None:
-    async with open_host() as alice, open_host() as bob:
-        elsewhere = Multiaddr("/ip4/0.0.0.1/tcp/1")  # refused by the kernel at once
-        alice.get_peerstore().add_addrs(bob.get_id(), [elsewhere, bob.get_transport_addrs()[0]], 60)
-        with trio.fail_after(TEST_TIMEOUT_S):
-            await alice.get_network().dial_peer(bob.get_id())
-
-        assert bob.get_id() in alice.get_network().connections
-
-
 async def test_auto_connector_is_disabled() -> None:
     async with open_host() as alice, open_host() as bob:
         alice.get_peerstore().add_addrs(bob.get_id(), bob.get_transport_addrs(), 60)
