@@ -87,7 +87,7 @@ GWEI: Final = 10**9
 
 
 class Ready(msgspec.Struct, frozen=True):
-    """Connection details of a started root, as written to ``--ready-file``. ``server`` is the root's URL."""
+    """Connection details of a started root, as written to ``--ready-file``. ``door`` is the root's URL."""
 
     door: str
     peer_id: str | None

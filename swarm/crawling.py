@@ -188,12 +188,14 @@ def _run_crawl(
 
 
 def _log_skips(client: Client, job: str) -> None:
-    from swarm.urls.skips import GUESSES, Skip, explain
+    from swarm.urls.skips import HEURISTIC_SKIPS, Skip, explain
 
     if (view := client.job(job).crawl) is not None:
         for reason, count in view.left_out.items():
             level = (
-                logging.WARNING if reason in {*GUESSES, Skip.NOFOLLOW, Skip.MAX_PAGES, Skip.BUDGET} else logging.INFO
+                logging.WARNING
+                if reason in {*HEURISTIC_SKIPS, Skip.NOFOLLOW, Skip.MAX_PAGES, Skip.BUDGET}
+                else logging.INFO
             )
             description, _ = explain(reason, view.rules)
             _log.log(level, "Links not followed: %d (%s), such as %s", count, description, view.examples.get(reason))

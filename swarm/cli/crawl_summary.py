@@ -20,7 +20,7 @@ from swarm.content.manifest import decode_manifest
 from swarm.content.outlinks import Outlinks
 from swarm.errors import SwarmError
 from swarm.model import DISCARDED, DUPLICATE, OUT_OF_SCOPE, Cid, Reason
-from swarm.urls.skips import GUESSES, Skip, explain
+from swarm.urls.skips import HEURISTIC_SKIPS, Skip, explain
 from swarm.urls.suggestions import CrawledPage, group_by_pattern, suggest_options
 from swarm.wire import RECHECK_KEY, decode
 
@@ -116,7 +116,9 @@ def print_summary(client: Client, job: JobView, stats: CrawlStats, *, has_fields
 def check_strict(job: JobView, stats: CrawlStats) -> bool:
     """Return whether a crawl passes ``--strict``; if not, print why."""
     failed = sum(result.reason != Reason.ROBOTS for result in stats.failed.values())
-    guessed = sum(count for reason, count in job.crawl.left_out.items() if reason in GUESSES) if job.crawl else 0
+    guessed = (
+        sum(count for reason, count in job.crawl.left_out.items() if reason in HEURISTIC_SKIPS) if job.crawl else 0
+    )
     if failed or guessed:
         click.echo(
             f"error: --strict: {number_of(failed, 'page')} failed, {number_of(guessed, 'link')} skipped by heuristics",

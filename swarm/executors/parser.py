@@ -117,7 +117,7 @@ class Parser:
         try:
             head, body = await self._parse(*frame)
         except trio.TooSlowError as exc:
-            detail = f"parsing {page.final_url[:300]} took longer than {self._deadline_s:g} s"
+            detail = f"{page.final_url[:300]} took longer than {self._deadline_s:g} s to parse"
             raise TaskFailed(PARSE_TOO_LONG, detail, retryable=False) from exc
         except ParserDied as exc:
             if error := await diagnose_startup(self._deadline_s):

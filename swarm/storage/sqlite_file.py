@@ -55,7 +55,7 @@ def open_file(
         path: The database file. Symbolic links are rejected.
         schema: See ``connect``.
         version: See ``connect``.
-        synchronous: ``DISK_FULL_ERRNOS`` if commits must survive power loss, ``NORMAL`` if surviving a process crash is
+        synchronous: ``FULL`` if commits must survive power loss, ``NORMAL`` if surviving a process crash is
             enough.
         autocheckpoint: Let SQLite checkpoint the WAL automatically, which delays an occasional commit.
     """

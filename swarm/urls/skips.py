@@ -28,7 +28,7 @@ class Skip(StrEnum):
 
 
 #: Skips that may have lost rows although neither the user nor the site asked for them. ``--strict`` fails on these.
-GUESSES: Final = frozenset({Skip.FILE_TYPE, Skip.TRAP, Skip.ACTION, Skip.INCOMPLETE})
+HEURISTIC_SKIPS: Final = frozenset({Skip.FILE_TYPE, Skip.TRAP, Skip.ACTION, Skip.INCOMPLETE})
 #: Recorded for ``/sitemap.xml``, which is fetched with the start page and has no task. It isn't counted as a skip.
 DEFAULT_SITEMAP: Final = "default_sitemap"
 #: Reported by workers in ``Found.problems``. No change of rules makes these links followable.

@@ -1,6 +1,6 @@
 """Per-host rate limits and host queues.
 
-Tasks with the same host and requirements share a host queue (a row of ``queues``). While a host accepts no requests,
+Tasks with the same host and requirements share a host queue (a row of ``lanes``). While a host accepts no requests,
 its queues are closed: they have an ``opens_at`` time, and claims ignore them until then. The host's token bucket is
 authoritative, and ``opens_at`` is updated whenever the bucket changes.
 """

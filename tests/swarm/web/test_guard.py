@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import socket
 from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv6Address, IPv6Network
 
@@ -135,7 +136,11 @@ async def test_a_name_without_an_address_fails_with_dns() -> None:
     assert failed.value.reason == "dns"
 
 
-async def test_a_name_that_is_unknown_fails_with_dns() -> None:
+async def test_unknown_name_fails_with_dns(monkeypatch: pytest.MonkeyPatch) -> None:
+    def getaddrinfo(*args, **kwargs):
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
     with pytest.raises(TaskFailed) as failed, trio.fail_after(TEST_TIMEOUT_S):
         await Guard().vet("no-such-name.invalid", 80)
 
