@@ -78,7 +78,7 @@ async def test_root_killed_after_sending_before_response(chain: Chain, world: Pa
     await restart_root(world)
     await world.rounds()
     assert transaction_states(world) == ["sent"]
-    await chain.own_task(3)
+    await chain.mine(3)
     await world.rounds()
     world.run_task()
     await world.run_until_final()
@@ -93,7 +93,7 @@ async def test_root_killed_after_mining(chain: Chain, world: PayWorld) -> None:
     await restart_root(world)
     world.run_task()
     await world.rounds()
-    await chain.own_task(2)
+    await chain.mine(2)
     await world.rounds()
     assert transaction_states(world) == ["final", "mined"]
     await restart_root(world)
@@ -226,7 +226,7 @@ async def test_latest_attempt_replaces_cheaper_one_after_reorg(
     (cheap,) = flaky_rpc.sent
     for _ in range(3):
         await chain.rpc.call("hardhat_setNextBlockBaseFeePerGas", hex(200 * 10**9))
-        await chain.own_task()
+        await chain.mine()
     await world.rounds()
     *_, expensive = flaky_rpc.sent
     assert expensive != cheap
@@ -250,7 +250,7 @@ async def test_stuck_transaction_gets_higher_fees_at_the_same_nonce(chain: Chain
     expensive = before.attempts[0].max_fee_wei + 10**9
     for _ in range(3):
         await chain.rpc.call("hardhat_setNextBlockBaseFeePerGas", hex(expensive))
-        await chain.own_task()
+        await chain.mine()
     await world.rounds()
     (after,) = world.reader.backlog(chain.signer.address, now=world.now).transactions  # type: ignore[union-attr]
     old, new = after.attempts
@@ -296,7 +296,7 @@ async def test_partial_balance_funds_affordable_tasks(chain: Chain, world: PayWo
     await chain.rpc.call("hardhat_setBalance", chain.signer.address, hex(3 * ETHER + ETHER // 2))
     world.submit(*(new_task(reward_wei=reward) for _ in range(5)))
     await world.rounds()
-    await chain.own_task(2)
+    await chain.mine(2)
     await world.rounds()
     assert sum(intent.state is IntentState.DONE for intent in world.intents()) == 3
     await chain.rpc.call("hardhat_setBalance", chain.signer.address, hex(10 * ETHER))
@@ -314,11 +314,11 @@ async def test_reverted_funding_is_retried_with_new_deadline(chain: Chain, world
     snapshot = await chain.rpc.call("evm_snapshot")
     assert snapshot
     await chain.rpc.call("evm_increaseTime", 91 * 86_400)  # mined after its deadline
-    await chain.own_task(1)
+    await chain.mine(1)
     await world.rounds()
     assert transaction_states(world) == ["mined"]
     assert [world.view(task).on_chain for task in tasks] == [None] * 3
-    await chain.own_task(2)
+    await chain.mine(2)
     await world.rounds()
     assert transaction_states(world) == ["reverted", "sent"]
     await world.run_until_final(times=1)
@@ -349,10 +349,10 @@ async def test_reverted_batch_isolates_invalid_item_and_pays_others(chain: Chain
     good = await chain.rpc.call("eth_getStorageAt", chain.contract, slot, "latest")
     assert int(good, 16) >> 136 == TaskState.OPEN
     await chain.rpc.call("hardhat_setStorageAt", chain.contract, slot, "0x" + "0" * 64)
-    await chain.own_task(3)
+    await chain.mine(3)
     await world.rounds()
     assert transaction_states(world)[1] == "reverted"
-    await chain.own_task(3)
+    await chain.mine(3)
     await world.rounds()
     paid = [world.view(task).paid is not None for task in tasks]
     assert paid == [True, False, True, True]
@@ -405,12 +405,12 @@ async def test_reorg_before_finality_sends_the_same_bytes_again(
     task = world.submit_one(reward_wei=REWARD)
     snapshot = await chain.rpc.call("evm_snapshot")
     await world.rounds()
-    await chain.own_task(1)
+    await chain.mine(1)
     await world.rounds()
     assert transaction_states(world) == ["mined"]
     assert await chain.rpc.call("evm_revert", snapshot)
     await chain.rpc.call("evm_increaseTime", 7)
-    await chain.own_task(1)  # another block at that height, without it
+    await chain.mine(1)  # another block at that height, without it
     await world.rounds()
     assert transaction_states(world) == ["sent"]
     assert flaky_rpc.sent[0] == flaky_rpc.sent[-1]
@@ -436,7 +436,7 @@ async def test_payment_is_restored_after_deep_reorg(chain: Chain, world: PayWorl
     assert world.view(task).paid is not None  # a shorter chain is inconclusive
     for _ in range(6):
         await chain.rpc.call("evm_increaseTime", 5)
-        await chain.own_task(1)
+        await chain.mine(1)
     await world.rounds()
     await world.run_until_final(times=2)
     assert world.view(task).paid is not None
@@ -453,7 +453,7 @@ async def test_reorg_clears_marks_until_final_again(chain: Chain, world: PayWorl
     assert world.view(task).on_chain is not None
     assert await chain.rpc.call("evm_revert", snapshot)
     await chain.rpc.call("evm_increaseTime", 5)
-    await chain.own_task(5)
+    await chain.mine(5)
     await world.one_round()
     assert world.view(task).on_chain is None
     world.run_task()
@@ -473,12 +473,12 @@ async def test_foreign_nonce_stops_sender_until_resumed(chain: Chain, world: Pay
     task = world.submit_one(reward_wei=REWARD)
     await world.rounds()
     await send_foreign(chain, at=0)  # replaces ours: its fees are higher
-    await chain.own_task(1)
+    await chain.mine(1)
     await world.rounds()
     assert transaction_states(world) == ["foreign"]
     assert ChainAlertCode.SENDER_STOPPED in world.condition_codes
     sent = len(flaky_rpc.sent)
-    await chain.own_task(3)
+    await chain.mine(3)
     await world.rounds()
     assert transaction_states(world) == ["abandoned"]
     assert [each.state for each in world.intents()] == [IntentState.QUEUED]
@@ -532,7 +532,7 @@ async def test_node_restarted_with_its_state_lost_stops_paying(tmp_path: Path) -
         async with open_rpc(node.url) as rpc:
             new_chain = await fresh_chain(rpc)
             await rpc.call("hardhat_setBalance", chain.signer.address, hex(ETHER))
-            await new_chain.own_task(5)
+            await new_chain.mine(5)
             world.rpc = flaky_rpc = FlakyRpc(rpc)
             await world.claim_key()
             outcome = await world.one_round()
