@@ -257,6 +257,8 @@ async def change_rules(server: ApiServer, request: PageRequest) -> Page | Redire
         rules = crawl_form.rules(job.crawl.rules.start)
     except MalformedInput as exc:
         return _rules_page(job, crawl_form, error=str(exc))
+    # Keep the rules that the form has no inputs for.
+    rules = msgspec.structs.replace(job.crawl.rules, **{name: getattr(rules, name) for name in _rules_to_form(rules)})
     response = await change(server, request.call(rules))
     if isinstance(response, Refusal):
         return _rules_page(job, crawl_form, error=response.message)

@@ -8,8 +8,11 @@ from html import unescape
 from pathlib import Path
 
 import aiohttp
+import msgspec
 import pytest
 
+from swarm.crawling import submission_of
+from swarm.wire import CrawlRules
 from tests.rendezvous.api_harness import running_api
 from tests.rendezvous.dashboard.test_login import log_in
 from tests.sites import open_site, reply
@@ -89,3 +92,15 @@ async def test_preview_does_not_fetch_paused_site(tmp_path: Path) -> None:
 
     assert "its owner called" in page
     assert site.requests == []
+
+
+async def test_editing_rules_keeps_those_that_the_form_lacks(tmp_path: Path) -> None:
+    rules = CrawlRules(start=("https://tea.example/",), follow_nofollow=True, disabled_guards=("traps",))
+    async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
+        job = (await stage.operator.post("/v1/tasks", msgspec.to_builtins(submission_of(rules, {})))).data["job"]
+        async with browser.get(f"/jobs/{job}/rules") as response:
+            hidden = dict(re.findall(r'name="(csrf)" value="([^"]+)"', await response.text()))
+        async with browser.post(f"/jobs/{job}/rules", data={**hidden, "max_pages": "5"}):
+            saved = (await stage.operator.get(f"/v1/jobs/{job}")).data["crawl"]["rules"]
+
+    assert msgspec.convert(saved, CrawlRules) == msgspec.structs.replace(rules, max_pages=5)
