@@ -343,7 +343,7 @@ class Client(ScheduleCalls):
         """Requeue a job's failed tasks, and return a dictionary with their number in ``changed``."""
         return self._connection.call("POST", f"/v1/jobs/{job}/replay", dict[str, Any])
 
-    #: Aliases for the former method names.
+    # Aliases for the former method names.
     replay, replay_job = retry, retry_job
 
     # Reading results

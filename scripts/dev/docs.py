@@ -147,7 +147,7 @@ def errors() -> Iterator[str]:
     meanings = _read_comments(Reason)
     for reason in Reason:
         yield f"| `{reason}` | {'yes' if reason in RETRYABLE_REASONS else 'no'} | {meanings[reason.name]} |"
-    yield "\nExecutors can add reasons. The built-in ones use `login_required` (the URL leads to a login page) and"
+    yield "\nExecutors can add reasons. Examples are `login_required` (the URL leads to a login page) and"
     yield "`unexpected_status` (the status is not an HTTP error, but is not in `ok_status`)."
     yield "\n## Task status transitions\n"
     yield "| Transition | From | To | Actors |\n|---|---|---|---|"

@@ -83,7 +83,7 @@ DEFAULT_MAX_TIME: Final = "7d"
 @click.option(
     "--since",
     metavar="last|JOB",
-    help="Compare with the last crawl of URL, or with JOB. The _change column marks rows as new, changed or gone.",
+    help="Compare with the last crawl of URL, or with JOB. The _change column is new, changed, unchanged or gone.",
 )
 @click.option(
     "--max-time",

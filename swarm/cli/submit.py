@@ -92,7 +92,7 @@ MIN_TASKS_FOR_PROGRESS: Final = 2_000
 @click.option(
     "--wait",
     is_flag=True,
-    help="Wait for the job even without a terminal. Exit with code 4 if a task failed, or 6 if a field broke.",
+    help="Wait for the job even without a terminal. Exit with code 4 if a task failed, or 6 if a selector broke.",
 )
 @on_drop_option
 @acceptance_option

@@ -81,7 +81,7 @@ class CrawlRules(Request, frozen=True):
     #: The maximum number of links between a start URL and a page.
     depth: Annotated[int, Meta(ge=0, le=1_000)] | None = None
     max_pages: Annotated[int, Meta(ge=1, le=MAX_INT)] = 100_000
-    #: The job ID of a previous crawl, or ``LAST``. Its pages are fetched again to detect changes.
+    #: The job ID of a previous crawl, or ``"last"``. Its pages are fetched again to detect changes.
     since: Annotated[str, Meta(pattern=r"^(?:last|[0-9a-f-]{36})$(?!\n)")] | None = None
     follow_nofollow: bool = False
     disabled_guards: Annotated[tuple[CrawlGuard, ...], Meta(max_length=16)] = ()

@@ -339,14 +339,14 @@ async def test_private_origin_is_rejected_without_request(site: Site) -> None:
 
 async def test_redirect_to_private_address_is_rejected() -> None:
     async def resolve(host: str, port: int) -> Sequence[str]:
-        return {"shop.example": ["127.0.0.1"], "evil.example": ["169.254.169.254"]}[host]
+        return {"shop.example": ["127.0.0.1"], "evil.example": ["127.0.0.2"]}[host]
 
     with open_site({"/robots.txt": redirect("http://evil.example/robots.txt")}) as site:
-        robots = cache(allow_private=False, allow_networks=("127.0.0.0/8",), resolve=resolve)
+        robots = cache(allow_private=False, allow_networks=("127.0.0.1/32",), resolve=resolve)
         refusal = await refusal_of(robots, f"http://shop.example:{site.port}")
 
     assert refusal.details == {"reason": "address_refused"}
-    assert "metadata" in refusal.message
+    assert "127.0.0.2" in refusal.message
 
 
 async def test_five_redirects_are_followed() -> None:
