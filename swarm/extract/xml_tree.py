@@ -29,7 +29,7 @@ _XML_TYPE: Final = re.compile(
 _PROLOG: Final = re.compile(
     r"(?:\s+|<!--.*?-->|<\?.*?\?>|<!doctype[^<>\[]*(?:\[.*?\]\s*)?>)*", re.IGNORECASE | re.DOTALL
 )
-_ROOT: Final = re.compile(r"<([\w:.-]+)")
+_ROOT: Final = re.compile(r"<([^\W\d][\w:.-]*)")
 #: Feeds and sitemaps are often served as text/html, sometimes without a prolog.
 _FEEDS: Final = frozenset({"rss", "feed", "rdf:rdf", "urlset", "sitemapindex", "opml"})
 #: A feed or sitemap after stray output, such as a PHP warning or extra byte order marks.
@@ -98,6 +98,8 @@ class XmlPage:
                 element.tag = name
             names.add(name)
             attributes.update(element.attrib)
+        # The parser recovers malformed names such as ":x", which would make a rewritten XPath invalid.
+        names = set(filter(_NAME.fullmatch, names))
         self._spelling = {name.rpartition(":")[2].lower(): name for name in sorted(names, reverse=True)}
         self._spelling |= {name.lower(): name for name in names} | {name: name for name in names}
         self._attributes = {name.lower(): name for name in attributes} | {name: name for name in attributes}

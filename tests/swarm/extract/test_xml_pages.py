@@ -111,3 +111,12 @@ def test_unclosed_cdata_takes_linear_time() -> None:
 def test_any_xml_gives_a_record(text: str) -> None:
     extract_one("x::text", b"<?xml version='1.0'?><rss>" + text.encode())
     extract_one("//x:x/@x", b"<?xml version='1.0'?>" + text.encode())
+
+
+@pytest.mark.parametrize("name", [b":x", b"a::x", b"a:b:x"])
+def test_malformed_element_name_does_not_break_selectors(name: bytes) -> None:
+    assert extract_one("x::text", b"<rss><%s/><dc:x>a</dc:x></rss>" % name) == "a"
+
+
+def test_document_with_invalid_root_name_is_parsed_as_html() -> None:
+    assert extract_one("x::text", b"<?xml version='1.0'?><-><x>a</x>") == "a"
