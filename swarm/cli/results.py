@@ -111,7 +111,7 @@ def results(
     target = None if follow else target_of(output, output_format, table, no_ids=no_ids)
     with connect() as client, clean_up_on_signals():
         if not follow:
-            return _write_job(client, latest_job(client, job), target, output_format, bodies, **flags)
+            return write_job(client, latest_job(client, job), target, output_format, bodies, **flags)
         if job is None or output is None:
             raise ConfigurationError(
                 "--follow requires a schedule and -o", hint="example: swarm results shop --follow -o shop.csv"
@@ -119,7 +119,7 @@ def results(
 
         def write(run: str, day: str) -> int:
             run_target = target_of(output.replace("{date}", day), output_format, table, no_ids=no_ids)
-            return _write_job(client, run, run_target, output_format, bodies, **flags)
+            return write_job(client, run, run_target, output_format, bodies, **flags)
 
         return _follow(client, job, write)
 
@@ -152,18 +152,18 @@ def _new_runs(client: Client, schedule: str, *, since: float) -> list[tuple[RunV
     return [(run, f"{datetime.fromtimestamp(run.due_at, zone):%Y-%m-%d}") for run in selected]
 
 
-def _write_job(
+def write_job(
     client: Client,
     job: str,
     target: Target | None,
     output_format: str | None,
-    bodies: str | None,
+    bodies: str | None = None,
     *,
-    failed: bool,
-    changed: bool,
-    no_ids: bool,
-    by_url: bool,
-    accept: bool,
+    failed: bool = False,
+    changed: bool = False,
+    no_ids: bool = False,
+    by_url: bool = False,
+    accept: bool = False,
 ) -> int:
     """Write a job's rows, report anything missing from them, and return the exit code."""
     from swarm.cli.output import number_of

@@ -19,6 +19,7 @@ from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import local_options, open_swarm
 from swarm.cli.options.extraction import extraction_options, split_pairs, task_spec
 from swarm.cli.options.limits import check_limit
+from swarm.cli.options.output import output_options, target_of
 from swarm.cli.options.requests import check_one_site, request_options
 from swarm.cli.options.sources import (
     STDIN,
@@ -32,6 +33,7 @@ from swarm.cli.options.sources import (
     url_column_option,
 )
 from swarm.errors import ApiError, ConfigurationError, SwarmError
+from swarm.outputs.target import TABLE
 
 if TYPE_CHECKING:
     from swarm.wire import AcceptedBy, AccountView, OnDrop, RequestOptions
@@ -96,6 +98,7 @@ MIN_TASKS_FOR_PROGRESS: Final = 2_000
 )
 @on_drop_option
 @acceptance_option
+@output_options
 @local_options
 @as_json
 def submit(
@@ -126,6 +129,10 @@ def submit(
     acceptance: AcceptedBy | None,
     local_settings: Mapping[str, Any],
     as_json: bool,
+    output: str | None = None,
+    output_format: str | None = None,
+    table: str = TABLE,
+    no_ids: bool = False,
 ) -> int:
     """Submit a job with one task per URL, from files, stdin (-) or arguments.
 
@@ -137,7 +144,7 @@ def submit(
     If you are not logged in to a swarm, the job runs locally. If you are logged in, the operator controls the settings
     under "Local crawls".
     """
-    from swarm.cli.results import URL_FIELDS
+    from swarm.cli.results import URL_FIELDS, write_job
     from swarm.cli.submission_recorder import active_recorder
     from swarm.extract.fields import labels_of
     from swarm.model import Settle
@@ -146,7 +153,8 @@ def submit(
 
     recorder = active_recorder()
     if recorder is not None:
-        recorder.refuse(detach=detach, wait=wait, json=as_json)
+        recorder.refuse(detach=detach, wait=wait, json=as_json, output=output)
+    target = target_of(output, output_format, table, no_ids=no_ids)
     if detach and wait:
         raise ConfigurationError("--detach and --wait cannot be used together", hint="choose one")
     if detach and not is_logged_in():
@@ -225,6 +233,8 @@ def submit(
         else:
             click.echo(receipt.job)
             _report_duplicates(total, listed=urls.listed, known=receipt.duplicates)
+        if target is not None:
+            return write_job(client, receipt.job, target, output_format, no_ids=no_ids)
         if is_logged_in() and not wait and (as_json or detach or not sys.stderr.isatty()):
             return 0
         from swarm.cli.watch import watch_job
