@@ -1,0 +1,1 @@
+"""The site, the crawlers and the measurements of ``scripts/bench/crawl``."""

@@ -1,0 +1,50 @@
+"""The command line of each crawler. The other crawlers are installed in the user's cache directory on first use.
+
+Each program in ``peers`` takes the arguments ``follow|list CONCURRENCY``, reads ``urls.txt`` and writes ``rows.jsonl``.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from scripts.bench.crawling.workloads import Site
+
+CRAWLERS = ("scrapy", "swarm", "crawlee", "colly", "floor")
+REQUIREMENTS = {"scrapy": "scrapy==2.19.0", "crawlee": "crawlee[parsel]==1.11.0"}
+PEERS = Path(__file__).with_name("peers")
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "task-swarm"
+
+
+def build_command(crawler: str, site: Site) -> list[str | Path]:
+    if crawler == "swarm":
+        return swarm_command(site)
+    arguments = ["list" if site.workload.listed else "follow", str(site.workload.peer_concurrency)]
+    if crawler == "colly":
+        subprocess.run(["go", "build", "-buildvcs=false", "-o", CACHE / "colly"], cwd=PEERS / "colly", check=True)
+        return [CACHE / "colly", *arguments]
+    return [install(crawler) if crawler in REQUIREMENTS else sys.executable, PEERS / f"run_{crawler}.py", *arguments]
+
+
+def swarm_command(site: Site) -> list[str | Path]:
+    return [
+        Path(sys.executable).with_name("swarm"),
+        *(("submit", "urls.txt") if site.workload.listed else ("crawl", *site.urls)),
+        *("-e", "title=title::text", "-o", "rows.jsonl", "--allow-private", "on"),
+        *(() if site.workload.is_rate_limited else ("--rate", "0")),
+        *(("--site-ca-file", site.ca_file) if site.ca_file else ()),
+    ]
+
+
+def install(crawler: str) -> Path:
+    """Install a crawler in its own environment if necessary, and return its Python."""
+    environment, requirement = CACHE / crawler, REQUIREMENTS[crawler]
+    python, stamp = environment / "bin" / "python", environment / ".task-swarm"
+    if not stamp.exists() or requirement not in stamp.read_text():
+        print(f"installing {requirement} …", file=sys.stderr)
+        subprocess.run([sys.executable, "-m", "venv", "--clear", environment], check=True)
+        subprocess.run([python, "-m", "pip", "install", "-q", "--disable-pip-version-check", requirement], check=True)
+        stamp.write_text(requirement)
+    return python

@@ -1,0 +1,39 @@
+"""Scrapy with its default settings, apart from robots.txt and concurrency."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import scrapy
+from scrapy.crawler import AsyncCrawlerProcess
+from scrapy.linkextractors import LinkExtractor
+
+mode, concurrency = sys.argv[1:]
+
+
+class Titles(scrapy.Spider):
+    name = "titles"
+    start_urls = Path("urls.txt").read_text().split()
+    links = LinkExtractor(allow_domains=[urlsplit(start_urls[0]).netloc])
+
+    def parse(self, response: scrapy.http.HtmlResponse) -> Iterator[object]:
+        yield {"url": response.url, "title": response.css("title::text").get()}
+        if mode == "follow":
+            yield from response.follow_all(self.links.extract_links(response))
+
+
+process = AsyncCrawlerProcess(
+    {
+        "ROBOTSTXT_OBEY": True,
+        "CONCURRENT_REQUESTS": concurrency,
+        "CONCURRENT_REQUESTS_PER_DOMAIN": 16,
+        "FEEDS": {"rows.jsonl": {"format": "jsonlines"}},
+        "LOG_LEVEL": "INFO",
+        "TELNETCONSOLE_ENABLED": False,
+    }
+)
+process.crawl(Titles)
+process.start()
