@@ -1,0 +1,41 @@
+"""Tests for block compression."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from swarm.content.cid import MAX_BLOCK_BYTES, raw_cid
+from swarm.content.frames import CompressedBlock, compress, decompress, zstd
+from swarm.errors import ContentMismatch, MalformedInput
+
+FRAME = compress(b"hello" * 100)
+_streaming = zstd.ZstdCompressor()
+INVALID = {
+    "empty": b"",
+    "uncompressed": b"hello",
+    "truncated": FRAME[:-1],
+    "two frames": FRAME + FRAME,
+    "too large": compress(bytes(MAX_BLOCK_BYTES + 1)),
+    "no declared size": _streaming.compress(b"hello") + _streaming.flush(),
+    "skippable": b"\x50\x2a\x4d\x18" + bytes(4),
+}
+
+
+@pytest.mark.parametrize("size_bytes", [0, 1, MAX_BLOCK_BYTES])
+def test_blocks_round_trip(size_bytes: int) -> None:
+    for data in (bytes(size_bytes), Random(0).randbytes(size_bytes)):
+        block = CompressedBlock.from_frame(raw_cid(data), compress(data))
+        assert (block.size_bytes, decompress(block.frame)) == (size_bytes, data)
+
+
+@pytest.mark.parametrize("name", INVALID)
+def test_invalid_frame_is_rejected(name: str) -> None:
+    with pytest.raises(MalformedInput):
+        decompress(INVALID[name])
+
+
+def test_cid_must_name_the_uncompressed_bytes() -> None:
+    with pytest.raises(ContentMismatch):
+        CompressedBlock.from_frame(raw_cid(FRAME), FRAME)
