@@ -28,14 +28,18 @@ def build_command(crawler: str, site: Site) -> list[str | Path]:
     return [install(crawler) if crawler in REQUIREMENTS else sys.executable, PEERS / f"run_{crawler}.py", *arguments]
 
 
-def swarm_command(site: Site) -> list[str | Path]:
-    return [
+def swarm_command(site: Site, *, is_local: bool = True) -> list[str | Path]:
+    command = [
         Path(sys.executable).with_name("swarm"),
         *(("submit", "urls.txt") if site.workload.listed else ("crawl", *site.urls)),
-        *("-e", "title=title::text", "-o", "rows.jsonl", "--allow-private", "on"),
+        *("-e", "title=title::text", "-o", "rows.jsonl"),
+    ]
+    local_options = [
+        *("--allow-private", "on"),
         *(() if site.workload.is_rate_limited else ("--rate", "0")),
         *(("--site-ca-file", site.ca_file) if site.ca_file else ()),
     ]
+    return command + local_options if is_local else command
 
 
 def install(crawler: str) -> Path:
