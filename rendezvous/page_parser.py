@@ -47,7 +47,7 @@ class PageParser:
         try:
             async with asyncio.timeout(PARSE_TIMEOUT_S):
                 if self._process is None or self._process.is_closed:
-                    self._process = await ParserProcess.start(niceness=NICENESS)
+                    self._process = ParserProcess(niceness=NICENESS)
                 head, body = await self._process.request(orjson.dumps(request), page)
         except (TimeoutError, OSError, ParserDied) as exc:
             log.warning("page_not_parsed", page_bytes=len(page), reason=type(exc).__name__)

@@ -7,7 +7,9 @@ another page, for example if the machine ran out of memory, so the page is retri
 from __future__ import annotations
 
 import contextlib
+import math
 import os
+import sys
 from collections.abc import AsyncIterator, Mapping
 from typing import Final
 
@@ -18,11 +20,13 @@ import trio
 
 from swarm.extract.fields import has_markdown, wants_markdown
 from swarm.model import Reason
-from swarm.process.parser_client import PARSE_TIMEOUT_S, ParserDied, ParserProcess, diagnose_startup
+from swarm.process.parser_client import PARSE_TIMEOUT_S, ParserDied, ParserProcess, ParserRetired, diagnose_startup
 from swarm.web.capture import Capture, TaskFailed
 
-#: Parsing is CPU-bound, and each process uses 45 MB.
-MAX_PROCESSES: Final = min(4, os.cpu_count() or 1)
+#: One per available core, because parsing is CPU-bound.
+MAX_PROCESSES: Final = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
+#: The pool grows once every process has been busy for this long. A shorter burst ends before a new process is ready.
+GROW_AFTER_S: Final = 0.5
 
 #: Failure reason: parsing timed out. A retry would time out too.
 PARSE_TOO_LONG: Final = "parse_too_long"
@@ -64,17 +68,22 @@ async def open_parser(
 
 
 class Parser:
-    """A pool of parser processes. Create it with ``open_parser``."""
+    """A pool of parser processes. Create it with ``open_parser``.
+
+    Attributes:
+        backlog: The number of pages that are being parsed or are waiting for a process.
+        backlog_bytes: Their total size.
+    """
 
     def __init__(self, *, max_processes: int, deadline_s: float) -> None:
-        self._slots = trio.CapacityLimiter(max_processes)
+        self.backlog = 0
+        self.backlog_bytes = 0
+        self._max_processes = max_processes
         self._deadline_s = deadline_s
-        self._idle: list[ParserProcess] = []
-        self._is_warm = False
-        #: Held for the whole of a retry, so that it runs alone. Other pages acquire it only briefly.
-        self._exclusive = trio.Lock()
-        self._in_flight = 0
-        self._page_finished = trio.Event()
+        self._processes: list[ParserProcess] = []
+        #: Held by the page that has waited longest for a process, and for the whole of a retry, so that it runs alone.
+        self._admission = trio.Lock()
+        self._page_finished = trio.lowlevel.ParkingLot()
 
     async def extract(
         self,
@@ -113,16 +122,20 @@ class Parser:
             request["links"] = links
         if schema is not None:
             request["schema"] = schema
-        frame = orjson.dumps(request), page.body
+        self.backlog += 1
+        self.backlog_bytes += len(page.body)
         try:
-            head, body = await self._parse(*frame)
-        except trio.TooSlowError as exc:
+            head, body = await self._parse(orjson.dumps(request), page.body)
+        except TimeoutError as exc:
             detail = f"{page.final_url[:300]} took longer than {self._deadline_s:g} s to parse"
             raise TaskFailed(PARSE_TOO_LONG, detail, retryable=False) from exc
         except ParserDied as exc:
             if error := await diagnose_startup(self._deadline_s):
                 raise TaskFailed(_PARSER_UNAVAILABLE, f"the parser cannot start: {error}", retryable=True) from exc
             raise TaskFailed(Reason.TOO_LARGE, f"{page.final_url[:300]} crashed the parser") from exc
+        finally:
+            self.backlog -= 1
+            self.backlog_bytes -= len(page.body)
         response = orjson.loads(head)
         if "reason" in response:
             raise TaskFailed(response["reason"], response["error"], retryable=False)
@@ -140,40 +153,64 @@ class Parser:
         """Parse a page. If the process dies, retry once in a new one while no other page is being parsed.
 
         Raises:
-            TooSlowError: The deadline passed.
+            TimeoutError: The deadline passed.
             ParserDied: The retry crashed too.
         """
-        async with self._slots:
-            async with self._exclusive:
-                self._in_flight += 1
+        while True:
             try:
-                with trio.fail_after(self._deadline_s):
-                    process = self._idle.pop() if self._idle else await ParserProcess.start()
-                    return await self._request(process, head, body)
+                return await self._request(await self._wait_for_process(), head, body)
+            except ParserRetired:
+                continue
             except ParserDied:
                 log.warning("parser_died", page_bytes=len(body))
-            finally:
-                self._in_flight -= 1
-                self._page_finished.set()
-            async with self._exclusive:
-                while self._in_flight:
-                    self._page_finished = trio.Event()
-                    await self._page_finished.wait()
-                with trio.fail_after(self._deadline_s):
-                    return await self._request(await ParserProcess.start(), head, body)
+                break
+        async with self._admission:
+            while any(process.pending for process in self._processes):
+                await self._page_finished.park()
+            await self.aclose()  # idle processes hold memory too
+            return await self._request(self._start_process(), head, body)
 
     async def _request(self, process: ParserProcess, head: bytes, body: bytes) -> tuple[bytes, bytes]:
-        response = await process.request(head, body)
-        if not process.is_closed:
-            self._idle.append(process)
-        return response
+        try:
+            return await process.request(head, body, timeout_s=self._deadline_s)
+        finally:
+            if process.is_closed and process in self._processes:
+                self._processes.remove(process)
+            self._page_finished.unpark_all()
+
+    async def _wait_for_process(self) -> ParserProcess:
+        if not self._admission.locked() and (process := self._select_process()) is not None:
+            return process
+        async with self._admission:
+            while (process := self._select_process()) is None:
+                with trio.move_on_at(self._grow_at()):
+                    await self._page_finished.park()
+            return process
+
+    def _select_process(self) -> ParserProcess | None:
+        """Return a new process if one is due, or else the least loaded one. Return None if all are full."""
+        if trio.current_time() >= self._grow_at():
+            return self._start_process()
+        available = [process for process in self._processes if process.has_capacity]
+        return min(available, key=lambda process: process.pending, default=None)
+
+    def _grow_at(self) -> float:
+        """Return the time at which another process is due, unless one becomes idle first."""
+        if len(self._processes) >= self._max_processes or not all(process.pending for process in self._processes):
+            return math.inf
+        return max((process.busy_since for process in self._processes), default=-math.inf) + GROW_AFTER_S
+
+    def _start_process(self) -> ParserProcess:
+        self._processes.append(ParserProcess())
+        return self._processes[-1]
 
     async def warm_up(self) -> None:
         """Start the first process early, so that its imports overlap with the first download."""
-        if not self._is_warm:
-            self._is_warm = True
-            self._idle.append(await ParserProcess.start())
+        if not self._processes:
+            self._start_process()
 
     async def aclose(self) -> None:
-        while self._idle:
-            await self._idle.pop().aclose()
+        """Kill all processes."""
+        processes, self._processes = self._processes, []
+        for process in processes:
+            await process.aclose()

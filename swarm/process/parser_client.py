@@ -6,25 +6,29 @@ It uses anyio because workers run on trio and the root runs on asyncio.
 from __future__ import annotations
 
 import contextlib
+import math
 import os
+import socket
 import sys
 from pathlib import Path
-from subprocess import DEVNULL
-from typing import Final, Self
+from subprocess import DEVNULL, Popen, TimeoutExpired
+from typing import Final
 
 import anyio
 import structlog
-from anyio.abc import Process
-from anyio.streams.buffered import BufferedByteReceiveStream
 
 import swarm
 from swarm.process.frames import LENGTHS, encode_frame
 
 #: The slowest real 1 MB page seen takes a second. Much longer means a hostile page or a runaway selector.
 PARSE_TIMEOUT_S: Final = 20.0
-#: A process does not return memory to the system, so it is retired after this many pages or one large page.
-MAX_PAGES_PER_PROCESS: Final = 1_000
-LARGE_PAGE_BYTES: Final = 1024 * 1024
+#: Requests that are pipelined behind a page this slow are moved to another process.
+SLOW_PAGE_S: Final = 2.0
+MAX_PIPELINED: Final = 16
+#: A process rarely returns memory to the system, so it is retired once it holds this much. A new one uses 45 MB.
+MAX_RESIDENT_BYTES: Final = 160 * 1024 * 1024
+MEMORY_CHECK_BYTES: Final = 1024 * 1024
+RECEIVE_BYTES: Final = 64 * 1024
 KILL_TIMEOUT_S: Final = 5.0
 
 #: -P keeps the current directory off ``sys.path``, where a user's ``html.py`` would shadow the standard library.
@@ -39,59 +43,168 @@ class ParserDied(Exception):
     """The parser process exited before it responded."""
 
 
+class ParserRetired(Exception):
+    """The process was retired before it reached this request, which can be sent to another one."""
+
+
 class ParserProcess:
-    """A running parser process, which handles one request at a time."""
+    """A running parser process.
 
-    def __init__(self, process: Process) -> None:
-        if process.stdin is None or process.stdout is None:
-            raise ValueError("the process needs pipes for stdin and stdout")
-        self._process = process
-        self._stdin = process.stdin
-        self._stdout = BufferedByteReceiveStream(process.stdout)
-        self._page_count = 0
-        self.is_closed = False
+    Concurrent requests are pipelined: each is sent at once, and the callers take turns to read their responses. The
+    process therefore never waits for its parent's event loop between two pages.
+    """
 
-    @classmethod
-    async def start(cls, *, niceness: int | None = None) -> Self:
-        # In its own session the parser does not receive Ctrl-C, so the parent can finish its pages.
-        process = await anyio.open_process(_COMMAND, stderr=DEVNULL, env=_ENVIRONMENT, start_new_session=True)
+    def __init__(self, *, niceness: int | None = None) -> None:
+        self._socket, child = socket.socketpair()
+        self._socket.setblocking(False)
+        with child:
+            # In its own session the parser does not receive Ctrl-C, so the parent can finish its pages.
+            self._process = Popen(
+                _COMMAND,
+                stdin=child.fileno(),
+                stdout=child.fileno(),
+                stderr=DEVNULL,
+                env=_ENVIRONMENT,
+                start_new_session=True,
+            )
         if niceness is not None:
             with contextlib.suppress(ProcessLookupError, PermissionError):
-                os.setpriority(os.PRIO_PROCESS, process.pid, niceness)
-        return cls(process)
+                os.setpriority(os.PRIO_PROCESS, self._process.pid, niceness)
+        #: One event per pending request, oldest first. It is set when the request reaches the front or is evicted.
+        self._queue: list[anyio.Event] = []
+        self._outgoing = bytearray()
+        self._incoming = bytearray()
+        self._sent_bytes = 0
+        self._unchecked_bytes = 0
+        self._has_responded = False
+        self._is_retired = False
+        #: The time at which the process last stopped being idle.
+        self.busy_since = 0.0
+        self.is_closed = False
 
-    async def request(self, head: bytes, page: bytes) -> tuple[bytes, bytes]:
+    @property
+    def pending(self) -> int:
+        """The number of requests that await a response."""
+        return len(self._queue)
+
+    @property
+    def has_capacity(self) -> bool:
+        """True if another request can be sent. A process that is still starting accepts only one."""
+        limit = MAX_PIPELINED if self._has_responded else 1
+        return len(self._queue) < limit and not self._outgoing and not self._is_retired
+
+    async def request(self, head: bytes, page: bytes, *, timeout_s: float = math.inf) -> tuple[bytes, bytes]:
         """Send a request and return the head and body of the response.
 
-        The process is closed on failure or cancellation, and when it is due to be retired. Check ``is_closed``
+        The process is retired on failure or cancellation, and when it holds too much memory. Check ``has_capacity``
         before reusing it.
 
         Raises:
-            ParserDied: The process exited.
+            ParserDied: The process exited while this was the oldest request.
+            ParserRetired: An earlier request failed or is slow.
+            TimeoutError: Parsing took longer than ``timeout_s``, not counting the wait for earlier requests.
         """
-        self._page_count += 1
-        is_reusable = False
+        turn = anyio.Event()
+        self._queue.append(turn)
         try:
-            await self._stdin.send(encode_frame(head, page))
-            head_bytes, body_bytes = LENGTHS.unpack(await self._stdout.receive_exactly(LENGTHS.size))
-            response = await self._stdout.receive_exactly(head_bytes + body_bytes)
-            is_reusable = self._page_count < MAX_PAGES_PER_PROCESS and len(page) <= LARGE_PAGE_BYTES
-        except (anyio.BrokenResourceError, anyio.ClosedResourceError, anyio.IncompleteRead) as exc:
-            raise ParserDied from exc
+            self._outgoing += encode_frame(head, page)
+            end_offset = self._sent_bytes + len(self._outgoing)
+            self._flush()
+            if len(self._queue) == 1:
+                self.busy_since = anyio.current_time()
+            else:
+                await turn.wait()
+                if turn not in self._queue:
+                    raise ParserRetired
+            response = self._pop_response() or await self._wait_for_response(end_offset, timeout_s)
+            self._has_responded = True
+            del self._queue[0]
+            if self._is_bloated(len(head) + len(page)):
+                self._retire(keep=0)
+            elif self._queue:
+                self._queue[0].set()
+            return response
         finally:
-            if not is_reusable:
+            if turn in self._queue:
+                self._retire(keep=self._queue.index(turn))
+            if self._is_retired and not self._queue:
                 await self.aclose()
+
+    async def _wait_for_response(self, end_offset: int, timeout_s: float) -> tuple[bytes, bytes]:
+        with anyio.move_on_after(min(SLOW_PAGE_S, timeout_s)):
+            return await self._receive(end_offset)
+        if len(self._queue) > 1:
+            self._retire(keep=1)
+        with anyio.fail_after(max(0.0, timeout_s - SLOW_PAGE_S)):
+            return await self._receive(end_offset)
+
+    async def _receive(self, end_offset: int) -> tuple[bytes, bytes]:
+        """Finish sending the oldest request, which ends at ``end_offset`` in the stream, and read its response."""
+        while self._flush() and self._sent_bytes < end_offset:
+            await anyio.wait_writable(self._socket)
+        while (response := self._pop_response()) is None:
+            await anyio.wait_readable(self._socket)
+            try:
+                data = self._socket.recv(RECEIVE_BYTES)
+            except ConnectionError as exc:
+                raise ParserDied from exc
+            if not data:
+                raise ParserDied
+            self._incoming += data
+        return response
+
+    def _flush(self) -> bool:
+        """Send as much as the socket accepts. Return False if the process has exited."""
+        try:
+            sent_bytes = self._socket.send(self._outgoing) if self._outgoing else 0
+        except BlockingIOError:
+            return True
+        except ConnectionError:
+            return False
+        del self._outgoing[:sent_bytes]
+        self._sent_bytes += sent_bytes
+        return True
+
+    def _pop_response(self) -> tuple[bytes, bytes] | None:
+        if len(self._incoming) < LENGTHS.size:
+            return None
+        head_bytes, body_bytes = LENGTHS.unpack_from(self._incoming)
+        end = LENGTHS.size + head_bytes + body_bytes
+        if len(self._incoming) < end:
+            return None
+        response = bytes(self._incoming[LENGTHS.size : end])
+        del self._incoming[:end]
         return response[:head_bytes], response[head_bytes:]
 
+    def _is_bloated(self, request_bytes: int) -> bool:
+        """Check the process's memory use, once per ``MEMORY_CHECK_BYTES`` of requests."""
+        self._unchecked_bytes += request_bytes
+        if self._unchecked_bytes < MEMORY_CHECK_BYTES:
+            return False
+        self._unchecked_bytes = 0
+        try:
+            resident_pages = int(Path(f"/proc/{self._process.pid}/statm").read_bytes().split()[1])
+        except OSError:  # /proc is not mounted
+            return request_bytes >= MEMORY_CHECK_BYTES
+        return resident_pages * os.sysconf("SC_PAGE_SIZE") > MAX_RESIDENT_BYTES
+
+    def _retire(self, *, keep: int) -> None:
+        """Stop accepting requests, and evict all but the oldest ``keep``."""
+        self._is_retired = True
+        for turn in self._queue[keep:]:
+            turn.set()
+        del self._queue[keep:]
+
     async def aclose(self) -> None:
-        """Kill the process and wait for it to exit."""
-        if self.is_closed:
+        """Kill the process and wait for it to exit. If a request is pending, it fails and does the waiting."""
+        self._is_retired = True
+        self._process.kill()
+        if self.is_closed or self._queue:
             return
         self.is_closed = True
-        with contextlib.suppress(ProcessLookupError):
-            self._process.kill()
-        with anyio.move_on_after(KILL_TIMEOUT_S, shield=True):
-            await self._process.aclose()
+        self._socket.close()
+        with anyio.CancelScope(shield=True), contextlib.suppress(TimeoutExpired):
+            await anyio.to_thread.run_sync(self._process.wait, KILL_TIMEOUT_S)
 
 
 async def diagnose_startup(timeout_s: float) -> str | None:

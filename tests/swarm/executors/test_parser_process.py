@@ -11,8 +11,9 @@ import pytest
 import trio
 import trio.testing
 
-from swarm.executors.parser import Parsed, Parser, open_parser
+from swarm.executors.parser import GROW_AFTER_S, Parsed, Parser, open_parser
 from swarm.executors.scrape import Scrape
+from swarm.process.parser_client import SLOW_PAGE_S
 from swarm.protocol.poll import Grant
 from swarm.storage.blocks import BlockStore
 from swarm.web.capture import Capture, TaskFailed
@@ -65,6 +66,11 @@ async def extract(parser: Parser, capture: Capture, selectors: dict[str, str] = 
         return await parser.extract(capture, selectors, **options)
 
 
+async def check_title(parser: Parser, title: str) -> None:
+    parsed = await extract(parser, page(f"<h1>{title}</h1>".encode()))
+    assert json.loads(parsed.records) == {"title": title}
+
+
 async def test_records_are_returned_as_json_lines() -> None:
     async with open_parser() as parser:
         parsed = await extract(parser, page("<h1>Ä</h1><p>".encode()), {"title": "h1::text", "none": ".none"})
@@ -86,8 +92,8 @@ async def test_one_process_serves_many_pages() -> None:
         await extract(parser, page(b"<h1>0</h1>"))
         first = children()
         async with trio.open_nursery() as nursery:
-            for number in range(20):
-                nursery.start_soon(extract, parser, page(b"<h1>%d</h1>" % number))
+            for number in range(40):  # some requests and responses exceed the socket's buffer
+                nursery.start_soon(check_title, parser, str(number) * (1 if number % 10 else 300_000))
         assert children() == first
         assert len(first) == 1
 
@@ -174,39 +180,47 @@ async def test_page_is_retried_after_one_crash() -> None:
         assert (await extract(parser, page(b"<h1>innocent</h1>"))).count == 1
 
 
-async def test_retry_runs_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    concurrency: list[int] = []
-    parsing: set[bytes] = set()
-    original = Parser._request
+async def test_retry_runs_alone(mock_clock: trio.testing.MockClock) -> None:
+    async with open_parser(max_processes=4) as parser, trio.open_nursery() as nursery:
+        nursery.start_soon(extract, parser, HOSTILE)
+        await trio.testing.wait_all_tasks_blocked()
+        first = children()
+        await kill_the_next(1)
+        while not (second := children() - first):
+            await trio.lowlevel.checkpoint()
+        mock_clock.jump(GROW_AFTER_S)
+        nursery.start_soon(check_title, parser, "waits")
+        await trio.testing.wait_all_tasks_blocked()
+        assert (children(), parser.backlog) == (second, 2)
+        nursery.cancel_scope.cancel()
 
-    async def watched(self: Parser, process: Any, head: bytes, body: bytes) -> tuple[bytes, bytes]:
-        is_retry = body == HOSTILE.body and body in seen
-        seen.add(body)
-        parsing.add(body)
-        try:
-            if body == HOSTILE.body:
+
+async def test_pages_behind_a_slow_page_move_to_another_process(mock_clock: trio.testing.MockClock) -> None:
+    async with open_parser(max_processes=2) as parser, trio.open_nursery() as slow:
+        await check_title(parser, "first")
+        slow.start_soon(extract, parser, page(b"<p>" + b"a" * 100), {"a": "p::text regex:(a|a)+b"})
+        await trio.testing.wait_all_tasks_blocked()
+        async with trio.open_nursery() as nursery:
+            for title in "abc":
+                nursery.start_soon(check_title, parser, title)
+            await trio.testing.wait_all_tasks_blocked()
+            assert (len(children()), parser.backlog) == (1, 4)
+            mock_clock.jump(SLOW_PAGE_S)
+        assert (len(children()), parser.backlog) == (2, 1)
+        slow.cancel_scope.cancel()
+
+
+async def test_cancelled_page_does_not_pass_its_records_to_the_next() -> None:
+    async with open_parser(max_processes=1) as parser, trio.open_nursery() as nursery:
+        await check_title(parser, "first")
+        (pid,) = children()
+        os.kill(pid, signal.SIGSTOP)
+        async with trio.open_nursery() as cancelled:
+            for owner, title in ((nursery, "before"), (cancelled, "cancelled"), (nursery, "after")):
+                owner.start_soon(check_title, parser, title)
                 await trio.testing.wait_all_tasks_blocked()
-                concurrency.append(len(parsing))
-                if not is_retry:
-                    process._process.kill()
-                else:
-                    await process.aclose()
-                    return b'{"count": 1, "found": []}', b""
-            return await original(self, process, head, body)
-        finally:
-            parsing.discard(body)
-
-    seen: set[bytes] = set()
-    monkeypatch.setattr(Parser, "_request", watched)
-    async with open_parser(max_processes=4) as parser:
-        with trio.fail_after(TEST_TIMEOUT_S):
-            async with trio.open_nursery() as nursery:
-                for number in range(8):
-                    nursery.start_soon(extract, parser, page(b"<h1>%d</h1>" % number))
-                    if number == 2:
-                        nursery.start_soon(extract, parser, HOSTILE)
-    assert len(concurrency) == 2
-    assert concurrency[1] == 1
+            cancelled.cancel_scope.cancel()
+        os.kill(pid, signal.SIGCONT)
 
 
 async def test_a_cancelled_page_leaves_no_process() -> None:
