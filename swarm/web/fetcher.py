@@ -30,6 +30,7 @@ from swarm.web.agent import trusted_cas, user_agent
 from swarm.web.blocked import raise_if_blocked
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.web.cookies import Cookies
+from swarm.web.gate import OPEN, Gate
 from swarm.web.guard import Guard, Resolve, resolve_name
 from swarm.web.own_request import PLAIN, RequestBuilder, proxy_of
 from swarm.web.refresh import refresh_of
@@ -186,6 +187,7 @@ class Fetcher:
         skip_body: Callable[[str], bool] | None = None,
         is_sitemap: bool = False,
         cookies: Cookies | None = None,
+        gate: Gate = OPEN,
     ) -> Capture:
         """Fetch a URL and follow its redirects.
 
@@ -196,6 +198,7 @@ class Fetcher:
             skip_body: Given the Content-Type of a 2xx response, returns whether to stop at the headers.
             is_sitemap: Allow the size of the largest valid sitemap.
             cookies: The jar to use and update. By default, cookies last only for this redirect chain.
+            gate: Admits each request.
 
         Returns:
             The final response, whatever its status, unless it is a block.
@@ -219,7 +222,7 @@ class Fetcher:
                 try:
                     request = builder.build(next_url, conditions.get(next_url, {}))
                     send_request = partial(get_once, caps=caps, cookies=cookies, sent=request, skip_body=skip_body)
-                    hop = await self._fetch_hop(next_url, send_request, timeout, options.proxy)
+                    hop = await self._fetch_hop(next_url, send_request, timeout, options.proxy, gate)
                 except TaskDeferred as exc:
                     if not exc.site_held or host_of(next_url) == host_of(url):
                         raise
@@ -237,15 +240,17 @@ class Fetcher:
         raise TaskFailed(Reason.TIMEOUT, f"no complete response within {settings.timeout_s:g} s")
 
     async def _fetch_hop(
-        self, url: str, send: Callable[..., Awaitable[Hop]], timeout: trio.CancelScope, proxy: str | None
+        self, url: str, send: Callable[..., Awaitable[Hop]], timeout: trio.CancelScope, proxy: str | None, gate: Gate
     ) -> Hop:
         addresses, via = await resolve_route(self._guard, url, proxy_of(proxy) if proxy else None)
         send_request = partial(send, user_agent=self._agent, tls=self._tls, signer=self._signer(), proxy=via)
-        with self._pin_origin(origin_of(url), proxy) as origin:
+        with self._pin_origin(origin_of(url), proxy) as origin, contextlib.ExitStack() as stack:
             with _pause_deadline(timeout):
                 rules = await self._get_rules(origin_of(url), origin, proxy)
             if not rules.allowed(url):
                 raise TaskFailed(Reason.ROBOTS, f"robots.txt of {origin_of(url)} disallows {url[:200]} for {AGENT}")
+            with _pause_deadline(timeout):
+                stack.callback(await gate.enter(url.split("/", 3)[2], has_crawl_delay=bool(origin.crawl_delay_s)))
             if not origin.crawl_delay_s:
                 return await send_request(url, addresses)
             with _pause_deadline(timeout):
