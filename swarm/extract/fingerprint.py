@@ -8,30 +8,29 @@ from __future__ import annotations
 
 import re
 from hashlib import blake2b
-from itertools import pairwise
+from itertools import filterfalse, pairwise
 from typing import Final
 from urllib.parse import unquote
 
 from swarm.content.outlinks import MAX_ROW_DIGESTS, Fingerprint, Outlinks
 from swarm.extract.html_tree import HtmlPage
 
-_MARKUP: Final = re.compile(
-    r"<(script|style|template|noscript)\b.*?</\1\s*>|<!--.*?-->|<[^>]*>", re.IGNORECASE | re.DOTALL
-)
+_MARKUP: Final = re.compile(r"<(?:(?i:(script|style|template|noscript)\b.*?</\1\s*>)|!--.*?-->|[^>]*+>)", re.DOTALL)
 _WORD: Final = re.compile(r"[^\W\d_]+")
-_NUMBER: Final = re.compile(r"\d{1,18}")
+#: ``re`` skips quickly to the first digit only if that is not part of a repetition.
+_NUMBER: Final = re.compile(r"\d\d{0,17}")
 _MONTHS: Final = "january february march april may june july august september october november december"
 _WEEKDAYS: Final = "monday tuesday wednesday thursday friday saturday sunday"
 _DATE_WORDS: Final = frozenset(
     {form for name in f"{_MONTHS} {_WEEKDAYS}".split() for form in (name, name[:3])} | {"sept", "st", "nd", "rd", "th"}
 )
 _MONTH: Final = f"(?:{'|'.join(f'{name[:3]}(?:{name[3:]})?' for name in _MONTHS.split())})"
-#: Dates, clock times and rendering times. Every alternative starts with a digit, which keeps the search fast.
+#: Dates, clock times and rendering times.
 _TIME: Final = re.compile(
-    rf"\d{{1,4}}(?:[-/.:]\d\d?[-/.:]\d+|:\d\d|, \d{{4}}|[a-z.]{{0,2}} {_MONTH}\b(?: \d{{4}})?"
+    rf"\d\d{{0,3}}(?:[-/.:]\d\d?[-/.:]\d+|:\d\d|, \d{{4}}|[a-z.]{{0,2}} {_MONTH}\b(?: \d{{4}})?"
     r"|(?:\.\d+)? ?(?:ms|s|seconds)\b)"
 )
-_RENDER_TIME: Final = re.compile(r"(?:[Gg]enerated|[Rr]endered) in (?:about )?[\d.]+ ?(?:ms|s|sec|seconds)\b")
+_RENDER_TIME: Final = re.compile(r"[GgRr]en(?:erat|der)ed in (?:about )?[\d.]+ ?(?:ms|s|sec|seconds)\b")
 _POSITION: Final = re.compile(r"\bpage \d|\b(?:1[5-9]|2\d)\d\d\b")
 
 
@@ -54,10 +53,10 @@ def fingerprint(
     rows = records.decode()
     lines = rows.split("\n")[:-1]
     target, text = unquote(url.split("/", 3)[3]).lower(), visible.lower()
-    words = set(_WORD.findall(text)) - _DATE_WORDS
-    template = _digest(" ".join(sorted(words)), images)
-    has_outline = bool(rows and page.elements("h1, h2, h3"))
-    outline = [node.text() for node in page.elements("title, h1, h2, h3")] if has_outline else [visible, images]
+    template = _digest(" ".join(sorted(_distinct_words(text) - _DATE_WORDS)), images)
+    headings = page.elements("title, h1, h2, h3") if rows else []
+    has_outline = any(node.tag != "title" for node in headings)
+    outline = [node.text() for node in headings] if has_outline else [visible, images]
     echoes_url = len(lines) == 1 and (f"/{target}" in rows.lower() or bool(_POSITION.search(rows.lower())))
     return Outlinks(
         # Without rows the stored page is the result, so only identical sources are merged.
@@ -73,6 +72,12 @@ def fingerprint(
             noindex=noindex,
         ),
     )
+
+
+def _distinct_words(text: str) -> set[str]:
+    """Collect the words of a text. Only tokens with digits or punctuation need the slow regular expression."""
+    tokens = set(text.split(" "))
+    return {*filter(str.isalpha, tokens), *_WORD.findall(" ".join(filterfalse(str.isalpha, tokens)))}
 
 
 def _own_numbers(text: str, target: str) -> set[int]:

@@ -60,7 +60,11 @@ class HtmlPage:
 
     def elements(self, css: str) -> list[LexborNode]:
         """Return the elements that match a trusted CSS selector."""
-        return self._tree(_BASE, _BASE).lexbor.css(css)
+        return self._document.css(css)
+
+    @cached_property
+    def _document(self) -> LexborHTMLParser:
+        return self._tree(_BASE).lexbor
 
     def rows(self, each: Selector, fields: Iterable[Selector]) -> list[_Context]:
         """Return the matches of ``each`` in document order, from a tree that also suits ``fields``.

@@ -84,7 +84,8 @@ class Selector:
 
     def names(self, element: str) -> bool:
         """Return whether the selector mentions this element name."""
-        return re.search(rf"(?<![\w.#-]){element}(?![\w-])", self.text, re.IGNORECASE) is not None
+        text = self.text.lower()
+        return element in text and re.search(rf"(?<![\w.#-]){element}(?![\w-])", text) is not None
 
 
 def read_selector(name: str, text: str, *, in_row: bool = False) -> Selector:

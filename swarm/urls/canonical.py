@@ -28,10 +28,9 @@ URL: Final = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*)://([^/\\?#]*)([^?#]*)(?:\?([
 AUTHORITY: Final = re.compile(r"(\[[^\[\]]*\]|[^\[\]:]*)(?::([0-9]{0,5}))?")
 #: Underscores are not valid in host names, but real sites use them.
 HOST_LABEL: Final = re.compile(r"[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9_])?")
-#: A fast path for typical URLs, which are already canonical unless a path segment starts with a dot.
+#: A fast path for typical URLs, whose path and query are already canonical unless a segment starts with a dot.
 PLAIN: Final = re.compile(
-    r"https?://(?:[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z]{2,63}"
-    r"/[A-Za-z0-9\-._~!$&'()*+,;=:@/]*(?:\?[A-Za-z0-9\-._~!$&()*+,;=:@/?]+)?"
+    r"(https?)://([a-z0-9.:-]+)(/[A-Za-z0-9\-._~!$&'()*+,;=:@/]*(?:\?[A-Za-z0-9\-._~!$&()*+,;=:@/?]+)?)(?:#[!-~]*)?"
 )
 CONTROL: Final = re.compile(r"[\x00-\x1f\x7f]")
 NUMBER: Final = re.compile(r"[0-9]+|0x[0-9a-f]*")
@@ -68,10 +67,11 @@ def canonical(url: str) -> str:
     Raises:
         MalformedInput: The URL is invalid, is too long or contains credentials.
     """
-    if len(url) <= MAX_HOST_CHARACTERS and PLAIN.fullmatch(url) and "/." not in url:
-        return url
     if len(url) > MAX_URL_CHARACTERS:
         raise MalformedInput(f"the URL has {len(url)} characters; the limit is {MAX_URL_CHARACTERS}")
+    if "/." not in url and (plain := PLAIN.fullmatch(url)):
+        scheme, authority, target = plain.groups()
+        return f"{scheme}://{_normalize_authority(authority, scheme)}{target}"
     stripped = url.strip(" \t\r\n")
     if CONTROL.search(stripped):
         raise MalformedInput("the URL contains a control character")
@@ -98,6 +98,8 @@ def join_url(base: str, reference: str) -> str:
         MalformedInput: The URL is invalid.
     """
     try:
+        if "@" not in base and "@" not in reference:
+            return str(ada_url.join_url(base, reference))
         url = ada_url.URL(reference, base=base)
     except ValueError as exc:
         raise MalformedInput("the URL has an invalid host or port") from exc
