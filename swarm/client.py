@@ -391,7 +391,8 @@ class Client(ScheduleCalls):
             JobPaused: A field warning paused the job.
         """
         get_page = partial(self._connection.get_page, f"/v1/jobs/{job}/results", ResultView)
-        return self._reader.read_groups(poll_finished_tasks(partial(self.job, job), get_page, self._sleep), known)
+        for views in poll_finished_tasks(partial(self.job, job), get_page, self._sleep):
+            yield self._reader.read_results(views, known)
 
     def pages(self, job: JobId) -> Iterator[list[Page]]:
         """Iterate over a job's stored pages in batches, in task order. No requests are sent to the sites."""

@@ -12,16 +12,17 @@ from typing import Final, TypeVar
 
 import attrs
 
-from swarm.api.connection import UNSUPPORTED_STATUSES, Connection
+from swarm.api.connection import PAGE_SIZE, UNSUPPORTED_STATUSES, Connection
 from swarm.api.results import MAX_CONTENT_BYTES, Result, result_of
 from swarm.content.car import CarReader
+from swarm.content.cid import is_raw, verify_block
 from swarm.content.manifest import UrlOutcome, decode_manifest
 from swarm.content.walk import FileWalk
 from swarm.errors import ApiError, ContentMismatch, MalformedInput
 from swarm.model import Cid, TaskId
-from swarm.wire import ResultView, encode
+from swarm.wire import MAX_CONTENTS_PER_CALL, ResultView, encode
 
-#: Results per request.
+#: Results per prefetched batch.
 BATCH_SIZE: Final = 25
 #: The root serves a batch in milliseconds, so concurrency mainly hides network latency.
 CONCURRENT_REQUESTS: Final = 8
@@ -55,6 +56,9 @@ class ContentReader:
 
     def read(self, cid: Cid, max_bytes: int = MAX_CONTENT_BYTES, *, blocks: Mapping[Cid, bytes] | None = None) -> bytes:
         """Assemble a file, downloading any block that is not in ``blocks``."""
+        if blocks and is_raw(cid) and cid in blocks and len(blocks[cid]) <= max_bytes:
+            verify_block(cid, blocks[cid])
+            return blocks[cid]
         walk = FileWalk(cid, max_bytes=max_bytes)
         chunks: list[bytes] = []
         while (block_cid := walk.wanted) is not None:
@@ -65,7 +69,7 @@ class ContentReader:
         return b"".join(chunks)
 
     def read_many(self, cids: Sequence[Cid]) -> Iterator[bytes]:
-        for batch in _batches(cids):
+        for batch in _batches(cids, PAGE_SIZE):
             blocks = self._fetch_blocks(batch)
             yield from (self.read(cid, blocks=blocks) for cid in batch)
 
@@ -81,13 +85,6 @@ class ContentReader:
         blocks |= self._fetch_blocks(record_cids)
         read = partial(self.read, blocks=blocks)
         return [result_of(view, None if view.task in known else read) for view in views]
-
-    def read_groups(self, groups: Iterable[list[ResultView]], known: Container[TaskId]) -> Iterator[list[Result]]:
-        """Yield the results of each group of tasks, downloading a group's batches concurrently."""
-        with ThreadPool(CONCURRENT_REQUESTS) as pool:
-            for views in groups:
-                batches = pool.map(partial(self.read_results, known=known), _batches(views), chunksize=1)
-                yield [result for batch in batches for result in batch]
 
     def read_pages(self, results: Iterable[Result]) -> list[Page]:
         stored = [
@@ -107,17 +104,19 @@ class ContentReader:
         return pages
 
     def _fetch_blocks(self, cids: Sequence[Cid]) -> dict[Cid, bytes]:
-        """Download unverified blocks in one request. Some may be missing, or all of them with an older root."""
-        if len(cids) < 2 or not self._supports_batches:
-            return {}
+        """Download unverified blocks. Those that the root lacks are missing, or all of them with an older root."""
         blocks: dict[Cid, bytes] = {}
-        car = CarReader()
-        try:
-            blocks.update(car.feed(self._connection.send("POST", "/v1/contents", body=encode({"cids": cids}))))
-        except ApiError as exc:
-            self._supports_batches = exc.status not in UNSUPPORTED_STATUSES
-        except MalformedInput:
-            self._supports_batches = False
+        while len(cids) > 1 and self._supports_batches:
+            try:
+                body = encode({"cids": cids[:MAX_CONTENTS_PER_CALL]})
+                blocks.update(CarReader().feed(self._connection.send("POST", "/v1/contents", body=body)))
+            except ApiError as exc:
+                self._supports_batches = exc.status not in UNSUPPORTED_STATUSES
+            except MalformedInput:
+                self._supports_batches = False
+            # A response is limited in size, so request the rest for as long as that makes progress.
+            missing = [cid for cid in cids if cid not in blocks]
+            cids = missing if len(missing) < len(cids) else ()
         return blocks
 
 
@@ -126,7 +125,7 @@ def prefetch(views: Iterable[ResultView], read: Callable[[Sequence[ResultView]],
     # ThreadPoolExecutor joins its threads at exit, which could delay Ctrl-C by 60 s per request.
     with ThreadPool(CONCURRENT_REQUESTS) as pool:
         pending: deque[AsyncResult[T]] = deque()
-        for batch in _batches(views):
+        for batch in _batches(views, BATCH_SIZE):
             pending.append(pool.apply_async(read, (batch,)))
             if len(pending) > CONCURRENT_REQUESTS:
                 yield pending.popleft().get()
@@ -134,7 +133,7 @@ def prefetch(views: Iterable[ResultView], read: Callable[[Sequence[ResultView]],
             yield pending.popleft().get()
 
 
-def _batches(items: Iterable[T]) -> Iterator[list[T]]:
+def _batches(items: Iterable[T], size: int) -> Iterator[list[T]]:
     iterator = iter(items)
-    while batch := list(itertools.islice(iterator, BATCH_SIZE)):
+    while batch := list(itertools.islice(iterator, size)):
         yield batch

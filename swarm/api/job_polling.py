@@ -7,25 +7,32 @@ from typing import Final
 
 from swarm.api.connection import PAGE_SIZE
 from swarm.errors import JobPaused
-from swarm.model import Status, TaskId
+from swarm.model import TERMINAL, Status, TaskId
 from swarm.wire import JobView, ResultView
 
-#: Polling starts fast so that small jobs return promptly, then slows down to limit the load on the root.
 MIN_INTERVAL_S: Final = 0.1
 MAX_INTERVAL_S: Final = 1.0
 INTERVAL_GROWTH: Final = 1.5
 
 
 def poll_job(get_job: Callable[[], JobView], sleep: Callable[[float], None]) -> Iterator[JobView]:
-    """Yield a job's status until the job is done."""
-    interval_s = MIN_INTERVAL_S
+    """Yield a job's status until the job is done.
+
+    Polling starts fast, so that small jobs return promptly. It then slows down to limit the load on the root, and
+    speeds up again when the job is about to finish.
+    """
+    interval_s, finished_before = 0.0, 0
     while True:
         job = get_job()
         yield job
         if job.done:
             return
+        finished = sum(job.counts.get(status, 0) for status in TERMINAL)
+        growth = INTERVAL_GROWTH
+        if finished > finished_before:  # wait for half of the estimated time to completion
+            growth = min(growth, (job.total - finished) / (finished - finished_before) / 2)
+        interval_s, finished_before = min(MAX_INTERVAL_S, max(MIN_INTERVAL_S, interval_s * growth)), finished
         sleep(interval_s)
-        interval_s = min(MAX_INTERVAL_S, interval_s * INTERVAL_GROWTH)
 
 
 def poll_finished_tasks(
@@ -43,9 +50,7 @@ def poll_finished_tasks(
     pages_with_failures: dict[str | None, str] = {}
     seen: set[TaskId] = set()
     failed: set[TaskId] = set()
-    interval_s = MIN_INTERVAL_S
-    while True:
-        job = get_job()
+    for job in poll_job(get_job, sleep):
         cursor: str | None = None
         new_count = 0
         while True:
@@ -69,12 +74,8 @@ def poll_finished_tasks(
             # Tasks finish roughly in submission order, so the pages after an empty one are probably empty too.
             if cursor is None or not (views or job.done):
                 break
-        if job.done:
-            return
-        if not new_count:
+        if not (new_count or job.done):
             check_paused(job)
-        interval_s = MIN_INTERVAL_S if new_count else min(MAX_INTERVAL_S, interval_s * INTERVAL_GROWTH)
-        sleep(interval_s)
 
 
 def check_paused(job: JobView) -> None:

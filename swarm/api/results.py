@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 import attrs
@@ -60,7 +61,8 @@ def result_of(view: ResultView, content: Callable[[Cid, int], bytes] | None) -> 
         view: The task as listed by the API.
         content: Reads a file, given its CID and a size limit in bytes. If None, the manifest and records are omitted.
     """
-    result = Result(
+    result = partial(
+        Result,
         task=view.task,
         urls=view.urls,
         status=Status(view.status),
@@ -71,7 +73,7 @@ def result_of(view: ResultView, content: Callable[[Cid, int], bytes] | None) -> 
         finished_at=view.finished_at,
     )
     if view.result is None or view.reason in DISCARDED or content is None:
-        return result
+        return result()
     try:
         manifest = decode_manifest(content(view.result, MAX_MANIFEST_BYTES))
         if manifest.task != view.task:
@@ -80,9 +82,9 @@ def result_of(view: ResultView, content: Callable[[Cid, int], bytes] | None) -> 
         contents = [content(cid, MAX_CONTENT_BYTES) for cid in record_cids]
         records = [orjson.loads(line) for content in contents for line in content.splitlines() if line]
     except (PeerError, ApiError, ValueError) as exc:
-        return attrs.evolve(result, problem=str(exc))
+        return result(problem=str(exc))
     broken = tuple(record for record in records if record.get("_reason") == SCHEMA_VIOLATION)
     valid = (
         tuple(record for record in records if record.get("_reason") != SCHEMA_VIOLATION) if broken else tuple(records)
     )
-    return attrs.evolve(result, manifest=manifest, records=valid, broken=broken)
+    return result(manifest=manifest, records=valid, broken=broken)

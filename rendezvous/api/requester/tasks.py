@@ -29,7 +29,6 @@ from swarm.wire import (
     JobView,
     Page,
     Response,
-    ResultView,
     SiteWait,
     TaskView,
 )
@@ -273,16 +272,10 @@ async def results(server: ApiServer, call: Call) -> Page | Refusal:
     def read(reader: LedgerReader) -> Page | None:
         if not reader.has_job(job_id, owner):
             return None
-        return reader.tasks(owner, job_id, None, params["cursor"], params["limit"])
+        return reader.finished_tasks(job_id, params["cursor"], params["limit"])
 
     page = await server.ledger.read(read)
-    if page is None:
-        return _job_not_found(job_id)
-    finished = [view for view in page.items if Status(view.status) in TERMINAL]
-    return Page(
-        items=tuple(copy_as(ResultView, view, task=view.id) for view in finished),
-        next=page.next,
-    )
+    return _job_not_found(job_id) if page is None else page
 
 
 async def address(server: ApiServer, call: Call) -> AddressView | Refusal:

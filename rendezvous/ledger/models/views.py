@@ -15,7 +15,7 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent, SeenWorker
 from rendezvous.ledger.models.rows import decode_requirements
 from swarm.model import Actor, Status, Transition
-from swarm.wire import EventView, Requires, TaskView
+from swarm.wire import EventView, Requires, ResultView, TaskView
 
 __all__ = [
     "MIN_EXPIRY_S",
@@ -77,6 +77,20 @@ def task_view(row: Any, *, now: float | None) -> TaskView:
         accepted=row.accepted,
         paid=row.paid,
         refunded=row.refunded,
+    )
+
+
+def result_view(row: Any) -> ResultView:
+    body = orjson.loads(row.body)
+    return ResultView(
+        task=row.id,
+        urls=tuple(body["urls"]),
+        status=row.status,
+        result=row.result,
+        meta=body.get("meta", {}),
+        reason=row.reason,
+        detail=row.detail,
+        finished_at=row.finished_at,
     )
 
 

@@ -7,8 +7,8 @@ from typing import Any
 
 from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, Reader, parse_cursor
 from rendezvous.ledger.models.ops import LedgerEvent
-from rendezvous.ledger.models.views import export_task, ledger_event, pack, task_view, unpack
-from swarm.model import JobId, Status, TaskId
+from rendezvous.ledger.models.views import export_task, ledger_event, pack, result_view, task_view, unpack
+from swarm.model import TERMINAL, JobId, Status, TaskId
 from swarm.wire import EventView, Page, TaskView
 
 __all__ = ["TaskReader"]
@@ -69,6 +69,29 @@ class TaskReader(Reader):
             items=tuple(self._task_views([row.id for row in rows[:limit]], now=now)),
             next=None if last is None else f"{last.job}.{last.seq}",
         )
+
+    def finished_tasks(self, job: JobId, cursor: str | None, limit: int) -> Page:
+        """Return the finished tasks among the next ``limit`` tasks of a job, with the same cursor as ``tasks``.
+
+        Raises:
+            MalformedInput: the cursor is invalid.
+        """
+        sql = """
+            SELECT page.*, body, NULL AS record FROM (
+                SELECT seq, job, id, status, result, reason, detail, finished_at FROM tasks
+                WHERE job = (SELECT n FROM jobs WHERE id = :job) AND seq > :after ORDER BY seq LIMIT :limit
+            ) page JOIN task_bodies ON task_bodies.seq = page.seq
+            UNION ALL SELECT seq, job, id, status, NULL, NULL, NULL, NULL, NULL, record FROM archive
+            WHERE job = (SELECT n FROM jobs WHERE id = :job) AND seq > :after
+            ORDER BY seq LIMIT :limit
+        """
+        limit, after = min(limit, MAX_PAGE_SIZE), 0 if cursor is None else parse_cursor(cursor, 2)[1]
+        rows = self._database.rows(sql, job=job, after=after, limit=limit + 1)
+        finished = (
+            row if row.record is None else unpack(row.record)[0] for row in rows[:limit] if row.status in TERMINAL
+        )
+        last = rows[limit - 1] if len(rows) > limit else None
+        return Page(items=tuple(map(result_view, finished)), next=None if last is None else f"{last.job}.{last.seq}")
 
     def failed_for(self, job: JobId, reason: str, cursor: str | None, limit: int) -> Page:
         """Return a page of a job's tasks that failed for a reason, in submission order.
