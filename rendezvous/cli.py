@@ -32,6 +32,7 @@ from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError, DirectoryLocked, SwarmError, UnreachableError
 from swarm.process.command_line import EXIT_USAGE
 from swarm.process.command_line import run as run_program
+from swarm.process.fast_import import configure_process, import_lean
 from swarm.urls.canonical import is_this_machine
 
 EXIT_UNREACHABLE: Final = 3
@@ -41,6 +42,7 @@ EXIT_ERROR: Final = 1
 
 def main() -> None:
     """Run ``swarm-root`` as a console script."""
+    configure_process()
     sys.exit(run(sys.argv[1:]))
 
 
@@ -139,8 +141,6 @@ def run_root(settings: RootSettings) -> None:
 
     SIGINT or SIGTERM shuts it down gracefully. A second signal stops it immediately.
     """
-    from swarm.process.fast_import import import_lean
-
     import_lean("structlog", "rendezvous.root")
     from swarm.logs import configure
 
@@ -193,7 +193,6 @@ async def _run(settings: RootSettings) -> None:
             write_private(settings.ready_file, msgspec.json.encode(info) + b"\n")  # the join link is a secret
         notify_ready()
         # Exclude long-lived start-up objects from garbage collection. Scanning them blocks all threads for 135 ms.
-        gc.collect()
         gc.freeze()
 
     try:

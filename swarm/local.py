@@ -6,16 +6,10 @@ logs. A later command can therefore resume a job, and other machines can join.
 
 from __future__ import annotations
 
-import ctypes
-import importlib
 import os
-import signal
 import socket
-import subprocess
-import sys
 import time
 from collections.abc import Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
@@ -27,6 +21,8 @@ import orjson
 from swarm.client import Client
 from swarm.errors import ApiError, ConfigurationError, SwarmError
 from swarm.model import JobId
+from swarm.process.children import Child, ChildProcesses, can_fork
+from swarm.process.fast_import import import_lean
 from swarm.web.agent import trusted_cas
 from swarm.web.environment import list_proxy_variables
 from swarm.wire import JobView
@@ -34,11 +30,15 @@ from swarm.wire import JobView
 __all__ = ["LocalClient", "LocalSettings", "local_swarm_exists", "open_local"]
 
 START_TIMEOUT_S: Final = 60.0
-#: Longer than a worker's shutdown grace period.
-STOP_TIMEOUT_S: Final = 15.0
 POLL_INTERVAL_S: Final = 0.01
 SHARED_PORT: Final = 8765
-_PR_SET_PDEATHSIG: Final = 1
+#: Slow modules that both the root and the worker use. They are imported once, before the fork.
+_SHARED_MODULES: Final = (
+    "swarm.logs",
+    "swarm.protocol.identity",
+    "swarm.web.robots_file",
+    "eth_hash.backends.pycryptodome",
+)
 
 
 @attrs.frozen(kw_only=True)
@@ -60,50 +60,6 @@ class LocalSettings:
     contact: str | None = None
     share: bool = False
     site_ca_file: Path | None = None
-
-
-class ChildProcesses:
-    """The local swarm's child processes, starting with the root.
-
-    Linux signals a child when the *thread* that started it exits, which prevents orphans if the command is killed.
-    Children are therefore started from a dedicated thread that lives until ``stop``.
-    """
-
-    def __init__(self) -> None:
-        self._processes: list[subprocess.Popen[bytes]] = []
-        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="local-swarm")
-
-    @property
-    def any_exited(self) -> bool:
-        """True if a process has exited unexpectedly."""
-        return any(program.poll() is not None for program in self._processes)
-
-    def start(
-        self, log: Path, command: list[str], environment: dict[str, str], *, pipe_stdin: bool = False
-    ) -> subprocess.Popen[bytes]:
-        """Start a program with its output redirected to ``log``.
-
-        It gets its own process group, so that Ctrl-C reaches only this command, which then stops the root last. If
-        ``pipe_stdin`` is set, the caller must close the pipe.
-        """
-        stdin = subprocess.PIPE if pipe_stdin else subprocess.DEVNULL
-        program = self._thread.submit(_start, log, command, environment, stdin).result()
-        self._processes.append(program)
-        return program
-
-    def stop(self) -> None:
-        """Stop the processes, the root last. Kill a process on timeout or on another Ctrl-C."""
-        while self._processes:
-            program = self._processes.pop()
-            program.terminate()
-            try:
-                program.wait(STOP_TIMEOUT_S)
-            except (subprocess.TimeoutExpired, KeyboardInterrupt):
-                program.kill()
-                program.wait()
-            if program.stdin is not None:
-                program.stdin.close()
-        self._thread.shutdown()
 
 
 class LocalClient(Client):
@@ -198,7 +154,9 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
     child_env["SWARM_PROFILE"] = str(directory / "root" / "profile.json")  # keep the root from logging the user in
     programs = ChildProcesses()
     try:
+        _preload(*_SHARED_MODULES)
         root = programs.start(directory / "root.log", _root_command(settings, directory, ready), child_env)
+        _preload("httpx", "httpcore")  # for the client and the workers
         names = [f"worker-{number}" for number in range(1, settings.workers + 1)]
         # Workers load their modules while the root starts, then read the join link from stdin.
         workers = [
@@ -207,7 +165,6 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
             )
             for name in names
         ]
-        importlib.import_module("httpx")  # likewise, preload it for the client
         info = _wait_until_ready(ready, root, directory / "root.log")
         link = info["join_link"]
         client = LocalClient(info["door"], _read_operator_key(info), programs, link if workers else None)
@@ -222,6 +179,11 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
     except BaseException:
         programs.stop()
         raise
+
+
+def _preload(*modules: str) -> None:
+    if can_fork():
+        import_lean(*modules)
 
 
 def _root_command(settings: LocalSettings, directory: Path, ready: Path) -> list[str]:
@@ -250,26 +212,7 @@ def _on(is_on: bool) -> str:
     return "on" if is_on else "off"
 
 
-def _start(log: Path, command: list[str], environment: dict[str, str], stdin: int) -> subprocess.Popen[bytes]:
-    program, *arguments = command
-    with log.open("wb") as file:
-        return subprocess.Popen(
-            [str(Path(sys.executable).parent / program), *arguments],
-            stdin=stdin,
-            stdout=file,
-            stderr=file,
-            env=environment,
-            process_group=0,
-            preexec_fn=_exit_with_parent if sys.platform == "linux" else None,  # noqa: PLW1509 -- it takes no lock
-        )
-
-
-def _exit_with_parent() -> None:
-    """Ask Linux to send SIGTERM when the parent exits, for any reason."""
-    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
-
-
-def _wait_until_ready(ready: Path, root: subprocess.Popen[bytes], log: Path) -> dict[str, Any]:
+def _wait_until_ready(ready: Path, root: Child, log: Path) -> dict[str, Any]:
     deadline = time.monotonic() + START_TIMEOUT_S
     while time.monotonic() < deadline:
         if ready.exists():
@@ -288,7 +231,7 @@ def _wait_for_workers(client: LocalClient, workers: int) -> None:
     while time.monotonic() < deadline:
         if sum(1 for worker in client.workers() if worker.get("session") and worker.get("kinds")) >= workers:
             return
-        time.sleep(5 * POLL_INTERVAL_S)
+        time.sleep(2 * POLL_INTERVAL_S)
 
 
 def _find_running(ready: Path) -> dict[str, Any] | None:

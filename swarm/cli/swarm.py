@@ -8,6 +8,7 @@ from typing import Final
 import click
 
 from swarm.cli.base import LazyGroup, run
+from swarm.process.fast_import import configure_process
 
 __all__ = ["COMMANDS", "cli", "main"]
 
@@ -56,4 +57,5 @@ def cli() -> None:
 
 
 def main() -> None:
+    configure_process()
     sys.exit(run(cli, program="swarm"))

@@ -16,6 +16,7 @@ from swarm import __version__
 from swarm.errors import ApiError, DirectoryLocked, SwarmError, UnreachableError
 from swarm.model import RefusalCode
 from swarm.process.command_line import Command, HelpSections, run, setting_option
+from swarm.process.fast_import import configure_process, import_lean
 from swarm.settings import declared, load
 from swarm.worker.settings import ROOT_PREFIX, WorkerSettings
 
@@ -94,15 +95,13 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     if discover and link is not None:
         raise click.UsageError("--discover and LINK cannot be used together")
     settings = load(WorkerSettings, options, os.environ, other_prefixes=(ROOT_PREFIX,))
-    from swarm.process.fast_import import import_lean
-
     import_lean("httpx", "structlog", "swarm.worker.start")
     from swarm.logs import configure
     from swarm.worker.start import start
 
     configure(level=settings.log_level)
     if link == "-":
-        import_lean("httpcore", "ipfshttpclient", "swarm.executors.crawl")  # preload while waiting for the link
+        import_lean("httpcore", "swarm.executors.crawl")  # preload while waiting for the link
         link = sys.stdin.readline()
     elif discover:
         from swarm.cli.worker_link import choose_swarm
@@ -130,6 +129,8 @@ def exit_code(error: SwarmError) -> int:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the program and return its exit code. ``arguments`` defaults to the process's arguments."""
+    if arguments is None:
+        configure_process()
     args = list(sys.argv[1:] if arguments is None else arguments)
     command, name = worker, "swarm-worker"
     if args and args[0] in MONEY_COMMANDS:  # a link is a URL, so it cannot be mistaken for a command

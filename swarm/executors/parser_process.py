@@ -30,6 +30,7 @@ from swarm.extract.encodings import encoding_of
 from swarm.extract.errors import ExtractionError
 from swarm.extract.page_data import PageData, next_pages
 from swarm.extract.parse import is_found, open_page, records_of
+from swarm.process.fast_import import import_lean
 from swarm.process.frames import encode_frame, read_frame
 
 if TYPE_CHECKING:
@@ -45,6 +46,7 @@ WATCHDOG_S: Final = 120
 def main() -> None:
     """Serve requests until stdin closes."""
     _set_limits()
+    import_lean("swarm.extract.fields", "swarm.extract.links")  # while the first page is being downloaded
     while (frame := read_frame(sys.stdin.buffer)) is not None:
         signal.alarm(WATCHDOG_S)
         head, body = _parse(*frame)

@@ -1,7 +1,8 @@
-"""Faster start-up imports. Unused optional dependencies account for a fifth of the import time."""
+"""Faster start-up and exit for this package's programs."""
 
 from __future__ import annotations
 
+import atexit
 import gc
 import importlib
 import sys
@@ -9,14 +10,31 @@ from typing import Any, Final
 
 __all__ = ["import_lean"]
 
-#: httpx imports these for its CLI and structlog for coloured tracebacks. We use neither feature.
-UNUSED: Final = ("rich", "pygments")
+#: httpx imports the first two for its CLI and structlog for coloured tracebacks. We use neither feature. Without cffi,
+#: pycryptodome uses ctypes and does not load a C parser.
+UNUSED: Final = ("rich", "pygments", "cffi")
+#: Net allocations between collections. At the default of 700, a page's objects are scanned repeatedly while in flight.
+_GC_THRESHOLD: Final = 20_000
+_is_own_process = False
+
+
+def configure_process() -> None:
+    """Tune the garbage collector. Only console scripts call this: a library must leave its host's settings alone."""
+    global _is_own_process  # noqa: PLW0603
+    _is_own_process = True
+    gc.set_threshold(_GC_THRESHOLD)
+    atexit.register(gc.freeze)  # skips the interpreter's final collections
+
+
+def is_own_process() -> bool:
+    """Return whether this process runs one of our console scripts."""
+    return _is_own_process
 
 
 def import_lean(*modules: str) -> None:
     """Import modules while hiding the ``UNUSED`` packages, which can still be imported later.
 
-    Garbage collection is suspended during the import, because imported objects are long-lived.
+    Imported objects are long-lived, so they are exempt from garbage collection.
     """
     loaded: dict[str, Any] = sys.modules
     hidden = [name for name in UNUSED if name not in loaded]
@@ -27,6 +45,8 @@ def import_lean(*modules: str) -> None:
         for module in modules:
             importlib.import_module(module)
     finally:
+        if _is_own_process:
+            gc.freeze()
         if gc_was_enabled:
             gc.enable()
         for name in hidden:

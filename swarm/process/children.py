@@ -1,0 +1,160 @@
+"""Child processes that run this package's programs and exit with their parent.
+
+The ``swarm`` command forks them, which saves importing the same modules three times. Inside another application, where
+forking is not safe, they are started as new programs.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import gc
+import os
+import pkgutil
+import signal
+import subprocess
+import sys
+import threading
+import time
+import traceback
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Final, NoReturn
+
+from swarm.process.fast_import import is_own_process
+
+#: Longer than a worker's shutdown grace period.
+STOP_TIMEOUT_S: Final = 15.0
+_ENTRY_POINTS: Final = {"swarm-root": "rendezvous.cli:main", "swarm-worker": "swarm.cli.worker:main"}
+_WAIT_INTERVAL_S: Final = 0.005
+_PR_SET_PDEATHSIG: Final = 1
+_PR_SET_NAME: Final = 15
+
+
+class _Fork:
+    """A forked program, with a subset of the ``subprocess.Popen`` interface."""
+
+    def __init__(self, log: Path, command: list[str], environment: dict[str, str]) -> None:
+        read_end, write_end = os.pipe()
+        self.stdin = open(write_end, "wb")  # noqa: SIM115 -- closed by ChildProcesses.stop
+        self.returncode: int | None = None
+        self._lock = threading.Lock()
+        sys.stdout.flush()
+        gc.freeze()  # the child must not finalise the parent's garbage
+        with log.open("wb") as file:
+            self.pid = os.fork()
+            if self.pid == 0:
+                _run_forked(command, environment, stdin=read_end, output=file.fileno())
+        os.close(read_end)
+
+    def poll(self) -> int | None:
+        with self._lock:
+            if self.returncode is None:
+                pid, status = os.waitpid(self.pid, os.WNOHANG)
+                self.returncode = os.waitstatus_to_exitcode(status) if pid else None
+        return self.returncode
+
+    def send_signal(self, number: int) -> None:
+        if self.poll() is None:
+            os.kill(self.pid, number)
+
+
+Child = subprocess.Popen[bytes] | _Fork
+
+
+class ChildProcesses:
+    """A group of programs that are stopped in reverse order.
+
+    Linux signals a child when the *thread* that started it exits, which prevents orphans if the command is killed.
+    New programs are therefore started from a dedicated thread that lives until ``stop``.
+    """
+
+    def __init__(self) -> None:
+        self._processes: list[Child] = []
+        self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="local-swarm")
+
+    @property
+    def any_exited(self) -> bool:
+        """True if a process has exited unexpectedly."""
+        return any(process.poll() is not None for process in self._processes)
+
+    def start(self, log: Path, command: list[str], environment: dict[str, str], *, pipe_stdin: bool = False) -> Child:
+        """Start a program with its output redirected to ``log``.
+
+        It gets its own process group, so that Ctrl-C reaches only the parent.
+        """
+        process: Child
+        if can_fork():
+            process = _Fork(log, command, environment)
+        else:
+            stdin = subprocess.PIPE if pipe_stdin else subprocess.DEVNULL
+            process = self._thread.submit(_spawn, log, command, environment, stdin).result()
+        self._processes.append(process)
+        return process
+
+    def stop(self) -> None:
+        """Stop the processes. Kill a process on timeout or on another Ctrl-C."""
+        while self._processes:
+            process = self._processes.pop()
+            process.send_signal(signal.SIGTERM)
+            with contextlib.suppress(KeyboardInterrupt):
+                _wait(process)
+            process.send_signal(signal.SIGKILL)
+            _wait(process)
+            if process.stdin is not None:
+                process.stdin.close()
+        self._thread.shutdown()
+
+
+def can_fork() -> bool:
+    """Return whether this is one of our own programs and has no other thread, not even in a C library."""
+    return sys.platform == "linux" and is_own_process() and len(list(Path("/proc/self/task").glob("*"))) == 1
+
+
+def _wait(process: Child) -> None:
+    deadline = time.monotonic() + STOP_TIMEOUT_S
+    while process.poll() is None and time.monotonic() < deadline:
+        time.sleep(_WAIT_INTERVAL_S)
+
+
+def _spawn(log: Path, command: list[str], environment: dict[str, str], stdin: int) -> subprocess.Popen[bytes]:
+    program, *arguments = command
+    with log.open("wb") as file:
+        return subprocess.Popen(
+            [str(Path(sys.executable).parent / program), *arguments],
+            stdin=stdin,
+            stdout=file,
+            stderr=file,
+            env=environment,
+            process_group=0,
+            preexec_fn=_exit_with_parent if sys.platform == "linux" else None,  # noqa: PLW1509 -- it takes no lock
+        )
+
+
+def _run_forked(command: list[str], environment: dict[str, str], *, stdin: int, output: int) -> NoReturn:
+    """Run a program in a forked child. It never returns, because the stack belongs to the parent's command."""
+    code = 1
+    try:
+        os.setpgid(0, 0)
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        _exit_with_parent()
+        ctypes.CDLL(None).prctl(_PR_SET_NAME, command[0].encode())
+        for target, source in enumerate((stdin, output, output)):
+            os.dup2(source, target)
+        sys.stdin = os.fdopen(0)
+        sys.stdout = sys.stderr = os.fdopen(1, "w", buffering=1, errors="backslashreplace")
+        os.environ.clear()
+        os.environ.update(environment)
+        sys.argv = command
+        code = pkgutil.resolve_name(_ENTRY_POINTS[command[0]])() or 0
+    except SystemExit as exc:
+        code = exc.code if isinstance(exc.code, int) else 1
+    except BaseException:  # noqa: BLE001 -- report it as the interpreter would
+        traceback.print_exc()
+    finally:
+        os._exit(code)
+
+
+def _exit_with_parent() -> None:
+    """Ask Linux to send SIGTERM when the parent exits, for any reason."""
+    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
