@@ -51,6 +51,7 @@ class Connection(asyncio.Protocol):
             return
         status, body = b"404 Not Found", b""
         if page := read_page(path.rpartition("/")[2]):
+            counters["pages"] += 1
             # The comment keeps content-addressed stores from sharing a page between hosts.
             host = self._transport.get_extra_info("sockname")[0]
             status, body = b"200 OK", page + f"<!-- {host}{path} -->".encode()

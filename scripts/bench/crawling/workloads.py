@@ -23,6 +23,7 @@ class Workload:
 
     Attributes:
         listed: The length of the URL list, or 0 to follow links from the start page.
+        files: A glob for the manual's pages to list.
         peer_concurrency: The other crawlers' concurrency. The swarm always uses its default.
         is_rate_limited: The swarm keeps its default rate limit. The other crawlers never have one.
     """
@@ -30,6 +31,7 @@ class Workload:
     title: str
     hosts: int = 1
     listed: int = 0
+    files: str = "*.html"
     delay_s: float = 0.0
     peer_concurrency: int = 16
     is_rate_limited: bool = False
@@ -67,7 +69,7 @@ class Site:
 
 @contextlib.contextmanager
 def serve(workload: Workload, scheme: str, directory: Path) -> Iterator[Site]:
-    names = sorted(path.name for path in MANUAL.glob("*.html"))
+    names = sorted(path.name for path in MANUAL.glob(workload.files))
     if not names:
         sys.exit(f"error: {MANUAL} is missing\n       install Debian's postgresql-doc-15")
     hosts = [str(ip_address("127.1.0.1") + number) for number in range(workload.hosts)]
