@@ -198,8 +198,8 @@ def write_job(
         )
     failed_count = view.counts.get(Status.FAILED, 0)
     if failed_count and not failed:
-        click.echo(f"{number_of(failed_count, 'task')} failed; add --failed to see why", err=True)
-    report_invalid_rows(collector.broken, "; add --failed to list them")
+        click.echo(f"{number_of(failed_count, 'task')} failed; to see why, run: swarm results {job} --failed", err=True)
+    report_invalid_rows(collector.broken, f"; list them with: swarm results {job} --failed")
     if open_tasks := view.total - sum(view.counts.get(status, 0) for status in TERMINAL):
         click.echo(
             f"{open_tasks} of {view.total} tasks are unfinished; follow progress with: swarm watch {job}", err=True

@@ -7,6 +7,7 @@ import os
 import sys
 import uuid
 from collections.abc import Iterable, Iterator, Mapping
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -55,7 +56,7 @@ MIN_TASKS_FOR_PROGRESS: Final = 2_000
         ("pay many small rewards with less gas", "swarm submit urls.txt --reward 20gwei --settle channel"),
         ("set a request header", "swarm submit urls.txt -H 'Accept-Language: de' -e title=h1::text"),
         ("post a form", "swarm submit https://example.com/search --body 'q=tea' -e hit=.hit::text"),
-        ("wait for the job in a script", "swarm submit urls.txt --wait && swarm results -o out.jsonl"),
+        ("wait for the job and export its rows", "swarm submit urls.txt -e title=h1::text -o titles.csv"),
         ("submit now and export later", "job=$(swarm submit urls.txt --detach) && swarm results $job -o out.jsonl"),
     ],
 )
@@ -138,8 +139,8 @@ def submit(
 
     A file has one URL per line, with # starting a comment, or is a table (CSV, TSV, .xlsx, JSON or JSON Lines).
 
-    Prints the job ID. On a terminal, or with --wait, then shows progress until the job finishes. Ctrl-C does not cancel
-    the job.
+    Prints the job ID. On a terminal, or with --wait or -o, then shows progress until the job finishes. Ctrl-C does not
+    cancel the job.
 
     If you are not logged in to a swarm, the job runs locally. If you are logged in, the operator controls the settings
     under "Local crawls".
@@ -154,6 +155,12 @@ def submit(
     recorder = active_recorder()
     if recorder is not None:
         recorder.refuse(detach=detach, wait=wait, json=as_json, output=output)
+    if output is None and (output_format or no_ids or table != TABLE):
+        raise ConfigurationError("--format, --table and --no-ids require --output", hint="example: -o rows.csv")
+    if output is not None and (detach or as_json):
+        raise ConfigurationError(
+            "--output cannot be used with --detach or --json", hint="export later with: swarm results"
+        )
     target = target_of(output, output_format, table, no_ids=no_ids)
     if detach and wait:
         raise ConfigurationError("--detach and --wait cannot be used together", hint="choose one")
@@ -231,15 +238,14 @@ def submit(
             counts = {"created": receipt.created, "duplicates": receipt.duplicates + repeated}
             print_json({"job": receipt.job, **counts, "warnings": receipt.warnings})
         else:
-            click.echo(receipt.job)
+            click.echo(receipt.job, err=target is not None and target.is_stream)
             _report_duplicates(total, listed=urls.listed, known=receipt.duplicates)
-        if target is not None:
-            return write_job(client, receipt.job, target, output_format, no_ids=no_ids)
-        if is_logged_in() and not wait and (as_json or detach or not sys.stderr.isatty()):
+        if is_logged_in() and not (wait or target) and (as_json or detach or not sys.stderr.isatty()):
             return 0
         from swarm.cli.watch import watch_job
 
-        return watch_job(client, receipt.job, local_settings, strict=wait)
+        export = partial(write_job, client, receipt.job, target, output_format, no_ids=no_ids) if target else None
+        return watch_job(client, receipt.job, local_settings, strict=wait, export=export)
 
 
 def _default_name(sources: tuple[str, ...], urls: Urls) -> str | None:

@@ -8,7 +8,7 @@ import re
 import sys
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from itertools import islice
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
@@ -34,6 +34,7 @@ from swarm.cli.output import counts_text, failure_text, number_of
 from swarm.errors import ApiError, JobPaused, SwarmError
 from swarm.forecast import Forecast, Sample
 from swarm.model import TERMINAL, RefusalCode, Status, TaskId
+from swarm.outputs.outfile import clean_up_on_signals
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -86,16 +87,26 @@ def watch(job: str | None, local_settings: Mapping[str, Any], as_json: bool) -> 
 
 
 def watch_job(
-    client: Client, job: str, local_settings: Mapping[str, Any] = MappingProxyType({}), *, strict: bool = False
+    client: Client,
+    job: str,
+    local_settings: Mapping[str, Any] = MappingProxyType({}),
+    *,
+    strict: bool = False,
+    export: Callable[[], int] | None = None,
 ) -> int:
     """Show a job's progress and summary on stderr, and return the exit code. Ctrl-C does not cancel the job.
 
     ``local_settings`` are repeated in the hint on how to resume. If ``strict`` is set, failed or cancelled tasks
-    and field warnings make the exit code non-zero.
+    and field warnings make the exit code non-zero. ``export`` writes the rows while it shows the progress, and returns
+    its own exit code.
     """
     started = time.monotonic()
     try:
-        view = show_progress(client, job)
+        with clean_up_on_signals():
+            export_code = export() if export else 0
+        if export_code == EXIT_INTERRUPTED:
+            raise KeyboardInterrupt
+        view = client.job(job) if export else show_progress(client, job)
     except KeyboardInterrupt:
         state, action = ("the job is still running", "reattach") if is_logged_in() else ("paused", "resume")
         click.echo(f"\n{state}\nto {action}: swarm watch {job}{format_options(local_settings)}", err=True)
@@ -106,7 +117,9 @@ def watch_job(
         return EXIT_FIELD_DROPPED
     click.echo(f"done in {time.monotonic() - started:.1f} s: {counts_text(view)}", err=True)
     _report_failures(client, view)
-    if view.counts.get(Status.COMPLETED, 0):
+    if export_code:
+        return export_code
+    if view.counts.get(Status.COMPLETED, 0) and not export:
         click.echo(f"to print the results: swarm results {job}", err=True)
     has_dropped = report_warnings(client, job)
     if strict and view.counts.get(Status.COMPLETED, 0) < view.total:

@@ -578,7 +578,7 @@ def test_results_default_to_json_lines(swarm: Swarm, finished: list[str]) -> Non
     assert [row["title"] for row in rows] == ["one", "zwei, drei", "four"]
     assert rows[0]["_url"] == "http://site/1"
     assert result.code == 0
-    assert "1 task failed; add --failed to see why" in result.err
+    assert "1 task failed; to see why, run: swarm results" in result.err
 
 
 def test_failed_flag_includes_failures(swarm: Swarm, finished: list[str]) -> None:
