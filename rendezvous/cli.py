@@ -141,6 +141,9 @@ def run_root(settings: RootSettings) -> None:
 
     SIGINT or SIGTERM shuts it down gracefully. A second signal stops it immediately.
     """
+    from rendezvous.http_client import import_aiohttp
+
+    import_aiohttp()
     import_lean("structlog", "rendezvous.root")
     from swarm.logs import configure
 

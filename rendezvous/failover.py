@@ -18,6 +18,7 @@ import structlog
 
 from rendezvous.api.bootstrap import SettingsPublisher
 from rendezvous.api.resources import ApiServer
+from rendezvous.http_client import open_session
 from rendezvous.peer_thread import PeerThread
 from swarm.urls.canonical import is_this_machine
 from swarm.wire import encode
@@ -56,7 +57,7 @@ async def notify_former_root(former: str | None, publisher: SettingsPublisher) -
     if former is None or former in publisher.root_urls() or _is_test_restore(publisher.root_urls()[0], former):
         return
     timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
-    async with aiohttp.ClientSession(timeout=timeout, trust_env=False) as http:
+    async with open_session(former, timeout) as http:
         while (age_s := time.time() - publisher.charter.term) < NOTIFY_PERIOD_S:
             with contextlib.suppress(aiohttp.ClientError, TimeoutError, OSError, ValueError):
                 body, headers = encode(publisher.signed()), {"Content-Type": "application/json"}

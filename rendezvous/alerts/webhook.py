@@ -22,6 +22,7 @@ import msgspec
 import structlog
 
 from rendezvous.alerts import Alert
+from rendezvous.http_client import open_session
 from swarm.errors import ConfigurationError
 from swarm.net.error_text import reason_of
 from swarm.protocol.identity import read_private
@@ -133,7 +134,7 @@ class Webhook:
     async def run(self) -> None:
         """Deliver messages until cancelled."""
         timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
-        async with aiohttp.ClientSession(timeout=timeout, trust_env=False) as http:
+        async with open_session(self._url, timeout) as http:
             while True:
                 while self._queue:
                     await self._deliver(http, self._queue.popleft())

@@ -13,6 +13,7 @@ from typing import Any, Final
 import aiohttp
 import orjson
 
+from rendezvous.http_client import open_session
 from swarm.errors import RpcError, RpcUnreachable
 from swarm.eth.json_rpc import (
     InvalidResponse,
@@ -162,6 +163,5 @@ class Rpc:
 async def open_rpc(url: str, *, timeout_s: float = TIMEOUT_S) -> AsyncIterator[Rpc]:
     """Open a client for the node at ``url``, and close its connections on exit."""
     timeout = aiohttp.ClientTimeout(total=timeout_s)
-    connector = aiohttp.TCPConnector(keepalive_timeout=IDLE_S)
-    async with aiohttp.ClientSession(timeout=timeout, trust_env=False, connector=connector) as session:
+    async with open_session(url, timeout, keepalive_s=IDLE_S) as session:
         yield Rpc(url, session)
