@@ -12,8 +12,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
-from itertools import islice
+from contextlib import AbstractContextManager, ExitStack, closing, nullcontext, suppress
 from pathlib import Path
 from typing import Final
 
@@ -28,12 +27,12 @@ from rendezvous.store.collect import unneeded
 from swarm.errors import ConfigurationError, LedgerUnavailable
 from swarm.model import Cid
 from swarm.protocol.identity import LOCK_FILE, lock_directory, write_private
-from swarm.storage.blocks import BlockStore
+from swarm.storage.blocks import COPY_BLOCKS, BlockStore
+from swarm.storage.legacy_blocks import LegacyBlocks
+from swarm.storage.pack_index import batched
 
 __all__ = ["back_up_all", "restore_all"]
 
-#: Blocks copied per batch, at most 64 MiB in total.
-BLOCKS_PER_BATCH: Final = 32
 #: Placeholder content of the ledger snapshot file while a backup or restore is incomplete.
 _INCOMPLETE: Final = b""
 
@@ -80,12 +79,11 @@ def back_up_all(directory: RootDirectory, engine: Engine, target: Path, *, progr
         written, obsolete = _copy(directory.path, target, engine, progress)
         os.replace(snapshot, target / LEDGER_COPY)
         if obsolete:
-            blocks = BlockStore(target / "blocks", max_bytes=None, sync=False)
             # If the root has lost a block that a result still references, this is the last copy, so keep it. If the
             # references cannot be determined, keep everything.
-            with suppress(ConfigurationError, LedgerUnavailable):
-                for cid in asyncio.run(unneeded(obsolete, blocks, LedgerReader(engine))):
-                    blocks.delete(cid)
+            with _open_blocks(target) as blocks, suppress(ConfigurationError, LedgerUnavailable):
+                blocks.delete_many(asyncio.run(unneeded(obsolete, blocks, LedgerReader(engine))))
+                blocks.compact()
     return written
 
 
@@ -140,22 +138,34 @@ def _copy(source: Path, target: Path, ledger: Engine, progress: Progress) -> tup
         write_private(target / file.name, file.read_bytes())
     if not (source / "blocks").exists():
         return 0, []
-    source_store, target_store = (BlockStore(path / "blocks", max_bytes=None, sync=False) for path in (source, target))
-    # List these first: the ledger snapshot may reference blocks that the root deletes during the copy.
-    obsolete = [cid for batch in _batches(target_store.cids()) for cid in set(batch) - source_store.sizes(batch).keys()]
-    written, count = 0, sum(1 for _ in _batches(source_store.cids()))
-    with progress(_batches(source_store.cids()), count) as batches:
-        for batch in batches:
-            new = source_store.get_many(set(batch) - target_store.sizes(batch).keys())
-            target_store.put_many([*new.items()])
-            written += len(new)
-    os.sync()  # one sync for all blocks
+    with ExitStack() as stack:
+        copy = stack.enter_context(_open_blocks(target))
+        stores: list[BlockStore | LegacyBlocks] = []
+        obsolete: list[Cid] = []
+        # A source without packs is not upgraded, because an earlier release may still be running on it.
+        if (source / "blocks" / "packs").exists():
+            stores.append(packed := stack.enter_context(_open_blocks(source)))
+            # List these first: the ledger snapshot may reference blocks that the root deletes during the copy.
+            obsolete = [cid for batch in _batches([copy]) for cid in set(batch) - packed.sizes(batch).keys()]
+        stores.append(stack.enter_context(closing(LegacyBlocks(source / "blocks"))))
+        written = 0
+        with progress(_batches(stores), sum(1 for _ in _batches(stores))) as batches:
+            for batch in batches:
+                absent = set(batch) - copy.sizes(batch).keys()
+                for store in stores:
+                    if new := store.get_compressed(absent):
+                        copy.put_compressed(new.values())
+                        written += len(new)
+                        absent -= new.keys()
     return written, obsolete
 
 
-def _batches(cids: Iterator[Cid]) -> Iterator[list[Cid]]:
-    while batch := list(islice(cids, BLOCKS_PER_BATCH)):
-        yield batch
+def _open_blocks(data: Path) -> closing[BlockStore]:
+    return closing(BlockStore(data / "blocks", max_bytes=None))
+
+
+def _batches(stores: Iterable[BlockStore | LegacyBlocks]) -> Iterator[list[Cid]]:
+    return batched((cid for store in stores for cid in store.cids()), COPY_BLOCKS)
 
 
 def _list_small_files(directory: Path, ledger: Engine) -> Iterator[Path]:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
 from rendezvous.store.directory import DirectoryStore
@@ -32,7 +33,8 @@ async def open_store(
         IpfsUnreachable: Kubo did not respond.
     """
     if ipfs is None:
-        yield DirectoryStore(BlockStore(directory, max_bytes=max_bytes), inline=inline)
+        with closing(await asyncio.to_thread(BlockStore, directory, max_bytes=max_bytes)) as blocks:
+            yield DirectoryStore(blocks, inline=inline)
         return
     if max_bytes is not None:
         raise ConfigurationError(

@@ -1,64 +1,61 @@
-"""A root store backed by a local directory."""
+"""Root stores backed by packs. Each operation takes one thread hop."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable
-from typing import Final
+from collections.abc import Collection, Container, Iterable
 
 from rendezvous.store.port import Content, Inline, RootStore, nothing_inline
-from swarm.content.cid import is_raw
+from swarm.content.frames import CompressedBlock
 from swarm.model import Cid
-from swarm.storage.blocks import ABANDONED_AFTER_S, BlockStore, Capacity
+from swarm.storage.blocks import ABANDONED_AFTER_S, BlockStore, Capacity, FileStore
 
 __all__ = ["DirectoryStore"]
 
-#: Skip the existence check for blocks stored this recently, because it costs half as much as the write. Garbage
-#: collection keeps such blocks because of their age.
-RECENT_WRITE_S: Final = 30.0
+
+class PackedStore(RootStore):
+    """An asyncio adapter for a ``FileStore``."""
+
+    def __init__(self, blocks: FileStore, *, inline: Inline = nothing_inline) -> None:
+        super().__init__(inline=inline)
+        self._blocks = blocks
+        self._run = asyncio.to_thread
+
+    async def delete(self, cid: Cid) -> bool:
+        return await self._run(self._blocks.delete, cid)
+
+    async def collect(self, keep: Iterable[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
+        return await self._run(self._blocks.collect, keep, min_age_s=min_age_s)
+
+    async def sweep(self, live: Container[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
+        return await self._run(self._blocks.sweep, live, used_before=self._blocks.clock() - min_age_s)
+
+    async def compact(self) -> int:
+        return await self._run(self._blocks.compact)
+
+    async def _put(self, blocks: Collection[tuple[Cid, bytes]]) -> None:
+        await self._run(self._blocks.put_many, blocks)
+
+    async def _put_frames(self, frames: Collection[tuple[Cid, bytes]]) -> dict[Cid, int]:
+        def verify_and_store() -> dict[Cid, int]:
+            blocks = [CompressedBlock.from_frame(cid, frame) for cid, frame in frames]
+            self._blocks.put_compressed(blocks)
+            return {block.cid: block.size_bytes for block in blocks}
+
+        return await self._run(verify_and_store)
+
+    async def _get(self, cids: Collection[Cid]) -> dict[Cid, bytes]:
+        return await self._run(self._blocks.get_many, cids)
+
+    async def _missing(self, contents: Collection[Content]) -> list[Cid]:
+        return await self._run(self._blocks.missing_of, contents)
 
 
-class DirectoryStore(RootStore):
+class DirectoryStore(PackedStore):
     """Blocks in the root's own directory."""
 
     is_local = True
-
-    def __init__(self, blocks: BlockStore, *, inline: Inline = nothing_inline) -> None:
-        super().__init__(inline=inline)
-        self._blocks = blocks
-        #: The size and cache expiry of recently stored raw blocks, oldest first.
-        self._recent: dict[Cid, tuple[int, float]] = {}
+    _blocks: BlockStore
 
     async def capacity(self) -> Capacity:
-        return await asyncio.to_thread(self._blocks.capacity)
-
-    async def delete(self, cid: Cid) -> bool:
-        self._recent.pop(cid, None)
-        return await asyncio.to_thread(self._blocks.delete, cid)
-
-    async def collect(self, keep: Iterable[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
-        self._recent.clear()
-        return await asyncio.to_thread(lambda: self._blocks.collect(keep, min_age_s=min_age_s))
-
-    async def _put(self, blocks: Collection[tuple[Cid, bytes]]) -> None:
-        now = self._blocks.clock()
-        await asyncio.to_thread(self._blocks.put_many, blocks)
-        recent = self._recent
-        while recent and next(iter(recent.values()))[1] <= now:
-            del recent[next(iter(recent))]
-        for cid, data in blocks:
-            if is_raw(cid):
-                recent.pop(cid, None)
-                recent[cid] = len(data), now + RECENT_WRITE_S
-
-    async def _get(self, cids: Collection[Cid]) -> dict[Cid, bytes]:
-        return await asyncio.to_thread(self._blocks.get_many, cids)
-
-    async def _missing(self, contents: Collection[Content]) -> list[Cid]:
-        now = self._blocks.clock()
-        uncached = []
-        for cid, declared_bytes in contents:
-            size_bytes, expires_at = self._recent.get(cid, (None, now))
-            if declared_bytes not in (None, size_bytes) or not 0 < expires_at - now <= RECENT_WRITE_S:
-                uncached.append((cid, declared_bytes))
-        return await asyncio.to_thread(self._blocks.missing_of, uncached) if uncached else []
+        return await self._run(self._blocks.capacity)

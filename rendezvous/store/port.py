@@ -7,14 +7,17 @@ The ledger decides which content to keep.
 
 from __future__ import annotations
 
+import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
-from typing import ClassVar
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Mapping
+from typing import ClassVar, TypeVar
 
+from swarm.content.frames import decompress
 from swarm.content.walk import FileWalk
 from swarm.errors import StoreFull
 from swarm.model import Cid
 from swarm.storage.blocks import ABANDONED_AFTER_S, Capacity
+from swarm.storage.packs import PACK_BYTES
 
 __all__ = ["Content", "Inline", "RootStore", "nothing_inline"]
 
@@ -22,6 +25,7 @@ __all__ = ["Content", "Inline", "RootStore", "nothing_inline"]
 Inline = Callable[[Collection[Cid]], Awaitable[Mapping[Cid, bytes]]]
 #: A root CID and the content's declared size in bytes, if any.
 Content = tuple[Cid, int | None]
+_T = TypeVar("_T")
 
 
 class RootStore(ABC):
@@ -49,16 +53,24 @@ class RootStore(ABC):
             ContentMismatch: A block does not match its CID. Nothing was stored.
             MalformedInput: A block is too large. Nothing was stored.
             StoreFull: There is not enough space. Some blocks may have been stored, and retrying is safe.
-            IpfsUnreachable: Kubo did not respond. Some blocks may have been stored.
+            UnreachableError: The store did not respond. Some blocks may have been stored.
         """
+        await self._retry_if_full(lambda: self._put(blocks))
+
+    async def put_frames(self, frames: Collection[tuple[Cid, bytes]]) -> dict[Cid, int]:
+        """Verify and store compressed blocks like ``put_many``, and return their uncompressed sizes."""
+        return await self._retry_if_full(lambda: self._put_frames(frames))
+
+    async def _retry_if_full(self, write: Callable[[], Awaitable[_T]]) -> _T:
         try:
-            await self._put(blocks)
+            result = await write()
         except StoreFull:
             self._is_full = True
             if not await self.free_space():
                 raise
-            await self._put(blocks)
+            result = await write()
         self._is_full = False
+        return result
 
     async def outage(self) -> str | None:
         """Return the reason that writes are failing, or None if the last write had enough space."""
@@ -142,6 +154,26 @@ class RootStore(ABC):
                 recorded yet.
         """
 
+    async def sweep(self, live: Container[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
+        """Delete blocks in bounded memory, and return their count and uncompressed size.
+
+        Args:
+            live: Every block to keep, including descendants. It is queried from a thread, and may block.
+            min_age_s: See ``collect``.
+        """
+        raise NotImplementedError
+
+    async def compact(self) -> int:
+        """Reclaim the space of deleted blocks, and return the number of bytes freed."""
+        return 0
+
+    async def _put_frames(self, frames: Collection[tuple[Cid, bytes]]) -> dict[Cid, int]:
+        pending, sizes = iter(frames), {}
+        while blocks := await asyncio.to_thread(_decompress_batch, pending):
+            await self._put(blocks)
+            sizes.update({cid: len(data) for cid, data in blocks})
+        return sizes
+
     @abstractmethod
     async def _put(self, blocks: Collection[tuple[Cid, bytes]]) -> None: ...
 
@@ -150,6 +182,18 @@ class RootStore(ABC):
 
     @abstractmethod
     async def _missing(self, contents: Collection[Content]) -> list[Cid]: ...
+
+
+def _decompress_batch(frames: Iterator[tuple[Cid, bytes]]) -> list[tuple[Cid, bytes]]:
+    """Decompress a bounded amount of data, because a small upload can expand to gigabytes."""
+    blocks, size_bytes = [], 0
+    for cid, frame in frames:
+        data = decompress(frame)
+        blocks.append((cid, data))
+        size_bytes += len(data)
+        if size_bytes >= PACK_BYTES:
+            break
+    return blocks
 
 
 async def nothing_inline(_cids: Collection[Cid]) -> Mapping[Cid, bytes]:

@@ -1,13 +1,8 @@
-"""SQLite storage for small blocks, with one write and one sync per batch.
-
-For blocks of a few kilobytes, this is ten times cheaper than one file each. All methods are blocking, and safe across
-threads and processes. The caller verifies CIDs and enforces size limits.
-"""
+"""The ``small.sqlite`` file of earlier releases. Block directories now only read it, to upgrade or back it up."""
 
 from __future__ import annotations
 
 import json
-import os
 import sqlite3
 import threading
 from collections.abc import Iterable, Iterator
@@ -81,7 +76,7 @@ class SmallBlocks:
 
     def __init__(self, path: Path, *, sync: bool) -> None:
         self._path = path
-        #: Blocks that are listed but unreadable. They can be stored again as separate files.
+        #: Blocks that are listed but unreadable.
         self.damaged: set[Cid] = set()
         try:
             self._writer = _connect(path, synchronous="FULL" if sync else "NORMAL")
@@ -133,9 +128,19 @@ class SmallBlocks:
 
     def cids(self) -> Iterator[Cid]:
         """Yield all CIDs, oldest first. Blocks added or deleted concurrently may be omitted."""
-        after = 0
+        return self._scan(_NEXT, after=0)
+
+    def indexed_cids(self) -> Iterator[Cid]:
+        """Yield all CIDs from the index, which may be intact when the table is not."""
+        return self._scan("SELECT cid, cid FROM blocks WHERE cid > ? ORDER BY cid LIMIT ?", after="")
+
+    def close(self) -> None:
+        for connection in (self._reader, self._stamp_writer, self._writer):
+            connection.close()
+
+    def _scan(self, statement: str, *, after: object) -> Iterator[Cid]:
         try:
-            while rows := self._read(_NEXT, after, SCAN_ROWS):
+            while rows := self._read(statement, after, SCAN_ROWS):
                 after = rows[-1][0]
                 yield from (cid for _, cid in rows)
         except sqlite3.DatabaseError as exc:
@@ -189,9 +194,8 @@ def _is_corruption(exc: sqlite3.DatabaseError) -> bool:
 
 
 def _connect(path: Path, *, synchronous: str) -> sqlite3.Connection:
-    if path.exists() and not os.access(path.parent, os.W_OK) and not path.with_name(f"{path.name}-wal").exists():
-        # SQLite can open a backup on a read-only disk only if it is declared immutable.
-        return sqlite3.connect(f"{path.absolute().as_uri()}?immutable=1", uri=True, check_same_thread=False)
+    if read_only := sqlite_file.connect_if_read_only(path):
+        return read_only
     # The first two only take effect on a new file, before WAL mode is enabled.
     pragmas = (f"page_size={PAGE_BYTES}", "auto_vacuum=INCREMENTAL", "journal_mode=WAL", f"synchronous={synchronous}")
     connection = sqlite_file.connect(

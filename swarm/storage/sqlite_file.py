@@ -1,4 +1,4 @@
-"""Versioned SQLite files: the worker's journal and vouchers, small blocks, and robots.txt outages."""
+"""Versioned SQLite files: the worker's journal and vouchers, the block index, and robots.txt outages."""
 
 from __future__ import annotations
 
@@ -44,6 +44,14 @@ def connect(
         connection.close()
         raise
     return connection
+
+
+def connect_if_read_only(path: Path) -> sqlite3.Connection | None:
+    """Open a WAL database in a read-only directory, such as a mounted backup. Return None for any other path."""
+    if not path.exists() or os.access(path.parent, os.W_OK):
+        return None
+    mode = "mode=ro" if path.with_name(f"{path.name}-wal").exists() else "immutable=1"
+    return sqlite3.connect(f"{path.absolute().as_uri()}?{mode}", uri=True, check_same_thread=False)
 
 
 def open_file(

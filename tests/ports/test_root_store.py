@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-import sqlite3
 from collections.abc import AsyncIterator, Callable, Collection, Iterator
-from contextlib import AsyncExitStack, closing
+from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,11 +16,13 @@ from structlog.testing import capture_logs
 
 from rendezvous.store import DirectoryStore, RootStore, open_kubo_store, open_store
 from swarm.content.cid import LEAF_BYTES, MAX_BLOCK_BYTES, build, dag_pb_cid, raw_cid
+from swarm.content.frames import compress
 from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable, MalformedInput, StoreFull
-from swarm.storage.blocks import SMALL_FILE, BlockStore
+from swarm.storage.blocks import BlockStore
 from tests.free_port import free_port
 from tests.kubo import Kubo, running_kubo
 from tests.old_kubo import old_kubo
+from tests.packs import corrupt_block
 
 pytestmark = pytest.mark.asyncio
 
@@ -60,11 +62,7 @@ async def backend(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
     clock = Clock()
     if request.param == "directory":
         blocks = BlockStore(tmp_path, max_bytes=None, clock=clock)
-
-        def corrupt(cid: str) -> None:
-            with closing(sqlite3.connect(tmp_path / SMALL_FILE)) as file, file:
-                file.execute("UPDATE blocks SET data = ? WHERE cid = ?", (b"rotten", cid))
-
+        corrupt = partial(corrupt_block, tmp_path)
         yield Backend(store=DirectoryStore(blocks, inline=ledger), clock=clock, lose=blocks.delete, corrupt=corrupt)
         return
     daemon: Kubo = request.getfixturevalue("kubo")
@@ -165,6 +163,14 @@ async def test_inline_manifest_is_served_from_ledger(store: RootStore) -> None:
 async def test_cid_mismatch_is_rejected(store: RootStore) -> None:
     with pytest.raises(ContentMismatch):
         await store.put_many([(raw_cid(b"asked"), b"given")])
+
+
+async def test_frames_are_verified_and_stored(store: RootStore) -> None:
+    cid = raw_cid(b"framed")
+    with pytest.raises(ContentMismatch):
+        await store.put_frames([(cid, compress(b"other"))])
+    assert await store.put_frames([(cid, compress(b"framed"))]) == {cid: 6}
+    assert await store.get(cid) == b"framed"
 
 
 async def test_block_size_limit(store: RootStore) -> None:

@@ -17,12 +17,13 @@ from rendezvous.ledger import backup as ledger_backup
 from rendezvous.ledger.db.engine import open_engine
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, encode_manifest
-from swarm.storage.blocks import SMALL_BYTES, BlockStore
+from swarm.storage.blocks import BlockStore
 from tests.acceptance.harness import command
+from tests.packs import write_legacy_blocks
 from tests.rendezvous.ledger.test_backup import located
 from tests.rendezvous.ledger_harness import ALICE, World
 
-SMALL, LARGE = b"small", os.urandom(SMALL_BYTES + 1)
+SMALL, LARGE = b"small", os.urandom(300_000)
 
 
 @pytest.fixture
@@ -98,6 +99,15 @@ def test_backup_keeps_referenced_blocks_that_root_lost(world: World, root: RootD
     assert set(store(backup_dir).cids()) == {raw_cid(data) for data in (page, result, b"later")}
 
 
+def test_backup_does_not_upgrade_its_source(world: World, root: RootDirectory, tmp_path: Path) -> None:
+    shutil.rmtree(root.blocks)
+    blocks = write_legacy_blocks(root.blocks)
+    before = set(root.blocks.rglob("*"))
+    assert swarm_root("backup", tmp_path / "backup", data=root.path, ledger=located(world)) == 0
+    assert set(root.blocks.rglob("*")) == before
+    assert store(tmp_path / "backup").get_many(blocks) == blocks
+
+
 def test_nothing_is_overwritten(
     world: World, root: RootDirectory, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -131,7 +141,7 @@ def test_interrupted_restore_blocks_start_and_can_be_resumed(
     backup_dir, new, ledger = tmp_path / "backup", tmp_path / "restored", empty_ledger_url(world, tmp_path)
     assert swarm_root("backup", backup_dir, data=root.path, ledger=located(world)) == 0
     with monkeypatch.context() as patch:
-        patch.setattr(module.BlockStore, "put_many", _interrupt)
+        patch.setattr(module.BlockStore, "put_compressed", _interrupt)
         engine = open_engine(ledger)
         with pytest.raises(KeyboardInterrupt):
             module.restore_all(backup_dir, new, engine)

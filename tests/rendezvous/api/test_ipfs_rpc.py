@@ -28,6 +28,7 @@ from swarm.content.cid import LEAF_BYTES, MAX_BLOCK_BYTES, build, dag_pb_cid, ra
 from swarm.errors import BlockNotFound, ConfigurationError, ContentMismatch, IpfsUnreachable, MalformedInput
 from swarm.storage.blocks import BlockStore
 from swarm.storage.ipfs import IpfsUploader
+from tests.packs import corrupt_block
 from tests.patience import TEST_TIMEOUT_S
 
 T = TypeVar("T")
@@ -96,12 +97,6 @@ def files(*contents: bytes, name: str = "file") -> aiohttp.FormData:
     for content in contents:
         form.add_field(name, io.BytesIO(content), filename="name.bin", content_type="application/octet-stream")
     return form
-
-
-def corrupt(directory: Path, cid: str) -> None:
-    """Overwrite a block on disk without changing its size."""
-    (path,) = directory.rglob(cid)
-    path.write_bytes(bytes(path.stat().st_size))
 
 
 # ── a worker's uploads ────────────────────────────────────────────────────────────────────────────────────────────
@@ -295,7 +290,7 @@ async def test_cat_aborts_on_corrupt_block(rpc: Rpc, tmp_path: Path) -> None:
     dag = build(data)
     for cid, block in dag.blocks.items():
         await rpc.store.put(cid, block)
-    corrupt(tmp_path, raw_cid(data[LEAF_BYTES : 2 * LEAF_BYTES]))
+    corrupt_block(tmp_path, raw_cid(data[LEAF_BYTES : 2 * LEAF_BYTES]))
     with pytest.raises(aiohttp.ClientError):
         await rpc.post("cat", arg=dag.root)
 

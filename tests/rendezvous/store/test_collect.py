@@ -23,7 +23,7 @@ from rendezvous.store.when_full import COLLECT_EVERY_S, free_when_full
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.errors import LedgerUnavailable, StoreFull
-from swarm.storage.blocks import SMALL_FILE, BlockStore
+from swarm.storage.blocks import INDEX_FILE, BlockStore
 from tests.patience import TEST_TIMEOUT_S
 from tests.rendezvous.api_harness import running_api
 
@@ -46,10 +46,9 @@ async def test_block_stored_after_ledger_scan_is_kept(tmp_path: Path, monkeypatc
 
 def age(directory: Path, *, by_s: float) -> None:
     """Make all stored blocks older."""
-    (path,) = directory.rglob(SMALL_FILE)
+    (path,) = directory.rglob(INDEX_FILE)
     with closing(sqlite3.connect(path)) as file, file:
-        file.execute("UPDATE blocks SET put_at = put_at - ?", (by_s,))
-        file.execute("UPDATE stamps SET put_at = put_at - ?", (by_s,))
+        file.execute("UPDATE pack_blocks SET used_at = used_at - ?", (by_s,))
 
 
 async def test_full_store_collects_only_unreferenced_blocks(tmp_path: Path) -> None:

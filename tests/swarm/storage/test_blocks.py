@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import resource
-import sqlite3
 import subprocess
 import sys
 import threading
@@ -17,7 +16,10 @@ import pytest
 
 from swarm.content.cid import LEAF_BYTES, MAX_BLOCK_BYTES, build, raw_cid
 from swarm.errors import ConfigurationError, ContentMismatch, MalformedInput, StoreFull
-from swarm.storage.blocks import ABANDONED_AFTER_S, REMEASURE_AFTER_S, SMALL_BYTES, SMALL_FILE, BlockStore
+from swarm.storage.blocks import INDEX_FILE, BlockStore
+from swarm.storage.legacy_blocks import SMALL_FILE
+from swarm.storage.small_blocks import SmallBlocks
+from tests.packs import corrupt_block, write_legacy_blocks
 from tests.tied import tied
 
 NOW = 1_700_000_000.0
@@ -92,7 +94,7 @@ def test_cid_mismatch_is_rejected(store: BlockStore, tmp_path: Path) -> None:
     with pytest.raises(ContentMismatch) as exc_info:
         store.put(raw_cid(b"asked"), b"given")
     assert exc_info.value.cid == raw_cid(b"asked")
-    assert files(tmp_path) == []
+    assert list(tmp_path.rglob("*.pack")) == []
 
 
 @pytest.mark.parametrize("name", ["", "../../etc/passwd", "bafkrei/../../x", "b" + "a" * 58, raw_cid(b"x").upper()])
@@ -108,17 +110,6 @@ def test_oversized_block_is_rejected(store: BlockStore) -> None:
     data = bytes(MAX_BLOCK_BYTES + 1)
     with pytest.raises(MalformedInput):
         store.put(raw_cid(data), data)
-
-
-def test_corrupt_block_is_missing_and_can_be_replaced(store: BlockStore, tmp_path: Path) -> None:
-    data = bytes(SMALL_BYTES + 1)
-    cid = put(store, data)
-    (path,) = files(tmp_path)
-    path.write_bytes(b"x" + data[1:])
-    assert store.get(cid) is None
-    assert not store.has(cid)
-    put(store, data)
-    assert store.get(cid) == data
 
 
 def test_delete_frees_space(store: BlockStore) -> None:
@@ -144,61 +135,21 @@ def test_space_freed_by_another_process_is_detected(tmp_path: Path, clock: Clock
     store = BlockStore(tmp_path, max_bytes=10, clock=clock)
     cid = put(store, b"12345678")
     BlockStore(tmp_path, max_bytes=None).delete(cid)
-    clock.now += REMEASURE_AFTER_S
     put(store, b"abcdefgh")
     assert store.total_bytes() == 8
 
 
-def test_full_disk_leaves_nothing_half_written(store: BlockStore, tmp_path: Path) -> None:
-    whole = put(store, bytes(SMALL_BYTES + 1))
-    data = os.urandom(SMALL_BYTES + 50_000)
-    with file_size_limit(SMALL_BYTES + 1), pytest.raises(StoreFull) as exc_info:
-        put(store, data)
-    assert exc_info.value.limit_bytes is None
-    assert [path.name for path in files(tmp_path)] == [whole]
-    assert store.total_bytes() == SMALL_BYTES + 1
-    assert store.get(put(store, data)) == data
+def test_size_limit_counts_compressed_bytes(tmp_path: Path) -> None:
+    store = BlockStore(tmp_path, max_bytes=1000)
+    put(store, bytes(100_000))
+    assert store.total_bytes() == 100_000
+    assert 900 < store.capacity().free_bytes < 1000
 
 
 def test_unusable_directory_raises_configuration_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(ConfigurationError, match="block directory"):
         BlockStore(tmp_path / "file" / "blocks", max_bytes=None)
-
-
-def test_only_old_temporary_files_are_removed(tmp_path: Path) -> None:
-    clock = Clock()
-    BlockStore(tmp_path, max_bytes=None)
-    for name, age_s in (("abandoned", ABANDONED_AFTER_S + 1), ("fresh", 1)):
-        path = tmp_path / "incoming" / name
-        path.write_bytes(b"half")
-        os.utime(path, (NOW - age_s, NOW - age_s))
-    BlockStore(tmp_path, max_bytes=None, clock=clock)
-    assert [path.name for path in files(tmp_path)] == ["fresh"]
-
-
-def test_unrelated_files_are_ignored(store: BlockStore, tmp_path: Path) -> None:
-    cid = put(store, bytes(SMALL_BYTES + 1))
-    (tmp_path / "blocks" / "README").write_text("x")
-    (tmp_path / "blocks" / cid[-3:-1] / "notes").write_text("x")
-    assert list(store.cids()) == [cid]
-    assert store.collect([], min_age_s=0) == (1, SMALL_BYTES + 1)
-    assert len(files(tmp_path)) == 2
-
-
-def test_legacy_small_block_files_are_supported(store: BlockStore, tmp_path: Path) -> None:
-    legacy, again = raw_cid(b"kept"), raw_cid(b"put again")
-    for cid, data in ((legacy, b"kept"), (again, b"put again")):
-        path = tmp_path / "blocks" / cid[-3:-1] / cid
-        path.parent.mkdir(exist_ok=True)
-        path.write_bytes(data)
-    put(store, b"put again")
-    assert store.get_many([legacy, again]) == {legacy: b"kept", again: b"put again"}
-    assert store.missing_of([(legacy, 4), (again, 9)]) == []
-    assert store.delete(legacy)
-    assert store.delete(again)
-    assert files(tmp_path / "blocks" / legacy[-3:-1]) == []
-    assert store.get_many([legacy, again]) == {}
 
 
 def test_multi_block_file_round_trips(store: BlockStore) -> None:
@@ -220,16 +171,6 @@ def test_missing_leaf_is_reported_instead_of_truncating(store: BlockStore) -> No
     store.delete(leaf)
     assert store.missing(dag.root) == [leaf]
     assert store.read(dag.root) is None
-
-
-def test_truncated_leaf_is_reported_missing(store: BlockStore, tmp_path: Path) -> None:
-    dag = build(os.urandom(3 * LEAF_BYTES))
-    for cid, block in dag.blocks.items():
-        store.put(cid, block)
-    leaf = list(dag.blocks)[1]
-    (path,) = (path for path in files(tmp_path) if path.name == leaf)
-    os.truncate(path, 10)
-    assert store.missing(dag.root) == [leaf]
 
 
 def test_collect_keeps_concurrent_writes(store: BlockStore, clock: Clock) -> None:
@@ -289,30 +230,6 @@ def test_concurrent_writes_respect_size_limit(tmp_path: Path) -> None:
     assert store.total_bytes() == 10_000
 
 
-def test_killed_process_leaves_no_partial_blocks(tmp_path: Path) -> None:
-    program = """
-import os, sys
-from pathlib import Path
-from swarm.storage.blocks import BlockStore
-from swarm.content.cid import raw_cid
-store = BlockStore(Path(sys.argv[1]), max_bytes=None)
-while True:
-    data = os.urandom(300_000)
-    store.put(raw_cid(data), data)
-    print(raw_cid(data), flush=True)
-"""
-    acknowledged = []
-    with subprocess.Popen(tied([sys.executable, "-c", program, tmp_path]), stdout=subprocess.PIPE, text=True) as writer:
-        assert writer.stdout is not None
-        for line in writer.stdout:
-            acknowledged.append(line.strip())
-            if len(acknowledged) == 20:
-                writer.kill()
-    store = BlockStore(tmp_path, max_bytes=None)
-    assert all(store.get(cid) for cid in acknowledged)
-    assert all(store.get(cid) for cid in list(store.cids()))
-
-
 # ── several blocks at once ────────────────────────────────────────────────────────────────────────────────────────
 
 
@@ -321,7 +238,7 @@ def batch(*contents: bytes) -> dict[str, bytes]:
 
 
 def test_batched_blocks_are_readable_from_any_store(store: BlockStore, tmp_path: Path) -> None:
-    big = os.urandom(SMALL_BYTES + 1)
+    big = os.urandom(MAX_BLOCK_BYTES)
     blocks = batch(b"hello", b"", os.urandom(30_000), big)
     store.put_many(blocks.items())
     for reader in (store, BlockStore(tmp_path / "blocks", max_bytes=None)):
@@ -366,19 +283,16 @@ def test_full_disk_leaves_no_partial_batch(store: BlockStore) -> None:
     assert store.get_many(blocks) == blocks
 
 
-def test_corrupt_small_block_is_missing_and_can_be_replaced(store: BlockStore, tmp_path: Path) -> None:
+def test_corrupt_block_is_missing_and_can_be_replaced(store: BlockStore, tmp_path: Path) -> None:
     store.put_many(batch(b"hello", b"world").items())
-    with closing(sqlite3.connect(tmp_path / "blocks" / SMALL_FILE)) as file, file:
-        file.execute("UPDATE blocks SET data = ? WHERE cid = ?", (b"hellO", raw_cid(b"hello")))
+    corrupt_block(tmp_path, raw_cid(b"hello"))
     assert store.get_many(batch(b"hello", b"world")) == batch(b"world")
     assert not store.has(raw_cid(b"hello"))
     store.put_many(batch(b"hello").items())
     assert store.get(raw_cid(b"hello")) == b"hello"
 
 
-def test_collect_keeps_referenced_and_recently_used_small_blocks(
-    store: BlockStore, clock: Clock, tmp_path: Path
-) -> None:
+def test_collect_keeps_referenced_and_recently_used_blocks(store: BlockStore, clock: Clock, tmp_path: Path) -> None:
     garbage = batch(*(os.urandom(30_000) for _ in range(50)))
     store.put_many([*batch(b"named", b"put again", b"relied on").items(), *garbage.items()])
     clock.now += 7200
@@ -389,41 +303,97 @@ def test_collect_keeps_referenced_and_recently_used_small_blocks(
     assert sum(path.stat().st_size for path in files(tmp_path)) < 500_000
 
 
-def test_acknowledged_batches_survive_kill(tmp_path: Path) -> None:
-    program = """
-import os, sys
+CRASHING_WRITER = """
+import os, signal, sys
 from pathlib import Path
-from swarm.storage.blocks import BlockStore
 from swarm.content.cid import raw_cid
-store = BlockStore(Path(sys.argv[1]), max_bytes=None)
-while True:
-    blocks = {raw_cid(data): data for data in (os.urandom(30_000) for _ in range(10))}
-    store.put_many(blocks.items())
-    print(*blocks, flush=True)
+from swarm.storage.blocks import BlockStore
+
+def run(directory, steps):
+    def kill_after_io(frame, event, function):
+        nonlocal steps
+        if event == "c_return" and function.__name__ in ("write", "fsync", "unlink", "execute"):
+            steps -= 1
+            if steps < 0:
+                os.kill(os.getpid(), signal.SIGKILL)
+
+    store = BlockStore(directory, max_bytes=None)
+    store.put_many([(raw_cid(data), data) for data in (b"first", b"garbage")])
+    sys.setprofile(kill_after_io)
+    store.put(raw_cid(b"second"), b"second")
+    (directory / "acknowledged").touch()
+    store.collect([raw_cid(b"first"), raw_cid(b"second")], min_age_s=0)
+    os._exit(0)
+
+for steps in range(1000):
+    if os.fork() == 0:
+        run(Path(sys.argv[1], str(steps)), steps)
+    if (status := os.wait()[1]) != signal.SIGKILL:
+        sys.exit(status != 0)
 """
-    acknowledged: list[str] = []
-    with subprocess.Popen(tied([sys.executable, "-c", program, tmp_path]), stdout=subprocess.PIPE, text=True) as writer:
-        assert writer.stdout is not None
-        for line in writer.stdout:
-            acknowledged += line.split()
-            if len(acknowledged) == 100:
-                writer.kill()
-    store = BlockStore(tmp_path, max_bytes=None)
-    assert store.get_many(acknowledged).keys() == set(acknowledged)
 
 
-def test_corrupt_database_serves_intact_blocks_and_accepts_replacements(tmp_path: Path) -> None:
-    blocks = {raw_cid(block): block for block in (os.urandom(30_000) for _ in range(100))}
-    BlockStore(tmp_path, max_bytes=None).put_many([*blocks.items()])
-    with closing(sqlite3.connect(tmp_path / SMALL_FILE)) as file:
-        file.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+def test_kill_at_each_step_of_writing_and_compaction_loses_nothing(tmp_path: Path) -> None:
+    subprocess.run(tied([sys.executable, "-c", CRASHING_WRITER, tmp_path]), check=True)
+    assert len(list(tmp_path.iterdir())) > 20
+    for directory in tmp_path.iterdir():
+        with closing(BlockStore(directory, max_bytes=None, sync=False)) as store:
+            put(store, b"third")
+            expected = batch(b"first", b"third", *([b"second"] if (directory / "acknowledged").exists() else []))
+            assert store.get_many(expected) == expected
+            store.collect([], min_age_s=0)
+            assert files(directory / "packs") == []
+
+
+def test_damaged_index_is_reported_and_rebuilt_after_deletion(tmp_path: Path) -> None:
+    blocks = dict(build(bytes(LEAF_BYTES + 1)).blocks)
+    with closing(BlockStore(tmp_path, max_bytes=None)) as store:
+        damaged = put(store, b"damaged")
+        store.put_many(blocks.items())
+    assert {path.name for path in tmp_path.iterdir()} == {INDEX_FILE, "lock", "packs"}
+    corrupt_block(tmp_path, damaged)
+    (tmp_path / INDEX_FILE).write_bytes(b"damaged" * 1000)
+    with pytest.raises(ConfigurationError) as exc_info:
+        BlockStore(tmp_path, max_bytes=None)
+    assert "delete the file" in exc_info.value.hint
+    (tmp_path / INDEX_FILE).unlink()
+    assert BlockStore(tmp_path, max_bytes=None).get_many([damaged, *blocks]) == blocks
+
+
+def test_truncated_pack_loses_only_its_last_block(store: BlockStore, tmp_path: Path) -> None:
+    blocks = batch(b"first", b"last")
+    store.put_many(blocks.items())
+    (pack,) = tmp_path.rglob("*.pack")
+    os.truncate(pack, pack.stat().st_size - 1)
+    assert store.get_many(blocks) == batch(b"first")
+    store.put_many(blocks.items())
+    assert store.get_many(blocks) == blocks
+
+
+# ── directories of earlier releases ───────────────────────────────────────────────────────────────────────────────
+
+
+def test_interrupted_upgrade_is_resumed(tmp_path: Path) -> None:
+    blocks = write_legacy_blocks(tmp_path)
+    notes = next(tmp_path.glob("??")) / "notes"
+    notes.touch()
+    with file_size_limit(1_500_000), pytest.raises(StoreFull):
+        BlockStore(tmp_path, max_bytes=None)
+    assert BlockStore(tmp_path, max_bytes=10).get_many(blocks) == blocks
+    assert list(tmp_path.glob("??/*")) == [notes]
+    assert list(tmp_path.glob("small*")) == []
+
+
+def test_upgrade_is_refused_while_an_earlier_release_runs(tmp_path: Path) -> None:
+    write_legacy_blocks(tmp_path)
+    with closing(SmallBlocks(tmp_path / SMALL_FILE, sync=False)), pytest.raises(ConfigurationError, match="is using"):
+        BlockStore(tmp_path, max_bytes=None)
+
+
+def test_upgrade_recovers_intact_blocks_and_keeps_a_damaged_database(tmp_path: Path) -> None:
+    blocks = write_legacy_blocks(tmp_path)
     with (tmp_path / SMALL_FILE).open("r+b") as damaged:
         damaged.seek(damaged.seek(0, os.SEEK_END) // 2)
         damaged.write(bytes(100_000))
-
-    store = BlockStore(tmp_path, max_bytes=10_000_000)
-    assert store.capacity().free_bytes > 5_000_000
-    assert 80 < len(store.get_many([*blocks])) < 100
-    store.put_many([*blocks.items()])
-    assert store.get_many([*blocks]) == blocks
-    assert BlockStore(tmp_path, max_bytes=None).get_many([*blocks]) == blocks
+    assert len(blocks) - 20 < len(BlockStore(tmp_path, max_bytes=None).get_many(blocks)) < len(blocks)
+    assert (tmp_path / f"{SMALL_FILE}.damaged").exists()

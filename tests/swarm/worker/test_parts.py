@@ -6,6 +6,7 @@ import threading
 import time
 from functools import partial
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import msgspec
@@ -135,13 +136,13 @@ async def test_store_all_handles_small_and_large_content(tmp_path: Path) -> None
 async def test_full_store_evicts_unreferenced_blocks(tmp_path: Path) -> None:
     owed: list[str] = []
     storage = Storage(BlockStore(tmp_path / "blocks", max_bytes=250), owed=lambda: owed)
-    accepted = await storage.store(1, b"a" * 100)
+    accepted = await storage.store(1, Random("a").randbytes(100))
     storage.release(1)
-    pending = await storage.store(2, b"b" * 100)
+    pending = await storage.store(2, Random("b").randbytes(100))
     storage.release(2)
     owed.append(pending.cid)
 
-    fresh = await storage.store(3, b"c" * 100)
+    fresh = await storage.store(3, Random("c").randbytes(100))
 
     assert await storage.get(accepted.cid) is None
     assert await storage.get(pending.cid) is not None
@@ -150,10 +151,10 @@ async def test_full_store_evicts_unreferenced_blocks(tmp_path: Path) -> None:
 
 async def test_content_of_running_execution_is_not_evicted(tmp_path: Path) -> None:
     storage = Storage(BlockStore(tmp_path / "blocks", max_bytes=250), owed=list)
-    first = await storage.store(1, b"a" * 100)
-    await storage.store(1, b"b" * 100)
+    first = await storage.store(1, Random("a").randbytes(100))
+    await storage.store(1, Random("b").randbytes(100))
     with pytest.raises(StoreFull):
-        await storage.store(2, b"c" * 100)
+        await storage.store(2, Random("c").randbytes(100))
     assert await storage.get(first.cid) is not None
 
 

@@ -1,0 +1,32 @@
+"""Helpers that manipulate a block directory directly."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+from random import Random
+
+from swarm.content.cid import raw_cid
+from swarm.storage.legacy_blocks import SMALL_FILE
+from swarm.storage.packs import decode_records
+from swarm.storage.small_blocks import SmallBlocks
+
+
+def corrupt_block(directory: Path, cid: str) -> None:
+    """Overwrite a block in every pack below a directory."""
+    for pack in directory.rglob("*.pack"):
+        content = pack.read_bytes()
+        for block in decode_records(content):
+            if block.cid == cid:
+                pack.write_bytes(content.replace(block.frame, bytes(len(block.frame))))
+
+
+def write_legacy_blocks(directory: Path) -> dict[str, bytes]:
+    """Create 2 MB of blocks in the old layout. Some are files, some are rows, and some are both."""
+    blocks = [(raw_cid(data), data) for data in map(Random(0).randbytes, [10_000] * 200)]
+    for cid, data in blocks[:10]:
+        (directory / cid[-3:-1]).mkdir(parents=True, exist_ok=True)
+        (directory / cid[-3:-1] / cid).write_bytes(data)
+    with closing(SmallBlocks(directory / SMALL_FILE, sync=False)) as small:
+        small.put(blocks[5:], at=0)
+    return dict(blocks)
