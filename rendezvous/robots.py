@@ -31,7 +31,8 @@ from swarm.backoff import backoff_delay
 from swarm.model import Reason, Refusal, RefusalCode
 from swarm.web.blocked import retry_after
 from swarm.web.capture import HostUnreachable, TaskFailed
-from swarm.web.guard import Guard, Resolve, resolve_name
+from swarm.web.dns import Resolve, resolve_name
+from swarm.web.guard import Guard
 from swarm.web.robots import RobotsRules, extract_rules
 from swarm.web.robots_file import asks_to_wait, fetch_robots
 from swarm.web.signature import RequestSigner

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import datetime
 import ipaddress
+import itertools
 import socket
 import socketserver
 import ssl
@@ -32,6 +33,8 @@ class ReceivedRequest:
     headers: dict[str, str]
     method: str = "GET"
     body: bytes = b""
+    #: The number of the connection that carried the request, from 0.
+    connection: int = attrs.field(default=0, eq=False)
 
 
 RawResponse = bytes | Iterable[bytes]
@@ -71,8 +74,11 @@ def redirect(location: str, status: int = 302) -> bytes:
 
 
 @contextlib.contextmanager
-def open_site(pages: Mapping[str, Page], *, tls: ssl.SSLContext | None = None, port: int = 0) -> Iterator[Site]:
-    """Serve pages by their exact target; anything else is a 404."""
+def open_site(
+    pages: Mapping[str, Page], *, tls: ssl.SSLContext | None = None, port: int = 0, keep_alive: bool = False
+) -> Iterator[Site]:
+    """Serve pages by their exact target; anything else is a 404. An empty response closes the connection."""
+    connection_numbers = itertools.count()
 
     class Handler(socketserver.BaseRequestHandler):
         def handle(self) -> None:
@@ -85,14 +91,16 @@ def open_site(pages: Mapping[str, Page], *, tls: ssl.SSLContext | None = None, p
                     self._respond(connection)
 
         def _respond(self, connection: socket.socket) -> None:
-            request = _read_request(connection)
-            if request is None:
-                return
-            site.requests.append(request)
-            page = pages.get(request.target, reply(b"no such page", 404))
-            response = page(request) if callable(page) else page
-            for piece in [response] if isinstance(response, bytes) else response:
-                connection.sendall(piece)
+            number = next(connection_numbers)
+            while request := _read_request(connection):
+                request = attrs.evolve(request, connection=number)
+                site.requests.append(request)
+                page = pages.get(request.target, reply(b"no such page", 404))
+                response = page(request) if callable(page) else page
+                for piece in [response] if isinstance(response, bytes) else response:
+                    connection.sendall(piece)
+                if not keep_alive or not response or request.headers.get("connection") == "close":
+                    break
             # A plain close could reset the connection while data is still unread.
             connection.shutdown(socket.SHUT_WR)
 

@@ -102,8 +102,7 @@ class ApiHttp:
             headers={} if key is None else {"Authorization": f"Bearer {key}"},
             timeout=timeout_s,
             transport=transport,
-            # Loading CA certificates takes 50 ms, which plain HTTP on loopback does not need.
-            verify=not (is_local and parsed.scheme == "http") and trust_certificates(ca_file),
+            verify=trust_certificates(ca_file),
             trust_env=proxies and not is_local,
         )
 

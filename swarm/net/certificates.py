@@ -1,11 +1,13 @@
-"""TLS trust settings and error detection for connections to the root."""
+"""TLS trust settings and error detection."""
 
 from __future__ import annotations
 
 import functools
+import os
 import ssl
+import threading
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 from swarm.urls.canonical import is_this_machine
@@ -54,21 +56,50 @@ def trust_certificates(ca_file: Path | None = None) -> ssl.SSLContext:
     Raises:
         OSError: ``ca_file`` cannot be read or contains no certificate.
     """
-    if ca_file is None:
-        return _cached_context(ssl.get_default_verify_paths())
-    context = _create_context()
-    context.load_verify_locations(cafile=str(ca_file))
+    return _create_context(ca_file, (ssl.get_default_verify_paths(), ca_file and ca_file.read_bytes()))
+
+
+@functools.lru_cache(maxsize=4)
+def _create_context(ca_file: Path | None, _cache_key: object) -> ssl.SSLContext:
+    context = LazyTrustContext(ssl.PROTOCOL_TLS_CLIENT, trust_system=True)
+    if ca_file is not None:
+        context.load_verify_locations(cafile=ca_file)
     return context
 
 
-@functools.lru_cache(maxsize=1)  # loading certificates takes 0.1 s
-def _cached_context(_cache_key: ssl.DefaultVerifyPaths) -> ssl.SSLContext:
-    return _create_context()
+class LazyTrustContext(ssl.SSLContext):
+    """A client context that loads certifi's CAs when it is first used, because that takes 0.1 s.
 
+    Args:
+        trust_system: Also load the system's CAs.
+    """
 
-def _create_context() -> ssl.SSLContext:
-    import certifi
+    def __init__(self, _protocol: int, *, trust_system: bool) -> None:
+        self._trust_system = trust_system
+        self._is_loaded = False
+        self._lock = threading.Lock()
+        # These are Python 3.13's defaults without VERIFY_X509_STRICT, which rejects CAs that browsers accept.
+        self.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
+        if key_log := os.environ.get("SSLKEYLOGFILE"):  # as in ssl.create_default_context
+            self.keylog_filename = key_log
 
-    context = ssl.create_default_context()
-    context.load_verify_locations(cafile=certifi.where())
-    return context
+    def wrap_socket(self, *args: Any, **kwargs: Any) -> ssl.SSLSocket:
+        """Load the CAs if necessary, and wrap a socket."""
+        self._load_cas()
+        return super().wrap_socket(*args, **kwargs)
+
+    def wrap_bio(self, *args: Any, **kwargs: Any) -> ssl.SSLObject:
+        """Load the CAs if necessary, and wrap a pair of buffers."""
+        self._load_cas()
+        return super().wrap_bio(*args, **kwargs)
+
+    def _load_cas(self) -> None:
+        with self._lock:
+            if self._is_loaded:
+                return
+            import certifi
+
+            if self._trust_system:
+                self.load_default_certs()
+            self.load_verify_locations(cafile=certifi.where())
+            self._is_loaded = True

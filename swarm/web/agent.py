@@ -10,6 +10,7 @@ from typing import Final
 import swarm
 from swarm.errors import ConfigurationError
 from swarm.model import AGENT
+from swarm.net.certificates import LazyTrustContext
 
 __all__ = ["trusted_cas", "user_agent"]
 
@@ -37,19 +38,15 @@ def user_agent(contact: str | None, *, role: str) -> str:
     return f"{AGENT}/{swarm.__version__} ({f'+{contact}; ' if contact else ''}{role})"
 
 
-@functools.lru_cache(maxsize=1)  # loading certificates takes 0.1 s
+@functools.lru_cache(maxsize=4)
 def trusted_cas(ca_file: Path | None = None) -> ssl.SSLContext:
     """Create a TLS context that trusts certifi's CAs and those in ``ca_file``, regardless of the environment.
 
     Raises:
         ConfigurationError: ``ca_file`` cannot be read or contains no certificate.
     """
-    import certifi
-
-    context = ssl.create_default_context(cafile=certifi.where())
+    context = LazyTrustContext(ssl.PROTOCOL_TLS_CLIENT, trust_system=False)
     context.options |= _LEGACY_SERVERS
-    # The default varies: Python 3.13 adds VERIFY_X509_STRICT, which rejects CAs that browsers accept.
-    context.verify_flags = ssl.VERIFY_X509_TRUSTED_FIRST | ssl.VERIFY_X509_PARTIAL_CHAIN
     context.set_ciphers(_CIPHERS)
     if ca_file is not None:
         try:

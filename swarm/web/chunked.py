@@ -1,7 +1,6 @@
 """A decoder for chunked transfer coding (RFC 9112 §7.1) that is as lenient as browsers are.
 
-h11 rejects whitespace before a chunk extension, bare line feeds and malformed trailers. Accepting them is safe as long
-as a connection carries only one response.
+It accepts whitespace before a chunk extension, bare line feeds and malformed trailers.
 """
 
 from __future__ import annotations
@@ -10,14 +9,14 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-import h11
+from swarm.model import Reason
+from swarm.web.capture import TaskFailed
+from swarm.web.head import ProtocolError
 
 __all__: list[str] = []
 
 _MAX_LINE_BYTES: Final = 64 * 1024
 _CHUNK_HEADER: Final = re.compile(rb"([0-9A-Fa-f]{1,20})[ \t]*(?:;.*)?")
-#: The status hint with which h11 marks a line that exceeds its buffer.
-HEADERS_TOO_LARGE: Final = 431
 
 
 class ChunkedDecoder:
@@ -33,7 +32,8 @@ class ChunkedDecoder:
         """Decode more bytes and return whether the last chunk has arrived. Trailers are ignored.
 
         Raises:
-            h11.RemoteProtocolError: The framing is invalid.
+            ProtocolError: The framing is invalid.
+            TaskFailed: With reason ``too_large``.
         """
         self._buffer += data
         while self._buffer:
@@ -45,20 +45,25 @@ class ChunkedDecoder:
                 break
             elif self._in_chunk:
                 if line:
-                    raise h11.RemoteProtocolError("a chunk is longer than its declared size")
+                    raise ProtocolError("a chunk is longer than its declared size")
                 self._in_chunk = False
             elif header := _CHUNK_HEADER.fullmatch(line):
                 self._remaining_bytes, self._in_chunk = int(header[1], 16), True
                 if not self._remaining_bytes:
                     return True
             else:
-                raise h11.RemoteProtocolError(f"invalid chunk header: {line[:40]!r}")
+                raise ProtocolError(f"invalid chunk header: {line[:40]!r}")
         return False
+
+    @property
+    def ended_exactly(self) -> bool:
+        """True if the last chunk was followed by the final blank line and nothing else."""
+        return self._buffer == b"\r\n"
 
     def _take_line(self) -> bytes | None:
         end = self._buffer.find(b"\n")
         if end < 0 and len(self._buffer) > _MAX_LINE_BYTES:
-            raise h11.RemoteProtocolError("a chunk header is too long", error_status_hint=HEADERS_TOO_LARGE)
+            raise TaskFailed(Reason.TOO_LARGE, "a chunk header is too long")
         return None if end < 0 else self._take(end + 1).strip()
 
     def _take(self, size_bytes: int) -> bytes:

@@ -30,14 +30,17 @@ from swarm.web.agent import trusted_cas, user_agent
 from swarm.web.blocked import raise_if_blocked
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.web.cookies import Cookies
+from swarm.web.dns import DnsCache, Resolve, resolve_name
 from swarm.web.gate import OPEN, Gate
-from swarm.web.guard import Guard, Resolve, resolve_name
+from swarm.web.guard import Guard
 from swarm.web.own_request import PLAIN, RequestBuilder, proxy_of
+from swarm.web.pool import ConnectionPool, open_pool
 from swarm.web.refresh import refresh_of
+from swarm.web.response import Caps
 from swarm.web.robots import LONG_RULES_CHARS, RobotsRules
 from swarm.web.robots_file import fetch_robots, read_rules
 from swarm.web.signature import RequestSigner
-from swarm.web.transfer import Caps, Hop, canonical_or_refused, get_once, origin_of, resolve_route
+from swarm.web.transfer import Hop, canonical_or_refused, get_once, origin_of, resolve_route
 from swarm.wire import RequestOptions, RobotsAnswer
 
 #: The root spends about ten seconds at most on the download. Even under load, a longer wait means it is stuck.
@@ -101,7 +104,7 @@ async def open_fetcher(
     signer: Callable[[], RequestSigner | None] = lambda: None,
     proxied_robots: _ProxiedRobots | None = None,
 ) -> AsyncIterator[Fetcher]:
-    """Open a worker's fetcher. It keeps no connections between requests.
+    """Open a worker's fetcher, with its connection pool and DNS cache.
 
     Args:
         settings: The fetch limits.
@@ -113,17 +116,21 @@ async def open_fetcher(
         signer: Returns the signer for the next request, or None to leave it unsigned.
         proxied_robots: Like ``robots``, given an origin and the URL of the proxy to use.
     """
-    fetcher = Fetcher(
-        settings,
-        robots=robots,
-        agent=user_agent(settings.contact, role=f"worker {worker[:10]}"),
-        guard=Guard(allow_private=settings.allow_private, allow_networks=settings.allow_networks, resolve=resolve),
-        tls=tls or trusted_cas(settings.site_ca_file),
-        clock=clock,
-        signer=signer,
-        proxied_robots=proxied_robots,
-    )
-    yield fetcher
+    dns = DnsCache(resolve, clock=trio.current_time)
+    async with open_pool() as pool:
+        yield Fetcher(
+            settings,
+            robots=robots,
+            agent=user_agent(settings.contact, role=f"worker {worker[:10]}"),
+            guard=Guard(
+                allow_private=settings.allow_private, allow_networks=settings.allow_networks, resolve=dns.resolve
+            ),
+            tls=tls or trusted_cas(settings.site_ca_file),
+            clock=clock,
+            signer=signer,
+            proxied_robots=proxied_robots,
+            pool=pool,
+        )
 
 
 @attrs.define(kw_only=True)
@@ -136,6 +143,9 @@ class _OriginState:
     crawl_delay_s: float = 0.0
     fresh_until: float = 0.0
     next_request_at: float = 0.0
+
+    def get_fresh_rules(self) -> RobotsRules | None:
+        return self.rules if trio.current_time() < self.fresh_until else None
 
 
 class Fetcher:
@@ -152,8 +162,10 @@ class Fetcher:
         clock: Callable[[], float],
         signer: Callable[[], RequestSigner | None] = lambda: None,
         proxied_robots: _ProxiedRobots | None = None,
+        pool: ConnectionPool | None = None,
     ) -> None:
         self._settings = settings
+        self._pool = pool
         self._robots = robots
         self._proxied_robots = proxied_robots
         self._agent = agent
@@ -210,8 +222,15 @@ class Fetcher:
                 fetched.
             TaskDeferred: The robots.txt of the URL's own site is not available yet.
         """
+
+        async def reserve(size_bytes: int) -> None:
+            with _pause_deadline(timeout):
+                await gate.reserve(size_bytes)
+
         settings = _extend_for_sitemap(self._settings) if is_sitemap else self._settings
-        caps = Caps(max_bytes=settings.max_bytes, max_decompressed_bytes=settings.max_decompressed_bytes)
+        caps = Caps(
+            max_bytes=settings.max_bytes, max_decompressed_bytes=settings.max_decompressed_bytes, reserve=reserve
+        )
         cookies = cookies or Cookies()
         responses: list[ResponseHead] = []
         started_at = trio.current_time()
@@ -245,14 +264,16 @@ class Fetcher:
         addresses, via = await resolve_route(self._guard, url, proxy_of(proxy) if proxy else None)
         send_request = partial(send, user_agent=self._agent, tls=self._tls, signer=self._signer(), proxy=via)
         with self._pin_origin(origin_of(url), proxy) as origin, contextlib.ExitStack() as stack:
-            with _pause_deadline(timeout):
-                rules = await self._get_rules(origin_of(url), origin, proxy)
+            if (rules := origin.get_fresh_rules()) is None:
+                with _pause_deadline(timeout):
+                    rules = await self._get_rules(origin_of(url), origin, proxy)
             if not rules.allowed(url):
                 raise TaskFailed(Reason.ROBOTS, f"robots.txt of {origin_of(url)} disallows {url[:200]} for {AGENT}")
             with _pause_deadline(timeout):
                 stack.callback(await gate.enter(url.split("/", 3)[2], has_crawl_delay=bool(origin.crawl_delay_s)))
             if not origin.crawl_delay_s:
-                return await send_request(url, addresses)
+                return await send_request(url, addresses, pool=self._pool)
+            # No keep-alive: repeating a request after a stale connection could violate the delay.
             with _pause_deadline(timeout):
                 await origin.lock.acquire()
             try:
@@ -274,10 +295,10 @@ class Fetcher:
 
     async def _get_rules(self, name: str, origin: _OriginState, proxy: str | None) -> RobotsRules:
         """Return an origin's rules. Concurrent callers share one request to the root."""
-        if origin.rules is not None and trio.current_time() < origin.fresh_until:
-            return origin.rules
+        if (rules := origin.get_fresh_rules()) is not None:
+            return rules
         async with origin.lock:
-            if origin.rules is None or trio.current_time() >= origin.fresh_until:
+            if (rules := origin.get_fresh_rules()) is None:
                 response = await (
                     self._load_proxied_rules(name, proxy) if proxy else self._query_root(name, self._robots)
                 )
@@ -288,8 +309,7 @@ class Fetcher:
                     else RobotsRules(response.rules)
                 )
                 self._cache_rules(origin, rules, response.crawl_delay_s, response.fresh_s)
-                return rules
-            return origin.rules
+            return rules
 
     async def _load_proxied_rules(self, name: str, proxy: str) -> RobotsAnswer:
         """Get an origin's rules through a proxy: from the root if possible, otherwise by downloading them.
@@ -347,7 +367,7 @@ class Fetcher:
         origin.fresh_until = trio.current_time() + fresh_s
 
     def _get_origin(self, name: str, proxy: str | None) -> _OriginState:
-        origin = self._origins.setdefault((name, proxy), _OriginState())
+        origin = self._origins[name, proxy] = self._origins.get((name, proxy)) or _OriginState()
         self._origins.move_to_end((name, proxy))
         self._evict_origins()
         return origin
@@ -368,8 +388,8 @@ class Fetcher:
         excess = len(self._origins) - MAX_ORIGINS
         if excess <= 0:
             return
-        *older, _ = self._origins.items()
-        for name in itertools.islice((name for name, origin in older if not origin.users), excess):
+        older = itertools.islice(self._origins.items(), len(self._origins) - 1)
+        for name in list(itertools.islice((name for name, origin in older if not origin.users), excess)):
             del self._origins[name]
 
     def _refresh_target(self, hop: Hop) -> str | None:

@@ -1,34 +1,23 @@
-"""The SSRF guard: an address policy, and connections restricted to checked addresses.
+"""The SSRF guard: the policy for the addresses that requests may reach.
 
 Task URLs and redirects are untrusted. They must not make a worker, or the root when it fetches robots.txt, connect to
 its own machine, its local network or a cloud metadata service. A host name is resolved once, *all* its addresses are
 checked, and the connection uses one of those addresses. TLS and the ``Host`` header still use the name. This defeats
 DNS rebinding.
-
-The module uses anyio because workers run on trio and the root runs on asyncio.
 """
 
 from __future__ import annotations
 
-import errno
-import math
-import os
-import socket
-from collections.abc import Awaitable, Callable, Sequence
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Final
 
-import anyio
 import attrs
-from anyio.abc import SocketStream
 
 from swarm.errors import ConfigurationError
 from swarm.model import Reason
 from swarm.net.error_text import reason_of
-from swarm.web.capture import HostUnreachable, TaskFailed
-
-#: The time before the next address is tried, for example if a host's IPv6 is broken.
-ATTEMPT_S: Final = 4.0
+from swarm.web.capture import HostUnreachable
+from swarm.web.dns import Resolve, resolve_name
 
 #: The category of cloud metadata addresses.
 METADATA: Final = "metadata"
@@ -75,8 +64,6 @@ _GLOBAL_V6: Final = IPv6Network("2000::/3")
 _NAT64: Final = IPv6Network("64:ff9b::/96")
 _ISATAP_INTERFACES: Final = (0x0000_5EFE, 0x0200_5EFE)
 
-Resolve = Callable[[str, int], Awaitable[Sequence[str]]]
-
 
 def why_refused(address: str) -> str | None:
     """Classify a non-public address.
@@ -117,17 +104,6 @@ def _embedded_ipv4(ip: IPv6Address) -> list[tuple[IPv4Address, str]]:
     if (int(ip) >> 32) & 0xFFFF_FFFF in _ISATAP_INTERFACES:
         embedded.append((IPv4Address(int(ip) & 0xFFFF_FFFF), "ISATAP"))
     return embedded
-
-
-async def resolve_name(host: str, port: int) -> Sequence[str]:
-    """Return a host's addresses from the system resolver, in order of preference.
-
-    Raises:
-        OSError: The lookup failed.
-        UnicodeError: The host name is invalid.
-    """
-    entries = await anyio.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    return list(dict.fromkeys(str(entry[4][0]) for entry in entries))
 
 
 def _check_networks(_guard: object, _attribute: object, networks: tuple[str, ...]) -> None:
@@ -181,43 +157,3 @@ class Guard:
     def _is_allowed(self, address: str) -> bool:
         ip = ip_address(address)
         return any(ip in ip_network(text) for text in self.allow_networks)
-
-
-async def _connect(address: str, port: int) -> SocketStream:
-    """Connect like ``anyio.connect_tcp``, without the overhead of its Happy Eyeballs tasks."""
-    sock = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM)
-    try:
-        sock.setblocking(False)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        error_code = sock.connect_ex((address, port))
-        if error_code == errno.EINPROGRESS:
-            await anyio.wait_writable(sock)
-            error_code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-        if error_code:
-            raise OSError(error_code, os.strerror(error_code))
-        return await SocketStream.from_socket(sock)
-    except BaseException:
-        sock.close()
-        raise
-
-
-async def dial(addresses: Sequence[str], port: int, *, timeout_s: float) -> SocketStream:
-    """Connect to the first reachable address, without another DNS lookup. The caller must close the stream.
-
-    Raises:
-        HostUnreachable: With reason ``connect``, if the last address refused the connection.
-        TaskFailed: With reason ``timeout``.
-    """
-    failure: TaskFailed = HostUnreachable(Reason.CONNECT, "no address")
-    with anyio.move_on_after(timeout_s):
-        for attempt, address in enumerate(addresses, start=1):
-            is_last = attempt == len(addresses)
-            try:
-                with anyio.fail_after(math.inf if is_last else ATTEMPT_S):
-                    return await _connect(address, port)
-            except TimeoutError:
-                failure = TaskFailed(Reason.TIMEOUT, f"{address} port {port} took more than {ATTEMPT_S:.0f} s")
-            except OSError as exc:
-                failure = HostUnreachable(Reason.CONNECT, f"{address} port {port}: {reason_of(exc)}")
-        raise failure
-    raise TaskFailed(Reason.TIMEOUT, f"no connection to port {port} within {timeout_s:.0f} s")

@@ -273,6 +273,11 @@ class Inflater:
         except _DECOMPRESSION_ERRORS as exc:
             raise TaskFailed(Reason.BAD_ENCODING, str(exc)) from exc
 
+    @property
+    def size_bytes(self) -> int:
+        """The size of the data decompressed so far."""
+        return len(self._body)
+
     def so_far(self) -> bytes:
         """Return the data decompressed so far, truncated to the limit."""
         return bytes(self._body[: self._max_bytes])

@@ -14,9 +14,10 @@ from swarm.web.blocked import retry_after
 from swarm.web.capture import HostUnreachable, TaskDeferred, TaskFailed
 from swarm.web.guard import Guard
 from swarm.web.own_request import proxy_of
+from swarm.web.response import Caps
 from swarm.web.robots import MAX_ROBOTS_BYTES, extract_rules
 from swarm.web.signature import RequestSigner
-from swarm.web.transfer import Caps, Hop, canonical_or_refused, get_once, resolve_route
+from swarm.web.transfer import Hop, canonical_or_refused, get_once, resolve_route
 
 __all__ = ["UNREACHABLE", "asks_to_wait", "fetch_robots"]
 

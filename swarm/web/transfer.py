@@ -1,25 +1,25 @@
 """A single HTTP/1.1 exchange with a checked address, within size limits.
 
-h11 implements the protocol, and this module controls the connection. It uses only the caller's proxy and cookies,
-ignores the environment and never reuses a connection, so no state leaks between tasks. Every error is raised as
-``TaskFailed`` with a reason for the retry policy. The caller handles the overall timeout, redirects and robots.txt. The
-code runs on both trio and asyncio.
+It uses only the caller's proxy and cookies, and ignores the environment. Every error is raised as ``TaskFailed`` with a
+reason for the retry policy. The caller handles the overall timeout, redirects and robots.txt. The code runs on both
+trio and asyncio.
+
+Only GET requests use keep-alive. A server may close an idle connection just as a request is sent, and a POST could not
+safely be repeated.
 """
 
 from __future__ import annotations
 
 import contextlib
+import math
 import re
 import ssl
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Hashable, Iterator, Mapping, Sequence
 from typing import Final
 from urllib.parse import urlsplit
 
-import anyio
+import anyio.lowlevel
 import attrs
-import h11
-from anyio.abc import ByteStream
-from anyio.streams.tls import TLSStream
 
 from swarm.content.manifest import SECRET_HEADERS
 from swarm.errors import MalformedInput
@@ -27,32 +27,35 @@ from swarm.model import Reason
 from swarm.net.certificates import speaks_plain_http
 from swarm.urls.canonical import canonical, join_url
 from swarm.web.capture import HostUnreachable, TaskFailed
-from swarm.web.chunked import HEADERS_TOO_LARGE, ChunkedDecoder
+from swarm.web.connection import Connection, dial
 from swarm.web.cookies import Cookies
-from swarm.web.guard import Guard, dial
-from swarm.web.head import END_OF_HEAD, repair_head
-from swarm.web.inflate import ACCEPT_ENCODING, Inflater
+from swarm.web.guard import Guard
+from swarm.web.head import Head, ProtocolError
+from swarm.web.inflate import ACCEPT_ENCODING
+from swarm.web.pool import ConnectionPool
+from swarm.web.response import WITHOUT_BODY, BodyStalled, Caps, ResponseReader
 from swarm.web.signature import HEADERS, RequestSigner
 from swarm.web.socks import connect_by
 
-#: The size limit for a response head. nginx and Apache send at most 8 KiB, and Node.js 16 KiB.
-MAX_HEADER_BYTES: Final = 64 * 1024
+#: A server that overstates a body's length, or omits the last chunk, can only end its response by closing the
+#: connection. After this much silence, the request is repeated without keep-alive.
+STALL_TIMEOUT_S: Final = 10.0
 #: Applies separately to the TCP connection and to the TLS handshake.
 CONNECT_TIMEOUT_S: Final = 10.0
 #: Time limit for the local DNS lookup of a proxied host. Networks that require a proxy often drop DNS queries.
 _PROXIED_LOOKUP_S: Final = 2.0
 #: Standard reason phrases are shorter than 40 bytes.
 MAX_PHRASE_BYTES: Final = 100
-_READ_BYTES: Final = 64 * 1024
 _REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 _DEFAULT_PORTS: Final = {"http": 80, "https": 443}
-_SWITCHING_PROTOCOLS: Final = 101
+_REQUEST_TIMEOUT: Final = 408
 _PROXY_AUTHENTICATION_REQUIRED: Final = 407
 _ANY_STATUS: Final = range(100, 1000)
 _NON_ASCII: Final = re.compile(rb"[\x80-\xff]")
 #: OpenSSL's X509_V_ERR codes for a self-signed certificate or a missing issuer.
 _UNKNOWN_ISSUER: Final = frozenset({2, 18, 19, 20, 21})
-_WITHOUT_BODY: Final = frozenset({204, 304})
+_REQUEST_LINE: Final = re.compile(r"[A-Z]+ [!-~]+ HTTP/1\.1")
+_HEADER_LINE: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]+: [\x01-\x09\x0e-\xff]*")
 
 
 @attrs.frozen(kw_only=True)
@@ -109,32 +112,6 @@ class Proxy:
         return [("Proxy-Authorization", self.authorization)] if self.authorization else []
 
 
-@attrs.define(kw_only=True)
-class Caps:
-    """The size limits and byte count for one redirect chain.
-
-    Args:
-        max_bytes: The limit on bytes received, including headers and framing.
-        max_decompressed_bytes: The limit on the decompressed body.
-        truncate: Truncate an oversized body instead of failing.
-    """
-
-    max_bytes: int
-    max_decompressed_bytes: int
-    truncate: bool = False
-    read_bytes: int = attrs.field(init=False, default=0)
-
-    def count(self, size_bytes: int) -> None:
-        """Count received bytes.
-
-        Raises:
-            TaskFailed: With reason ``too_large``.
-        """
-        self.read_bytes += size_bytes
-        if self.read_bytes > self.max_bytes:
-            raise TaskFailed(Reason.TOO_LARGE, f"the download exceeds {self.max_bytes} bytes")
-
-
 def canonical_or_refused(url: str) -> str:
     """Canonicalize a URL before it is fetched.
 
@@ -149,7 +126,7 @@ def canonical_or_refused(url: str) -> str:
 
 def host_and_port(url: str) -> tuple[str, int]:
     """Return the host and port of a canonical URL."""
-    parts = urlsplit(url)
+    parts = urlsplit("/".join(url.split("/", 3)[:3]))  # urlsplit caches its results, and origins repeat
     return parts.hostname or "", parts.port or _DEFAULT_PORTS[parts.scheme]
 
 
@@ -210,6 +187,7 @@ async def get_once(
     proxy: Proxy | None = None,
     signer: RequestSigner | None = None,
     skip_body: Callable[[str], bool] | None = None,
+    pool: ConnectionPool | None = None,
 ) -> Hop:
     """Send one request, without following redirects.
 
@@ -225,54 +203,186 @@ async def get_once(
         proxy: The proxy to use, if any.
         signer: Signs the request, replacing any signature headers in ``sent``.
         skip_body: Given the Content-Type of a 2xx response, returns whether to stop at the headers.
+        pool: The keep-alive connections, all opened under the same guard and TLS context.
 
     Raises:
         TaskFailed: With reason ``connect``, ``timeout``, ``tls``, ``too_large``, ``bad_encoding`` or ``bad_redirect``.
     """
-    host, port = host_and_port(url)
-    endpoint = (addresses, port) if proxy is None else (proxy.addresses, proxy.port)
-    with contextlib.nullcontext() if proxy is None else _blame_proxy():
-        stream: ByteStream = await dial(*endpoint, timeout_s=CONNECT_TIMEOUT_S)
+    exchange = _Exchange(url, addresses, user_agent, tls, caps, body_of, cookies, sent, proxy, signer, skip_body)
     try:
-        if proxy is not None and proxy.socks is not None:
-            await _open_socks_tunnel(stream, addresses, port, *proxy.socks)
-            proxy = None
-        if url.startswith("https:"):
-            if proxy is not None:
-                target = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-                await _open_connect_tunnel(stream, target, proxy, caps)
-                proxy = None
-            stream = await _handshake(stream, host, tls)
-        return await _exchange(
-            stream,
-            url,
-            user_agent,
-            caps,
-            body_of=body_of,
-            cookies=cookies or Cookies(),
-            sent=sent,
-            proxy=proxy,
-            signer=signer,
-            skip_body=skip_body,
+        return await exchange.run(pool if sent.method == "GET" else None)
+    except (anyio.EndOfStream, OSError) as exc:
+        cause = exc if isinstance(exc, OSError) else "the response is incomplete"
+        raise TaskFailed(Reason.CONNECT, f"{host_and_port(url)[0]} closed the connection: {cause}") from exc
+    except ProtocolError as exc:
+        raise TaskFailed(Reason.CONNECT, f"{host_and_port(url)[0]} sent invalid HTTP: {exc}") from exc
+
+
+class _StaleConnection(Exception):
+    """A reused connection did not deliver a response to the request."""
+
+
+@attrs.define(repr=False)
+class _Exchange:
+    """One request, described by the arguments of ``get_once``."""
+
+    url: str
+    addresses: Sequence[str]
+    user_agent: str
+    tls: ssl.SSLContext
+    caps: Caps
+    body_of: Container[int]
+    cookies: Cookies | None
+    sent: RequestParts
+    proxy: Proxy | None
+    signer: RequestSigner | None
+    skip_body: Callable[[str], bool] | None
+
+    async def run(self, pool: ConnectionPool | None) -> Hop:
+        """Send the request, falling back from an idle connection to a new one, and then to one without keep-alive."""
+        key, read_bytes = self._build_pool_key(), self.caps.read_bytes
+        if pool is not None and pool.is_enabled(key):
+            try:
+                if connection := pool.take(key):
+                    with contextlib.suppress(_StaleConnection):
+                        return await self._send(connection, pool, key, is_reused=True)
+                    self.caps.read_bytes = read_bytes
+                with pool.watch_first_request(key):
+                    return await self._send(await self._connect(), pool, key)
+            except BodyStalled:
+                pool.disable(key)
+                self.caps.read_bytes = read_bytes
+        return await self._send(await self._connect(), None, key)
+
+    def _build_pool_key(self) -> Hashable:
+        # NTLM and Negotiate authenticate the connection instead of the request.
+        credentials = [value for name, value in self.sent.headers.items() if name.lower() == "authorization"]
+        return (origin_of(self.url), self.proxy and attrs.evolve(self.proxy, addresses=()), *credentials)
+
+    @property
+    def _forwarding_proxy(self) -> Proxy | None:
+        """The proxy, if it handles the request itself instead of providing a tunnel."""
+        return self.proxy if self.proxy and self.proxy.socks is None and self.url.startswith("http:") else None
+
+    async def _connect(self) -> Connection:
+        (host, port), proxy = host_and_port(self.url), self.proxy
+        if proxy is None:
+            connection = await dial(self.addresses, port, timeout_s=CONNECT_TIMEOUT_S)
+        else:
+            with _blame_proxy():
+                connection = await dial(proxy.addresses, proxy.port, timeout_s=CONNECT_TIMEOUT_S)
+        try:
+            if proxy is not None and self._forwarding_proxy is None:
+                await self._open_tunnel(connection, proxy, host, port)
+            if self.url.startswith("https:"):
+                await _handshake(connection, host, self.tls)
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    async def _open_tunnel(self, connection: Connection, proxy: Proxy, host: str, port: int) -> None:
+        with anyio.move_on_after(CONNECT_TIMEOUT_S):
+            if proxy.socks is not None:
+                address = min(self.addresses, key=lambda candidate: ":" in candidate)  # every proxy supports IPv4
+                await connect_by(connection, address, port, user=proxy.socks[0], password=proxy.socks[1])
+                return
+            target = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+            await connection.send(_encode_head("CONNECT", target, [("Host", target), *proxy.headers]))
+            head = await ResponseReader(connection, self.caps).read_head()
+            if head.status >= 300:
+                raise _proxy_error(head.status)
+            return
+        raise TaskFailed(Reason.TIMEOUT, f"no response from the proxy within {CONNECT_TIMEOUT_S:.0f} s")
+
+    async def _send(
+        self, connection: Connection, pool: ConnectionPool | None, key: Hashable, *, is_reused: bool = False
+    ) -> Hop:
+        """Exchange the request for a response, then return the connection to the pool or close it."""
+        reader, head = ResponseReader(connection, self.caps), None
+        try:
+            await anyio.lowlevel.checkpoint_if_cancelled()  # sending rarely blocks, so it would not notice
+            await connection.send(self._encode_request(keep_alive=pool is not None))
+            head = await reader.read_head()
+            if is_reused and head.status == _REQUEST_TIMEOUT:
+                raise _StaleConnection  # some servers announce their idle timeout this way
+            return await self._read_response(reader, head, keep_alive=pool is not None and head.is_persistent)
+        except (anyio.EndOfStream, OSError, ProtocolError) as exc:
+            if not is_reused or head is not None:
+                raise
+            reader.is_misframed = isinstance(exc, ProtocolError)  # surplus bytes of the previous response
+            raise _StaleConnection from exc
+        finally:
+            if pool is not None and reader.is_misframed:
+                pool.disable(key)
+            if pool is not None and head is not None and head.is_persistent and reader.ended_exactly:
+                pool.put(key, connection)
+            else:
+                connection.close()
+
+    def _encode_request(self, *, keep_alive: bool) -> bytes:
+        sent, signer, proxy = self.sent, self.signer, self._forwarding_proxy
+        _, _, authority, path = self.url.split("/", 3)
+        cookies = (*(self.cookies.headers_for(self.url) if self.cookies else ()), *sent.cookies)
+        fields = [
+            ("Host", authority),
+            ("User-Agent", self.user_agent),
+            *([] if any(name.lower() == "accept" for name in sent.headers) else [("Accept", "*/*")]),
+            ("Accept-Encoding", ACCEPT_ENCODING),
+            *([] if keep_alive else [("Connection", "close")]),
+            *([("Cookie", "; ".join(cookies))] if cookies else []),
+            *((name, value) for name, value in sent.headers.items() if signer is None or name.lower() not in HEADERS),
+            *([] if signer is None else signer.headers(authority)),
+            *([("Content-Length", str(len(sent.body)))] if sent.body or sent.method != "GET" else []),
+            *([] if proxy is None else proxy.headers),
+        ]
+        return _encode_head(sent.method, f"/{path}" if proxy is None else self.url, fields) + sent.body
+
+    async def _read_response(self, reader: ResponseReader, head: Head, *, keep_alive: bool) -> Hop:
+        if head.status == _PROXY_AUTHENTICATION_REQUIRED and self._forwarding_proxy is not None:
+            raise _proxy_error(head.status)
+        if self.cookies is not None:
+            self.cookies.extract(self.url, head.get_all("set-cookie"))
+        location = _redirect_target(self.url, head)
+        body = b""
+        if location is None and self._needs_body(head):
+            body = await reader.read_body(head, stall_timeout_s=STALL_TIMEOUT_S if keep_alive else math.inf)
+        else:
+            reader.skip_body(head)
+        return Hop(
+            url=self.url,
+            status=head.status,
+            headers=head.headers,
+            location=location,
+            body=body,
+            head=_format_head(head),
         )
-    except (anyio.BrokenResourceError, anyio.EndOfStream, OSError) as exc:
-        raise TaskFailed(Reason.CONNECT, f"{host} closed the connection: {_root_cause(exc)}") from exc
-    except h11.RemoteProtocolError as exc:
-        too_large = exc.error_status_hint == HEADERS_TOO_LARGE
-        raise TaskFailed(Reason.TOO_LARGE if too_large else Reason.CONNECT, f"{host} sent invalid HTTP: {exc}") from exc
-    finally:
-        await anyio.aclose_forcefully(stream)
+
+    def _needs_body(self, head: Head) -> bool:
+        if head.status in WITHOUT_BODY or head.status not in self.body_of:
+            return False
+        return self.skip_body is None or head.status >= 300 or not self.skip_body(head.headers.get("content-type", ""))
 
 
-async def _handshake(stream: ByteStream, host: str, tls: ssl.SSLContext) -> ByteStream:
+def _encode_head(method: str, target: str, fields: Sequence[tuple[str, str]]) -> bytes:
+    """Encode a request head, rejecting values that could inject another header or request."""
+    first, lines = f"{method} {target} HTTP/1.1", [f"{name}: {value}" for name, value in fields]
+    if not (_REQUEST_LINE.fullmatch(first) and all(map(_HEADER_LINE.fullmatch, lines))):
+        raise TaskFailed("bad_request", "the URL or a request header contains invalid characters", retryable=False)
+    return "\r\n".join([first, *lines, "", ""]).encode("latin-1")
+
+
+async def _handshake(connection: Connection, host: str, tls: ssl.SSLContext) -> None:
     try:
         with anyio.fail_after(CONNECT_TIMEOUT_S):
-            return await TLSStream.wrap(stream, hostname=host, ssl_context=tls, standard_compatible=False)
+            await connection.start_tls(host, tls)
     except TimeoutError as exc:
         raise TaskFailed(Reason.TIMEOUT, f"{host}: no TLS handshake within {CONNECT_TIMEOUT_S:.0f} s") from exc
-    except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
+    except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError):
         raise  # the connection dropped, so a retry may succeed
     except (ssl.SSLError, ValueError) as exc:
+        if "UNEXPECTED_EOF_WHILE_READING" in str(exc):  # older Python releases do not map this to SSLEOFError
+            raise
         raise HostUnreachable(Reason.TLS, f"{host}: {_describe_tls_error(exc)}") from exc
 
 
@@ -288,180 +398,20 @@ def _describe_tls_error(exc: Exception) -> str:
     return str(exc)
 
 
-async def _open_socks_tunnel(stream: ByteStream, addresses: Sequence[str], port: int, user: str, password: str) -> None:
-    """Open a SOCKS5 tunnel to a site, preferring IPv4 because every proxy supports it."""
-    address = min(addresses, key=lambda candidate: ":" in candidate)
-    try:
-        with anyio.fail_after(CONNECT_TIMEOUT_S):
-            await connect_by(stream, address, port, user=user, password=password)
-    except TimeoutError as exc:
-        raise TaskFailed(Reason.TIMEOUT, f"no response from the proxy within {CONNECT_TIMEOUT_S:.0f} s") from exc
-
-
-async def _open_connect_tunnel(stream: ByteStream, target: str, proxy: Proxy, caps: Caps) -> None:
-    """Open a tunnel with HTTP CONNECT.
-
-    Raises:
-        TaskFailed: With reason ``connect`` or ``timeout``.
-    """
-    http = h11.Connection(h11.CLIENT, max_incomplete_event_size=MAX_HEADER_BYTES)
-    request = h11.Request(method="CONNECT", target=target, headers=[("Host", target), *proxy.headers])
-    await stream.send(http.send(request) + http.send(h11.EndOfMessage()))
-    with anyio.move_on_after(CONNECT_TIMEOUT_S):
-        response = await _read_head(stream, http, caps)
-        if not 200 <= response.status_code < 300:
-            raise _proxy_error(response.status_code)
-        return
-    raise TaskFailed(Reason.TIMEOUT, f"no response from the proxy within {CONNECT_TIMEOUT_S:.0f} s")
-
-
-async def _exchange(
-    stream: ByteStream,
-    url: str,
-    user_agent: str,
-    caps: Caps,
-    *,
-    body_of: Container[int],
-    cookies: Cookies,
-    sent: RequestParts,
-    proxy: Proxy | None,
-    signer: RequestSigner | None,
-    skip_body: Callable[[str], bool] | None,
-) -> Hop:
-    parts = urlsplit(url)
-    http = h11.Connection(h11.CLIENT, max_incomplete_event_size=MAX_HEADER_BYTES)
-    path = (parts.path or "/") + (f"?{parts.query}" if "?" in url else "")
-    all_cookies = (*cookies.headers_for(url), *sent.cookies)
-    fields = [
-        ("Host", parts.netloc),
-        ("User-Agent", user_agent),
-        *([] if any(name.lower() == "accept" for name in sent.headers) else [("Accept", "*/*")]),
-        ("Accept-Encoding", ACCEPT_ENCODING),
-        ("Connection", "close"),
-        *([("Cookie", "; ".join(all_cookies))] if all_cookies else []),
-        *((name, value) for name, value in sent.headers.items() if signer is None or name.lower() not in HEADERS),
-        *([] if signer is None else signer.headers(parts.netloc)),
-        *([] if sent.method == "GET" else [("Content-Length", str(len(sent.body)))]),
-        *([] if proxy is None else proxy.headers),
-    ]
-    request = h11.Request(
-        method=sent.method,
-        target=path if proxy is None else f"{parts.scheme}://{parts.netloc}{path}",
-        headers=[(name.encode(), value.encode("latin-1")) for name, value in fields],
-    )
-    await stream.send(http.send(request) + (http.send(h11.Data(data=sent.body)) or b"") + http.send(h11.EndOfMessage()))
-    response = await _read_head(stream, http, caps)
-    if proxy is not None and response.status_code == _PROXY_AUTHENTICATION_REQUIRED:
-        raise _proxy_error(response.status_code)
-    headers = _decode_headers(response)
-    cookies.extract(url, [value.decode("latin-1") for name, value in response.headers if name == b"set-cookie"])
-    location = _redirect_target(url, response)
-    has_body = location is None and response.status_code in body_of and response.status_code not in _WITHOUT_BODY
-    if has_body and skip_body is not None and response.status_code < 300:
-        has_body = not skip_body(headers.get("content-type", ""))
-    body = await _read_body(stream, http, headers, caps) if has_body else b""
-    return Hop(
-        url=url, status=response.status_code, headers=headers, location=location, body=body, head=_format_head(response)
-    )
-
-
-async def _read_head(stream: ByteStream, http: h11.Connection, caps: Caps) -> h11.Response:
-    buffer = b""
-    while True:
-        buffer = buffer.lstrip(b"\r\n")
-        end = END_OF_HEAD.search(buffer)
-        if end is None:
-            if len(buffer) > MAX_HEADER_BYTES:
-                raise TaskFailed(Reason.TOO_LARGE, f"the response headers exceed {MAX_HEADER_BYTES} bytes")
-            try:
-                buffer += await _read_more(stream, caps)
-            except anyio.EndOfStream as exc:
-                raise h11.RemoteProtocolError("the connection closed before the end of the headers") from exc
-            continue
-        http.receive_data(repair_head(buffer[: end.end()]))
-        buffer = buffer[end.end() :]
-        event = http.next_event()
-        if isinstance(event, h11.Response):
-            if buffer:
-                http.receive_data(buffer)
-            return event
-        if not isinstance(event, h11.InformationalResponse) or event.status_code == _SWITCHING_PROTOCOLS:
-            raise h11.RemoteProtocolError("no HTTP response was received")
-
-
-async def _read_more(stream: ByteStream, caps: Caps) -> bytes:
-    data = await stream.receive(_READ_BYTES)
-    caps.count(len(data))
-    return data
-
-
-async def _read_body(stream: ByteStream, http: h11.Connection, headers: Mapping[str, str], caps: Caps) -> bytes:
-    inflater = Inflater(headers.get("content-encoding", ""), max_bytes=caps.max_decompressed_bytes)
-    try:
-        # h11 has validated the number. Checking it first avoids downloading a body that would be discarded.
-        if not caps.truncate and int(headers.get("content-length", "0")) > caps.max_bytes:
-            raise TaskFailed(Reason.TOO_LARGE, f"Content-Length is over {caps.max_bytes} bytes")
-        if "transfer-encoding" in headers:  # h11 has rejected every coding but "chunked"
-            await _read_chunks(stream, http.trailing_data[0], ChunkedDecoder(inflater.feed), caps)
-            return inflater.finish()
-        while True:
-            event = http.next_event()
-            if event is h11.NEED_DATA:
-                await _receive(stream, http, caps)
-            elif isinstance(event, h11.Data):
-                inflater.feed(bytes(event.data))
-            else:
-                return inflater.finish()
-    except (h11.RemoteProtocolError, anyio.BrokenResourceError):
-        if not inflater.is_whole():
-            raise
-        return inflater.so_far()
-    except TaskFailed as exc:
-        if caps.truncate and exc.reason == Reason.TOO_LARGE:
-            return inflater.so_far()
-        raise
-
-
-async def _read_chunks(stream: ByteStream, data: bytes, decoder: ChunkedDecoder, caps: Caps) -> None:
-    try:
-        while not decoder.feed(data):
-            data = await _read_more(stream, caps)
-    except anyio.EndOfStream as exc:
-        raise h11.RemoteProtocolError("the connection closed before the last chunk") from exc
-
-
-async def _receive(stream: ByteStream, http: h11.Connection, caps: Caps) -> None:
-    try:
-        data = await _read_more(stream, caps)
-    except anyio.EndOfStream:
-        data = b""  # h11 decides whether the response is complete
-    http.receive_data(data)
-
-
-def _decode_headers(response: h11.Response) -> dict[str, str]:
-    headers: dict[str, str] = {}
-    for raw_name, raw_value in response.headers:
-        name, value = raw_name.decode("ascii"), raw_value.decode("latin-1")
-        headers[name] = f"{headers[name]}, {value}" if name in headers else value
-    return headers
-
-
-def _format_head(response: h11.Response) -> str:
+def _format_head(head: Head) -> str:
     """Format a response head for the manifest, without secret headers."""
-    lines = [b"HTTP/%s %d %s" % (response.http_version, response.status_code, response.reason[:MAX_PHRASE_BYTES])]
-    fields = zip(response.headers, response.headers.raw_items(), strict=True)
-    lines += [b"%s: %s" % raw_field for (name, _), raw_field in fields if name.decode("ascii") not in SECRET_HEADERS]
-    return b"\r\n".join(lines).decode("latin-1")
+    lines = [f"{name}: {value}" for name, value in head.fields if name.lower() not in SECRET_HEADERS]
+    return "\r\n".join([f"HTTP/{head.version} {head.status} {head.phrase[:MAX_PHRASE_BYTES]}", *lines])
 
 
-def _redirect_target(url: str, response: h11.Response) -> str | None:
+def _redirect_target(url: str, head: Head) -> str | None:
     """Return the canonical redirect target of a response, or None.
 
     Raises:
         TaskFailed: With reason ``bad_redirect``.
     """
-    locations = {value for name, value in response.headers if name == b"location" and value}
-    if response.status_code not in _REDIRECTS or not locations:
+    locations = {value.encode("latin-1") for value in head.get_all("location") if value}
+    if head.status not in _REDIRECTS or not locations:
         return None
     if len(locations) > 1:
         raise TaskFailed(Reason.BAD_REDIRECT, f"{url[:200]} sent {len(locations)} different Location headers")
@@ -486,9 +436,3 @@ def resolve_redirect(url: str, reference: str) -> str:
         return canonical(join_url(url, reference))
     except MalformedInput as exc:
         raise TaskFailed(Reason.BAD_REDIRECT, f"{url[:200]} redirects to {reference[:200]!r}: {exc}") from exc
-
-
-def _root_cause(exc: BaseException) -> str:
-    while exc.__cause__ is not None:
-        exc = exc.__cause__
-    return str(exc) or type(exc).__name__

@@ -155,11 +155,11 @@ async def test_4xx_body_is_ignored(site: Site, pages: dict[str, Page], broken: b
 @pytest.mark.parametrize(
     ("response", "reason", "message"),
     [
-        (head(200, {"Content-Length": "100"}) + RULES[:20], "unreachable", "sent invalid HTTP"),
+        (head(200, {"Content-Length": "100"}) + RULES[:20], "unreachable", "the response is incomplete"),
         (reply(gzip.compress(RULES)[:-12], headers={"Content-Encoding": "gzip"}), "unreachable", "ended early"),
         (reply(b"\x1f\x8b\x08" + RULES, headers={"Content-Encoding": "gzip"}), "bad_encoding", "header flags"),
         (b"", "unreachable", "127.0.0.1"),
-        (b"220 mail.example ESMTP\r\n", "unreachable", "sent invalid HTTP"),
+        (b"220 mail.example ESMTP\r\n", "unreachable", "the response is incomplete"),
     ],
     ids=["cut", "cut-gzip", "spoilt-gzip", "nothing", "no-http"],
 )

@@ -13,7 +13,7 @@ from tests.sites import Page, Site, head, open_site, reply
 #: Broken robots.txt responses, keyed by the expected error text.
 BROKEN: dict[str, Page] = {
     "returned HTTP 503": reply(status=503),
-    "peer closed connection without sending complete message body": head(200, {"Content-Length": "99"}) + b"User-agent",
+    "the response is incomplete": head(200, {"Content-Length": "99"}) + b"User-agent",
     "bad_encoding": reply(gzip.compress(b"")[:10] + b"\xff" * 40, headers={"Content-Encoding": "gzip"}),
     "unreachable": b"",
 }

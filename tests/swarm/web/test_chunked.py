@@ -1,9 +1,10 @@
 from __future__ import annotations
 
-import h11
 import pytest
 
+from swarm.web.capture import TaskFailed
 from swarm.web.chunked import ChunkedDecoder
+from swarm.web.head import ProtocolError
 
 
 @pytest.mark.parametrize("size", [1, 2, 5, 100])
@@ -16,5 +17,5 @@ def test_chunks_are_decoded_however_the_stream_is_split(size: int) -> None:
 
 @pytest.mark.parametrize("stream", [b"-1\r\n", b"1 2\r\n", b"\r\n", b"1\r\na0\r\n", b"1" * 70_000], ids=len)
 def test_invalid_framing_is_an_error(stream: bytes) -> None:
-    with pytest.raises(h11.RemoteProtocolError):
+    with pytest.raises((ProtocolError, TaskFailed)):
         ChunkedDecoder(bytearray().extend).feed(stream)

@@ -115,7 +115,6 @@ async def test_default_request_headers() -> None:
         "user-agent": f"task-swarm/{swarm.__version__} (+https://example.org/bot; worker 0x71C7656E)",
         "accept": "*/*",
         "accept-encoding": "gzip, deflate",
-        "connection": "close",
     }
 
 

@@ -1,7 +1,8 @@
 from __future__ import annotations
 
+import contextlib
 import socket
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from ipaddress import IPv4Address, IPv6Address, IPv6Network
 
 import pytest
@@ -11,7 +12,8 @@ from hypothesis import strategies as st
 
 from swarm.errors import ConfigurationError
 from swarm.web.capture import TaskFailed
-from swarm.web.guard import Guard, dial, why_refused
+from swarm.web.connection import dial
+from swarm.web.guard import Guard, why_refused
 from tests.patience import TEST_TIMEOUT_S
 from tests.sites import open_site, reply
 
@@ -177,20 +179,30 @@ async def test_closed_port_fails_with_connect() -> None:
     assert "Connection refused" in failed.value.detail
 
 
-async def test_an_address_that_never_answers_fails_with_timeout(autojump_clock: trio.testing.MockClock) -> None:
-    import socket
-
-    with socket.create_server(("127.0.0.1", 0), backlog=0) as full:
-        port = full.getsockname()[1]
-        fillers = [socket.socket() for _ in range(4)]
-        for filler in fillers:
+@contextlib.contextmanager
+def open_silent_port(address: str, port: int = 0) -> Iterator[int]:
+    """Listen with a full accept queue, so that further connection attempts hang."""
+    with contextlib.ExitStack() as stack:
+        server = stack.enter_context(socket.create_server((address, port), backlog=0))
+        for _ in range(4):
+            filler = stack.enter_context(socket.socket())
             filler.setblocking(False)
-            filler.connect_ex(("127.0.0.1", port))  # the queue is full: further ones hang
-        try:
-            with pytest.raises(TaskFailed) as failed:
-                await dial(["127.0.0.1"], port, timeout_s=10)
-        finally:
-            for filler in fillers:
-                filler.close()
+            filler.connect_ex(server.getsockname())
+        yield server.getsockname()[1]
+
+
+@pytest.mark.parametrize("count", [1, 3])
+async def test_silent_addresses_fail_with_timeout(count: int, autojump_clock: trio.testing.MockClock) -> None:
+    with open_silent_port("127.0.0.1") as port, pytest.raises(TaskFailed) as failed:
+        await dial(["127.0.0.1"] * count, port, timeout_s=10)
 
     assert failed.value.reason == "timeout"
+
+
+async def test_ipv4_is_tried_after_one_silent_ipv6_address(autojump_clock: trio.testing.MockClock) -> None:
+    autojump_clock.autojump_threshold = 0.05
+    with open_site({}) as site, open_silent_port("127.0.0.2", site.port):
+        connection = await dial([*["::ffff:127.0.0.2"] * 3, "127.0.0.1"], site.port, timeout_s=10)
+        connection.close()
+
+    assert trio.current_time() <= 0.25

@@ -1,22 +1,15 @@
 from __future__ import annotations
 
-import h11
 import pytest
 
-from swarm.web.head import repair_head
-
-REQUEST = h11.Request(method="GET", target="/", headers=[("Host", "shop.example")])
+from swarm.web.head import ProtocolError, parse_head, repair_head
 
 
-def read(head: bytes) -> h11.Response:
-    """Repair a head and parse it with h11."""
-    http = h11.Connection(h11.CLIENT)
-    http.send(REQUEST)
-    http.send(h11.EndOfMessage())
-    http.receive_data(repair_head(head))
-    response = http.next_event()
-    assert isinstance(response, h11.Response)
-    return response
+def read(head: bytes) -> list[tuple[bytes, bytes]]:
+    """Parse the head of a 200 response and return its headers."""
+    parsed = parse_head(head)
+    assert parsed.status == 200
+    return [(name.lower().encode(), value.encode()) for name, value in parsed.fields]
 
 
 @pytest.mark.parametrize(
@@ -31,8 +24,8 @@ def read(head: bytes) -> h11.Response:
     ],
 )
 def test_lenient_status_line(first: bytes) -> None:
-    response = read(first + b"\r\nX-One: 1\r\n\r\n")
-    assert (response.status_code, list(response.headers)) == (200, [(b"x-one", b"1")])
+    headers = read(first + b"\r\nX-One: 1\r\n\r\n")
+    assert headers == [(b"x-one", b"1")]
 
 
 @pytest.mark.parametrize(
@@ -50,13 +43,13 @@ def test_lenient_status_line(first: bytes) -> None:
 )
 @pytest.mark.parametrize("end", [b"\r\n", b"\n"], ids=["crlf", "lf"])
 def test_invalid_header_line_is_dropped(line: bytes, end: bytes) -> None:
-    response = read(end.join([b"HTTP/1.1 200 OK", b"X-One: 1", line, b"X-Two: 2", b"", b""]))
-    assert list(response.headers) == [(b"x-one", b"1"), (b"x-two", b"2")]
+    headers = read(end.join([b"HTTP/1.1 200 OK", b"X-One: 1", line, b"X-Two: 2", b"", b""]))
+    assert headers == [(b"x-one", b"1"), (b"x-two", b"2")]
 
 
 def test_a_header_is_read_with_its_spaces_and_folds() -> None:
-    response = read(b"HTTP/1.1 200 OK\r\nX-One : 1 \r\nX-Two:2\r\n  and\r\n\tmore\r\nX-Three:\x0c3\r\nX-Four:\r\n\r\n")
-    assert list(response.headers) == [(b"x-one", b"1"), (b"x-two", b"2 and more"), (b"x-three", b"3"), (b"x-four", b"")]
+    headers = read(b"HTTP/1.1 200 OK\r\nX-One : 1 \r\nX-Two:2\r\n  and\r\n\tmore\r\nX-Three:\x0c3\r\nX-Four:\r\n\r\n")
+    assert headers == [(b"x-one", b"1"), (b"x-two", b"2 and more"), (b"x-three", b"3"), (b"x-four", b"")]
 
 
 @pytest.mark.parametrize(
@@ -75,7 +68,7 @@ def test_a_header_is_read_with_its_spaces_and_folds() -> None:
     ],
 )
 def test_duplicate_or_invalid_length_is_tolerated(lines: list[bytes], expected: list[tuple[bytes, bytes]]) -> None:
-    assert list(read(b"\r\n".join([b"HTTP/1.1 200 OK", *lines, b"", b""])).headers) == expected
+    assert read(b"\r\n".join([b"HTTP/1.1 200 OK", *lines, b"", b""])) == expected
 
 
 @pytest.mark.parametrize(
@@ -91,13 +84,13 @@ def test_duplicate_or_invalid_length_is_tolerated(lines: list[bytes], expected: 
     ],
 )
 def test_lengths_that_contradict_each_other_are_refused(lines: list[bytes]) -> None:
-    with pytest.raises(h11.RemoteProtocolError):
+    with pytest.raises(ProtocolError):
         read(b"\r\n".join([b"HTTP/1.1 200 OK", *lines, b"", b""]))
 
 
 @pytest.mark.parametrize("head", [b"SSH-2.0-OpenSSH_9.2\r\n\r\n", b"HTTP/1.1 OK\r\n\r\n", b"HTTP/1.1 2000 OK\r\n\r\n"])
 def test_non_http_response_is_rejected(head: bytes) -> None:
-    with pytest.raises(h11.RemoteProtocolError):
+    with pytest.raises(ProtocolError):
         read(head)
 
 

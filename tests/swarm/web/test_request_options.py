@@ -204,6 +204,7 @@ def join(client: socket.socket, address: tuple[str, int]) -> None:
 def serving(handler: type[socketserver.BaseRequestHandler]) -> Iterator[str]:
     """Run a loopback server and yield its address."""
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), handler) as server:
+        server.daemon_threads = True  # a tunnel stays open while it is pooled
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         yield f"127.0.0.1:{server.server_address[1]}"

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import ssl
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
+from swarm.net.certificates import trust_certificates
 from swarm.web.agent import trusted_cas
 from tests.sites import certificate, open_site, reply
 from tests.swarm.web.test_request_options import tried
@@ -29,3 +31,15 @@ def test_tls_settings_accept_what_browsers_accept() -> None:
     names = {cipher["name"] for cipher in context.get_ciphers()}
     assert names >= {"AES128-GCM-SHA256", "AES256-SHA", "ECDHE-RSA-AES128-SHA"}
     assert not context.verify_flags & ssl.VERIFY_X509_STRICT
+
+
+@pytest.mark.parametrize("create", [trusted_cas, trust_certificates])
+def test_ca_bundle_is_loaded_on_first_use(create: Callable[[Path], ssl.SSLContext], tmp_path: Path) -> None:
+    certificate(tmp_path, "127.0.0.1")
+    context = create(tmp_path / "certificate.pem")
+    assert (context.verify_mode, context.check_hostname) == (ssl.CERT_REQUIRED, True)
+    assert context.cert_store_stats()["x509"] == 1
+
+    context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname="shop.example")
+    assert context.cert_store_stats()["x509"] > 50
+    assert create(tmp_path / "certificate.pem") is context
