@@ -6,6 +6,7 @@ pytest-trio's trio mode is not used because it also marks synchronous tests.
 
 from __future__ import annotations
 
+import gc
 import inspect
 import logging
 import os
@@ -34,6 +35,9 @@ sys.dont_write_bytecode = False
 # Background jobs ignore SIGINT, and the subprocesses that tests interrupt would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+# Frequent garbage collections are costly with thousands of tests and modules in memory.
+gc.set_threshold(20_000)
 
 ALLOWED_SETTINGS = frozenset({"SWARM_KUBO"})
 
@@ -96,6 +100,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if grouped_id := vars(item).get("_nodeid"):
             item._id = type(item.id).parse(grouped_id)
+
+
+def pytest_collection_finish() -> None:
+    gc.freeze()
 
 
 def _is_async(test: object) -> bool:

@@ -29,7 +29,7 @@ def _shop(scene: Scene, *args: str, products: int = PRODUCTS) -> tuple[str, Path
 
 def _crawl(scene: Scene, name: str, url: str, *options: str) -> ChildProcess:
     homes = {f"XDG_{name}_HOME": str(scene.directory / name.lower()) for name in ("CONFIG", "DATA", "STATE")}
-    argv = [*command("swarm"), "crawl", url, *FIELDS, "--rate", "0", "--allow-private", "on", *options]
+    argv = ["swarm", "crawl", url, *FIELDS, "--rate", "0", "--allow-private", "on", *options]
     return scene.start(name, argv, env={**homes, "SWARM_PROFILE": str(scene.directory / "none.json")})
 
 
@@ -63,7 +63,7 @@ def test_interrupted_crawl_resumes_and_yields_each_page_once(scene: Scene) -> No
     homes = {f"XDG_{name}_HOME": str(scene.directory / name.lower()) for name in ("CONFIG", "DATA", "STATE")}
     env = {**homes, "SWARM_PROFILE": str(scene.directory / "none.json")}
     job = output.partition("swarm results ")[2].partition("'")[0]
-    parsed = scene.start("parse", [*command("swarm"), "parse", job, "-e", "picture=img::attr(src)"], env=env)
+    parsed = scene.start("parse", ["swarm", "parse", job, "-e", "picture=img::attr(src)"], env=env)
     assert parsed.wait(TEST_TIMEOUT_S) == 0
     assert parsed.out.read_text().count(f'"{url}/img/') == PRODUCTS
     assert Counter(log.read_text().split()) == requests  # parsing uses stored pages only
@@ -158,21 +158,35 @@ def test_submit_works_without_a_swarm(scene: Scene) -> None:
     submitted = scene.start("submit", [*command("swarm"), "submit", *urls, "-e", "title=h1::text"], env=env)
     assert submitted.wait(TEST_TIMEOUT_S) == 0
     job = submitted.out.read_text().strip()
-    results = scene.start("results", [*command("swarm"), "results", job, "--failed"], env=env)
+    results = scene.start("results", ["swarm", "results", job, "--failed"], env=env)
     assert results.wait(TEST_TIMEOUT_S) == 0
     assert results.out.read_text().count("address_refused") == 3  # private addresses are blocked by default
     assert "pass --allow-private on to crawl" in submitted.log.read_text()
     options = ["-e", "title=h1::text", "--allow-private", "on", "--rate", "0"]
-    again = scene.start("again", [*command("swarm"), "submit", *urls, *options], env=env)
+    again = scene.start("again", ["swarm", "submit", *urls, *options], env=env)
     assert again.wait(TEST_TIMEOUT_S) == 0
     assert "3 completed" in again.log.read_text()
     assert "no live worker" not in again.log.read_text()  # although the first command's worker has exited
-    crawled = scene.start("crawl", [*command("swarm"), "crawl", f"{site}/", "-e", "title=h1::text"], env=env)
+    crawled = scene.start("crawl", ["swarm", "crawl", f"{site}/", "-e", "title=h1::text"], env=env)
     assert crawled.wait(TEST_TIMEOUT_S) == 1
     assert "--allow-private on" in crawled.log.read_text()
-    detached = scene.start("detached", [*command("swarm"), "submit", "--detach", *urls], env=env)
+    detached = scene.start("detached", ["swarm", "submit", "--detach", *urls], env=env)
     assert detached.wait(TEST_TIMEOUT_S) == 2
     assert "swarm-root run" in detached.log.read_text()
+
+
+def test_submit_exports_rows_and_reports_failures(scene: Scene) -> None:
+    site, table = scene.site("--pages", "2").rstrip("/"), scene.directory / "rows.csv"
+    env = {f"XDG_{name}_HOME": str(scene.directory / name.lower()) for name in ("CONFIG", "DATA", "STATE")}
+    urls = [f"{site}/item/1", f"{site}/item/2", f"{site}/missing"]
+    options = ["-e", "title=h1::text", "--allow-private", "on", "--rate", "0", "--wait", "-o", str(table)]
+
+    submitted = scene.start("submit", ["swarm", "submit", *urls, *options], env=env)
+
+    assert submitted.wait(TEST_TIMEOUT_S) == 4, submitted.tail()
+    assert sorted(row["_url"] for row in csv.DictReader(table.read_text().splitlines())) == urls[:2]
+    assert urls[2] in submitted.log.read_text()
+    assert "root_stopped" in (scene.directory / "data/task-swarm/local/root.log").read_text()
 
 
 def test_python_api_crawls_and_resumes(scene: Scene) -> None:
