@@ -378,9 +378,8 @@ class Ledger:
                 await self.call(Forget(tasks=tuple(records), ended_before=before, records=tuple(records.values())))
 
     async def _delete_empty_queues(self) -> None:
-        last_event = await self.read(LedgerReader.last_event_id)
         if queues := await self.read(LedgerReader.empty_queues):
-            await self.call(ClearLanes(lanes=tuple(queues), last_event=last_event))
+            await self.call(ClearLanes(lanes=tuple(queues)))
 
     # ── shutdown ──────────────────────────────────────────────────────────────────────────────────────────────────
 

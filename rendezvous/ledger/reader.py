@@ -108,7 +108,7 @@ class LedgerReader(TaskReader, ScheduleReader, WorkerReader, RuleReader, ResultR
         # Use the queue heads, because min(seq) over ready tasks would scan past every finished task.
         sql = """
             SELECT events.at FROM tasks JOIN events ON events.id = tasks.last_event
-            WHERE tasks.seq = (SELECT min(head_seq) FROM lanes)
+            WHERE tasks.seq = (SELECT min(head_seq) FROM lanes WHERE head_seq IS NOT NULL)
         """
         row = self._database.row(sql)
         return None if row is None else float(row.at)
@@ -116,10 +116,8 @@ class LedgerReader(TaskReader, ScheduleReader, WorkerReader, RuleReader, ResultR
     def ready_by_host(self, limit: int) -> list[tuple[str, int]]:
         """Return the hosts with the most ready tasks, and their counts."""
         sql = """
-            SELECT hosts.host, CAST(sum(ready.tasks) AS BIGINT) AS tasks
-            FROM (SELECT lane, count(*) AS tasks FROM tasks WHERE status = 'pending' GROUP BY lane) ready
-            JOIN lanes ON lanes.n = ready.lane
-            JOIN hosts ON hosts.n = lanes.host
+            SELECT hosts.host, CAST(sum(ready_count) AS BIGINT) AS tasks
+            FROM lanes JOIN hosts ON hosts.n = lanes.host WHERE head_seq IS NOT NULL
             GROUP BY hosts.host ORDER BY 2 DESC, 1 LIMIT :limit
         """
         rows = self._database.rows(sql, limit=limit)
@@ -127,6 +125,5 @@ class LedgerReader(TaskReader, ScheduleReader, WorkerReader, RuleReader, ResultR
 
     def empty_queues(self) -> list[int]:
         """Return the numbers of the host queues that no task refers to."""
-        # With NOT IN, PostgreSQL would rescan all tasks for each queue.
-        sql = "SELECT n FROM lanes WHERE head_seq IS NULL EXCEPT SELECT lane FROM tasks LIMIT 10000"
+        sql = "SELECT n FROM lanes WHERE task_count = 0 LIMIT 10000"
         return [row.n for row in self._database.rows(sql)]

@@ -231,6 +231,9 @@ def check_consistency(world: World) -> None:
             lane: (rank, seq)
             for lane, rank, seq in rows("SELECT n, head_rank, head_seq FROM lanes WHERE head_seq IS NOT NULL")
         } == heads
+        assert rows("SELECT n, task_count, ready_count FROM lanes WHERE task_count <> 0 ORDER BY n") == rows(
+            "SELECT lane, count(*), count(*) FILTER (WHERE status = 'pending') FROM tasks GROUP BY lane ORDER BY lane"
+        )
         histories: dict[int, list[Any]] = {}
         for event in rows("SELECT * FROM events ORDER BY id"):
             histories.setdefault(event.seq, []).append(event)

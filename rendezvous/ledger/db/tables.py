@@ -276,12 +276,12 @@ field_warnings = Table(
 )
 partial("field_warnings_lasting", field_warnings.c.job, where="ended IS NULL")
 
+#: Inline manifests. Unlike other tables with a text key, this one has a rowid: its rows are too large for index pages.
 manifests = Table(
     "manifests",
     metadata,
     Column("cid", String, primary_key=True),
     Column("body", LargeBinary, nullable=False),
-    sqlite_with_rowid=False,
 )
 
 #: Completions signed by workers. ``acceptance`` is the root's signature (JSON), created on first request.
@@ -346,6 +346,9 @@ lanes = Table(
     Column("head_seq", Number),
     #: The time at which the host accepts requests again, or NULL if it does now.
     Column("opens_at", Double),
+    #: The number of unarchived tasks that refer to this queue, and how many of them are pending.
+    Column("task_count", Number, nullable=False, server_default=text("0")),
+    Column("ready_count", Number, nullable=False, server_default=text("0")),
     Index("lanes_of_host", "host", "demand", unique=True),
 )
 partial(
@@ -355,7 +358,8 @@ partial(
     lanes.c.head_seq,
     where="head_seq IS NOT NULL AND opens_at IS NULL",
 )
-partial("hosts_delayed", hosts.c.n, where="unfinished IS NOT NULL")
+partial("lanes_by_head", lanes.c.head_seq, where="head_seq IS NOT NULL")
+partial("lanes_empty", lanes.c.n, where="task_count = 0")
 partial("hosts_apart", hosts.c.n, where="apart IS NOT NULL")
 partial("hosts_slow", hosts.c.n, where="slow_until IS NOT NULL")
 partial("lanes_closed", lanes.c.opens_at, where="opens_at IS NOT NULL")

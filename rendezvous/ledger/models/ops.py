@@ -403,10 +403,10 @@ class Forget(Operation[int], frozen=True, kw_only=True):
 
 
 class ClearLanes(Operation[None], frozen=True, kw_only=True):
-    """Delete host queues that were empty as of ``last_event``, unless they have been used since."""
+    """Delete these host queues if they are empty. ``last_event`` is accepted for compatibility and ignored."""
 
     lanes: tuple[int, ...]
-    last_event: int
+    last_event: int = 0
 
 
 class HoldHost(Operation[None], frozen=True, kw_only=True):

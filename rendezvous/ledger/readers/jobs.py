@@ -18,9 +18,7 @@ from swarm.wire import MAX_INT, JobView, Page
 __all__ = ["JOBS_SEARCHED", "STEP_S", "FailureSummary", "HostBacklog", "JobReader", "slowest_s"]
 
 MAX_SITES: Final = 100
-#: The number of hosts considered per job when listing many jobs.
-SITES_LISTED: Final = 20
-#: The number of tasks sampled to find those that are delayed or queued behind another job.
+#: The number of tasks or host queues sampled to find the hosts that a job is waiting for.
 TASK_SAMPLE: Final = 1_000
 #: The interval between progress samples of a running job.
 STEP_S: Final = 10.0
@@ -193,12 +191,12 @@ class JobReader(RunReader):
         Tasks that are delayed or queued behind another job may be undercounted.
         """
         sql = """
-            SELECT hosts.host, hosts.rate_per_s, tasks.id AS task, (
-                SELECT count(*) FROM (
-                    SELECT 1 FROM tasks ready WHERE ready.lane = lanes.n AND ready.status = 'pending' LIMIT :limit
-                ) capped) AS tasks
-            FROM lanes JOIN tasks ON tasks.seq = lanes.head_seq JOIN hosts ON hosts.n = lanes.host
-            WHERE lanes.head_seq IS NOT NULL AND tasks.job = (SELECT n FROM jobs WHERE id = :job) LIMIT :sites
+            SELECT hosts.host, hosts.rate_per_s, tasks.id AS task, ready_count AS tasks FROM (
+                SELECT host, head_seq, ready_count, (SELECT job FROM tasks WHERE seq = head_seq) AS job FROM lanes
+                WHERE head_seq >= (SELECT min(seq) FROM tasks WHERE job = (SELECT n FROM jobs WHERE id = :job))
+                ORDER BY head_seq LIMIT :window) heads
+            JOIN tasks ON tasks.seq = head_seq JOIN hosts ON hosts.n = heads.host
+            WHERE heads.job = (SELECT n FROM jobs WHERE id = :job) LIMIT :sites
         """
         unfinished_sql = """
             SELECT CAST(coalesce(sum(tasks), 0) AS BIGINT) AS tasks FROM job_counts
@@ -206,11 +204,9 @@ class JobReader(RunReader):
         """
         max_count = min(MAX_COUNT, self._database.row(unfinished_sql, job=job).tasks)
         sites: dict[str, HostBacklog] = {}
-        for row in self._database.rows(sql, job=job, limit=max_count, sites=MAX_SITES):
-            site = HostBacklog(**row._asdict())
-            if site.host in sites:  # the host has one queue per set of requirements
-                site = attrs.evolve(site, tasks=min(max_count, site.tasks + sites[site.host].tasks))
-            sites[site.host] = site
+        for row in self._database.rows(sql, job=job, window=TASK_SAMPLE, sites=MAX_SITES):
+            tasks = row.tasks + (sites[row.host].tasks if row.host in sites else 0)  # one queue per set of requirements
+            sites[row.host] = HostBacklog(**row._asdict() | {"tasks": min(max_count, tasks)})
         sql = """
             SELECT hosts.host, hosts.rate_per_s, min(capped.id) AS task, count(*) AS tasks FROM (
                 SELECT id, lane FROM (
@@ -228,23 +224,20 @@ class JobReader(RunReader):
         return sorted(sites.values(), key=lambda site: (-site.tasks, site.host))
 
     def slowest_sites(self, jobs: Iterable[JobId]) -> dict[JobId, float]:
-        """Return each job's minimum remaining time, based on its ``SITES_LISTED`` host queues that open last."""
+        """Return each job's minimum remaining time, based on the host queues that are oldest or open last."""
         sql = """
-            SELECT job, max(tasks / rate_per_s) AS lasts_s FROM (
-                SELECT heads.job, hosts.rate_per_s, (
-                    SELECT count(*) FROM (
-                        SELECT 1 FROM tasks ready WHERE ready.lane = heads.n AND ready.status = 'pending' LIMIT :limit
-                    ) capped) AS tasks
-                FROM (
-                    SELECT lanes.n, lanes.host, jobs.id AS job, row_number() OVER (
-                        PARTITION BY jobs.id ORDER BY coalesce(lanes.opens_at, 0) DESC) AS place
-                    FROM lanes JOIN tasks ON tasks.seq = lanes.head_seq JOIN jobs ON jobs.n = tasks.job
-                    WHERE lanes.head_seq IS NOT NULL AND jobs.id IN (SELECT value FROM json_each(:jobs))
-                ) heads JOIN hosts ON hosts.n = heads.host
-                WHERE place <= :sites AND hosts.rate_per_s > 0
-            ) sites GROUP BY job
+            SELECT jobs.id AS job, max(CASE WHEN ready_count < :limit THEN ready_count ELSE :limit END / rate_per_s)
+                AS lasts_s
+            FROM (
+                SELECT host, ready_count, (SELECT job FROM tasks WHERE seq = head_seq) AS job FROM lanes WHERE n IN (
+                    SELECT n FROM (
+                        SELECT n FROM lanes WHERE head_seq IS NOT NULL ORDER BY head_seq LIMIT :window) oldest
+                    UNION SELECT n FROM (
+                        SELECT n FROM lanes WHERE opens_at IS NOT NULL ORDER BY opens_at DESC LIMIT :window) closed)
+            ) heads JOIN hosts ON hosts.n = heads.host JOIN jobs ON jobs.n = heads.job
+            WHERE rate_per_s > 0 AND jobs.id IN (SELECT value FROM json_each(:jobs)) GROUP BY jobs.id
         """
-        rows = self._database.rows(sql, jobs=list(jobs), limit=MAX_COUNT, sites=SITES_LISTED)
+        rows = self._database.rows(sql, jobs=list(jobs), limit=MAX_COUNT, window=TASK_SAMPLE)
         return {row.job: row.lasts_s for row in rows}
 
     def counts(self) -> dict[Status, int]:

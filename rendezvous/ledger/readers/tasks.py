@@ -290,12 +290,13 @@ class TaskReader(Reader):
             The records by task ID, and the next cursor, which is None on the last page.
         """
         sql = """
-            SELECT tasks.id FROM tasks JOIN task_bodies ON task_bodies.seq = tasks.seq
-            WHERE tasks.seq > :after AND tasks.finished_at < :before AND tasks.status IN ('completed', 'cancelled')
-                AND tasks.finished_at + task_bodies.dedupe_ttl_s < :now AND tasks.reward_wei = '0'
-                AND NOT EXISTS (SELECT 1 FROM receipts WHERE receipts.task = tasks.id)
-            ORDER BY tasks.seq LIMIT :limit
+            SELECT tasks.id, tasks.seq, created_at, finished_at < :before AND status IN ('completed', 'cancelled')
+                AND finished_at + dedupe_ttl_s < :now AND reward_wei = '0'
+                AND (SELECT count(*) FROM receipts WHERE receipts.task = tasks.id) = 0 AS is_due
+            FROM tasks JOIN task_bodies ON task_bodies.seq = tasks.seq
+            WHERE tasks.seq > :after ORDER BY tasks.seq LIMIT :limit
         """
-        candidates = self._database.rows(sql, after=after, before=before, now=now, limit=limit)
-        rows = self._task_rows([row.id for row in candidates])
-        return {row.id: pack(row, self.history(row.id)) for row in rows}, rows[-1].seq if len(rows) == limit else None
+        page = self._database.rows(sql, after=after, before=before, now=now, limit=limit)
+        rows = self._task_rows([row.id for row in page if row.is_due])
+        has_more = len(page) == limit and page[-1].created_at < before  # later tasks are newer still
+        return {row.id: pack(row, self.history(row.id)) for row in rows}, page[-1].seq if has_more else None

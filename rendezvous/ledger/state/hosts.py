@@ -49,7 +49,10 @@ UPDATE_HOST: Final = Sql("""
         share = :share, share_until = :share_until
     WHERE hosts.n = :n
 """)
-DELAYED_HOSTS: Final = Sql("SELECT n FROM hosts WHERE unfinished IS NOT NULL")
+DELAYED_HOSTS: Final = Sql("""
+    SELECT n, host, tokens, refilled_at, rate_per_s, burst, held_until, held_why, paused, unfinished, share, share_until
+    FROM json_each(:numbers) AS j JOIN hosts ON hosts.n = j.value WHERE unfinished IS NOT NULL
+""")
 UNFINISHED_OF_HOST: Final = Sql("""
     SELECT count(*) FROM lanes JOIN tasks ON tasks.lane = lanes.n AND tasks.status = 'active' WHERE lanes.host = :host
 """)
@@ -57,7 +60,9 @@ UNFINISHED_OF_HOST: Final = Sql("""
 REQUIREMENTS: Final = Sql("SELECT demands.key, n FROM json_each(:keys) AS j JOIN demands ON demands.key = j.value")
 INSERT_REQUIREMENTS: Final = Sql("INSERT INTO demands (n, key) VALUES (:n, :key)")
 INSERT_QUEUE: Final = Sql("INSERT INTO lanes (n, demand, host, opens_at) VALUES (:n, :demand, :host, :opens_at)")
-CLOSE_QUEUES: Final = Sql("UPDATE lanes SET opens_at = :opens_at WHERE lanes.host = :host")
+CLOSE_QUEUES: Final = Sql("""
+    UPDATE lanes SET opens_at = :opens_at WHERE lanes.host = :host AND coalesce(lanes.opens_at, :opens_at) IS NOT NULL
+""")
 OPEN_QUEUES: Final = Sql("UPDATE lanes SET opens_at = NULL WHERE opens_at <= :now")
 SET_QUEUE: Final = Sql("UPDATE tasks SET lane = :lane, passed_until = :passed_until WHERE seq = :seq")
 
@@ -222,7 +227,7 @@ class Hosts:
         """Save buckets by host number, and open or close the hosts' queues accordingly."""
         tx = self._tx
         rows = [
-            attrs.asdict(bucket)
+            attrs.asdict(bucket, recurse=False)
             | {
                 "n": number,
                 "paused": 1 if bucket.paused else None,
@@ -336,10 +341,15 @@ class Hosts:
         }
         if not changed or not self._tx.counter(DELAYED):
             return
-        for (number,) in self._tx.db.rows(DELAYED_HOSTS):
-            if number in changed:
-                started, finished, bucket = self.started[number], self.finished[number], self.host(number).bucket
-                self.write({number: update_in_flight(bucket, started=started, finished=finished, now=self._tx.now)})
+        delayed = map(self.cache_row, self._tx.db.rows(DELAYED_HOSTS, numbers=sorted(changed)))
+        self.write(
+            {
+                host.n: update_in_flight(
+                    host.bucket, started=self.started[host.n], finished=self.finished[host.n], now=self._tx.now
+                )
+                for host in delayed
+            }
+        )
 
     # ── host queues ───────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -379,8 +389,9 @@ class Hosts:
             return
         key = encode_requirements(requirements)
         queue = self.queues([(key, row.host)])[key, row.host]
-        if row.status is Status.PENDING:
-            self._tx.invalidate_queue_heads(row.lane, queue)
+        ready = int(row.status is Status.PENDING)
+        self._tx.adjust_queue(row.lane, tasks=-1, ready=-ready)
+        self._tx.adjust_queue(queue, tasks=1, ready=ready)
         row.lane, row.demand_key = queue, key
 
     def place_now(self, row: TaskRow, **changes: Any) -> None:

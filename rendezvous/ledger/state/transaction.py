@@ -108,9 +108,10 @@ def _insert_events(transition: Transition, source: Status | None, target: Status
     )
 
 
-#: Recomputes a host queue's first ready task.
-UPDATE_HEAD: Final = Sql("""
-    UPDATE lanes SET (head_rank, head_seq) = (
+#: Recomputes a host queue's first ready task, and adds to its counters.
+UPDATE_QUEUE: Final = Sql("""
+    UPDATE lanes SET task_count = lanes.task_count + :task_count, ready_count = lanes.ready_count + :ready_count,
+    (head_rank, head_seq) = (
         SELECT rank, seq FROM tasks WHERE lane = lanes.n AND status = 'pending' ORDER BY rank, seq LIMIT 1)
     WHERE lanes.n = :n
 """)
@@ -204,6 +205,7 @@ class Transaction:
         self.requests: Final[dict[tuple[int, str], RequestOptions]] = {}
         self.outcomes: Final[list[tuple[str, Mapping[str, str], bool]]] = []
         self._tasks: Final[dict[int, TaskRow]] = {}
+        self._tasks_by_id: Final[dict[TaskId, TaskRow]] = {}
         self._workers: Final[dict[int, WorkerRow]] = {}
         self._worker_of: Final[dict[WorkerRef, WorkerRow]] = {}
         #: Unwritten transitions: the task, its statement, and its last event when it was read.
@@ -213,8 +215,8 @@ class Transaction:
         self._money: Money | None = None
         #: Unwritten ``events`` rows, grouped by their constant columns.
         self._history: Final[dict[tuple[Transition, Status | None, Status, Actor], list[tuple[Any, ...]]]] = {}
-        #: Host queues whose first ready task may have changed.
-        self._stale_queues: Final[set[int]] = set()
+        #: Unwritten changes to the task count and the ready count of each host queue.
+        self._queue_deltas: Final[dict[int, tuple[int, int]]] = {}
         self._counters: Final = counters
         self._counter_deltas: Final[defaultdict[str, int]] = defaultdict(int)
         self._status_deltas: Final[defaultdict[tuple[int, Status], int]] = defaultdict(int)
@@ -229,17 +231,21 @@ class Transaction:
     def prefetch_tasks(self, ids: Iterable[TaskId]) -> Callable[[], dict[TaskId, TaskRow]]:
         """Send the query for ``tasks_by_id`` in the next round trip, and return a function that returns the tasks."""
         wanted = list(dict.fromkeys(ids))
-        if not wanted:
-            return dict
-        fetch_rows = self.db.send_query(TASKS_BY_ID, ids=wanted)
-        return lambda: {row.id: row for row in self._cache_tasks(fetch_rows())}
+        missing = [task for task in wanted if task not in self._tasks_by_id]
+        fetch_rows = self.db.send_query(TASKS_BY_ID, ids=missing) if missing else list
+
+        def fetch_tasks() -> dict[TaskId, TaskRow]:
+            self._cache_tasks(fetch_rows())
+            return {task: self._tasks_by_id[task] for task in wanted if task in self._tasks_by_id}
+
+        return fetch_tasks
 
     def tasks(self, seqs: Sequence[int]) -> list[TaskRow]:
-        """Return tasks by sequence number, in the given order. All of them must exist."""
+        """Return tasks by sequence number, in the given order, omitting archived ones."""
         missing = [seq for seq in seqs if seq not in self._tasks]
         if missing:
             self._cache_tasks(self.db.rows(TASKS_BY_SEQ, seqs=missing))
-        return [self._tasks[seq] for seq in seqs]
+        return [self._tasks[seq] for seq in seqs if seq in self._tasks]
 
     def select(self, statement: Sql, **values: Any) -> list[TaskRow]:
         """Run a query that selects sequence numbers, and return those tasks."""
@@ -253,17 +259,15 @@ class Transaction:
     def clear_task_cache(self) -> None:
         """Clear the task cache when a statement changes tasks directly. Pending transitions must be written first."""
         self._tasks.clear()
+        self._tasks_by_id.clear()
 
-    def _cache_tasks(self, raw_rows: Iterable[Any]) -> list[TaskRow]:
+    def _cache_tasks(self, raw_rows: Iterable[Any]) -> None:
         """Cache task rows. An existing entry takes precedence, since it may have been modified."""
-        rows = []
         for columns in raw_rows:
-            row = self._tasks.get(columns[0])
-            if row is None:
-                row = self._tasks[columns[0]] = TaskRow(*columns)
+            if columns[0] not in self._tasks:
+                row = TaskRow(*columns)
                 row.status = _STATUSES[row.status]
-            rows.append(row)
-        return rows
+                self._tasks[row.seq] = self._tasks_by_id[row.id] = row
 
     def worker(self, ref: WorkerRef) -> WorkerRow:
         """Return a worker, creating its row if necessary."""
@@ -306,8 +310,7 @@ class Transaction:
     def add(self, row: TaskRow) -> None:
         """Count a new task and record its first event. The caller inserts its row."""
         self._adjust_count(row.job, row.status, 1)
-        if row.status is Status.PENDING:
-            self._stale_queues.add(row.lane)
+        self.adjust_queue(row.lane, tasks=1, ready=row.status is Status.PENDING)
         self._append_event(row, Transition.SUBMIT, None, Actor.REQUESTER)
 
     # ── transitions ───────────────────────────────────────────────────────────────────────────────────────────────
@@ -358,7 +361,7 @@ class Transaction:
             elif to is Status.ACTIVE:
                 self.hosts.started[row.host] += 1
             if source is Status.PENDING or to is Status.PENDING:
-                self._stale_queues.add(row.lane)
+                self.adjust_queue(row.lane, ready=1 if to is Status.PENDING else -1)
             if to in TERMINAL:
                 row.finished_at = self.now
                 row.passed_until = None
@@ -416,7 +419,13 @@ class Transaction:
 
     def invalidate_queue_heads(self, *queues: int) -> None:
         """Mark these host queues so that the next flush recomputes their heads."""
-        self._stale_queues.update(queues)
+        for queue in queues:
+            self.adjust_queue(queue)
+
+    def adjust_queue(self, queue: int, *, tasks: int = 0, ready: int = 0) -> None:
+        """Add to a host queue's counters. The next flush writes them and recomputes the queue's head."""
+        task_delta, ready_delta = self._queue_deltas.get(queue, (0, 0))
+        self._queue_deltas[queue] = (task_delta + tasks, ready_delta + ready)
 
     @property
     def money(self) -> Money:
@@ -478,9 +487,9 @@ class Transaction:
         if self._paid_transitions or self._money is not None:
             paid, self._paid_transitions = self._paid_transitions, []
             self.money.after_transitions(paid)
-        if self._stale_queues:
-            self.db.write(UPDATE_HEAD, [{"n": queue} for queue in sorted(self._stale_queues)])
-            self._stale_queues.clear()
+        if self._queue_deltas:
+            self.db.write_rows(UPDATE_QUEUE, [(*deltas, queue) for queue, deltas in sorted(self._queue_deltas.items())])
+            self._queue_deltas.clear()
 
     def finish(self) -> None:
         """Write the remaining transitions, the history and the counters. Call this just before committing."""

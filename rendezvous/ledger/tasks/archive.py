@@ -44,12 +44,9 @@ DELETE_EVENTS: Final = Sql("""
 DELETE_BODIES: Final = Sql("DELETE FROM task_bodies WHERE seq IN (SELECT value FROM json_each(:seqs) AS j)")
 DELETE_TASKS: Final = Sql("DELETE FROM tasks WHERE seq IN (SELECT value FROM json_each(:seqs) AS j)")
 
-#: A task may have entered a queue since it was found empty. If so, it is unfinished or has a newer event.
+#: A task may have entered a queue since it was found empty.
 DELETE_EMPTY_QUEUES: Final = Sql("""
-    DELETE FROM lanes WHERE head_seq IS NULL AND n IN (SELECT value FROM json_each(:lanes) AS j)
-    AND n NOT IN (SELECT lane FROM tasks WHERE status = 'active')
-    AND n NOT IN (SELECT lane FROM tasks WHERE status = 'waiting')
-    AND n NOT IN (SELECT lane FROM events JOIN tasks ON tasks.seq = events.seq WHERE events.id > :last_event)
+    DELETE FROM lanes WHERE task_count = 0 AND n IN (SELECT value FROM json_each(:lanes) AS j)
 """)
 DELETE_UNUSED_REQUIREMENTS: Final = Sql("DELETE FROM demands WHERE n NOT IN (SELECT demand FROM lanes)")
 
@@ -70,6 +67,8 @@ def archive_tasks(tx: Transaction, op: Forget) -> int:
     seqs = [row.seq for row in rows]
     for statement in (SAVE_URL_DIGESTS, DELETE_KEYS, DELETE_EVENTS, DELETE_BODIES, DELETE_TASKS):
         tx.db.run(statement, seqs=seqs)
+    for row in rows:
+        tx.adjust_queue(row.lane, tasks=-1)
     tx.clear_task_cache()
     return len(rows)
 
@@ -78,5 +77,5 @@ def delete_empty_queues(tx: Transaction, op: ClearLanes) -> None:
     """Delete empty host queues, and requirements that no queue uses."""
     tx.write()
     if op.lanes:
-        tx.db.run(DELETE_EMPTY_QUEUES, lanes=list(op.lanes), last_event=op.last_event)
+        tx.db.run(DELETE_EMPTY_QUEUES, lanes=list(op.lanes))
         tx.db.run(DELETE_UNUSED_REQUIREMENTS)

@@ -219,7 +219,7 @@ def test_hot_statements_use_indexes(tmp_path: Path) -> None:
     hot = {
         transaction.TASKS_BY_ID: "sqlite_autoindex_tasks_1",
         transaction.TASKS_BY_SEQ: "INTEGER PRIMARY KEY",
-        transaction.UPDATE_HEAD: "tasks_ready",
+        transaction.UPDATE_QUEUE: "tasks_ready",
         transaction.HELD: "tasks_held",
         scheduler.READY_QUEUES: "lanes_ready",
         scheduler.READY_TASKS: "tasks_ready",

@@ -74,7 +74,7 @@ def test_job_queries_use_indexes(tmp_path: Path) -> None:
     world.close()
 
     assert "tasks_failed_of_job" in plans[0]
-    assert "tasks_ready" in plans[2]
+    assert "SEARCH lanes USING INDEX lanes_by_head" in plans[2]
     assert "tasks_waiting" in plans[3]
     assert "tasks_failed_of_job" in plans[4]
     assert not any(f"SCAN {table}\n" in f"{plan}\n" for plan in plans for table in ("tasks", "jobs", "task_bodies"))
