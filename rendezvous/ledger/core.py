@@ -11,16 +11,18 @@ its caller. If the database is unavailable, every operation gets ``LedgerUnavail
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import attrs
 import structlog
+from msgspec.structs import replace
 from sqlalchemy.engine import Engine
 
 from rendezvous.ledger import accounts, admin, progress, sweep
 from rendezvous.ledger.db.writer import open_writer
 from rendezvous.ledger.jobs import crawl, field_stats, reviews, schedules
+from rendezvous.ledger.jobs.frontier.pages import Page, prepare_pages
 from rendezvous.ledger.models import admin_ops, ops
 from rendezvous.ledger.models.ops import LedgerEvent, Op
 from rendezvous.ledger.settings import LedgerSettings
@@ -33,7 +35,8 @@ from rendezvous.ledger.tasks.cookies import SaveCookies, save_cookies
 from rendezvous.ledger.tasks.report import process_reports
 from rendezvous.ledger.tasks.request_options import HoldsProxy, holds_proxy
 from rendezvous.ledger.tasks.submit import SPOT_CHECKED, submit
-from swarm.errors import LedgerUnavailable, SwarmError
+from swarm.errors import LedgerUnavailable
+from swarm.model import TaskId
 
 __all__ = ["Group", "LedgerCore"]
 
@@ -70,7 +73,7 @@ def _probe(tx: Transaction, _op: ops.Probe) -> None:
 
 
 #: The handler for each operation type, in execution order. Handlers of ``_BATCHED`` types take a list of operations.
-#: Any other type is a payment operation and runs first.
+#: They run after all links have been queued, and after payment operations, which are not listed here.
 HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     admin_ops.PutKey: accounts.put_key,
     ops.KeepAcceptance: accounts.save_acceptance,
@@ -91,7 +94,6 @@ HANDLERS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     ops.Rearm: lambda tx, _: sweep.rearm(tx),
     ops.Sweep: lambda tx, op: sweep.sweep(tx, reaps=op.reaps),
     ops.Submit: submit,
-    ops.Follow: crawl.enqueue_links,
     ops.ChangeRules: crawl.change_rules,
     schedules.AddSchedule: schedules.add,
     schedules.ChangeSchedule: schedules.change,
@@ -140,6 +142,8 @@ class LedgerCore:
         self._fleet: Final = LiveWorkers(self._settings.tier_shares)
         #: The counters read by ``acquire_write_lock``, or None if it has not opened a transaction.
         self._open_counters: dict[str, int] | None = None
+        #: The pages that it prepared before taking the lock.
+        self._prepared: list[Page | None] = []
         #: True if any job uses spot checks. Assumed until the first group has read the counters.
         self.has_spot_checks = True
 
@@ -151,14 +155,20 @@ class LedgerCore:
         """The PostgreSQL backend PID of the writer's session, or None on SQLite."""
         return self._connection.session_id
 
-    def acquire_write_lock(self) -> None:
+    def acquire_write_lock(self, ops: Sequence[Op] = ()) -> None:
         """Begin a write transaction early, so that operations queued while waiting for the lock can join the group.
 
         ``apply`` must be called next. It reports the error if the database is unavailable.
+
+        Args:
+            ops: the first operations of that group. Their pages are prepared while other roots can still write.
         """
         try:
+            # Reads can see commits that are not durable yet. If a crash undoes them, it also ends this connection.
+            self._connection.connect()
+            self._prepared = prepare_pages(self._connection, list_follows(ops))
             self._open_counters = self._connection.begin()
-        except SwarmError:
+        except Exception:  # noqa: BLE001 -- ``apply`` repeats these steps and reports the error to the right caller
             self._abandon()
 
     def apply(self, ops: Sequence[Op], *, now: float) -> Group:
@@ -191,7 +201,7 @@ class LedgerCore:
     def _abandon(self) -> None:
         """Roll back by closing the connection, which works in any state."""
         self._connection.close()
-        self._open_counters = None
+        self._open_counters, self._prepared = None, []
 
     def _transact(self, ops: Sequence[Op], *, now: float) -> Group:
         if self._shared_limiter is None:
@@ -208,7 +218,9 @@ class LedgerCore:
         tx = Transaction(
             self._connection, counters, self._fleet, settings=self._settings, rng=self._rng, now=now, tokens=tokens
         )
-        results = _dispatch(tx, ops)
+        pages, self._prepared = self._prepared, []
+        pages += prepare_pages(tx.db, list_follows(ops)[len(pages) :])
+        results = _dispatch(tx, ops, iter(crawl.visit_pages(tx, pages)))
         crawl.release_waiting_links(tx)
         tx.write()
         tx.hosts.finish()
@@ -219,19 +231,34 @@ class LedgerCore:
         return Group(results=results, events=tx.events)
 
 
-def _dispatch(tx: Transaction, ops: Sequence[Op]) -> list[Any]:
-    """Run the operations by type, and return their results in the original order."""
-    results: list[Any] = [None] * len(ops)
-    by_kind: dict[type, list[int]] = {}
-    for index, op in enumerate(ops):
-        by_kind.setdefault(type(op), []).append(index)
-    for kind in sorted(by_kind, key=lambda kind: _ORDER.get(kind, -1)):
-        handler, indexes = HANDLERS.get(kind) or load_money().OPERATIONS[kind], by_kind[kind]
-        if kind in _BATCHED:
-            outcomes = handler(tx, [ops[position] for position in indexes])
+def list_follows(group: Sequence[Op]) -> list[ops.Follow]:
+    """List the ``Follow`` operations of a group in order, including those that are attached to results."""
+    follows = []
+    for op in group:
+        if isinstance(op, ops.Follow):
+            follows.append(op)
+        elif isinstance(op, ops.TakeTurn):
+            follows += [item.follow for item in op.done if item.follow]
+    return follows
+
+
+def _dispatch(tx: Transaction, group: Sequence[Op], originals: Iterator[TaskId | None]) -> list[Any]:
+    """Run the operations by type, and return their results in order. ``originals`` has those of ``list_follows``."""
+    results: list[Any] = [None] * len(group)
+    by_kind: dict[type, dict[int, Op]] = {}
+    for index, op in enumerate(group):
+        if isinstance(op, ops.Follow):
+            results[index] = next(originals)
+        elif isinstance(op, ops.TakeTurn):
+            done = (replace(item, follow=None, same_as=next(originals)) if item.follow else item for item in op.done)
+            by_kind.setdefault(type(op), {})[index] = replace(op, done=tuple(done))
         else:
-            outcomes = [handler(tx, ops[position]) for position in indexes]
-        for position, outcome in zip(indexes, outcomes, strict=True):
+            by_kind.setdefault(type(op), {})[index] = op
+    tx.write()
+    for kind in sorted(by_kind, key=lambda kind: _ORDER.get(kind, -1)):
+        handler, batch = HANDLERS.get(kind) or load_money().OPERATIONS[kind], by_kind[kind]
+        outcomes = handler(tx, [*batch.values()]) if kind in _BATCHED else [handler(tx, op) for op in batch.values()]
+        for position, outcome in zip(batch, outcomes, strict=True):
             results[position] = outcome
         tx.write()
     return results
@@ -246,7 +273,8 @@ def weight_of(op: Op) -> int:
     if isinstance(op, ops.Follow):
         return len(op.links) + len(op.sitemaps)
     if isinstance(op, ops.TakeTurn):
-        return len(op.done) + len(op.failed) + len(op.released) + len(op.renew) + len(op.offers) + op.want
+        reported = len(op.done) + len(op.failed) + len(op.released) + len(op.renew)
+        return reported + len(op.offers) + op.want + sum(map(weight_of, list_follows([op])))
     if isinstance(op, ops.Assign):
         return sum(worker.free for worker in op.workers)
     return 1

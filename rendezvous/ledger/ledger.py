@@ -30,7 +30,7 @@ from rendezvous.ledger.admin import BATCH
 from rendezvous.ledger.cluster.clock import LedgerClock
 from rendezvous.ledger.cluster.election import Cluster, LeaderRole, SingleRoot
 from rendezvous.ledger.cluster.event_delivery import EventDelivery
-from rendezvous.ledger.core import Group, LedgerCore, weight_of
+from rendezvous.ledger.core import Group, LedgerCore, list_follows, weight_of
 from rendezvous.ledger.db.engine import BUSY_TIMEOUT_MS, open_engine, open_reading_engine
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.db.postgres import OpenConnections, database_time
@@ -226,32 +226,32 @@ class Ledger:
     # ── writer thread ─────────────────────────────────────────────────────────────────────────────────────────────
 
     def _run_writer(self) -> None:
-        closing = False
-        while not closing:
+        while (first := self._queue.get()) is not None:
+            self._blocked_since = started_at = time.monotonic()
+            batch = [first]
+            ops = self._fill_batch(batch)
+            if not self._aborted:
+                self._core.acquire_write_lock(ops)
+            if not list_follows(ops):  # during a crawl, latecomers wait so that they too are prepared without the lock
+                ops = self._fill_batch(batch)
+            group = self._apply(ops)
+            self.commit_times.observe(time.monotonic() - started_at)
+            self._blocked_since = time.monotonic()  # delivery may first read other roots' events
+            deliver = partial(self._deliver, futures=[future for _, future in batch], results=group.results)
+            self._delivery.committed(group.events, deliver)
+            self._blocked_since = None
+
+    def _fill_batch(self, batch: list[tuple[Op, asyncio.Future[Any]]]) -> list[Op]:
+        """Move queued calls to a batch until it is full, and return all its operations."""
+        tasks = sum(weight_of(op) for op, _ in batch)
+        while len(batch) < GROUP_OPS and tasks < GROUP_TASKS and not self._queue.empty():
             item = self._queue.get()
-            if item is not None:
-                self._blocked_since = started_at = time.monotonic()
-                if not self._aborted:
-                    self._core.acquire_write_lock()
-            batch: list[tuple[Op, asyncio.Future[Any]]] = []
-            tasks = 0
-            while item is not None:
-                batch.append(item)
-                tasks += weight_of(item[0])
-                if len(batch) >= GROUP_OPS or tasks >= GROUP_TASKS:
-                    break
-                try:
-                    item = self._queue.get_nowait()
-                except queue.Empty:
-                    break
-            closing = item is None
-            if batch:
-                group = self._apply([op for op, _ in batch])
-                self.commit_times.observe(time.monotonic() - started_at)
-                self._blocked_since = time.monotonic()  # delivery may first read other roots' events
-                deliver = partial(self._deliver, futures=[future for _, future in batch], results=group.results)
-                self._delivery.committed(group.events, deliver)
-                self._blocked_since = None
+            if item is None:
+                self._queue.put(None)  # stop after this batch
+                break
+            batch.append(item)
+            tasks += weight_of(item[0])
+        return [op for op, _ in batch]
 
     def _deliver(
         self,

@@ -4,19 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Final
 
 import msgspec
 
+from rendezvous.api.dispatch.received import NOTHING_RECEIVED, Received
+from rendezvous.ledger.jobs.frontier.pages import is_canonical
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Follow
 from rendezvous.store import RootStore
+from swarm.content.manifest import ContentRef
 from swarm.content.outlinks import Outlinks
 from swarm.errors import ContentMismatch, MalformedInput
-from swarm.model import Refusal, RefusalCode, TaskId
+from swarm.model import Refusal, RefusalCode
 from swarm.urls.canonical import canonical
 from swarm.urls.scope import strip_visitor_parameters
 from swarm.wire import CrawlRules, decode
@@ -25,14 +28,23 @@ from swarm.wire import CrawlRules, decode
 MAX_LINK_LIST_BYTES: Final = 64 * 1024 * 1024
 #: Links per ledger operation, so that other requests can run in between.
 LINK_BATCH_SIZE: Final = 500
+#: The links that one poll may add to its own transaction. Further pages get separate operations.
+MAX_ATTACHED_LINKS: Final = 10_000
 #: Longer link lists come from sitemaps. They are read one at a time to bound memory.
 LARGE_LINK_LIST_BYTES: Final = 64 * 1024
 
 
 async def follow_all(
-    checked: Sequence[DoneItem | Refusal], *, worker: WorkerRef, store: RootStore, ledger: Ledger
+    checked: Sequence[DoneItem | Refusal],
+    *,
+    worker: WorkerRef,
+    store: RootStore,
+    ledger: Ledger,
+    received: Received = NOTHING_RECEIVED,
 ) -> list[DoneItem | Refusal]:
-    """Add the links of crawl results to their frontiers, and mark duplicate pages.
+    """Attach the links of crawl results, so that the ledger queues them in the transaction that completes the tasks.
+
+    Links that would make that transaction too long are queued by this call instead.
 
     Raises:
         SwarmError: the ledger or the store is unavailable. The call can safely be repeated.
@@ -40,39 +52,49 @@ async def follow_all(
     links = [item.links for item in checked if isinstance(item, DoneItem) and item.links is not None]
     if not links:
         return list(checked)
-    blocks = await store.get_many([ref.cid for ref in links if ref.size_bytes <= LARGE_LINK_LIST_BYTES])
-
-    async def follow(item: DoneItem | Refusal) -> DoneItem | Refusal:
+    small = [ref for ref in links if ref.size_bytes <= LARGE_LINK_LIST_BYTES]
+    blocks = received.read(small)
+    if stored := [ref.cid for ref in small if ref.cid not in blocks]:
+        blocks |= await store.get_many(stored)
+    results, capacity = list(checked), MAX_ATTACHED_LINKS
+    separate = {}
+    for index, item in enumerate(checked):
         if isinstance(item, Refusal) or item.links is None:
-            return item
-        async with ledger.bulk if item.links.size_bytes > LARGE_LINK_LIST_BYTES else contextlib.nullcontext():
-            try:
-                body = blocks.get(item.links.cid)
-                if body is None or len(body) != item.links.size_bytes:  # long, or more than one block
-                    body = await store.read(item.links.cid, MAX_LINK_LIST_BYTES)
-                outlinks = decode(body or b"", Outlinks, max_bytes=MAX_LINK_LIST_BYTES)
-            except (ContentMismatch, MalformedInput) as exc:
-                message = f"{item.links.cid} is not a valid link list: {exc}"
-                return Refusal(RefusalCode.RESULT_UNREADABLE, message)
-            return msgspec.structs.replace(item, same_as=await _follow(item, outlinks, worker=worker, ledger=ledger))
-
-    return list(await asyncio.gather(*map(follow, checked)))
-
-
-def _canonical(urls: Sequence[str]) -> tuple[str, ...]:
-    """Drop non-canonical URLs."""
-    return tuple(url for url in urls if _is_canonical(url))
+            continue
+        body = blocks.get(item.links.cid)
+        if body is not None and len(body) != item.links.size_bytes:  # more than one block
+            body = None
+        with contextlib.suppress(MalformedInput):  # reported by _follow_separately
+            if body is not None and capacity > 0:
+                first, *more = _build_follows(item, body, worker)
+                if not more:
+                    capacity -= len(first.links) + len(first.sitemaps)
+                    results[index] = msgspec.structs.replace(item, follow=first)
+                    continue
+        separate[index] = _follow_separately(item, item.links, body, worker=worker, store=store, ledger=ledger)
+    for index, result in zip(separate, await asyncio.gather(*separate.values()), strict=True):
+        results[index] = result
+    return results
 
 
-def _is_canonical(url: str) -> bool:
-    try:
-        return canonical(url) == url
-    except MalformedInput:
-        return False
+async def _follow_separately(
+    item: DoneItem, links: ContentRef, body: bytes | None, *, worker: WorkerRef, store: RootStore, ledger: Ledger
+) -> DoneItem | Refusal:
+    """Queue one page's links with operations of their own, and mark the page if it is a duplicate."""
+    async with ledger.bulk if links.size_bytes > LARGE_LINK_LIST_BYTES else contextlib.nullcontext():
+        try:
+            follows = list(
+                _build_follows(item, body or await store.read(links.cid, MAX_LINK_LIST_BYTES) or b"", worker)
+            )
+        except (ContentMismatch, MalformedInput) as exc:
+            return Refusal(RefusalCode.RESULT_UNREADABLE, f"{links.cid} is not a valid link list: {exc}")
+        originals = [await ledger.call(follow) for follow in follows]
+        return msgspec.structs.replace(item, same_as=originals[0])
 
 
-async def _follow(item: DoneItem, outlinks: Outlinks, *, worker: WorkerRef, ledger: Ledger) -> TaskId | None:
-    """Add one page's links to the frontier in batches."""
+def _build_follows(item: DoneItem, body: bytes, worker: WorkerRef) -> Iterator[Follow]:
+    """Decode a page's link list into one or more operations."""
+    outlinks = decode(body, Outlinks, max_bytes=MAX_LINK_LIST_BYTES)
     page = partial(
         Follow,
         worker=worker,
@@ -88,22 +110,20 @@ async def _follow(item: DoneItem, outlinks: Outlinks, *, worker: WorkerRef, ledg
     )
     modified_at = dict(zip(outlinks.links, outlinks.modified, strict=False))
     originals: dict[str, list[str]] = {}
-    for url in _canonical(outlinks.originals):
+    for url in filter(is_canonical, outlinks.originals):
         originals.setdefault(strip_visitor_parameters(url), []).append(url)
-    lists = [_canonical(urls) for urls in (outlinks.sitemaps, outlinks.links, outlinks.nofollow)]
-    duplicate_of: TaskId | None = None
+    lists = (outlinks.sitemaps, outlinks.links, outlinks.nofollow)
     for start in range(0, max(1, *map(len, lists)), LINK_BATCH_SIZE):
         sitemaps, links, nofollow = (urls[start : start + LINK_BATCH_SIZE] for urls in lists)
-        batch = page(
+        yield page(
             sitemaps=sitemaps,
             links=links,
             nofollow=nofollow,
             modified=tuple(modified_at.get(url, 0) for url in links) if modified_at else (),
-            originals=tuple(url for link in (*links, *nofollow) for url in originals.get(link, ())),
+            originals=tuple(url for link in (*links, *nofollow) for url in originals.get(link, ()))
+            if originals
+            else (),
         )
-        holder = await ledger.call(batch)
-        duplicate_of = duplicate_of if start else holder
-    return duplicate_of
 
 
 def check_start(rules: CrawlRules) -> Refusal | None:

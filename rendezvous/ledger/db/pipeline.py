@@ -61,6 +61,11 @@ class Pipeline:
         #: True if the server has been asked to flush the results of all statements sent so far.
         self._flush_requested = True
 
+    @property
+    def is_active(self) -> bool:
+        """True if a statement has been sent since the last ``finish``."""
+        return bool(self._pgconn.pipeline_status)
+
     def send(self, text: str, values: Mapping[str, Any] | None = None, *, once: bool = False) -> Reply:
         """Send a statement without waiting for its result.
 

@@ -145,12 +145,17 @@ class Writer(ABC):
         Raises:
             LedgerUnavailable: the database can't be opened, or the lock timed out.
         """
+        self.connect()
         with self._translate_errors():
-            if self._cursor is None:
+            return self._begin()
+
+    def connect(self) -> None:
+        """Open the connection if necessary, so that queries can run before ``begin``."""
+        if self._cursor is None:
+            with self._translate_errors():
                 self._pooled = self._engine.raw_connection()
                 self._configure(self._pooled.driver_connection)
                 self._cursor = self._pooled.cursor()
-            return self._begin()
 
     @abstractmethod
     def rows(self, statement: Sql, **values: Any) -> list[Any]:
@@ -311,6 +316,8 @@ class _PostgresWriter(Writer):
 
     def _begin(self) -> dict[str, int]:
         self._wrote = False
+        if self._pipeline.is_active:
+            self._pipeline.sync()  # end the implicit transaction of earlier queries
         *_, counters = [self._pipeline.send(sql) for sql in BEGIN_STATEMENTS]
         self._pipeline.sync()
         return dict(counters.rows())

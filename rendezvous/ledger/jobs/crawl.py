@@ -7,17 +7,21 @@ a page that is retried after a crash finds its links already queued.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, Final
 
 import msgspec
 import orjson
 
 from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.jobs.frontier.batch import Batch, load_rules
 from rendezvous.ledger.jobs.frontier.deduplication import key_of
 from rendezvous.ledger.jobs.frontier.guards import Trail
-from rendezvous.ledger.jobs.frontier.queue import BATCH_SIZE, MODIFIED, SINCE, Frontier, Link, load_rules, open_frontier
+from rendezvous.ledger.jobs.frontier.pages import Page, prepare_pages, read_origins
+from rendezvous.ledger.jobs.frontier.queue import BATCH_SIZE, MODIFIED, SINCE, Frontier, Link
 from rendezvous.ledger.jobs.frontier.visit import Visit
 from rendezvous.ledger.models.ops import ChangeRules, Follow
+from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.models.views import unpack
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.request_options import request_of
@@ -72,17 +76,43 @@ SET_REVISIT_CURSOR: Final = Sql("UPDATE crawls SET asked_to = :asked_to WHERE jo
 
 def enqueue_links(tx: Transaction, op: Follow) -> TaskId | None:
     """Add a page's unseen, in-scope links to the frontier. See ``Follow`` for the return value."""
-    task = tx.tasks_by_id([op.task]).get(op.task)
-    if task is None or task.status is not Status.ACTIVE or task.fence != op.fence or task.holder != op.worker:
+    return visit_pages(tx, prepare_pages(tx.db, [op]))[0]
+
+
+def visit_pages(tx: Transaction, pages: Sequence[Page | None]) -> list[TaskId | None]:
+    """Add the links of several pages to their frontiers, with the same results as if each were added alone."""
+    known = [page for page in pages if page]
+    if not known:
+        return [None] * len(pages)
+    fetch_tasks = tx.prefetch_tasks(page.report.task for page in known)
+    digests = (digest for page in known for digest in page.expected_digests)
+    batch = Batch(tx, (page.origin.job for page in known), digests)
+    tasks = fetch_tasks()
+    batch.names.load_tasks(batch.names.look_up(digest for page in known for digest in page.identity.lookups))
+    for job, crawl in batch.crawls.items():
+        crawl.quotas.load(key for page in known if page.origin.job == job for key in page.expected_quotas)
+    originals = [_visit(batch, page, tasks.get(page.report.task)) if page else None for page in pages]
+    batch.save()
+    return originals
+
+
+def _visit(batch: Batch, page: Page, task: TaskRow | None) -> TaskId | None:
+    report = page.report
+    if task is None or task.status is not Status.ACTIVE or task.fence != report.fence or task.holder != report.worker:
         return None
-    frontier = open_frontier(tx, task)
-    body = frontier.body if frontier else orjson.loads(tx.db.rows(BODY, seq=task.seq)[0][0])
-    rechecked: TaskId | None = body.get("meta", {}).get(RECHECK_KEY)
-    if frontier is None or rechecked is not None:
+    rechecked: TaskId | None = page.origin.body.get("meta", {}).get(RECHECK_KEY)
+    if task.job not in batch.crawls or rechecked is not None:
         return rechecked
-    original = Visit(frontier, op).process()
-    frontier.save()
-    return original
+    return Visit(Frontier(batch, task, page.origin), page).process()
+
+
+@contextmanager
+def _open_frontiers(tx: Transaction, tasks: Sequence[TaskRow]) -> Iterator[list[Frontier]]:
+    """Open a frontier for each task that belongs to a crawl, and save the changes on exit."""
+    batch = Batch(tx, (task.job for task in tasks))
+    origins = read_origins(tx.db, [task.id for task in tasks])
+    yield [Frontier(batch, task, origins[task.id]) for task in tasks if task.job in batch.crawls]
+    batch.save()
 
 
 def release_waiting_links(tx: Transaction) -> None:
@@ -90,11 +120,13 @@ def release_waiting_links(tx: Transaction) -> None:
     finished = [
         event.task for event in tx.events if event.kind == KIND and event.to in (Status.COMPLETED, Status.FAILED)
     ]
-    for seq, digest in tx.db.rows(AWAITED, ids=finished) if finished else ():
-        if frontier := open_frontier(tx, tx.tasks([seq])[0]):
-            while frontier.release(digest) == BATCH_SIZE:
+    awaited = dict(tx.db.rows(AWAITED, ids=finished)) if finished else {}
+    if not awaited:
+        return
+    with _open_frontiers(tx, tx.tasks(list(awaited))) as frontiers:
+        for frontier in frontiers:
+            while frontier.release(awaited[frontier.task.seq]) == BATCH_SIZE:
                 pass
-            frontier.save()
 
 
 def revisit_previous_pages(tx: Transaction) -> bool:
@@ -108,23 +140,22 @@ def revisit_previous_pages(tx: Transaction) -> bool:
         return False
     job, cursor, is_cancelled = rows[0]
     batch: Sequence[Any] = ()
-    for first in tx.select(FIRST_TASK, job=job):  # none if the job has been archived
-        frontier = open_frontier(tx, first)
-        if frontier is None or is_cancelled or first.expires_at <= tx.now:
-            break
-        for previous in jobs_by_id(tx, [str(frontier.rules.since)]).values():
-            batch = tx.db.rows(PREVIOUS_PAGES, job=previous.n, after=cursor, limit=BATCH_SIZE)
-        _revisit(frontier, _iter_page_urls(batch))
+    with _open_frontiers(tx, tx.select(FIRST_TASK, job=job)) as frontiers:
+        for frontier in frontiers:  # none if the job has been archived
+            if is_cancelled or frontier.expires_at <= tx.now:
+                break
+            for previous in jobs_by_id(tx, [str(frontier.crawl.rules.since)]).values():
+                batch = tx.db.rows(PREVIOUS_PAGES, job=previous.n, after=cursor, limit=BATCH_SIZE)
+            _revisit(frontier, _iter_page_urls(batch))
     tx.db.write(SET_REVISIT_CURSOR, [{"asked_to": None if len(batch) < BATCH_SIZE else batch[-1][0], "job": job}])
     return True
 
 
 def _revisit(frontier: Frontier, urls: Iterable[str]) -> None:
-    unseen = {frontier.duplicates.digest(url): url for url in urls}
-    for seen in frontier.duplicates.look_up(unseen):
+    unseen = {frontier.digests[url]: url for url in urls}
+    for seen in frontier.names.look_up(unseen):
         unseen.pop(seen.digest, None)
     frontier.admit([Link(url=url, digest=digest, trail=Trail(depth=1)) for digest, url in unseen.items()])
-    frontier.save()
 
 
 def _iter_page_urls(batch: Iterable[Sequence[Any]]) -> Iterator[str]:
@@ -159,15 +190,15 @@ def change_rules(tx: Transaction, op: ChangeRules) -> tuple[int, str | None] | R
     for last, seq, url, reason, trail in tx.db.rows(SKIPPED, job=job.n, after=op.after, limit=BATCH_SIZE):
         if reason not in PROBLEMS:
             skipped.setdefault(seq, []).append((last, url, reason, trail))
-    frontiers = (open_frontier(tx, task) for task in tx.tasks(list(skipped)))
-    return sum(_reconsider(frontier, skipped[frontier.task.seq]) for frontier in frontiers if frontier), last
+    with _open_frontiers(tx, tx.tasks(list(skipped))) as frontiers:
+        return sum(_reconsider(frontier, skipped[frontier.task.seq]) for frontier in frontiers), last
 
 
 def _reconsider(frontier: Frontier, skipped: Iterable[tuple[str, str, str, str | None]]) -> int:
     """Apply the current rules to links that one page found; return the number queued."""
     default = Trail(depth=frontier.spec.get("depth", 0) + 1)  # format 2 stored no trails
     frontier.expires_at = frontier.tx.now + WEEK_S
-    queued = frontier.admit(
+    return frontier.admit(
         [
             Link(
                 url=url,
@@ -178,5 +209,3 @@ def _reconsider(frontier: Frontier, skipped: Iterable[tuple[str, str, str, str |
             for digest, url, reason, trail in skipped
         ]
     )
-    frontier.save()
-    return queued

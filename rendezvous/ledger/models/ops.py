@@ -89,7 +89,7 @@ class Follow(Operation[TaskId | None], frozen=True, kw_only=True):
     """Add a crawled page's links to the frontier, before its task is completed.
 
     Returns the task that already has the same page, the task itself if it was redirected out of scope, or None. The
-    fields are those of ``swarm.content.outlinks.Outlinks``.
+    fields are those of ``swarm.content.outlinks.Outlinks``. Links that are not canonical URLs are ignored.
     """
 
     worker: WorkerRef
@@ -171,6 +171,8 @@ class DoneItem(Value, frozen=True, kw_only=True):
     #: The fences of the grants whose results agreed, and of those that were outvoted.
     agreed: tuple[int, ...] = ()
     alone: tuple[int, ...] = ()
+    #: The page's links, to be queued in the same transaction. The result replaces ``same_as``.
+    follow: Follow | None = None
 
 
 class FailedItem(Value, frozen=True, kw_only=True):

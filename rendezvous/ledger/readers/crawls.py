@@ -11,7 +11,7 @@ import orjson
 
 from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.jobs.crawl import key_of
-from rendezvous.ledger.jobs.frontier.queue import load_rules
+from rendezvous.ledger.jobs.frontier.batch import load_rules
 from rendezvous.ledger.models.views import unpack
 from rendezvous.ledger.tasks.submit import dedupe_digest
 from swarm.model import GONE, OUT_OF_SCOPE, Cid, JobId, Status

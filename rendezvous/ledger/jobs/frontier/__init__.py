@@ -1,6 +1,9 @@
 """The crawl frontier, used by the operations in ``rendezvous.ledger.jobs.crawl``.
 
-``visit`` processes a fetched page and passes its links through the other modules:
+Pages are processed in batches. ``pages`` does the work that needs no write lock, and ``batch`` holds the state that the
+pages share, so that it is read and written once.
+
+``visit`` processes each page in turn and passes its links through the other modules:
 
 1. ``deduplication`` drops links and pages that the crawl has already seen.
 2. ``guards`` flags links that may lead into a crawler trap.

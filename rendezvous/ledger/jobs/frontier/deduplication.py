@@ -8,11 +8,10 @@ such as its final URL or a content hash. URLs and names are stored as digests th
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final, NamedTuple
 
 from rendezvous.ledger.db.writer import Sql
-from rendezvous.ledger.models.ops import Follow
 from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.submit import dedupe_digest
@@ -25,18 +24,19 @@ _SEEN: Final = Sql("""
     SELECT crawl_names.digest, crawl_names.seq, FALSE, reason FROM json_each(:digests) AS j
     JOIN crawl_names ON crawl_names.digest = j.value
 """)
-PUT_NAME: Final = Sql("""
+_PUT_NAME: Final = Sql("""
     INSERT INTO crawl_names (digest, job, seq, url, reason, quota) VALUES (:digest, :job, :seq, :url, :reason, :quota)
     ON CONFLICT (digest) DO UPDATE
     SET seq = excluded.seq, url = excluded.url, reason = excluded.reason, quota = excluded.quota
 """)
-_UNARCHIVED: Final = Sql("SELECT seq FROM json_each(:seqs) AS j JOIN tasks ON tasks.seq = j.value ORDER BY seq")
+_DELETE_NAME: Final = Sql("DELETE FROM crawl_names WHERE digest = :digest")
 
 
 class SeenEntry(NamedTuple):
     """A digest that the crawl has seen: a task's URL, a name of a fetched page, or a skipped link."""
 
     digest: str
+    #: The number of the task, or 0 if it was queued in this batch.
     seq: int
     is_task: bool
     #: The skip reason, if this is a skipped link.
@@ -51,91 +51,142 @@ def key_of(job: str, name: str) -> str:
     return f"job:{job}:url:{name}"
 
 
+class Digests(dict[str, str]):
+    """The stored forms of one crawl's URLs and page names, each computed on first use."""
+
+    def __init__(self, owner: str, job: str) -> None:
+        self._owner = owner
+        self._job = job
+
+    def __missing__(self, name: str) -> str:
+        digest = self[name] = dedupe_digest(self._owner, key_of(self._job, name))
+        return digest
+
+
+class Identity(NamedTuple):
+    """The digests that identify a fetched page."""
+
+    #: The page is a duplicate if another task holds one of these.
+    lookups: list[str]
+    #: Registered for the page's own task, unless it is a duplicate.
+    names: list[str]
+    #: Registered for the original's task, if it is a duplicate.
+    aliases: list[str]
+
+
+class NameStore:
+    """The seen digests that a batch has read or changed. Lookups include changes that are not saved yet."""
+
+    def __init__(self, tx: Transaction) -> None:
+        self._tx = tx
+        self._loaded: set[str] = set()
+        self._tasks: dict[str, SeenEntry] = {}
+        self._names: dict[str, SeenEntry | None] = {}
+        #: The parameters of ``_PUT_NAME``, or None to delete the row.
+        self._unsaved: dict[str, tuple[Any, ...] | None] = {}
+
+    def load(self, digests: Iterable[str]) -> None:
+        """Read the digests that have not been read yet, in one query."""
+        if missing := set(digests) - self._loaded:
+            self._loaded |= missing
+            for entry in map(SeenEntry._make, self._tx.db.rows(_SEEN, digests=list(missing))):
+                (self._tasks if entry.is_task else self._names).setdefault(entry.digest, entry)
+
+    def look_up(self, digests: Iterable[str]) -> list[SeenEntry]:
+        """Return the entries for the digests that have been seen, tasks first."""
+        wanted = list(digests)
+        self.load(wanted)
+        return [entry for entries in (self._tasks, self._names) for entry in map(entries.get, wanted) if entry]
+
+    def load_tasks(self, entries: Iterable[SeenEntry]) -> list[TaskRow]:
+        """Return the entries' tasks, oldest first, except those that are archived or were queued in this batch."""
+        return self._tx.tasks(sorted({entry.seq for entry in entries if entry.seq and not entry.skipped}))
+
+    def put(
+        self, digest: str, task: TaskRow, url: str | None = None, reason: str | None = None, quota: str | None = None
+    ) -> None:
+        """Store a name of a task's page, or a link on that page and the reason why it was skipped."""
+        self._names[digest] = SeenEntry(digest, task.seq, is_task=False, skipped=reason)
+        self._unsaved[digest] = (digest, task.job, task.seq, url, reason, quota)
+
+    def mark_queued(self, digest: str, *, was_skipped: bool) -> None:
+        """Record that a link is becoming a task. Submitting the task stores its digest."""
+        self._tasks[digest] = SeenEntry(digest, 0, is_task=True, skipped=None)
+        if was_skipped:
+            self._names[digest] = self._unsaved[digest] = None
+
+    def save(self) -> None:
+        """Write the changes."""
+        self._tx.db.write(_DELETE_NAME, [{"digest": digest} for digest, row in self._unsaved.items() if row is None])
+        self._tx.db.write_rows(_PUT_NAME, [row for row in self._unsaved.values() if row])
+        self._unsaved.clear()
+
+
 class DuplicateFilter:
-    """The URLs and page names that a crawl has seen.
+    """Duplicate detection for one task.
 
     Args:
-        tx: the current transaction.
+        names: the seen digests.
+        digests: the digests of the task's crawl.
         task: the task being processed. It becomes the owner of new names.
         skip_counts: the crawl's skipped links per reason, decremented when a page name replaces a skipped link.
     """
 
-    def __init__(self, tx: Transaction, task: TaskRow, skip_counts: Counter[str]) -> None:
-        self._tx = tx
+    def __init__(self, names: NameStore, digests: Digests, task: TaskRow, skip_counts: Counter[str]) -> None:
+        self._names = names
+        self._digests = digests
         self._task = task
         self._skip_counts = skip_counts
 
-    def digest(self, name: str) -> str:
-        """Return the stored form of a URL or page name."""
-        return dedupe_digest(self._task.owner, key_of(self._task.job_id, name))
-
-    def look_up(self, digests: Iterable[str]) -> list[SeenEntry]:
-        """Return the entries for the digests that the crawl has seen."""
-        batch = list(digests)
-        return [SeenEntry(*columns) for columns in self._tx.db.rows(_SEEN, digests=batch)] if batch else []
-
     def filter_links(
-        self, urls: Iterable[str], *, reconsider: Callable[[str, str], bool]
+        self, links: Mapping[str, str], *, reconsider: Callable[[str, str], bool]
     ) -> list[tuple[str, str, str | None]]:
-        """Drop duplicate links, and return the digest, URL and previous skip reason of each remaining link.
+        """Drop duplicates from a mapping of digests to URLs. Return each remaining digest, URL and skip reason.
 
         A link that was skipped before remains only if ``reconsider(url, reason)`` is true.
         """
-        candidates: dict[str, str] = {}
-        for url in urls:
-            candidates.setdefault(self.digest(url), url)
+        candidates = dict(links)
         reasons = {}
-        for entry in self.look_up(candidates):
+        for entry in self._names.look_up(candidates):
             if entry.skipped and entry.digest in candidates and reconsider(candidates[entry.digest], entry.skipped):
                 reasons[entry.digest] = entry.skipped
             else:
                 candidates.pop(entry.digest, None)
         return [(digest, url, reasons.get(digest)) for digest, url in candidates.items()]
 
-    def find_original(self, report: Follow, final_url: str) -> TaskRow | None:
-        """Return the task that already fetched this page, or register the page's names.
-
-        A canonical or stripped URL merges a page only with the page at that URL, and only if their outlines match. Two
-        pages that merely name the same canonical URL are distinct: many sites name their home page everywhere.
-        """
-        names = [self.digest(name) for name in report.names]
-        lookups, own_names, own_page = list(names), list(names), []
-        if report.names and (outline := report.fingerprint.outline):
-            url = report.names[0]
-            targets = {report.fingerprint.canonical or url, final_url} - {url}
-            own_page = [self.digest(f"page {outline} {url}")]
-            lookups += map(self.digest, [f"copy {outline} {url}", *(f"page {outline} {target}" for target in targets)])
-            own_names += [*own_page, *(self.digest(f"copy {outline} {target}") for target in targets)]
-        seen = self.look_up({*lookups, *own_names})
-        original = self._first_holder([entry for entry in seen if entry.digest in lookups and not entry.skipped])
+    def find_original(self, identity: Identity) -> TaskRow | None:
+        """Return the task that already fetched this page, or register the page's names."""
+        original = self._find_first_holder(identity.lookups)
         # A duplicate must not own names, or two pages could each be discarded in favour of the other.
-        owners = dict.fromkeys(own_page, original.seq) if original else dict.fromkeys(own_names, self._task.seq)
-        for entry in seen:
-            if not entry.is_task and not entry.skipped:
-                owners.pop(entry.digest, None)
-        self._skip_counts.subtract(entry.skipped for entry in seen if entry.skipped and entry.digest in owners)
-        self._add_names(owners)
+        new = dict.fromkeys(identity.aliases if original else identity.names)
+        for entry in self._names.look_up(new):
+            if entry.skipped:
+                self._skip_counts[entry.skipped] -= 1
+            elif not entry.is_task:
+                del new[entry.digest]
+        for digest in new:
+            self._names.put(digest, original or self._task)
         return original
 
     def register(self, names: Iterable[str]) -> set[str]:
         """Register names for this task, and return the ones that another task registered first."""
-        digests = {self.digest(name): name for name in names}
-        owners = {entry.digest: entry.seq for entry in self.look_up(digests)}
-        self._add_names({digest: self._task.seq for digest in digests if digest not in owners})
+        digests = {self._digests[name]: name for name in names}
+        if not digests:
+            return set()
+        owners = {entry.digest: entry.seq for entry in self._names.look_up(digests)}
+        for digest in digests.keys() - owners.keys():
+            self._names.put(digest, self._task)
         return {digests[digest] for digest, seq in owners.items() if seq != self._task.seq}
 
-    def _first_holder(self, matches: Sequence[SeenEntry]) -> TaskRow | None:
+    def _find_first_holder(self, digests: Iterable[str]) -> TaskRow | None:
         """Pick the first task that has fetched the page. One that only has its URL may still fail or be redirected."""
-        task = self._task
+        matches = [entry for entry in self._names.look_up(digests) if entry.seq != self._task.seq and not entry.skipped]
+        if not matches:
+            return None
         reported = {entry.seq for entry in matches if not entry.is_task}
-        others = list({entry.seq for entry in matches} - {task.seq})
-        for other in self._tx.select(_UNARCHIVED, seqs=others) if others else ():
-            if other.job != task.job or other.reason in DISCARDED:
+        for other in self._names.load_tasks(matches):
+            if other.job != self._task.job or other.reason in DISCARDED:
                 continue
             if other.status is Status.COMPLETED or (other.seq in reported and other.status not in TERMINAL):
                 return other
         return None
-
-    def _add_names(self, owners: Mapping[str, int]) -> None:
-        if rows := [(digest, self._task.job, seq, None, None, None) for digest, seq in owners.items()]:
-            self._tx.db.write_rows(PUT_NAME, rows)

@@ -68,7 +68,7 @@ class Trail(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     def has_pattern(self, url: str) -> bool:
         """Check whether a page on the trail has the pattern of a URL."""
-        return shorten(pattern_of(url)) in self.patterns
+        return bool(self.patterns) and shorten(pattern_of(url)) in self.patterns
 
     def find_loop(self, url: str, template: str) -> str | None:
         """Return a name for the loop that a page closes, or None if it closes none."""
@@ -112,6 +112,12 @@ def split_values(pairs: Iterable[str]) -> set[str]:
     """Split lists, such as ``colour=red,blue`` or the sort order ``o=2.-1``, into one ``name=value`` pair per item."""
     parts = (pair.partition("=") for pair in pairs)
     return {f"{name}={item.removeprefix('-')}" for name, _, value in parts for item in _LIST_SEPARATOR.split(value)}
+
+
+def name_parameters(page: str, links: Iterable[str]) -> dict[str, str]:
+    """Return the ``name=value`` pairs that links add to their page's path, by the name under which each is stored."""
+    pairs = [pair for link in links if "?" in link for pair in changed_parameters(page, link)]
+    return {f"value {page.partition('?')[0]} {pair}": pair for pair in split_values(pairs)} if pairs else {}
 
 
 def find_carriers(links: Iterable[str]) -> dict[str, str]:

@@ -2,31 +2,27 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping, Sequence
-from functools import cached_property, lru_cache
+from functools import cached_property
 from typing import Any, Final
 
-import attrs
 import msgspec
-import orjson
+from msgspec.structs import replace
 from uuid_utils import uuid7
 
 from rendezvous.ledger.db.writer import Sql
-from rendezvous.ledger.jobs.frontier.deduplication import PUT_NAME, DuplicateFilter
+from rendezvous.ledger.jobs.frontier.batch import Batch
+from rendezvous.ledger.jobs.frontier.deduplication import DuplicateFilter
 from rendezvous.ledger.jobs.frontier.guards import Trail, type_quota
-from rendezvous.ledger.jobs.frontier.quotas import QuotaStore, kind_of
-from rendezvous.ledger.models.ops import PreparedTask, Submit
+from rendezvous.ledger.jobs.frontier.pages import Origin
+from rendezvous.ledger.jobs.frontier.quotas import kind_of
+from rendezvous.ledger.models.ops import PreparedTask
 from rendezvous.ledger.models.rows import TaskRow
-from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.request_options import request_of
-from rendezvous.ledger.tasks.submit import submit
 from swarm.content.login import has_credentials
 from swarm.extract.actions import is_action_url, is_logout_url
-from swarm.model import Refusal
-from swarm.urls.scope import Scope
 from swarm.urls.skips import DEFAULT_SITEMAP, PROBLEMS, Skip
-from swarm.wire import CrawlGuard, CrawlRules
+from swarm.wire import CrawlGuard
 
 #: Keys of a page's ``spec``: the job it is compared with, and its sitemap ``lastmod``. Workers receive that job's
 #: stored result instead.
@@ -37,18 +33,6 @@ MAX_NESTED_SITEMAPS: Final = 3
 #: The number of stored links to read at a time.
 BATCH_SIZE: Final = 500
 
-_CRAWL: Final = Sql("""
-    SELECT rules, reached, charged, pages, left_out, body, trail FROM crawls
-    JOIN task_bodies ON task_bodies.seq = :seq LEFT JOIN crawl_trails ON digest = dedupe WHERE job = :job
-""")
-_UPDATE_CRAWL: Final = Sql(
-    "UPDATE crawls SET reached = :reached, pages = :pages, left_out = :left_out WHERE job = :job"
-)
-_DELETE_NAMES: Final = Sql("DELETE FROM crawl_names WHERE digest IN (SELECT value FROM json_each(:digests) AS j)")
-_PUT_TRAIL: Final = Sql("""
-    INSERT INTO crawl_trails (digest, trail) VALUES (:digest, :trail)
-    ON CONFLICT (digest) DO UPDATE SET trail = excluded.trail
-""")
 _HELD: Final = Sql("""
     SELECT crawl_names.digest, url, reason, trail FROM crawl_names
     JOIN crawl_trails ON crawl_trails.digest = crawl_names.digest
@@ -56,8 +40,7 @@ _HELD: Final = Sql("""
 """)
 
 
-@attrs.frozen(kw_only=True)
-class Link:
+class Link(msgspec.Struct, frozen=True, kw_only=True):
     """A candidate for a task."""
 
     url: str
@@ -71,60 +54,38 @@ class Link:
     skipped: str | None = None
 
 
-@lru_cache(maxsize=256)
-def load_rules(rules: str, reached: str) -> tuple[CrawlRules, Scope]:
-    """Parse the stored rules and start redirects of a crawl."""
-    parsed = msgspec.json.decode(rules, type=CrawlRules)
-    return parsed, Scope(parsed, orjson.loads(reached))
-
-
-def open_frontier(tx: Transaction, task: TaskRow) -> Frontier | None:
-    """Load the frontier of a task's job, or return None if the job is not a crawl."""
-    rows = tx.db.rows(_CRAWL, job=task.job, seq=task.seq)
-    return Frontier(tx, task, rows[0]) if rows else None
-
-
 class Frontier:
-    """A crawl's frontier, opened for one task whose settings new tasks inherit. Call ``save`` when done."""
+    """A crawl's frontier, opened for one task whose settings new tasks inherit."""
 
-    def __init__(self, tx: Transaction, task: TaskRow, columns: Sequence[Any]) -> None:
-        self._rules, self._reached, self._charged, self._pages, skips, body, trail = columns
-        self._stored = (self._reached, self._pages, skips)
-        self._skips: Counter[str] = Counter(orjson.loads(skips))
-        self.tx = tx
+    def __init__(self, batch: Batch, task: TaskRow, origin: Origin) -> None:
+        self._batch = batch
+        self._meta = origin.body.get("meta", {})
+        self.tx = batch.tx
         self.task = task
-        self.body: Mapping[str, Any] = orjson.loads(body)
-        self.spec: Mapping[str, Any] = self.body.get("spec", {})
-        self.trail = msgspec.json.decode(trail or "{}", type=Trail)
-        self.rules, self.scope = load_rules(self._rules, self._reached)
-        self.duplicates = DuplicateFilter(tx, task, self._skips)
-        self.quotas = QuotaStore(tx, task.job)
+        self.spec: Mapping[str, Any] = origin.body.get("spec", {})
+        self.trail = origin.trail
+        self.digests = origin.digests
+        self.names = batch.names
+        self.crawl = batch.crawls[task.job]
+        self.quotas = self.crawl.quotas
+        self.duplicates = DuplicateFilter(self.names, self.digests, task, self.crawl.skips)
         #: New tasks expire with this one, so that the crawl has one deadline.
         self.expires_at = task.expires_at
 
     def is_enabled(self, guard: CrawlGuard) -> bool:
         """Check whether a guard is on."""
-        return guard not in self.rules.disabled_guards
-
-    def add_start(self, url: str) -> None:
-        """Treat the redirect target of a start URL as a start URL."""
-        reached = orjson.loads(self._reached)
-        if url not in (*self.rules.start, *reached):
-            self._reached = orjson.dumps([*reached, url]).decode()
-            self.rules, self.scope = load_rules(self._rules, self._reached)
+        return guard not in self.crawl.rules.disabled_guards
 
     def add_problems(self, problems: Mapping[str, str]) -> None:
         """Record unreadable links and link lists. They have their own keys, since the URL may also have a task."""
         new = {
-            self.duplicates.digest(f"problem {url}"): url
-            for url in problems
-            if problems[url] in PROBLEMS and url.isprintable()
+            self.digests[f"problem {url}"]: url for url in problems if problems[url] in PROBLEMS and url.isprintable()
         }
-        for seen in self.duplicates.look_up(new):
+        for seen in self.names.look_up(new):
             del new[seen.digest]
-        self._skips.update(problems[url] for url in new.values() if problems[url] != DEFAULT_SITEMAP)
-        job, seq = self.task.job, self.task.seq
-        self._write(PUT_NAME, [(digest, job, seq, url, problems[url], None) for digest, url in new.items()])
+        self.crawl.skips.update(problems[url] for url in new.values() if problems[url] != DEFAULT_SITEMAP)
+        for digest, url in new.items():
+            self.names.put(digest, self.task, url, problems[url])
 
     def admit(self, links: Sequence[Link]) -> int:
         """Queue each link or record why it was skipped, and return the number queued."""
@@ -139,18 +100,20 @@ class Frontier:
                 skips.append((link, kind_of(exhausted).value.reason, exhausted))
             elif link.awaits and self.is_enabled("parameters"):
                 skips.append((link, Skip.REWRITTEN, link.awaits))
-            elif self._pages >= self.rules.max_pages and not link.is_sitemap:
+            elif self.crawl.pages >= self.crawl.rules.max_pages and not link.is_sitemap:
                 skips.append((link, Skip.MAX_PAGES, None))
             else:
-                self._pages += not link.is_sitemap
+                self.crawl.pages += not link.is_sitemap
                 queue.append(self._charge(link))
-        queued = self._submit(queue)
-        self._pages -= sum(not link.is_sitemap for link in queue[queued:])
+        queued = self.crawl.add_tasks([self._prepare(link) for link in queue])
+        self.crawl.pages -= sum(not link.is_sitemap for link in queue[queued:])
         self._record(queue[:queued], [*skips, *((link, Skip.BUDGET, None) for link in queue[queued:])])
         return queued
 
     def credit(self, keys: Sequence[str]) -> None:
         """Count a hit for each quota, and queue the links that it was holding."""
+        if not keys:
+            return
         self.quotas.load(keys)
         exhausted = [key for key in keys if self.quotas.remaining(key) <= 0]
         for key in keys:
@@ -162,6 +125,7 @@ class Frontier:
 
     def release(self, holder: str, limit: int = BATCH_SIZE) -> int:
         """Reconsider links that wait for a quota or for another URL; return their number."""
+        self._batch.save_links()
         held = [
             Link(url=url, digest=digest, skipped=reason, trail=msgspec.json.decode(trail, type=Trail))
             for digest, url, reason, trail in self.tx.db.rows(_HELD, job=self.task.job, quota=holder, limit=limit)
@@ -169,18 +133,11 @@ class Frontier:
         self.admit(held)
         return len(held)
 
-    def save(self) -> None:
-        """Write the crawl's counters."""
-        self.quotas.save()
-        skips = orjson.dumps({str(reason): count for reason, count in self._skips.items() if count > 0}).decode()
-        if (self._reached, self._pages, skips) != self._stored:
-            self._write(_UPDATE_CRAWL, [(self._reached, self._pages, skips, self.task.job)])
-
     def _check_rules(self, link: Link) -> tuple[Link, str | None]:
         """Return the link with the quotas that apply to it, and the rule that rejects it, if any."""
         if link.is_sitemap:
             return link, Skip.DEPTH if self.spec.get("listed", 0) >= MAX_NESTED_SITEMAPS else None
-        reason = self.scope.refuses(link.url)
+        reason = self.crawl.scope.refuses(link.url)
         is_media, has_fields = reason == Skip.MEDIA, bool(self.spec.get("extract"))
         # Without selectors a sampled file would be downloaded and become a result, so its extension decides.
         if is_media and (has_fields or not self.is_enabled("file-types")):
@@ -188,7 +145,7 @@ class Frontier:
         reason = reason or self._check_context(link)
         keys = (*link.trail.quotas, type_quota(link.url, is_media=is_media)) if has_fields else link.trail.quotas
         quotas = tuple(key for key in dict.fromkeys(keys) if self.is_enabled(kind_of(key).value.guard))
-        return attrs.evolve(link, trail=msgspec.structs.replace(link.trail, quotas=quotas)), reason
+        return replace(link, trail=replace(link.trail, quotas=quotas)), reason
 
     def _check_context(self, link: Link) -> Skip | None:
         if self._has_credentials:
@@ -196,9 +153,9 @@ class Frontier:
                 return Skip.LOGOUT
             if self.is_enabled("actions") and (link.trail.is_action or is_action_url(link.url)):
                 return Skip.ACTION
-        if link.trail.is_nofollow and not self.rules.follow_nofollow:
+        if link.trail.is_nofollow and not self.crawl.rules.follow_nofollow:
             return Skip.NOFOLLOW
-        return Skip.DEPTH if self.rules.depth is not None and link.trail.depth > self.rules.depth else None
+        return Skip.DEPTH if self.crawl.rules.depth is not None and link.trail.depth > self.crawl.rules.depth else None
 
     @cached_property
     def _has_credentials(self) -> bool:
@@ -210,7 +167,7 @@ class Frontier:
         for key in prepaid:
             self.quotas.use(key)
         if self._priority > 0 and any(map(self.quotas.is_unproven, prepaid)):
-            return attrs.evolve(link, trail=msgspec.structs.replace(link.trail, is_demoted=True))
+            return replace(link, trail=replace(link.trail, is_demoted=True))
         return link
 
     @property
@@ -218,32 +175,15 @@ class Frontier:
         return self.task.priority + self.trail.is_demoted
 
     def _record(self, queued: Sequence[Link], skips: Sequence[tuple[Link, str, str | None]]) -> None:
-        skipped = [link for link, _, _ in skips]
-        self._skips.subtract(link.skipped for link in (*queued, *skipped) if link.skipped)
-        self._skips.update(reason for _, reason, _ in skips)
-        if released := [link.digest for link in queued if link.skipped]:
-            self.tx.db.run(_DELETE_NAMES, digests=released)
-        job, seq = self.task.job, self.task.seq
-        self._write(PUT_NAME, [(link.digest, job, seq, link.url, str(reason), key) for link, reason, key in skips])
-        self._write(
-            _PUT_TRAIL, [(link.digest, msgspec.json.encode(link.trail).decode()) for link in (*queued, *skipped)]
-        )
-
-    def _write(self, statement: Sql, rows: list[tuple[Any, ...]]) -> None:
-        if rows:
-            self.tx.db.write_rows(statement, rows)
-
-    def _submit(self, links: Sequence[Link]) -> int:
-        """Create tasks for as many links as the job can pay for; return their number."""
-        tasks = [self._prepare(link) for link in links]
-        if not tasks or self._try_submit(*tasks):
-            return len(tasks)
-        return next((index for index, task in enumerate(tasks) if not self._try_submit(task)), len(tasks))
-
-    def _try_submit(self, *tasks: PreparedTask) -> bool:
-        owner, job = self.task.owner, self.task.job_id
-        op = Submit(owner=owner, job=job, job_named=True, name=None, tasks=tasks, charged=bool(self._charged))
-        return not isinstance(submit(self.tx, [op])[0], Refusal)
+        for link in queued:
+            self.names.mark_queued(link.digest, was_skipped=bool(link.skipped))
+        for link, reason, holder in skips:
+            self.names.put(link.digest, self.task, link.url, str(reason), holder)
+            self.crawl.skips[reason] += 1
+        for link in (*queued, *(link for link, _, _ in skips)):
+            self._batch.trails[link.digest] = link.trail
+            if link.skipped:
+                self.crawl.skips[link.skipped] -= 1
 
     def _prepare(self, link: Link) -> PreparedTask:
         parent = self.task
@@ -262,7 +202,7 @@ class Frontier:
             urls=(link.url,),
             host=link.url.split("/", 3)[2],
             spec=spec,
-            meta=self.body.get("meta", {}),
+            meta=self._meta,
             priority=self._priority - link.trail.is_demoted,
             tier=parent.requirements.tier,
             requires=parent.requirements.requires,

@@ -76,7 +76,7 @@ def kind_of(key: str) -> Quota:
 
 
 class QuotaStore:
-    """The quota usage of one crawl, cached for one operation."""
+    """The quota usage of one crawl, cached for one batch."""
 
     def __init__(self, tx: Transaction, job: int) -> None:
         self._tx = tx
@@ -87,7 +87,7 @@ class QuotaStore:
 
     def load(self, keys: Iterable[str]) -> None:
         """Load quotas in one query. A quota must be loaded before it is passed to the other methods."""
-        if missing := list(set(keys) - self._usage.keys()):
+        if missing := list({key for key in keys if key not in self._usage}):
             self._usage |= dict.fromkeys(missing, (0, 0))
             self._usage |= {
                 key: (used, hits) for key, used, hits in self._tx.db.rows(_LOAD, keys=missing, job=self._job)

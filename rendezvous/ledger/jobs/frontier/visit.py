@@ -9,17 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-import attrs
 from msgspec.structs import replace
 
 from rendezvous.ledger.jobs.frontier import guards
 from rendezvous.ledger.jobs.frontier.guards import Trail
+from rendezvous.ledger.jobs.frontier.pages import Page
 from rendezvous.ledger.jobs.frontier.queue import Frontier, Link
 from rendezvous.ledger.jobs.frontier.quotas import Quota, kind_of
-from rendezvous.ledger.models.ops import Follow
-from swarm.errors import MalformedInput
 from swarm.model import TERMINAL, TaskId
-from swarm.urls.scope import clean_url, strip_visitor_parameters
+from swarm.urls.scope import strip_visitor_parameters
 from swarm.urls.skips import Skip
 
 #: These skips depend on the linking page, so a link from another page may still be followed.
@@ -29,40 +27,39 @@ _RECONSIDERED: Final = frozenset({Skip.NOFOLLOW, Skip.DEPTH, Skip.TRAP})
 class Visit:
     """One report of a fetched page."""
 
-    def __init__(self, frontier: Frontier, report: Follow) -> None:
+    def __init__(self, frontier: Frontier, page: Page) -> None:
         self._frontier = frontier
         self._duplicates = frontier.duplicates
-        self._report = report
-        self._url: str = frontier.body["urls"][0]
+        self._page = page
+        self._report = report = page.report
+        self._final_url = page.final_url
         self._depth: int = frontier.spec.get("depth", 0)
         self._has_fields = bool(frontier.spec.get("extract"))
         self._nofollow, self._actions = set(report.nofollow), set(report.actions)
         self._modified = dict(zip(report.links, report.modified, strict=False))
-        try:
-            self._final_url = clean_url(report.names[0] if report.names else self._url)
-        except MalformedInput:  # worker input is untrusted
-            self._final_url = self._url
 
     def process(self) -> TaskId | None:
         """Record the page and admit its links. See ``Follow`` for the return value."""
         frontier, report = self._frontier, self._report
-        if self._final_url != clean_url(self._url) and not frontier.spec.get("is_sitemap"):
+        if self._page.is_redirected and not frontier.spec.get("is_sitemap"):
             if self._depth == 0:
-                frontier.add_start(self._final_url)
-            elif frontier.scope.refuses_redirect(self._final_url):
+                frontier.crawl.add_start(self._final_url)
+            elif frontier.crawl.scope.refuses_redirect(self._final_url):
                 self._record_rejected_target()
                 return frontier.task.id
-        original = self._duplicates.find_original(report, self._final_url)
+        original = self._duplicates.find_original(self._page.identity)
         self._verify_guesses(is_duplicate=original is not None)
-        frontier.add_problems(report.problems)
+        if report.problems:
+            frontier.add_problems(report.problems)
         is_productive, is_repetition = self._evaluate_content()
-        frontier.admit(self._classify_links(is_productive=is_productive, is_repetition=is_repetition))
+        if links := self._classify_links(is_productive=is_productive, is_repetition=is_repetition):
+            frontier.admit(links)
         return original.id if original is not None and frontier.is_enabled("duplicates") else None
 
     def _record_rejected_target(self) -> None:
         """Store the redirect target as skipped by this task, so that ``swarm why`` can tell that it was requested."""
-        digest = self._duplicates.digest(self._final_url)
-        reasons = [entry.skipped for entry in self._duplicates.look_up([digest])]
+        digest = self._frontier.digests[self._final_url]
+        reasons = [entry.skipped for entry in self._frontier.names.look_up([digest])]
         if all(reasons):
             self._frontier.admit([self._link(digest, self._final_url, next(iter(reasons), None))])
 
@@ -84,10 +81,9 @@ class Visit:
         if not report.text:  # a sitemap, a feed or a file
             return False, False
         trail = frontier.trail
-        text, outline = f"news {report.text}", f"outline {report.fingerprint.outline or report.text}"
-        rows = {f"rows {digest}" for digest in report.fingerprint.rows or [report.rows] if digest}
+        text, outline, *rows = self._page.content_names
         known = self._duplicates.register({text, outline, *rows} if rows else {text})
-        if not rows <= known:
+        if not known.issuperset(rows):
             is_new, is_productive = True, text not in known or not report.fingerprint.echoes_url
         else:  # different items may have equal rows, but on another view of a list they are the same items
             is_new = text not in known and (not self._has_fields or (bool(rows) and not trail.keys(Quota.VIEW)))
@@ -105,10 +101,10 @@ class Visit:
     def _classify_links(self, *, is_productive: bool, is_repetition: bool) -> list[Link]:
         """Give each unseen link its trail and quotas."""
         frontier, report, page = self._frontier, self._report, self._final_url
-        unseen = self._unseen_links((*report.sitemaps, *report.links, *report.nofollow, *report.originals))
+        unseen = self._unseen_links()
         if not unseen:
             return []
-        urls = [link.url for link in unseen if not link.skipped and not frontier.scope.refuses_redirect(link.url)]
+        urls = [link.url for link in unseen if not link.skipped and not frontier.crawl.scope.refuses_redirect(link.url)]
         template = report.fingerprint.template or report.text
         loop = [] if is_productive or not template else self._loop_quotas(template, urls, is_repetition=is_repetition)
         trail = Trail() if is_productive else frontier.trail.extend(page, template, loop)
@@ -117,7 +113,7 @@ class Visit:
         known_parameters = self._register_parameters(link.url for link in unseen) if self._has_fields else set()
         feeds, originals = set(report.feeds), guards.drop_identifiers(report.originals)
         history = {"patterns": trail.patterns, "templates": trail.templates, "sponsors": trail.sponsors}
-        awaited = self._find_awaited(link.url for link in unseen if link.url in originals)
+        awaited = self._find_awaited(link.url for link in unseen if link.url in originals) if originals else {}
         revisits = self._find_revisits([link.url for link in unseen if link.url not in originals])
         links = []
         for link in unseen:
@@ -135,7 +131,7 @@ class Visit:
                 quotas.append(view)
             is_view = guards.leads_to_view(page, url, from_view=frontier.trail.is_view)
             links.append(
-                attrs.evolve(
+                replace(
                     link,
                     awaits=awaited.get(url),
                     trail=replace(link.trail, **history, is_view=is_view, quotas=tuple(quotas)),
@@ -152,11 +148,11 @@ class Visit:
     def _find_awaited(self, originals: Iterable[str]) -> dict[str, str]:
         """Map each original URL to the digest of its stripped URL, unless that has been fetched or has failed."""
         frontier = self._frontier
-        digests = {url: self._duplicates.digest(strip_visitor_parameters(url)) for url in originals}
-        seen = [entry for entry in self._duplicates.look_up(set(digests.values())) if not entry.skipped]
+        digests = {url: frontier.digests[strip_visitor_parameters(url)] for url in originals}
+        seen = [entry for entry in frontier.names.look_up(set(digests.values())) if not entry.skipped]
         finished = {
             task.seq
-            for task in frontier.tx.tasks([entry.seq for entry in seen if entry.is_task])
+            for task in frontier.names.load_tasks(entry for entry in seen if entry.is_task)
             if task.status in TERMINAL
         }
         settled = {entry.digest for entry in seen if not entry.is_task or entry.seq in finished}
@@ -178,18 +174,16 @@ class Visit:
 
     def _register_parameters(self, links: Iterable[str]) -> set[str]:
         """Record the query values that links add to this page's path; return those that another page added first."""
-        prefix = f"value {self._final_url.partition('?')[0]} "
-        pairs = (pair for link in links for pair in guards.changed_parameters(self._final_url, link))
-        names = {prefix + pair for pair in guards.split_values(pairs)}
-        return {name.removeprefix(prefix) for name in self._duplicates.register(names)}
+        pairs = guards.name_parameters(self._final_url, links)
+        return {pairs[name] for name in self._duplicates.register(pairs)}
 
-    def _unseen_links(self, urls: Iterable[str]) -> list[Link]:
-        unseen = self._duplicates.filter_links(urls, reconsider=self._should_reconsider)
+    def _unseen_links(self) -> list[Link]:
+        unseen = self._duplicates.filter_links(self._page.links, reconsider=self._should_reconsider)
         return [self._link(digest, url, skipped) for digest, url, skipped in unseen]
 
     def _should_reconsider(self, url: str, reason: str) -> bool:
         """Check whether a link was skipped for a reason that may not apply to this page."""
-        rules = self._frontier.rules
+        rules = self._frontier.crawl.rules
         is_nofollow = url in self._nofollow and not rules.follow_nofollow
         return reason in _RECONSIDERED and not is_nofollow and (rules.depth is None or self._depth < rules.depth)
 
